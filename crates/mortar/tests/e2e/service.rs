@@ -29,16 +29,22 @@ fn every_process_takes_a_hangup_and_begins_its_log_anew() {
     ];
     for (host, log, count) in logs {
         let host = lab.host(host);
-        let running = || processes(host).len() == count;
-        assert!(wait::until(Duration::from_secs(20), running), "{}: {:?}", host.name(), processes(host));
-        let before = processes(host);
-        host.ok(&format!("test -s {log} && mv {log} {log}.1")).unwrap();
+        let mut before = Vec::new();
+        // Hooks of the volume's start come and go, and must not be taken for a process of the service.
+        let is_steady = || {
+            before = processes(host);
+            std::thread::sleep(Duration::from_millis(500));
+            before.len() == count && processes(host) == before && host.ok(&format!("test -s {log}")).is_ok()
+        };
+        assert!(wait::until(Duration::from_secs(60), is_steady), "{}: {:?}", host.name(), host.processes());
+        host.ok(&format!("mv {log} {log}.1")).unwrap();
         for signal in ["USR1", "HUP"] {
             host.ok(&format!("kill -{signal} {}", before.join(" "))).unwrap();
         }
         let begun_anew = || host.ok(&format!("test -e {log}")).is_ok();
         assert!(wait::until(Duration::from_secs(5), begun_anew), "{}: {log}", host.name());
-        assert_eq!(processes(host), before, "{}", host.name());
+        let after = processes(host);
+        assert!(before.iter().all(|pid| after.contains(pid)), "{before:?} ran, and now {:?}", host.processes());
     }
     lab.host("kolab").ok("echo mail > /var/spool/imap/1. && cat /var/spool/imap/1.").unwrap();
 }
