@@ -120,7 +120,8 @@ impl Handles {
         at::rename(self.tree.root.as_fd(), &aside, self.tree.root.as_fd(), path.as_bytes())
     }
 
-    /// Makes sure that the inode found under this name is found by its gfid, too. Done once per remembered inode.
+    /// Makes sure that the inode found under this name is found by its gfid, too. Done once per remembered inode. The caller keeps the
+    /// entries of `parent` still: a missing handle is made from the name, and must not become a link of another file.
     pub(crate) fn check(&self, inode: &Inode, parent: &Parent, name: &EntryName, stat: &Stat) -> Result<()> {
         if inode.memory().handle_checked {
             return Ok(());

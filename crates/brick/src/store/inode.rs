@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use mortar_types::{Gfid, Mdata};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::store::synced::Fresh;
 
@@ -65,7 +65,7 @@ pub(crate) struct Inode {
     failures: AtomicU32,
     /// Serialises changes of a directory's entries, so that what was read of a name is still true when it is changed.
     /// Taken before any `serial`; two of them in the order of [`lock_pair`]. Never held across an await.
-    entries: Mutex<()>,
+    entries: RwLock<()>,
     /// Serialises what takes several system calls on this inode: xattrop, handle and last name, release. At most one is
     /// held at a time. Never held across an await.
     serial: Mutex<()>,
@@ -78,14 +78,24 @@ impl Inode {
             gfid,
             open_fds: AtomicU32::new(0),
             failures: AtomicU32::new(0),
-            entries: Mutex::new(()),
+            entries: RwLock::new(()),
             serial: Mutex::new(()),
             memory: Mutex::new(Memory::NOTHING),
         }
     }
 
-    pub(crate) fn lock_entries(&self) -> MutexGuard<'_, ()> {
-        self.entries.lock()
+    pub(crate) fn lock_entries(&self) -> RwLockWriteGuard<'_, ()> {
+        self.entries.write()
+    }
+
+    /// Keeps the directory's entries as they are, so that several system calls on a name meet one inode.
+    pub(crate) fn read_entries(&self) -> RwLockReadGuard<'_, ()> {
+        self.entries.read()
+    }
+
+    /// Whether [`Self::read_entries`] would wait now.
+    pub(crate) fn are_entries_changing(&self) -> bool {
+        self.entries.is_locked_exclusive()
     }
 
     pub(crate) fn serialise(&self) -> MutexGuard<'_, ()> {
@@ -129,7 +139,10 @@ impl Inode {
 
 /// The entry locks of two directories, always in the order of their gfids so that two fops cannot wait for each other; one
 /// guard when both are the same.
-pub(crate) fn lock_pair<'a>(one: &'a Inode, two: &'a Inode) -> (MutexGuard<'a, ()>, Option<MutexGuard<'a, ()>>) {
+pub(crate) fn lock_pair<'a>(
+    one: &'a Inode,
+    two: &'a Inode,
+) -> (RwLockWriteGuard<'a, ()>, Option<RwLockWriteGuard<'a, ()>>) {
     if std::ptr::eq(one, two) {
         return (one.lock_entries(), None);
     }

@@ -91,6 +91,11 @@ impl Lookups {
             return Err(Errno::EPERM.into());
         }
         let parent = self.tree.parent(parent)?;
+        if parent.inode.are_entries_changing() {
+            // One system call tells that a name is missing, and need not wait.
+            parent.at(&name).stat()?;
+        }
+        let entries = parent.inode.read_entries();
         let now = known::now();
         let stat = parent.at(&name).stat()?;
         if (stat.st_dev, stat.st_ino) == self.hidden {
@@ -108,13 +113,14 @@ impl Lookups {
             }
             Err(error) => return Err(error.into()),
         };
-        if ctx.pid == Pid::SELF_HEAL_DAEMON && !is_dir(&stat) {
-            self.notes.settle(&inode, &parent, &name);
-        }
         let loc = parent.at(&name);
         let iatt = self.attributes.iatt_from(&inode, loc, &stat);
         self.attributes.remember(&inode, &stat, now);
         let reply = self.answers.all(&Subject { inode: &inode, loc, stat: &stat }, xdata)?;
+        drop(entries);
+        if ctx.pid == Pid::SELF_HEAL_DAEMON && !is_dir(&stat) {
+            self.notes.settle(&inode, &parent, &name);
+        }
         Ok(LookupReply { stat: iatt, postparent, xdata: Some(reply) })
     }
 

@@ -311,6 +311,7 @@ impl Listing<'_> {
         // A reference to the name, not a copy: the entry itself goes into the reply.
         let name = entry.name.clone();
         let loc = Loc::At(parent.fd.as_fd(), &name);
+        let _entries = parent.inode.read_entries();
         let Ok(stat) = loc.stat() else { return Ok((self.without_stat(entry, Gfid::NULL), 0)) };
         if let Some(known) = self.parts.attributes.known.get(&stat) {
             let iatt = self.parts.attributes.iatt_with(known.gfid, known.times.as_ref(), &stat);

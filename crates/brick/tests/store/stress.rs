@@ -68,3 +68,25 @@ fn callers_that_meet_everywhere_leave_a_consistent_brick() {
         }
     }
 }
+
+/// A lookup reads attributes, gfid and contents by the name, in several system calls.
+#[test]
+fn a_lookup_that_meets_a_replacement_tells_of_one_file_and_leaves_no_handle_behind() {
+    let Some(brick) = Brick::new() else { return };
+    let mut versions = vec![brick.create(Gfid::ROOT, "f", b"").expect("it is new")];
+    let mut found = std::collections::HashSet::new();
+    std::thread::scope(|scope| {
+        let replacing = scope.spawn(|| {
+            for size in 1..3000 {
+                versions.push(brick.create(Gfid::ROOT, "next", &vec![0; size]).expect("it is new"));
+                brick.rename((Gfid::ROOT, "next"), (Gfid::ROOT, "f")).expect("it is there");
+            }
+        });
+        while !replacing.is_finished() {
+            let stat = brick.lookup(Gfid::ROOT, "f").expect("the name is there all the time");
+            found.insert((stat.size, stat.gfid));
+        }
+    });
+    assert!(found.iter().all(|(size, gfid)| versions[*size as usize] == *gfid), "the size is that of another file");
+    assert_eq!(versions.iter().filter(|gfid| brick.handle(**gfid).exists()).count(), 1);
+}
