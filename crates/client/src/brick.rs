@@ -4,28 +4,27 @@ mod own_reads;
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::task::{Context as TaskContext, Poll};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use async_trait::async_trait;
 use futures::StreamExt as _;
-use mortar_types::fop::{AckReply, Create, Fd, Ipc, Open, Opendir, Release, Releasedir};
+use mortar_types::fop::{AckReply, Create, Fd, Open, Opendir, Release, Releasedir};
 use mortar_types::open_flags::O_DIRECT;
 use mortar_types::{
-    Context, Dict, Errno, Fops, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Sole, Upcall, UpcallSink, Value,
-    keys,
+    Context, Dict, Errno, Fops, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Sole, Upcall, UpcallSink,
 };
 use mortar_wire::callback::Callback;
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
 use crate::State;
+use crate::answers::Answers;
 use crate::backoff::Backoff;
 use crate::connect::{self, ConnectError, Ready};
 use crate::fds::{Fds, Generation, OpenFile, may_be_anonymous};
@@ -333,7 +332,7 @@ impl Shared {
         FinishOnDrop { opening: Some(Box::pin(opening)), shared: Arc::clone(self) }.await
     }
 
-    pub(super) fn callback(self: &Arc<Self>, generation: Generation, fence: &Fence, callback: Callback) {
+    pub(super) fn callback(&self, generation: Generation, fence: &Fence, answers: &Arc<Answers>, callback: Callback) {
         let Some(upcall) = callback.into_upcall() else { return };
         self.end_ways(generation, &upcall);
         match upcall {
@@ -351,13 +350,7 @@ impl Shared {
                 if what.iter().any(|recalled| recalled.gfid.is_null()) {
                     self.forget_standing(generation);
                 }
-                let release = RecallGuard::new(Answer {
-                    shared: Arc::downgrade(self),
-                    generation,
-                    id,
-                    runtime: Handle::current(),
-                });
-                self.tell(Upcall::Recall { id, what, release });
+                self.tell(Upcall::Recall { id, what, release: answers.guard(id) });
             }
             Upcall::Recall { .. } => {
                 self.forget_standing(generation);
@@ -519,28 +512,6 @@ impl Shared {
     }
 }
 
-/// Tells the brick, when it is dropped, that nothing recalled is believed here any more.
-struct Answer {
-    shared: Weak<Shared>,
-    generation: Generation,
-    id: u64,
-    /// Caches may drop it on threads of their own.
-    runtime: Handle,
-}
-
-impl Drop for Answer {
-    fn drop(&mut self) {
-        let link = self.shared.upgrade().and_then(|shared| shared.link.load_full());
-        // Another connection's brick did not ask.
-        if let Some(link) = link.filter(|link| link.generation == self.generation) {
-            let xdata = Some(Dict::new().with(keys::RECALLED, Value::Uint(self.id)));
-            let answer = Ipc { op: keys::IPC_RECALLED, xdata }.into();
-            // A brick that does not hear it goes on after a second.
-            self.runtime.spawn(async move { drop(link.call(&Context::default(), &answer).await) });
-        }
-    }
-}
-
 fn open_request(file: OpenFile) -> Request {
     let (gfid, xdata) = (file.gfid, Some(Dict::new()));
     match file.flags {
@@ -615,7 +586,14 @@ async fn keep_connected(shared: Arc<Shared>) {
         let mut options = shared.options.load_full();
         let (fence, losses) = (Arc::<Fence>::default(), Arc::clone(&shared.losses));
         let touch = Touch { fence: Arc::clone(&fence), losses, resends: !options.is_replicated };
-        let events = LinkEvents { shared: Arc::downgrade(&shared), generation, fence, ended: ended_sender };
+        let answers = Arc::<Answers>::default();
+        let events = LinkEvents {
+            shared: Arc::downgrade(&shared),
+            generation,
+            fence,
+            answers: Arc::clone(&answers),
+            ended: ended_sender,
+        };
         if from_low_port && !options.low_port {
             Arc::make_mut(&mut options).low_port = true;
         }
@@ -623,7 +601,7 @@ async fn keep_connected(shared: Arc<Shared>) {
         let wait = match connect::connect(&options, generation.0 - 1, volume_id, Arc::new(events)).await {
             Ok(ready) => {
                 let since = Instant::now();
-                use_connection(&shared, ready, generation, touch, &mut ended).await;
+                use_connection(&shared, ready, generation, touch, &answers, &mut ended).await;
                 if since.elapsed() >= STABLE_AFTER {
                     backoff.succeeded();
                 }
@@ -649,6 +627,7 @@ async fn use_connection(
     ready: Ready,
     generation: Generation,
     touch: Touch,
+    answers: &Answers,
     ended: &mut watch::Receiver<Option<String>>,
 ) {
     if let Some(id) = ready.volume_id {
@@ -660,6 +639,7 @@ async fn use_connection(
         shared.losses.add(since);
     }
     let link = Arc::new(Link::new(ready, generation, shared.place(), touch));
+    answers.connect(&link);
     shared.reopen(&link).await;
     if shared.publish(Arc::clone(&link), child_up).await {
         shared.close_left(&link).await;

@@ -10,6 +10,7 @@
 //! number on the connection of the moment.
 #![forbid(unsafe_code)]
 
+mod answers;
 mod backoff;
 mod brick;
 mod connect;

@@ -7,14 +7,15 @@ use bytes::{Bytes, BytesMut};
 use mortar_observe::trace;
 use mortar_rpc::client::{CloseReason, Connection, Events};
 use mortar_rpc::{AuthKind, Procedure};
-use mortar_types::fop::{Read, ReadReply};
-use mortar_types::{Belief, Context, Errno, Fop, FopKind, Outcome, Reply, Request, Value, keys};
+use mortar_types::fop::{Ipc, Read, ReadReply};
+use mortar_types::{Belief, Context, Dict, Errno, Fop, FopKind, Outcome, Reply, Request, Value, keys};
 use mortar_wire::callback::Callback;
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
 use mortar_wire::xdr::Writer;
 use tokio::sync::{Semaphore, watch};
 
+use crate::answers::Answers;
 use crate::brick::Shared;
 use crate::connect::Ready;
 use crate::fds::Generation;
@@ -157,18 +158,7 @@ impl Link {
         let kind = request.kind();
         // The semaphore is never closed.
         let _slot = if may_wait(kind) { None } else { self.slots.acquire().await.ok() };
-        let believing;
-        let request = match self.touch.fence.belief(&self.touch.losses, ctx).encode() {
-            Some(belief) => {
-                believing = with_belief(request, belief);
-                &believing
-            }
-            None => request,
-        };
-        let mut head = Writer::with_capacity(HEAD_BYTES);
-        let payload = encode_request(request, &mut head);
-        let procedure = Procedure::new(programs::FOP.number, programs::FOP.version, kind.number());
-        let head: BytesMut = head.into_inner();
+        let (procedure, head, payload) = self.encode(ctx, request);
         let auth = AuthKind::of_fop(ctx, self.many_groups);
         let answered = self.connection.call(procedure, auth, ctx, head, payload).await;
         let body = answered.map_err(|error| {
@@ -179,6 +169,29 @@ impl Link {
             tracing::warn!(fop = kind.label(), server = %self.endpoint, %error, "the reply cannot be read");
             Err(Errno::EPROTO.into())
         })
+    }
+
+    /// Tells the brick that nothing of this recall is believed any more. A brick that does not hear it goes on after a second.
+    pub(super) fn answer_recall(&self, id: u64) {
+        let ctx = Context::default();
+        let xdata = Dict::new().with(keys::RECALLED, Value::Uint(id)).with(keys::NO_REPLY, Value::Int(1));
+        let (procedure, head, _) = self.encode(&ctx, &Ipc { op: keys::IPC_RECALLED, xdata: Some(xdata) }.into());
+        if let Err(error) = self.connection.notify(procedure, AuthKind::of_fop(&ctx, self.many_groups), &ctx, head) {
+            tracing::debug!(server = %self.endpoint, %error, "a recall was not answered");
+        }
+    }
+
+    /// The call for a request: its procedure, its XDR body, and the data behind that.
+    fn encode(&self, ctx: &Context, request: &Request) -> (Procedure, BytesMut, Option<Bytes>) {
+        let belief = self.touch.fence.belief(&self.touch.losses, ctx).encode();
+        let believing = belief.map(|belief| with_belief(request, belief));
+        let mut head = Writer::with_capacity(HEAD_BYTES);
+        let payload = encode_request(believing.as_ref().unwrap_or(request), &mut head);
+        (
+            Procedure::new(programs::FOP.number, programs::FOP.version, request.kind().number()),
+            head.into_inner(),
+            payload,
+        )
     }
 
     /// [`Self::call`] with types: the reply has the shape that belongs to the request.
@@ -193,6 +206,7 @@ pub(super) struct LinkEvents {
     pub(super) generation: Generation,
     /// The connection's.
     pub(super) fence: Arc<Fence>,
+    pub(super) answers: Arc<Answers>,
     /// Told when the connection has ended, and why.
     pub(super) ended: watch::Sender<Option<String>>,
 }
@@ -205,7 +219,7 @@ impl Events for LinkEvents {
         }
         let Some(shared) = self.shared.upgrade() else { return };
         match Callback::decode(procedure.number, body) {
-            Ok(callback) => shared.callback(self.generation, &self.fence, callback),
+            Ok(callback) => shared.callback(self.generation, &self.fence, &self.answers, callback),
             Err(error) => tracing::debug!(number = procedure.number, %error, "a callback cannot be read"),
         }
     }
@@ -227,7 +241,6 @@ fn with_belief(request: &Request, belief: Value) -> Request {
 
 const fn may_wait(kind: FopKind) -> bool {
     use FopKind as K;
-    // RELEASE is sent while others end, so that nothing waits for what it frees. So is IPC, which answers a recall: other
-    // clients' changes wait for it, and calls of ours may wait for those clients.
+    // RELEASE is sent while others end, so that nothing waits for what it frees. IPC waits for the answers of other clients.
     matches!(kind, K::Lk | K::Inodelk | K::Finodelk | K::Entrylk | K::Fentrylk | K::Release | K::Releasedir | K::Ipc)
 }

@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortar_types::fop::{Create, Fd, LockType, Open, Opendir, Read, Readdirp, Release, Releasedir, Stat, Write};
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
-use mortar_types::{Context, Dict, Errno, Fops, Gfid, Reply, Request, Upcall, UpcallSink, Value, keys};
+use mortar_types::{
+    Context, Dict, Errno, FopKind, Fops, Gfid, RecallGuard, Reply, Request, Upcall, UpcallSink, Value, keys,
+};
 use mortar_wire::callback::Callback;
 use uuid::Uuid;
 
@@ -370,4 +372,24 @@ async fn another_brick_is_gone_to_when_the_options_say_so() {
     client.reconfigure(other.options.clone());
     eventually(|| !other.brick.introductions.lock().is_empty()).await;
     wait_for(&client, State::Up).await;
+}
+
+/// A brick gives up a client that does not answer, and may ask as soon as it has admitted the client.
+#[tokio::test]
+async fn a_recall_is_answered_while_files_are_opened_again() {
+    let lab = Lab::new();
+    let (client, sink) = lab.connected().await;
+    open(&client).await;
+    let has_seen = |kind| lab.brick.seen.lock().iter().any(|(_, request)| request.kind() == kind);
+    lab.brick.seen.lock().clear();
+    lab.brick.hold_opens.store(true, Ordering::SeqCst);
+    client.reconnect();
+    eventually(|| has_seen(FopKind::Open)).await;
+    let greeting = Upcall::Recall { id: 7, what: [].into(), release: RecallGuard::default() };
+    call_back(lab.brick.connections.lock().last().unwrap(), &greeting.into());
+    eventually(|| {
+        sink.0.lock().clear();
+        has_seen(FopKind::Ipc)
+    })
+    .await;
 }

@@ -56,6 +56,8 @@ pub const PULSE: &str = "mortar.pulse";
 pub const PROMISES: &str = "mortar.promises";
 /// On IPC with [`IPC_RECALLED`]: the id of a recall after which nothing stale is left in the client's caches.
 pub const RECALLED: &str = "mortar.recalled";
+/// On IPC: the client waits for no reply, and our own bricks send none.
+pub const NO_REPLY: &str = "mortar.no-reply";
 /// IPC's `op` for [`RECALLED`]; GlusterFS's own are small numbers.
 pub const IPC_RECALLED: i32 = 0x6d6f_0001;
 /// IPC's `op` by which a client asks where it is the sole one ([`crate::Sole`]), and the key of the answer: 1 for everywhere, 2 for the
@@ -223,6 +225,7 @@ const KNOWN: &[&str] = &[
     PULSE,
     PROMISES,
     RECALLED,
+    NO_REPLY,
     FENCES,
     BELIEF,
     LOCK_DATA,

@@ -256,8 +256,12 @@ impl ClientSession {
         }
         ctx.is_stranger = !bound.trusted;
         self.brick.identify(&mut ctx).await;
+        let is_one_way = kind == FopKind::Ipc && request.xdata().is_some_and(|xdata| xdata.contains(keys::NO_REPLY));
         let on_disk_us = AtomicU64::new(0);
         let mut outcome = perform_all(request, |request| self.count(&bound, &ctx, request, &on_disk_us)).await;
+        if is_one_way {
+            return Response::NoReply;
+        }
         if let Some(began) = traced_from {
             tell_times(&mut outcome, began, on_disk_us.into_inner());
         }

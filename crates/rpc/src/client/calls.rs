@@ -1,7 +1,6 @@
 //! Calls under way, with the callers that wait for them, by xid.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -101,14 +100,20 @@ impl Calls {
     }
 
     fn add(&mut self, waiter: Waiter, now: Instant) -> Result<u32, CallError> {
+        let xid = self.next_xid()?;
+        self.waiting.insert(xid, Call { waiter, sent: now });
+        Ok(xid)
+    }
+
+    /// A number that no call under way has.
+    pub(super) fn next_xid(&mut self) -> Result<u32, CallError> {
         if self.closed {
             return Err(CallError::Disconnected);
         }
         // Numbers wrap; one may still belong to a lock call that waits since.
         loop {
             self.last_xid = self.last_xid.wrapping_add(1);
-            if let Entry::Vacant(place) = self.waiting.entry(self.last_xid) {
-                place.insert(Call { waiter, sent: now });
+            if !self.waiting.contains_key(&self.last_xid) {
                 return Ok(self.last_xid);
             }
         }

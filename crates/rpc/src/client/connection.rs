@@ -125,6 +125,19 @@ impl Connection {
         outcome
     }
 
+    /// Calls a procedure whose reply is of no use: the server need not send one, and one that comes is dropped. Does not wait for room, so it is
+    /// for small calls that the server has asked for.
+    pub fn notify(
+        &self,
+        procedure: Procedure,
+        kind: auth::Kind,
+        context: &Context,
+        head: BytesMut,
+    ) -> Result<(), CallError> {
+        let xid = self.shared.calls.lock().next_xid()?;
+        self.shared.send(xid, procedure, kind, context, head, None)
+    }
+
     /// Changes [`Options::ping_timeout`] for the running connection.
     pub fn set_ping_timeout(&self, timeout: Duration) {
         *self.shared.ping_timeout.lock() = timeout;
