@@ -135,7 +135,7 @@ impl DirectoryChanges {
         Err(Errno::EBUSY.into())
     }
 
-    /// EAGAIN: a subvolume has the directory elsewhere.
+    /// EAGAIN: a subvolume has the directory elsewhere, or the parent's layout has changed.
     async fn rmdir_once(&self, ctx: &Context, request: Rmdir) -> Outcome<Reply> {
         let (parent, name) = (request.parent, request.name.clone());
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
@@ -158,13 +158,18 @@ impl DirectoryChanges {
             return Err(Errno::ENOTCONN.into());
         }
         if request.flags & FLAG_TREE == 0 {
+            let mut attempts = Attempts::default();
             while let Err(failure) = self.empties.check(ctx, &set, gfid).await {
-                if failure.errno != Errno::ENOTEMPTY || !self.empties.remove_unlisted(ctx, gfid).await? {
+                let is_full = failure.errno == Errno::ENOTEMPTY && attempts.next().await.is_some();
+                if !is_full || !self.empties.remove_unlisted(ctx, gfid).await? {
                     return Err(failure);
                 }
             }
         }
         let held = self.locker.lock(Ask::namespace(set.get(hashed), parent, &name)).await?;
+        if self.has_left_home(ctx, &dir, &name).await? {
+            return Err(Errno::EAGAIN.into());
+        }
         let outcome = self.rmdir_locked(ctx, &set, hashed, &request, gfid).await;
         drop(held);
         self.memories.names.remove(&(parent, name));
@@ -176,6 +181,17 @@ impl DirectoryChanges {
             merge::shown(&mut reply.post);
             reply.into()
         })
+    }
+
+    /// Whether the name belongs elsewhere by now than `dir` says, so that other clients lock it there. The caller holds the name's lock.
+    async fn has_left_home(&self, ctx: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
+        match self.directories.stays_in_place(&crate::internal(ctx), dir, name).await {
+            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
+                self.memories.inodes.remove(&dir.gfid);
+                Ok(true)
+            }
+            stays => Ok(!stays?),
+        }
     }
 
     async fn rmdir_locked(
@@ -195,7 +211,7 @@ impl DirectoryChanges {
         let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
         let last = match failed {
             Some(failure) => Err(failure),
-            None if has_directory(set, lacks, gfid).await => Err(Errno::EAGAIN.into()),
+            None if may_have_directory(set, lacks, gfid).await => Err(Errno::EAGAIN.into()),
             None => set.get(hashed).fop(ctx, request.clone()).await,
         };
         if let Err(failure) = &last
@@ -247,6 +263,11 @@ impl DirectoryChanges {
         let names = names.iter().flat_map(|(at, name)| Ask::namespace(at, name.0, &name.1));
         let moves = (old.0 != new.0).then(|| Ask::directory_move(Arc::clone(set.get(SubvolId(0)))));
         let held = self.locker.lock(names.chain(moves)).await?;
+        let (old_left, new_left) =
+            tokio::join!(self.has_left_home(ctx, &old_dir, &old.1), self.has_left_home(ctx, &new_dir, &new.1));
+        if old_left? || new_left? {
+            return Err(Errno::ESTALE.into());
+        }
         let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
         let first = set.get(new_hashed).fop(ctx, request.clone()).await.map_err(|failure| match failure.errno {
             errno if gone(errno) => Errno::ESTALE.into(),
@@ -260,7 +281,7 @@ impl DirectoryChanges {
         // A subvolume that does not have it yet gets it by the next lookup, under the new name. One that has it, but not its parents,
         // must get those first: its files would stay behind.
         let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
-        let stays_behind = has_directory(&set, lacks, gfid).await;
+        let stays_behind = may_have_directory(&set, lacks, gfid).await;
         let failed = failed.or_else(|| stays_behind.then(|| Errno::ESTALE.into()));
         if let Some(failure) = failed {
             let back = Rename {
@@ -306,11 +327,13 @@ impl DirectoryChanges {
     }
 }
 
-/// Whether one of the subvolumes that `lack` a directory's name has the directory all the same, under another one.
-async fn has_directory(set: &Subvols, lack: impl Fn(SubvolId) -> bool, gfid: Gfid) -> bool {
+/// Whether one of the subvolumes that `lack` a directory's name has the directory all the same, under another one. One that does not answer
+/// may have it.
+async fn may_have_directory(set: &Subvols, lack: impl Fn(SubvolId) -> bool, gfid: Gfid) -> bool {
     let root = &Context::internal(Context::default().pid);
-    let has = set.each(lack, |_, subvol| async move { look::look_at(root, &subvol, gfid).await.is_ok() }).await;
-    has.iter().any(|(_, has)| *has == Some(true))
+    let errnos =
+        set.each(lack, |_, subvol| async move { Some(look::look_at(root, &subvol, gfid).await.err()?.errno) }).await;
+    errnos.iter().any(|(_, errno)| matches!(errno, Some(None | Some(Errno::ENOTCONN))))
 }
 
 /// Makes the directory with its layout on the other subvolumes, and stores the layout on the hashed one. Returns which

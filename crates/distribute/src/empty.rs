@@ -7,6 +7,7 @@ use mortar_logic::distribute::linkto;
 use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Releasedir, Rmdir};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Outcome, Value, keys};
 
+use crate::attempts::Attempts;
 use crate::dir::{Directories, nameless};
 use crate::heal::internal_xdata;
 use crate::lock::Ask;
@@ -34,6 +35,14 @@ impl Empties {
 
     /// `is_listed`: `parent` itself is, so that what is listed in it can be found.
     async fn remove_directories(&self, root: &Context, parent: Gfid, is_listed: bool) -> Outcome<bool> {
+        match self.remove_directories_in(root, parent, is_listed).await {
+            // Another client has removed `parent` or something in it. That says nothing of the directory that the caller is to remove.
+            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(true),
+            outcome => outcome,
+        }
+    }
+
+    async fn remove_directories_in(&self, root: &Context, parent: Gfid, is_listed: bool) -> Outcome<bool> {
         let dir = self.directories.read_locked(root, parent).await?;
         let (mut has_any, mut has_gone) = (false, false);
         for (at, subvol) in dir.set.iter() {
@@ -59,8 +68,9 @@ impl Empties {
                 if is_listed && is_found {
                     return Ok(false);
                 }
+                let mut attempts = Attempts::default();
                 while let Err(failure) = self.check(root, &dir.set, gfid).await {
-                    let is_full = failure.errno == Errno::ENOTEMPTY;
+                    let is_full = failure.errno == Errno::ENOTEMPTY && attempts.next().await.is_some();
                     if !is_full || !Box::pin(self.remove_directories(root, gfid, false)).await? {
                         drop(self.lookups.find_everywhere(root, &lookup, &dir, None).await);
                         return Ok(false);

@@ -68,9 +68,10 @@ impl Dir {
     }
 
     /// Whether some subvolume may say by now what it did not say when it was asked. Replicas that are up and too few for a quorum answer
-    /// nothing, and nobody is told when they are enough.
+    /// nothing, and nobody is told when they are enough. A layout with a hole may have been read while another client wrote it.
     pub(super) fn is_overdue(&self) -> bool {
-        !self.layout.anomalies().is_certain() && self.read_at.elapsed() > UNCERTAIN_FOR
+        let found = self.layout.anomalies();
+        if found.is_certain() { found.is_torn() } else { self.read_at.elapsed() > UNCERTAIN_FOR }
     }
 
     /// Where a name belongs, as far as is known.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use mortar_brick::locks::Locks;
 use mortar_brick::server::perform_all;
 use mortar_brick::store::{Store, StoreOptions};
@@ -82,6 +83,8 @@ pub struct Connection {
     fops_left: AtomicI64,
     /// The next one of this kind is performed, and the connection cut before the answer.
     unanswered: Mutex<Option<FopKind>>,
+    /// What happens after so many more fops.
+    interposed: Mutex<Option<(usize, BoxFuture<'static, ()>)>>,
     sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     log: Mutex<Vec<FopKind>>,
 }
@@ -108,6 +111,7 @@ impl Connection {
             compounds: AtomicBool::new(false),
             fops_left: AtomicI64::new(i64::MAX),
             unanswered: Mutex::new(None),
+            interposed: Mutex::new(None),
             sink: Mutex::new(None),
             log: Mutex::new(Vec::new()),
         });
@@ -139,6 +143,11 @@ impl Connection {
         self.fops_left.store(fops, Ordering::SeqCst);
     }
 
+    /// Has `work`, as that of another client, done after so many more fops and before the next one.
+    pub fn interpose(&self, fops: usize, work: impl Future<Output = ()> + Send + 'static) {
+        *self.interposed.lock() = Some((fops, Box::pin(work)));
+    }
+
     /// Has the next fop of the kind done without an answer: the connection breaks in between.
     pub fn cut_before_answer_to(&self, kind: FopKind) {
         *self.unanswered.lock() = Some(kind);
@@ -164,6 +173,10 @@ impl Connection {
 impl Connection {
     /// One fop, also of those that come in one message: the brick may die between any two.
     async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let due = self.interposed.lock().take_if(|(fops, _)| std::mem::replace(fops, fops.saturating_sub(1)) == 0);
+        if let Some((_, work)) = due {
+            work.await;
+        }
         if self.fops_left.fetch_sub(1, Ordering::SeqCst) <= 0 {
             self.cut();
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortar_distribute::Options;
 use mortar_types::fop::{Lookup, Opendir, Readdirp, Setattr, setattr_valid};
-use mortar_types::{Context, Fops, Gfid, Iatt, TimeFlags, Timespec};
+use mortar_types::{Context, FopKind, Fops, Gfid, Iatt, TimeFlags, Timespec};
 
 use crate::bricks::{Brick, Client, Volume, many};
 use crate::can_run;
@@ -237,4 +237,34 @@ async fn directories_that_another_client_moved_into_each_other_are_looked_up_on_
     client.lookup(ROOT, "inner").await.unwrap();
     client.lookup(inner, "outer").await.unwrap();
     assert!(volume.bricks[1].mode("inner/outer").is_some());
+}
+
+/// Clients keep each other from a name by a lock on the subvolume that the name belongs to.
+#[tokio::test]
+async fn a_client_with_an_old_layout_locks_a_directory_s_name_where_it_belongs_now() {
+    if !can_run() {
+        return;
+    }
+    let mut volume = Volume::new(2);
+    let mut old = volume.client();
+    let mut places = Vec::new();
+    for name in many(40) {
+        let parent = old.mkdir(ROOT, &name).await.unwrap();
+        old.mkdir(parent, &name).await.unwrap();
+        places.push((parent, name));
+    }
+    volume.bricks.push(Brick::new(2));
+    grow(&volume, &mut old);
+    let new = volume.client();
+    for (parent, name) in places {
+        old.lookup(ROOT, &name).await.unwrap();
+        old.lookup(parent, &name).await.unwrap();
+        new.layer.fix_layout(&new.ctx, parent).await.unwrap();
+        tokio::task::yield_now().await;
+        old.clear_logs();
+        old.rmdir(parent, &name).await.unwrap();
+        new.put(parent, &name).await;
+        let home = volume.where_is(&format!("{name}/{name}")).0[0];
+        assert!(old.connections[home].take_kinds().contains(&FopKind::Entrylk), "{name}");
+    }
 }

@@ -390,3 +390,29 @@ async fn a_full_directory_is_refused_without_looking_at_all_that_is_in_it() {
     let asked: usize = client.logs().iter().map(Vec::len).sum();
     assert!(asked < 40, "{asked} requests");
 }
+
+/// `rm -f` takes ENOENT for success, and a mount tells ESTALE as that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_goes_while_another_client_removes_what_was_left_in_it() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let (client, other) = (volume.client(), volume.client());
+    for fops in 1..60 {
+        let outer = client.mkdir(ROOT, "outer").await.unwrap();
+        let inner = client.mkdir(outer, "inner").await.unwrap();
+        client.mkdir(inner, "deep").await.unwrap();
+        let is_home = |at: &usize| volume.bricks[*at].xattr("outer/inner", "trusted.glusterfs.dht.mds").is_some();
+        let home = (0..2).find(is_home).unwrap();
+        let remove_at = |at: usize| {
+            let (brick, ctx) = (other.connections[at].clone(), other.ctx.clone());
+            let tree = Rmdir { parent: outer, flags: 1, name: "inner".into(), xdata: None };
+            async move { drop(brick.call(&ctx, tree.into()).await) }
+        };
+        remove_at(home).await;
+        client.connections[1 - home].interpose(fops, remove_at(1 - home));
+        assert_eq!(client.rmdir(ROOT, "outer").await.map(drop), Ok(()), "after {fops} fops");
+        assert!(volume.bricks.iter().all(|brick| brick.mode("outer").is_none()));
+    }
+}
