@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::locks::gate::{Gate, Name, Range};
 use crate::locks::kept::{Kept, LockKind};
+use crate::read::told_size::ToldSize;
 
 /// Inodes remembered at most while idle; about 1 KiB each.
 const INODES_MAX: usize = 32_768;
@@ -24,6 +25,7 @@ const EVICTION_STEPS: usize = 2;
 pub(crate) struct Inode {
     pub(crate) gfid: Gfid,
     known: Mutex<Option<Known>>,
+    pub(crate) told_size: ToldSize,
     pub(crate) data: Kept,
     pub(crate) metadata: Kept,
     pub(crate) entry: Kept,
@@ -59,6 +61,7 @@ impl Inode {
         Self {
             gfid,
             known: Mutex::new(None),
+            told_size: ToldSize::default(),
             data: Kept::new(),
             metadata: Kept::new(),
             entry: Kept::new(),

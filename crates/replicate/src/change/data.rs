@@ -106,6 +106,9 @@ impl DataChanges {
     pub(crate) async fn change(&self, ctx: &Context, change: Change) -> Outcome<Reply> {
         self.children.up_quorum()?;
         let Change { mut request, inode, fd, source_fd, range, kind } = change;
+        if matches!(request, Request::Truncate(_) | Request::Ftruncate(_)) {
+            inode.told_size.forget();
+        }
         let _order = inode.ranges.enter(range).await;
         let mut tries = Tries::default();
         let Begun { hold, targets, refused } = loop {

@@ -155,6 +155,12 @@ impl Lookups {
         if good.is_empty() {
             good = self.copies.chosen(gfid).and(among);
         }
+        let inode = self.copies.inodes.get(gfid);
+        let told = inode.told_size.get();
+        let long = replies.select(|_, reply| matches!(reply, Some(Ok(reply)) if reply.stat.size >= told));
+        if !good.and(long).and(known.readable.latest).is_empty() {
+            good = good.and(long);
+        }
         // Take the attributes from the child that was asked for the contents, if it is a good copy: they belong together.
         let suits = |id: &SubvolId| good[*id] && known.readable.latest[*id];
         let bearer = if bearers.len() == 1 { bearers.first().filter(suits) } else { None };
@@ -169,14 +175,18 @@ impl Lookups {
         let contents_doubtful = good.is_empty() || judged.suspect;
         if judged.suspect {
             // Perhaps only until another client's change has reached all: not to be remembered.
-            self.copies.inodes.get(gfid).forget();
+            inode.forget();
         } else {
-            self.copies.inodes.get(gfid).learn(known);
+            inode.learn(known);
         }
         let postparent = parent_readable
             .and_then(|readable| self.reader.choose(readable, request.parent, ctx, FileType::Directory))
             .and_then(|id| replies[id].as_ref()?.as_ref().ok().map(|reply| reply.postparent));
         let mut reply = replies[from].take().unwrap_or(Err(Errno::EIO.into()))?;
+        // A smaller size may be older than `told`, which is known only with the gfid in the replies.
+        if kind == FileType::Regular && reply.stat.size > told {
+            inode.told_size.tell(reply.stat.size, told);
+        }
         if let Some(postparent) = postparent.filter(|stat| !stat.is_empty()) {
             reply.postparent = postparent;
         }

@@ -2,6 +2,7 @@
 //!
 //! * [`copies`]: which copies of an inode are good, and when the bricks are asked again;
 //! * [`lookup`], [`list`]: names; [`known_names`], [`hints`], [`pending`]: what saves asking for them;
+//! * [`told_size`]: copies that are behind while a file grows;
 //! * [`split_brain`]: what a user can ask and say of a file in split-brain.
 
 pub(crate) mod copies;
@@ -11,6 +12,7 @@ pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod pending;
 pub(crate) mod split_brain;
+pub(crate) mod told_size;
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,6 +27,7 @@ use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
 use crate::inode::Known;
 use copies::Copies;
+use told_size::end_of_file;
 
 /// Which good copy a read goes to.
 pub(crate) struct Preference {
@@ -81,17 +84,22 @@ impl Reader {
     ) -> Outcome<Reply> {
         let inode = self.copies.inodes.get(gfid);
         let known = self.copies.known(ctx, &inode, fd).await?;
-        match self.read_at(ctx, gfid, fd, &request, &known).await {
+        let told = inode.told_size.get();
+        let reply = match self.read_at(ctx, gfid, fd, &request, &known, told).await {
             // All that were good are gone. What was remembered may be older than a heal of another copy.
             Err(failure) if failure.errno == Errno::ENOTCONN => {
                 let again = self.copies.refresh(ctx, &inode, fd).await.map_err(|_| failure)?;
-                self.read_at(ctx, gfid, fd, &request, &again).await
+                self.read_at(ctx, gfid, fd, &request, &again, told).await?
             }
-            outcome => outcome,
+            outcome => outcome?,
+        };
+        if let Some(size) = end_of_file(&request, &reply) {
+            inode.told_size.tell(size, told);
         }
+        Ok(reply)
     }
 
-    /// Reads from the copies that are known to be good, one after the other.
+    /// Reads from the copies that are known to be good, one after the other, until one has `told` bytes.
     async fn read_at(
         &self,
         ctx: &Context,
@@ -99,6 +107,7 @@ impl Reader {
         fd: Option<&Arc<OpenFd>>,
         request: &Request,
         known: &Known,
+        told: u64,
     ) -> Outcome<Reply> {
         let mut untried = known.readable.both();
         if untried.is_empty() {
@@ -109,13 +118,15 @@ impl Reader {
         }
         // Where the listing of a directory is believed, so is the absence of a name.
         let decides_absence = matches!(request, Request::Lookup(_));
+        let is_short = |reply: &Reply| end_of_file(request, reply).is_some_and(|end| end < told);
+        let mut short = None;
         let mut last = Errno::ENOTCONN.into();
         // Healers and movers can wait, and shall not read twice.
         let hurries = !ctx.pid.is_internal();
         let mut asked = FuturesUnordered::new();
         let mut next = self.choose_latest(untried, gfid, ctx, known);
         loop {
-            let Some(child) = next.take() else { return Err(last) };
+            let Some(child) = next.take() else { return short.ok_or(last) };
             untried.remove(child);
             asked.push(self.ask_one(ctx, request.clone(), child, fd));
             let late = tokio::time::sleep(self.children.late_after(child));
@@ -125,6 +136,11 @@ impl Reader {
                 tokio::select! {
                     biased;
                     answered = asked.next() => match answered {
+                        Some(Ok(reply)) if is_short(&reply) => {
+                            short.get_or_insert(reply);
+                            untried = untried.and(known.readable.latest);
+                            next = self.choose(untried, gfid, ctx, known.kind);
+                        }
                         Some(Ok(reply)) => return Ok(reply),
                         Some(Err(failure)) if decides_absence && failure.errno == Errno::ENOENT => return Err(failure),
                         Some(Err(failure)) if may_differ_elsewhere(failure.errno) => {
@@ -132,7 +148,7 @@ impl Reader {
                             next = self.choose_latest(untried, gfid, ctx, known);
                         }
                         Some(Err(failure)) => return Err(failure),
-                        None => return Err(last),
+                        None => return short.ok_or(last),
                     },
                     // Not a copy that has missed a name, which may answer first.
                     () = &mut late, if hurries && !late.is_elapsed() => {

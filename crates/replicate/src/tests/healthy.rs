@@ -307,3 +307,27 @@ async fn a_late_read_is_answered_by_another_child() {
         tokio::time::sleep(Duration::from_secs(30)).await;
     }
 }
+
+/// Another client's write reaches the copies one after the other.
+#[tokio::test(start_paused = true)]
+async fn a_growing_file_is_never_shorter_than_it_was_told_to_be() {
+    let volume = Volume::new(2);
+    let reader = volume.client_with(|options| options.read_subvolume = Some(SubvolId(0)));
+    let file @ (gfid, fd) = reader.file("log").await;
+    reader.write(file, 0, "one").await.unwrap();
+    let ahead = Write { gfid, fd: Fd::ANONYMOUS, offset: 3, flags: 0, data: "two".into(), xdata: None };
+    volume.bricks[1].connect().call(&reader.ctx, ahead.into()).await.unwrap();
+    let size = async || reader.fop(Fstat { gfid, fd, xdata: None }).await.unwrap().stat.size;
+    volume.bricks[0].set_plan(|_| mortar_fakes::Fault::Fail(Errno::ETIMEDOUT));
+    assert_eq!(size().await, 6);
+    volume.bricks[0].clear_plan();
+    assert_eq!(size().await, 6);
+    assert_eq!(reader.read(file).await.unwrap(), "onetwo");
+    assert_eq!(reader.lookup(Gfid::ROOT, "log").await.unwrap().stat.size, 6);
+
+    volume.client().truncate(gfid, 2).await.unwrap();
+    assert_eq!(size().await, 2);
+    volume.clear_logs();
+    assert_eq!(reader.read(file).await.unwrap(), "on");
+    assert_eq!(volume.bricks[1].take_kinds(), [], "one copy is enough again");
+}

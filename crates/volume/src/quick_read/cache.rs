@@ -25,6 +25,7 @@ pub(super) struct Sent {
     at: Instant,
     change: u64,
     names: u64,
+    uses: u64,
 }
 
 pub(super) struct Cache {
@@ -57,6 +58,8 @@ struct Entry {
     believed_from: Instant,
     names: u64,
     used: u64,
+    /// [`Inner::uses`] when the reply came.
+    arrived: u64,
 }
 
 #[derive(Default)]
@@ -74,7 +77,7 @@ impl Cache {
     /// To be taken before a request is sent whose reply is then given to [`Self::keep`] or [`Self::confirm`].
     pub(super) fn sent(&self, now: Instant) -> Sent {
         let inner = self.inner.lock();
-        Sent { at: now, change: inner.change, names: inner.names }
+        Sent { at: now, change: inner.change, names: inner.names, uses: inner.uses }
     }
 
     /// Whether there is a content, believed or not: a reply's attributes tell whether it is current.
@@ -88,6 +91,7 @@ impl Cache {
             return;
         }
         let mut inner = self.inner.lock();
+        inner.compare(stat, sent);
         if inner.is_settled(stat.gfid, sent)
             && inner.entries.get(&stat.gfid).is_none_or(|known| known.believed_from <= sent.at)
         {
@@ -100,6 +104,7 @@ impl Cache {
     /// are opened while the kernel has their contents.
     pub(super) fn confirm(&self, stat: &Iatt, sent: Sent, remembers: bool) {
         let mut inner = self.inner.lock();
+        inner.compare(stat, sent);
         if !inner.is_settled(stat.gfid, sent) {
             return;
         }
@@ -217,12 +222,23 @@ impl Inner {
         }
     }
 
+    /// Of two replies that were under way together and disagree, either may be the newer one, and the caller has both. So none is kept.
+    fn compare(&mut self, stat: &Iatt, sent: Sent) {
+        if self.entries.get(&stat.gfid).is_some_and(|entry| entry.arrived > sent.uses && !is_same(&entry.stat, stat)) {
+            self.remove(stat.gfid);
+            self.change += 1;
+            self.changes.entry(stat.gfid).or_default().last = self.change;
+            self.bound_changes(sent.at);
+        }
+    }
+
     /// Makes room by forgetting what was not used for longest. What is larger than all room is not kept.
     fn insert(&mut self, stat: &Iatt, data: Option<Bytes>, sent: Sent, bytes_max: u64) {
         let gfid = stat.gfid;
         self.remove(gfid);
         self.uses += 1;
-        let entry = Entry { data, stat: *stat, believed_from: sent.at, names: sent.names, used: self.uses };
+        let entry =
+            Entry { data, stat: *stat, believed_from: sent.at, names: sent.names, used: self.uses, arrived: self.uses };
         let cost = entry.cost();
         if cost > bytes_max {
             return;
@@ -338,11 +354,14 @@ mod tests {
     }
 
     #[test]
-    fn an_older_reply_does_not_replace_a_newer_one_and_after_clear_none_counts() {
+    fn of_replies_that_overlap_and_disagree_none_is_kept_and_after_clear_none_counts() {
         let (cache, now) = cache();
         let (old, new) = (cache.sent(now), cache.sent(now + SECOND / 2));
         cache.keep(&stat(1, 3, 1), &Bytes::from_static(b"new"), new);
         cache.keep(&stat(1, 3, 0), &Bytes::from_static(b"old"), old);
+        assert!(cache.peek(gfid(1), now, SECOND).is_none());
+        let new = cache.sent(now);
+        cache.keep(&stat(1, 3, 1), &Bytes::from_static(b"new"), new);
         assert_eq!(cache.read(gfid(1), now, SECOND).unwrap().0, "new");
         cache.clear();
         cache.keep(&stat(1, 3, 1), &Bytes::from_static(b"new"), new);
