@@ -29,7 +29,6 @@ pub mod session;
 mod size;
 pub mod source;
 mod surplus;
-mod turns;
 pub mod unmount;
 
 pub use options::Options;

@@ -4,22 +4,22 @@
 //! as a part of file handles, which outlive the kernel's cache and the mount (see `bridge::exported`). A node lives while the kernel
 //! holds lookups of it; the root always does.
 
+mod contents;
 mod names;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mortar_types::{Errno, FileType, Gfid, Iatt, Pid};
+use mortar_types::{Errno, FileType, Gfid, Pid};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use self::names::{Names, Repeating};
 use crate::kernel::abi::ROOT_ID;
-use crate::size::{Size, Writer};
+use crate::size::Size;
 
 /// Nodes for which the table always has room.
 const KEPT_ROOM: usize = 4096;
@@ -59,7 +59,8 @@ struct Node {
     places: SmallVec<[Place; 1]>,
     /// Permission bits as last reported: whether a write must clear set-user-id bits is decided by them.
     mode: u32,
-    size: Size,
+    /// Of a regular file.
+    size: Option<Size>,
     /// Of a directory: when a listing was begun that the kernel keeps.
     listed: Option<Instant>,
     /// Of a directory: the user and group for whom the volume opened it last.
@@ -72,8 +73,10 @@ struct Node {
     open: Vec<u64>,
     /// The kernel has been told that the volume does not know it any more.
     told_stale: bool,
-    /// The kernel may have pages that it has read.
+    /// The kernel has read pages since it was last ordered to drop them.
     cached: bool,
+    /// It has ever read any.
+    was_read: bool,
 }
 
 impl Node {
@@ -83,7 +86,7 @@ impl Node {
             lookups: 1,
             places: SmallVec::new(),
             mode,
-            size: Size::default(),
+            size: None,
             listed: None,
             opened_for: None,
             recalls: 0,
@@ -91,6 +94,7 @@ impl Node {
             open: Vec::new(),
             told_stale: false,
             cached: false,
+            was_read: false,
         }
     }
 }
@@ -171,52 +175,6 @@ impl NodeTable {
     /// The node's mode as last reported; 0 for a node that the kernel does not know.
     pub fn mode(&self, id: NodeId) -> u32 {
         self.table.lock().node(id).map_or(0, |node| node.mode)
-    }
-
-    /// The kernel is about to be told these attributes, asked for at `asked`. Corrects their size; see [`Size::tell`].
-    pub fn tell(&self, id: NodeId, stat: &mut Iatt, asked: Instant) -> bool {
-        let mut table = self.table.lock();
-        let Some(node) = table.node(id) else { return true };
-        node.mode = stat.mode;
-        node.size.tell(stat, asked)
-    }
-
-    /// From where on the kernel has to drop pages before it is told these attributes: with the new size it would show what it has
-    /// read of the last page, and zeros behind that.
-    pub fn outdated_pages(&self, id: NodeId, stat: &Iatt) -> Option<u64> {
-        let mut table = self.table.lock();
-        let node = table.node(id).filter(|node| node.cached && stat.is_regular())?;
-        let before = node.size.bytes();
-        (before != stat.size).then_some(before.min(stat.size))
-    }
-
-    /// Whether others have made the file longer than the kernel knows.
-    pub fn has_grown(&self, id: NodeId, stat: &Iatt) -> bool {
-        self.size(id).is_some_and(|size| stat.is_regular() && size.has_grown(stat.size))
-    }
-
-    /// See [`Size::ends`].
-    pub(crate) fn ends(&self, id: NodeId, bytes: u64) {
-        if let Some(node) = self.table.lock().node(id) {
-            node.size.ends(bytes);
-        }
-    }
-
-    /// See [`Size::writes`].
-    pub fn writes(&self, id: NodeId, end: u64) -> bool {
-        self.table.lock().node(id).is_some_and(|node| node.size.writes(end))
-    }
-
-    /// See [`Size::written`].
-    pub(crate) fn written(&self, id: NodeId, grows: bool, done: &Range<u64>, writer: Writer, now: Instant) {
-        if let Some(node) = self.table.lock().node(id) {
-            node.size.written(grows, done, writer, now);
-        }
-    }
-
-    /// What is known of the file's size.
-    pub(crate) fn size(&self, id: NodeId) -> Option<Size> {
-        self.table.lock().node(id).map(|node| node.size)
     }
 
     /// Notes that the kernel is told of a node that the volume does not know any more; whether it was told before, and has not
@@ -357,29 +315,15 @@ impl NodeTable {
     pub fn released(&self, id: NodeId, handle: u64) {
         if let Some(node) = self.table.lock().node(id) {
             node.open.retain(|known| *known != handle);
+            if let Some(size) = node.size.as_mut().filter(|_| node.open.is_empty()) {
+                size.closed();
+            }
         }
     }
 
     /// Some open file of the node.
     pub fn any_open(&self, id: NodeId) -> Option<u64> {
         self.table.lock().node(id).and_then(|node| node.open.last().copied())
-    }
-
-    /// The kernel reads pages of the node, or keeps its listing.
-    pub fn cached(&self, id: NodeId) {
-        if let Some(node) = self.table.lock().node(id) {
-            node.cached = true;
-        }
-    }
-
-    /// Whether the kernel may have pages of the node that it has read.
-    pub fn is_cached(&self, id: NodeId) -> bool {
-        self.table.lock().node(id).is_some_and(|node| node.cached)
-    }
-
-    /// The kernel is about to drop the pages of the node; whether it may have any. It waits for those that are being read now.
-    pub fn drops_pages(&self, id: NodeId) -> bool {
-        self.table.lock().node(id).is_some_and(|node| std::mem::take(&mut node.cached))
     }
 
     /// Every gfid that the kernel knows.

@@ -19,6 +19,7 @@ pub mod file;
 pub mod groups;
 pub mod loc;
 pub mod mount_table;
+pub mod unreadable;
 pub mod xattr;
 mod xattrat;
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use mortar_types::fop::{Access, Fsetattr, Ftruncate, Read, Setattr, Stat, Statfs, Truncate, setattr_valid};
-use mortar_types::{Errno, Fd, Gfid, Iatt, Pid, Timespec};
+use mortar_types::fop::{Access, Fsetattr, Ftruncate, Setattr, Stat, Statfs, Truncate, setattr_valid};
+use mortar_types::{Errno, Fd, Gfid, Iatt, Timespec};
 
 use super::entries::is_led;
 use super::inodes::Inode;
@@ -15,11 +15,6 @@ use crate::directories::Directories;
 use crate::kernel::abi::fattr;
 use crate::kernel::reply::Body;
 use crate::kernel::request;
-use crate::size::Unsettled;
-use crate::turns::turns;
-
-/// How long a caller waits at most until what another thread of its host writes can be read.
-const READABLE_WITHIN: Duration = Duration::from_millis(100);
 
 pub(super) async fn getattr(
     call: Call<'_>,
@@ -36,8 +31,8 @@ pub(super) async fn getattr(
         None => inode.any_open(),
     };
     let (timeout, asked) = (known.trust.now().attributes, Instant::now());
-    if let Some((mut stat, age)) = directories.find(gfid, Instant::now(), timeout) {
-        known.nodes.tell(node, &mut stat, asked);
+    if let Some((stat, age)) = directories.find(gfid, Instant::now(), timeout) {
+        known.nodes.tell(node, &stat, asked);
         return Ok(inode.attributes(&stat, timeout - age));
     }
     let changes = directories.changes();
@@ -45,7 +40,7 @@ pub(super) async fn getattr(
         Some(file) => Some(call.fstat(gfid, file.fd).await),
         None => None,
     };
-    let mut stat = match opened.filter(|stat| *stat != Err(Errno::EBADF) || handle.is_some()) {
+    let stat = match opened.filter(|stat| *stat != Err(Errno::EBADF) || handle.is_some()) {
         Some(stat) => stat?,
         // Not open, or closed meanwhile: the caller did not name the file that was asked.
         None => match call.ask(Stat { gfid, xdata: None }).await {
@@ -54,39 +49,8 @@ pub(super) async fn getattr(
         },
     };
     directories.note(&stat, asked, changes);
-    if let Some(from) = known.nodes.outdated_pages(node, &stat) {
-        pages.drop_written(&known.nodes, node, from..u64::MAX).await;
-    }
-    // Before anybody is told of it.
-    if known.nodes.has_grown(node, &stat)
-        && let Some(file) = &file
-        && let Some(offset) = stat.size.checked_sub(1)
-    {
-        let last = Read { gfid, fd: file.fd, offset, size: 1, flags: 0, xdata: None };
-        let last = call.ask(last).await.map(|reply| reply.data).unwrap_or_default();
-        if last.len() == 1 {
-            pages.lengthen(node, stat.size, last).await;
-        }
-    }
-    let is_true = known.nodes.tell(node, &mut stat, asked);
-    let is_readable = is_readable(inode, call.ctx.pid, &mut stat).await;
-    let valid = if is_true && is_readable { timeout } else { Duration::ZERO };
-    Ok(inode.attributes(&stat, valid))
-}
-
-/// Waits until the kernel lets `thread` read all bytes that `stat` speaks of. Where that takes long, as in the middle of a large
-/// write(2), `stat` gets the size from before it, and the answer is no.
-async fn is_readable(inode: Inode<'_>, thread: Pid, stat: &mut Iatt) -> bool {
-    let patience = Instant::now() + READABLE_WITHIN;
-    let unsettled = |bytes| inode.known.nodes.size(inode.node)?.unsettled(bytes, thread, Instant::now(), turns);
-    while let Some(Unsettled { until, known }) = unsettled(stat.size) {
-        if until > patience {
-            stat.size = known;
-            return false;
-        }
-        tokio::time::sleep_until(until.into()).await;
-    }
-    true
+    let is_newest = pages.prepare(inode, &stat, asked, call.ctx.pid, directories.is_changing(gfid)).await;
+    Ok(inode.attributes(&stat, if is_newest { timeout } else { Duration::ZERO }))
 }
 
 pub(super) async fn setattr(
@@ -99,9 +63,10 @@ pub(super) async fn setattr(
     let Inode { node, gfid, known } = inode;
     let file = if change.valid & fattr::FH != 0 { known.handles.file(change.fh) } else { None };
     let fd = file.map(|file| file.fd);
-    let mut stat = None;
+    let (mut stat, asked) = (None, Instant::now());
     if change.valid & fattr::SIZE != 0 {
         let mut post = truncate(call, inode, fd, change.size).await?;
+        known.nodes.with_size(node, |size| size.truncated(change.size, Instant::now()));
         if change.valid & fattr::KILL_SUIDGID != 0 {
             post = set_id::clear(call, gfid, fd, &post).await?.unwrap_or(post);
         }
@@ -112,7 +77,7 @@ pub(super) async fn setattr(
         stat = Some(set_fields(call, inode, fd, wanted, valid).await?);
     }
     let Some(mut stat) = stat else { return getattr(call, inode, directories, pages, None).await };
-    let is_true = known.nodes.tell(node, &mut stat, Instant::now());
+    let is_true = known.nodes.tell_along(node, &mut stat, asked);
     let valid = if is_true { known.trust.now().attributes } else { Duration::ZERO };
     Ok(inode.attributes(&stat, valid))
 }

@@ -68,16 +68,9 @@ impl Bridge {
                 files::read(call, &known.nodes, &*known.file(fh)?, offset, size).await
             }
             Operation::Write { fh, offset, write_flags, flags, data, .. } => {
-                let (file, end) = (known.file(fh)?, offset.saturating_add(data.len() as u64));
-                let sync_flags = files::sync_flags(self.config.direct_io, &file, flags);
-                let written = files::write(call, &known.nodes, &file, (offset, data), sync_flags, write_flags).await;
-                if flags & O_DIRECT != 0 {
-                    self.pages.drop_written(&known.nodes, node, offset..end).await;
-                } else if file.appends {
-                    // Where others append as well, nobody knows before where this comes to lie.
-                    self.pages.drop_written(&known.nodes, node, offset..u64::MAX).await;
-                }
-                written
+                let (file, direct_io) = (known.file(fh)?, self.config.direct_io);
+                files::write(call, &known.nodes, &self.pages, direct_io, &file, (offset, data), (flags, write_flags))
+                    .await
             }
             Operation::Statfs => {
                 self.settling.settle(&self.volume).await;
@@ -117,12 +110,13 @@ impl Bridge {
                 Ok(Response::empty())
             }
             Operation::Fallocate { fh, offset, length, mode } => {
-                files::fallocate(call, &*known.file(fh)?, offset, length, mode).await
+                files::fallocate(call, &known.nodes, &*known.file(fh)?, offset, length, mode).await
             }
             Operation::Lseek { fh, offset, whence } => files::lseek(call, &*known.file(fh)?, offset, whence).await,
             Operation::CopyFileRange { fh_in, offset_in, fh_out, offset_out, length, flags, .. } => {
                 let (source, target) = (known.file(fh_in)?, known.file(fh_out)?);
-                files::copy_file_range(call, (&source, offset_in), (&target, offset_out), length, flags).await
+                files::copy_file_range(call, &known.nodes, (&source, offset_in), (&target, offset_out), length, flags)
+                    .await
             }
             Operation::Forget { .. }
             | Operation::BatchForget { .. }

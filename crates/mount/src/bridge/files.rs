@@ -1,6 +1,6 @@
 //! Contents of open files: read, write, fsync, space and holes, copies.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use mortar_types::Errno;
@@ -8,6 +8,7 @@ use mortar_types::fop::{CopyFileRange, Discard, Fallocate, Fsync, Read, Seek, Se
 use mortar_types::open_flags::O_SYNC;
 
 use super::config::DirectIo;
+use super::pages::Pages;
 use super::response::{Response, Result};
 use super::set_id;
 use super::volume::Call;
@@ -15,8 +16,6 @@ use crate::handles::FileHandle;
 use crate::kernel::abi::{self, O_DIRECT};
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::NodeTable;
-use crate::size::{COPIES_LAG, Writer};
-use crate::turns::turns;
 
 const FALLOC_FL_KEEP_SIZE: u32 = 0x01;
 const FALLOC_FL_PUNCH_HOLE: u32 = 0x02;
@@ -24,9 +23,6 @@ const FALLOC_FL_ZERO_RANGE: u32 = 0x10;
 
 const SEEK_DATA: u32 = 3;
 const SEEK_HOLE: u32 = 4;
-
-/// How often a copy that is behind is read.
-const LOOKS_EVERY: Duration = Duration::from_millis(1);
 
 /// Longest copy asked in one fop: what a brick does within a breath.
 const COPY_BYTES_MAX: u64 = 64 << 20;
@@ -39,22 +35,16 @@ pub(super) async fn read(
     size: u32,
 ) -> Result<Response> {
     let request = Read { gfid: file.gfid, fd: file.fd, offset, size, flags: 0, xdata: None };
-    let patience = Instant::now() + COPIES_LAG;
-    loop {
-        let mut reply = call.ask(request.clone()).await?;
-        let (end, told) = (offset + reply.data.len() as u64, nodes.size(file.node).map_or(0, |size| size.bytes()));
-        if reply.data.len() < size as usize && end < told {
-            // Another copy has told the size, and this one may be behind. Else somebody has truncated the file.
-            if Instant::now() < patience {
-                tokio::time::sleep(LOOKS_EVERY).await;
-                continue;
-            }
-            nodes.ends(file.node, end);
-        }
-        // More than was asked would be refused by the kernel as a whole.
-        reply.data.truncate(size as usize);
-        return Ok(Response::answer(Answer::Data(reply.data)));
+    let asked = Instant::now();
+    let mut data = call.ask(request).await?.data;
+    if data.len() < size as usize {
+        // The kernel takes the end of a short read for that of the file, if it knew a longer one.
+        let end = offset + data.len() as u64;
+        nodes.with_size(file.node, |size| size.tell(end.min(size.bytes()), asked, Instant::now()));
     }
+    // More than was asked would be refused by the kernel as a whole.
+    data.truncate(size as usize);
+    Ok(Response::answer(Answer::Data(data)))
 }
 
 /// Whether the volume itself has to bring a write to the disks. `flags`: the file's, and O_DSYNC or O_SYNC for a single synchronous write
@@ -62,35 +52,37 @@ pub(super) async fn read(
 ///
 /// After a synchronous write through its page cache, the kernel sends an FSYNC. It sends none where the cache is by-passed and nobody
 /// waits within the call (libaio, io_uring), nor for files that always by-pass it.
-pub(super) const fn sync_flags(direct_io: DirectIo, file: &FileHandle, flags: u32) -> u32 {
+const fn sync_flags(direct_io: DirectIo, file: &FileHandle, flags: u32) -> u32 {
     match direct_io {
         DirectIo::Asked if flags & O_DIRECT == 0 && !file.appends => 0,
         DirectIo::Asked | DirectIo::Always => flags & O_SYNC,
     }
 }
 
-/// `sync_flags`: [`sync_flags`]; `write_flags`: the kernel's own.
+/// The pair of flags: those of open(2), and the kernel's own.
 pub(super) async fn write(
     call: Call<'_>,
     nodes: &NodeTable,
+    pages: &Pages,
+    direct_io: DirectIo,
     file: &FileHandle,
     (offset, data): (u64, Bytes),
-    sync_flags: u32,
-    write_flags: u32,
+    (flags, write_flags): (u32, u32),
 ) -> Result<Response> {
-    let grows = nodes.writes(file.node, offset.saturating_add(data.len() as u64));
-    let request = Write { gfid: file.gfid, fd: file.fd, offset, flags: sync_flags, data, xdata: None };
+    let end = offset.saturating_add(data.len() as u64);
+    let request =
+        Write { gfid: file.gfid, fd: file.fd, offset, flags: sync_flags(direct_io, file, flags), data, xdata: None };
     let written = call.ask(request).await;
-    let done = written.as_ref().map_or(0..0, |reply| {
-        // What was appended lies at the end that the file had by then.
-        let end = if file.appends { reply.post.size } else { 0 };
-        let end = end.max(offset.saturating_add(reply.written.into()));
-        end.saturating_sub(reply.written.into())..end
-    });
-    let thread = call.ctx.pid;
-    let writer = Writer { thread, turns: if grows { turns(thread) } else { None } };
-    nodes.written(file.node, grows, &done, writer, Instant::now());
+    // Before the new size counts, and also after a failure: a part may have been written.
+    if flags & O_DIRECT != 0 {
+        pages.drop_written(nodes, file.node, offset..end).await;
+    } else if file.appends && write_flags & abi::WRITE_CACHE == 0 {
+        pages.drop_appended(nodes, file.node, offset).await;
+    }
     let (written, mut stat) = written.map(|reply| (reply.written, reply.post))?;
+    // What was appended lies at the end that the file had by then.
+    let (end, bytes) = (offset.saturating_add(written.into()), if file.appends { stat.size } else { 0 });
+    nodes.with_size(file.node, |size| size.written(call.ctx.pid, end, bytes, Instant::now()));
     if write_flags & abi::WRITE_KILL_SUIDGID != 0 {
         if stat.is_empty() && set_id::may_change(nodes.mode(file.node)) {
             stat = call.fstat(file.gfid, file.fd).await?;
@@ -107,6 +99,7 @@ pub(super) async fn fsync(call: Call<'_>, file: &FileHandle, datasync: bool) -> 
 
 pub(super) async fn fallocate(
     call: Call<'_>,
+    nodes: &NodeTable,
     file: &FileHandle,
     offset: u64,
     size: u64,
@@ -131,6 +124,10 @@ pub(super) async fn fallocate(
         }
         _ => return Err(Errno::EOPNOTSUPP),
     };
+    if !keep_size {
+        let end = offset.saturating_add(size);
+        nodes.with_size(file.node, |size| size.written(call.ctx.pid, end, end, Instant::now()));
+    }
     set_id::clear_for_others(call, file, &post).await?;
     Ok(Response::empty())
 }
@@ -147,6 +144,7 @@ pub(super) async fn lseek(call: Call<'_>, file: &FileHandle, offset: u64, whence
 
 pub(super) async fn copy_file_range(
     call: Call<'_>,
+    nodes: &NodeTable,
     (source, offset_in): (&FileHandle, u64),
     (target, offset_out): (&FileHandle, u64),
     length: u64,
@@ -164,6 +162,10 @@ pub(super) async fn copy_file_range(
         xdata: None,
     };
     let reply = call.ask(request).await?;
+    if reply.copied > 0 {
+        let end = offset_out.saturating_add(reply.copied.into());
+        nodes.with_size(target.node, |size| size.written(call.ctx.pid, end, end, Instant::now()));
+    }
     set_id::clear_for_others(call, target, &reply.post).await?;
     Ok(Response::body(Body::size(reply.copied)))
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_WRONLY};
+use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_TRUNC, O_WRONLY};
 use mortar_types::{Dict, Errno, Fd, Fops, Gfid, Iatt, Value, keys};
 
 use super::config::Config;
@@ -25,7 +25,7 @@ pub(super) struct Inodes {
     pub(super) trust: Trust,
     pub(super) numbers: InodeNumbers,
     /// The kernel has a write-back cache, and appends at offsets of its own.
-    writes_back: bool,
+    pub(super) writes_back: bool,
     /// The kernel maps files that by-pass its cache (Linux 6.6).
     maps_all: AtomicBool,
     /// For new ones.
@@ -75,11 +75,7 @@ impl Inodes {
         let entries = if is_shared { Duration::ZERO } else { valid.entries };
         let node = self.nodes.looked_up(stat.gfid, stat.mode, place, now + entries);
         let mut stat = *stat;
-        // With another size than the kernel has pages for, it has to ask.
-        let is_true = self.nodes.outdated_pages(node, &stat).is_none() && self.nodes.tell(node, &mut stat, asked);
-        if !is_true && let Some(size) = self.nodes.size(node) {
-            stat.size = size.bytes();
-        }
+        let is_true = self.nodes.tell_along(node, &mut stat, asked);
         // The kernel makes the root itself, and gives it none.
         let generation = if node == NodeId::ROOT { 0 } else { stat.gfid.generation().into() };
         let attributes = if is_true { valid.attributes } else { Duration::ZERO };
@@ -104,6 +100,9 @@ impl Inodes {
     pub(super) fn open(&self, node: NodeId, gfid: Gfid, fd: Fd, flags: u32) -> u64 {
         let (writes, appends) = (flags & O_ACCMODE != 0, self.appends_directly(flags));
         let handle = self.handles.insert_file(FileHandle { node, gfid, fd, writes, appends });
+        if flags & O_TRUNC != 0 {
+            self.nodes.with_size(node, |size| size.truncated(0, Instant::now()));
+        }
         self.nodes.opened(node, handle);
         handle
     }

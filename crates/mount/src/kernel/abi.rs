@@ -117,6 +117,7 @@ pub const O_DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 
 pub const GETATTR_FH: u32 = 1 << 0;
 pub const LK_FLOCK: u32 = 1 << 0;
+pub const WRITE_CACHE: u32 = 1;
 pub const WRITE_LOCKOWNER: u32 = 1 << 1;
 pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 pub const READ_LOCKOWNER: u32 = 1 << 1;

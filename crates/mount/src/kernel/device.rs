@@ -7,6 +7,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use bytes::Bytes;
+use mortar_sys::unreadable::write_with_unreadable_byte;
 use mortar_types::Errno;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Mode, OFlags};
@@ -92,12 +93,16 @@ impl Device {
         self.send(abi::notify::INVAL_ENTRY, 0, &body.0)
     }
 
-    /// Gives the kernel contents of a file, which has at least their end from then on. The same warning as for [`Self::invalidate_inode`].
-    pub fn store(&self, node: u64, offset: u64, data: &[u8]) -> Result<(), Errno> {
-        let mut body = reply::Body::with_capacity(24 + data.len());
-        body.u64(node).u64(offset).u32(u32::try_from(data.len()).map_err(|_| Errno::EINVAL)?).u32(0);
-        body.0.extend_from_slice(data);
-        self.send(abi::notify::STORE, 0, &body.0)
+    /// Makes a file at least `size` bytes long for the kernel, whatever else is under way. The same warning as for [`Self::invalidate_inode`].
+    ///
+    /// Only a STORE of the last byte does that. `fuse_notify_store` raises the size before it copies the data, so the byte is withheld: it would have to be
+    /// read from a brick, and could be outdated when it comes into the kernel's page.
+    pub fn lengthen(&self, node: u64, size: u64) -> Result<(), Errno> {
+        let Some(last) = size.checked_sub(1) else { return Ok(()) };
+        let mut body = reply::Body::with_capacity(24);
+        body.u64(node).u64(last).u32(1).u32(0);
+        let header = reply::header(body.0.len() + 1, abi::notify::STORE, 0);
+        write_with_unreadable_byte(self.file.as_fd(), &[&header[..], &body.0[..]].concat())
     }
 
     fn send(&self, error: i32, unique: u64, body: &[u8]) -> Result<(), Errno> {

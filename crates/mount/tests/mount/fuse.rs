@@ -423,3 +423,26 @@ fn a_panic_is_an_error_of_one_request() {
     assert_eq!(failed.raw_os_error(), Some(Errno::EIO.0));
     fs::write(mount.path("file"), "it goes on").unwrap();
 }
+
+#[test]
+fn all_that_fstat_tells_of_a_growing_file_can_be_read() {
+    let Some(mount) = TestMount::new() else { return };
+    let path = mount.path("file");
+    let file = File::create(&path).unwrap();
+    const BYTES: u64 = 3_000_000;
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| {
+                let (file, mut last, mut byte) = (File::open(&path).unwrap(), 0, [0]);
+                while last < BYTES {
+                    let size = file.metadata().unwrap().len();
+                    assert!(size >= last, "{size} bytes after {last}");
+                    assert!(size == 0 || (file.read_at(&mut byte, size - 1).unwrap(), byte) == (1, *b"y"), "of {size}");
+                    last = size;
+                }
+            });
+        }
+        // Across the borders of pages, where the kernel sends a write in pieces.
+        (0..BYTES).step_by(1500).for_each(|offset| file.write_all_at(&[b'y'; 1500], offset).unwrap());
+    });
+}
