@@ -147,13 +147,14 @@ struct Step {
 
 /// What is left of a recall when the attributes are forgotten. Several threads may take steps of it.
 struct Order {
+    bridge: Weak<Bridge>,
     steps: Vec<Step>,
     taken: AtomicUsize,
 }
 
 impl Order {
     /// Has the kernel forget the attributes.
-    fn new(device: &Device, bridge: &Bridge, what: &[Recalled]) -> Arc<Self> {
+    fn new(device: &Device, bridge: &Arc<Bridge>, what: &[Recalled]) -> Arc<Self> {
         let mut steps = Vec::new();
         for recalled in what {
             if recalled.is_everything() {
@@ -173,7 +174,7 @@ impl Order {
                 Self::forget(device, bridge, recalled, &mut steps);
             }
         }
-        Arc::new(Self { steps, taken: AtomicUsize::new(0) })
+        Arc::new(Self { bridge: Arc::downgrade(bridge), steps, taken: AtomicUsize::new(0) })
     }
 
     fn forget(device: &Device, bridge: &Bridge, recalled: &Recalled, steps: &mut Vec<Step>) {
@@ -249,6 +250,9 @@ impl Order {
                 Some(name) => device.invalidate_entry(node.0, name),
                 None => device.invalidate_inode(node.0, 0, 0),
             };
+            if let (Some(name), Some(bridge)) = (name, self.bridge.upgrade()) {
+                bridge.nodes().invalidated(*node, name);
+            }
         }
     }
 

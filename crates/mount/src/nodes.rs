@@ -8,7 +8,6 @@ mod contents;
 mod names;
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -119,8 +118,6 @@ pub struct NodeTable {
     limit: usize,
     /// It knows more.
     surplus: Notify,
-    /// How many threads look paths up again.
-    repeating: AtomicUsize,
 }
 
 impl NodeTable {
@@ -130,7 +127,7 @@ impl NodeTable {
         let nodes = HashMap::from([(NodeId::ROOT, Node::new(root, 0))]);
         let odd = HashMap::from([(root, NodeId::ROOT)]);
         let table = Table { nodes, odd, names: Names::default(), repeating: HashMap::new(), files: VecDeque::new() };
-        Self { table: Mutex::new(table), limit, surplus: Notify::new(), repeating: AtomicUsize::new(0) }
+        Self { table: Mutex::new(table), limit, surplus: Notify::new() }
     }
 
     /// The node of a gfid that the kernel is about to be told, with one lookup more. `until`: when it stops believing that the node is in this
@@ -216,19 +213,22 @@ impl NodeTable {
     /// What to tell the kernel instead, if it would know an inode by more names than it has (`names`) when it heard of this one: one that it
     /// knows has gone. Two names of one inode are the same file to rename(2), which then succeeds without asking.
     pub fn check_names(&self, gfid: Gfid, place: &Place, names: u32, thread: Pid) -> Result<(), Errno> {
-        let mut table = self.table.lock();
-        let checked = table.check_names(gfid, place, names, thread, Instant::now());
-        self.repeating.store(table.repeating.len(), Ordering::Relaxed);
-        checked
+        self.table.lock().check_names(gfid, place, names, thread, Instant::now())
     }
 
     /// The thread has not found a name, or asks for something else: it looks no path up any more.
     pub fn ends_path(&self, thread: Pid) {
-        if self.repeating.load(Ordering::Relaxed) > 0 {
-            let mut table = self.table.lock();
-            table.repeating.remove(&thread);
-            self.repeating.store(table.repeating.len(), Ordering::Relaxed);
-        }
+        self.table.lock().ends_path(thread, false);
+    }
+
+    /// The thread asks for attributes, as it does for each directory of a path, but never between the two names of a rename(2).
+    pub(crate) fn asks_attributes(&self, thread: Pid) {
+        self.table.lock().ends_path(thread, true);
+    }
+
+    /// The kernel has forgotten a name. It locked the directory for that, so no rename(2) that had found the name is under way.
+    pub(crate) fn invalidated(&self, parent: NodeId, name: &[u8]) {
+        self.table.lock().invalidated(parent, name);
     }
 
     /// Another client has changed names in the directory.
@@ -521,33 +521,35 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_another_client_has_moved_is_noticed_once() {
-        let (nodes, now) = (NodeTable::new(Gfid::ROOT, 0), Instant::now());
-        let check = |name, names| nodes.check_names(gfid(1), &place(name), names, Pid(7));
-        let tell = |name| {
-            nodes.looked_up(gfid(1), 0, Some(place(name)), now);
-        };
-        assert_eq!(check("new", 1), Ok(()), "nothing is known of it");
-        tell("new");
-        assert_eq!((check("new", 1), check("cur", 2)), (Ok(()), Ok(())));
-        assert_eq!((check("cur", 1), check("cur", 1)), (Err(Errno::ESTALE), Ok(())));
-        assert_eq!(nodes.check_names(gfid(2), &place("other"), 1, Pid(7)), Ok(()));
-        tell("cur");
-        nodes.renamed(NodeId::ROOT, &place("cur").name, place("old"));
-        assert_eq!(check("old", 1), Ok(()), "the kernel has moved it itself");
-        assert_eq!(check("cur", 1), Err(Errno::ESTALE));
-        assert_eq!(check("old", 1), Ok(()), "rename(2) looks up the old name, too");
-        tell("old");
-        assert_eq!(check("cur", 1), Err(Errno::ENOENT), "it was there a moment ago");
-        tell("old");
-        assert_eq!((check("cur", 1), check("cur", 1)), (Err(Errno::ESTALE), Ok(())));
-        tell("cur");
-        assert_eq!(check("new", 1), Err(Errno::ENOENT), "the old name was doubted");
-        tell("new");
-        assert_eq!(check("cur", 1), Err(Errno::ESTALE));
-        tell("new");
+    fn a_rename_does_not_find_a_moved_file_under_both_names() {
+        let nodes = NodeTable::new(Gfid::ROOT, 0);
+        let find = |name| find(&nodes, name, 1, Pid(7));
+        assert_eq!([find("new"), find("cur")], [Ok(()), Err(Errno::ESTALE)]);
+        // The kernel looks both names up once more.
+        nodes.asks_attributes(Pid(7));
+        assert_eq!([find("new"), find("cur")], [Ok(()), Err(Errno::ENOENT)], "it was moved back, and again");
         nodes.ends_path(Pid(7));
-        assert_eq!(check("cur", 1), Err(Errno::ESTALE), "another path");
+        assert_eq!([find("new"), find("cur")], [Ok(()), Err(Errno::ESTALE)]);
+        assert_eq!([find("cur"), find("new")], [Ok(()), Err(Errno::ENOENT)], "the old name was doubted");
+    }
+
+    #[test]
+    fn a_thread_that_cannot_have_found_the_old_name_gets_the_new_one() {
+        let nodes = NodeTable::new(Gfid::ROOT, 0);
+        assert_eq!([find(&nodes, "tmp", 1, Pid(7)), find(&nodes, "lock", 1, Pid(8))], [Ok(()), Ok(())]);
+        assert_eq!(find(&nodes, "lock", 1, Pid(7)), Err(Errno::ESTALE));
+        assert_eq!(find(&nodes, "link", 2, Pid(8)), Ok(()), "it has both names");
+        nodes.looked_up(gfid(1), 0, Some(place("believed")), Instant::now() + LONG);
+        assert_eq!(find(&nodes, "lock", 1, Pid(9)), Err(Errno::ESTALE));
+        nodes.invalidated(NodeId::ROOT, b"believed");
+        assert_eq!(find(&nodes, "lock", 1, Pid(10)), Ok(()));
+    }
+
+    /// A lookup in a shared directory finds an inode that has so many names.
+    fn find(nodes: &NodeTable, name: &'static str, names: u32, thread: Pid) -> Result<(), Errno> {
+        nodes.check_names(gfid(1), &place(name), names, thread)?;
+        nodes.looked_up(gfid(1), 0, Some(place(name)), Instant::now());
+        Ok(())
     }
 
     #[test]

@@ -171,8 +171,11 @@ impl Bridge {
         let change = change_by(header.node, &operation, |node| nodes.gfid(NodeId(node)));
         let changing = change.as_ref().map(|change| directories.change(change.inodes, Instant::now()));
         let (node, place) = (NodeId(header.node), Inside::of(&operation));
-        if !matches!(operation, Operation::Lookup { .. }) {
-            nodes.ends_path(Pid(header.pid.cast_signed()));
+        let thread = Pid(header.pid.cast_signed());
+        match operation {
+            Operation::Lookup { .. } => {}
+            Operation::Getattr { .. } | Operation::Getxattr { .. } => nodes.asks_attributes(thread),
+            _ => nodes.ends_path(thread),
         }
         let held = match operation {
             // Of the directory that is removed or replaced only the name is known.

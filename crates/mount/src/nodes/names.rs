@@ -28,6 +28,8 @@ const FOUND_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Names {
     leads: HashMap<(NodeId, u64), Told>,
+    /// What each thread has found last, if it has asked for nothing else since: perhaps the old name of a rename(2).
+    found: HashMap<Pid, (Gfid, (NodeId, u64), Instant)>,
     hasher: RandomState,
 }
 
@@ -36,6 +38,8 @@ struct Told {
     node: NodeId,
     /// Until when the kernel believes it.
     until: Instant,
+    /// Until when a thread may have found it without asking.
+    unasked_until: Option<Instant>,
 }
 
 /// A thread that was told to look its names up again, which the kernel does once. For rename(2) it looks up the old name before the new one.
@@ -72,6 +76,18 @@ impl Names {
         self.leads.get(&self.key(place.parent, &place.name))
     }
 
+    /// Notes what the thread finds. Whether the last thing that it found was the same inode under another name.
+    fn finds_again(&mut self, thread: Pid, gfid: Gfid, place: &Place, now: Instant) -> bool {
+        if self.found.len() >= REPEATING_MAX {
+            // The older half: mostly threads that have ended.
+            let mut times: Vec<Instant> = self.found.values().map(|(_, _, at)| *at).collect();
+            let middle = *times.select_nth_unstable(REPEATING_MAX / 2).1;
+            self.found.retain(|_, (_, _, at)| *at > middle);
+        }
+        let key = self.key(place.parent, &place.name);
+        self.found.insert(thread, (gfid, key, now)).is_some_and(|last| last.0 == gfid && last.1 != key)
+    }
+
     pub(super) fn shrink_to(&mut self, len: usize) {
         self.leads.shrink_to(len);
     }
@@ -81,7 +97,9 @@ impl Table {
     /// The kernel is about to hear that the name leads to this node, and believes it until then.
     pub(super) fn tell_name(&mut self, id: NodeId, place: Place, until: Instant) {
         let key = self.names.key(place.parent, &place.name);
-        if let Some(before) = self.names.leads.insert(key, Told { node: id, until })
+        let earlier = || self.names.leads.get(&key).filter(|told| told.node == id)?.unasked_until;
+        let unasked_until = (Instant::now() < until).then_some(until).or_else(earlier);
+        if let Some(before) = self.names.leads.insert(key, Told { node: id, until, unasked_until })
             && before.node != id
             && let Some(node) = self.nodes.get_mut(&before.node)
         {
@@ -98,7 +116,7 @@ impl Table {
 
     /// The kernel does not believe any more that the name leads anywhere. Until when it did.
     pub(super) fn forget_name(&mut self, parent: NodeId, name: &Bytes) -> Option<(NodeId, Instant)> {
-        let Told { node: id, until } = self.names.leads.remove(&self.names.key(parent, name))?;
+        let Told { node: id, until, .. } = self.names.leads.remove(&self.names.key(parent, name))?;
         if let Some(node) = self.nodes.get_mut(&id) {
             node.places.retain(|known| known.parent != parent || known.name != *name);
         }
@@ -128,6 +146,7 @@ impl Table {
         thread: Pid,
         now: Instant,
     ) -> Result<(), Errno> {
+        let finds_again = self.names.finds_again(thread, gfid, place, now);
         if let Some(repeating) = self.repeating.get_mut(&thread) {
             let (is_over, has_moved) = repeating.meet(gfid, place);
             if is_over {
@@ -138,11 +157,19 @@ impl Table {
         }
         let Some(id) = self.find(gfid) else { return Ok(()) };
         let others = self.other_names(id, place, now);
-        if others.len() < names.max(1) as usize {
+        // The kernel tries link(2) and mkdir(2) only once, so nobody gets ESTALE who cannot have found another name.
+        let is_unasked = |place| {
+            self.names.get(place).and_then(|told| told.unasked_until).is_some_and(|until| now < until + RENAMED_WITHIN)
+        };
+        let may_rename = finds_again || thread == Pid(0) || others.iter().any(is_unasked);
+        if !may_rename || others.len().max(finds_again.into()) < names.max(1) as usize {
             return Ok(());
         }
-        for Place { parent, name } in others {
-            self.forget_name(parent, &name);
+        for other in others {
+            // A name that the kernel believes has yet to be recalled.
+            if !self.believes(&other, now) {
+                self.forget_name(other.parent, &other.name);
+            }
         }
         if self.repeating.len() >= REPEATING_MAX {
             self.repeating.clear();
@@ -153,6 +180,22 @@ impl Table {
             self.repeating.insert(thread, Repeating { place, found, is_old: false });
         }
         Err(Errno::ESTALE)
+    }
+
+    /// See [`super::NodeTable::ends_path`].
+    pub(super) fn ends_path(&mut self, thread: Pid, may_walk: bool) {
+        if self.repeating.get(&thread).is_some_and(|repeating| repeating.is_old || !may_walk) {
+            self.repeating.remove(&thread);
+        }
+        self.names.found.remove(&thread);
+    }
+
+    /// See [`super::NodeTable::invalidated`].
+    pub(super) fn invalidated(&mut self, parent: NodeId, name: &[u8]) {
+        let key = self.names.key(parent, name);
+        if let Some(told) = self.names.leads.get_mut(&key) {
+            told.unasked_until = None;
+        }
     }
 
     /// The names of a node, other than this one, that a rename(2) under way may have found.
