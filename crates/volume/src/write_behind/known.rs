@@ -109,19 +109,24 @@ impl Known {
     }
 
     /// Whether it is known that nothing has the name.
-    pub(super) fn is_missing(&self, parent: Gfid, name: &Bytes) -> bool {
+    fn is_missing(&self, parent: Gfid, name: &Bytes) -> bool {
         let alone_since = self.alone_since(parent);
         alone_since.is_some_and(|since| self.names.leads(parent, name, since) == Some(Leads::Nowhere))
     }
 
-    /// The attributes of a file that this client has made. How large a directory is, only the bricks know.
-    pub(super) fn file(&self, gfid: Gfid) -> Option<Iatt> {
-        self.made.file(gfid)
+    /// The same for the caches above. They rely on recalls, which bricks send only for what this client has lately asked for or changed.
+    pub(super) fn is_promised_missing(&self, parent: Gfid, name: &Bytes, now: Instant) -> bool {
+        self.names.is_promised(parent, now) && self.is_missing(parent, name)
     }
 
-    pub(super) fn file_at(&self, parent: Gfid, name: &Bytes) -> Option<Iatt> {
+    /// The attributes of a file that this client has made, for the caches above. How large a directory is, only the bricks know.
+    pub(super) fn file(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
+        self.made.promised_file(gfid, now)
+    }
+
+    pub(super) fn file_at(&self, parent: Gfid, name: &Bytes, now: Instant) -> Option<Iatt> {
         match self.names.leads(parent, name, self.alone_since(parent)?)? {
-            Leads::To(gfid) => self.file(gfid),
+            Leads::To(gfid) => self.file(gfid, now),
             Leads::Nowhere | Leads::ToDirectory(_) => None,
         }
     }
@@ -227,7 +232,7 @@ impl Known {
         self.touch(parent, time);
         let leads = if asked.is_directory { Leads::ToDirectory(gfid) } else { Leads::To(gfid) };
         self.names.learn(parent, name, leads, now);
-        self.made.insert(stat);
+        self.made.insert(stat, now);
         Some(stat)
     }
 
@@ -292,6 +297,7 @@ impl Known {
                 None => self.made.remove(gfid),
             }
         }
+        self.made.renew(gfid, now);
         self.touch(old.0, time);
         self.touch(new.0, time);
         self.names.learn(old.0, &old.1, Leads::Nowhere, now);
@@ -345,6 +351,7 @@ impl Known {
                 }
             }
         }
+        self.made.renew(gfid, now);
         // Its caller has no use for attributes.
         let reply = WriteReply { written, pre: Iatt::default(), post: Iatt::default(), xdata: None };
         Some(Answer::changed(reply, gfid, Use::Writes))
@@ -353,7 +360,7 @@ impl Known {
     /// Whether the bricks let the caller write to the file, which this client has made.
     pub(super) fn may_write(&self, ctx: &Context, gfid: Gfid, now: Instant) -> bool {
         let is_allowed = |stat: Iatt| ctx.uid == stat.uid || self.rights.is_root(ctx, now);
-        self.rights.may_change_old(now) && self.file(gfid).is_some_and(is_allowed)
+        self.rights.may_change_old(now) && self.made.file(gfid).is_some_and(is_allowed)
     }
 
     /// Whether the bricks let the caller take a name in the directory away from the inode.

@@ -6,6 +6,7 @@ use mortar_logic::changes::Watch;
 use mortar_logic::turns::Use;
 use mortar_types::fop::{Lookup, LookupReply, StatReply};
 use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, Sole};
+use tokio::time::Instant;
 
 use super::Core;
 use super::uses::{Thing, Wait};
@@ -24,17 +25,17 @@ impl Core {
             return None;
         }
         let outcome = {
-            let known = &self.state.lock().known;
+            let (now, known) = (Instant::now(), &self.state.lock().known);
             match request {
                 Request::Lookup(Lookup { parent, name, .. }) => {
-                    if known.is_missing(*parent, name) {
+                    if known.is_promised_missing(*parent, name, now) {
                         Err(Errno::ENOENT.into())
                     } else {
-                        let (stat, postparent) = (known.file_at(*parent, name)?, Iatt::default());
+                        let (stat, postparent) = (known.file_at(*parent, name, now)?, Iatt::default());
                         Ok(LookupReply { stat, postparent, xdata: None }.into())
                     }
                 }
-                request => Ok(StatReply { stat: known.file(request.gfid()?)?, xdata: None }.into()),
+                request => Ok(StatReply { stat: known.file(request.gfid()?, now)?, xdata: None }.into()),
             }
         };
         (self.child.sole() != Sole::Nowhere).then_some(outcome)

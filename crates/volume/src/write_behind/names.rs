@@ -37,6 +37,8 @@ struct Directory {
     /// When this client made it. From then on it has no names but those above and any with these hashes.
     whole_since: Option<Instant>,
     forgotten: HashSet<u64>,
+    /// When something was last learned of it, for which a request went to the bricks.
+    learned: Option<Instant>,
 }
 
 impl Names {
@@ -61,7 +63,14 @@ impl Names {
         if self.directories.len() >= DIRECTORIES_MAX {
             *self = Self::default();
         }
-        self.directories.entry(directory).or_default().whole_since = Some(now);
+        let directory = self.directories.entry(directory).or_default();
+        (directory.whole_since, directory.learned) = (Some(now), Some(now));
+    }
+
+    /// Whether the bricks remember that this client knows names of the directory.
+    pub(super) fn is_promised(&self, directory: Gfid, now: Instant) -> bool {
+        let learned = self.directories.get(&directory).and_then(|directory| directory.learned);
+        learned.is_some_and(|learned| now.saturating_duration_since(learned) < PROMISED_FOR)
     }
 
     /// Whether it is known that a directory, made here, has no names.
@@ -77,7 +86,8 @@ impl Names {
         if self.len >= NAMES_MAX {
             self.make_room();
         }
-        let names = &mut self.directories.entry(parent).or_default().names;
+        let Directory { names, learned, .. } = self.directories.entry(parent).or_default();
+        *learned = Some(now);
         if let Some(known) = names.get_mut(name) {
             *known = (leads, now);
             return;

@@ -175,6 +175,24 @@ async fn a_sole_client_is_answered_while_the_brick_is_held_up() {
     assert_eq!(layer.fop(&ctx, nameless).await.unwrap().stat.size, 5);
 }
 
+/// The kernel believes an answer until a brick recalls it, and bricks forget who knows an inode.
+#[tokio::test]
+async fn the_bricks_are_asked_again_when_their_promises_have_ended() {
+    let setting = Setting::new();
+    setting.warm_up().await;
+    setting.create("a").await.unwrap();
+    setting.behind.all_done().await;
+    let lookups = async || {
+        setting.slow.connection.take_kinds();
+        assert!(setting.lookup("b").await.is_err() && setting.lookup("a").await.is_ok());
+        setting.slow.connection.take_kinds().into_iter().filter(|kind| *kind == FopKind::Lookup).count()
+    };
+    assert_eq!(lookups().await, 0);
+    tokio::time::pause();
+    tokio::time::advance(mortar_types::PROMISED_FOR).await;
+    assert_eq!(lookups().await, 2);
+}
+
 #[tokio::test]
 async fn what_a_file_has_on_its_way_fits_into_the_window() {
     static WINDOW: [u8; WINDOW_BYTES] = [1; WINDOW_BYTES];

@@ -91,7 +91,7 @@ impl Known {
                     if stat.is_dir() {
                         self.names.begin(stat.gfid, now);
                     }
-                    self.made.insert(*stat);
+                    self.made.insert(*stat, now);
                 }
                 self.rights.allow(parent, directory, caller, now, Some((asked, *stat)));
             }

@@ -2,25 +2,27 @@
 
 use std::collections::HashMap;
 
-use mortar_types::{Gfid, Iatt};
+use mortar_types::{Gfid, Iatt, PROMISED_FOR};
+use tokio::time::Instant;
 
 /// Files remembered, and directories. With more, all of the kind are forgotten and asked for again.
 const KNOWN_MAX: usize = 65_536;
 
 #[derive(Default)]
 pub(super) struct Made {
-    files: HashMap<Gfid, Iatt>,
+    /// With the time of the last change that was sent or answered.
+    files: HashMap<Gfid, (Iatt, Instant)>,
     /// Apart: many new files must not make a client forget whose directory they are in.
-    directories: HashMap<Gfid, Iatt>,
+    directories: HashMap<Gfid, (Iatt, Instant)>,
 }
 
 impl Made {
-    pub(super) fn insert(&mut self, stat: Iatt) {
+    pub(super) fn insert(&mut self, stat: Iatt, now: Instant) {
         let same = if stat.is_dir() { &mut self.directories } else { &mut self.files };
         if same.len() >= KNOWN_MAX {
             same.clear();
         }
-        same.insert(stat.gfid, stat);
+        same.insert(stat.gfid, (stat, now));
     }
 
     pub(super) fn contains(&self, gfid: Gfid) -> bool {
@@ -28,15 +30,28 @@ impl Made {
     }
 
     pub(super) fn file(&self, gfid: Gfid) -> Option<Iatt> {
-        self.files.get(&gfid).copied()
+        self.files.get(&gfid).map(|(stat, _)| *stat)
+    }
+
+    /// The same, while the bricks remember that this client knows the file.
+    pub(super) fn promised_file(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
+        let (stat, changed) = self.files.get(&gfid)?;
+        (now.saturating_duration_since(*changed) < PROMISED_FOR).then_some(*stat)
+    }
+
+    /// A change of the file is about to be sent.
+    pub(super) fn renew(&mut self, gfid: Gfid, now: Instant) {
+        if let Some((_, changed)) = self.files.get_mut(&gfid) {
+            *changed = now;
+        }
     }
 
     pub(super) fn get(&self, gfid: Gfid) -> Option<&Iatt> {
-        self.files.get(&gfid).or_else(|| self.directories.get(&gfid))
+        self.files.get(&gfid).or_else(|| self.directories.get(&gfid)).map(|(stat, _)| stat)
     }
 
     pub(super) fn get_mut(&mut self, gfid: Gfid) -> Option<&mut Iatt> {
-        self.files.get_mut(&gfid).or_else(|| self.directories.get_mut(&gfid))
+        self.files.get_mut(&gfid).or_else(|| self.directories.get_mut(&gfid)).map(|(stat, _)| stat)
     }
 
     pub(super) fn remove(&mut self, gfid: Gfid) {
@@ -58,8 +73,8 @@ mod tests {
     fn new_files_do_not_displace_their_directory() {
         let stat = |number: usize, mode| Iatt { gfid: Gfid((number as u128).to_be_bytes()), mode, ..Iatt::default() };
         let (mut made, directory) = (Made::default(), stat(0, 0o040_755));
-        made.insert(directory);
-        (1..=KNOWN_MAX + 1).for_each(|number| made.insert(stat(number, 0o100_644)));
+        made.insert(directory, Instant::now());
+        (1..=KNOWN_MAX + 1).for_each(|number| made.insert(stat(number, 0o100_644), Instant::now()));
         assert!(made.contains(directory.gfid) && made.contains(stat(KNOWN_MAX + 1, 0).gfid));
         assert!(!made.contains(stat(1, 0).gfid) && made.files.len() == 1);
         made.remove(directory.gfid);
