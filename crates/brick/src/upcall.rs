@@ -13,6 +13,9 @@
 //! looked up *after* the inode was changed. Where the reply alone tells which inode it is about, changes during the call are
 //! watched for, and what changed is read once more or not told.
 //!
+//! A mount that has answered a recall keeps nothing that the next write, or the next name in a directory, could make wrong. It hears of these again
+//! only when it has asked again ([`memory::Interest`]).
+//!
 //! The memory is bounded: when the inode that was longest unused is forgotten, its viewers are told first.
 
 mod claims;
@@ -46,7 +49,7 @@ use claims::Claims;
 use effects::{Effect, Effects};
 use fences::{Fences, Touch};
 use lockers::Lockers;
-use memory::Memory;
+use memory::{Interest, Memory};
 use recalls::Recalls;
 pub use sole::RulesChange;
 use sole::{Activity, Sole, counts};
@@ -114,6 +117,7 @@ struct Client {
     sink: Arc<dyn UpcallSink>,
     /// How long its caches believe a reply, for a client that is promised recalls.
     promised: Option<Duration>,
+    drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
     activity: Option<Arc<Activity>>,
     touch: Arc<Touch>,
@@ -124,6 +128,8 @@ struct Client {
 pub struct Newcomer {
     /// For how long its caches believe a reply, when it wants to be promised recalls.
     pub believes: Option<Duration>,
+    /// See [`keys::DROPS_MISSING`].
+    pub drops_missing: bool,
     /// It heals or moves files.
     pub is_background: bool,
     /// By what it is known on each of its connections, if it understands [`Recalled::FENCED`].
@@ -185,7 +191,8 @@ impl CacheInvalidation {
         let mount = newcomer.mount.as_ref().filter(|_| promised.is_some() && activity.is_some());
         let name = mount.map_or_else(|| fences::unnamed(client), |mount| self.names.hash_one(mount));
         let (touch, since) = self.fences.connect(name, mount.is_some());
-        self.clients.write().insert(client, Client { sink, promised, activity, touch: Arc::new(touch) });
+        let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
+        self.clients.write().insert(client, Client { sink, promised, drops_missing, activity, touch });
         since
     }
 
@@ -262,7 +269,7 @@ impl CacheInvalidation {
             self.hold_victim(ctx.client, &request, victim).await;
         }
         let effects = Effects::of(&request, victim);
-        self.note(ctx.client, &effects.seen, believes).await;
+        self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
         if effects.changes.is_empty() {
             return self.look(ctx, request, believes, is_at_work).await;
         }
@@ -271,7 +278,7 @@ impl CacheInvalidation {
         if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {
             self.fences.note(&client.touch, &effects.changes);
         }
-        self.note(ctx.client, &effects.seen, believes).await;
+        self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
         effects.notes().for_each(|change| self.changes.note(change));
         self.tell(ctx.client, &effects.changes).await;
         Ok(reply)
@@ -297,7 +304,7 @@ impl CacheInvalidation {
             let watch = self.changes.watch();
             let mut reply = self.inner.call(ctx, request.clone()).await?;
             let seen = Effects::default().completed(&reply).seen;
-            self.note(ctx.client, &seen, believes).await;
+            self.note(ctx.client, &seen, Interest::Caches, believes).await;
             let is_old = is_at_work && self.make_way_at(ctx.client, &seen).await;
             if !is_old && !withhold_changed(&mut reply, directory, &request, &watch) {
                 return Ok(reply);
@@ -306,11 +313,11 @@ impl CacheInvalidation {
         self.inner.call(ctx, request).await
     }
 
-    async fn note(&self, client: ClientId, seen: &[Gfid], believes: Option<Duration>) {
+    async fn note(&self, client: ClientId, seen: &[Gfid], interest: Interest, believes: Option<Duration>) {
         let Some(believes) = believes else { return };
         let now = self.started.elapsed();
         for gfid in seen {
-            let forgotten = self.memory.lock().note(*gfid, client, now, now + believes);
+            let forgotten = self.memory.lock().note(*gfid, client, interest, now, now + believes);
             if let Some((gfid, clients)) = forgotten {
                 self.tell_clients(&clients, &[Effect::new(gfid, flags::FORGET)]).await;
             }

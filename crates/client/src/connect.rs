@@ -207,6 +207,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
     }
     if let Some(believes) = options.believes {
         dict.set(keys::PROMISES, Value::Uint(u64::try_from(believes.as_millis()).unwrap_or(u64::MAX)));
+        dict.set(keys::DROPS_MISSING, Value::Int(1));
         dict.set(keys::FENCES, Value::Int(1));
     }
     if let Some(id) = volume_id {

@@ -186,15 +186,16 @@ impl Order {
         if recalled.flags & (up::SIZE | up::TIMES | Recalled::FORGET) != 0 && nodes.drops_pages(node) {
             steps.push(Step { inode: recalled.gfid, node, name: None });
         }
+        // Before the missing names are looked at: a lookup either has its name among them, or finds the directory shared.
+        let becomes_shared = recalled.name.is_some() && nodes.share(node, now);
         if let Some(name) = &recalled.name {
-            nodes.share(node, now);
             let place = Place { parent: node, name: name.clone() };
             if nodes.believes(&place, now) || missing.contains(&place) {
                 steps.push(Step { inode: recalled.gfid, node, name: Some(place.name) });
             }
         }
-        if recalled.is_forgotten() {
-            let missing = missing.take_in(node).into_iter();
+        if becomes_shared || recalled.is_forgotten() {
+            let missing = missing.names_in(node).into_iter();
             steps.extend(missing.map(|name| Step { inode: recalled.gfid, node, name: Some(name) }));
         }
         // The kernel does not know the node: it has dropped it, or is about to take it from an answer that it has just

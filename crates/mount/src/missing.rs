@@ -1,7 +1,7 @@
 //! Names that the kernel was told are not there.
 //!
-//! A recall of one change names what appeared. When a brick forgets a directory, or may have forgotten all its promises, everything that the
-//! kernel believes of it has to go, and it has no list of such names.
+//! A brick tells of the first name that appears in a directory, and not of the next ones. Then all such names of the directory have to go, as when a
+//! brick forgets the directory or all its promises, and the kernel has no list of them.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -64,12 +64,15 @@ impl Missing {
         std::mem::take(&mut *self.told.lock()).names.into_keys().map(|place| (place.parent, place.name))
     }
 
-    /// Those in one directory.
-    pub fn take_in(&self, parent: NodeId) -> Vec<Bytes> {
-        let mut told = self.told.lock();
-        told.order.retain(|(_, place)| place.parent != parent);
-        let taken = told.names.extract_if(|place, _| place.parent == parent);
-        taken.map(|(place, _)| place.name).collect()
+    /// The names in one directory. They stay here, so that a recall of one of them waits while the kernel is forgetting them.
+    pub fn names_in(&self, parent: NodeId) -> Vec<Bytes> {
+        let told = self.told.lock();
+        told.names.keys().filter(|place| place.parent == parent).map(|place| place.name.clone()).collect()
+    }
+
+    /// The kernel has made the name itself.
+    pub fn made(&self, place: &Place) {
+        self.told.lock().names.remove(place);
     }
 }
 
@@ -88,7 +91,8 @@ mod tests {
         assert_eq!(missing.take().collect::<Vec<_>>(), [(NodeId::ROOT, name(1))]);
         assert_eq!(missing.take().count(), 0);
         assert!(missing.tell(NodeId(7), &name(2), now, long) && missing.tell(NodeId::ROOT, &name(3), now, long));
-        assert_eq!(missing.take_in(NodeId(7)), [name(2)]);
+        assert_eq!(missing.names_in(NodeId(7)), [name(2)]);
+        missing.made(&Place { parent: NodeId(7), name: name(2) });
         assert_eq!(missing.take().collect::<Vec<_>>(), [(NodeId::ROOT, name(3))]);
     }
 }

@@ -231,11 +231,10 @@ impl NodeTable {
         self.table.lock().invalidated(parent, name);
     }
 
-    /// Another client has changed names in the directory.
-    pub fn share(&self, id: NodeId, now: Instant) {
-        if let Some(node) = self.table.lock().node(id) {
-            node.shared = Some(now);
-        }
+    /// Another client has changed names in the directory. Whether it was not shared until now.
+    pub fn share(&self, id: NodeId, now: Instant) -> bool {
+        let before = self.table.lock().node(id).and_then(|node| node.shared.replace(now));
+        before.is_none_or(|shared| now.saturating_duration_since(shared) >= SHARED_FOR)
     }
 
     /// Whether other clients change names in the directory.

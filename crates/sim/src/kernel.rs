@@ -76,7 +76,8 @@ impl Kernel {
         let what = self.volume.call(ctx, request.into()).await;
         let stat = match &what {
             Ok(Reply::LookupReply(reply)) => reply.stat,
-            Err(failure) if failure.errno == Errno::ENOENT => Iatt::default(),
+            // A missing name goes with any recall of its directory.
+            Err(failure) if failure.errno == Errno::ENOENT => Iatt { gfid: key.0, ..Iatt::default() },
             _ => return what,
         };
         let look = watch.look();
@@ -120,7 +121,7 @@ impl Caches {
         }
     }
 
-    /// The brick does not remember the directory any more, and will not tell what appears in it.
+    /// The brick will not tell what else appears in the directory.
     fn forget_missing(&self, directory: Gfid) {
         self.known.lock().names.retain(|(parent, _), told| *parent != directory || told.what.is_ok());
     }
@@ -179,7 +180,7 @@ impl UpcallSink for Ear {
             }
             changes.iter().for_each(|change| caches.forget(change));
             what.iter()
-                .filter(|recalled| recalled.is_forgotten())
+                .filter(|recalled| recalled.is_forgotten() || recalled.name.is_some())
                 .for_each(|recalled| caches.forget_missing(recalled.gfid));
             drop(release);
         });

@@ -54,6 +54,11 @@ pub const PULSE: &str = "mortar.pulse";
 /// own bricks: 1, they recall what clients have cached before they answer another client's change
 /// ([`crate::Upcall::Recall`]).
 pub const PROMISES: &str = "mortar.promises";
+/// In SETVOLUME by our own mounts: 1, with the recall of a name they also drop all names that they believe to be missing in its directory. They need
+/// to hear of no further names there until they have asked again.
+pub const DROPS_MISSING: &str = "mortar.drops-missing";
+/// On LOOKUP: no cache will keep where the name leads, nor anything of its directory, so the brick need not recall that.
+pub const UNCACHED_NAME: &str = "mortar.uncached-name";
 /// On IPC with [`IPC_RECALLED`]: the id of a recall after which nothing stale is left in the client's caches.
 pub const RECALLED: &str = "mortar.recalled";
 /// On IPC: the client waits for no reply, and our own bricks send none.
@@ -224,6 +229,9 @@ const KNOWN: &[&str] = &[
     TRACE,
     PULSE,
     PROMISES,
+    UNCACHED_NAME,
+    LEAD,
+    ONCE,
     RECALLED,
     NO_REPLY,
     FENCES,

@@ -216,6 +216,7 @@ impl ClientSession {
             self.brick.stack.locks.set_name(self.id(), format!("{} ({})", bound.process_uuid, self.connection.peer()));
             let newcomer = Newcomer {
                 believes: params.get_u64(keys::PROMISES).map(Duration::from_millis),
+                drops_missing: params.contains(keys::DROPS_MISSING),
                 is_background: is_background(&bound),
                 mount: params.contains(keys::FENCES).then(|| connection_name::client(&bound.process_uuid).to_owned()),
             };

@@ -8,6 +8,7 @@ use mortar_types::fop::Stat;
 use mortar_types::{ClientId, Context, Gfid, Pid, Recalled, Request};
 use parking_lot::Mutex;
 
+use super::memory::Interest;
 use super::{CacheInvalidation, Client, flags};
 
 /// Inodes that are given for one question.
@@ -110,12 +111,14 @@ impl CacheInvalidation {
         let mut inodes = Vec::new();
         request.for_each_gfid(|gfid| inodes.push(*gfid));
         inodes.retain(|gfid| !gfid.is_null());
+        // The reply to a change has attributes, and another change may come before the client is noted for those.
+        let interest = if request.kind().is_change() { Interest::Caches } else { Interest::Uses };
         // Before it is looked who has them: of this request and somebody's claim, one sees the other. A lock is followed by changes.
-        self.note(client, &inodes, self.believes(client)).await;
+        self.note(client, &inodes, interest, self.believes(client)).await;
         self.make_way_at(client, &inodes).await;
         if self.claims.has_others(client) {
             let inodes = self.inodes_of_names(request).await;
-            self.note(client, &inodes, self.believes(client)).await;
+            self.note(client, &inodes, interest, self.believes(client)).await;
             self.make_way_at(client, &inodes).await;
         }
     }

@@ -7,6 +7,7 @@ use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Dict, Gfid, Iatt, Recalled, Reply, Request, Value, keys};
 
 use super::flags::{ACCUSED, FORGET, MODE, NLINK, OWN, PARENT_TIMES, PERM, RENAME, SIZE, TIMES, XATTR, XATTR_REMOVED};
+use super::memory::Interest;
 
 /// A change of one inode.
 pub(super) struct Effect {
@@ -25,10 +26,21 @@ impl Effect {
         Self { gfid, flags, stat: Iatt::default(), xattrs: None, name: None }
     }
 
-    /// Whether a client that has heard of it believes nothing of the inode any more. Of a directory it drops attributes and single names,
-    /// not the other names.
-    pub(super) const fn leaves_nothing(&self) -> bool {
-        self.flags & (SIZE | FORGET) != 0 || self.stat.is_regular()
+    /// The clients that have to hear of it. Who keeps nothing of an inode still knows its names, its good copies and who may open it.
+    pub(super) const fn concerns(&self) -> Interest {
+        if self.flags & !(SIZE | TIMES | PARENT_TIMES) == 0 { Interest::Caches } else { Interest::Uses }
+    }
+
+    /// What a client gives up when it hears of it. Of a directory it drops attributes, listing and the changed name; other names are recalled with
+    /// their inodes, and missing ones stay unless it `drops_missing`.
+    pub(super) const fn ends(&self, drops_missing: bool) -> Option<Interest> {
+        if self.flags & FORGET != 0 {
+            Some(Interest::Uses)
+        } else if self.flags & SIZE != 0 || self.stat.is_regular() || self.name.is_some() && drops_missing {
+            Some(Interest::Caches)
+        } else {
+            None
+        }
     }
 
     pub(super) fn recalled(&self) -> Recalled {
@@ -214,6 +226,11 @@ fn removed(name: &[u8], xdata: Option<&Dict>) -> Option<Dict> {
 fn inode_of(request: &Request) -> Option<Gfid> {
     use Request as R;
     Some(match request {
+        R::Lookup(r)
+            if !r.name.is_empty() && r.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::UNCACHED_NAME)) =>
+        {
+            return None;
+        }
         // A name is believed as long as its directory.
         R::Lookup(r) if !r.name.is_empty() => r.parent,
         R::Lookup(r) => r.gfid,

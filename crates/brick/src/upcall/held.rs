@@ -13,6 +13,7 @@ use mortar_types::fop::Ipc;
 use mortar_types::{ClientId, Context, Dict, Gfid, Pid, Request, Value, keys};
 
 use super::CacheInvalidation;
+use super::memory::Interest;
 use super::recalls::PATIENCE;
 
 /// A switch that starts anew takes less. Until then the space of such files is missing from the disk.
@@ -42,7 +43,7 @@ impl CacheInvalidation {
             let (mut memory, now) = (self.memory.lock(), self.started.elapsed());
             if memory.may_be_open(victim, now) {
                 BACK_WITHIN
-            } else if !memory.others(directory, by, now).is_empty() {
+            } else if !memory.others(directory, by, Interest::Uses, now).is_empty() {
                 TOLD_WITHIN
             } else {
                 return;

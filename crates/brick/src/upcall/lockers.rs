@@ -6,7 +6,7 @@ use std::time::Duration;
 use mortar_types::{ClientId, Gfid};
 use parking_lot::Mutex;
 
-use super::memory::Memory;
+use super::memory::{Interest, Memory};
 
 pub(super) struct Lockers {
     may_have: Mutex<Memory>,
@@ -58,16 +58,16 @@ impl Lockers {
         now: Duration,
         until: Duration,
     ) -> Option<(Gfid, Vec<ClientId>)> {
-        self.may_have.lock().note(gfid, client, now, until)
+        self.may_have.lock().note(gfid, client, Interest::Caches, now, until)
     }
 
     pub(super) fn others(&self, gfid: Gfid, but: ClientId, now: Duration) -> Vec<ClientId> {
-        self.may_have.lock().others(gfid, but, now)
+        self.may_have.lock().others(gfid, but, Interest::Caches, now)
     }
 
     /// The client has given back what it was allowed to keep until `before`, or sooner.
     pub(super) fn released(&self, gfid: Gfid, client: ClientId, before: Duration) {
-        self.may_have.lock().released(gfid, client, before);
+        self.may_have.lock().released(gfid, client, Interest::Caches, before);
     }
 
     pub(super) fn forget_client(&self, client: ClientId) {

@@ -14,8 +14,19 @@ const LOST: ClientId = ClientId(0);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Viewer {
     client: ClientId,
-    /// When it stops believing what it was told.
+    /// When it stops believing that the inode is there, under the names that it has found.
     until: Duration,
+    /// When it stops believing attributes, contents, listings and missing names. Never after `until`; zero when they were recalled.
+    caches_until: Duration,
+}
+
+/// What a client has of an inode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Interest {
+    /// It works with the inode, and may know its names.
+    Uses,
+    /// It may also keep what it was told of the inode.
+    Caches,
 }
 
 struct Viewers {
@@ -52,10 +63,12 @@ impl Memory {
         &mut self,
         gfid: Gfid,
         client: ClientId,
+        interest: Interest,
         now: Duration,
         until: Duration,
     ) -> Option<(Gfid, Vec<ClientId>)> {
-        let viewer = Viewer { client, until };
+        let caches_until = if interest == Interest::Caches { until } else { Duration::ZERO };
+        let viewer = Viewer { client, until, caches_until };
         if let Some(viewers) = self.inodes.get_mut(&gfid) {
             viewers.note(viewer);
             self.clients.insert(client);
@@ -68,11 +81,13 @@ impl Memory {
         forgotten
     }
 
-    /// The clients other than `but` that may still believe what they know of the inode.
-    pub(super) fn others(&mut self, gfid: Gfid, but: ClientId, now: Duration) -> Vec<ClientId> {
+    /// The clients other than `but` that have at least this interest in the inode.
+    pub(super) fn others(&mut self, gfid: Gfid, but: ClientId, interest: Interest, now: Duration) -> Vec<ClientId> {
         let Some(viewers) = self.inodes.get_mut(&gfid) else { return Vec::new() };
         viewers.clients.retain(|viewer| now < viewer.until);
-        viewers.clients.iter().map(|viewer| viewer.client).filter(|client| ![but, LOST].contains(client)).collect()
+        let interested =
+            viewers.clients.iter().filter(|viewer| interest == Interest::Uses || now < viewer.caches_until);
+        interested.map(|viewer| viewer.client).filter(|client| ![but, LOST].contains(client)).collect()
     }
 
     /// The clients other than `but` that may still believe what they know of the inode, and until when.
@@ -92,9 +107,16 @@ impl Memory {
         now < self.lost_until || self.clients.len() > usize::from(self.clients.contains(&but))
     }
 
-    /// The client believes nothing of the inode any more that it was told before `before`.
-    pub(super) fn released(&mut self, gfid: Gfid, client: ClientId, before: Duration) {
-        if let Some(viewers) = self.inodes.get_mut(&gfid) {
+    /// The client has given up this interest in the inode, unless it was noted for longer than until `before`.
+    pub(super) fn released(&mut self, gfid: Gfid, client: ClientId, interest: Interest, before: Duration) {
+        let Some(viewers) = self.inodes.get_mut(&gfid) else { return };
+        for viewer in &mut viewers.clients {
+            debug_assert!(viewer.caches_until <= viewer.until, "a client that caches an inode uses it");
+            if viewer.client == client && viewer.caches_until <= before {
+                viewer.caches_until = Duration::ZERO;
+            }
+        }
+        if interest == Interest::Uses {
             viewers.clients.retain(|viewer| viewer.client != client || viewer.until > before);
         }
     }
@@ -143,6 +165,7 @@ impl Viewers {
         self.used = true;
         if let Some(known) = self.clients.iter_mut().find(|known| known.client == viewer.client) {
             known.until = known.until.max(viewer.until);
+            known.caches_until = known.caches_until.max(viewer.caches_until);
             return;
         }
         if self.clients.len() >= CLIENTS_PER_INODE_MAX {
@@ -157,6 +180,7 @@ impl Viewers {
 
 #[cfg(test)]
 mod tests {
+    use super::Interest::Caches;
     use super::*;
 
     const START: Duration = Duration::ZERO;
@@ -172,37 +196,37 @@ mod tests {
     #[test]
     fn others_are_those_who_still_believe() {
         let mut memory = Memory::new(10);
-        memory.note(gfid(1), ClientId(1), START, seconds(60));
-        memory.note(gfid(1), ClientId(2), seconds(30), seconds(90));
-        assert_eq!(memory.others(gfid(1), ClientId(3), seconds(59)), [ClientId(1), ClientId(2)]);
-        assert_eq!(memory.others(gfid(1), ClientId(3), seconds(60)), [ClientId(2)]);
-        assert_eq!(memory.others(gfid(1), ClientId(2), seconds(60)), []);
+        memory.note(gfid(1), ClientId(1), Caches, START, seconds(60));
+        memory.note(gfid(1), ClientId(2), Caches, seconds(30), seconds(90));
+        assert_eq!(memory.others(gfid(1), ClientId(3), Caches, seconds(59)), [ClientId(1), ClientId(2)]);
+        assert_eq!(memory.others(gfid(1), ClientId(3), Caches, seconds(60)), [ClientId(2)]);
+        assert_eq!(memory.others(gfid(1), ClientId(2), Caches, seconds(60)), []);
     }
 
     #[test]
     fn the_longest_unused_inode_is_forgotten_and_its_viewers_named() {
         let mut memory = Memory::new(2);
-        memory.note(gfid(1), ClientId(1), START, seconds(9));
-        memory.note(gfid(2), ClientId(2), START, seconds(9));
-        memory.note(gfid(1), ClientId(1), START, seconds(9));
-        assert_eq!(memory.note(gfid(3), ClientId(3), START, seconds(9)), Some((gfid(2), vec![ClientId(2)])));
+        memory.note(gfid(1), ClientId(1), Caches, START, seconds(9));
+        memory.note(gfid(2), ClientId(2), Caches, START, seconds(9));
+        memory.note(gfid(1), ClientId(1), Caches, START, seconds(9));
+        assert_eq!(memory.note(gfid(3), ClientId(3), Caches, START, seconds(9)), Some((gfid(2), vec![ClientId(2)])));
         assert_eq!(memory.inodes.len(), memory.order.len());
     }
 
     #[test]
     fn what_was_told_after_a_recall_was_sent_survives_its_answer() {
         let mut memory = Memory::new(10);
-        memory.note(gfid(1), ClientId(1), START, seconds(10));
-        memory.released(gfid(1), ClientId(1), seconds(9));
-        assert_eq!(memory.others(gfid(1), ClientId(2), START), [ClientId(1)]);
-        memory.released(gfid(1), ClientId(1), seconds(10));
-        assert_eq!(memory.others(gfid(1), ClientId(2), START), []);
+        memory.note(gfid(1), ClientId(1), Caches, START, seconds(10));
+        memory.released(gfid(1), ClientId(1), Caches, seconds(9));
+        assert_eq!(memory.others(gfid(1), ClientId(2), Caches, START), [ClientId(1)]);
+        memory.released(gfid(1), ClientId(1), Caches, seconds(10));
+        assert_eq!(memory.others(gfid(1), ClientId(2), Caches, START), []);
     }
 
     #[test]
     fn a_client_that_is_alone_has_no_others() {
         let mut memory = Memory::new(10);
-        memory.note(gfid(1), ClientId(1), START, seconds(10));
+        memory.note(gfid(1), ClientId(1), Caches, START, seconds(10));
         assert!(!memory.has_others(ClientId(1), START) && memory.has_others(ClientId(2), START));
         memory.forget_client(ClientId(1));
         assert!(!memory.has_others(ClientId(2), START));
@@ -211,11 +235,11 @@ mod tests {
     #[test]
     fn what_a_client_knew_that_does_not_answer_may_be_open_for_as_long_as_it_believes_it() {
         let mut memory = Memory::new(10);
-        memory.note(gfid(1), ClientId(1), START, seconds(10));
-        memory.note(gfid(2), ClientId(2), START, seconds(10));
+        memory.note(gfid(1), ClientId(1), Caches, START, seconds(10));
+        memory.note(gfid(2), ClientId(2), Caches, START, seconds(10));
         memory.lose_client(ClientId(1), START);
         assert_eq!([gfid(1), gfid(2)].map(|gfid| memory.may_be_open(gfid, START)), [true, false]);
-        assert_eq!(memory.others(gfid(1), ClientId(2), START), [], "nobody is there to be told");
+        assert_eq!(memory.others(gfid(1), ClientId(2), Caches, START), [], "nobody is there to be told");
         assert!(memory.has_others(ClientId(2), START) && !memory.has_others(ClientId(2), seconds(10)));
         assert!(!memory.may_be_open(gfid(1), seconds(10)));
     }

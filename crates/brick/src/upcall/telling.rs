@@ -6,6 +6,7 @@ use std::time::Duration;
 use mortar_types::{ClientId, Gfid, Iatt, RecallGuard, Recalled, Upcall};
 
 use super::effects::Effect;
+use super::memory::Interest;
 use super::recalls::{PATIENCE, Recall};
 use super::{CacheInvalidation, Client, flags};
 
@@ -15,8 +16,8 @@ const SENDING_MAX: Duration = Duration::from_secs(10);
 /// A recall under way.
 struct Sent {
     recall: Recall,
-    /// Inodes of which the client believes nothing when it has answered, unless it was told later than `before`.
-    forgotten: Vec<Gfid>,
+    /// What the client has given up when it has answered, unless it was told later than `before`.
+    forgotten: Vec<(Gfid, Interest)>,
     before: Duration,
     /// It recalls nothing.
     is_greeting: bool,
@@ -51,7 +52,7 @@ impl CacheInvalidation {
         {
             let (mut memory, now) = (self.memory.lock(), self.started.elapsed());
             for change in changes {
-                for client in memory.others(change.gfid, by, now) {
+                for client in memory.others(change.gfid, by, change.concerns(), now) {
                     match told.iter_mut().find(|(known, _)| *known == client) {
                         Some((_, changes)) => changes.push(change),
                         None => told.push((client, vec![change])),
@@ -74,12 +75,15 @@ impl CacheInvalidation {
 
     /// The recall to wait for, if there is one.
     fn tell_one(&self, client: ClientId, changes: &[&Effect]) -> Option<Sent> {
-        let Client { sink, promised, .. } = self.clients.read().get(&client)?.clone();
+        let Client { sink, promised, drops_missing, .. } = self.clients.read().get(&client)?.clone();
         if promised.is_some() {
             let what = changes.iter().map(|change| change.recalled()).collect();
-            let forgotten = changes.iter().filter(|change| change.leaves_nothing()).map(|change| change.gfid).collect();
+            let forgotten =
+                changes.iter().filter_map(|change| Some((change.gfid, change.ends(drops_missing)?))).collect();
             let recall = self.recalls.begin(client);
-            let before = self.started.elapsed() + promised.unwrap_or_default();
+            // What is noted within the same tick of the clock may be told after the recall.
+            let before =
+                (self.started.elapsed() + promised.unwrap_or_default()).saturating_sub(Duration::from_nanos(1));
             sink.upcall(Upcall::Recall { id: recall.id, what, release: RecallGuard::default() });
             let is_for_changes = changes.iter().any(|change| change.flags & Recalled::SOLE != 0);
             return Some(Sent { recall, forgotten, before, is_greeting: changes.is_empty(), is_for_changes });
@@ -106,7 +110,9 @@ impl CacheInvalidation {
             match self.hear(&mut sent).await {
                 Heard::Answer => {
                     let mut memory = self.memory.lock();
-                    sent.forgotten.iter().for_each(|gfid| memory.released(*gfid, client, sent.before));
+                    for (gfid, interest) in &sent.forgotten {
+                        memory.released(*gfid, client, *interest, sent.before);
+                    }
                 }
                 Heard::Nothing => self.fence(client).await,
                 Heard::Life => self.promise_nothing(client),

@@ -9,8 +9,8 @@ use mortar_brick::locks::Locks;
 use mortar_brick::upcall::{CacheInvalidation, Newcomer, Options};
 use mortar_logic::locks::Config;
 use mortar_types::fop::{
-    AckReply, ChangeReply, EntryReply, Flock, Inodelk, Ipc, LockCmd, LockType, LookupReply, Mkdir, Setattr, Stat,
-    StatReply, StatfsReply, Unlink, Write, WriteReply, setattr_valid,
+    AckReply, ChangeReply, EntryReply, Flock, Inodelk, Ipc, LockCmd, LockType, Lookup, LookupReply, Mkdir, Setattr,
+    Stat, StatReply, StatfsReply, Unlink, Write, WriteReply, setattr_valid,
 };
 use mortar_types::{
     Belief, ClientId, Context, Dict, Errno, Fd, Fops, Gfid, Iatt, LkOwner, Outcome, Recalled, Reply, Request, Statvfs,
@@ -66,9 +66,13 @@ struct Mount {
 
 impl Mount {
     fn new(layer: &Arc<CacheInvalidation>, client: u64) -> Self {
+        Self::with(layer, client, true)
+    }
+
+    fn with(layer: &Arc<CacheInvalidation>, client: u64, drops_missing: bool) -> Self {
         let (sender, upcalls) = unbounded_channel();
         let believes = Some(Duration::from_secs(3600));
-        let newcomer = Newcomer { believes, is_background: false, mount: Some(client.to_string()) };
+        let newcomer = Newcomer { believes, drops_missing, is_background: false, mount: Some(client.to_string()) };
         layer.connect(ClientId(client), Arc::new(Sink(sender)), &newcomer);
         Self {
             layer: Arc::clone(layer) as Arc<dyn Fops>,
@@ -288,4 +292,39 @@ async fn a_silent_client_loses_the_locks_that_it_has_for_itself() {
     assert_eq!(locked, Ok(Ok(())));
     assert_eq!(silent.lock(LockType::Write).await, Err(Belief::FENCED));
     silent.fence().await;
+}
+
+#[tokio::test]
+async fn a_mount_hears_of_new_names_once_until_it_asks_again() {
+    let layer = CacheInvalidation::new(Arc::new(Holding::default()), Options::default());
+    let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
+    let make = async || {
+        let mkdir = Mkdir { parent: Gfid::ROOT, name: "a".into(), mode: 0o700, umask: 0, xdata: None };
+        maker.layer.fop(&maker.ctx, mkdir).await.unwrap();
+    };
+    let lookup = |xdata| Lookup { gfid: Gfid::NULL, parent: Gfid::ROOT, flags: 0, name: "b".into(), xdata };
+    for _ in 0..2 {
+        viewer.layer.fop(&viewer.ctx, lookup(None)).await.unwrap();
+        assert_eq!(tokio::join!(make(), viewer.answer()).1[0].gfid, Gfid::ROOT);
+        let uncached = Dict::new().with(keys::UNCACHED_NAME, Value::Int(1));
+        viewer.layer.fop(&viewer.ctx, lookup(Some(uncached))).await.unwrap();
+        make().await;
+        assert!(viewer.upcalls.try_recv().is_err(), "it keeps nothing of the directory");
+    }
+    tokio::join!(maker.write(FILE, Belief::default()), viewer.answer()).0.unwrap();
+    let unlink = Unlink { parent: Gfid::ROOT, name: "b".into(), flags: 0, xdata: None };
+    let told = async { [viewer.answer().await[0].gfid, viewer.answer().await[0].gfid] };
+    assert_eq!(tokio::join!(maker.layer.call(&maker.ctx, unlink.into()), told).1, [FILE; 2], "it knows the name");
+}
+
+#[tokio::test]
+async fn a_mount_that_keeps_missing_names_hears_of_every_new_one() {
+    let layer = CacheInvalidation::new(Arc::new(Roomy), Options::default());
+    let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::with(&layer, 2, false));
+    viewer.work().await;
+    for name in ["a", "b"] {
+        let mkdir = Mkdir { parent: Gfid::ROOT, name: name.into(), mode: 0o700, umask: 0, xdata: None };
+        let told = tokio::time::timeout(Duration::from_secs(5), viewer.answer());
+        assert_eq!(tokio::join!(maker.layer.fop(&maker.ctx, mkdir), told).1.unwrap()[0].name, Some(name.into()));
+    }
 }

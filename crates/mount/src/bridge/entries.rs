@@ -39,12 +39,6 @@ pub(super) fn believed(entry: Entry, xdata: Option<&Dict>) -> Entry {
     }
 }
 
-/// The attributes of a directory after a change, which are not known if nobody will recall them. `xdata`: the reply's.
-pub(super) fn learn(directories: &Directories, directory: Gfid, stat: &Iatt, xdata: Option<&Dict>) {
-    let unknown = Iatt::default();
-    directories.learn(directory, if is_led(xdata) { &unknown } else { stat });
-}
-
 pub(super) async fn readlink(call: Call<'_>, gfid: Gfid) -> Result<Response> {
     let reply = call.ask(Readlink { gfid, size: TARGET_BYTES_MAX, xdata: None }).await?;
     Ok(Response::answer(Answer::Data(reply.target)))
@@ -59,6 +53,14 @@ pub(super) struct Names<'a> {
 }
 
 impl Names<'_> {
+    /// Takes the attributes of a directory after a change, unless some brick may not recall them: bricks that had no part in the change have
+    /// told this mount once that the directory is shared. `xdata`: the reply's.
+    pub(super) fn learn(self, directory: Gfid, stat: &Iatt, xdata: Option<&Dict>) {
+        let (nodes, unknown) = (&self.parent.known.nodes, Iatt::default());
+        let is_shared = nodes.find(directory).is_some_and(|node| nodes.is_shared(node, Instant::now()));
+        self.directories.learn(directory, if is_led(xdata) || is_shared { &unknown } else { stat });
+    }
+
     pub(super) async fn symlink(self, name: Bytes, target: Bytes) -> Result<Response> {
         let (name, parent, xdata) = (checked(name)?, self.parent.gfid, self.parent.known.fresh_gfid());
         let reply = self.call.ask(Symlink { parent, name: name.clone(), umask: 0, target, xdata }).await?;
@@ -95,7 +97,7 @@ impl Names<'_> {
 
     /// A name was made. `parent`: the directory's attributes after it.
     fn made(self, name: &Bytes, stat: &Iatt, parent: &Iatt, xdata: Option<&Dict>) -> Result<Response> {
-        learn(self.directories, self.parent.gfid, parent, xdata);
+        self.learn(self.parent.gfid, parent, xdata);
         Ok(Response::entry(&believed(self.parent.known.entry(self.parent.node, name, stat)?, xdata)))
     }
 
@@ -103,7 +105,7 @@ impl Names<'_> {
         let (name, parent) = (checked(name)?, self.parent.gfid);
         let reply = self.call.ask(Unlink { parent, name: name.clone(), flags: 0, xdata: None }).await?;
         self.parent.known.nodes.removed(self.parent.node, &name);
-        learn(self.directories, parent, &reply.post, reply.xdata.as_ref());
+        self.learn(parent, &reply.post, reply.xdata.as_ref());
         Ok(Response::empty())
     }
 
@@ -112,7 +114,7 @@ impl Names<'_> {
         let removed = self.call.ask(Rmdir { parent, flags: 0, name, xdata: None }).await;
         self.directories.forget_resting();
         let reply = removed?;
-        learn(self.directories, parent, &reply.post, reply.xdata.as_ref());
+        self.learn(parent, &reply.post, reply.xdata.as_ref());
         Ok(Response::empty())
     }
 
@@ -136,8 +138,8 @@ impl Names<'_> {
             self.directories.forget_resting();
         }
         let reply = renamed?;
-        learn(self.directories, old_parent, &reply.postoldparent, reply.xdata.as_ref());
-        learn(self.directories, new_parent, &reply.postnewparent, reply.xdata.as_ref());
+        self.learn(old_parent, &reply.postoldparent, reply.xdata.as_ref());
+        self.learn(new_parent, &reply.postnewparent, reply.xdata.as_ref());
         Ok(())
     }
 

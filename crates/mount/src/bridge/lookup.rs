@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use mortar_types::fop::Lookup;
-use mortar_types::{Errno, Gfid, Iatt, Pid};
+use mortar_types::{Errno, Gfid, Iatt, Pid, Value, keys};
 
 use super::entries::checked;
 use super::inodes::Inode;
@@ -38,7 +38,12 @@ pub(super) async fn lookup(
             Err(errno) => Response::failed(errno),
         });
     }
-    let request = Lookup { gfid: Gfid::NULL, parent: gfid, flags: 0, name: name.clone(), xdata: known.fresh_gfid() };
+    let is_shared = || known.nodes.is_shared(node, Instant::now());
+    let (was_shared, mut xdata) = (is_shared(), known.fresh_gfid());
+    if was_shared {
+        xdata.get_or_insert_default().set(keys::UNCACHED_NAME, Value::Int(1));
+    }
+    let request = Lookup { gfid: Gfid::NULL, parent: gfid, flags: 0, name: name.clone(), xdata };
     let (watch, asked) = (memory.changes.watch(), Instant::now());
     match call.ask(request).await {
         Ok(reply) => {
@@ -59,10 +64,10 @@ pub(super) async fn lookup(
         Err(Errno::ENOENT) => {
             known.nodes.ends_path(thread);
             let timeout = known.trust.now().missing;
-            let may_stay = !timeout.is_zero() && !known.nodes.is_shared(node, Instant::now());
-            // In this order: a recall of everything either finds the name there, or shows in the watch.
+            let may_stay = !timeout.is_zero() && !was_shared;
+            // In this order: a recall either finds the name there, or has shared the directory, or shows in the watch.
             let is_believed = may_stay && memory.missing.tell(node, &name, Instant::now(), timeout);
-            if !is_believed || watch.look().is_stale(gfid, &name, &Iatt::default()) {
+            if !is_believed || is_shared() || watch.look().is_stale(gfid, &name, &Iatt::default()) {
                 return Err(Errno::ENOENT);
             }
             let nothing = Entry { entry_valid: timeout.into(), ..Entry::default() };

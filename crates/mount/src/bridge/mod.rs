@@ -54,7 +54,7 @@ use self::locking::Locks;
 use self::memory::Memory;
 use self::pages::Pages;
 use self::settling::Settling;
-use self::touched::change_by;
+use self::touched::{change_by, made_by};
 use self::volume::Volume;
 use self::walk::Walker;
 use crate::counters::{Counters, label};
@@ -184,8 +184,12 @@ impl Bridge {
             _ => None,
         };
         let _held = held.map(|gfid| directories.hold(gfid));
+        let made = made_by(node, &operation);
         let outcome = self.perform(&header, operation, interrupted, trace).await;
         drop(changing);
+        if let (Some(made), Ok(_)) = (made, &outcome) {
+            self.memory.missing.made(&made);
+        }
         // Failed or not: part of it may be done.
         if let Some(change) = change {
             changes.note(change);

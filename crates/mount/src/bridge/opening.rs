@@ -8,7 +8,7 @@ use mortar_types::open_flags::{
 use mortar_types::{Errno, Fd, Gfid, keys};
 
 use super::config::{Config, DirectIo};
-use super::entries::{Names, believed, checked, learn};
+use super::entries::{Names, believed, checked};
 use super::inodes::Inode;
 use super::locking::Locks;
 use super::pages::Pages;
@@ -58,7 +58,7 @@ impl Opening<'_> {
 
 /// The pairs are the flags of open(2) and those of the kernel, and mode and umask.
 pub(super) async fn create(
-    Names { call, parent, directories }: Names<'_>,
+    names @ Names { call, parent, .. }: Names<'_>,
     config: &Config,
     name: Bytes,
     (flags, open_flags): (u32, u32),
@@ -81,7 +81,7 @@ pub(super) async fn create(
         let cleared = set_id::clear(call, file.0, Some(file.1), &reply.stat).await;
         reply.stat = or_close(call, file, cleared).await?.unwrap_or(reply.stat);
     }
-    learn(directories, parent.gfid, &reply.postparent, reply.xdata.as_ref());
+    names.learn(parent.gfid, &reply.postparent, reply.xdata.as_ref());
     let entry = believed(known.entry(parent.node, &name, &reply.stat)?, reply.xdata.as_ref());
     let node = NodeId(entry.node);
     let handle = known.open(node, reply.stat.gfid, reply.fd, flags);

@@ -5,6 +5,22 @@ use mortar_types::Gfid;
 use mortar_types::open_flags::O_TRUNC;
 
 use crate::kernel::request::Operation;
+use crate::nodes::{NodeId, Place};
+
+/// The name that an operation on `parent` makes.
+pub(super) fn made_by(parent: NodeId, operation: &Operation) -> Option<Place> {
+    match operation {
+        Operation::Create { name, .. }
+        | Operation::Mknod { name, .. }
+        | Operation::Mkdir { name, .. }
+        | Operation::Symlink { name, .. }
+        | Operation::Link { name, .. } => Some(Place { parent, name: name.clone() }),
+        Operation::Rename { new_parent, new_name, .. } => {
+            Some(Place { parent: NodeId(*new_parent), name: new_name.clone() })
+        }
+        _ => None,
+    }
+}
 
 /// What an operation on `node` changes in names and attributes, `None` for most. `gfid`: that of a node that the kernel knows.
 pub(super) fn change_by(node: u64, operation: &Operation, gfid: impl Fn(u64) -> Option<Gfid>) -> Option<Change> {

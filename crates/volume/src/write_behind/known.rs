@@ -446,7 +446,8 @@ impl Known {
     /// A brick recalls something that it has told.
     pub(super) fn recalled(&mut self, recalled: &Recalled) {
         self.epoch += 1;
-        if recalled.is_forgotten() {
+        // After one name, bricks tell of no others in the directory.
+        if recalled.is_forgotten() || recalled.name.is_some() {
             self.names.forget_directory(recalled.gfid);
         }
         let name = recalled.name.clone().map(|name| (recalled.gfid, name));

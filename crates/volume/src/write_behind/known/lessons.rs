@@ -62,6 +62,9 @@ impl Lesson {
                 new: (r.new_parent, r.new_name.clone()),
                 caller,
             },
+            Request::Lookup(r) if r.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::UNCACHED_NAME)) => {
+                return None;
+            }
             Request::Lookup(r) if !r.name.is_empty() => Self::Found { parent: r.parent, name: r.name.clone() },
             Request::Readdirp(r) => Self::Listed { directory: r.gfid },
             Request::Write(r) => Self::Written { gfid: r.gfid },
@@ -74,6 +77,10 @@ impl Lesson {
 impl Known {
     /// Learns from an answer that was waited for.
     pub(in crate::write_behind) fn learn(&mut self, lesson: Lesson, outcome: &Outcome<Reply>, now: Instant) {
+        // No brick recalls what a lead has told.
+        if outcome.as_ref().is_ok_and(|reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD))) {
+            return;
+        }
         match (lesson, outcome) {
             (Lesson::Made { parent, name, caller, asked, gfid }, Ok(reply)) => {
                 let (stat, directory) = match reply {
