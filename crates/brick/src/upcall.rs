@@ -233,16 +233,16 @@ impl CacheInvalidation {
     }
 
     /// A lock is asked for. Other clients first give back those that no process of theirs needs any more, and this one hears
-    /// whether it may keep the lock in the same way: not while somebody waits, since nobody would tell him.
+    /// whether it may keep the lock in the same way: not while clients take turns, nor while one waits, since nobody would tell that one.
     async fn lock(&self, ctx: &Context, request: Lk) -> Outcome<Reply> {
         let (gfid, sets) = (request.gfid, request.cmd != LockCmd::Get);
         let waits = request.cmd == LockCmd::SetWait;
         let promised = self.clients.read().get(&ctx.client).and_then(|client| client.promised).filter(|_| sets);
         let _waiting = waits.then(|| self.lockers.wait(gfid, ctx.client));
         let now = self.started.elapsed();
-        if let Some(promised) = promised
-            && let Some((gfid, clients)) = self.lockers.note(gfid, ctx.client, now, now + promised)
-        {
+        let noted = promised.map(|promised| self.lockers.note(gfid, ctx.client, now, promised));
+        let (may_stay, forgotten) = noted.unwrap_or_default();
+        if let Some((gfid, clients)) = forgotten {
             self.tell_clients(&clients, &[Effect::new(gfid, Recalled::LOCKS)]).await;
         }
         let others = self.lockers.others(gfid, ctx.client, now);
@@ -254,7 +254,7 @@ impl CacheInvalidation {
             }
         }
         let mut reply = self.inner.fop(ctx, request).await?;
-        if promised.is_some() && !self.lockers.is_awaited(gfid, ctx.client) {
+        if may_stay && !self.lockers.is_awaited(gfid, ctx.client) {
             reply.xdata.get_or_insert_default().set(keys::LOCK_MAY_STAY, Value::Int(1));
         }
         Ok(reply.into())

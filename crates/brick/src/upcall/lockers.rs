@@ -8,7 +8,11 @@ use parking_lot::Mutex;
 
 use super::memory::{Interest, Memory};
 
+/// Clients that ask for locks on an inode within this time of each other take turns: a lock that one kept would be recalled at once.
+const TURNS_WITHIN: Duration = Duration::from_secs(1);
+
 pub(super) struct Lockers {
+    /// A client uses an inode when it has asked for a lock, and caches it when it may have kept one.
     may_have: Mutex<Memory>,
     waiting: Mutex<HashMap<Gfid, Vec<ClientId>>>,
 }
@@ -49,16 +53,21 @@ impl Lockers {
         self.waiting.lock().get(&gfid).is_some_and(|clients| clients.iter().any(|client| *client != but))
     }
 
-    /// The client may keep locks on the inode until then. Answers the inode that had to be forgotten for it, with the clients
-    /// that must give back theirs.
+    /// The client asks for a lock, which it could keep for `promised`. Answers whether it may, and the inode that had to be forgotten for it, with the
+    /// clients that must give back theirs.
     pub(super) fn note(
         &self,
         gfid: Gfid,
         client: ClientId,
         now: Duration,
-        until: Duration,
-    ) -> Option<(Gfid, Vec<ClientId>)> {
-        self.may_have.lock().note(gfid, client, Interest::Caches, now, until)
+        promised: Duration,
+    ) -> (bool, Option<(Gfid, Vec<ClientId>)>) {
+        let mut may_have = self.may_have.lock();
+        let until = now + promised;
+        let takes_turns =
+            may_have.viewers(gfid, client, now).iter().any(|(_, other)| other.abs_diff(until) < TURNS_WITHIN);
+        let interest = if takes_turns { Interest::Uses } else { Interest::Caches };
+        (!takes_turns, may_have.note(gfid, client, interest, now, until))
     }
 
     pub(super) fn others(&self, gfid: Gfid, but: ClientId, now: Duration) -> Vec<ClientId> {
@@ -87,5 +96,18 @@ mod tests {
         drop(waiting);
         assert!(!lockers.is_awaited(gfid, ClientId(2)));
         assert!(lockers.waiting.lock().is_empty());
+    }
+
+    #[test]
+    fn clients_that_take_turns_keep_no_locks_until_one_is_alone_again() {
+        let (lockers, promised) = (Lockers::new(8), Duration::from_secs(21));
+        let at = Duration::from_millis;
+        let may_keep = |client, now| lockers.note(Gfid::ROOT, ClientId(client), at(now), promised).0;
+        assert_eq!([may_keep(1, 0), may_keep(2, 10)], [true, false]);
+        assert_eq!(lockers.others(Gfid::ROOT, ClientId(2), at(10)), [ClientId(1)]);
+        lockers.released(Gfid::ROOT, ClientId(1), at(10) + promised);
+        assert!(!may_keep(1, 20));
+        assert_eq!(lockers.others(Gfid::ROOT, ClientId(3), at(30)), [], "nothing has to be recalled");
+        assert!(may_keep(1, 1100));
     }
 }
