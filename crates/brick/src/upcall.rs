@@ -59,7 +59,7 @@ pub mod flags {
     pub const NLINK: u32 = mortar_types::Recalled::NLINK;
     pub const MODE: u32 = 2;
     pub const OWN: u32 = 4;
-    pub const SIZE: u32 = 8;
+    pub const SIZE: u32 = mortar_types::Recalled::SIZE;
     pub const TIMES: u32 = 0x10;
     pub const ATIME: u32 = 0x20;
     pub const PERM: u32 = 0x40;

@@ -293,6 +293,10 @@ impl Upcalls {
                 if what.iter().any(Recalled::is_fenced) {
                     self.connections.children.revoked(id);
                 }
+                let fds = &self.connections.reader.fds;
+                for recalled in what.iter().filter(|recalled| !recalled.is_of_contents()) {
+                    if recalled.gfid.is_null() { fds.drop_spares() } else { fds.drop_spare(recalled.gfid) }
+                }
                 // What is known of the copies has changed with it: the next reader asks all of them.
                 let concerns_copies = Recalled::ACCUSED | Recalled::NLINK | Recalled::FORGET;
                 let changed = |recalled: &&Recalled| !recalled.is_everything() && recalled.flags & concerns_copies != 0;

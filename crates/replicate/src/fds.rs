@@ -1,5 +1,7 @@
 //! Open files and directories of the layer, and their fds on each child.
 
+mod spare;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
@@ -8,7 +10,7 @@ use std::time::Duration;
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_types::fop::{Open, OpenReply, Opendir, Release, Releasedir};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{ChildSet, Context, Errno, Fd, Outcome, Reply, Request, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap};
 use parking_lot::Mutex;
 
 use crate::all_children::Replies;
@@ -120,12 +122,14 @@ pub(crate) struct Fds {
     children: Arc<Children>,
     next: AtomicI64,
     table: Mutex<HashMap<Fd, Arc<OpenFd>>>,
+    /// Locked before the table.
+    spares: Mutex<HashMap<Gfid, Vec<spare::Spare>>>,
     runtime: tokio::runtime::Handle,
 }
 
 impl Fds {
     pub(crate) fn new(children: Arc<Children>, runtime: tokio::runtime::Handle) -> Arc<Self> {
-        Arc::new(Self { children, next: AtomicI64::new(0), table: Mutex::default(), runtime })
+        Arc::new(Self { children, next: AtomicI64::new(0), table: Mutex::default(), spares: Mutex::default(), runtime })
     }
 
     /// Registers a file or directory that children have opened. `fds` has `None` for those that have not.
@@ -219,7 +223,9 @@ impl Fds {
     /// Closes a file or directory, without waiting for the bricks, as GlusterFS does.
     pub(crate) fn release(&self, fd: Fd) {
         let closed = self.table.lock().remove(&fd);
-        drop(closed);
+        if let Some(closed) = closed {
+            self.return_spare(&closed);
+        }
     }
 
     fn release_child(&self, child: SubvolId, open: &OpenFd, fd: Fd) {

@@ -238,6 +238,7 @@ impl Replicate {
     /// Gives back every kept lock and clears the marks under it: before unmounting, and whenever nothing may be left on the bricks.
     /// Returns when the bricks have confirmed it or are gone.
     pub async fn quiesce(&self) {
+        self.dispatch.fds.drop_spares();
         for inode in self.inodes.all() {
             for kind in [LockKind::Data, LockKind::Metadata, LockKind::Entry] {
                 if !inode.kept(kind).is_free() {

@@ -134,12 +134,18 @@ impl Recalled {
     /// `UP_NLINK`: a name of the inode came or went.
     pub const NLINK: u32 = 1;
 
+    /// `UP_SIZE`: the contents of a file have changed.
+    pub const SIZE: u32 = 8;
     /// `UP_FORGET`: the brick does not remember any more whom it told of the inode.
     pub const FORGET: u32 = 0x100;
 
     /// Whether nothing of the inode will be recalled any more, and of a directory no name that appears in it.
     pub const fn is_forgotten(&self) -> bool {
         self.flags & Self::FORGET != 0
+    }
+
+    pub const fn is_of_contents(&self) -> bool {
+        self.flags & Self::SIZE != 0
     }
 
     pub const fn everything() -> Self {

@@ -62,6 +62,8 @@ impl AttributeChanges {
         };
         let sessions = self.children.disk_sessions();
         let replies = self.fds.send(ctx, &request, targets, fd.as_ref(), None).await;
+        // Who may open the file may have changed.
+        self.fds.drop_spare(inode.gfid);
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
         let verdict = verdict::judge(&outcomes(&replies), &terms);
         let lower = if marked { Changelog::in_slot(Slot::Metadata, 1).negated() } else { Changelog::CLEAN };

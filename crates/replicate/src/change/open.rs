@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::burst::Kind;
-use mortar_types::fop::{Fsyncdir, Open, Truncate};
+use mortar_types::fop::{Fsyncdir, Open, OpenReply, Truncate};
 use mortar_types::open_flags::{O_ACCMODE, O_TRUNC, O_WRONLY};
 use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request};
 
@@ -46,9 +46,16 @@ impl Opens {
                 Ok(_) | Err(_) => {}
             }
         }
+        let is_shared = !ctx.pid.is_internal() && self.data.leads.may_lead(ctx, [&inode.data].into_iter());
+        if is_shared && let Some(fd) = self.fds.open_spare(ctx, gfid, flags) {
+            return Ok(OpenReply { fd, xdata: None }.into());
+        }
         request.flags &= !O_TRUNC;
         let replies = self.children.broadcast(ctx, up, &request.into()).await;
         let reply = self.fds.opened(ctx, Arc::clone(&inode), flags, false, replies)?;
+        if is_shared {
+            self.fds.keep_spare(reply.fd);
+        }
         if flags & O_TRUNC != 0 {
             let truncate = Truncate { gfid, offset: 0, xdata: None };
             let change = Change {

@@ -39,7 +39,12 @@ impl PosixLocks {
 
     /// The file is closed, and its locks are gone.
     pub(crate) fn released(&self, gfid: mortar_types::Gfid, fd: mortar_types::Fd) {
-        self.book.lock().release(gfid, fd);
+        let mut book = self.book.lock();
+        if !book.through(gfid, fd).is_empty() {
+            book.release(gfid, fd);
+            // The bricks give them back when they close the file.
+            self.fds.drop_spare(gfid);
+        }
     }
 
     /// Asks the children in order from 0, so that clients queue in the same order everywhere (`afr/afr-common.c` afr_lk_cbk).

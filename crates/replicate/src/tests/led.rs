@@ -102,3 +102,27 @@ async fn names_that_two_clients_change_in_a_directory_are_made_by_a_brick() {
     idle().await;
     volume.assert_clean(&[&[]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_log_is_opened_on_the_bricks_once_for_many_entries() {
+    let volume = Volume::new(2);
+    let mut clients = pair(&volume);
+    let gfid = log(&clients).await[0].0;
+    let was_open = volume.bricks[1].open_count(gfid);
+    let opens = async |client: &Client| {
+        volume.clear_logs();
+        for _ in 0..5 {
+            let file = (gfid, client.open(gfid, O_RDWR | O_APPEND).await.unwrap());
+            append(client, file, "1").await;
+            client.release(file).await;
+        }
+        volume.bricks[1].take_kinds().into_iter().filter(|kind| *kind == FopKind::Open).count()
+    };
+    assert_eq!([opens(&clients[0]).await, opens(&clients[0]).await], [1, 0]);
+    clients[0].chmod(gfid, 0o666).await.unwrap();
+    assert_eq!(opens(&clients[0]).await, 1, "the bricks judge by the new mode");
+    clients[0].ctx.uid = 1000;
+    assert_eq!(opens(&clients[0]).await, 1, "they have not allowed it to this user");
+    idle().await;
+    assert_eq!(volume.bricks[1].open_count(gfid), was_open);
+}

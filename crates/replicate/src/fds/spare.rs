@@ -1,0 +1,87 @@
+//! Files that stay open on the bricks for a moment after they were closed here.
+//!
+//! Programs open a shared log or database for each entry, and opening and closing it on every copy takes more calls than the change. So while a file is
+//! contended, the next open of the same kind by the same user gets the fds of the last one, which the bricks have allowed a moment ago.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mortar_types::open_flags::O_TRUNC;
+use mortar_types::{Context, Fd, Gfid};
+
+use super::{Fds, OpenFd};
+
+/// For so long after the bricks have opened a file, they are believed to allow it again.
+const SPARE_FOR: Duration = Duration::from_millis(500);
+/// Files at a time.
+const FILES_MAX: usize = 256;
+/// Of each file: the kernel may tell of a close after the next open.
+const SPARES_MAX: usize = 4;
+
+/// An open file that may serve again.
+pub(super) struct Spare {
+    open: Arc<OpenFd>,
+    is_in_use: bool,
+}
+
+impl Fds {
+    /// Lets a file that the bricks have just opened serve again when it has been closed.
+    pub(crate) fn keep_spare(self: &Arc<Self>, fd: Fd) {
+        let Ok(Some(open)) = self.get(fd) else { return };
+        let (gfid, mut spares) = (open.inode.gfid, self.spares.lock());
+        let is_plain = open.flags & O_TRUNC == 0 && open.open_at() == self.children.everybody();
+        if !is_plain || spares.len() >= FILES_MAX {
+            return;
+        }
+        let spares = spares.entry(gfid).or_default();
+        if spares.len() < SPARES_MAX {
+            spares.push(Spare { open, is_in_use: true });
+        }
+        // All go when the time of the first one is over.
+        if spares.len() > 1 {
+            return;
+        }
+        let fds = Arc::downgrade(self);
+        self.runtime.spawn(async move {
+            tokio::time::sleep(SPARE_FOR).await;
+            if let Some(fds) = fds.upgrade() {
+                fds.drop_spare(gfid);
+            }
+        });
+    }
+
+    /// Opens the file without asking the bricks, if that is possible.
+    pub(crate) fn open_spare(&self, ctx: &Context, gfid: Gfid, flags: u32) -> Option<Fd> {
+        let mut spares = self.spares.lock();
+        let spare = spares.get_mut(&gfid)?.iter_mut().find(|Spare { open, is_in_use }| {
+            let Context { uid, gid, groups, .. } = &open.opener;
+            !is_in_use && (open.flags, *uid, *gid, groups) == (flags, ctx.uid, ctx.gid, &ctx.groups)
+        })?;
+        spare.is_in_use = true;
+        let fd = Fd(self.next.fetch_add(1, Ordering::Relaxed));
+        self.table.lock().insert(fd, Arc::clone(&spare.open));
+        Some(fd)
+    }
+
+    /// The caller of an open has closed the file.
+    pub(super) fn return_spare(&self, open: &Arc<OpenFd>) {
+        let mut spares = self.spares.lock();
+        let mut spares = spares.get_mut(&open.inode.gfid).into_iter().flatten();
+        if let Some(spare) = spares.find(|spare| Arc::ptr_eq(&spare.open, open)) {
+            spare.is_in_use = false;
+        }
+    }
+
+    /// The next open of the file asks the bricks, and the next close tells them.
+    pub(crate) fn drop_spare(&self, gfid: Gfid) {
+        let spare = self.spares.lock().remove(&gfid);
+        drop(spare);
+    }
+
+    /// The same for all files.
+    pub(crate) fn drop_spares(&self) {
+        let spares = std::mem::take(&mut *self.spares.lock());
+        drop(spares);
+    }
+}
