@@ -20,6 +20,8 @@ pub struct FileHandle {
     pub fd: Fd,
     /// Opened for writing.
     pub writes: bool,
+    /// The bricks write at the end of the file, whatever the offset.
+    pub is_at_end: bool,
     /// Opened for appending, past the kernel's cache.
     pub appends: bool,
 }

@@ -217,7 +217,14 @@ mod tests {
     const GFID: Gfid = Gfid([7; 16]);
 
     fn file() -> Arc<FileHandle> {
-        Arc::new(FileHandle { node: NodeId::ROOT, gfid: GFID, fd: Fd(1), writes: true, appends: false })
+        Arc::new(FileHandle {
+            node: NodeId::ROOT,
+            gfid: GFID,
+            fd: Fd(1),
+            writes: true,
+            is_at_end: false,
+            appends: false,
+        })
     }
 
     fn lock(kind: LockType, owner: u64) -> Lock {

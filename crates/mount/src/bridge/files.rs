@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use mortar_types::Errno;
 use mortar_types::fop::{CopyFileRange, Discard, Fallocate, Fsync, Read, Seek, SeekWhat, Write, Zerofill};
-use mortar_types::open_flags::O_SYNC;
+use mortar_types::open_flags::{O_APPEND, O_SYNC};
+use mortar_types::{Errno, Fd};
 
 use super::config::DirectIo;
 use super::pages::Pages;
@@ -70,8 +70,9 @@ pub(super) async fn write(
     (flags, write_flags): (u32, u32),
 ) -> Result<Response> {
     let end = offset.saturating_add(data.len() as u64);
-    let request =
-        Write { gfid: file.gfid, fd: file.fd, offset, flags: sync_flags(direct_io, file, flags), data, xdata: None };
+    // Pages of a mapping belong at their offsets, and so do writes after fcntl(2) has taken O_APPEND away.
+    let fd = if file.is_at_end && flags & O_APPEND == 0 { Fd::ANONYMOUS } else { file.fd };
+    let request = Write { gfid: file.gfid, fd, offset, flags: sync_flags(direct_io, file, flags), data, xdata: None };
     let written = call.ask(request).await;
     // Before the new size counts, and also after a failure: a part may have been written.
     if flags & O_DIRECT != 0 {
@@ -81,7 +82,8 @@ pub(super) async fn write(
     }
     let (written, mut stat) = written.map(|reply| (reply.written, reply.post))?;
     // What was appended lies at the end that the file had by then.
-    let (end, bytes) = (offset.saturating_add(written.into()), if file.appends { stat.size } else { 0 });
+    let (end, bytes) =
+        (offset.saturating_add(written.into()), if file.appends && fd == file.fd { stat.size } else { 0 });
     nodes.with_size(file.node, |size| size.written(call.ctx.pid, end, bytes, Instant::now()));
     if write_flags & abi::WRITE_KILL_SUIDGID != 0 {
         if stat.is_empty() && set_id::may_change(nodes.mode(file.node)) {

@@ -99,7 +99,8 @@ impl Inodes {
     /// The handle of a file that the volume has opened. `flags`: open(2)'s.
     pub(super) fn open(&self, node: NodeId, gfid: Gfid, fd: Fd, flags: u32) -> u64 {
         let (writes, appends) = (flags & O_ACCMODE != 0, self.appends_directly(flags));
-        let handle = self.handles.insert_file(FileHandle { node, gfid, fd, writes, appends });
+        let is_at_end = flags & O_APPEND != 0 && !self.writes_back;
+        let handle = self.handles.insert_file(FileHandle { node, gfid, fd, writes, is_at_end, appends });
         if flags & O_TRUNC != 0 {
             self.nodes.with_size(node, |size| size.truncated(0, Instant::now()));
         }

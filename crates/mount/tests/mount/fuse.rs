@@ -361,17 +361,27 @@ fn a_waiting_lock_can_be_interrupted_and_leaves_nothing_behind() {
 
 #[test]
 fn a_shared_mapping_is_written_back() {
+    map_and_write("r+b");
+}
+
+#[test]
+fn a_mapping_of_a_file_that_is_open_for_appending_is_written_in_place() {
+    map_and_write("a+b");
+}
+
+/// `mode`: how Python opens the file.
+fn map_and_write(mode: &str) {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("file");
     fs::write(&path, vec![b'.'; 8192]).unwrap();
     let script =
-        "import mmap,sys; f=open(sys.argv[1],'r+b'); m=mmap.mmap(f.fileno(),0); m[4000:4200]=b'x'*200; m.flush()";
-    let Ok(status) = Command::new("python3").arg("-c").arg(script).arg(&path).status() else {
+        "import mmap,sys; f=open(sys.argv[1],sys.argv[2]); m=mmap.mmap(f.fileno(),0); m[4000:4200]=b'x'*200; m.flush()";
+    let Ok(status) = Command::new("python3").arg("-c").arg(script).arg(&path).arg(mode).status() else {
         mortar_testkit::needs::skip("needs python3");
         return;
     };
     assert!(status.success());
-    let data = fs::read(&path).unwrap();
+    let data = fs::read(mount.volume.directory().join("file")).unwrap();
     assert_eq!(data.iter().filter(|byte| **byte == b'x').count(), 200);
     assert_eq!(&data[4000..4200], &[b'x'; 200]);
 }
