@@ -4,6 +4,8 @@
 //! * What a client has opened without the bricks' knowing, it opens when a brick tells it that the file is about to lose a name. While it is
 //!   cut off it does not hear that. And it may have heard of the file from the listing of another replica alone, which tells it while this
 //!   one removes the file.
+//! * A process that has found a file by its name opens it a moment later. If the file was replaced meanwhile, the kernel tries again only once, also on
+//!   the host that replaces it.
 //!
 //! In all these cases the store keeps the files for some time.
 
@@ -32,7 +34,7 @@ impl CacheInvalidation {
         self.memory.lock().lose_client(client, self.started.elapsed());
     }
 
-    /// Keeps a file that a request is about to take a name from, if others than its client may have it open without this brick's knowing.
+    /// Keeps a file that a request is about to take a name from, if somebody may have it open without this brick's knowing.
     pub(super) async fn hold_victim(&self, by: ClientId, request: &Request, victim: Gfid) {
         let directory = match request {
             Request::Unlink(unlink) => unlink.parent,
@@ -43,7 +45,9 @@ impl CacheInvalidation {
             let (mut memory, now) = (self.memory.lock(), self.started.elapsed());
             if memory.may_be_open(victim, now) {
                 BACK_WITHIN
-            } else if !memory.others(directory, by, Interest::Uses, now).is_empty() {
+            } else if matches!(request, Request::Rename(_))
+                || !memory.others(directory, by, Interest::Uses, now).is_empty()
+            {
                 TOLD_WITHIN
             } else {
                 return;

@@ -9,8 +9,8 @@ use mortar_brick::locks::Locks;
 use mortar_brick::upcall::{CacheInvalidation, Newcomer, Options};
 use mortar_logic::locks::Config;
 use mortar_types::fop::{
-    AckReply, ChangeReply, EntryReply, Flock, Inodelk, Ipc, LockCmd, LockType, Lookup, LookupReply, Mkdir, Setattr,
-    Stat, StatReply, StatfsReply, Unlink, Write, WriteReply, setattr_valid,
+    AckReply, ChangeReply, EntryReply, Flock, Inodelk, Ipc, LockCmd, LockType, Lookup, LookupReply, Mkdir, Rename,
+    Setattr, Stat, StatReply, StatfsReply, Unlink, Write, WriteReply, setattr_valid,
 };
 use mortar_types::{
     Belief, ClientId, Context, Dict, Errno, Fd, Fops, Gfid, Iatt, LkOwner, Outcome, Recalled, Reply, Request, Statvfs,
@@ -191,6 +191,18 @@ async fn a_file_stays_for_a_moment_where_others_know_its_directory() {
     let (removed, told) = tokio::join!(one.layer.call(&one.ctx, unlink.into()), other.answer());
     assert!(removed.is_ok() && told[0].name.as_deref() == Some(&b"a"[..]));
     assert_eq!(store.0.load(Ordering::SeqCst), 1, "another replica may have listed it");
+}
+
+#[tokio::test]
+async fn a_replaced_file_stays_for_a_moment_for_the_processes_of_the_same_host() {
+    let store = Arc::new(Holding::default());
+    let layer = CacheInvalidation::new(Arc::clone(&store) as Arc<dyn Fops>, Options::default());
+    let (one, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
+    other.look(MADE).await;
+    let (old_parent, new_parent) = (Gfid::ROOT, Gfid::ROOT);
+    let rename = Rename { old_parent, new_parent, old_name: "a".into(), new_name: "b".into(), xdata: None };
+    one.layer.call(&one.ctx, rename.into()).await.unwrap();
+    assert_eq!(store.0.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
