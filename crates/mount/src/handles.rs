@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
-use mortar_types::{Fd, Gfid};
+use mortar_types::{Fd, Gfid, Iatt, Pid};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::OnceCell;
 
@@ -24,6 +25,17 @@ pub struct FileHandle {
     pub is_at_end: bool,
     /// Opened for appending, past the kernel's cache.
     pub appends: bool,
+    /// Of a file that a lead has made, until the kernel has asked for it.
+    pub created: Mutex<Option<Box<Created>>>,
+}
+
+/// The attributes of a new file that no brick will recall, so that the kernel must not keep them. It asks for them again before open(2) returns
+/// (`may_open`), and within the same call they are still right.
+#[derive(Debug)]
+pub struct Created {
+    pub thread: Pid,
+    pub stat: Iatt,
+    pub at: Instant,
 }
 
 /// An open directory.

@@ -224,6 +224,7 @@ mod tests {
             writes: true,
             is_at_end: false,
             appends: false,
+            created: parking_lot::Mutex::default(),
         })
     }
 

@@ -1,17 +1,20 @@
-//! Changes that the brick has made on all copies of its replica set ([`mortar_types::keys::LEAD`]).
+//! Changes that the brick has made on all copies of its replica set ([`keys::LEAD`]).
 
 use std::sync::Arc;
 
 use mortar_types::fop::Release;
-use mortar_types::{Belief, ClientId, Context, Errno, Fd, FopKind, Fops, Outcome, Reply, Request};
+use mortar_types::{Belief, ClientId, Context, Errno, Fd, FopKind, Fops, Outcome, Reply, Request, Value, keys};
 
 /// Has `set` make a client's change.
-pub async fn lead(set: &Arc<dyn Fops>, ctx: &Context, request: Request) -> Outcome<Reply> {
+pub async fn lead(set: &Arc<dyn Fops>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
     // The set's bricks trust this one, and would take a client's word for its own.
     if !is_led(&request) || ctx.pid.is_internal() {
         return Err(Errno::EOPNOTSUPP.into());
     }
     let ctx = Context { client: ClientId(0), belief: Belief::default(), ..ctx.clone() };
+    if let Request::Create(create) = &mut request {
+        create.xdata.get_or_insert_default().set(keys::CLOSED, Value::Int(1));
+    }
     let mut reply = set.call(&ctx, request).await?;
     if let Reply::CreateReply(created) = &mut reply {
         // The client opens the file when it needs that.

@@ -16,6 +16,9 @@ use crate::kernel::abi::fattr;
 use crate::kernel::reply::Body;
 use crate::kernel::request;
 
+/// A later question for the attributes of a new file may belong to another call than the one that made it.
+const OPEN_RETURNS_WITHIN: Duration = Duration::from_millis(10);
+
 pub(super) async fn getattr(
     call: Call<'_>,
     inode: Inode<'_>,
@@ -34,6 +37,13 @@ pub(super) async fn getattr(
     if let Some((stat, age)) = directories.find(gfid, Instant::now(), timeout) {
         known.nodes.tell(node, &stat, asked);
         return Ok(inode.attributes(&stat, timeout - age));
+    }
+    if let Some(created) = file.as_ref().and_then(|file| file.created.lock().take())
+        && created.thread == call.ctx.pid
+        && created.at.elapsed() < OPEN_RETURNS_WITHIN
+    {
+        pages.prepare(inode, &created.stat, created.at, created.thread, false).await;
+        return Ok(inode.attributes(&created.stat, Duration::ZERO));
     }
     let changes = directories.changes();
     let opened = match &file {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_TRUNC, O_WRONLY};
 use mortar_types::{Dict, Errno, Fd, Fops, Gfid, Iatt, Value, keys};
+use parking_lot::Mutex;
 
 use super::config::Config;
 use super::response::{Response, Result};
@@ -100,7 +101,19 @@ impl Inodes {
     pub(super) fn open(&self, node: NodeId, gfid: Gfid, fd: Fd, flags: u32) -> u64 {
         let (writes, appends) = (flags & O_ACCMODE != 0, self.appends_directly(flags));
         let is_at_end = flags & O_APPEND != 0 && !self.writes_back;
-        let handle = self.handles.insert_file(FileHandle { node, gfid, fd, writes, is_at_end, appends });
+        let handle = self.handles.insert_file(FileHandle {
+            node,
+            gfid,
+            fd,
+            writes,
+            is_at_end,
+            appends,
+            created: Mutex::default(),
+        });
+        if let Some(first) = self.nodes.any_open(node).and_then(|first| self.handles.file(first)) {
+            // The question that it was kept for may now go to this handle.
+            *first.created.lock() = None;
+        }
         if flags & O_TRUNC != 0 {
             self.nodes.with_size(node, |size| size.truncated(0, Instant::now()));
         }

@@ -1,5 +1,7 @@
 //! Files being opened and made, and which caches lie between them and the application.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use mortar_types::fop::{Create, Open, Release};
 use mortar_types::open_flags::{
@@ -8,7 +10,7 @@ use mortar_types::open_flags::{
 use mortar_types::{Errno, Fd, Gfid, keys};
 
 use super::config::{Config, DirectIo};
-use super::entries::{Names, believed, checked};
+use super::entries::{Names, believed, checked, is_led};
 use super::inodes::Inode;
 use super::locking::Locks;
 use super::pages::Pages;
@@ -16,6 +18,7 @@ use super::response::{Grant, Response, Result};
 use super::set_id;
 use super::volume::Call;
 use super::walk::Walker;
+use crate::handles::Created;
 use crate::kernel::abi::{self, fopen};
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::NodeId;
@@ -85,6 +88,10 @@ pub(super) async fn create(
     let entry = believed(known.entry(parent.node, &name, &reply.stat)?, reply.xdata.as_ref());
     let node = NodeId(entry.node);
     let handle = known.open(node, reply.stat.gfid, reply.fd, flags);
+    if is_led(reply.xdata.as_ref()) && fresh == Some(reply.stat.gfid) {
+        let created = Created { thread: call.ctx.pid, stat: reply.stat, at: Instant::now() };
+        *known.file(handle)?.created.lock() = Some(Box::new(created));
+    }
     let body = Body::created(&entry, handle, cache_flags(config, known.appends_directly(flags)));
     Ok(Response { answer: Answer::Body(body), grant: Grant::Created(node, handle) })
 }

@@ -26,7 +26,7 @@ pub(crate) struct Bundle {
 }
 
 impl KeptLocks {
-    /// Makes a CREATE for writing ask for the lock and the mark, too.
+    /// Makes a CREATE for writing ask for the lock and the mark, too, unless it leaves the file closed.
     pub(crate) fn bundle_create(
         self: &Arc<Self>,
         inodes: &Inodes,
@@ -37,7 +37,7 @@ impl KeptLocks {
         if create.flags & O_ACCMODE == 0 || !self.children.takes_compounds(targets) {
             return None;
         }
-        let xdata = create.xdata.as_mut()?;
+        let xdata = create.xdata.as_mut().filter(|xdata| !xdata.contains(keys::CLOSED))?;
         let inode = inodes.get(xdata.get_gfid(keys::GFID_REQ)?);
         let call = LockCall { gfid: inode.gfid, target: Target::Data, owner: self.locker.new_owner(), fd: None };
         let additions = self.marks.changelogs.raising();
