@@ -4,12 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mortar_replicate::{Options, Replicate};
+use mortar_fakes::rng::Rng;
+use mortar_replicate::{Options, Replicate, Witness};
 use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request};
 
-use crate::link::{Link, LinkHandle};
-use crate::replicas::handles;
+use crate::brick::Brick;
+use crate::link::{Link, LinkHandle, LinkOptions};
+use crate::net::Net;
+use crate::replicas::{Replicas, handles};
+use crate::trace::Trace;
 
+/// The lead's number among the clients.
+pub(crate) const LEADING: usize = 7;
 /// Clients that do it themselves come rarely.
 const CONTENDED_FOR: Duration = Duration::from_millis(50);
 
@@ -20,9 +26,29 @@ pub struct Lead {
 }
 
 impl Lead {
-    pub fn new(links: Vec<Arc<Link>>, options: Options) -> Arc<Self> {
-        let set = Replicate::new(Options { contended_for_max: CONTENDED_FOR, ..options }, handles(&links));
-        Arc::new(Self { links, set })
+    /// Has the first of a replica set's `bricks` lead, whenever it runs. `clients`: how they connect.
+    pub(crate) fn install(
+        replicas: Replicas,
+        bricks: &[Arc<Brick>],
+        (net, trace): (&Net, &Trace),
+        mut rng: Rng,
+        clients: LinkOptions,
+        witness: Option<Arc<dyn Witness>>,
+    ) {
+        let (all, net, trace) = (bricks.to_vec(), net.clone(), trace.clone());
+        let options = LinkOptions { compounds: true, promises: true, leads: false, plant: None, ..clients };
+        bricks[0].leads(move || {
+            let links: Vec<_> =
+                all.iter().map(|brick| Link::new(LEADING, brick, &net, rng.fork(), &trace, options)).collect();
+            let set = Replicate::new(
+                Options { contended_for_max: CONTENDED_FOR, ..replicas.options(&mut rng) },
+                handles(&links),
+            );
+            if let Some(witness) = &witness {
+                set.set_witness(Arc::clone(witness));
+            }
+            Arc::new(Self { links, set })
+        });
     }
 
     /// Gives back the locks that it keeps.

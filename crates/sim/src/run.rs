@@ -41,8 +41,7 @@ const CONTENDED_PAUSE_MS: u64 = 20;
 const REST_MS: Range<u64> = 3_000..26_000;
 /// The directory that clients mount, where some do.
 const HOME: &str = "home";
-/// The lead's number among the clients.
-const LEADING: usize = 7;
+
 /// How long a client believes what it heard of the copies of a file (`replicate`'s `BELIEVED_AT_MOST`).
 const STALE_MS: u64 = 2_000;
 
@@ -122,13 +121,7 @@ impl Play {
         };
         let replicas = Replicas { number: 0, scenario: setup.scenario };
         if setup.leads {
-            let (all, net, trace, mut rng) = (bricks.clone(), net.clone(), trace.clone(), rng.fork());
-            let options = LinkOptions { compounds: true, promises: true, leads: false, plant: None, ..link_options };
-            bricks[0].leads(move || {
-                let connect = |brick| Link::new(LEADING, brick, &net, rng.fork(), &trace, options);
-                let links = all.iter().map(connect).collect();
-                Lead::new(links, replicas.options(&mut rng))
-            });
+            Lead::install(replicas, &bricks, (&net, trace), rng.fork(), link_options, None);
         }
         let clients_count = rng.between(2, 3) as usize;
         let mut links = Vec::new();

@@ -26,6 +26,7 @@ use crate::brick::Brick;
 use crate::faults::{self, Faults};
 use crate::growth::check::{self, Side};
 use crate::kernel::Kernel;
+use crate::lead::{LEADING, Lead};
 use crate::link::{Link, LinkOptions};
 use crate::net::Net;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
@@ -91,14 +92,21 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let link_options = LinkOptions {
         compounds: setup.plant.is_none() && rng.chance(60),
         promises: setup.caches,
-        leads: false,
+        leads: setup.leads,
         is_healer: false,
         late_delivery: setup.faults.late_delivery,
         folder: "",
         plant: setup.plant,
     };
     let stage = Stage::new(&net, trace, stale_ms);
-    Play { setup: *setup, stage, bricks, pool, options, link_options, rng }.run().await
+    let mut play = Play { setup: *setup, stage, bricks: bricks.clone(), pool, options, link_options, rng };
+    for replicas in play.sets().filter(|_| setup.leads) {
+        let witness = play.pool.as_ref().map(|pool| pool.of(replicas, LEADING));
+        Lead::install(replicas, &bricks[replicas.bricks()], (&net, trace), play.rng.fork(), link_options, witness);
+    }
+    let result = play.run().await;
+    bricks.iter().for_each(|brick| brick.retire());
+    result
 }
 
 impl Play {
@@ -117,7 +125,8 @@ impl Play {
         let links = self.connect(number, self.link_options);
         let mut sets = Vec::new();
         for replicas in self.sets() {
-            let set = Replicate::new(replicas.options(&mut self.rng), handles(&links[replicas.bricks()]));
+            let options = mortar_replicate::Options { asks_leads: self.setup.leads, ..replicas.options(&mut self.rng) };
+            let set = Replicate::new(options, handles(&links[replicas.bricks()]));
             if let Some(pool) = &self.pool {
                 set.set_witness(pool.of(replicas, number));
             }
@@ -252,6 +261,9 @@ impl Play {
     async fn settle(&self, clients: &[Client], healers: &[Healer]) -> Result<(), String> {
         join_all(clients.iter().filter_map(|client| client.mount.as_ref()).map(|mount| mount.all_done())).await;
         join_all(clients.iter().flat_map(|client| &client.sets).map(|set| set.quiesce())).await;
+        for lead in self.bricks.iter().filter_map(|brick| brick.lead()) {
+            lead.quiesce().await;
+        }
         for healer in healers {
             heal_to_the_end(&healer.set, &healer.bricks, self.setup.faults.cuts_power()).await?;
             let trees: Vec<Tree> = healer.bricks.iter().map(|brick| brick.disk.tree()).collect();

@@ -17,7 +17,7 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
             caches: seed % 2 == 1,
             busy: false,
             folders: false,
-            leads: false,
+            leads: seed % 4 == 3,
             with_text: false,
         };
         assert_eq!(run(&setup).failure, None, "{} seed {seed}", scenario.name());
