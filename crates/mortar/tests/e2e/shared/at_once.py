@@ -2,11 +2,11 @@
 
 RULE is what local file systems keep whoever is at work. The program fails when it sees the rule broken, and prints what it has done. With
 "result" for HOST it reads what all of them have printed, and fails unless that is what there is."""
-import collections, fcntl, mmap, os, sys, time
+import collections, contextlib, fcntl, mmap, os, sys, time
 
-PROCESSES = 3
 GONE = (FileNotFoundError,)
 rule, directory, host, seconds = sys.argv[1], sys.argv[2], sys.argv[3], float(sys.argv[4])
+PROCESSES = 40 if rule == 'crowd' else 3
 end = time.monotonic() + seconds
 
 
@@ -90,19 +90,102 @@ class Mail:
 
 class Lock:
     """An fcntl lock has one owner, who sees what the last one wrote."""
+    call = fcntl.lockf
+
+    def take(self, me):
+        self.call(self.file, fcntl.LOCK_EX)
+        return True
+
+    def give_back(self):
+        self.call(self.file, fcntl.LOCK_UN)
+
     def work(self, me, number):
-        with open('lock', 'a') as lock:
+        with open('lock', 'a') as self.file:
             while going():
-                fcntl.lockf(lock, fcntl.LOCK_EX)
+                if not self.take(me):
+                    continue
                 value = int(whole('counter')) + 1
                 with open(f'counter.{me}', 'w') as new:
                     new.write(str(value))
                 os.rename(f'counter.{me}', 'counter')
-                fcntl.lockf(lock, fcntl.LOCK_UN)
+                self.give_back()
                 yield f'{value}'
 
     def result(self, done):
         assert sorted(map(int, done)) == list(range(1, int(whole('counter')) + 1)), f'{whole("counter")} after {len(done)} turns'
+
+
+class Flock(Lock):
+    """The same with flock(2)."""
+    call = fcntl.flock
+
+
+class Dotlock(Lock):
+    """The same with a lock file that is made by link(2), in a folder that others list."""
+    def take(self, me):
+        open(me, 'w').close()
+        try:
+            os.link(me, 'dotlock')
+            return True
+        except FileExistsError:
+            os.listdir()
+            return False
+        finally:
+            os.unlink(me)
+
+    def give_back(self):
+        os.unlink('dotlock')
+
+
+class Exclusive:
+    """Of all who make a file with O_EXCL, or a directory, one succeeds."""
+    def work(self, me, number):
+        count = 0
+        while going():
+            count += 1
+            with contextlib.suppress(FileExistsError):
+                open(f'new/f{count}', 'x').close()
+                yield f'f{count}'
+            with contextlib.suppress(FileExistsError):
+                os.mkdir(f'new/d{count}')
+                yield f'd{count}'
+
+    def result(self, done):
+        assert sorted(done) == sorted(os.listdir('new')), f'{len(done)} winners of {len(os.listdir("new"))} names'
+
+
+class Listing:
+    """A name that is there the whole time is in every listing, once."""
+    def work(self, me, number):
+        mine, count = collections.deque(), 0
+        while going():
+            count += 1
+            mine.append(f'{me}.{count}')
+            open(f'new/{mine[-1]}', 'x').close()
+            if len(mine) > 20:
+                os.unlink(f'new/{mine.popleft()}')
+            listed = os.listdir('new')
+            assert len(set(listed)) == len(listed), 'a name is listed twice'
+            assert {name for name in listed if name.startswith(f'{me}.')} == set(mine), 'not the names that are there'
+        yield from mine
+
+    def result(self, done):
+        assert sorted(done) == sorted(os.listdir('new'))
+
+
+class Busy:
+    """A file that all change, move and remove is there or not, and no operation fails for another reason."""
+    def work(self, me, number):
+        steps = [lambda: os.chmod('b', 0o600), lambda: os.utime('b'), lambda: os.truncate('b', 5), lambda: open('b', 'a').close(),
+                 lambda: os.rename('b', 'c'), lambda: os.rename('c', 'b'), lambda: os.unlink('b')]
+        while going():
+            number += 1
+            with contextlib.suppress(*GONE):
+                steps[number % len(steps)]()
+        yield from ()
+
+    def result(self, done):
+        pass
 
 
 class Grow:
@@ -129,7 +212,8 @@ class Grow:
         pass
 
 
-rules = {'append': Append, 'replace': Replace, 'mail': Mail, 'lock': Lock, 'grow': Grow}
+rules = {'append': Append, 'replace': Replace, 'mail': Mail, 'lock': Lock, 'flock': Flock, 'dotlock': Dotlock, 'crowd': Dotlock,
+         'exclusive': Exclusive, 'listing': Listing, 'busy': Busy, 'grow': Grow}
 os.chdir(directory)
 if host == 'begin':
     for made in ('tmp', 'new', 'cur'):

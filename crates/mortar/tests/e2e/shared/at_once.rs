@@ -9,9 +9,9 @@ use super::{HOSTS, PLACE};
 use crate::script::Script;
 
 const PROGRAM: &str = include_str!("at_once.py");
-/// Not `grow`: on a busy machine it breaks now and then (`docs/semantics.md`).
-pub(super) const RULES: [&str; 4] = ["append", "replace", "mail", "lock"];
-/// A reader of a file that is being replaced may find it empty for a moment when a brick returns.
+pub(super) const RULES: [&str; 11] =
+    ["append", "replace", "mail", "lock", "flock", "dotlock", "crowd", "exclusive", "listing", "busy", "grow"];
+/// One of each kind: contents, names, locks.
 pub(super) const RULES_WITH_FAULTS: [&str; 3] = ["append", "mail", "lock"];
 const SECONDS: u32 = 4;
 /// What the programs may take longer than they were told to: each operation has to end.
