@@ -117,6 +117,8 @@ struct Client {
     sink: Arc<dyn UpcallSink>,
     /// How long its caches believe a reply, for a client that is promised recalls.
     promised: Option<Duration>,
+    /// By which a lead names it. Only a client that drops missing names does without the recalls of its own changes.
+    process: Option<Arc<str>>,
     drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
     activity: Option<Arc<Activity>>,
@@ -130,6 +132,8 @@ pub struct Newcomer {
     pub believes: Option<Duration>,
     /// See [`keys::DROPS_MISSING`].
     pub drops_missing: bool,
+    /// See [`keys::AUTHOR`].
+    pub process: Option<Arc<str>>,
     /// It heals or moves files.
     pub is_background: bool,
     /// By what it is known on each of its connections, if it understands [`Recalled::FENCED`].
@@ -192,7 +196,8 @@ impl CacheInvalidation {
         let name = mount.map_or_else(|| fences::unnamed(client), |mount| self.names.hash_one(mount));
         let (touch, since) = self.fences.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
-        self.clients.write().insert(client, Client { sink, promised, drops_missing, activity, touch });
+        let process = newcomer.process.clone().filter(|_| drops_missing);
+        self.clients.write().insert(client, Client { sink, promised, process, drops_missing, activity, touch });
         since
     }
 
@@ -260,12 +265,13 @@ impl CacheInvalidation {
         Ok(reply.into())
     }
 
-    async fn watched(&self, ctx: &Context, request: Request, is_at_work: bool) -> Outcome<Reply> {
+    async fn watched(&self, ctx: &Context, mut request: Request, is_at_work: bool) -> Outcome<Reply> {
+        let by = [ctx.client, self.author(ctx, &mut request).unwrap_or(ctx.client)];
         let believes = self.believes(ctx.client);
         let has_others = self.memory.lock().has_others(ctx.client, self.started.elapsed());
         let victim = if has_others { self.victim(&request).await } else { None };
         if let Some(victim) = victim {
-            self.tell(ctx.client, &[Effect::new(victim, Recalled::NAME_GOES)]).await;
+            self.tell(by, &[Effect::new(victim, Recalled::NAME_GOES)]).await;
             self.hold_victim(ctx.client, &request, victim).await;
         }
         let effects = Effects::of(&request, victim);
@@ -280,8 +286,15 @@ impl CacheInvalidation {
         }
         self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
         effects.notes().for_each(|change| self.changes.note(change));
-        self.tell(ctx.client, &effects.changes).await;
+        self.tell(by, &effects.changes).await;
         Ok(reply)
+    }
+
+    /// The mount for which a lead makes the change. Only a member of the pool is believed.
+    fn author(&self, ctx: &Context, request: &mut Request) -> Option<ClientId> {
+        let author = request.xdata_mut().as_mut()?.remove(keys::AUTHOR).filter(|_| !ctx.is_stranger)?;
+        let author = author.as_str()?;
+        self.clients.read().iter().find(|(_, client)| client.process.as_deref() == Some(author)).map(|(id, _)| *id)
     }
 
     /// A fop that changes nothing. What it tells of inodes that it finds by name is as new as the client's note.

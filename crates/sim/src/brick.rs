@@ -179,6 +179,7 @@ impl Brick {
         let process = process.as_mut()?;
         let newcomer = Newcomer {
             believes: options.promises.then_some(2 * PROMISED_FOR),
+            process: None,
             drops_missing: true,
             is_background: options.is_healer,
             mount: Some(mount.to_string()),

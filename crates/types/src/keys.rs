@@ -57,7 +57,8 @@ pub const PROMISES: &str = "mortar.promises";
 /// In SETVOLUME by our own mounts: 1, with the recall of a name they also drop all names that they believe to be missing in its directory. They need
 /// to hear of no further names there until they have asked again.
 pub const DROPS_MISSING: &str = "mortar.drops-missing";
-/// On LOOKUP: no cache will keep where the name leads, nor anything of its directory, so the brick need not recall that.
+/// On LOOKUP: no cache will keep that the name is missing, nor anything of its directory, so the brick need not recall that. A name that is there
+/// is recalled with its inode.
 pub const UNCACHED_NAME: &str = "mortar.uncached-name";
 /// On IPC with [`IPC_RECALLED`]: the id of a recall after which nothing stale is left in the client's caches.
 pub const RECALLED: &str = "mortar.recalled";
@@ -100,6 +101,10 @@ pub const LEADS: &str = "mortar.leads";
 /// On changes of names and contents: the brick is to make them on all copies of its replica set, for a client that would have to take turns with
 /// others. In the reply, within a client: it was so, and no brick will recall what the reply tells.
 pub const LEAD: &str = "mortar.lead";
+/// On changes that a lead makes: the process of the mount that asked for them. It knows of them as of its own, and gets no recall.
+pub const AUTHOR: &str = "mortar.author";
+/// On CREATE with [`LEAD`]: contents will probably follow, so the lead takes the new file's lock at once.
+pub const WILL_WRITE: &str = "mortar.will-write";
 /// On any change: 16 bytes that no other one has. A brick that has done it already answers as it did then.
 pub const ONCE: &str = "mortar.once";
 /// Our own brick's SETVOLUME reply: names the time since its file system was mounted. While it is the same, the brick remembers
@@ -230,6 +235,8 @@ const KNOWN: &[&str] = &[
     PULSE,
     PROMISES,
     UNCACHED_NAME,
+    AUTHOR,
+    WILL_WRITE,
     LEAD,
     ONCE,
     RECALLED,

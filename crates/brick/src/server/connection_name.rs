@@ -11,6 +11,11 @@ pub(super) fn process(name: &str) -> String {
     parts().unwrap_or_else(|| name.to_owned())
 }
 
+/// What all connections of one process have in common, to whichever brick, and no other process has.
+pub(super) fn context(name: &str) -> Option<&str> {
+    Some(name.strip_prefix("CTX_ID:")?.split_once("-GRAPH_ID:")?.0)
+}
+
 /// Whether the client that opens the connection `new` has given up its connection `old` for that: it only ever has one.
 pub(super) fn replaces(new: &str, old: &str) -> bool {
     let (Some((new, later)), Some((old, earlier))) = (numbered(new), numbered(old)) else { return false };
@@ -37,6 +42,7 @@ mod tests {
     #[test]
     fn a_client_is_called_by_its_host_and_process() {
         assert_eq!(process(FIRST), "kolab:12");
+        assert_eq!([context(FIRST), context("something else")], [Some("a"), None]);
         assert_eq!(process("something else"), "something else");
     }
 

@@ -12,7 +12,9 @@ pub async fn lead(set: &Arc<dyn Fops>, ctx: &Context, mut request: Request) -> O
         return Err(Errno::EOPNOTSUPP.into());
     }
     let ctx = Context { client: ClientId(0), belief: Belief::default(), ..ctx.clone() };
-    if let Request::Create(create) = &mut request {
+    if let Request::Create(create) = &mut request
+        && create.xdata.as_mut().and_then(|xdata| xdata.remove(keys::WILL_WRITE)).is_none()
+    {
         create.xdata.get_or_insert_default().set(keys::CLOSED, Value::Int(1));
     }
     let mut reply = set.call(&ctx, request).await?;

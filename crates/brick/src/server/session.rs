@@ -216,6 +216,7 @@ impl ClientSession {
             self.brick.stack.locks.set_name(self.id(), format!("{} ({})", bound.process_uuid, self.connection.peer()));
             let newcomer = Newcomer {
                 believes: params.get_u64(keys::PROMISES).map(Duration::from_millis),
+                process: connection_name::context(&bound.process_uuid).map(Arc::from),
                 drops_missing: params.contains(keys::DROPS_MISSING),
                 is_background: is_background(&bound),
                 mount: params.contains(keys::FENCES).then(|| connection_name::client(&bound.process_uuid).to_owned()),
@@ -319,6 +320,11 @@ impl ClientSession {
         };
         check_gfids(&mut request)?;
         if request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
+            let xdata = request.xdata_mut().get_or_insert_default();
+            xdata.set(
+                keys::AUTHOR,
+                Value::str(connection_name::context(&bound.process_uuid).unwrap_or_default().to_owned()),
+            );
             let mut reply = lead(self.brick.set.get().ok_or(Errno::EOPNOTSUPP)?, ctx, request).await?;
             if !bound.root.is_whole() {
                 bound.root.leave(None, &mut reply);

@@ -46,13 +46,17 @@ impl CacheInvalidation {
         self.wait_for(recalls).await;
     }
 
-    /// Tells everybody but the client that made the changes, and waits for those that were promised it.
-    pub(super) async fn tell(&self, by: ClientId, changes: &[Effect]) {
+    /// Tells everybody but the client that made the changes and the one that it made them for, and waits for those that were promised it.
+    pub(super) async fn tell(&self, [by, author]: [ClientId; 2], changes: &[Effect]) {
         let mut told: Vec<(ClientId, Vec<&Effect>)> = Vec::new();
         {
             let (mut memory, now) = (self.memory.lock(), self.started.elapsed());
             for change in changes {
-                for client in memory.others(change.gfid, by, change.concerns(), now) {
+                for client in memory
+                    .others(change.gfid, by, change.concerns(), now)
+                    .into_iter()
+                    .filter(|client| *client != author)
+                {
                     match told.iter_mut().find(|(known, _)| *known == client) {
                         Some((_, changes)) => changes.push(change),
                         None => told.push((client, vec![change])),

@@ -72,7 +72,13 @@ impl Mount {
     fn with(layer: &Arc<CacheInvalidation>, client: u64, drops_missing: bool) -> Self {
         let (sender, upcalls) = unbounded_channel();
         let believes = Some(Duration::from_secs(3600));
-        let newcomer = Newcomer { believes, drops_missing, is_background: false, mount: Some(client.to_string()) };
+        let newcomer = Newcomer {
+            believes,
+            drops_missing,
+            process: Some(client.to_string().into()),
+            is_background: false,
+            mount: Some(client.to_string()),
+        };
         layer.connect(ClientId(client), Arc::new(Sink(sender)), &newcomer);
         Self {
             layer: Arc::clone(layer) as Arc<dyn Fops>,
@@ -339,4 +345,21 @@ async fn a_mount_that_keeps_missing_names_hears_of_every_new_one() {
         let told = tokio::time::timeout(Duration::from_secs(5), viewer.answer());
         assert_eq!(tokio::join!(maker.layer.fop(&maker.ctx, mkdir), told).1.unwrap()[0].name, Some(name.into()));
     }
+}
+
+#[tokio::test]
+async fn a_mount_is_not_told_of_what_a_lead_changes_for_it() {
+    let layer = CacheInvalidation::new(Arc::new(Roomy), Options::default());
+    let (lead, mut author, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2), Mount::new(&layer, 3));
+    author.look(FILE).await;
+    other.look(FILE).await;
+    let write = async |is_stranger| {
+        let xdata = Some(Dict::new().with(keys::AUTHOR, Value::str("2")));
+        let write = Write { gfid: FILE, fd: Fd(1), offset: 0, flags: 0, data: "a".into(), xdata };
+        lead.layer.fop(&Context { is_stranger, ..lead.ctx.clone() }, write).await.unwrap();
+    };
+    tokio::join!(write(false), other.answer());
+    assert!(author.upcalls.try_recv().is_err());
+    let told = tokio::time::timeout(Duration::from_secs(5), author.answer());
+    assert!(tokio::join!(write(true), told).1.is_ok(), "any client could say that it is a lead");
 }

@@ -5,6 +5,7 @@
 //! that keeps the lock. Who does not know that, or cannot reach the lead, takes the lock as always: it keeps everybody apart.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mortar_types::fop::{Fsync, Release, Truncate, Write};
@@ -32,13 +33,21 @@ pub(crate) struct Leads {
     /// `false`: this client is the lead.
     asks: bool,
     rests_until: Mutex<Option<Instant>>,
+    /// The beginning of a file was written since the last one was made.
+    writes_new_files: AtomicBool,
     /// Of [`CALLS_MAX`].
     calls: Semaphore,
 }
 
 impl Leads {
     pub(crate) fn new(children: Arc<Children>, asks: bool) -> Self {
-        Self { children, asks, rests_until: Mutex::default(), calls: Semaphore::new(CALLS_MAX) }
+        Self {
+            children,
+            asks,
+            rests_until: Mutex::default(),
+            writes_new_files: AtomicBool::new(false),
+            calls: Semaphore::new(CALLS_MAX),
+        }
     }
 
     /// Tells the lead that a file which it has made is not open for this client. It has closed it; only the connection has a number for it.
@@ -69,6 +78,9 @@ impl Leads {
         fd: Option<&OpenFd>,
     ) -> Option<Outcome<Reply>> {
         let led = by_gfid(request, fd)?;
+        if matches!(led, Request::Write(Write { offset: 0, .. })) {
+            self.writes_new_files.store(true, Ordering::Relaxed);
+        }
         self.ask(ctx, request, led).await
     }
 
@@ -76,7 +88,11 @@ impl Leads {
     pub(crate) async fn change_names(&self, ctx: &Context, request: &mut Request) -> Option<Outcome<Reply>> {
         let mut led = request.clone();
         if matches!(led, Request::Create(_)) {
-            led.xdata_mut().get_or_insert_default().set(keys::CLOSED, Value::Int(1));
+            let xdata = led.xdata_mut().get_or_insert_default();
+            xdata.set(keys::CLOSED, Value::Int(1));
+            if self.writes_new_files.swap(false, Ordering::Relaxed) {
+                xdata.set(keys::WILL_WRITE, Value::Int(1));
+            }
         }
         self.ask(ctx, request, led).await
     }
