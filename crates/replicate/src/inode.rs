@@ -37,6 +37,10 @@ pub(crate) struct Inode {
     pub(crate) names: Arc<Gate<Name>>,
     /// How many names the directory had when all were listed last.
     pub(crate) names_count: AtomicUsize,
+    /// When a page of the directory was last listed.
+    pub(crate) listed: Mutex<Option<Instant>>,
+    /// When a lead last made a name in it for this client.
+    pub(crate) led: Mutex<Option<Instant>>,
     /// Whether POSIX locks were taken through this layer, so that the bricks must be told when the file is closed.
     pub(crate) posix_locked: AtomicBool,
     /// The copy that the user has chosen to read in a split-brain, and until when.
@@ -69,6 +73,8 @@ impl Inode {
             attributes: Gate::new(),
             names: Gate::new(),
             names_count: AtomicUsize::new(0),
+            listed: Mutex::new(None),
+            led: Mutex::new(None),
             posix_locked: AtomicBool::new(false),
             choice: Mutex::new(None),
             used: AtomicBool::new(true),

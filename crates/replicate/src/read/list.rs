@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use mortar_types::fop::ReaddirpReply;
 use mortar_types::{ChildSet, Context, Errno, Failure, Fd, FileType, Gfid, Outcome, Reply, Request, SubvolId, keys};
+use tokio::time::Instant;
 
 use super::Reader;
 use super::copies::Copies;
@@ -86,6 +87,7 @@ impl Listings {
             // An offset without an open directory comes from the child that reads of this inode prefer.
             None => self.list_elsewhere(ctx, gfid, open.as_ref(), None, &mut request).await?,
         };
+        *self.copies.inodes.get(gfid).listed.lock() = Some(Instant::now());
         while let Some(next) = self.tidy(gfid, open.as_deref(), &mut reply) {
             // Everything on this page was known: the caller would take an empty one for the end.
             set_offset(&mut request, next);

@@ -15,7 +15,7 @@ use super::known_names::KnownNames;
 use crate::all_children;
 use crate::changelogs::strip_counters;
 use crate::children::Children;
-use crate::inode::Known;
+use crate::inode::{Inode, Known};
 use crate::locks::gate::Name;
 use crate::locks::kept::KeptLocks;
 
@@ -80,7 +80,8 @@ impl Lookups {
         let parent = named.then(|| self.copies.inodes.get(request.parent));
         if let Some(parent) = &parent
             && !ctx.pid.is_internal()
-            && self.known_names.is_absent(parent, &request.name)
+            && (self.known_names.is_absent(parent, &request.name)
+                || self.is_absent_on_first(ctx, parent, request).await)
         {
             return Err(Errno::ENOENT.into());
         }
@@ -195,6 +196,27 @@ impl Lookups {
         }
         strip_counters(&mut reply.xdata);
         Ok(reply.into())
+    }
+
+    /// Whether the first copy lacks a name that is probably about to be made in a shared directory, and its word is enough: no copy is accused of
+    /// having missed names there. It is the first copy for all directories, so that a file which is being moved is found in one of them.
+    async fn is_absent_on_first(&self, ctx: &Context, parent: &Arc<Inode>, request: &Lookup) -> bool {
+        let everybody = self.children.everybody();
+        let is_new = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::UNCACHED_NAME))
+&& parent.led.lock().is_some_and(|at| at.elapsed() < BELIEVED_FOR)
+&& self.hints.get(request.parent, &request.name).is_none()
+// Another copy may have listed a name that is on its way to this one.
+&& parent.listed.lock().is_none_or(|at| at.elapsed() >= BELIEVED_FOR);
+        if !is_new || self.children.up() != everybody {
+            return false;
+        }
+        if !self.copies.known(ctx, parent, None).await.is_ok_and(|known| known.readable.informed == everybody) {
+            return false;
+        }
+        let xdata = Some(Dict::new().with(keys::UNCACHED_NAME, Value::Int(1)));
+        let found =
+            self.children.get(SubvolId(0)).fop(ctx, Lookup { name: request.name.clone(), xdata, ..*request }).await;
+        found.is_err_and(|failure| failure.errno == Errno::ENOENT)
     }
 
     /// STAT. When the bricks must be asked about the copies anyway, that answer has the attributes already.

@@ -126,3 +126,25 @@ async fn a_shared_log_is_opened_on_the_bricks_once_for_many_entries() {
     idle().await;
     assert_eq!(volume.bricks[1].open_count(gfid), was_open);
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_copy_says_that_a_name_is_free_unless_it_has_missed_names() {
+    let volume = Volume::new(2);
+    let [one, two] = pair(&volume);
+    for name in ["a", "b", "c", "d"] {
+        one.file(name).await;
+        two.file(&format!("{name}2")).await;
+    }
+    let finds = async |name: &'static str| {
+        let xdata = Some(Dict::new().with(keys::UNCACHED_NAME, Value::Int(1)));
+        one.fop(Lookup { gfid: Gfid::NULL, parent: Gfid::ROOT, flags: 0, name: name.into(), xdata }).await.is_ok()
+    };
+    assert!(finds("d2").await);
+    volume.clear_logs();
+    assert!(!finds("new").await);
+    assert!(!volume.bricks[1].take_kinds().contains(&FopKind::Lookup));
+    volume.bricks[0].set_up(false);
+    two.file("new").await;
+    volume.bricks[0].set_up(true);
+    assert!(finds("new").await);
+}

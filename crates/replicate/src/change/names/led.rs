@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mortar_logic::replicate::unsynced::What;
 use mortar_types::{Context, Gfid, Outcome, Reply, Request, keys};
+use tokio::time::Instant;
 
 use super::{NameChanges, makes_inode, stat_of};
 use crate::locks::gate::Name;
@@ -46,6 +47,7 @@ impl NameChanges {
             self.unsynced.note(*parent, What::Name(name), everybody, &sessions).await;
         }
         if let (Some((parent, name)), Some(stat)) = (&made, stat_of(&reply)) {
+            *self.inodes.get(*parent).led.lock() = Some(Instant::now());
             if let Some(hint) = Hint::of(&stat) {
                 self.hints.note(*parent, name, hint);
             }
