@@ -26,6 +26,7 @@ pub mod run;
 pub mod running;
 mod runtime;
 pub mod session;
+mod shared_names;
 mod size;
 pub mod source;
 mod surplus;

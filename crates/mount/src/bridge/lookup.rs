@@ -1,7 +1,7 @@
 //! Lookups of names: answered from what was fetched ahead, or by the volume.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mortar_types::fop::Lookup;
@@ -11,10 +11,12 @@ use super::entries::checked;
 use super::inodes::Inode;
 use super::memory::Memory;
 use super::response::{Response, Result};
+use super::timeouts::Timeouts;
 use super::volume::Call;
 use super::walk::Walker;
 use crate::kernel::reply::{Body, Entry, Validity};
 use crate::nodes::Place;
+use crate::shared_names::Sighting;
 
 /// `thread`: who asks, as the kernel says.
 pub(super) async fn lookup(
@@ -32,20 +34,30 @@ pub(super) async fn lookup(
         let names = if stat.is_dir() { 1 } else { stat.nlink };
         known.nodes.check_names(stat.gfid, &place, names, thread)
     };
-    if let Some((stat, left)) = walker.find(call.ctx, gfid, &name) {
+    let is_shared = || known.nodes.is_shared(node, Instant::now());
+    let was_shared = is_shared();
+    let remembered = if was_shared { remembered(memory, gfid, &name, known.trust.now()) } else { None };
+    if let Some((stat, left)) = remembered.or_else(|| walker.find(call.ctx, gfid, &name)) {
         return Ok(match check(&stat) {
             Ok(()) => Response::entry(&known.entry_ahead(node, &name, &stat, &left)?),
             Err(errno) => Response::failed(errno),
         });
     }
-    let is_shared = || known.nodes.is_shared(node, Instant::now());
-    let (was_shared, mut xdata) = (is_shared(), known.fresh_gfid());
+    let mut xdata = known.fresh_gfid();
     if was_shared {
         xdata.get_or_insert_default().set(keys::UNCACHED_NAME, Value::Int(1));
     }
     let request = Lookup { gfid: Gfid::NULL, parent: gfid, flags: 0, name: name.clone(), xdata };
     let (watch, asked) = (memory.changes.watch(), Instant::now());
-    match call.ask(request).await {
+    let ticket = was_shared.then(|| memory.shared_names.ask(gfid, &name));
+    let outcome = call.ask(request).await;
+    if let Some(ticket) = ticket {
+        // No change is noted while the look lasts.
+        let look = watch.look();
+        let found = outcome.as_ref().ok().map(|reply| &reply.stat).filter(|stat| !look.is_stale(gfid, &name, stat));
+        memory.shared_names.learn(ticket, found, asked);
+    }
+    match outcome {
         Ok(reply) => {
             if !reply.stat.is_dir() {
                 walker.walk_on(call.ctx, gfid);
@@ -75,4 +87,21 @@ pub(super) async fn lookup(
         }
         Err(errno) => Err(errno),
     }
+}
+
+/// What a name in a shared directory leads to, if the bricks have promised to recall it, and how long the kernel may believe the attributes.
+fn remembered(memory: &Memory, parent: Gfid, name: &Bytes, trust: Timeouts) -> Option<(Iatt, Timeouts)> {
+    let Sighting { stat, asked, is_current } = memory.shared_names.find(parent, name)?;
+    if asked.elapsed() >= trust.promised {
+        return None;
+    }
+    let (stat, age) = match (is_current, stat.is_dir()) {
+        (true, _) => (stat, asked.elapsed()),
+        // Mostly a part of a path. One copy tells the attributes, where a lookup asks all.
+        (false, true) => {
+            memory.directories.find(stat.gfid, Instant::now(), trust.attributes).unwrap_or((stat, Duration::MAX))
+        }
+        (false, false) => return None,
+    };
+    Some((stat, Timeouts { entries: Duration::ZERO, ..trust.after(age) }))
 }

@@ -7,6 +7,7 @@ use mortar_types::Recalled;
 
 use crate::directories::Directories;
 use crate::missing::Missing;
+use crate::shared_names::SharedNames;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
@@ -16,6 +17,8 @@ pub(crate) struct Memory {
     pub(crate) directories: Directories,
     /// The names that the kernel believes are not there.
     pub(crate) missing: Missing,
+    /// The names that the kernel is not to believe.
+    pub(crate) shared_names: SharedNames,
 }
 
 impl Memory {
@@ -25,11 +28,19 @@ impl Memory {
         if recalled.is_everything() {
             self.changes.note_all();
             self.directories.forget_all();
+            self.shared_names.forget_all();
             return;
         }
         self.directories.forget(recalled.gfid);
         let names = [recalled.name.clone().map(|name| (recalled.gfid, name)), None];
-        self.changes.note(Change { inodes: [Some(recalled.gfid), None, None], names, links: false });
+        self.changed(&Change { inodes: [Some(recalled.gfid), None, None], names, links: false });
+    }
+
+    /// This mount or another client has made a change, or may have.
+    pub(crate) fn changed(&self, change: &Change) {
+        // In this order: a lookup either sees the change in its watch, or has left its answer where it is dropped next.
+        self.changes.note(change.clone());
+        self.shared_names.changed(change);
     }
 }
 

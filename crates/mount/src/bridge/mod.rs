@@ -167,7 +167,7 @@ impl Bridge {
         interrupted: Option<Interrupted>,
         trace: TraceId,
     ) -> Response {
-        let (nodes, Memory { changes, directories, .. }) = (&self.inodes.nodes, &self.memory);
+        let (nodes, Memory { directories, shared_names, .. }) = (&self.inodes.nodes, &self.memory);
         let change = change_by(header.node, &operation, |node| nodes.gfid(NodeId(node)));
         let changing = change.as_ref().map(|change| directories.change(change.inodes, Instant::now()));
         let (node, place) = (NodeId(header.node), Inside::of(&operation));
@@ -192,7 +192,12 @@ impl Bridge {
         }
         // Failed or not: part of it may be done.
         if let Some(change) = change {
-            changes.note(change);
+            self.memory.changed(&change);
+        }
+        let is_gone = matches!((&outcome, place), (Err(Errno::ESTALE), _) | (Err(Errno::ENOENT), Inside::Nothing));
+        if is_gone && let Some(gfid) = nodes.gfid(node) {
+            // The kernel looks the name up once more, perhaps before the recall is here.
+            shared_names.forget(gfid);
         }
         match outcome {
             Ok(response) => response,
