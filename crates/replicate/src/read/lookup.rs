@@ -100,18 +100,24 @@ impl Lookups {
             // Perhaps just a change on its way: look again when none of ours, and where one of another client's shows
             // or the name leads to two inodes, none at all is under way.
             let _order = parent.names.enter(Name::One(request.name.clone())).await;
-            let locked = rules::is_gfid_mismatch(&reports) || is_any_entry_locked(&replies);
-            let name = Some(request.name.clone());
-            let _lock = if locked {
-                self.locks.hold_name(parent, name, &self.locks.locker.new_owner(), None).await.ok()
-            } else {
-                None
-            };
-            // First learn which copies to believe, then ask them again. In the other order, a copy that is healed in
-            // between would be believed for what it said before its heal, and bring back what was removed.
-            parent_readable = Some(self.copies.refresh(ctx, parent, None).await?.readable.informed);
-            replies = self.ask_all(ctx, up, request, bearers).await;
-            reports = replies.map(|_, reply| report(reply.as_ref()));
+            loop {
+                let locked = rules::is_gfid_mismatch(&reports) || is_any_entry_locked(&replies);
+                let name = Some(request.name.clone());
+                let _lock = if locked {
+                    self.locks.hold_name(parent, name, &self.locks.locker.new_owner(), None).await.ok()
+                } else {
+                    None
+                };
+                // First learn which copies to believe, then ask them again. In the other order, a copy that is healed in
+                // between would be believed for what it said before its heal, and bring back what was removed.
+                parent_readable = Some(self.copies.refresh(ctx, parent, None).await?.readable.informed);
+                replies = self.ask_all(ctx, up, request, bearers).await;
+                reports = replies.map(|_, reply| report(reply.as_ref()));
+                // Without the lock, the second look may have met the next change.
+                if locked || !rules::is_gfid_mismatch(&reports) {
+                    break;
+                }
+            }
         } else if let (Some(parent), Some(trusted)) = (&parent, &parent_readable)
             && rules::only_doubted_answer(&reports, *trusted)
             && let Ok(known) = self.copies.refresh(ctx, parent, None).await
