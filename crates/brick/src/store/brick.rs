@@ -267,7 +267,7 @@ impl Brick {
     /// A change that was answered before takes the room that is set aside if there is no other.
     fn perform_with_room(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if !request.kind().is_change() || !is_answered(request.xdata_mut().as_ref()) {
-            return self.perform_once(ctx, request);
+            return self.perform_where_it_is(ctx, request);
         }
         loop {
             match self.perform_once(ctx, request.clone()) {
@@ -278,6 +278,23 @@ impl Brick {
                 }
                 outcome => return outcome,
             }
+        }
+    }
+
+    /// A file that stays without a name has its handle moved, perhaps after a fop has found it and before the fop has used it.
+    fn perform_where_it_is(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        use Request as R;
+        let gfid = match &request {
+            R::Lookup(lookup) if lookup.name.is_empty() => Some(lookup.gfid),
+            R::Stat(_) | R::Open(_) | R::Setattr(_) | R::Truncate(_) | R::Getxattr(_) | R::Xattrop(_) => request.gfid(),
+            _ => None,
+        };
+        let Some(gfid) = gfid else { return self.perform_once(ctx, request) };
+        match self.perform_once(ctx, request.clone()) {
+            Err(failure) if failure.errno == Errno::ENOENT && self.tree.inodes.get(gfid).memory().parked => {
+                self.perform_once(ctx, request)
+            }
+            outcome => outcome,
         }
     }
 

@@ -57,13 +57,19 @@ impl Renames {
 
         let stat = old.parent.at(&old.name).stat()?;
         let inode = self.handles.identify(&old.parent, &old.name, &stat, None)?;
-        let replaced = self.replaced(&new)?;
+        let mut replaced = self.replaced(&new)?;
         let (old_stat, new_stat) = (old.parent.loc().stat()?, new.parent.loc().stat()?);
         permit_rename(ctx, &old, &new, [&old_stat, &new_stat], &stat, replaced.as_ref())?;
         let preoldparent = self.attributes.iatt_from(&old.parent.inode, old.parent.loc(), &old_stat);
         let prenewparent = self.attributes.iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
 
         let _moving = is_dir(&stat).then(|| self.intents.moving_directory());
+        // A file that has only its handle would be taken for what a crash has left, and its names in other directories come and go.
+        let victim = replaced.as_ref().filter(|replaced| replaced.dir.is_none()).and_then(|file| file.inode.clone());
+        let serial = victim.as_ref().map(|victim| victim.serialise());
+        if let Some(replaced) = replaced.as_mut().filter(|_| serial.is_some()) {
+            replaced.stat = new.parent.at(&new.name).stat()?;
+        }
         let removing = self.intents.removing()?;
         inode.memory().fresh = None;
         at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())?;
@@ -78,6 +84,7 @@ impl Renames {
             self.follow_rename(&inode, &stat, &old, &new)?;
         }
 
+        drop(serial);
         let loc = new.parent.at(&new.name);
         self.attributes.touch_self(ctx, &inode, loc);
         self.attributes.touch_parent(ctx, &old.parent.inode, old.parent.loc());
@@ -106,7 +113,7 @@ impl Renames {
         }
     }
 
-    /// What the new name stood for has lost that name.
+    /// What the new name stood for has lost that name. The caller has a file's lock.
     fn retire_replaced(&self, new: &End, replaced: &Replaced) -> Result<()> {
         let Some(inode) = &replaced.inode else { return Ok(()) };
         if let Some(dir) = &replaced.dir {
@@ -114,7 +121,6 @@ impl Renames {
             self.tree.removed.keep(inode.gfid, dir.clone());
             return Ok(());
         }
-        let _serial = inode.serialise();
         if replaced.stat.st_nlink <= 2 {
             return self.handles.retire(inode);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortar_types::fop::Ipc;
+use mortar_types::fop::{Ipc, Lookup};
 use mortar_types::{Dict, Errno, Gfid, Value, keys};
 
 use crate::support::Brick;
@@ -40,4 +40,26 @@ fn who_comes_back_in_time_finds_them() {
     }
     assert_eq!(brick.read_all(new).unwrap(), b"new");
     assert_eq!(std::fs::read_dir(brick.root().join(".glusterfs/unlink")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_held_file_is_found_by_its_gfid_all_through_its_replacement() {
+    let Some(brick) = Brick::new() else { return };
+    let current = parking_lot::Mutex::new(brick.create(ROOT, "f", b"").unwrap());
+    std::thread::scope(|scope| {
+        let replacing = scope.spawn(|| {
+            for _ in 0..2000 {
+                let next = brick.create(ROOT, "next", b"").unwrap();
+                let old = *current.lock();
+                hold(&brick, &[old], 60_000);
+                brick.rename((ROOT, "next"), (ROOT, "f")).unwrap();
+                *current.lock() = next;
+            }
+        });
+        while !replacing.is_finished() {
+            let (gfid, xdata) = (*current.lock(), Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Int(1))));
+            brick.call(Lookup { gfid, parent: Gfid::NULL, flags: 0, name: "".into(), xdata }).unwrap();
+            brick.release(gfid, brick.open(gfid, 0).unwrap());
+        }
+    });
 }
