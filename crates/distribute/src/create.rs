@@ -223,7 +223,7 @@ impl NewFiles {
         let root = crate::internal(ctx);
         let mut last = Failure::from(Errno::EIO);
         for attempt in 0..ATTEMPTS_MAX {
-            let Known::File(cached) = self.lookups.whereabouts(ctx, gfid).await? else {
+            let Known::File(cached) = self.lookups.whereabouts_of_named(ctx, gfid).await? else {
                 return Err(Errno::EPERM.into());
             };
             let dir = self.directories.get_fresh(ctx, parent, attempt).await?;

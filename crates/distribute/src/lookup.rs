@@ -8,7 +8,7 @@ use mortar_logic::distribute::linkto;
 use mortar_logic::distribute::lookup::{Answer, Found, Pointer, everywhere};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{Lookup, LookupReply, Rmdir};
-use mortar_types::{Context, Errno, Gfid, Outcome, Reply, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
 use crate::dir::{Directories, Heals, View, ask, name_apart, nameless, own_name};
@@ -330,19 +330,36 @@ impl Lookups {
         }
     }
 
-    /// Where an inode is, asked when it is not known.
+    /// Where an inode is, asked when it is not known. Also a file that has lost its last name and that bricks still keep: whoever has found it by that
+    /// name uses it to the end.
     pub(super) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
+        let failure = match self.whereabouts_of_named(ctx, gfid).await {
+            Err(failure) if failure.errno == Errno::ESTALE => failure,
+            found => return found,
+        };
+        let (set, xdata) = (self.members.set(), Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Int(1))));
+        let replies =
+            look::look_everywhere(&crate::internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
+        let is_data =
+            |reply: &LookupReply| reply.stat.is_regular() && reply.xdata.as_ref().and_then(linkto::named).is_none();
+        let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
+        found.map(|(at, _)| Known::File(Arc::clone(set.get(at)))).ok_or(failure)
+    }
+
+    /// The same, without looking for removed files.
+    pub(super) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
         let generation = self.members.generation();
         match self.memories.inodes.get(&gfid) {
             Some(Known::Dir(dir)) if dir.generation != generation => {}
             Some(known) => return Ok(known),
             None => {}
         }
-        self.discover(&crate::internal(ctx), &nameless(gfid)).await.map_err(|failure| match failure.errno {
-            Errno::ENOENT => Errno::ESTALE.into(),
-            _ => failure,
-        })?;
-        self.memories.inodes.get(&gfid).ok_or_else(|| Errno::ESTALE.into())
+        let entry =
+            self.discover(&crate::internal(ctx), &nameless(gfid)).await.map_err(|failure| match failure.errno {
+                Errno::ENOENT => Errno::ESTALE.into(),
+                _ => failure,
+            })?;
+        entry.cached.map(Known::File).or_else(|| self.memories.inodes.get(&gfid)).ok_or_else(|| Errno::ESTALE.into())
     }
 
     /// Whether a name that is about to be made exists on another subvolume than its hashed one, which would refuse a

@@ -76,7 +76,7 @@ impl Moves {
 
     /// Fails while it may be on a subvolume that does not answer.
     async fn find_file(&self, ctx: &Context, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
-        match self.lookups.whereabouts(ctx, gfid).await {
+        match self.lookups.whereabouts_of_named(ctx, gfid).await {
             Ok(Known::File(now)) => Ok(Some(now)),
             Ok(Known::Dir(_)) => Ok(None),
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mortar_distribute::{Distribute, Options};
 use mortar_fakes::local::Connection;
 use mortar_replicate::{self as replicate, Replicate};
-use mortar_types::fop::Open;
+use mortar_types::fop::{Lookup, Open};
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
 use mortar_types::{Context, Fops, Gfid};
 
@@ -48,4 +48,21 @@ async fn it_is_read_and_written_as_it_is_where_it_stayed_open() {
     for open in [file, log] {
         assert_eq!(client.read(open).await.unwrap(), "newer");
     }
+}
+
+/// A mount opens a small file on the bricks only when it needs that, and another of its processes may have asked for the file since it was removed.
+#[tokio::test]
+async fn a_removed_file_that_the_bricks_keep_can_be_opened_by_who_has_found_it() {
+    if !can_run() {
+        return;
+    }
+    let bricks: Vec<Brick> = (0..4).map(Brick::new).collect();
+    let (writer, reader) = (client(&bricks), client(&bricks));
+    let gfid = writer.put(Gfid::ROOT, "f").await;
+    reader.lookup(Gfid::ROOT, "f").await.unwrap();
+    let _keeps_it = writer.open(gfid).await.unwrap();
+    writer.unlink(Gfid::ROOT, "f").await.unwrap();
+    reader.fop(Lookup { gfid, parent: Gfid::NULL, flags: 0, name: "".into(), xdata: None }).await.unwrap_err();
+    let fd = reader.open(gfid).await.unwrap();
+    assert_eq!(reader.read((gfid, fd)).await.unwrap(), "f");
 }
