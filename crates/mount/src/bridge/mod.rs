@@ -184,8 +184,19 @@ impl Bridge {
             _ => None,
         };
         let _held = held.map(|gfid| directories.hold(gfid));
+        // Such operations reach a removed file through any open one, which its owner may close meanwhile.
+        let may_borrow = matches!(
+            operation,
+            Operation::Getattr { fh: None }
+                | Operation::Setattr(_)
+                | Operation::Getxattr { .. }
+                | Operation::Listxattr { .. }
+                | Operation::Setxattr { .. }
+                | Operation::Removexattr { .. }
+        );
         let made = made_by(node, &operation);
         let outcome = self.perform(&header, operation, interrupted, trace).await;
+        let outcome = outcome.map_err(|errno| if may_borrow && errno == Errno::EBADF { Errno::ESTALE } else { errno });
         drop(changing);
         if let (Some(made), Ok(_)) = (made, &outcome) {
             self.memory.missing.made(&made);
