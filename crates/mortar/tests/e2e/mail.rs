@@ -75,7 +75,7 @@ impl Size {
 fn needs() -> Vec<Need> {
     let mut wanted = needs::LAB.to_vec();
     wanted.push(Need::Program("python3", "python3"));
-    wanted.push(Need::Program("/usr/sbin/cyrmaster", "cyrus-imapd"));
+    wanted.push(Need::Program("/usr/lib/cyrus/bin/imapd", "cyrus-imapd"));
     wanted
 }
 
