@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 
 use crate::bridge::Bridge;
 use crate::kernel::device::Device;
+use crate::late_names::Forgetting;
 use crate::nodes::{NodeId, Place};
 
 /// `UP_*` of GlusterFS's `upcall-utils.h`.
@@ -108,7 +109,9 @@ impl Invalidator {
             if what.iter().any(Recalled::is_everything) {
                 bridge.recall_locks().await;
             }
-            Order::new(&device, &bridge, &what).perform(&device, &bridge, &threads).await;
+            let order = Order::new(&device, &bridge, &what);
+            order.perform(&device, &bridge, &threads).await;
+            order.leave_behind(&bridge, &what);
             drop(release);
             loop {
                 let Some(releases) = ({ load.lock().end() }) else { return };
@@ -150,6 +153,7 @@ struct Order {
     bridge: Weak<Bridge>,
     steps: Vec<Step>,
     taken: AtomicUsize,
+    forgetting: Arc<Forgetting>,
 }
 
 impl Order {
@@ -174,7 +178,7 @@ impl Order {
                 Self::forget(device, bridge, recalled, &mut steps);
             }
         }
-        Arc::new(Self { bridge: Arc::downgrade(bridge), steps, taken: AtomicUsize::new(0) })
+        Arc::new(Self { bridge: Arc::downgrade(bridge), steps, taken: AtomicUsize::new(0), forgetting: Arc::default() })
     }
 
     fn forget(device: &Device, bridge: &Bridge, recalled: &Recalled, steps: &mut Vec<Step>) {
@@ -236,6 +240,20 @@ impl Order {
                 _ = steps => return,
                 // Its thread stays behind, and another one takes the other steps.
                 () = self.is_held_up(&at, bridge) => {}
+            }
+        }
+    }
+
+    /// The recall is about to be answered. Threads that still wait for the kernel keep the order until they end.
+    fn leave_behind(self: Arc<Self>, bridge: &Bridge, what: &[Recalled]) {
+        if Arc::strong_count(&self) == 1 {
+            return;
+        }
+        let (nodes, now) = (bridge.nodes(), Instant::now());
+        let renamed = what.iter().filter(|recalled| recalled.flags & (up::NLINK | up::RENAME) != 0);
+        for node in renamed.filter_map(|recalled| nodes.find(recalled.gfid)) {
+            if !nodes.believed_names(node, now).is_empty() {
+                bridge.memory().late_names.note(node, &self.forgetting);
             }
         }
     }

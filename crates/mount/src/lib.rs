@@ -17,6 +17,7 @@ pub mod helper;
 pub mod invalidate;
 pub mod kept_locks;
 pub mod kernel;
+mod late_names;
 pub mod locks;
 pub mod missing;
 pub mod mountpoint;

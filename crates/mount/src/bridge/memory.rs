@@ -6,6 +6,7 @@ use mortar_logic::changes::{Change, Changes};
 use mortar_types::Recalled;
 
 use crate::directories::Directories;
+use crate::late_names::LateNames;
 use crate::missing::Missing;
 use crate::shared_names::SharedNames;
 
@@ -19,6 +20,8 @@ pub(crate) struct Memory {
     pub(crate) missing: Missing,
     /// The names that the kernel is not to believe.
     pub(crate) shared_names: SharedNames,
+    /// The names that the kernel has yet to forget.
+    pub(crate) late_names: LateNames,
 }
 
 impl Memory {

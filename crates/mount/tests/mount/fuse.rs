@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use mortar_mount::bridge::{Config, DirectIo};
-use mortar_types::{Errno, FopKind, Iatt, Upcall};
+use mortar_types::{Errno, FopKind, Iatt, RecallGuard, Recalled, Upcall};
 use rustix::fs::{FallocateFlags, FlockOperation, RenameFlags, XattrFlags};
 use rustix::io::ReadWriteFlags;
 
@@ -455,4 +455,29 @@ fn all_that_fstat_tells_of_a_growing_file_can_be_read() {
         // Across the borders of pages, where the kernel sends a write in pieces.
         (0..BYTES).step_by(1500).for_each(|offset| file.write_all_at(&[b'y'; 1500], offset).unwrap());
     });
+}
+
+/// The kernel cannot forget a name while it has locked the directory, and the other host does not wait for that.
+#[test]
+fn a_name_that_the_kernel_has_yet_to_forget_does_not_open_the_old_file() {
+    let Some(mount) = TestMount::new() else { return };
+    mount.volume.promise();
+    mount.volume.make_file("counter", b"old");
+    assert_eq!(fs::read(mount.path("counter")).unwrap(), b"old");
+    let gfid = mount.volume.child_of_root("counter");
+    let (slow, counter) = (mount.path("slow"), mount.path("counter"));
+    let maker = std::thread::spawn(move || fs::create_dir(slow));
+    let reader = mount.volume.during_slow_mkdir(|| {
+        mount.volume.rename("counter", "former");
+        mount.volume.make_file("counter", b"new");
+        let (guard, answered) = std::sync::mpsc::channel::<()>();
+        let what = [Recalled { gfid, flags: Recalled::NLINK, name: None }].into();
+        mount.volume.upcall(Upcall::Recall { id: 1, what, release: RecallGuard::new(guard) });
+        answered.recv().unwrap_err();
+        let reader = std::thread::spawn(move || fs::read(counter));
+        soon(|| reader.is_finished());
+        reader
+    });
+    maker.join().unwrap().unwrap();
+    assert_eq!(reader.join().unwrap().unwrap(), b"new");
 }

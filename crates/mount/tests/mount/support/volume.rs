@@ -10,12 +10,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_brick::store::initialise;
 use mortar_fakes::local::{Connection, locks_over};
-use mortar_types::fop::{Create, Link, Lookup, Open, Release, Truncate, Write};
+use mortar_types::fop::{Create, Link, Lookup, Open, Release, Rename, Truncate, Write};
 use mortar_types::open_flags::O_DSYNC;
 use mortar_types::{
     Context, Dict, Errno, Fd, Fop, FopKind, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys,
 };
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 
 const O_RDWR: u32 = 2;
 
@@ -29,6 +30,8 @@ pub(crate) struct Volume {
     promises: AtomicBool,
     /// Writes that are to be on the disk when they are answered.
     synchronous_writes: AtomicUsize,
+    /// The MKDIR of `slow` has begun, and it may end.
+    slow: (Notify, Notify),
 }
 
 impl Volume {
@@ -46,6 +49,7 @@ impl Volume {
             directory,
             promises: AtomicBool::new(false),
             synchronous_writes: AtomicUsize::new(0),
+            slow: Default::default(),
         }))
     }
 
@@ -94,6 +98,19 @@ impl Volume {
         self.fop(Link { gfid: self.child_of_root(name), new_parent, new_name, xdata: None });
     }
 
+    pub(crate) fn rename(&self, old: &'static str, new: &'static str) {
+        let (old_parent, new_parent) = (Gfid::ROOT, Gfid::ROOT);
+        self.fop(Rename { old_parent, new_parent, old_name: old.into(), new_name: new.into(), xdata: None });
+    }
+
+    /// Does `work` while the mount makes a directory `slow`, for which the kernel has locked its parent.
+    pub(crate) fn during_slow_mkdir<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.runtime.block_on(self.slow.0.notified());
+        let result = work();
+        self.slow.1.notify_one();
+        result
+    }
+
     pub(crate) fn overwrite(&self, gfid: Gfid, data: &[u8]) {
         self.fop(Truncate { gfid, offset: 0, xdata: None });
         let fd = self.fop(Open { gfid, flags: O_RDWR, xdata: None }).fd;
@@ -111,6 +128,10 @@ impl Fops for Volume {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         match &request {
             Request::Lookup(lookup) if lookup.name == "panic" => panic!("on purpose"),
+            Request::Mkdir(mkdir) if mkdir.name == "slow" => {
+                self.slow.0.notify_one();
+                self.slow.1.notified().await;
+            }
             Request::Write(write) if write.flags & O_DSYNC != 0 => {
                 self.synchronous_writes.fetch_add(1, Ordering::Relaxed);
             }

@@ -1,0 +1,57 @@
+//! Files that the kernel still finds by a name that another host has taken from them.
+//!
+//! The kernel cannot forget a name while it has locked the directory, and the other host's change does not wait for that
+//! ([`crate::invalidate`]). An OPEN of such a file is answered with ESTALE, upon which the kernel looks the path up again.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Weak};
+
+use mortar_types::{Errno, Pid};
+use parking_lot::Mutex;
+
+use crate::nodes::NodeId;
+
+/// Lives until the kernel has forgotten the names of one recall. It holds the threads that had their ESTALE: the kernel tries again
+/// only once, and the file may have another name.
+#[derive(Debug, Default)]
+pub(crate) struct Forgetting(Mutex<HashSet<(NodeId, Pid)>>);
+
+#[derive(Debug, Default)]
+pub(crate) struct LateNames(Mutex<HashMap<NodeId, Weak<Forgetting>>>);
+
+impl LateNames {
+    pub(crate) fn note(&self, node: NodeId, forgetting: &Arc<Forgetting>) {
+        let mut nodes = self.0.lock();
+        if nodes.len() == nodes.capacity() {
+            nodes.retain(|_, forgetting| forgetting.strong_count() > 0);
+        }
+        let noted = nodes.entry(node).or_default();
+        if noted.strong_count() == 0 {
+            *noted = Arc::downgrade(forgetting);
+        }
+    }
+
+    pub(crate) fn check_open(&self, node: NodeId, thread: Pid) -> Result<(), Errno> {
+        let forgetting = self.0.lock().get(&node).and_then(Weak::upgrade);
+        let is_first_try = forgetting.is_some_and(|forgetting| forgetting.0.lock().insert((node, thread)));
+        if is_first_try { Err(Errno::ESTALE) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_thread_tries_again_once_until_the_name_is_forgotten() {
+        let (late, forgetting) = (LateNames::default(), Arc::default());
+        late.note(NodeId(2), &forgetting);
+        let open = |node, thread| late.check_open(NodeId(node), Pid(thread));
+        assert_eq!(
+            [open(2, 7), open(2, 7), open(2, 8), open(3, 9)],
+            [Err(Errno::ESTALE), Ok(()), Err(Errno::ESTALE), Ok(())]
+        );
+        drop(forgetting);
+        assert_eq!(open(2, 9), Ok(()));
+    }
+}
