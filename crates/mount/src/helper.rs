@@ -209,14 +209,18 @@ pub fn mounted_source(directory: &Path) -> Option<String> {
     mount_in(&table, directory)
 }
 
+/// Whether a file system of this type, as mount tables name it, is a volume.
+pub(crate) fn is_own_kind(kind: &str) -> bool {
+    matches!(kind, "fuse.glusterfs" | "fuse.mortar")
+}
+
 fn mount_in(table: &str, directory: &Path) -> Option<String> {
     table
         .lines()
         .filter_map(|line| {
             let mut fields = line.split(' ');
             let (source, target, kind) = (fields.next()?, fields.next()?, fields.next()?);
-            let ours = matches!(kind, "fuse.glusterfs" | "fuse.mortar");
-            (ours && Path::new(&unescaped(target)) == directory).then(|| unescaped(source))
+            (is_own_kind(kind) && Path::new(&unescaped(target)) == directory).then(|| unescaped(source))
         })
         .next_back()
 }

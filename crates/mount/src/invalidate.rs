@@ -6,6 +6,8 @@
 //! change names ([`NodeTable::is_shared`](crate::nodes::NodeTable::is_shared)), and only for pages that it may have. It is told on threads
 //! of their own, and where a request is in the way, the answer does not wait for its end. Attributes need no lock, and are forgotten first.
 
+mod names;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -14,8 +16,9 @@ use bytes::Bytes;
 use mortar_types::{Errno, Gfid, RecallGuard, Recalled, Upcall, UpcallSink};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::names::{Doubt, TAKEN_WITHIN, Way};
 use crate::bridge::Bridge;
 use crate::kernel::device::Device;
 use crate::late_names::Forgetting;
@@ -52,6 +55,8 @@ pub struct Invalidator {
     threads: Arc<Semaphore>,
     /// The mount's: a volume may tell of changes from any thread.
     runtime: Handle,
+    /// The kernel can doubt a name without dropping it.
+    expires: bool,
 }
 
 /// Orders that are not done yet.
@@ -84,9 +89,9 @@ impl Load {
 }
 
 impl Invalidator {
-    pub fn new(device: Arc<Device>, bridge: &Arc<Bridge>) -> Arc<Self> {
+    pub fn new(device: Arc<Device>, bridge: &Arc<Bridge>, expires: bool) -> Arc<Self> {
         let (threads, runtime) = (Arc::new(Semaphore::new(THREADS_MAX)), Handle::current());
-        Arc::new(Self { device, bridge: Arc::downgrade(bridge), load: Arc::default(), threads, runtime })
+        Arc::new(Self { device, bridge: Arc::downgrade(bridge), load: Arc::default(), threads, runtime, expires })
     }
 
     fn forget(&self, what: Arc<[Recalled]>, release: RecallGuard) {
@@ -105,17 +110,18 @@ impl Invalidator {
             return;
         }
         let (device, load, threads) = (Arc::clone(&self.device), Arc::clone(&self.load), Arc::clone(&self.threads));
+        let expires = self.expires;
         self.runtime.spawn(async move {
             if what.iter().any(Recalled::is_everything) {
                 bridge.recall_locks().await;
             }
-            let order = Order::new(&device, &bridge, &what);
+            let order = Order::new(&device, &bridge, &what, expires);
             order.perform(&device, &bridge, &threads).await;
             order.leave_behind(&bridge, &what);
             drop(release);
             loop {
                 let Some(releases) = ({ load.lock().end() }) else { return };
-                let everything = Order::new(&device, &bridge, &[Recalled::everything()]);
+                let everything = Order::new(&device, &bridge, &[Recalled::everything()], expires);
                 everything.perform(&device, &bridge, &threads).await;
                 drop(releases);
             }
@@ -145,7 +151,13 @@ impl UpcallSink for Invalidator {
 struct Step {
     inode: Gfid,
     node: NodeId,
-    name: Option<Bytes>,
+    name: Option<(Bytes, Way)>,
+}
+
+impl Step {
+    fn drop_name(inode: Gfid, node: NodeId, name: Bytes) -> Self {
+        Self { inode, node, name: Some((name, Way::Drop)) }
+    }
 }
 
 /// What is left of a recall when the attributes are forgotten. Several threads may take steps of it.
@@ -158,30 +170,59 @@ struct Order {
 
 impl Order {
     /// Has the kernel forget the attributes.
-    fn new(device: &Device, bridge: &Arc<Bridge>, what: &[Recalled]) -> Arc<Self> {
+    fn new(device: &Device, bridge: &Arc<Bridge>, what: &[Recalled], expires: bool) -> Arc<Self> {
         let mut steps = Vec::new();
         for recalled in what {
             if recalled.is_everything() {
                 for (node, name) in bridge.memory().missing.take() {
                     let inode = bridge.nodes().gfid(node);
-                    steps.extend(inode.map(|inode| Step { inode, node, name: Some(name) }));
+                    steps.extend(inode.map(|inode| Step::drop_name(inode, node, name)));
                 }
                 for gfid in bridge.nodes().gfids() {
-                    Self::forget(
-                        device,
-                        bridge,
-                        &Recalled { gfid, flags: up::SIZE | Recalled::FORGET, name: None },
-                        &mut steps,
-                    );
+                    let recalled = Recalled { gfid, flags: up::SIZE | Recalled::FORGET, name: None };
+                    Self::forget(device, bridge, &recalled, expires, &mut steps);
                 }
             } else {
-                Self::forget(device, bridge, recalled, &mut steps);
+                Self::forget(device, bridge, recalled, expires, &mut steps);
             }
         }
-        Arc::new(Self { bridge: Arc::downgrade(bridge), steps, taken: AtomicUsize::new(0), forgetting: Arc::default() })
+        Self::of(Arc::downgrade(bridge), steps)
     }
 
-    fn forget(device: &Device, bridge: &Bridge, recalled: &Recalled, steps: &mut Vec<Step>) {
+    fn of(bridge: Weak<Bridge>, steps: Vec<Step>) -> Arc<Self> {
+        Arc::new(Self { bridge, steps, taken: AtomicUsize::new(0), forgetting: Arc::default() })
+    }
+
+    /// Lets the names of [`Way::ExpireTwice`] expire again in a while. Nobody waits for that.
+    fn repeat_later(&self, device: &Arc<Device>, threads: &Arc<Semaphore>) {
+        let again = |step: &Step| match &step.name {
+            Some((name, Way::ExpireTwice)) => Some(Step { name: Some((name.clone(), Way::Expire)), ..*step }),
+            _ => None,
+        };
+        let steps: Vec<Step> = self.steps.iter().filter_map(again).collect();
+        if steps.is_empty() {
+            return;
+        }
+        let (order, device, threads) = (Self::of(self.bridge.clone(), steps), Arc::clone(device), Arc::clone(threads));
+        tokio::spawn(async move {
+            tokio::time::sleep(TAKEN_WITHIN).await;
+            order.perform_apart(device, threads, None).await;
+        });
+    }
+
+    /// Takes all steps that are left, on `thread` or on the next one that is free.
+    async fn perform_apart(
+        self: Arc<Self>,
+        device: Arc<Device>,
+        threads: Arc<Semaphore>,
+        thread: Option<OwnedSemaphorePermit>,
+    ) {
+        // The semaphore is never closed.
+        let _thread = if thread.is_some() { thread } else { threads.acquire_owned().await.ok() };
+        let _ = tokio::task::spawn_blocking(move || self.take_steps(&device, &AtomicUsize::new(0))).await;
+    }
+
+    fn forget(device: &Device, bridge: &Bridge, recalled: &Recalled, expires: bool, steps: &mut Vec<Step>) {
         let (nodes, missing, now) = (bridge.nodes(), &bridge.memory().missing, Instant::now());
         let Some(node) = nodes.find(recalled.gfid) else { return };
         nodes.recall_listing(node);
@@ -195,36 +236,36 @@ impl Order {
         if let Some(name) = &recalled.name {
             let place = Place { parent: node, name: name.clone() };
             if nodes.believes(&place, now) || missing.contains(&place) {
-                steps.push(Step { inode: recalled.gfid, node, name: Some(place.name) });
+                steps.push(Step::drop_name(recalled.gfid, node, place.name));
             }
         }
         if becomes_shared || recalled.is_forgotten() {
             let missing = missing.names_in(node).into_iter();
-            steps.extend(missing.map(|name| Step { inode: recalled.gfid, node, name: Some(name) }));
+            steps.extend(missing.map(|name| Step::drop_name(recalled.gfid, node, name)));
         }
         // The kernel does not know the node: it has dropped it, or is about to take it from an answer that it has just
         // received. Then it holds the directory, and forgetting the name waits for that.
-        let changes_name =
-            recalled.flags & (up::NLINK | up::RENAME | Recalled::FORGET | up::EXPLICIT_LOOKUP) != 0 || is_unknown;
-        for place in if changes_name { nodes.believed_names(node, now) } else { Vec::new() } {
-            if let Some(parent) = nodes.gfid(place.parent) {
-                steps.push(Step { inode: parent, node: place.parent, name: Some(place.name) });
-            }
+        let doubt = match recalled.flags {
+            flags if is_unknown || flags & up::RENAME != 0 => Doubt::Gone,
+            flags if flags & up::NLINK != 0 => Doubt::Links,
+            flags if flags & (Recalled::FORGET | up::EXPLICIT_LOOKUP) != 0 => Doubt::Unwatched,
+            _ => return,
+        };
+        for place in nodes.believed_names(node, now) {
+            let (Some(parent), Some(told)) = (nodes.gfid(place.parent), nodes.told_at(&place)) else { continue };
+            let way = Way::of(doubt, now.saturating_duration_since(told), expires);
+            steps.push(Step { inode: parent, node: place.parent, name: Some((place.name, way)) });
         }
     }
 
     /// Ends when every step is done, or waits for nothing but requests of this mount.
     async fn perform(self: &Arc<Self>, device: &Arc<Device>, bridge: &Bridge, threads: &Arc<Semaphore>) {
+        self.repeat_later(device, threads);
         let directories = &bridge.memory().directories;
         while let Some(left) = self.steps.get(self.taken.load(Ordering::Relaxed)..).filter(|left| !left.is_empty()) {
             let thread = Arc::clone(threads).try_acquire_owned().ok();
             if thread.is_none() || left.iter().all(|step| directories.is_changing(step.inode)) {
-                let (order, device, threads) = (Arc::clone(self), Arc::clone(device), Arc::clone(threads));
-                tokio::spawn(async move {
-                    // The semaphore is never closed.
-                    let _thread = if thread.is_some() { thread } else { threads.acquire_owned().await.ok() };
-                    let _ = tokio::task::spawn_blocking(move || order.take_steps(&device, &AtomicUsize::new(0))).await;
-                });
+                tokio::spawn(Arc::clone(self).perform_apart(Arc::clone(device), Arc::clone(threads), thread));
                 return;
             }
             // Beyond all steps until the thread has taken one: another thread may be held up at the first.
@@ -265,13 +306,17 @@ impl Order {
             let Some(Step { node, name, .. }) = self.steps.get(next) else { return };
             at.store(next, Ordering::Relaxed);
             // The kernel answers ENOENT for what it has already dropped.
-            let _ = match name {
-                Some(name) => device.invalidate_entry(node.0, name),
-                None => device.invalidate_inode(node.0, 0, 0),
+            let Some((name, way)) = name else {
+                let _ = device.invalidate_inode(node.0, 0, 0);
+                continue;
             };
-            if let (Some(name), Some(bridge)) = (name, self.bridge.upgrade()) {
-                bridge.nodes().invalidated(*node, name);
-            }
+            let Some(bridge) = self.bridge.upgrade() else { return };
+            let _ = match way {
+                Way::DropUnlessMounted if bridge.memory().submounts.names().contains(&name[..]) => continue,
+                Way::Drop | Way::DropUnlessMounted => device.invalidate_entry(node.0, name),
+                Way::Expire | Way::ExpireTwice => device.expire_entry(node.0, name),
+            };
+            bridge.nodes().invalidated(*node, name);
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
-use mortar_types::{Errno, Pid};
+use mortar_types::Pid;
 use parking_lot::Mutex;
 
 use crate::nodes::NodeId;
@@ -31,10 +31,10 @@ impl LateNames {
         }
     }
 
-    pub(crate) fn check_open(&self, node: NodeId, thread: Pid) -> Result<(), Errno> {
+    /// Whether the thread may have come by such a name, and has not been sent back yet.
+    pub(crate) fn is_late(&self, node: NodeId, thread: Pid) -> bool {
         let forgetting = self.0.lock().get(&node).and_then(Weak::upgrade);
-        let is_first_try = forgetting.is_some_and(|forgetting| forgetting.0.lock().insert((node, thread)));
-        if is_first_try { Err(Errno::ESTALE) } else { Ok(()) }
+        forgetting.is_some_and(|forgetting| forgetting.0.lock().insert((node, thread)))
     }
 }
 
@@ -46,12 +46,9 @@ mod tests {
     fn each_thread_tries_again_once_until_the_name_is_forgotten() {
         let (late, forgetting) = (LateNames::default(), Arc::default());
         late.note(NodeId(2), &forgetting);
-        let open = |node, thread| late.check_open(NodeId(node), Pid(thread));
-        assert_eq!(
-            [open(2, 7), open(2, 7), open(2, 8), open(3, 9)],
-            [Err(Errno::ESTALE), Ok(()), Err(Errno::ESTALE), Ok(())]
-        );
+        let is_late = |node, thread| late.is_late(NodeId(node), Pid(thread));
+        assert_eq!([is_late(2, 7), is_late(2, 7), is_late(2, 8), is_late(3, 9)], [true, false, true, false]);
         drop(forgetting);
-        assert_eq!(open(2, 9), Ok(()));
+        assert!(!is_late(2, 9));
     }
 }

@@ -30,6 +30,7 @@ pub mod session;
 mod shared_names;
 mod size;
 pub mod source;
+mod submounts;
 mod surplus;
 pub mod unmount;
 

@@ -197,6 +197,11 @@ impl NodeTable {
         self.table.lock().believes(place, now)
     }
 
+    /// When the kernel was last told where a name leads.
+    pub(crate) fn told_at(&self, place: &Place) -> Option<Instant> {
+        self.table.lock().told_at(place)
+    }
+
     /// The kernel has removed a name itself.
     pub fn removed(&self, parent: NodeId, name: &Bytes) {
         self.table.lock().forget_name(parent, name);
@@ -216,14 +221,20 @@ impl NodeTable {
         self.table.lock().check_names(gfid, place, names, thread, Instant::now())
     }
 
-    /// The thread has not found a name, or asks for something else: it looks no path up any more.
-    pub fn ends_path(&self, thread: Pid) {
-        self.table.lock().ends_path(thread, false);
+    /// The thread is told ESTALE for this node, and looks its path up again. The kernel does so once, so no lookup on the way may be told the same.
+    pub(crate) fn repeats_path(&self, id: NodeId, thread: Pid) {
+        self.table.lock().repeats_path(id, thread);
+    }
+
+    /// The thread has not found a name, or asks for something else: it looks no path up any more. Returns the inode that it has just found by
+    /// looking its path up again: an ESTALE would now reach the application.
+    pub(crate) fn ends_path(&self, thread: Pid) -> Option<Gfid> {
+        self.table.lock().ends_path(thread, Instant::now())
     }
 
     /// The thread asks for attributes, as it does for each directory of a path, but never between the two names of a rename(2).
-    pub(crate) fn asks_attributes(&self, thread: Pid) {
-        self.table.lock().ends_path(thread, true);
+    pub(crate) fn asks_attributes(&self, id: NodeId, thread: Pid) {
+        self.table.lock().asks_attributes(id, thread);
     }
 
     /// The kernel has forgotten a name. It locked the directory for that, so no rename(2) that had found the name is under way.
@@ -520,12 +531,27 @@ mod tests {
     }
 
     #[test]
+    fn a_call_that_had_its_estale_gets_no_second_one() {
+        let nodes = NodeTable::new(Gfid::ROOT, 0);
+        let (find, file) = (|name| find(&nodes, name, 1, Pid(7)), NodeId::of(gfid(1)));
+        // From a lookup, and then the file is opened.
+        assert_eq!([find("new"), find("cur"), find("cur")], [Ok(()), Err(Errno::ESTALE), Ok(())]);
+        nodes.asks_attributes(file, Pid(7));
+        assert_eq!([nodes.ends_path(Pid(7)), nodes.ends_path(Pid(7))], [Some(gfid(1)), None]);
+        // From an OPEN, and then the name leads to a file that the kernel knows by another one.
+        let replaced = nodes.looked_up(gfid(2), 0, Some(place("counter")), Instant::now());
+        nodes.looked_up(gfid(1), 0, Some(place("next")), Instant::now() + Duration::from_secs(10));
+        nodes.repeats_path(replaced, Pid(7));
+        assert_eq!(find("counter"), Ok(()));
+    }
+
+    #[test]
     fn a_rename_does_not_find_a_moved_file_under_both_names() {
         let nodes = NodeTable::new(Gfid::ROOT, 0);
         let find = |name| find(&nodes, name, 1, Pid(7));
         assert_eq!([find("new"), find("cur")], [Ok(()), Err(Errno::ESTALE)]);
         // The kernel looks both names up once more.
-        nodes.asks_attributes(Pid(7));
+        nodes.asks_attributes(NodeId::ROOT, Pid(7));
         assert_eq!([find("new"), find("cur")], [Ok(()), Err(Errno::ENOENT)], "it was moved back, and again");
         nodes.ends_path(Pid(7));
         assert_eq!([find("new"), find("cur")], [Ok(()), Err(Errno::ESTALE)]);

@@ -271,14 +271,9 @@ fn attachment(options: &Options) -> Attachment {
     if options.read_only {
         flags |= MountFlags::RDONLY;
     }
-    let first_server = match (&options.source, options.source_text.rsplit_once(':')) {
-        (Source::Volume { servers, .. }, Some((_, volume))) if servers.len() > 1 => {
-            servers.first().map(|server| format!("{server}:{volume}"))
-        }
-        _ => None,
-    };
     Attachment {
-        source: first_server.unwrap_or_else(|| options.source_text.clone()),
+        // As it is written: `mount -a` compares the texts, and would mount the volume again.
+        source: options.source_text.clone(),
         subtype: options.face.subtype().to_owned(),
         flags,
         allow_other: true,

@@ -49,7 +49,7 @@ impl Running {
             let _ = mounted.unmount(true);
         })?;
         bridge.attach(Arc::clone(&device));
-        volume.subscribe(Invalidator::new(Arc::clone(&device), &bridge));
+        volume.subscribe(Invalidator::new(Arc::clone(&device), &bridge, session.expires_names()));
         let forgetting = AbortOnDropHandle::new(tokio::spawn(surplus::forget(device, Arc::clone(&bridge))));
         let serving = tokio::spawn(session.serve());
         let (at, bytes) = (mounted.clone(), wishes.transfer_bytes_max);

@@ -68,12 +68,14 @@ pub struct Session {
     bridge: Arc<Bridge>,
     waiting: Arc<Waiting>,
     buffer: ReadBuffer,
+    /// What the kernel has offered with INIT.
+    offered: u64,
 }
 
 /// Why a session could not begin.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the kernel's FUSE is too old: Linux 5.11 or newer is needed")]
+    #[error("the kernel's FUSE is too old: Linux 5.13 or newer is needed")]
     KernelTooOld,
     #[error("the mount was taken away before it was ready")]
     Unmounted,
@@ -95,6 +97,7 @@ impl Session {
             bridge,
             waiting: Arc::default(),
             buffer: ReadBuffer::new(payload_bytes_max),
+            offered: 0,
         };
         let message = loop {
             match session.device.get_ref().receive(&mut session.buffer)? {
@@ -106,9 +109,15 @@ impl Session {
         let offer = InitRequest::parse(&message).ok_or(Error::KernelTooOld)?;
         let agreed = negotiate(&offer, wishes);
         tracing::debug!(?offer, ?agreed, "FUSE session begins");
+        session.offered = offer.flags;
         session.bridge.map_all(agreed.flags & init_flags::DIRECT_IO_ALLOW_MMAP != 0);
         session.device.get_ref().reply(offer.header.unique, &Answer::Body(Body::init(&agreed)));
         Ok(session)
+    }
+
+    /// Whether the kernel can doubt a name without dropping it (Linux 6.2).
+    pub(crate) const fn expires_names(&self) -> bool {
+        self.offered & init_flags::HAS_EXPIRE_ONLY != 0
     }
 
     /// Serves until the kernel unmounts.

@@ -55,7 +55,6 @@ impl Bridge {
                 names()?.link(old, name).await
             }
             Operation::Open { flags, open_flags } => {
-                memory.late_names.check_open(node, thread)?;
                 let (config, pages, locks, walker) = (&self.config, &self.pages, &self.locks, &self.walker);
                 Opening { config, pages, locks, walker }.open(call, inode?, flags, open_flags).await
             }

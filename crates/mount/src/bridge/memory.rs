@@ -9,6 +9,7 @@ use crate::directories::Directories;
 use crate::late_names::LateNames;
 use crate::missing::Missing;
 use crate::shared_names::SharedNames;
+use crate::submounts::Submounts;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
@@ -22,6 +23,8 @@ pub(crate) struct Memory {
     pub(crate) shared_names: SharedNames,
     /// The names that the kernel has yet to forget.
     pub(crate) late_names: LateNames,
+    /// The names that the kernel must not drop.
+    pub(crate) submounts: Submounts,
 }
 
 impl Memory {

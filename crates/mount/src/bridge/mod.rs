@@ -172,10 +172,20 @@ impl Bridge {
         let changing = change.as_ref().map(|change| directories.change(change.inodes, Instant::now()));
         let (node, place) = (NodeId(header.node), Inside::of(&operation));
         let thread = Pid(header.pid.cast_signed());
-        match operation {
-            Operation::Lookup { .. } => {}
-            Operation::Getattr { .. } | Operation::Getxattr { .. } => nodes.asks_attributes(thread),
+        let found_again = match operation {
+            Operation::Lookup { .. } => None,
+            Operation::Getattr { .. } | Operation::Getxattr { .. } => {
+                nodes.asks_attributes(node, thread);
+                None
+            }
             _ => nodes.ends_path(thread),
+        };
+        if matches!(operation, Operation::Open { .. })
+            && (found_again.is_none() || found_again != nodes.gfid(node))
+            && self.memory.late_names.is_late(node, thread)
+        {
+            nodes.repeats_path(node, thread);
+            return Response::failed(Errno::ESTALE);
         }
         let held = match operation {
             // Of the directory that is removed or replaced only the name is known.
@@ -194,9 +204,18 @@ impl Bridge {
                 | Operation::Setxattr { .. }
                 | Operation::Removexattr { .. }
         );
+        // ENOSYS tells the kernel never to ask again. For these it then has a way of its own; an fsync would succeed without being done.
+        let may_be_unknown = matches!(
+            operation,
+            Operation::Lseek { .. } | Operation::CopyFileRange { .. } | Operation::Bmap | Operation::Unknown
+        );
         let made = made_by(node, &operation);
         let outcome = self.perform(&header, operation, interrupted, trace).await;
-        let outcome = outcome.map_err(|errno| if may_borrow && errno == Errno::EBADF { Errno::ESTALE } else { errno });
+        let outcome = outcome.map_err(|errno| match errno {
+            Errno::EBADF if may_borrow => Errno::ESTALE,
+            Errno::ENOSYS if !may_be_unknown => Errno::EOPNOTSUPP,
+            _ => errno,
+        });
         drop(changing);
         if let (Some(made), Ok(_)) = (made, &outcome) {
             self.memory.missing.made(&made);
@@ -209,6 +228,9 @@ impl Bridge {
         if is_gone && let Some(gfid) = nodes.gfid(node) {
             // The kernel looks the name up once more, perhaps before the recall is here.
             shared_names.forget(gfid);
+            if place == Inside::Nothing {
+                nodes.repeats_path(node, thread);
+            }
         }
         match outcome {
             Ok(response) => response,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use mortar_types::Fops;
 
 use super::config::Config;
+use crate::kernel::release;
 
 /// How long the kernel may believe what it is told, as the user chose or as it is granted now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,15 +66,18 @@ impl Timeouts {
 pub(super) struct Trust {
     volume: Arc<dyn Fops>,
     chosen: Timeouts,
+    /// Whether the kernel forgets a missing name when a brick recalls it. If not, a promise is of no use for such names.
+    forgets_missing: bool,
 }
 
 impl Trust {
     pub(super) fn new(volume: Arc<dyn Fops>, config: &Config) -> Self {
-        Self { volume, chosen: Timeouts::from(config) }
+        Self { volume, chosen: Timeouts::from(config), forgets_missing: release::forgets_missing_names() }
     }
 
     pub(super) fn now(&self) -> Timeouts {
-        self.chosen.granted(!self.chosen.promised.is_zero() && self.volume.promises())
+        let granted = self.chosen.granted(!self.chosen.promised.is_zero() && self.volume.promises());
+        if self.forgets_missing { granted } else { Timeouts { missing: self.chosen.missing, ..granted } }
     }
 }
 

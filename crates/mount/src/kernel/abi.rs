@@ -83,6 +83,7 @@ pub mod init_flags {
     pub const HANDLE_KILLPRIV_V2: u64 = 1 << 28;
     pub const SETXATTR_EXT: u64 = 1 << 29;
     pub const INIT_EXT: u64 = 1 << 30;
+    pub const HAS_EXPIRE_ONLY: u64 = 1 << 35;
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
 }
 
@@ -115,6 +116,8 @@ pub mod fopen {
 /// Of open(2), by this machine's number.
 pub const O_DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 
+/// Of the notification INVAL_ENTRY.
+pub const EXPIRE_ONLY: u32 = 1 << 0;
 pub const GETATTR_FH: u32 = 1 << 0;
 pub const LK_FLOCK: u32 = 1 << 0;
 pub const WRITE_CACHE: u32 = 1;

@@ -84,10 +84,21 @@ impl Device {
         self.send(abi::notify::INVAL_INODE, 0, &body.0)
     }
 
-    /// Tells the kernel to forget a name. The same warning as for [`Self::invalidate_inode`].
+    /// Tells the kernel to drop a name. With it go all mounts on it and below it, and getcwd(3) fails for processes that work there until the name is
+    /// looked up again. The same warning as for [`Self::invalidate_inode`].
     pub fn invalidate_entry(&self, parent: u64, name: &[u8]) -> Result<(), Errno> {
+        self.notify_entry(parent, name, 0)
+    }
+
+    /// Tells the kernel to look a name up again before it uses it, and to keep it if it leads where it did. Only for kernels that offer
+    /// `HAS_EXPIRE_ONLY`. The same warning as for [`Self::invalidate_inode`].
+    pub fn expire_entry(&self, parent: u64, name: &[u8]) -> Result<(), Errno> {
+        self.notify_entry(parent, name, abi::EXPIRE_ONLY)
+    }
+
+    fn notify_entry(&self, parent: u64, name: &[u8], flags: u32) -> Result<(), Errno> {
         let mut body = reply::Body::with_capacity(16 + name.len() + 1);
-        body.u64(parent).u32(u32::try_from(name.len()).unwrap_or(u32::MAX)).u32(0);
+        body.u64(parent).u32(u32::try_from(name.len()).unwrap_or(u32::MAX)).u32(flags);
         body.0.extend_from_slice(name);
         body.0.push(0);
         self.send(abi::notify::INVAL_ENTRY, 0, &body.0)

@@ -16,7 +16,7 @@ pub struct InitRequest {
 }
 
 impl InitRequest {
-    /// `None` when it is no INIT, or one of a protocol below 7.33 (Linux 5.11): too old for the structures and flags that we
+    /// `None` when it is no INIT, or one of a kernel without `SETXATTR_EXT` (Linux 5.13), the newest of the structures and flags that we
     /// count on.
     pub fn parse(message: &Bytes) -> Option<Self> {
         let mut cursor = Cursor { message, at: 0 };
@@ -28,7 +28,7 @@ impl InitRequest {
         let max_readahead = cursor.u32()?;
         let low = u64::from(cursor.u32()?);
         let high = if low & f::INIT_EXT != 0 { u64::from(cursor.u32()?) } else { 0 };
-        if major != abi::MAJOR || minor < 33 {
+        if major != abi::MAJOR || low & f::SETXATTR_EXT == 0 {
             return None;
         }
         Some(Self { header, major, minor, max_readahead, flags: low | high << 32 })
@@ -123,6 +123,16 @@ mod tests {
             background: 64,
             congestion: 48,
         }
+    }
+
+    #[test]
+    fn a_kernel_is_judged_by_what_it_offers_and_not_by_its_number() {
+        let message = |flags: u64| {
+            let words = [56, abi::opcode::INIT, 1, 0, 0, 0, 0, 0, 0, 0, 7, 33, 131_072, flags as u32];
+            words.iter().flat_map(|word| word.to_ne_bytes()).collect::<Bytes>()
+        };
+        assert!(InitRequest::parse(&message(f::HANDLE_KILLPRIV_V2)).is_none());
+        assert!(InitRequest::parse(&message(f::HANDLE_KILLPRIV_V2 | f::SETXATTR_EXT)).is_some());
     }
 
     #[test]

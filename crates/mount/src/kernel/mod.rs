@@ -7,5 +7,6 @@
 pub mod abi;
 pub mod device;
 pub mod init;
+pub(crate) mod release;
 pub mod reply;
 pub mod request;

@@ -21,6 +21,9 @@ const RENAMED_WITHIN: Duration = Duration::from_secs(10);
 /// Threads that may be at it, and some that have ended before.
 const REPEATING_MAX: usize = 4096;
 
+/// A call that has looked its path up again asks for the file within this time. A later request of its thread belongs to another call.
+const GOES_ON_WITHIN: Duration = Duration::from_millis(200);
+
 /// Directories of a path that is looked up again.
 const FOUND_MAX: usize = 64;
 
@@ -29,13 +32,24 @@ const FOUND_MAX: usize = 64;
 pub(super) struct Names {
     leads: HashMap<(NodeId, u64), Told>,
     /// What each thread has found last, if it has asked for nothing else since: perhaps the old name of a rename(2).
-    found: HashMap<Pid, (Gfid, (NodeId, u64), Instant)>,
+    found: HashMap<Pid, Finding>,
     hasher: RandomState,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Finding {
+    gfid: Gfid,
+    name: (NodeId, u64),
+    at: Instant,
+    /// The thread was looking its path up again, after an ESTALE.
+    is_repeated: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Told {
     node: NodeId,
+    /// When the kernel was told.
+    at: Instant,
     /// Until when the kernel believes it.
     until: Instant,
     /// Until when a thread may have found it without asking.
@@ -54,6 +68,10 @@ pub(super) struct Repeating {
 }
 
 impl Repeating {
+    fn of(place: Place) -> Self {
+        Self { place, found: SmallVec::new(), is_old: false }
+    }
+
     /// The thread finds an inode under a name. Whether that is the last one that counts, and whether it has found the same inode under another name.
     fn meet(&mut self, gfid: Gfid, place: &Place) -> (bool, bool) {
         let (is_doubted, has_moved) = (self.place == *place, self.found.contains(&gfid));
@@ -77,15 +95,14 @@ impl Names {
     }
 
     /// Notes what the thread finds. Whether the last thing that it found was the same inode under another name.
-    fn finds_again(&mut self, thread: Pid, gfid: Gfid, place: &Place, now: Instant) -> bool {
+    fn finds_again(&mut self, thread: Pid, finding: Finding) -> bool {
         if self.found.len() >= REPEATING_MAX {
             // The older half: mostly threads that have ended.
-            let mut times: Vec<Instant> = self.found.values().map(|(_, _, at)| *at).collect();
+            let mut times: Vec<Instant> = self.found.values().map(|found| found.at).collect();
             let middle = *times.select_nth_unstable(REPEATING_MAX / 2).1;
-            self.found.retain(|_, (_, _, at)| *at > middle);
+            self.found.retain(|_, found| found.at > middle);
         }
-        let key = self.key(place.parent, &place.name);
-        self.found.insert(thread, (gfid, key, now)).is_some_and(|last| last.0 == gfid && last.1 != key)
+        self.found.insert(thread, finding).is_some_and(|last| last.gfid == finding.gfid && last.name != finding.name)
     }
 
     pub(super) fn shrink_to(&mut self, len: usize) {
@@ -98,8 +115,9 @@ impl Table {
     pub(super) fn tell_name(&mut self, id: NodeId, place: Place, until: Instant) {
         let key = self.names.key(place.parent, &place.name);
         let earlier = || self.names.leads.get(&key).filter(|told| told.node == id)?.unasked_until;
-        let unasked_until = (Instant::now() < until).then_some(until).or_else(earlier);
-        if let Some(before) = self.names.leads.insert(key, Told { node: id, until, unasked_until })
+        let at = Instant::now();
+        let unasked_until = (at < until).then_some(until).or_else(earlier);
+        if let Some(before) = self.names.leads.insert(key, Told { node: id, at, until, unasked_until })
             && before.node != id
             && let Some(node) = self.nodes.get_mut(&before.node)
         {
@@ -137,6 +155,10 @@ impl Table {
         self.names.get(place).is_some_and(|told| now < told.until)
     }
 
+    pub(super) fn told_at(&self, place: &Place) -> Option<Instant> {
+        self.names.get(place).map(|told| told.at)
+    }
+
     /// See [`super::NodeTable::check_names`].
     pub(super) fn check_names(
         &mut self,
@@ -146,7 +168,8 @@ impl Table {
         thread: Pid,
         now: Instant,
     ) -> Result<(), Errno> {
-        let finds_again = self.names.finds_again(thread, gfid, place, now);
+        let (name, is_repeated) = (self.names.key(place.parent, &place.name), self.repeating.contains_key(&thread));
+        let finds_again = self.names.finds_again(thread, Finding { gfid, name, at: now, is_repeated });
         if let Some(repeating) = self.repeating.get_mut(&thread) {
             let (is_over, has_moved) = repeating.meet(gfid, place);
             if is_over {
@@ -171,23 +194,44 @@ impl Table {
                 self.forget_name(other.parent, &other.name);
             }
         }
-        if self.repeating.len() >= REPEATING_MAX {
-            self.repeating.clear();
-        }
-        let (place, found) = (place.clone(), SmallVec::new());
-        // Processes of other containers may have no number here.
-        if thread != Pid(0) {
-            self.repeating.insert(thread, Repeating { place, found, is_old: false });
-        }
+        self.repeat(thread, place.clone());
         Err(Errno::ESTALE)
     }
 
+    /// See [`super::NodeTable::repeats_path`].
+    pub(super) fn repeats_path(&mut self, id: NodeId, thread: Pid) {
+        if let Some(place) = self.nodes.get(&id).and_then(|node| node.places.last().cloned()) {
+            self.repeat(thread, place);
+        }
+    }
+
+    fn repeat(&mut self, thread: Pid, place: Place) {
+        if self.repeating.len() >= REPEATING_MAX {
+            self.repeating.clear();
+        }
+        // Processes of other containers may have no number here.
+        if thread != Pid(0) {
+            self.repeating.insert(thread, Repeating::of(place));
+        }
+    }
+
     /// See [`super::NodeTable::ends_path`].
-    pub(super) fn ends_path(&mut self, thread: Pid, may_walk: bool) {
-        if self.repeating.get(&thread).is_some_and(|repeating| repeating.is_old || !may_walk) {
+    pub(super) fn ends_path(&mut self, thread: Pid, now: Instant) -> Option<Gfid> {
+        self.repeating.remove(&thread);
+        let found = self.names.found.remove(&thread)?;
+        (found.is_repeated && now < found.at + GOES_ON_WITHIN).then_some(found.gfid)
+    }
+
+    /// See [`super::NodeTable::asks_attributes`].
+    pub(super) fn asks_attributes(&mut self, id: NodeId, thread: Pid) {
+        if self.repeating.get(&thread).is_some_and(|repeating| repeating.is_old) {
             self.repeating.remove(&thread);
         }
-        self.names.found.remove(&thread);
+        // The kernel checks the permissions of a file between its lookup and its OPEN.
+        let asked = self.nodes.get(&id).map(|node| node.gfid);
+        if self.names.found.get(&thread).is_some_and(|found| !found.is_repeated || Some(found.gfid) != asked) {
+            self.names.found.remove(&thread);
+        }
     }
 
     /// See [`super::NodeTable::invalidated`].

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use mortar_mount::bridge::{Config, DirectIo};
-use mortar_types::{Errno, FopKind, Iatt, RecallGuard, Recalled, Upcall};
+use mortar_types::{Errno, FopKind, Iatt, Recalled, Upcall};
 use rustix::fs::{FallocateFlags, FlockOperation, RenameFlags, XattrFlags};
 use rustix::io::ReadWriteFlags;
 
@@ -470,14 +470,22 @@ fn a_name_that_the_kernel_has_yet_to_forget_does_not_open_the_old_file() {
     let reader = mount.volume.during_slow_mkdir(|| {
         mount.volume.rename("counter", "former");
         mount.volume.make_file("counter", b"new");
-        let (guard, answered) = std::sync::mpsc::channel::<()>();
-        let what = [Recalled { gfid, flags: Recalled::NLINK, name: None }].into();
-        mount.volume.upcall(Upcall::Recall { id: 1, what, release: RecallGuard::new(guard) });
-        answered.recv().unwrap_err();
+        mount.volume.recall(Recalled { gfid, flags: Recalled::NLINK, name: None });
         let reader = std::thread::spawn(move || fs::read(counter));
         soon(|| reader.is_finished());
         reader
     });
     maker.join().unwrap().unwrap();
     assert_eq!(reader.join().unwrap().unwrap(), b"new");
+}
+
+#[test]
+fn one_fsync_that_the_volume_does_not_know_switches_no_others_off() {
+    let Some(mount) = TestMount::new() else { return };
+    let file = File::create(mount.path("file")).unwrap();
+    mount.volume.lacks_fsync.store(true, std::sync::atomic::Ordering::Relaxed);
+    assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(Errno::EOPNOTSUPP.0));
+    mount.volume.take_calls();
+    file.sync_all().unwrap();
+    assert!(mount.volume.take_calls().contains(&FopKind::Fsync));
 }

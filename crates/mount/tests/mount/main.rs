@@ -2,5 +2,6 @@
 
 mod fuse;
 mod listing;
+mod submounts;
 mod support;
 mod walk;

@@ -13,7 +13,8 @@ use mortar_fakes::local::{Connection, locks_over};
 use mortar_types::fop::{Create, Link, Lookup, Open, Release, Rename, Truncate, Write};
 use mortar_types::open_flags::O_DSYNC;
 use mortar_types::{
-    Context, Dict, Errno, Fd, Fop, FopKind, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys,
+    Context, Dict, Errno, Fd, Fop, FopKind, Fops, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Upcall,
+    UpcallSink, Value, keys,
 };
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -28,6 +29,8 @@ pub(crate) struct Volume {
     runtime: Handle,
     directory: tempfile::TempDir,
     promises: AtomicBool,
+    /// The next FSYNC is answered with ENOSYS.
+    pub(crate) lacks_fsync: AtomicBool,
     /// Writes that are to be on the disk when they are answered.
     synchronous_writes: AtomicUsize,
     /// The MKDIR of `slow` has begun, and it may end.
@@ -48,6 +51,7 @@ impl Volume {
             runtime: runtime.clone(),
             directory,
             promises: AtomicBool::new(false),
+            lacks_fsync: AtomicBool::new(false),
             synchronous_writes: AtomicUsize::new(0),
             slow: Default::default(),
         }))
@@ -74,6 +78,13 @@ impl Volume {
 
     pub(crate) fn upcall(&self, upcall: Upcall) {
         self.connection.tell(upcall);
+    }
+
+    /// Returns when the mount has answered the recall.
+    pub(crate) fn recall(&self, recalled: Recalled) {
+        let (guard, answered) = std::sync::mpsc::channel::<()>();
+        self.upcall(Upcall::Recall { id: 1, what: [recalled].into(), release: RecallGuard::new(guard) });
+        answered.recv().unwrap_err();
     }
 
     fn fop<F: Fop>(&self, request: F) -> F::Reply {
@@ -132,6 +143,7 @@ impl Fops for Volume {
                 self.slow.0.notify_one();
                 self.slow.1.notified().await;
             }
+            Request::Fsync(_) if self.lacks_fsync.swap(false, Ordering::Relaxed) => return Err(Errno::ENOSYS.into()),
             Request::Write(write) if write.flags & O_DSYNC != 0 => {
                 self.synchronous_writes.fetch_add(1, Ordering::Relaxed);
             }

@@ -1,0 +1,63 @@
+//! How the kernel is to forget the name of an inode that was recalled.
+//!
+//! A name that the kernel *drops* takes all mounts on it and below it along. One that *expires* is looked up again, and stays with its mounts if it
+//! leads where it did. But a thread that has just been told the name again makes it valid when it wakes up, without a lock, and so perhaps after the
+//! expiry (`fuse_dentry_revalidate` in Linux's `fs/fuse/dir.c`). Only dropping is proof against that.
+
+use std::time::Duration;
+
+/// A thread has taken the answer to its lookup within this time.
+pub(super) const TAKEN_WITHIN: Duration = Duration::from_secs(1);
+
+/// Why a name is in doubt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Doubt {
+    /// The inode has moved, or the kernel has not taken it yet.
+    Gone,
+    /// The inode has got or lost a name, perhaps this one.
+    Links,
+    /// Nothing is known to have changed, but a brick will not tell of changes any more.
+    Unwatched,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Way {
+    Drop,
+    /// A name that leads to a mount point is believed until its time ends.
+    DropUnlessMounted,
+    Expire,
+    /// Now, and again after [`TAKEN_WITHIN`].
+    ExpireTwice,
+}
+
+impl Way {
+    /// `age`: how long ago the kernel was told the name. `expires`: whether the kernel can let a name expire.
+    pub(super) fn of(doubt: Doubt, age: Duration, expires: bool) -> Self {
+        match doubt {
+            Doubt::Links | Doubt::Unwatched if expires && age >= TAKEN_WITHIN => Self::Expire,
+            Doubt::Gone | Doubt::Links => Self::Drop,
+            Doubt::Unwatched if expires => Self::ExpireTwice,
+            Doubt::Unwatched => Self::DropUnlessMounted,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ways(age: Duration, expires: bool) -> [Way; 3] {
+        [Doubt::Gone, Doubt::Links, Doubt::Unwatched].map(|doubt| Way::of(doubt, age, expires))
+    }
+
+    #[test]
+    fn a_name_that_may_have_changed_is_not_left_to_a_lookup_under_way() {
+        assert_eq!(ways(Duration::ZERO, true), [Way::Drop, Way::Drop, Way::ExpireTwice]);
+        assert_eq!(ways(TAKEN_WITHIN, true), [Way::Drop, Way::Expire, Way::Expire]);
+    }
+
+    #[test]
+    fn an_old_kernel_keeps_mounts_while_nothing_has_changed() {
+        assert_eq!(ways(TAKEN_WITHIN, false), [Way::Drop, Way::Drop, Way::DropUnlessMounted]);
+    }
+}
