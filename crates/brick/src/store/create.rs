@@ -251,10 +251,25 @@ impl NewFiles {
             .and_then(|()| at::link(self.tree.root_fd(), handle.as_bytes(), parent.fd.as_fd(), name.as_bytes()));
         if let Err(error) = named {
             self.handles.retire(&creation.inode)?;
-            return Err(error.into());
+            // A directory with a project quota of its own takes no link to an inode of another project.
+            if error != Errno::EXDEV {
+                return Err(error.into());
+            }
+            self.symlink_named(&creation, &request.target)?;
         }
         let stat = self.attributes.iatt(&creation.inode, loc)?;
         Ok(self.creations.finish(&creation, stat)?)
+    }
+
+    /// By the plain way of name first: see [`Self::create_named`].
+    fn symlink_named(&self, creation: &Creation<'_>, target: &[u8]) -> Result<()> {
+        let (parent, name) = (&creation.parent, &creation.name);
+        at::symlink(target, parent.fd.as_fd(), name.as_bytes())?;
+        let made = self.creations.dress(creation, parent.at(name), 0, false).and_then(|()| self.link_named(creation));
+        if made.is_err() {
+            at::unlink(parent.fd.as_fd(), name.as_bytes())?;
+        }
+        made
     }
 
     /// As [`Self::dress`]; the handle's folder hands no group down, so the owner is set whenever it is not root's.

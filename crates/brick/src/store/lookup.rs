@@ -57,6 +57,9 @@ impl Lookups {
     pub(crate) fn lookup(&self, ctx: &Context, request: Lookup) -> Outcome<LookupReply> {
         let xdata = request.xdata.as_ref();
         let result = if request.name.is_empty() {
+            if ctx.pid == Pid::SELF_HEAL_DAEMON {
+                self.tree.forget_if_displaced(request.gfid)?;
+            }
             self.lookup_by_gfid(request.gfid, xdata)
         } else if let Some(reply) = self.index_lookup_named(request.parent, &request.name)? {
             Ok(reply)

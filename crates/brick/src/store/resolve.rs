@@ -210,6 +210,27 @@ impl Tree {
         Ok(fd)
     }
 
+    /// Forgets the descriptor of a directory that is no longer where its handle says, because somebody has removed or moved it in the brick's
+    /// directory. It would go on leading to the removed directory, in which nothing can be made.
+    pub(crate) fn forget_if_displaced(&self, gfid: Gfid) -> Result<()> {
+        let inode = self.inodes.get(gfid);
+        let Some(known) = inode.memory().dir.clone().filter(|_| !gfid.is_root()) else { return Ok(()) };
+        let Ok(handle) = self.dir_handle(gfid) else { return Ok(()) };
+        let parent = self.inodes.get(handle.parent);
+        // A rename holds the entries from the move until the handle is written anew.
+        let _entries = parent.read_entries();
+        if self.dir_handle(gfid).ok().as_ref() != Some(&handle) {
+            return Ok(());
+        }
+        let known = Loc::Fd(known.as_fd()).stat()?;
+        match self.open_dir(handle.parent).and_then(|parent| at::stat(parent.as_fd(), handle.name.as_bytes())) {
+            Ok(named) if (named.st_dev, named.st_ino) == (known.st_dev, known.st_ino) => {}
+            Ok(_) | Err(Errno::ENOENT | Errno::ESTALE) => inode.forget(),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
     /// What a directory's handle says; ESTALE when it is not of the right shape.
     pub(crate) fn dir_handle(&self, gfid: Gfid) -> Result<DirHandle> {
         match at::readlink(self.root.as_fd(), HandlePath::new(gfid).as_bytes()) {

@@ -187,3 +187,19 @@ fn a_file_with_no_notes_of_its_links_is_served_and_noted_from_then_on() {
     assert_eq!(brick.getxattr(gfid, "glusterfs.gfidtopath"), Ok(b"/g".to_vec()));
     assert_eq!(brick.root().join("g").metadata().expect("it is there").nlink(), 2);
 }
+
+#[test]
+fn a_directory_that_somebody_removed_or_moved_in_a_running_brick_is_missing_for_the_healer() {
+    let Some(brick) = Brick::new() else { return };
+    let healer = Context { pid: Pid::SELF_HEAL_DAEMON, ..Context::default() };
+    let find = |gfid| {
+        let request = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: bytes(""), xdata: None };
+        brick.call_as(&healer, request).map(drop).map_err(|failure| failure.errno)
+    };
+    let [removed, moved, kept] = ["removed", "moved", "kept"].map(|name| brick.mkdir(Gfid::ROOT, name).expect("new"));
+    let below = brick.mkdir(removed, "below").expect("it is new");
+    std::fs::remove_dir_all(brick.root().join("removed")).expect("it was there");
+    std::fs::rename(brick.root().join("moved"), brick.root().join("elsewhere")).expect("it was there");
+    assert_eq!([below, removed, moved].map(find), [Err(Errno::ENOENT); 3]);
+    assert_eq!(find(kept), Ok(()));
+}
