@@ -118,6 +118,23 @@ impl Locks {
         self.gate.leave(client);
     }
 
+    /// [`keys::IPC_LOCKERS`].
+    fn lockers(&self, but: ClientId, xdata: Option<&Dict>) -> Reply {
+        let mut lockers = Vec::new();
+        match xdata.and_then(|xdata| xdata.get(keys::LOCKERS)?.as_bytes()) {
+            Some(gfids) => {
+                for gfid in gfids.as_chunks().0.iter().copied().map(Gfid) {
+                    lockers.extend(self.shard(gfid).lock().table.lockers(gfid).map(|client| (gfid, client)));
+                }
+            }
+            None => self.shards.iter().for_each(|shard| lockers.extend(shard.lock().table.all_lockers())),
+        }
+        let others = lockers.into_iter().filter(|(_, client)| *client != but);
+        let others: Vec<u8> =
+            others.flat_map(|(gfid, client)| gfid.0.into_iter().chain(client.0.to_be_bytes())).collect();
+        AckReply { xdata: Some(Dict::new().with(keys::LOCKERS, Value::Ptr(others.into()))) }.into()
+    }
+
     /// Drops the POSIX locks that came by an fd which is closed without a RELEASE of the client.
     pub fn release(&self, gfid: Gfid, client: ClientId, fd: Fd) {
         self.run(self.shard(gfid), None, |table, now| table.handle_release(gfid, client, fd, now));
@@ -341,6 +358,7 @@ impl Fops for Locks {
                 self.revoke(ctx.client);
                 Ok(acknowledge())
             }
+            Request::Ipc(r) if r.op == keys::IPC_LOCKERS => Ok(self.lockers(ctx.client, r.xdata.as_ref())),
             Request::Release(r) => self.release_fop(ctx, r).await,
             Request::Getxattr(ref r) => match clear_command(ctx, r.name.as_ref()) {
                 Some((name, command)) => self.clear(r.gfid, name, &command?),

@@ -86,6 +86,10 @@ pub const IPC_REVOKE: i32 = 0x6d6f_0004;
 pub const IPC_HOLD: i32 = 0x6d6f_0005;
 pub const HELD: &str = "mortar.held";
 pub const HELD_MS: &str = "mortar.held-ms";
+/// IPC's `op` within a brick: which other clients than the caller hold or await locks on inodes or names. The request has [`LOCKERS`] with
+/// gfids of 16 bytes, or nothing for all inodes. The reply has it with 24 bytes for each: an inode, and such a client's number.
+pub const IPC_LOCKERS: i32 = 0x6d6f_0006;
+pub const LOCKERS: &str = "mortar.lockers";
 /// Our own brick's SETVOLUME reply: [`COMPOUNDS_VERSION`] when it takes the keys below. They are sent to no brick that has not
 /// said so.
 pub const COMPOUNDS: &str = "mortar.compounds";

@@ -297,7 +297,8 @@ impl ClientSession {
         }
         let must_be_new = protection.must_be_new(&mut request);
         // What the layers of a brick tell each other is not for clients.
-        if matches!(&request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_REVOKE | keys::IPC_HOLD)) {
+        if matches!(&request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_REVOKE | keys::IPC_HOLD | keys::IPC_LOCKERS))
+        {
             return Err(Errno::EOPNOTSUPP.into());
         }
         if !bound.root.is_whole() {
@@ -443,7 +444,7 @@ impl Session for ClientSession {
         called.program == FOP.number
             && !self.may_wait(called)
             && FopKind::from_number(called.number) != Some(FopKind::Getxattr)
-            && self.bound().is_some_and(|bound| bound.process_name == HEALER)
+            && self.bound().is_some_and(|bound| bound.trusted && bound.process_name == HEALER)
     }
 
     fn is_background(&self) -> bool {
@@ -490,8 +491,9 @@ impl Session for ClientSession {
     }
 }
 
+/// Anybody can give such a name, and these processes pass a sole client. So it counts only with the volume's password.
 fn is_background(bound: &Bound) -> bool {
-    BACKGROUND.contains(&&bound.process_name[..])
+    bound.trusted && BACKGROUND.contains(&&bound.process_name[..])
 }
 
 /// What a lock's request takes is the time that others hold it.

@@ -1,11 +1,11 @@
 //! Inodes of which one client is the sole one, while others work elsewhere on the brick.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use mortar_types::fop::Stat;
-use mortar_types::{ClientId, Context, Gfid, Pid, Recalled, Request};
+use mortar_types::fop::{Ipc, Stat};
+use mortar_types::{ClientId, Context, Dict, Gfid, Pid, Recalled, Request, Value, keys};
 use parking_lot::Mutex;
 
 use super::memory::Interest;
@@ -152,9 +152,9 @@ impl CacheInvalidation {
         self.take_back(&self.claims.too_many(asked.len())).await;
         let mut given: Vec<bool> = asked.iter().map(|gfid| self.claims.give(*gfid, client)).collect();
         given.resize(inodes.len(), false);
-        let mut forgotten = Vec::new();
+        let (locked, mut forgotten) = (self.locked_by_others(client, Some(asked)).await, Vec::new());
         for (gfid, given) in inodes.iter().zip(&mut given).filter(|(_, given)| **given) {
-            match self.viewers_apart(*gfid, client) {
+            match self.viewers_apart(*gfid, client).filter(|_| !locked.contains(gfid)) {
                 // Of a directory, a client believes names as well, and cannot forget all of them at once.
                 Some(viewers) if viewers.is_empty() || self.is_file(*gfid).await => {
                     forgotten.extend(viewers.into_iter().map(|viewer| (viewer, *gfid)));
@@ -167,6 +167,22 @@ impl CacheInvalidation {
         }
         self.tell_of(&forgotten, flags::FORGET).await;
         given
+    }
+
+    /// Those of `inodes`, or of all, on which another client at work holds or awaits a lock. They cannot be given: a change that is answered early
+    /// would wait for that lock, and the other client's next request, also the one that gives it back, for the change.
+    pub(super) async fn locked_by_others(&self, client: ClientId, inodes: Option<&[Gfid]>) -> HashSet<Gfid> {
+        let gfids = inodes.map(|inodes| inodes.iter().flat_map(|gfid| gfid.0).collect::<Vec<u8>>());
+        let xdata = gfids.map(|gfids| Dict::new().with(keys::LOCKERS, Value::Ptr(gfids.into())));
+        let ctx = Context { client, ..Context::internal(Pid(0)) };
+        let reply = self.inner.fop(&ctx, Ipc { op: keys::IPC_LOCKERS, xdata }).await.ok();
+        let lockers = reply.as_ref().and_then(|reply| reply.xdata.as_ref()?.get(keys::LOCKERS)?.as_bytes());
+        let clients = self.clients.read();
+        let of_client_at_work = |locker: &[u8; 24]| {
+            let other = ClientId(u64::from_be_bytes(*locker.last_chunk()?));
+            clients.get(&other)?.activity.as_ref().and(locker.first_chunk().copied().map(Gfid))
+        };
+        lockers.iter().flat_map(|lockers| lockers.as_chunks().0).filter_map(of_client_at_work).collect()
     }
 
     /// Whether every mount at work but this one is promised recalls: what others believe, and where they look, is not known.

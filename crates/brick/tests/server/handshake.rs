@@ -124,13 +124,33 @@ async fn rules_decide_and_changed_rules_disconnect() {
     assert_eq!(ended.unwrap_err(), CallError::Disconnected);
 }
 
+const LOGIN: [(&str, &str, &str); 2] =
+    [("protocol/server", "auth.login.BRICK.allow", "pool"), ("protocol/server", "auth.login.pool.password", "secret")];
+
+fn with_password(params: Dict) -> Dict {
+    params.with("username", Value::str("pool")).with("password", Value::str("secret"))
+}
+
+#[tokio::test]
+async fn a_healer_without_the_password_is_an_application() {
+    let Some(directory) = Directory::new("healer-by-name") else { return };
+    let local = Local::start(&directory.volfile(&LOGIN));
+    let named = params(&directory).with("process-name", Value::str("glustershd"));
+    let healer = Client::connect(local.address).await;
+    assert_eq!(healer.setvolume(&with_password(named.clone())).await.op_ret, 0);
+    assert_eq!(local.brick.observe().clients.len(), 0);
+    let stranger = Client::connect(local.address).await;
+    assert_eq!(stranger.setvolume(&named).await.op_ret, 0);
+    assert_eq!(local.brick.observe().clients.len(), 1);
+}
+
 /// By this rebalances and heals know whether anybody would feel them.
 #[tokio::test]
 async fn a_brick_tells_since_when_no_application_has_asked_for_anything() {
     let Some(directory) = Directory::new("application-idle") else { return };
-    let local = Local::start(&directory.volfile(&[]));
+    let local = Local::start(&directory.volfile(&LOGIN));
     let mover = Client::connect(local.address).await;
-    let named = params(&directory).with("process-name", Value::str("rebalance"));
+    let named = with_password(params(&directory)).with("process-name", Value::str("rebalance"));
     assert_eq!(mover.setvolume(&named).await.op_ret, 0);
     let idle = async || -> u64 {
         let name = Some(Bytes::from_static(APPLICATION_IDLE.as_bytes()));

@@ -312,6 +312,22 @@ async fn a_silent_client_loses_the_locks_that_it_has_for_itself() {
     silent.fence().await;
 }
 
+/// Each would wait for the other: the early change for the lock, and the unlock for the change.
+#[tokio::test]
+async fn nobody_is_alone_with_what_another_client_has_locked() {
+    let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
+    let options = Options { alone_after: Duration::ZERO, apart_after: Duration::ZERO, ..Options::default() };
+    let layer = CacheInvalidation::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
+    let (one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
+    locks.connect(ClientId(2), 100_000, Arc::new(Sink(unbounded_channel().0)));
+    other.lock(LockType::Write).await.unwrap();
+    other.work().await;
+    assert_eq!((one.claims(FILE).await, one.is_alone().await), (false, false));
+    assert!(one.claims(MADE).await, "that one is not locked");
+    other.lock(LockType::Unlock).await.unwrap();
+    assert!(tokio::join!(one.claims(FILE), other.answer()).0);
+}
+
 #[tokio::test]
 async fn a_mount_hears_of_new_names_once_until_it_asks_again() {
     let layer = CacheInvalidation::new(Arc::new(Holding::default()), Options::default());

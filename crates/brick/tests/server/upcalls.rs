@@ -113,7 +113,7 @@ async fn what_layers_of_a_brick_tell_each_other_no_client_may_say() {
     let Some(directory) = Directory::new("within-a-brick") else { return };
     let local = Local::start(&directory.volfile(&[]));
     let client = Client::mount(local.address, &directory).await;
-    for op in [keys::IPC_HOLD, keys::IPC_REVOKE] {
+    for op in [keys::IPC_HOLD, keys::IPC_REVOKE, keys::IPC_LOCKERS] {
         assert_eq!(client.fop(Ipc { op, xdata: None }).await.unwrap_err(), Errno::EOPNOTSUPP);
     }
 }

@@ -275,9 +275,14 @@ impl Inode {
         Some(Delay { domain: Bytes::from_static(b"removal"), waiter, in_way })
     }
 
+    /// The client of each inode lock and entry lock that is held or awaited.
+    pub(super) fn lockers(&self) -> impl Iterator<Item = ClientId> {
+        let of_inode = self.inodelks.iter().flat_map(|(_, queue)| queue.clients());
+        of_inode.chain(self.entrylks.iter().flat_map(|(_, queue)| queue.clients()))
+    }
+
     pub(super) fn mentions(&self, client: ClientId) -> bool {
-        self.inodelks.iter().any(|(_, queue)| queue.mentions(client))
-            || self.entrylks.iter().any(|(_, queue)| queue.mentions(client))
+        self.lockers().any(|locker| locker == client)
             || self.posix.mentions(client)
             || self.removals_waiting.iter().any(|removal| removal.client == client)
     }

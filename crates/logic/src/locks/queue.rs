@@ -153,9 +153,11 @@ impl<C: Claim> Queue<C> {
         taken
     }
 
-    pub(super) fn mentions(&self, client: ClientId) -> bool {
-        self.granted.iter().any(|lock| lock.caller.holder.client == client)
-            || self.waiting.iter().any(|waiter| waiter.caller.holder.client == client)
+    /// The client of each holder and waiter.
+    pub(super) fn clients(&self) -> impl Iterator<Item = ClientId> {
+        let callers =
+            self.granted.iter().map(|lock| &lock.caller).chain(self.waiting.iter().map(|waiter| &waiter.caller));
+        callers.map(|caller| caller.holder.client)
     }
 
     pub(super) fn len(&self) -> usize {

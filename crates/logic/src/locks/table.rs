@@ -240,6 +240,16 @@ impl LockTable {
         inode.entrylks.iter().map(|(_, queue)| queue.len()).sum()
     }
 
+    /// The client of each inode lock and entry lock that is held or awaited on an inode.
+    pub fn lockers(&self, gfid: Gfid) -> impl Iterator<Item = ClientId> {
+        self.inodes.get(&gfid).into_iter().flat_map(Inode::lockers)
+    }
+
+    /// The same for all inodes.
+    pub fn all_lockers(&self) -> impl Iterator<Item = (Gfid, ClientId)> {
+        self.inodes.iter().flat_map(|(gfid, inode)| inode.lockers().map(|client| (*gfid, client)))
+    }
+
     /// POSIX locks held and awaited.
     pub fn posixlk_count(&self, gfid: Gfid) -> usize {
         self.inodes.get(&gfid).map_or(0, |inode| inode.posix.len())
