@@ -52,11 +52,23 @@ fn split(value: &Bytes) -> Vec<Bytes> {
     paths.collect()
 }
 
-/// The directories from the root down and the name in each by which a path leads to an inode on the child. Empty for the root,
+/// The directories from the client's root down and the name in each by which a path leads to an inode on the child. Empty for the root,
 /// `None` if it does not lead there now.
+///
+/// A brick tells paths from the volume's root, also to a client that mounts a directory of it. So the path may begin above the client's root.
 pub async fn steps(ctx: &Context, child: &dyn Fops, gfid: Gfid, path: &[u8]) -> Outcome<Option<Vec<(Gfid, Bytes)>>> {
+    let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
+    for above in 0..=names.len() {
+        if let Some(steps) = follow(ctx, child, gfid, &names[above..]).await? {
+            return Ok(Some(steps));
+        }
+    }
+    Ok(None)
+}
+
+async fn follow(ctx: &Context, child: &dyn Fops, gfid: Gfid, names: &[&[u8]]) -> Outcome<Option<Vec<(Gfid, Bytes)>>> {
     let (mut here, mut steps) = (Gfid::ROOT, Vec::new());
-    for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+    for name in names {
         let name = Bytes::copy_from_slice(name);
         let request = Lookup { gfid: Gfid::NULL, parent: here, flags: 0, name: name.clone(), xdata: None };
         match child.fop(ctx, request).await {
@@ -64,7 +76,7 @@ pub async fn steps(ctx: &Context, child: &dyn Fops, gfid: Gfid, path: &[u8]) -> 
                 steps.push((here, name));
                 here = reply.stat.gfid;
             }
-            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Ok(None),
+            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::ENOTDIR) => return Ok(None),
             Err(failure) => return Err(failure),
         }
     }
