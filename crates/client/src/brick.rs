@@ -66,6 +66,7 @@ impl BrickClient {
             state: watch::Sender::new(State::Connecting),
             volume_id: Mutex::new(None),
             disk_session: Mutex::default(),
+            silent: Mutex::default(),
             generations: AtomicU64::new(0),
             hurry: Notify::new(),
             losses: Arc::default(),
@@ -192,6 +193,10 @@ impl Fops for BrickClient {
         self.shared.disk_session.lock().clone()
     }
 
+    fn silent_ago(&self) -> Option<Duration> {
+        self.shared.silent.lock().map(|at| at.elapsed())
+    }
+
     fn name(&self) -> &str {
         &self.shared.name
     }
@@ -210,6 +215,8 @@ pub(super) struct Shared {
     volume_id: Mutex<Option<Uuid>>,
     /// As the last connection's brick told.
     disk_session: Mutex<Option<Arc<str>>>,
+    /// When the brick was last silent, on whichever connection.
+    pub(super) silent: Mutex<Option<Instant>>,
     generations: AtomicU64,
     /// Ends the wait before the next attempt.
     hurry: Notify,

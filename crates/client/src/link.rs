@@ -224,6 +224,12 @@ impl Events for LinkEvents {
         }
     }
 
+    fn silent(&self) {
+        if let Some(shared) = self.shared.upgrade() {
+            *shared.silent.lock() = Some(std::time::Instant::now());
+        }
+    }
+
     fn closed(&self, reason: &CloseReason) {
         let reason = reason.to_string();
         if let Some(shared) = self.shared.upgrade() {

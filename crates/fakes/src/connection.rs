@@ -151,6 +151,10 @@ impl Fops for Connection {
         self.brick.state.lock().set.is_some()
     }
 
+    fn silent_ago(&self) -> Option<std::time::Duration> {
+        self.brick.state.lock().silent.map(|at| at.elapsed())
+    }
+
     fn disk_session(&self) -> Option<Arc<str>> {
         Some(self.brick.disk.session().to_string().into())
     }

@@ -65,6 +65,8 @@ struct State {
     process: Option<Process>,
     /// It is one of our own bricks, and takes the keys of compounds.
     compounds: bool,
+    /// When its clients found it silent.
+    silent: Option<tokio::time::Instant>,
     /// What makes changes on all copies for clients.
     set: Option<Arc<dyn Fops>>,
     connections: Vec<Arc<Connection>>,
@@ -101,6 +103,7 @@ impl Brick {
         let state = State {
             process: Some(Process::start(&name, &disk)),
             compounds: false,
+            silent: None,
             set: None,
             connections: Vec::new(),
             log: Vec::new(),
@@ -150,6 +153,11 @@ impl Brick {
     /// Makes it one of our own bricks, which take compounds, or one of GlusterFS's, as it is at first.
     pub fn set_compounds(&self, takes: bool) {
         self.state.lock().compounds = takes;
+    }
+
+    /// Its clients have just found it silent.
+    pub fn was_silent(&self) {
+        self.state.lock().silent = Some(tokio::time::Instant::now());
     }
 
     /// Loses what was not synced, as a power cut does to file contents.

@@ -12,13 +12,13 @@
 //! does not check this).
 
 use bytes::Bytes;
-use mortar_logic::heal::Matrix;
 use mortar_logic::heal::blocks::{self, BLOCK_BYTES, Step};
 use mortar_logic::heal::data::{Decision, Plan, decide};
-use mortar_logic::heal::undo::drop_accusations;
+use mortar_logic::heal::undo::{accuse_short, drop_accusations};
+use mortar_logic::heal::{Correction, Matrix};
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::{Discard, Rchecksum, RchecksumReply, Read, Truncate, Write};
-use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId};
+use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId, SubvolMap};
 
 use crate::error::SplitBrain;
 use crate::look::Looks;
@@ -108,19 +108,23 @@ impl<'a> Heal<'a> {
             Decision::SplitBrain => return Err(Error::SplitBrain(SplitBrain::Data)),
             Decision::OnlyArbiterIsGood => return Err(Error::OnlyArbiterIsGood),
         };
-        let mut read = read;
-        if plan.resolved_split_brain {
-            let corrections = drop_accusations(&read, plan.source, plan.sinks);
-            session.correct(gfid, FileType::Regular, &[(Slot::Data, corrections.clone())], None).await?;
-            for (child, correction) in corrections.iter() {
-                if let Some(correction) = correction {
-                    read.apply(child, correction);
-                }
-            }
-        }
         let mut heal = Self { session, gfid, plan, read, sinks: plan.sinks, failed: Vec::new(), bytes: 0 };
+        if plan.resolved_split_brain {
+            heal.mark(drop_accusations(&heal.read, plan.source, plan.sinks)).await?;
+        }
         heal.fit_sinks(&looks).await?;
         Ok(Begun::ToCopy(Box::new(heal), looks))
+    }
+
+    /// Changes the marks before anything is copied. What is added here is taken back with the others.
+    async fn mark(&mut self, corrections: SubvolMap<Option<Correction>>) -> Result<(), Error> {
+        self.session.correct(self.gfid, FileType::Regular, &[(Slot::Data, corrections.clone())], None).await?;
+        for (child, correction) in corrections.iter() {
+            if let Some(correction) = correction {
+                self.read.apply(child, correction);
+            }
+        }
+        Ok(())
     }
 
     /// The sinks that hold content.
@@ -132,6 +136,7 @@ impl<'a> Heal<'a> {
         let size_of = |child| looks.get(child).map_or(0, |look| look.stat.size);
         let size = size_of(self.plan.source);
         let unfit = self.full_sinks().filter(|child| size_of(child) != size);
+        self.mark(accuse_short(&self.read, self.session.there, unfit.filter(|child| size_of(child) < size))).await?;
         let request = |_| Truncate { gfid: self.gfid, offset: size, xdata: None };
         let failed = self.session.failures(unfit, request).await;
         self.lose(failed)

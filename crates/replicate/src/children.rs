@@ -7,14 +7,22 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
 use mortar_logic::liveness::Latency;
+use mortar_logic::replicate::outage::is_of_the_network;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::read_child::Load;
 use mortar_logic::replicate::unsynced::Sessions;
 use mortar_types::{ChildSet, Context, Fops, Outcome, Reply, Request, SubvolId, SubvolMap};
 use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
 
 use crate::Options;
 use crate::all_children::Replies;
+
+/// Clients mark what a power cut may have taken, and a heal follows. Until then copies may have different names although none is accused.
+const UNEVEN_FOR: Duration = Duration::from_secs(60);
+
+/// How often it is looked whether a child that is awaited is back.
+const LOOK: Duration = Duration::from_millis(20);
 
 /// The children of the layer.
 pub(crate) struct Children {
@@ -23,6 +31,8 @@ pub(crate) struct Children {
     up: RwLock<ChildSet>,
     /// Counts every time that a child comes or goes: what was learnt under an older generation may have changed.
     generation: AtomicU64,
+    /// When a child was last found to have lost its power.
+    power_cut: Mutex<Option<Instant>>,
     /// Which children must be up for the set to work.
     pub(crate) quorum: Quorum,
     /// Children without contents.
@@ -66,7 +76,7 @@ impl Children {
         });
         let up = RwLock::new(all.select(|_, child| child.heard_of.load(Ordering::Acquire)));
         let (quorum, layer) = (options.quorum, options.name.clone());
-        Self { all, up, generation: AtomicU64::new(1), quorum, arbiters, layer }
+        Self { all, up, generation: AtomicU64::new(1), power_cut: Mutex::default(), quorum, arbiters, layer }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -169,8 +179,29 @@ impl Children {
         let is_other = before.is_some_and(|before| before != now);
         if is_other {
             child.disk_sessions.fetch_add(1, Ordering::AcqRel);
+            *self.power_cut.lock() = Some(Instant::now());
         }
         is_other
+    }
+
+    /// Whether a power cut may have left a name on one copy only, with no mark and no quorum to say which copy is right. Such a name exists.
+    pub(crate) fn may_be_uneven(&self) -> bool {
+        !self.quorum.is_configured() && self.power_cut.lock().is_some_and(|at| at.elapsed() < UNEVEN_FOR)
+    }
+
+    /// Whether a lock that the children in `lacking` did not grant is to be given back and taken again, because the network has just failed for a moment.
+    pub(crate) fn are_awaited(&self, lacking: ChildSet) -> bool {
+        !lacking.is_empty() && is_of_the_network(self.quorum, self.all.iter().map(|(_, child)| child.fops.silent_ago()))
+    }
+
+    /// Waits until all children are up, or no longer [awaited](Self::are_awaited).
+    pub(crate) async fn wait_for_all(&self) {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            if !self.are_awaited(self.everybody().minus(self.up())) {
+                return;
+            }
+        }
     }
 
     pub(crate) fn generation(&self) -> u64 {

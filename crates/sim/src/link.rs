@@ -27,6 +27,8 @@ use crate::trace::Trace;
 
 /// A silent peer is given up after so long.
 const SUSPECT_MS: u64 = 1_000;
+/// How often a peer is looked at within that time.
+const TICKS: u64 = 8;
 /// A brick ends the connection of a host that acknowledges nothing after so long (`mortar_brick`'s `SILENT_AT_MOST`).
 const SILENT_MS_MAX: u64 = 5_000;
 
@@ -83,6 +85,8 @@ struct State {
     connecting: bool,
     /// The answer to the last attempt to connect was lost.
     answer_lost: bool,
+    /// When the brick was last found silent, ms.
+    silent: Option<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -111,6 +115,7 @@ impl Link {
             rng,
             connecting: false,
             answer_lost: false,
+            silent: None,
         };
         let link = Arc::new(Self {
             name: format!("v-client-{}", brick.id),
@@ -147,12 +152,17 @@ impl Link {
         let link = Arc::clone(self);
         let session = self.state.lock().session;
         tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(SUSPECT_MS)).await;
-            link.standstill.end().await;
-            let same = link.state.lock().session == session;
-            if same && (link.to.is_stalled() || link.from.is_stalled()) {
-                link.give_up();
+            for tick in 1..=TICKS {
+                tokio::time::sleep(Duration::from_millis(SUSPECT_MS / TICKS)).await;
+                link.standstill.end().await;
+                if link.state.lock().session != session || !link.to.is_stalled() && !link.from.is_stalled() {
+                    return;
+                }
+                if tick >= TICKS / 2 && session.is_some() {
+                    link.state.lock().silent = Some(link.net.now_ms());
+                }
             }
+            link.give_up();
         });
     }
 

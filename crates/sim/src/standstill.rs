@@ -88,12 +88,15 @@ impl Delays {
     /// Whether one client that stood still has kept somebody else waiting for too long. Nothing else may have gone wrong.
     pub(crate) fn check(&self, history: &History) -> Result<(), String> {
         let delays = self.0.lock();
-        for (client, pause) in history.pauses() {
+        let pauses = history.pauses();
+        for (at, (client, pause)) in pauses.iter().enumerate() {
             let mut waits: BTreeMap<&str, (u64, String)> = BTreeMap::new();
             let met = |delay: &&Delay| delay.began < pause.end && delay.began + delay.took > pause.start;
-            for delay in delays.iter().filter(met).filter(|delay| !delay.who.starts_with(&client)) {
+            // A wait that lasts through several pauses counts for each with its own part.
+            let next = pauses.get(at + 1).map_or(u64::MAX, |(_, next)| next.start);
+            for delay in delays.iter().filter(met).filter(|delay| !delay.who.starts_with(client)) {
                 let (sum, text) = waits.entry(&delay.who).or_default();
-                *sum += delay.took;
+                *sum += next.min(delay.began + delay.took) - pause.start.max(delay.began);
                 text.push_str(&format!(" {} at {} ms for {} ms", delay.what, delay.began, delay.took));
             }
             if let Some((who, (_, text))) = waits.iter().find(|(_, (sum, _))| *sum > DELAY_MS_MAX) {

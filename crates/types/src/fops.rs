@@ -215,6 +215,11 @@ pub trait Fops: Send + Sync + 'static {
         None
     }
 
+    /// How long ago the brick behind it was last silent for half of the time after which it is given up. `None`: never.
+    fn silent_ago(&self) -> Option<std::time::Duration> {
+        None
+    }
+
     /// Whether the brick behind it makes changes on all copies for its clients now ([`crate::keys::LEAD`]).
     fn leads(&self) -> bool {
         false

@@ -1,7 +1,7 @@
 //! Metadata heal: from which copy to which (`__afr_selfheal_metadata_finalize_source`), and which xattrs take part.
 
 use bytes::Bytes;
-use mortar_types::{ChildSet, Iatt, SubvolId, SubvolMap, Timespec};
+use mortar_types::{ChildSet, Iatt, SubvolId, SubvolMap, Timespec, keys};
 
 use crate::heal::data::Copy;
 use crate::heal::{Direction, Resolve};
@@ -41,6 +41,13 @@ impl Attributes {
     /// Whether owner, mode and xattrs are the same; times are not compared.
     pub fn is_like(&self, other: &Self) -> bool {
         (self.uid, self.gid, self.mode) == (other.uid, other.gid, other.mode) && self.xattrs == other.xattrs
+    }
+
+    /// Without what distribution keeps on a directory.
+    fn without_layout(&self) -> Self {
+        let mut rest = self.clone();
+        rest.xattrs.retain(|(name, _)| name != keys::XATTR_DHT && name != keys::XATTR_DHT_MDS);
+        rest
     }
 }
 
@@ -124,6 +131,8 @@ fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Res
     let attributes: Vec<_> = locked.iter().filter_map(|child| copies[child].as_ref()).collect();
     let equal = attributes.windows(2).all(|pair| pair[0].is_like(pair[1]));
     let is_dir = attributes.first().is_some_and(|copy| copy.mode & 0o170_000 == 0o040_000);
+    let differ_in_layout_only =
+        attributes.windows(2).all(|pair| pair[0].without_layout().is_like(&pair[1].without_layout()));
     let as_copy = |child: SubvolId| {
         copies[child].as_ref().map_or_else(Copy::default, |copy| Copy {
             size: copy.size,
@@ -136,6 +145,8 @@ fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Res
         // Nothing but times can differ: the newest are right for a directory, and for a file any will do.
         (true, true) => locked.with_max(|child| as_copy(child).mtime).first(),
         (true, false) => locked.first(),
+        // Any layout serves, and clients mend one that is torn or missing.
+        (false, true) if differ_in_layout_only => locked.with_max(|child| as_copy(child).ctime).first(),
         (false, _) => match resolve {
             // The size says nothing about owner and mode.
             Resolve::Size | Resolve::Majority => None,
@@ -203,6 +214,18 @@ mod tests {
             check(&matrix, &[owned_by(1), owned_by(1)]),
             Decision::Heal(Plan { source: SubvolId(0), resolved_split_brain: true, .. })
         ));
+    }
+
+    #[test]
+    fn directories_that_differ_only_in_their_layout_are_in_no_split_brain() {
+        let matrix = Matrix::from_rows(&[&[0, 1], &[1, 0]], &[0, 0]);
+        let bare = Attributes { mode: 0o040_755, ..Attributes::default() };
+        let with = |name: &str| {
+            let xattrs = vec![(name.to_owned(), Bytes::from_static(b"1"))];
+            [Some(bare.clone()), Some(Attributes { xattrs, ctime: Timespec::new(5, 0), ..bare.clone() })]
+        };
+        assert!(matches!(check(&matrix, &with(keys::XATTR_DHT)), Decision::Heal(Plan { source: SubvolId(1), .. })));
+        assert_eq!(check(&matrix, &with("user.note")), Decision::SplitBrain);
     }
 
     #[test]

@@ -55,6 +55,16 @@ pub fn undo_among(read: &Matrix, there: ChildSet, good: ChildSet, failed: ChildS
     undo(read, good.and(there), failed.or(accused))
 }
 
+/// The corrections that accuse `short` copies before a heal makes them as long as the source. Where no mark tells of what they lack, only their size
+/// does, and readers would take the zeros for contents. All of `witnesses` accuse them, so that any quorum knows.
+pub fn accuse_short(read: &Matrix, witnesses: ChildSet, short: ChildSet) -> SubvolMap<Option<Correction>> {
+    let unmarked = short.filter(|child| read.accusers(child) == 0);
+    let pending = SubvolMap::from_fn(read.len(), |against| i32::from(unmarked[against]));
+    SubvolMap::from_fn(read.len(), |child| {
+        (witnesses[child] && !unmarked.is_empty()).then(|| Correction { pending: pending.clone(), dirty: 0 })
+    })
+}
+
 /// The corrections that drop what `losers` hold against others, before a settled split-brain is healed: the winner's
 /// accusations stand, so that an interrupted heal goes on in the same direction.
 pub fn drop_accusations(read: &Matrix, winner: SubvolId, losers: ChildSet) -> SubvolMap<Option<Correction>> {

@@ -79,14 +79,23 @@ impl Liveness {
         } else if self.owing.is_none() {
             self.owing = Some(now);
         }
-        let Some(since) = self.owing.or(self.pinged) else { return Verdict::Alive };
-        let quiet = now.saturating_sub(self.heard.max(since));
+        let Some(quiet) = self.quiet() else { return Verdict::Alive };
         match self.pinged {
             // At least half of the time for the answer, whenever the ping was sent.
             Some(sent) if quiet >= self.silence && now.saturating_sub(sent) >= self.silence / 2 => Verdict::Dead,
             None if quiet >= self.silence / 4 => Verdict::Ping,
             _ => Verdict::Alive,
         }
+    }
+
+    /// Whether it had been quiet for half of the time that it may be, at the last tick.
+    pub fn is_silent(&self) -> bool {
+        !self.silence.is_zero() && self.quiet().is_some_and(|quiet| quiet >= self.silence / 2)
+    }
+
+    /// For how long it has owed an answer and sent nothing, at the last tick.
+    fn quiet(&self) -> Option<Duration> {
+        Some(self.ticked.saturating_sub(self.heard.max(self.owing.or(self.pinged)?)))
     }
 
     fn forgive(&mut self, by: Duration, now: Duration) {
@@ -122,6 +131,15 @@ mod tests {
         assert_eq!(run(&mut liveness, 0, 5000, true), Some((250, Verdict::Ping)));
         liveness.pinged(ms(250));
         assert_eq!(run(&mut liveness, 375, 5000, true), Some((1000, Verdict::Dead)));
+    }
+
+    #[test]
+    fn a_peer_is_silent_from_half_of_the_time_until_it_is_heard() {
+        let mut liveness = Liveness::new(SECOND, ms(0));
+        let silent = [0, 125, 250, 375, 500].map(|at| (liveness.tick(ms(at), true), liveness.is_silent()).1);
+        assert_eq!(silent, [false, false, false, false, true]);
+        liveness.heard(ms(510));
+        assert!(!liveness.is_silent());
     }
 
     #[test]

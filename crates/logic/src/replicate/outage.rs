@@ -36,6 +36,17 @@ pub const STARTING_MAX: Duration = Duration::from_secs(15);
 /// the copies in a different order.
 pub const LAST_MOMENTS: Duration = Duration::from_secs(5);
 
+/// How long a client that has lost a copy in a short outage of its network waits for it before it locks the others alone.
+pub const RECONNECTS_WITHIN: Duration = Duration::from_secs(4);
+
+/// Whether it was the network that failed, and no brick: all copies have just been silent. `silent_ago`: for each copy.
+///
+/// An outage that lasts about as long as a client waits for a silent brick ends some connections and spares others, by chance. Without a quorum, one
+/// host would then go on with the first copy and another one with the second: a split-brain.
+pub fn is_of_the_network(quorum: Quorum, mut silent_ago: impl Iterator<Item = Option<Duration>>) -> bool {
+    !quorum.is_configured() && silent_ago.all(|ago| ago.is_some_and(|ago| ago < RECONNECTS_WITHIN))
+}
+
 /// What to do about the copies that are back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {

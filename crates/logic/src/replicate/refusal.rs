@@ -31,8 +31,14 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
     let strayed = outcomes.select(|_, outcome| *outcome == Outcome::Done);
     let witnesses =
         outcomes.select(|id, outcome| informed[id] && matches!(outcome, Outcome::Failed(errno) if is_refusal(*errno)));
-    if strayed.is_empty() || witnesses.is_empty() {
+    if strayed.is_empty() {
         return None;
+    }
+    if witnesses.is_empty() {
+        // Each copy has missed some name. One that a quorum has was not removed, since that takes a quorum, too.
+        let having = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::EEXIST));
+        let exists = informed.is_empty() && quorum.is_configured() && quorum.is_met(having, outcomes.len());
+        return exists.then_some(Refusal { errno: Errno::EEXIST, witnesses: having, strayed, is_certain: false });
     }
     // If all copies that made the change are known to be wrong, those that answered must be enough to be sure of that.
     let is_clear = informed.and(strayed).is_empty() && quorum.is_met(strayed.or(witnesses), outcomes.len());
@@ -107,6 +113,13 @@ mod tests {
         assert_eq!((refusal.errno, refusal.is_certain), (Errno::EEXIST, false));
         assert_eq!(find(&vec![Done, Failed(Errno::ENOENT)].into(), set(&[1, 1]), Quorum::None), None);
         assert_eq!(find(&vec![Done, EXISTS, NotTried].into(), set(&[1, 1, 1]), Quorum::Auto), None);
+    }
+
+    #[test]
+    fn a_name_that_a_quorum_has_exists_where_all_are_accused() {
+        let refusal = find(&vec![EXISTS, EXISTS, Done].into(), ChildSet::NONE, Quorum::Auto).unwrap();
+        assert_eq!((refusal.strayed, refusal.is_certain), (set(&[0, 0, 1]), false));
+        assert_eq!(find(&vec![EXISTS, NotTried, Done].into(), ChildSet::NONE, Quorum::Auto), None);
     }
 
     #[test]

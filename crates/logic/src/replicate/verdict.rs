@@ -55,6 +55,21 @@ pub struct Verdict {
     pub mark: Mark,
 }
 
+impl Verdict {
+    /// The same when `stale` copies have made the change on old contents. They count for the quorum and are accused; one of `good` answers.
+    #[must_use]
+    pub fn with_stale(self, stale: ChildSet, good: ChildSet) -> Self {
+        let missed = match self.mark {
+            _ if stale.is_empty() => return self,
+            Mark::StayDirty => return self,
+            Mark::Clean => stale,
+            Mark::Accuse(missed) => missed.or(stale),
+        };
+        let from = good.and(self.done).minus(stale).first().expect("a copy is stale only beside a good one");
+        Self { answer: Answer::From(from), mark: Mark::Accuse(missed), ..self }
+    }
+}
+
 pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
     let done = outcomes.select(|_, outcome| *outcome == Outcome::Done);
     let verdict = |answer, mark| Verdict { answer, done, mark };
@@ -92,6 +107,14 @@ pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
     let from = preferred.first().expect("one did it, and one of the good if they are known");
     let missed = ChildSet::all(outcomes.len()).minus(done);
     verdict(Answer::From(from), if missed.is_empty() { Mark::Clean } else { Mark::Accuse(missed) })
+}
+
+/// The good copies that a change found shorter than another good one. `sizes`: what each had before it, with no other change under way.
+///
+/// Such a copy lacks an append that no mark tells of, and the change has hidden that: it has left a hole, or appended in another place.
+pub fn found_short(sizes: &SubvolMap<Option<u64>>, good: ChildSet) -> ChildSet {
+    let longest = good.iter().filter_map(|id| sizes[id]).max();
+    good.filter(|id| sizes[id].is_some() && sizes[id] != longest)
 }
 
 /// A child that wrote less than the best has failed (`afr/afr-inode-write.c` afr_writev_handle_short_writes).

@@ -11,7 +11,7 @@ use mortar_logic::replicate::unsynced::What;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
 use mortar_types::fop::Fsync;
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
-use mortar_types::{ChildSet, Context, Dict, Errno, Outcome, Reply, Request, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
 
 use super::Tries;
 use super::led::Leads;
@@ -109,7 +109,7 @@ impl DataChanges {
         if matches!(request, Request::Truncate(_) | Request::Ftruncate(_)) {
             inode.told_size.forget();
         }
-        let _order = inode.ranges.enter(range).await;
+        let order = inode.ranges.enter(range).await;
         let mut tries = Tries::default();
         let Begun { hold, targets, refused } = loop {
             match self.begin(&inode, fd.as_ref()).await {
@@ -127,10 +127,13 @@ impl DataChanges {
         }
         let appends_to = appends_to(&request, fd.as_deref());
         let sessions = self.children.disk_sessions();
-        let mut replies = self.fds.send(ctx, &request, sent_to, fd.as_ref(), source_fd.as_ref()).await;
+        let sending = self.fds.send(ctx, &request, sent_to, fd.as_ref(), source_fd.as_ref());
+        let (mut replies, was_alone) = order.watch(sending).await;
         fail_short_writes(&mut replies, self.children.arbiters);
         let terms = Terms { slot: Slot::Data, quorum: self.children.quorum, good: Some(targets.good), refused };
-        let verdict = verdict::judge(&outcomes(&replies), &terms);
+        let short =
+            if was_alone { verdict::found_short(&sizes_before(&replies), targets.good) } else { ChildSet::NONE };
+        let verdict = verdict::judge(&outcomes(&replies), &terms).with_stale(short, targets.good);
         if replies.iter().any(|(_, reply)| wants_lock(reply.as_ref())) {
             hold.give_back();
         }
@@ -138,7 +141,7 @@ impl DataChanges {
             let mut burst = hold.grant.burst.lock();
             let is_complete = replies.iter().all(|(_, reply)| !matches!(reply, Some(Err(_))));
             burst.count(kind, is_append(&replies), is_complete, unstable_before);
-            burst.set_good(targets.good.and(verdict.done));
+            burst.set_good(targets.good.and(verdict.done).minus(short));
         }
         if let Kind::Write { durable: false } = kind
             && let Some(from) = size_before(&replies, appends_to)
@@ -296,6 +299,17 @@ fn appends_to(request: &Request, fd: Option<&OpenFd>) -> Option<u64> {
         Request::Write(write) => fd.filter(|open| open.flags & O_APPEND != 0).map(|_| write.offset),
         _ => None,
     }
+}
+
+/// How long each copy was when the change came to it.
+fn sizes_before(replies: &Replies) -> SubvolMap<Option<u64>> {
+    let before = replies.map(|_, reply| match reply {
+        Some(Ok(Reply::WriteReply(reply))) => Some(reply.pre),
+        Some(Ok(Reply::ChangeReply(reply))) => Some(reply.pre),
+        _ => None,
+    });
+    // A brick may leave the attributes empty.
+    before.map(|_, stat| stat.filter(Iatt::is_regular).map(|stat| stat.size))
 }
 
 /// The size of the file that a write has appended to, or may have: where no copy answers, the caller's word counts.

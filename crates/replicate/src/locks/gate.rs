@@ -61,10 +61,19 @@ pub(crate) struct Gate<C: Claim> {
 #[derive(Debug)]
 struct Queue<C: Claim> {
     next_id: u64,
+    /// How many operations have begun to run.
+    admitted: u64,
     /// The operations that run.
     inside: Vec<(u64, C)>,
     /// The operations that wait, oldest first. Bounded by the callers' requests in flight.
     waiting: VecDeque<(u64, C, oneshot::Sender<Pass<C>>)>,
+}
+
+impl<C: Claim> Queue<C> {
+    fn admit(&mut self, id: u64, claim: C) {
+        self.admitted += 1;
+        self.inside.push((id, claim));
+    }
 }
 
 /// The permission to run, until it is dropped.
@@ -76,7 +85,9 @@ pub(crate) struct Pass<C: Claim> {
 
 impl<C: Claim> Gate<C> {
     pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { queue: Mutex::new(Queue { next_id: 0, inside: Vec::new(), waiting: VecDeque::new() }) })
+        Arc::new(Self {
+            queue: Mutex::new(Queue { next_id: 0, admitted: 0, inside: Vec::new(), waiting: VecDeque::new() }),
+        })
     }
 
     pub(crate) async fn enter(self: &Arc<Self>, claim: C) -> Pass<C> {
@@ -87,7 +98,7 @@ impl<C: Claim> Gate<C> {
             let blocked = queue.inside.iter().any(|(_, other)| other.overlaps(&claim))
                 || queue.waiting.iter().any(|(_, other, _)| other.overlaps(&claim));
             if !blocked {
-                queue.inside.push((id, claim));
+                queue.admit(id, claim);
                 return Pass { gate: Arc::clone(self), id };
             }
             let (wake, waiting) = oneshot::channel();
@@ -114,7 +125,7 @@ impl<C: Claim> Gate<C> {
             if blocked {
                 still_waiting.push_back((id, claim, wake));
             } else {
-                queue.inside.push((id, claim));
+                queue.admit(id, claim);
                 if let Err(pass) = wake.send(Pass { gate: Arc::clone(self), id }) {
                     given_up.push(pass);
                 }
@@ -123,6 +134,16 @@ impl<C: Claim> Gate<C> {
         queue.waiting = still_waiting;
         drop(queue);
         drop(given_up);
+    }
+}
+
+impl<C: Claim> Pass<C> {
+    /// Does `work`, and tells whether no other operation was inside the gate at any moment of it.
+    pub(crate) async fn watch<T>(&self, work: impl Future<Output = T>) -> (T, bool) {
+        let alone = || Some(self.gate.queue.lock()).filter(|queue| queue.inside.len() == 1).map(|queue| queue.admitted);
+        let before = alone();
+        let result = work.await;
+        (result, before.is_some() && before == alone())
     }
 }
 

@@ -332,6 +332,23 @@ impl KeptLocks {
         kind: LockKind,
         fd: Option<&Arc<OpenFd>>,
     ) -> Outcome<Option<Grant>> {
+        loop {
+            let Some(grant) = self.take_once(inode, kind, fd).await? else { return Ok(None) };
+            if !self.children.are_awaited(grant.to_blame(self.children.everybody().minus(grant.valid(&self.children))))
+            {
+                return Ok(Some(grant));
+            }
+            self.unlock(inode, kind, &grant).await;
+            self.children.wait_for_all().await;
+        }
+    }
+
+    async fn take_once(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        kind: LockKind,
+        fd: Option<&Arc<OpenFd>>,
+    ) -> Outcome<Option<Grant>> {
         let call =
             LockCall { gfid: inode.gfid, target: kind.target(), owner: self.locker.new_owner(), fd: fd.cloned() };
         let targets = self.children.up();
@@ -453,13 +470,18 @@ impl KeptLocks {
         self.runtime.spawn(async move { core.release(&inode, kind, &grant).await });
     }
 
-    async fn release(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, grant: &Grant) {
+    /// Finishes what was done under a lock, and gives it back.
+    async fn unlock(&self, inode: &Inode, kind: LockKind, grant: &Grant) {
         let unlocked = match kind {
             LockKind::Data => self.marks.finish(inode, grant).await,
             LockKind::Metadata | LockKind::Entry => ChildSet::NONE,
         };
         // Also where it may be lost: an unlock of nothing is refused without harm, a forgotten lock would stay.
         self.locker.unlock(&grant.call, grant.granted.and(self.children.up()).minus(unlocked)).await;
+    }
+
+    async fn release(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, grant: &Grant) {
+        self.unlock(inode, kind, grant).await;
         self.count.fetch_sub(1, Ordering::Relaxed);
         let kept = inode.kept(kind);
         kept.state.lock().phase = Phase::Free;
@@ -506,11 +528,11 @@ impl KeptLocks {
             return Ok(NameLock::Kept(hold));
         }
         let call = LockCall { gfid: inode.gfid, target: Target::Entry(name), owner: owner.clone(), fd: None };
-        let mut targets = self.children.up();
-        if let Some(first @ NameLock::Own(_)) = first {
-            targets = targets.and(first.valid());
-        }
-        self.lock_once(call, targets).await.map(NameLock::Own)
+        let among = match first {
+            Some(first @ NameLock::Own(_)) => first.valid(),
+            _ => self.children.everybody(),
+        };
+        self.lock_once(call, among).await.map(NameLock::Own)
     }
 
     /// Keeps other clients from moving directories into others. Two could otherwise move two directories into each other, each
@@ -518,15 +540,23 @@ impl KeptLocks {
     pub(crate) async fn hold_directory_moves(self: &Arc<Self>) -> Outcome<OwnLock> {
         let owner = self.locker.new_owner();
         let call = LockCall { gfid: Gfid::ROOT, target: Target::DirectoryMove, owner, fd: None };
-        self.lock_once(call, self.children.up()).await
+        self.lock_once(call, self.children.everybody()).await
     }
 
-    async fn lock_once(self: &Arc<Self>, call: LockCall, targets: ChildSet) -> Outcome<OwnLock> {
-        let asked = self.children.epochs(targets);
-        let locked = self.locker.lock(&call, targets).await;
-        let refused = locked.errno;
-        let granted = locked.or_errno()?;
-        Ok(OwnLock { locks: Arc::clone(self), call, asked, granted, refused })
+    /// Locks those of `among` that are up.
+    async fn lock_once(self: &Arc<Self>, call: LockCall, among: ChildSet) -> Outcome<OwnLock> {
+        loop {
+            let targets = self.children.up().and(among);
+            let asked = self.children.epochs(targets);
+            let locked = self.locker.lock(&call, targets).await;
+            let (refused, lacking) = (locked.errno, among.minus(locked.granted).minus(locked.gone));
+            let granted = locked.or_errno()?;
+            if !self.children.are_awaited(lacking) {
+                return Ok(OwnLock { locks: Arc::clone(self), call, asked, granted, refused });
+            }
+            self.locker.unlock(&call, granted).await;
+            self.children.wait_for_all().await;
+        }
     }
 
     /// Contents and attributes: their locks are never refused for contention.

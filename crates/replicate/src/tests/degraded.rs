@@ -563,3 +563,28 @@ async fn a_file_that_is_opened_late_is_closed_though_nobody_waited_for_it() {
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(volume.bricks[1].take_kinds(), [FopKind::Open, FopKind::Release]);
 }
+
+/// How long a write and a new name wait when the second brick is lost after these were silent, and is back two seconds later; what it is accused of.
+async fn after_silence(silent: &[usize]) -> (u64, [bool; 2]) {
+    let (volume, client, file) = degraded(async |client| client.file("a").await).await;
+    silent.iter().for_each(|brick| volume.bricks[*brick].was_silent());
+    let began = tokio::time::Instant::now();
+    let changes = async {
+        tokio::join!(client.write(file, 0, "x"), client.file("b")).0.unwrap();
+        began.elapsed().as_secs()
+    };
+    let returns = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        volume.bricks[1].set_up(true);
+    };
+    let (waited, ()) = tokio::join!(changes, returns);
+    let is_accused = |path: &[&str]| pending(&volume, path).contains('1');
+    (waited, [is_accused(&["a"]), is_accused(&[])])
+}
+
+/// Another host may have lost the first brick instead.
+#[tokio::test(start_paused = true)]
+async fn a_brick_that_was_lost_in_a_short_outage_of_the_network_is_waited_for() {
+    assert_eq!(after_silence(&[0, 1]).await, (2, [false, false]));
+    assert_eq!(after_silence(&[1]).await, (0, [true, true]), "it is the brick that has failed");
+}

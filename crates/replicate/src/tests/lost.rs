@@ -492,3 +492,17 @@ async fn a_copy_that_a_power_cut_left_shorter_misses_the_next_write_until_it_is_
     assert_eq!(volume.bricks[1].at(&["a"]).unwrap().data, b"12", "no hole hides what is missing");
     assert_eq!(volume.counters(0, &["a"], PENDING[1]), "00000001 00000000 00000000");
 }
+
+/// No lookup has shown the sizes: the file was open all the time.
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_a_write_finds_shorter_is_accused_before_the_answer() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.layer.quiesce().await;
+    let disk = volume.bricks[1].connect() as Arc<dyn Fops>;
+    let write = Write { gfid: file.0, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: "12345".into(), xdata: None };
+    disk.fop(&Context::default(), write).await.unwrap();
+    client.write(file, 5, "678").await.unwrap();
+    assert_eq!(volume.counters(1, &["a"], PENDING[0]), "00000001 00000000 00000000");
+}

@@ -25,6 +25,9 @@ pub trait Events: Send + Sync + 'static {
     /// The server calls (`GF_CBK_*`); no answer is expected.
     fn callback(&self, procedure: Procedure, body: Bytes);
 
+    /// The server owes an answer and has sent nothing for half of the ping timeout. Repeated while that lasts.
+    fn silent(&self) {}
+
     /// The last event: the connection is closed and every call on it has failed.
     fn closed(&self, reason: &CloseReason);
 }
@@ -193,7 +196,11 @@ impl Driver<'_> {
         }
         let watched_for = self.options.watched_for;
         let is_watched = self.answered.is_some_and(|at| now.saturating_duration_since(at) < watched_for);
-        match self.liveness.tick(now.saturating_duration_since(self.since), callers > 0 || is_watched) {
+        let verdict = self.liveness.tick(now.saturating_duration_since(self.since), callers > 0 || is_watched);
+        if self.liveness.is_silent() {
+            self.events.silent();
+        }
+        match verdict {
             Verdict::Alive => Ok(()),
             Verdict::Ping => self.ping(now),
             Verdict::Dead => Err(CloseReason::PingTimeout(self.options.ping_timeout)),

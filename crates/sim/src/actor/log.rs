@@ -7,7 +7,7 @@ use mortar_fakes::disk::BLOCK_BYTES;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Create, Fsync, Fsyncdir, Lookup, Open, Opendir, Read, Releasedir, Write};
 use mortar_types::open_flags::{O_APPEND, O_CREAT, O_RDWR};
-use mortar_types::{Dict, Fd, Fops, Gfid, Value as Xvalue, keys};
+use mortar_types::{Dict, Errno, Fd, Fops, Gfid, Value as Xvalue, keys};
 
 use super::{Actor, Stage};
 use crate::history::{Register, Value};
@@ -127,7 +127,16 @@ impl Actor {
 
     /// fsync(2) of a directory.
     pub(super) async fn sync_dir(&mut self, gfid: Gfid) -> &'static str {
-        let Ok(opened) = self.fops.fop(&self.ctx(), Opendir { gfid, xdata: None }).await else { return "opendir" };
+        let opened = match self.fops.fop(&self.ctx(), Opendir { gfid, xdata: None }).await {
+            Ok(opened) => opened,
+            Err(failure) => {
+                if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) {
+                    // The directory is gone, and with it the way to hear what has failed in it.
+                    self.stage.history.failed(&self.name, self.place(gfid));
+                }
+                return "opendir";
+            }
+        };
         self.sync(gfid, Fsyncdir { gfid, fd: opened.fd, datasync: 0, xdata: None }.into()).await;
         drop(self.fops.fop(&self.ctx(), Releasedir { gfid, fd: opened.fd, xdata: None }).await);
         "fsync of a directory"

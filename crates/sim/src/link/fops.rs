@@ -157,6 +157,11 @@ impl Fops for LinkHandle {
         sole::given(inodes.len(), &self.0.exchange(&Context::default(), sole::claim(&inodes)).await)
     }
 
+    fn silent_ago(&self) -> Option<std::time::Duration> {
+        let silent = self.0.state.lock().silent?;
+        Some(std::time::Duration::from_millis(self.0.net.now_ms() - silent))
+    }
+
     fn disk_session(&self) -> Option<Arc<str>> {
         Some(self.0.brick.disk.session().to_string().into())
     }

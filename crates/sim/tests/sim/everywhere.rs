@@ -69,3 +69,29 @@ fn many_writes_in_a_row_and_a_log_of_all_hosts() {
     check(0..6, Setup { busy: true, ..MOUNTS }, "none");
     check(0..6, Setup { busy: true, ..MOUNTS }, "kill");
 }
+
+/// A lone write, or a heal, meets a copy that is shorter although nobody accuses it.
+#[test]
+fn a_copy_that_a_power_cut_has_shortened_gets_no_zeros() {
+    let three = Setup { scenario: Scenario::Replicate3, ..MOUNTS };
+    check(200_076..200_077, three, "blackout");
+    for seed in [30_491, 100_018] {
+        check(seed..seed + 1, Setup { busy: true, ..three }, "blackout");
+    }
+}
+
+/// No mark says which of two copies has the right names.
+#[test]
+fn a_name_that_a_power_cut_has_left_on_one_copy_is_taken() {
+    for seed in [100_011, 200_285] {
+        check(seed..seed + 1, MOUNTS, "blackout");
+    }
+    check(200_448..200_449, ALONE, "blackout");
+}
+
+/// One host loses only the first brick, and another host only the second one.
+#[test]
+fn a_short_outage_of_the_network_splits_nothing() {
+    check(30_832..30_833, MOUNTS, "outage");
+    check(30_726..30_727, Setup { busy: true, folders: true, ..MOUNTS }, "pause,outage");
+}

@@ -164,6 +164,25 @@ fn two_names_are_not_waited_for_in_a_circle() {
     check_found(Scenario::Replicate3, 200, "partition");
 }
 
+/// The path of a file begins above the folder that is mounted.
+#[test]
+fn a_mount_of_a_folder_finds_the_directories_above_a_file() {
+    let setup =
+        setup(Scenario::Replicate2, 200_188, FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults"));
+    assert_eq!(run(&Setup { operations: 40, caches: true, folders: true, ..setup }).failure, None);
+}
+
+/// In the first seed every copy of a directory is accused, and a quorum has the name. In the second one a heal makes a short copy longer.
+#[test]
+fn copies_that_are_all_accused_keep_their_names_and_lines() {
+    for seed in [200_159, 200_147] {
+        let setup =
+            setup(Scenario::Replicate3, seed, FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults"));
+        let setup = Setup { operations: 40, caches: true, busy: true, leads: true, ..setup };
+        assert_eq!(run(&setup).failure, None, "seed {seed}");
+    }
+}
+
 /// A seed at which the bug is found, and the promise that it breaks; without the bug the same seed is green.
 fn check_plant(plant: Plant, seed: u64, operations: usize, faults: &str, promise: &str) {
     let faults = FaultSet::parse(faults).expect("a list of faults");

@@ -113,6 +113,24 @@ impl Informed {
         same
     }
 
+    /// The copies that a new name goes to. After a power cut an informed copy may have the name although another one lacks it. Only that copy is
+    /// asked then, and refuses: on the other one the name would be made and taken back, and could be listed in between.
+    pub(crate) async fn for_new_name(&self, request: &Request, targets: ChildSet) -> ChildSet {
+        let (Some((parent, name)), None) = request.made_and_removed() else { return targets };
+        if !self.children.may_be_uneven() || targets.len() < 2 {
+            return targets;
+        }
+        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+        let replies =
+            self.children.broadcast(&Context::internal(Context::default().pid), targets, &lookup.into()).await;
+        let having = targets.filter(|id| named(replies[id].as_ref()).is_some_and(|(gfid, _)| !gfid.is_null()));
+        if having.is_empty() || having == targets {
+            return targets;
+        }
+        let informed = self.copies.changelogs.informed_of(parent).await;
+        if targets.minus(informed).is_empty() { having } else { targets }
+    }
+
     /// Whether copies that missed the removal of a name do not have it, and lack no other names as far as the bricks say. Where no quorum
     /// decides, to accuse them all the same would take away names that they alone have kept in a power cut.
     pub(crate) async fn have_missed_nothing(&self, plan: &Plan, missed: ChildSet) -> bool {

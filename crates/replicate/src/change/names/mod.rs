@@ -248,7 +248,7 @@ impl NameChanges {
     }
 
     async fn run(&self, ctx: &Context, mut request: Request, plan: &Plan, begun: &Begun) -> Outcome<Reply> {
-        let targets = begun.targets;
+        let targets = self.informed.for_new_name(&request, begun.targets).await;
         if let (Some((parent, name)), _) = request.made_and_removed() {
             begun.names_of(parent).for_each(|names| names.may_come(name));
         }

@@ -121,6 +121,7 @@ impl Undo {
             return Fate::KnownBy(informed);
         }
         let have_missed_it = gone.minus(changelogs.missed_by(gfid, &reports).await).is_empty();
-        if have_missed_it { Fate::Missed } else { Fate::Gone }
+        let is_uneven = self.children.may_be_uneven() && made.minus(informed).is_empty();
+        if have_missed_it || is_uneven { Fate::Missed } else { Fate::Gone }
     }
 }
