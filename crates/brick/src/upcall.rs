@@ -16,7 +16,7 @@
 //! A mount that has answered a recall keeps nothing that the next write, or the next name in a directory, could make wrong. It hears of these again
 //! only when it has asked again ([`memory::Interest`]).
 //!
-//! The memory is bounded: when the inode that was longest unused is forgotten, its viewers are told first.
+//! The memory holds what is still believed, and is bounded: when an inode has to be forgotten before its time, its viewers are told first.
 
 mod claims;
 mod effects;
@@ -81,7 +81,7 @@ pub struct Options {
     pub enabled: bool,
     /// `features.cache-invalidation-timeout`: who has not looked for so long is not told.
     pub timeout: Duration,
-    /// Inodes remembered.
+    /// Inodes remembered at most. More than a brick can list in the time for which a mount believes it, so that a walk recalls nothing.
     pub inodes_max: usize,
     /// A client is alone when no other has had anything done for so long.
     pub alone_after: Duration,
@@ -94,7 +94,7 @@ impl Default for Options {
         Self {
             enabled: false,
             timeout: Duration::from_secs(60),
-            inodes_max: 131_072,
+            inodes_max: 1 << 21,
             alone_after: ALONE_AFTER,
             apart_after: APART_AFTER,
         }
@@ -109,6 +109,8 @@ const APART_AFTER: Duration = Duration::from_secs(2);
 const BELIEVED_MAX: Duration = Duration::from_secs(86_400);
 /// What a reply may take from the brick to a client's caches, where its time begins to count.
 const TRAVEL: Duration = Duration::from_secs(1);
+/// Inodes with claims, and inodes with locks that may stay.
+const KEPT_MAX: usize = 131_072;
 /// A name that leads elsewhere each time it is looked up is told as it was the last time.
 const LOOKS_MAX: usize = 8;
 
@@ -170,9 +172,9 @@ impl CacheInvalidation {
             memory: Mutex::new(Memory::new(options.inodes_max)),
             clients: RwLock::new(HashMap::new()),
             recalls: Recalls::default(),
-            lockers: Lockers::new(options.inodes_max),
+            lockers: Lockers::new(options.inodes_max.min(KEPT_MAX)),
             sole: Sole::default(),
-            claims: Claims::new(options.inodes_max),
+            claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
             fences: Fences::default(),
             changes: Arc::default(),
             started: Instant::now(),
@@ -329,11 +331,12 @@ impl CacheInvalidation {
     async fn note(&self, client: ClientId, seen: &[Gfid], interest: Interest, believes: Option<Duration>) {
         let Some(believes) = believes else { return };
         let now = self.started.elapsed();
-        for gfid in seen {
-            let forgotten = self.memory.lock().note(*gfid, client, interest, now, now + believes);
-            if let Some((gfid, clients)) = forgotten {
-                self.tell_clients(&clients, &[Effect::new(gfid, flags::FORGET)]).await;
-            }
+        let note = |gfid: &Gfid| self.memory.lock().note(*gfid, client, interest, now, now + believes);
+        let viewers = |(gfid, clients): (Gfid, Vec<ClientId>)| clients.into_iter().map(move |client| (client, gfid));
+        let forgotten: Vec<(ClientId, Gfid)> = seen.iter().filter_map(note).flat_map(viewers).collect();
+        if !forgotten.is_empty() {
+            // One recall for a whole listing.
+            self.tell_of(&forgotten, flags::FORGET).await;
         }
     }
 

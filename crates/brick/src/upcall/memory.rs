@@ -1,4 +1,5 @@
-//! Which clients may still believe what they were told of an inode: bounded, forgetting the inode that was longest unused.
+//! Which clients may still believe what they were told of an inode. Inodes that nobody believes any more go first; at the limit, one
+//! that was not used lately.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -7,6 +8,11 @@ use mortar_types::{ClientId, Gfid};
 
 /// Clients remembered per inode; of more, the one whose time ends first is forgotten. A volume has few mounts.
 const CLIENTS_PER_INODE_MAX: usize = 256;
+
+/// With so many inodes remembered, each new one has [`SWEPT_AT_ONCE`] others looked at, which go if nobody believes them. Then at most
+/// a third of the memory is out of date while it grows.
+const SWEPT_FROM: usize = 65_536;
+const SWEPT_AT_ONCE: usize = 4;
 
 /// Whoever does not answer any more and may be back. No connection has this number.
 const LOST: ClientId = ClientId(0);
@@ -73,6 +79,9 @@ impl Memory {
             viewers.note(viewer);
             self.clients.insert(client);
             return None;
+        }
+        if self.inodes.len() >= SWEPT_FROM {
+            self.sweep(now);
         }
         let forgotten = if self.inodes.len() >= self.inodes_max { self.forget_one(now) } else { None };
         self.inodes.insert(gfid, Viewers { clients: vec![viewer], used: false });
@@ -145,6 +154,21 @@ impl Memory {
         }
     }
 
+    fn sweep(&mut self, now: Duration) {
+        for _ in 0..SWEPT_AT_ONCE {
+            let Some(gfid) = self.order.pop_front() else { return };
+            if self.inodes.get(&gfid).is_some_and(|viewers| viewers.clients.iter().any(|viewer| now < viewer.until)) {
+                self.order.push_back(gfid);
+            } else {
+                self.inodes.remove(&gfid);
+            }
+        }
+        if self.order.capacity() > 8 * self.order.len() {
+            self.order.shrink_to_fit();
+            self.inodes.shrink_to_fit();
+        }
+    }
+
     fn forget_one(&mut self, now: Duration) -> Option<(Gfid, Vec<ClientId>)> {
         loop {
             let gfid = self.order.pop_front()?;
@@ -211,6 +235,22 @@ mod tests {
         memory.note(gfid(1), ClientId(1), Caches, START, seconds(9));
         assert_eq!(memory.note(gfid(3), ClientId(3), Caches, START, seconds(9)), Some((gfid(2), vec![ClientId(2)])));
         assert_eq!(memory.inodes.len(), memory.order.len());
+    }
+
+    #[test]
+    fn a_long_walk_recalls_nothing_and_keeps_little_more_than_is_believed() {
+        const EACH_SECOND: u64 = 20_000;
+        let mut memory = Memory::new(super::super::Options::default().inodes_max);
+        let numbered = |number: u64| Gfid(u128::from(number).to_le_bytes());
+        let mut most = 0;
+        for number in 0..30 * EACH_SECOND {
+            let now = Duration::from_micros(number * 1_000_000 / EACH_SECOND);
+            assert_eq!(memory.note(numbered(number), ClientId(1), Caches, now, now + seconds(10)), None);
+            most = most.max(memory.len() as u64);
+        }
+        assert!(most < 15 * EACH_SECOND, "{most}");
+        let mut believed = (21 * EACH_SECOND..30 * EACH_SECOND).map(numbered);
+        assert!(believed.all(|gfid| memory.others(gfid, ClientId(2), Caches, seconds(30)) == [ClientId(1)]));
     }
 
     #[test]
