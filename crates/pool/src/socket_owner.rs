@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// The user whose socket leads from `local` to `remote`; `None`: this machine has no such socket.
+/// The user whose socket leads from `local` to `remote`; `None`: this machine has no such socket, or it is closed.
 pub(crate) fn owner(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     // A socket for IPv6 may carry IPv4.
     ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
@@ -11,12 +11,16 @@ pub(crate) fn owner(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     })
 }
 
+/// The state of an open connection. Sockets that are being closed are listed as root's, whoever had them
+/// (`net/ipv4/tcp_ipv4.c: get_timewait4_sock`).
+const ESTABLISHED: &str = "01";
+
 /// Lines are `SLOT: LOCAL REMOTE STATE QUEUES TIMER RETRANSMITS USER …` (proc_net_tcp.txt of the kernel's documentation).
 fn owner_in(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     table.lines().find_map(|line| {
         let mut words = line.split_ascii_whitespace().skip(1);
         let is_it = address(words.next()?)? == local && address(words.next()?)? == remote;
-        if is_it { words.nth(4)?.parse().ok() } else { None }
+        if is_it && words.next()? == ESTABLISHED { words.nth(3)?.parse().ok() } else { None }
     })
 }
 
@@ -55,6 +59,16 @@ mod tests {
                      00000000:00000000 00:00000000 00000000    33        0 9 1\n";
         let owner = |port: u16| owner_in(table, ([127, 0, 0, 1], port).into(), ([127, 0, 0, 1], 24007).into());
         assert_eq!((owner(50000), owner(50001), owner(50002)), (Some(1000), Some(33), None));
+    }
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn a_closed_socket_is_nobodys() {
+        for state in ["04", "05", "06"] {
+            let table =
+                format!("1: 0100007F:C350 0100007F:5DC7 {state} 00000000:00000000 03:00001762 00000000 0 0 0 3");
+            assert_eq!(owner_in(&table, ([127, 0, 0, 1], 50000).into(), ([127, 0, 0, 1], 24007).into()), None);
+        }
     }
 
     #[test]
