@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortar_logic::pool::State;
 use mortar_logic::pool::version::{FIRST, NEWEST};
-use openraft::{BasicNode, Entry, LogId, StoredMembership, Vote};
+use openraft::{BasicNode, Entry, LogId, SnapshotMeta, StoredMembership, Vote};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use serde::Serialize;
@@ -63,6 +63,30 @@ pub(super) struct StoredMachine {
     pub(super) applied: Option<LogId<Uuid>>,
     pub(super) membership: StoredMembership<Uuid, BasicNode>,
     pub(super) state: State,
+}
+
+impl StoredMachine {
+    fn bytes(&self) -> serde_json::Result<Vec<u8>> {
+        match self.state.version() {
+            FIRST => serde_json::to_vec(self),
+            needs => serde_json::to_vec(&Versioned { needs, machine: self }),
+        }
+    }
+}
+
+/// A snapshot as it is stored and sent: the state as JSON.
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+pub(super) struct StoredSnapshot {
+    pub(super) meta: SnapshotMeta<Uuid, BasicNode>,
+    pub(super) state: State,
+}
+
+impl StoredSnapshot {
+    /// What is applied once it is installed.
+    pub(super) fn machine(&self) -> StoredMachine {
+        let membership = self.meta.last_membership.clone();
+        StoredMachine { applied: self.meta.last_log_id, membership, state: self.state.clone() }
+    }
 }
 
 /// What stands before a state of a later pool version than the first. A program that knows no versions finds nothing it
@@ -178,11 +202,7 @@ impl Database {
             meta.insert(POOL, serde_json::to_vec(&pool_id)?.as_slice())?;
             if let Some(state) = kept {
                 let machine = StoredMachine { state, ..StoredMachine::default() };
-                let stored = match machine.state.version() {
-                    FIRST => serde_json::to_vec(&machine)?,
-                    needs => serde_json::to_vec(&Versioned { needs, machine })?,
-                };
-                meta.insert(MACHINE, stored.as_slice())?;
+                meta.insert(MACHINE, machine.bytes()?.as_slice())?;
             }
         }
         transaction.commit()?;
@@ -195,7 +215,8 @@ impl Database {
     /// As [`Self::belong_to`].
     pub(crate) fn begin_with(&self, pool_id: Uuid, state: State) -> Result<(), DatabaseError> {
         self.belong_to(pool_id, None)?;
-        self.save_machine(&StoredMachine { state, ..StoredMachine::default() })
+        // With a snapshot of its own: one that the file has from the same pool would count as ahead.
+        self.install_snapshot(&StoredSnapshot { meta: SnapshotMeta::default(), state })
     }
 
     fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, DatabaseError> {
@@ -207,10 +228,13 @@ impl Database {
     }
 
     fn put<T: Serialize>(&self, key: &str, value: &T) -> Result<(), DatabaseError> {
-        let bytes = serde_json::to_vec(value)?;
+        self.put_bytes(key, &serde_json::to_vec(value)?)
+    }
+
+    fn put_bytes(&self, key: &str, bytes: &[u8]) -> Result<(), DatabaseError> {
         let file = self.file()?;
         let transaction = self.begin_write(&file)?;
-        transaction.open_table(META)?.insert(key, bytes.as_slice())?;
+        transaction.open_table(META)?.insert(key, bytes)?;
         transaction.commit()?;
         Ok(())
     }
@@ -239,28 +263,53 @@ impl Database {
         self.put(COMMITTED, &committed)
     }
 
+    /// The applied state. Version 0.1.0 installs a snapshot in two transactions, and may have left one that is ahead of the state.
     pub(super) fn machine(&self) -> Result<Option<StoredMachine>, DatabaseError> {
-        match self.get(MACHINE)?.unwrap_or_default() {
-            Needs { needs: 0 } => self.get(MACHINE),
-            Needs { needs } if needs > NEWEST => Err(DatabaseError::Newer(needs)),
-            Needs { .. } => Ok(self.get::<Versioned<_>>(MACHINE)?.map(|stored| stored.machine)),
-        }
+        let stored: Option<StoredMachine> = match self.get(MACHINE)?.unwrap_or_default() {
+            Needs { needs: 0 } => self.get(MACHINE)?,
+            Needs { needs } if needs > NEWEST => return Err(DatabaseError::Newer(needs)),
+            Needs { .. } => self.get::<Versioned<_>>(MACHINE)?.map(|stored| stored.machine),
+        };
+        let applied = stored.as_ref().and_then(|machine| machine.applied);
+        let ahead = self.snapshot()?.filter(|snapshot| snapshot.meta.last_log_id > applied);
+        Ok(ahead.map(|snapshot| snapshot.machine()).or(stored))
     }
 
     pub(super) fn save_machine(&self, machine: &StoredMachine) -> Result<(), DatabaseError> {
-        match machine.state.version() {
-            FIRST => self.put(MACHINE, machine),
-            needs => self.put(MACHINE, &Versioned { needs, machine }),
-        }
+        self.put_bytes(MACHINE, &machine.bytes()?)
     }
 
-    /// The last snapshot's metadata and content.
-    pub(super) fn snapshot<T: DeserializeOwned>(&self) -> Result<Option<T>, DatabaseError> {
+    pub(super) fn snapshot(&self) -> Result<Option<StoredSnapshot>, DatabaseError> {
         self.get(SNAPSHOT)
     }
 
-    pub(super) fn save_snapshot<T: Serialize>(&self, snapshot: &T) -> Result<(), DatabaseError> {
-        self.put(SNAPSHOT, snapshot)
+    /// Keeps a snapshot of this node's state, unless a newer one was installed while it was built.
+    pub(super) fn save_snapshot(&self, snapshot: &StoredSnapshot) -> Result<(), DatabaseError> {
+        let file = self.file()?;
+        let transaction = self.begin_write(&file)?;
+        {
+            let mut meta = transaction.open_table(META)?;
+            let known = meta.get(SNAPSHOT)?.map(|bytes| serde_json::from_slice::<StoredSnapshot>(bytes.value()));
+            if known.transpose()?.is_none_or(|known| known.meta.last_log_id <= snapshot.meta.last_log_id) {
+                meta.insert(SNAPSHOT, serde_json::to_vec(snapshot)?.as_slice())?;
+            }
+        }
+        transaction.commit()?;
+        Ok(())
+    }
+
+    /// Takes the leader's snapshot as the applied state and drops the log that it covers, all or nothing. openraft never takes
+    /// the same snapshot twice, and cannot go on from a state whose next entries are gone.
+    pub(super) fn install_snapshot(&self, snapshot: &StoredSnapshot) -> Result<(), DatabaseError> {
+        let file = self.file()?;
+        let transaction = self.begin_write(&file)?;
+        transaction.open_table(META)?.insert(SNAPSHOT, serde_json::to_vec(snapshot)?.as_slice())?;
+        transaction.open_table(META)?.insert(MACHINE, snapshot.machine().bytes()?.as_slice())?;
+        if let Some(upto) = snapshot.meta.last_log_id {
+            purge_in(&transaction, upto)?;
+        }
+        transaction.commit()?;
+        Ok(())
     }
 
     pub(super) fn purged(&self) -> Result<Option<LogId<Uuid>>, DatabaseError> {
@@ -308,15 +357,24 @@ impl Database {
         Ok(())
     }
 
-    /// Drops the entry and all before it.
+    /// Drops the entry and all before it, if it is applied. openraft purges what a snapshot covers without waiting for its
+    /// installation (`following_handler: install_full_snapshot`); [`Self::install_snapshot`] does it then.
     pub(super) fn purge(&self, upto: LogId<Uuid>) -> Result<(), DatabaseError> {
+        if self.machine()?.and_then(|machine| machine.applied) < Some(upto) {
+            return Ok(());
+        }
         let file = self.file()?;
         let transaction = self.begin_write(&file)?;
-        transaction.open_table(META)?.insert(PURGED, serde_json::to_vec(&upto)?.as_slice())?;
-        transaction.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
+        purge_in(&transaction, upto)?;
         transaction.commit()?;
         Ok(())
     }
+}
+
+fn purge_in(transaction: &redb::WriteTransaction, upto: LogId<Uuid>) -> Result<(), DatabaseError> {
+    transaction.open_table(META)?.insert(PURGED, serde_json::to_vec(&upto)?.as_slice())?;
+    transaction.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
+    Ok(())
 }
 
 fn cloned(bound: Bound<&u64>) -> Bound<u64> {
@@ -351,6 +409,58 @@ mod tests {
         machine.state.version = NEWEST + 1;
         database.save_machine(&machine).expect("writes");
         assert!(matches!(database.machine(), Err(DatabaseError::Newer(version)) if version == NEWEST + 1));
+    }
+
+    fn at(index: u64) -> LogId<Uuid> {
+        LogId::new(openraft::CommittedLeaderId::new(1, Uuid::from_u128(1)), index)
+    }
+
+    fn snapshot_at(index: u64) -> StoredSnapshot {
+        let meta = SnapshotMeta { last_log_id: Some(at(index)), ..SnapshotMeta::default() };
+        StoredSnapshot { meta, state: State { revision: index, ..State::default() } }
+    }
+
+    /// A member that has applied the only entry of its log.
+    fn far_behind() -> (tempfile::TempDir, Database) {
+        let (folder, database) = database();
+        database.append(&[Entry { log_id: at(1), payload: openraft::EntryPayload::Blank }]).expect("writes");
+        database.save_machine(&snapshot_at(1).machine()).expect("writes");
+        (folder, database)
+    }
+
+    /// Where the applied state, the snapshot and the purged part of the log end.
+    fn places(database: &Database) -> [Option<u64>; 3] {
+        let applied = database.machine().expect("reads").and_then(|machine| machine.applied);
+        let snapshot = database.snapshot().expect("reads").and_then(|snapshot| snapshot.meta.last_log_id);
+        [applied, snapshot, database.purged().expect("reads")].map(|id| id.map(|id| id.index))
+    }
+
+    #[test]
+    fn a_crash_finds_a_snapshot_installed_as_a_whole_or_not_at_all() {
+        let (_folder, database) = far_behind();
+        database.purge(at(2000)).expect("comes before the installation");
+        assert_eq!(places(&database), [Some(1), None, None]);
+        assert_eq!(database.entries(..).expect("reads").len(), 1);
+        database.install_snapshot(&snapshot_at(2000)).expect("writes");
+        assert_eq!(places(&database), [Some(2000); 3]);
+        assert_eq!(database.entries(..).expect("reads").len(), 0);
+    }
+
+    #[test]
+    fn a_snapshot_that_was_installed_by_half_counts() {
+        let (_folder, database) = far_behind();
+        database.put(SNAPSHOT, &snapshot_at(2000)).expect("writes");
+        database.put(PURGED, &at(2000)).expect("writes");
+        assert_eq!(places(&database), [Some(2000); 3]);
+        assert_eq!(database.machine().expect("reads").map(|machine| machine.state.revision), Some(2000));
+    }
+
+    #[test]
+    fn an_own_snapshot_does_not_replace_a_newer_one() {
+        let (_folder, database) = far_behind();
+        database.install_snapshot(&snapshot_at(2000)).expect("writes");
+        database.save_snapshot(&snapshot_at(1)).expect("is late");
+        assert_eq!(places(&database), [Some(2000); 3]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use openraft::{
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::database::{Database, StoredMachine};
+use super::database::{Database, StoredMachine, StoredSnapshot};
 use super::log::blocking;
 use super::{Outcome, TypeConfig};
 
@@ -21,13 +21,6 @@ use super::{Outcome, TypeConfig};
 pub(crate) struct View {
     pub applied_index: u64,
     pub state: State,
-}
-
-/// A snapshot as it is stored and sent: the state as JSON.
-#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
-struct StoredSnapshot {
-    meta: SnapshotMeta<Uuid, BasicNode>,
-    state: State,
 }
 
 #[derive(Debug)]
@@ -57,10 +50,14 @@ impl Machine {
         blocking(&self.database, move |database| database.save_machine(&stored))
             .await
             .map_err(|error| StorageError::IO { source: StorageIOError::write_state_machine(&error) })?;
+        self.show(machine);
+        Ok(())
+    }
+
+    fn show(&mut self, machine: StoredMachine) {
         let applied_index = machine.applied.map_or(0, |id| id.index);
         self.view.send_replace(Arc::new(View { applied_index, state: machine.state.clone() }));
         self.current = Some(machine);
-        Ok(())
     }
 }
 
@@ -119,15 +116,17 @@ impl RaftStateMachine<TypeConfig> for Machine {
         };
         let state: State =
             serde_json::from_slice(&snapshot.into_inner()).map_err(|error| failed(&std::io::Error::other(error)))?;
-        let stored = StoredSnapshot { meta: meta.clone(), state: state.clone() };
-        blocking(&self.database, move |database| database.save_snapshot(&stored))
+        let stored = StoredSnapshot { meta: meta.clone(), state };
+        let machine = stored.machine();
+        blocking(&self.database, move |database| database.install_snapshot(&stored))
             .await
             .map_err(|error| failed(&error))?;
-        self.store(StoredMachine { applied: meta.last_log_id, membership: meta.last_membership.clone(), state }).await
+        self.show(machine);
+        Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError<Uuid>> {
-        let stored = blocking(&self.database, Database::snapshot::<StoredSnapshot>)
+        let stored = blocking(&self.database, Database::snapshot)
             .await
             .map_err(|error| StorageError::IO { source: StorageIOError::read_snapshot(None, &error) })?;
         stored.map(|stored| sendable(&stored)).transpose().map_err(|error| unreadable(&error))

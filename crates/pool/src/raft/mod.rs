@@ -42,6 +42,24 @@ const HEARTBEAT_MS: u64 = 250;
 const ELECTION_MS: std::ops::Range<u64> = 1000..2000;
 /// A snapshot is taken after so many entries, and so many are kept behind it for members that were away.
 const SNAPSHOT_ENTRIES: u64 = 1000;
+/// A snapshot is sent in pieces of this size, each byte as a JSON number of up to four characters.
+const SNAPSHOT_CHUNK_BYTES: u64 = 256 << 10;
+/// For connecting, sending one piece and, after the last one, installing the snapshot. openraft begins anew when it has passed.
+const SNAPSHOT_CHUNK_MS: u64 = 10_000;
+
+fn config() -> Config {
+    Config {
+        cluster_name: "mortar".to_owned(),
+        heartbeat_interval: HEARTBEAT_MS,
+        election_timeout_min: ELECTION_MS.start,
+        election_timeout_max: ELECTION_MS.end,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
+        max_in_snapshot_log_to_keep: SNAPSHOT_ENTRIES,
+        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
+        install_snapshot_timeout: SNAPSHOT_CHUNK_MS,
+        ..Config::default()
+    }
+}
 
 /// Starts the consensus over a database that may hold an earlier life of it.
 ///
@@ -53,17 +71,8 @@ pub(crate) async fn start(
     network: Network,
     view: tokio::sync::watch::Sender<Arc<View>>,
 ) -> Result<Raft, openraft::error::Fatal<Uuid>> {
-    let config = Config {
-        cluster_name: "mortar".to_owned(),
-        heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MS.start,
-        election_timeout_max: ELECTION_MS.end,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
-        max_in_snapshot_log_to_keep: SNAPSHOT_ENTRIES,
-        ..Config::default()
-    };
     let machine = machine::Machine::new(database.clone(), view);
-    Raft::new(id, Arc::new(config), network, log::Log::new(database.clone()), machine).await
+    Raft::new(id, Arc::new(config()), network, log::Log::new(database.clone()), machine).await
 }
 
 /// The state as stored, before any consensus runs: what is served right after a restart.
@@ -75,4 +84,15 @@ pub(crate) fn stored_view(database: &Database) -> Result<View, DatabaseError> {
         applied_index: stored.applied.map_or(0, |id| id.index),
         state: stored.state,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_piece_of_a_snapshot_passes_a_slow_link_in_time() {
+        const BITS_PER_MS: u64 = 2000;
+        let config = super::config();
+        let sending_ms = config.snapshot_max_chunk_size * 4 * 8 / BITS_PER_MS;
+        assert!(2 * sending_ms < config.install_snapshot_timeout, "as much is left for connecting and the disk");
+    }
 }
