@@ -51,6 +51,9 @@ const BESIDE_BYTES_MIN: usize = 8 << 10;
 /// With so much unsent a callback closes the connection: the peer has stopped reading.
 const CALLBACK_BACKLOG_BYTES_MAX: usize = 16 << 20;
 
+/// The largest message of a client that is not admitted yet: a handshake has about 1 KiB.
+const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
+
 /// The other end of the connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Peer {
@@ -223,6 +226,8 @@ pub(super) enum End {
     Eof,
     #[error("closed here")]
     Closed,
+    #[error("no handshake in time")]
+    NotAdmitted,
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("not RPC: {0}")]
@@ -248,7 +253,7 @@ pub(super) async fn run(
         connection: &connection,
         session: &session,
         read,
-        decoder: Decoder::default(),
+        decoder: Decoder::new(HANDSHAKE_BYTES_MAX),
         is_admitted: false,
         buffer: BytesMut::new(),
         pending: FuturesUnordered::new(),
@@ -264,7 +269,17 @@ pub(super) async fn run(
         taking: None,
         taken: None,
     };
-    let end = poll_fn(|cx| driver.poll(cx)).await;
+    let mut admission = pin!(tokio::time::sleep(options.admission_timeout));
+    let end = poll_fn(|cx| match driver.poll(cx) {
+        // Only after a look at the socket, and not during a handshake: the delay may be this end's. A client that keeps the task
+        // at work uses up its turn, in which case tokio's timer does not say that it has run out.
+        Poll::Pending if !driver.is_admitted && driver.pending.is_empty() => {
+            let is_late = admission.deadline() <= tokio::time::Instant::now() || admission.as_mut().poll(cx).is_ready();
+            if is_late { Poll::Ready(End::NotAdmitted) } else { Poll::Pending }
+        }
+        polled => polled,
+    })
+    .await;
     connection.left.store(matches!(end, End::Eof), Ordering::Release);
     match end {
         End::Eof | End::Closed => tracing::debug!(peer = %connection.peer, "connection ended"),

@@ -1,7 +1,9 @@
 //! Listening sockets and the accept loop.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,8 +12,9 @@ use std::time::Duration;
 
 use mortar_types::{ClientId, Errno};
 use mortar_wire::record::RECORD_BYTES_DEFAULT;
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
-use tokio::sync::watch;
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::server::connection::{self, Connection, Peer};
@@ -38,6 +41,11 @@ pub struct Options {
     pub waiting_max: usize,
     /// Beyond, new connections are closed at once.
     pub connections_max: usize,
+    /// The same for the connections of one address, so that no host takes all. A host has one for each of its mounts, and for
+    /// a moment one for each brick of each.
+    pub connections_per_address_max: usize,
+    /// A connection that is not admitted by then is closed ([`Session::is_admitted`](super::Session::is_admitted)).
+    pub admission_timeout: Duration,
     pub keepalive: Keepalive,
     /// Data that stays unacknowledged for this long ends the connection (`transport.tcp-user-timeout`). Zero: the
     /// kernel's rule.
@@ -54,6 +62,8 @@ impl Default for Options {
             outstanding_max: 64,
             waiting_max: 16 << 10,
             connections_max: 16 << 10,
+            connections_per_address_max: 4 << 10,
+            admission_timeout: Duration::from_secs(10),
             keepalive: Keepalive::default(),
             user_timeout: Duration::from_secs(42),
             pulse: false,
@@ -65,6 +75,7 @@ impl Default for Options {
 enum Socket {
     Tcp(TcpListener),
     Unix(UnixListener),
+    Handed(mpsc::Receiver<UnixStream>),
 }
 
 /// A bound socket that does not serve yet, so that its port is known before.
@@ -95,11 +106,17 @@ impl Listener {
         Ok(Self { socket, unix_path: Some(path.to_owned()) })
     }
 
+    /// Takes the connections that somebody else has accepted, on a socket that serves more than RPC.
+    pub fn handed() -> (mpsc::Sender<UnixStream>, Self) {
+        let (sender, connections) = mpsc::channel(BACKLOG as usize);
+        (sender, Self { socket: Socket::Handed(connections), unix_path: None })
+    }
+
     /// The TCP address; `None` for a Unix socket.
     pub fn local_address(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok(),
-            Socket::Unix(_) => None,
+            Socket::Unix(_) | Socket::Handed(_) => None,
         }
     }
 
@@ -110,20 +127,22 @@ impl Listener {
         Server { stop, task: Some(task) }
     }
 
-    async fn accept(&self, options: &Options) -> io::Result<(Stream, Peer)> {
-        match &self.socket {
+    async fn accept(&mut self, options: &Options) -> io::Result<(Stream, Peer)> {
+        let stream = match &mut self.socket {
             Socket::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
                 let local = stream.local_addr()?;
                 set_options(&stream, options.keepalive, options.user_timeout)?;
-                Ok((Stream::Tcp(stream), Peer::Tcp { remote, local }))
+                return Ok((Stream::Tcp(stream), Peer::Tcp { remote, local }));
             }
-            Socket::Unix(listener) => {
-                let (stream, _) = listener.accept().await?;
-                let credential = stream.peer_cred()?;
-                Ok((Stream::Unix(stream), Peer::Unix { uid: credential.uid(), pid: credential.pid() }))
-            }
-        }
+            Socket::Unix(listener) => listener.accept().await?.0,
+            Socket::Handed(connections) => match connections.recv().await {
+                Some(stream) => stream,
+                None => std::future::pending().await,
+            },
+        };
+        let credential = stream.peer_cred()?;
+        Ok((Stream::Unix(stream), Peer::Unix { uid: credential.uid(), pid: credential.pid() }))
     }
 }
 
@@ -179,12 +198,49 @@ impl Server {
 /// Numbers connections process-wide, over all listeners. 0 stands for "no connection".
 static NEXT_CONNECTION: AtomicU64 = AtomicU64::new(1);
 
-async fn accept(listener: Listener, service: Arc<dyn Service>, options: Options, mut stopped: watch::Receiver<bool>) {
+/// How many connections each address has.
+#[derive(Default)]
+struct Hosts(Mutex<HashMap<IpAddr, usize>>);
+
+/// Counts a connection until it is dropped.
+struct Counted(Arc<Hosts>, Option<IpAddr>);
+
+impl Hosts {
+    /// `None`: the peer's address has `most` connections already.
+    fn count(self: &Arc<Self>, peer: &Peer, most: usize) -> Option<Counted> {
+        let Peer::Tcp { remote, .. } = peer else { return Some(Counted(Arc::clone(self), None)) };
+        let mut hosts = self.0.lock();
+        let count = hosts.entry(remote.ip()).or_default();
+        (*count < most).then(|| {
+            *count += 1;
+            Counted(Arc::clone(self), Some(remote.ip()))
+        })
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let Some(address) = self.1 else { return };
+        if let Entry::Occupied(mut count) = self.0.0.lock().entry(address) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+}
+
+async fn accept(
+    mut listener: Listener,
+    service: Arc<dyn Service>,
+    options: Options,
+    mut stopped: watch::Receiver<bool>,
+) {
     let (open, others, room) = (Arc::<Connections>::default(), Arc::<Others>::default(), Room::default());
     if options.pulse {
         pulse::start(&open, tokio::runtime::Handle::current());
     }
-    let mut tasks = JoinSet::new();
+    let (mut tasks, hosts) = (JoinSet::new(), Arc::<Hosts>::default());
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept(&options) => accepted,
@@ -198,6 +254,11 @@ async fn accept(listener: Listener, service: Arc<dyn Service>, options: Options,
                 drop(stream);
             }
             Ok((stream, peer)) => {
+                let limit = options.connections_per_address_max;
+                let Some(counted) = hosts.count(&peer, limit) else {
+                    tracing::warn!(%peer, limit, "too many connections from one address, closing the new one");
+                    continue;
+                };
                 let (read, write) = stream.into_split();
                 let id = ClientId(NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed));
                 let connection = Arc::new(Connection::new(id, peer, write));
@@ -207,6 +268,7 @@ async fn accept(listener: Listener, service: Arc<dyn Service>, options: Options,
                 tasks.spawn(async move {
                     connection::run(connection, read, service, options, shared).await;
                     open.lock().remove(&id);
+                    drop(counted);
                 });
             }
             Err(error) if is_shortage(&error) => {

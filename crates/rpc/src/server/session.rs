@@ -63,7 +63,8 @@ pub trait Session: Send + Sync + 'static {
     /// program itself is served and listed by the connection.
     fn programs(&self) -> &[Program];
 
-    /// Whether the client has authenticated itself. Until then it may not send large messages.
+    /// Whether the client has authenticated itself. Until then it may not send large messages, nor stay for long
+    /// ([`Options::admission_timeout`](super::Options::admission_timeout)).
     fn is_admitted(&self) -> bool {
         true
     }

@@ -32,10 +32,13 @@ const BLOCK: Procedure = Procedure::new(PROGRAM, 3, 8);
 const STEP_BACK: Procedure = Procedure::new(PROGRAM, 3, 9);
 /// Is performed in a pause of the others.
 const PATIENT: Procedure = Procedure::new(PROGRAM, 3, 10);
+/// Admits the client, where the service asks for that.
+const HANDSHAKE: Procedure = Procedure::new(PROGRAM, 3, 11);
 
 #[derive(Default)]
 struct TestService {
     ended: Arc<AtomicUsize>,
+    needs_handshake: bool,
 }
 
 struct TestSession {
@@ -43,6 +46,7 @@ struct TestSession {
     ended: Arc<AtomicUsize>,
     programs: [Program; 2],
     is_background: AtomicBool,
+    is_admitted: AtomicBool,
     blocked: AtomicUsize,
 }
 
@@ -56,6 +60,7 @@ impl Service for TestService {
             ended,
             programs,
             is_background: AtomicBool::new(false),
+            is_admitted: AtomicBool::new(!self.needs_handshake),
             blocked: AtomicUsize::new(0),
         })
     }
@@ -65,6 +70,10 @@ impl Service for TestService {
 impl Session for TestSession {
     fn programs(&self) -> &[Program] {
         &self.programs
+    }
+
+    fn is_admitted(&self) -> bool {
+        self.is_admitted.load(Ordering::Relaxed)
     }
 
     fn may_wait(&self, procedure: Procedure) -> bool {
@@ -94,6 +103,10 @@ impl Session for TestSession {
             NO_REPLY => Response::NoReply,
             STEP_BACK => {
                 self.is_background.store(true, Ordering::Relaxed);
+                Response::success(BytesMut::new())
+            }
+            HANDSHAKE => {
+                self.is_admitted.store(true, Ordering::Relaxed);
                 Response::success(BytesMut::new())
             }
             PATIENT => Response::success(BytesMut::new()),
@@ -177,7 +190,10 @@ struct Running {
 }
 
 fn start(options: server::Options) -> Running {
-    let service = TestService::default();
+    start_with(TestService::default(), options)
+}
+
+fn start_with(service: TestService, options: server::Options) -> Running {
     let ended = Arc::clone(&service.ended);
     let listener = Listener::bind_tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     let endpoint = Endpoint::Address(listener.local_address().unwrap());
@@ -580,6 +596,42 @@ async fn a_record_of_any_size_is_taken_where_the_server_says_so() {
     let usual = start(server::Options::default());
     let refused = client_with(&usual.endpoint, client::Options::default()).await.call(ECHO, &body).await;
     assert_eq!(refused, Err(CallError::Disconnected));
+}
+
+fn asks_for_a_handshake() -> TestService {
+    TestService { needs_handshake: true, ..TestService::default() }
+}
+
+#[tokio::test]
+async fn large_messages_are_for_clients_that_are_admitted() {
+    let running = start_with(asks_for_a_handshake(), server::Options::default());
+    let body = vec![7; 65 << 10];
+    assert!(client(&running.endpoint).await.call(ECHO, &body).await == Err(CallError::Disconnected));
+    let admitted = client(&running.endpoint).await;
+    admitted.call(HANDSHAKE, b"").await.unwrap();
+    assert!(admitted.call(ECHO, &body).await.unwrap() == body);
+}
+
+#[tokio::test]
+async fn only_clients_that_are_admitted_may_stay_idle() {
+    let options = server::Options { admission_timeout: Duration::from_secs(1), ..server::Options::default() };
+    let running = start_with(asks_for_a_handshake(), options);
+    let admitted = client(&running.endpoint).await;
+    admitted.call(HANDSHAKE, b"").await.unwrap();
+    let silent = client(&running.endpoint).await;
+    eventually(|| silent.connection.is_closed()).await;
+    admitted.call(ECHO, b"body").await.expect("the older connection goes on");
+}
+
+#[tokio::test]
+async fn one_address_has_a_share_of_the_connections() {
+    let running = start(server::Options { connections_per_address_max: 2, ..server::Options::default() });
+    let (first, second) = (client(&running.endpoint).await, client(&running.endpoint).await);
+    assert_eq!(client(&running.endpoint).await.call(ECHO, b"body").await, Err(CallError::Disconnected));
+    second.call(ECHO, b"body").await.unwrap();
+    first.connection.close();
+    eventually(|| running.ended.load(Ordering::SeqCst) == 1).await;
+    client(&running.endpoint).await.call(ECHO, b"body").await.expect("the place is free again");
 }
 
 #[tokio::test]
