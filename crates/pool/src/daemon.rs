@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_rpc::server::{Listener, Options as ServerOptions, Server};
+use mortar_rpc::server::{Listener, Server};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
@@ -14,17 +14,20 @@ use crate::node::{Node, StartError};
 use crate::options::Options;
 use crate::service::{self, PeerListener, ages};
 use crate::unaware::Unaware;
-use crate::volfile_server::{Front, VolfileServer};
+use crate::volfile_server::{self, Front, VolfileServer};
 use crate::{observe, peers, web};
 
 /// Forming a pool of one takes a few writes to disk.
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
+/// Everything that was agreed on is on disk already, so an end need not wait for a write that hangs.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running daemon. Dropped, it stops listening but leaves its processes running.
 #[derive(Debug)]
 pub struct Daemon {
     node: Arc<Node>,
-    server: Server,
+    /// Of volfiles and ports: on 24007, and on the Unix socket.
+    servers: [Server; 2],
     tasks: JoinSet<()>,
 }
 
@@ -46,7 +49,8 @@ impl Daemon {
 
         let node = Node::start(options).await?;
         let socket = node.paths.api_socket();
-        let local = service::serve_unix(&socket, service::local_router(Arc::clone(&node)))
+        let (rpc, local_volfiles) = Listener::handed();
+        let local = service::serve_unix(&socket, service::local_router(Arc::clone(&node)), rpc)
             .map_err(io(format!("the API socket {}", socket.display())))?;
 
         let mut tasks = JoinSet::new();
@@ -67,7 +71,10 @@ impl Daemon {
             tasks.spawn(web::serve(address, Arc::clone(&node)));
         }
         let volfile_server = VolfileServer::new(Arc::clone(&node), unaware);
-        let server = volfiles.serve(Arc::new(Front(Arc::clone(&volfile_server))), ServerOptions::default());
+        let serve = |listener: Listener| {
+            listener.serve(Arc::new(Front(Arc::clone(&volfile_server))), volfile_server::options())
+        };
+        let servers = [volfiles, local_volfiles].map(serve);
         tasks.spawn(volfile_server.announce_changes());
         let forming = Arc::clone(&node);
         let formed = tokio::spawn(async move {
@@ -81,7 +88,7 @@ impl Daemon {
             let _ = tokio::time::timeout(FORM_TIMEOUT, formed).await;
         }
         tracing::info!(node = %node.uuid(), "the daemon runs");
-        Ok(Self { node, server, tasks })
+        Ok(Self { node, servers, tasks })
     }
 
     /// This node's uuid.
@@ -93,7 +100,9 @@ impl Daemon {
     pub async fn stop(mut self) {
         self.node.supervisor.abandon();
         self.tasks.shutdown().await;
-        self.server.shutdown().await;
+        for server in self.servers {
+            server.shutdown().await;
+        }
         self.node.stop().await;
     }
 
@@ -122,6 +131,8 @@ pub async fn run(options: Options, ready: impl FnOnce() + Send) -> Result<(), St
         _ = interrupt.recv() => {}
     }
     tracing::info!("ending");
-    daemon.stop().await;
+    if tokio::time::timeout(STOP_TIMEOUT, daemon.stop()).await.is_err() {
+        tracing::warn!("the daemon ends without waiting for the pool's log: does the disk of its data directory hang?");
+    }
     Ok(())
 }

@@ -13,7 +13,10 @@
 
 mod accuse;
 mod bricks;
+mod crowd;
 mod daemon;
+#[cfg(test)]
+mod fixture;
 mod getspec;
 mod heal_connections;
 mod heal_info;

@@ -1,12 +1,14 @@
 //! The daemon's port 24007 as mounts, bricks and old tools know it: handshake and portmap.
 
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use async_trait::async_trait;
 use bytes::BytesMut;
 use mortar_logic::pool::fence;
 use mortar_rpc::Procedure;
-use mortar_rpc::server::{Connection, IncomingCall, Peer, Program, Response, Service, Session};
+use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
 use mortar_types::{ClientId, Dict, Errno, Value};
 use mortar_wire::handshake::{
     CommonReply, EventNotifyReply, EventNotifyRequest, GetVolumeInfoReply, GetVolumeInfoRequest, GetspecReply,
@@ -51,18 +53,25 @@ const KNOWS_WITNESS: &str = "mortar.witness";
 /// In GETSPEC's flags: the client wants to know the other volfile servers.
 const WANTS_SERVERS: u32 = 1;
 
+/// The largest request has a key of 4 KiB.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) fn options() -> Options {
+    Options { record_bytes_max: REQUEST_BYTES_MAX, ..Options::default() }
+}
+
 /// Shared by all connections.
 #[derive(Debug)]
 pub(crate) struct VolfileServer {
     node: Arc<Node>,
     view: watch::Receiver<Arc<View>>,
-    connections: Mutex<Vec<Weak<Connection>>>,
+    connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
     unaware: Arc<Unaware>,
 }
 
 impl VolfileServer {
     pub(crate) fn new(node: Arc<Node>, unaware: Arc<Unaware>) -> Arc<Self> {
-        Arc::new(Self { view: node.watch_view(), node, connections: Mutex::new(Vec::new()), unaware })
+        Arc::new(Self { view: node.watch_view(), node, connections: Mutex::default(), unaware })
     }
 
     /// Tells every connection to fetch its volfile again, whenever a volume changes, until dropped.
@@ -85,11 +94,7 @@ impl VolfileServer {
     }
 
     fn tell_all(&self) {
-        let open: Vec<_> = {
-            let mut connections = self.connections.lock();
-            connections.retain(|connection| connection.strong_count() > 0);
-            connections.iter().filter_map(Weak::upgrade).collect()
-        };
+        let open: Vec<_> = self.connections.lock().values().filter_map(Weak::upgrade).collect();
         for connection in open {
             connection.callback(FETCHSPEC, BytesMut::new());
         }
@@ -171,13 +176,14 @@ pub(crate) struct Front(pub Arc<VolfileServer>);
 
 impl Service for Front {
     fn connected(&self, connection: Arc<Connection>) -> Arc<dyn Session> {
-        self.0.connections.lock().push(Arc::downgrade(&connection));
+        self.0.connections.lock().insert(connection.id(), Arc::downgrade(&connection));
         Arc::new(Client {
             server: Arc::clone(&self.0),
             id: connection.id(),
             peer: connection.peer().clone(),
             connection: Arc::downgrade(&connection),
             trust: OnceLock::new(),
+            has_asked: AtomicBool::new(false),
         })
     }
 }
@@ -204,6 +210,7 @@ struct Client {
     connection: Weak<Connection>,
     /// Found out when it first matters: most connections only ask for a port.
     trust: OnceLock<Trust>,
+    has_asked: AtomicBool,
 }
 
 impl Client {
@@ -295,7 +302,13 @@ impl Session for Client {
         PROGRAMS
     }
 
+    /// There is no login here. Whoever has asked something may stay: mounts wait for changes on an idle connection.
+    fn is_admitted(&self) -> bool {
+        self.has_asked.load(Ordering::Relaxed)
+    }
+
     async fn handle(&self, call: IncomingCall) -> Response {
+        self.has_asked.store(true, Ordering::Relaxed);
         let Procedure { program, number, .. } = call.procedure;
         let response = if program == programs::PORTMAP.number {
             self.portmap(number, call.body).await
@@ -306,6 +319,33 @@ impl Session for Client {
     }
 
     fn disconnected(&self) {
+        self.server.connections.lock().remove(&self.id);
         self.server.node.portmap.disconnected(self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_rpc::server::Listener;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::fixture;
+
+    #[tokio::test]
+    async fn connections_that_have_ended_leave_nothing() {
+        let (_dir, node) = fixture::node().await;
+        let volfiles = VolfileServer::new(Arc::clone(&node), Arc::new(Unaware::new(node)));
+        let listener = Listener::bind_tcp(fixture::ANY_PORT).expect("listens");
+        let address = listener.local_address().expect("has one");
+        let server = listener.serve(Arc::new(Front(Arc::clone(&volfiles))), options());
+        for _ in 0..1000 {
+            let mut client = TcpStream::connect(address).await.expect("connects");
+            client.shutdown().await.expect("hangs up");
+            client.read_to_end(&mut Vec::new()).await.expect("the server has, too");
+        }
+        server.shutdown().await;
+        assert_eq!(volfiles.connections.lock().len(), 0);
     }
 }

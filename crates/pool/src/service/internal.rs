@@ -385,7 +385,7 @@ fn raft_message<Q: DeserializeOwned>(
     headers: &HeaderMap,
     body: &[u8],
 ) -> Result<Q, Box<Response>> {
-    if !node.admits(caller) || pool_of(headers) != Some(node.peers.pool_id()) {
+    if !node.is_certified(caller) || pool_of(headers) != Some(node.peers.pool_id()) {
         let error = Error::new(ErrorKind::Conflict, "The message is from another pool.");
         return Err(Box::new(refusal(StatusCode::FORBIDDEN, &error)));
     }

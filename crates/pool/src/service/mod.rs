@@ -5,6 +5,7 @@ pub(crate) mod ages;
 mod bricks;
 mod care;
 mod claim;
+mod door;
 mod forward;
 mod heal;
 mod hooks;
@@ -67,7 +68,8 @@ pub(crate) fn peer_router(node: Arc<Node>) -> Router {
     let router = internal::routes(claim::routes(api_routes(Router::new())));
     let router = profile::internal_routes(router);
     let router = observe::internal_routes(version::internal_routes(takeover::routes(ages::routes(router))));
-    router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).with_state(node)
+    let door = axum::middleware::from_fn_with_state(Arc::clone(&node), door::door);
+    router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(node)
 }
 
 fn api_routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
@@ -96,8 +98,7 @@ where
 {
     let serve = move |State(node): State<Arc<Node>>, Extension(caller): Extension<Caller>, body: Bytes| async move {
         if !admit(&node, caller) {
-            let error = Error::new(ErrorKind::Invalid, "This node does not belong to a pool of yours.");
-            return refusal(StatusCode::FORBIDDEN, &error);
+            return forbidden();
         }
         let request = match serde_json::from_slice::<O>(&body) {
             Ok(request) => request,
@@ -112,6 +113,10 @@ where
         }
     };
     router.route(&format!("/v1/{}", O::PATH), post(serve))
+}
+
+fn forbidden() -> Response {
+    refusal(StatusCode::FORBIDDEN, &Error::new(ErrorKind::Invalid, "This node does not belong to a pool of yours."))
 }
 
 fn refusal(status: StatusCode, error: &Error) -> Response {
@@ -141,9 +146,20 @@ fn pool_of(headers: &HeaderMap) -> Option<Uuid> {
 }
 
 impl Node {
-    /// Root here may do anything; a member too, as long as its certificate was checked under the current authority and
-    /// it was not detached.
+    /// Root here may do anything, and so may the members of the configuration. A node that has just joined knows none of them
+    /// yet, and goes by certificates.
     pub(crate) fn admits(&self, caller: Caller) -> bool {
+        let view = self.view();
+        let is_member = |uuid| view.state.members.contains_key(&uuid);
+        match caller {
+            Caller::Member { uuid, .. } if is_member(self.uuid()) && !is_member(uuid) => false,
+            _ => self.is_certified(caller),
+        }
+    }
+
+    /// Whether the caller's certificate was checked under the current authority, and it was not detached. That is enough for the
+    /// consensus: a node that was away may get the log from a leader that has joined meanwhile.
+    fn is_certified(&self, caller: Caller) -> bool {
         match caller {
             Caller::Local => true,
             Caller::Member { uuid, generation } => {

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use axum::Router;
 use futures::future::join_all;
-use mortar_api::pool::{NodeVersion, Outdated, PoolVersions, Raise, Renew, Save, Versions};
+use mortar_api::pool::{NodeVersion, Outdated, PoolVersions, Raise, Renew, Save, Saved, Versions};
 use mortar_api::{Error, ErrorKind, Operation};
 use mortar_logic::pool::version::{FIRST, NEWEST, Way, way};
 use mortar_logic::pool::{Command, Member, State};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::route;
+use super::{Caller, guarded, route};
 use crate::node::Node;
 use crate::saved;
 
@@ -46,7 +46,17 @@ pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
     let router = route(router, |node, _: Versions| async move { Ok(versions(&node).await) });
     let router = route(router, |node, request: Renew| async move { renew(&node, request).await });
     let router = route(router, |node, _: Raise| async move { raise(&node).await });
-    route(router, |node, _: Save| async move { saved::save(&node) })
+    guarded(router, Node::admits, |node, caller, _: Save| async move { save(&node, caller) })
+}
+
+/// The answer holds this node's private key.
+fn save(node: &Node, caller: Caller) -> Result<Saved, Error> {
+    if caller == Caller::Local {
+        return saved::save(node);
+    }
+    let name = node.options.own_name();
+    let refusal = format!("The keys of {name} are given to no other node. Run 'mortar pool save' on {name} itself.");
+    Err(Error::new(ErrorKind::Invalid, refusal))
 }
 
 pub(super) fn internal_routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {

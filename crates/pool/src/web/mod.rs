@@ -11,9 +11,13 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
 use mortar_observe::metrics::Page;
 use tokio::net::TcpListener;
 
+use crate::crowd::Crowd;
 use crate::node::Node;
 use crate::observe::{gathered_history, look};
 
@@ -23,6 +27,11 @@ const SCRIPT: &str = include_str!("console.js");
 
 /// Another program may hold the port for a while.
 const BIND_RETRY: Duration = Duration::from_secs(10);
+/// A connection without a request for so long is closed.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// A browser opens six.
+const CONNECTIONS_MAX: usize = 128;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Nothing comes from elsewhere, and nobody frames the page.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; \
@@ -32,8 +41,28 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 pub(crate) async fn serve(address: SocketAddr, node: Arc<Node>) {
     let listener = bind(address).await;
     tracing::info!(%address, "console and metrics are served");
-    if let Err(error) = axum::serve(listener, router(node)).await {
-        tracing::error!(%error, "console and metrics are served no longer");
+    accept(listener, router(node), HEAD_TIMEOUT).await;
+}
+
+/// Not `axum::serve`, which gives hyper no timer and so lets connections stay for ever.
+async fn accept(listener: TcpListener, router: Router, head_timeout: Duration) {
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(head_timeout);
+    let mut connections = Crowd::new(CONNECTIONS_MAX);
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => {
+                    connections.spawn(http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone())));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "accepting a connection to the console failed");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+            // How a browser's connection ends is nobody's concern.
+            Some(_) = connections.next() => {}
+        }
     }
 }
 
@@ -104,7 +133,8 @@ async fn known_hosts(State(node): State<Arc<Node>>, request: Request, next: Next
     if is_address_or_localhost(name) || name.eq_ignore_ascii_case(&own) || is_member() {
         return next.run(request).await;
     }
-    let text = "This console is served under this machine's address, under localhost, and under the names of the pool's members.\n";
+    let text = "This console is served under this machine's address, under localhost, and under the names of the pool's members. \
+                Use one of these; a proxy in front of it must send 'Host: localhost'.\n";
     (StatusCode::MISDIRECTED_REQUEST, text).into_response()
 }
 
@@ -122,7 +152,30 @@ fn is_address_or_localhost(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpStream;
+
     use super::*;
+
+    /// Opens so many connections and says nothing; the server must close the first one.
+    async fn the_first_is_closed(connections: usize, head_timeout: Duration) {
+        let listener = TcpListener::bind(crate::fixture::ANY_PORT).await.expect("listens");
+        let address = listener.local_addr().expect("has one");
+        tokio::spawn(accept(listener, Router::new(), head_timeout));
+        let mut silent = Vec::new();
+        for _ in 0..connections {
+            silent.push(TcpStream::connect(address).await.expect("connects"));
+        }
+        let closed =
+            tokio::time::timeout(Duration::from_secs(30), silent[0].read_to_end(&mut Vec::new())).await.is_ok();
+        assert!(closed);
+    }
+
+    #[tokio::test]
+    async fn connections_are_neither_kept_for_ever_nor_in_any_number() {
+        the_first_is_closed(1, Duration::from_millis(10)).await;
+        the_first_is_closed(CONNECTIONS_MAX + 1, Duration::from_secs(3600)).await;
+    }
 
     #[test]
     fn names_of_strangers_are_told_from_our_own() {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use mortar_api::ErrorKind;
 use mortar_api::peer::List;
+use mortar_api::pool::Save;
 use mortar_api::volume::Start;
 
 use crate::cluster::{Node, replica_2};
@@ -69,6 +70,9 @@ async fn another_member_answers_when_it_is_named() {
     first.probe(&second).await;
     let theirs = first.ask_member("127.78.15.2", &List {}).await.expect("answers");
     assert_eq!(theirs.local, second.members().await.local);
+    let error = first.ask_member("127.78.15.2", &Save {}).await.map(drop).expect_err("its keys stay with it");
+    assert!(error.message.ends_with("Run 'mortar pool save' on 127.78.15.2 itself."), "{error}");
+    second.must(&Save {}).await;
     let error = first.ask_member("127.78.15.9", &List {}).await.expect_err("is no member");
     assert_eq!(error.kind, ErrorKind::Unreachable);
     assert!(error.message.contains("no member of this node's pool"), "{error}");

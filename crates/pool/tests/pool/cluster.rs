@@ -87,7 +87,7 @@ impl Node {
         ask(&self.socket(), request, Some(member)).await
     }
 
-    fn socket(&self) -> std::path::PathBuf {
+    pub fn socket(&self) -> std::path::PathBuf {
         self.dir.path().join("run").join(mortar_api::SOCKET_NAME)
     }
 

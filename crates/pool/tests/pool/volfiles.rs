@@ -44,7 +44,10 @@ impl Events for News {
 
 impl Client {
     async fn connect(node: &Node) -> Self {
-        let endpoint = Endpoint::Address(SocketAddr::new(node.address, node.port()));
+        Self::at(Endpoint::Address(SocketAddr::new(node.address, node.port()))).await
+    }
+
+    async fn at(endpoint: Endpoint) -> Self {
         let news = Arc::new(News::default());
         let connection = Connection::connect(&endpoint, Options::default(), Arc::clone(&news) as Arc<dyn Events>).await;
         Self { connection: connection.expect("24007 answers"), news }
@@ -89,9 +92,11 @@ async fn volfiles_are_served_and_changes_told() {
     assert_eq!(servers.get_str("cluster.brick-vol-servers"), Some("127.78.21.2:34310 "));
     let other = Client::connect(&second).await;
     assert_eq!(other.getspec("imap0").await.spec, spec, "the same text from every server");
+    let local = Client::at(Endpoint::Unix(first.socket())).await;
+    assert_eq!(local.getspec("imap0").await.spec, spec, "and on the socket of the API");
 
     first.must(&ping_timeout("20")).await;
-    for told in [&client, &other] {
+    for told in [&client, &other, &local] {
         tokio::time::timeout(Duration::from_secs(3), told.news.fetchspec.notified()).await.expect("FETCHSPEC comes");
         assert!(told.getspec("imap0").await.spec.contains("option ping-timeout 20"));
     }
