@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mortar_api::{Error, ErrorKind, Freshness};
 use mortar_logic::pool::version::NEWEST;
-use mortar_logic::pool::{Applied, Command, Kind, Member, Refusal, State};
+use mortar_logic::pool::{Applied, Command, Kind, Member, Refusal, State, check};
 use openraft::BasicNode;
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
@@ -452,6 +452,9 @@ impl Node {
     /// As the leader; `None` when this node is not it any more.
     async fn propose_here(&self, command: Command, deadline: Instant) -> Result<Option<(u64, Applied)>, Error> {
         use openraft::error::{ClientWriteError, RaftError};
+        if let Ok(Some(known)) = tokio::time::timeout_at(deadline, self.known_fence(&command)).await {
+            return known.map(Some);
+        }
         let raft = self.raft();
         match tokio::time::timeout_at(deadline, raft.client_write(command)).await {
             Err(_) => Err(self.no_quorum()),
@@ -467,6 +470,26 @@ impl Node {
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Ok(None),
             Ok(Err(error)) => Err(Error::new(ErrorKind::Internal, error.to_string())),
         }
+    }
+
+    /// As the leader: the answer to a fence that changes nothing, without an entry in the log. Every client asks for its fence again
+    /// and again. The state counts only after a majority has confirmed the leader: one that is cut off may not know that the fence
+    /// is being lifted.
+    async fn known_fence(&self, command: &Command) -> Option<Result<(u64, Applied), Error>> {
+        if !matches!(command, Command::Fence { .. }) {
+            return None;
+        }
+        let known = || {
+            let view = self.view();
+            match check(&view.state, command) {
+                Ok(applied) => (!applied.changed).then_some(Ok((view.applied_index, applied))),
+                Err(refusal) => Some(Err(refusal_error(&refusal))),
+            }
+        };
+        // A new fence does not wait for the confirmation.
+        drop(known()?);
+        self.raft().ensure_linearizable().await.ok()?;
+        known()
     }
 
     /// A command that another member asks the leader to have agreed on. `None`: this node is not the leader.

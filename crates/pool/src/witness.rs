@@ -95,7 +95,11 @@ fn command(words: &str, trust: Trust) -> Result<Option<Command>, Errno> {
 
 #[cfg(test)]
 mod tests {
+    use mortar_logic::pool::{Layout, NewBrick, NewVolume};
+    use uuid::Uuid;
+
     use super::*;
+    use crate::fixture;
 
     #[test]
     fn only_processes_of_this_machine_lift_a_fence() {
@@ -107,5 +111,47 @@ mod tests {
         assert!(matches!(command("v/fence/v-client-0", Trust::Untrusted), Ok(Some(Command::Fence { .. }))));
         assert!(matches!(command("v", Trust::Untrusted), Ok(None)));
         assert_eq!(command("v/lift/v-client-0/x", Trust::Trusted).err(), Some(Errno::EINVAL));
+    }
+
+    #[tokio::test]
+    async fn a_fence_is_written_to_the_log_once() {
+        let (_dir, node) = fixture::node().await;
+        let brick = |number| NewBrick {
+            host: format!("gfs{number}"),
+            node: Some(Uuid::from_u128(number)),
+            path: "/b".to_owned(),
+        };
+        let volume = NewVolume {
+            name: "v".to_owned(),
+            id: Uuid::from_u128(7),
+            layout: Layout::Replicate { replica: 2, arbiter: 0 },
+            bricks: vec![brick(1), brick(2)],
+            force: false,
+            username: Uuid::nil(),
+            password: Uuid::nil(),
+            created_ms: 0,
+        };
+        let options = vec![(fence::OPTION.to_owned(), fence::WITNESS.to_owned())];
+        for command in [
+            Command::AddMember { member: fixture::member(1) },
+            Command::AddMember { member: fixture::member(2) },
+            Command::CreateVolume(volume),
+            Command::SetOptions { volume: "v".to_owned(), options },
+        ] {
+            node.agree(command).await.expect("is agreed");
+        }
+        let from = Peer::Unix { uid: 0, pid: None };
+        let ask = async |words| answer(&node, words, Trust::Trusted, &from).await.map(drop);
+        let first = node.view().applied_index;
+        for _ in 0..100 {
+            assert_eq!(ask("v/fence/v-client-0").await, Ok(()));
+            assert_eq!(ask("v/fence/v-client-1").await, Err(Errno::EROFS));
+            assert_eq!(ask("none/fence/v-client-0").await, Err(Errno::ENOENT));
+        }
+        assert_eq!(node.view().applied_index, first + 1);
+
+        ask("v/lift/v-client-0/7").await.expect("begins");
+        ask("v/fence/v-client-0").await.expect("is a change again");
+        assert!(ask("v/lifted/v-client-0/7").await.is_err());
     }
 }
