@@ -12,11 +12,15 @@ use anyhow::{Context, Result};
 
 use mortar_cli::grammar::Daemon;
 
-use crate::{ending, systemd};
+use crate::{ending, runtime, systemd};
 
 /// Set for the background process: it detaches from the terminal and reports on standard output.
 const DETACHED: &str = "MORTAR_DAEMON_DETACHED";
 const READY: &str = "ready";
+/// The run folder of the machine's own daemon, as against one of several beside each other.
+const RUN_DIR: &str = "/run/mortar";
+/// Where libgfapi, qemu and `gluster --glusterd-sock` look for the machine's own daemon.
+const GLUSTERD_SOCKET: &str = "/var/run/glusterd.socket";
 
 /// Whether this is the process that another one has started in the background.
 pub(crate) fn is_background() -> bool {
@@ -94,6 +98,7 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
     if let Some(link) = &options.glusterd_sock {
         lead_to(&api, link).with_context(|| format!("the socket {} cannot be made", link.display()))?;
     }
+    let usual_link = (options.run_dir == Path::new(RUN_DIR)).then_some(Path::new(GLUSTERD_SOCKET));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build()?;
     let options = mortar_pool::Options {
         data_dir: options.data_dir.clone(),
@@ -106,36 +111,53 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
         moves_files: true,
         ..mortar_pool::Options::default()
     };
-    runtime.block_on(mortar_pool::run(options, || {
-        // Only now: before it, another daemon may hold the ports, and the files are that one's.
-        for file in &pid_files {
-            if let Err(error) = std::fs::write(file, format!("{}\n", std::process::id())) {
-                tracing::error!(file = %file.display(), %error, "the pid file cannot be written");
-                eprintln!("mortard: {}: {error}", file.display());
+    runtime::run(
+        runtime,
+        mortar_pool::run(options, || {
+            // Only now: before it, another daemon may hold the ports, and the files are that one's.
+            for file in &pid_files {
+                if let Err(error) = std::fs::write(file, format!("{}\n", std::process::id())) {
+                    tracing::error!(file = %file.display(), %error, "the pid file cannot be written");
+                    eprintln!("mortard: {}: {error}", file.display());
+                }
             }
-        }
-        if let Some(manager) = systemd::Manager::of_environment() {
-            if let Err(error) = manager.tell("READY=1") {
-                tracing::warn!(%error, "systemd cannot be told that the daemon serves");
+            if let Some(link) = usual_link
+                && let Err(error) = lead_to(&api, link)
+            {
+                tracing::warn!(link = %link.display(), %error, "programs that look for GlusterFS's socket will not find this daemon");
             }
-            tokio::spawn(manager.feed_watchdog(api));
-        }
-        ready(detached);
-    }))?;
+            if let Some(manager) = systemd::Manager::of_environment() {
+                if let Err(error) = manager.tell("READY=1") {
+                    tracing::warn!(%error, "systemd cannot be told that the daemon serves");
+                }
+                tokio::spawn(manager.feed_watchdog(api.clone()));
+            }
+            ready(detached);
+        }),
+    )?;
     for file in &pid_files {
         // Whoever started the daemon may have removed it.
         let _ = std::fs::remove_file(file);
+    }
+    if let Some(link) = usual_link.filter(|link| std::fs::read_link(link).is_ok_and(|target| target == api)) {
+        // It would be in the way of GlusterFS's daemon.
+        let _ = std::fs::remove_file(link);
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Makes a socket known by another name, which an earlier daemon may have left.
 fn lead_to(socket: &Path, link: &Path) -> std::io::Result<()> {
+    let socket = std::path::absolute(socket)?;
+    let is_ours = std::fs::read_link(link).is_ok_and(|target| target == socket);
+    if !is_ours && std::os::unix::net::UnixStream::connect(link).is_ok() {
+        return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "another daemon answers there"));
+    }
     // Nobody's file.
     if std::fs::symlink_metadata(link).is_ok_and(|there| !there.is_file()) {
         std::fs::remove_file(link)?;
     }
-    std::os::unix::fs::symlink(std::path::absolute(socket)?, link)
+    std::os::unix::fs::symlink(socket, link)
 }
 
 /// Where the console and the metrics are served.

@@ -9,6 +9,7 @@ mod mounts;
 mod prepare;
 mod quickstart;
 mod roles;
+mod runtime;
 mod systemd;
 
 use std::path::Path;

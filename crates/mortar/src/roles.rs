@@ -17,7 +17,7 @@ use mortar_mount::options::Options;
 use mortar_mount::unmount::Unmount;
 use mortar_mount::{glusterfs_args, helper};
 
-use crate::{daemon, doctor, glusterd_args, mounts, prepare, quickstart};
+use crate::{daemon, doctor, glusterd_args, mounts, prepare, quickstart, runtime};
 
 fn finish(output: &Output) -> ExitCode {
     print(output);
@@ -115,7 +115,7 @@ fn play(role: Top) -> ExitCode {
 }
 
 fn ask_around(name: &str, asking: impl Future<Output = anyhow::Result<Output>>) -> ExitCode {
-    let asked = small_runtime().map_err(Into::into).and_then(|runtime| runtime.block_on(asking));
+    let asked = small_runtime().map_err(Into::into).and_then(|runtime| runtime::run(runtime, asking));
     match asked {
         Ok(output) => finish(&output),
         Err(error) => fail(name, &format!("{error:#}")),
@@ -159,7 +159,7 @@ fn play_in_background(name: &str, role: impl Future<Output = Result<(), role::Er
         Ok(runtime) => runtime,
         Err(error) => return fail(name, &error),
     };
-    match runtime.block_on(role) {
+    match runtime::run(runtime, role) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(name, &error),
     }
