@@ -137,7 +137,11 @@ pub struct Brick {
     pub set: usize,
     #[serde(default)]
     pub arbiter: bool,
+    /// Its node's daemon says that it serves.
     pub online: bool,
+    /// Nobody can tell whether it runs: its host answers, and no daemon there tells of it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unknown: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<Disk>,
     pub rates: Rates,

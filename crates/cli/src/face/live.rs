@@ -47,7 +47,11 @@ pub fn render(live: &Live) -> String {
             bricks.push(vec![
                 volume.name.clone(),
                 visible(&brick.at.to_string()).into_owned(),
-                if brick.online { count(rates.operations_per_s) } else { "away".to_owned() },
+                match (brick.online, brick.unknown) {
+                    (true, _) => count(rates.operations_per_s),
+                    (false, true) => "unknown".to_owned(),
+                    (false, false) => "away".to_owned(),
+                },
                 speed(rates.read_bytes_per_s),
                 speed(rates.written_bytes_per_s),
                 rates.p99_us.map_or_else(|| "-".to_owned(), micros),

@@ -82,6 +82,10 @@ fn volumes(volumes: &[Volume]) -> String {
 
 fn started(volume: &Volume) -> Vec<String> {
     let online = volume.bricks.iter().filter(|brick| brick.online).count();
+    let unknown = match volume.bricks.iter().filter(|brick| brick.unknown).count() {
+        0 => String::new(),
+        count => format!(", {count} unknown"),
+    };
     let free = volume.room.map_or_else(
         || "?".to_owned(),
         |room| format!("{} of {}", bytes(room.bytes_free as f64), bytes(room.bytes_total as f64)),
@@ -89,7 +93,7 @@ fn started(volume: &Volume) -> Vec<String> {
     let rates = &volume.rates;
     vec![
         volume.name.clone(),
-        format!("{online} of {}", volume.bricks.len()),
+        format!("{online} of {}{unknown}", volume.bricks.len()),
         free,
         format!("{}/s", bytes(rates.read_bytes_per_s)),
         format!("{}/s", bytes(rates.written_bytes_per_s)),

@@ -7,25 +7,47 @@ use mortar_types::ChildSet;
 use uuid::Uuid;
 
 use super::{Snapshot, Standing, at, disks, faults, finding, listed, remedy, remedy_on};
-use crate::pool::{Brick, Volume};
+use crate::pool::{Brick, Volume, fence};
 use crate::replicate::quorum::Quorum;
 
 pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     snapshot.started().flat_map(|volume| of_volume(snapshot, volume)).collect()
 }
 
+fn sets(volume: &Volume) -> impl Iterator<Item = &[Brick]> {
+    volume.bricks.chunks(volume.layout.group().max(1) as usize)
+}
+
 fn of_volume(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for set in volume.bricks.chunks(volume.layout.group().max(1) as usize) {
-        let standings: Vec<Standing> = set.iter().map(|brick| snapshot.standing(volume, brick)).collect();
-        let lost = lost(volume, set, &standings);
-        let effect = effect(volume, set, &standings);
+    for set in sets(volume) {
+        // What is unknown is told of its node.
+        let may_serve = |brick| matches!(snapshot.standing(volume, brick), Standing::Serves | Standing::Unknown);
+        let there: Vec<bool> = set.iter().map(may_serve).collect();
+        let effect = effect(snapshot, volume, set, &there);
         let down = set.iter().filter_map(|brick| down(snapshot, volume, brick, &effect));
         findings.extend(down);
-        findings.extend(lost);
+        findings.extend(lost(snapshot, volume, set, &there));
         findings.extend(together(volume, set));
     }
     findings
+}
+
+/// The started volumes that have bricks on a node: those that work with the bricks that are seen to serve, and those of which a
+/// part does not.
+pub(super) fn volumes_on<'a>(snapshot: &'a Snapshot<'_>, node: Uuid) -> (Vec<&'a str>, Vec<&'a str>) {
+    let is_on_node = |bricks: &[Brick]| bricks.iter().any(|brick| brick.node == node);
+    let (mut working, mut stopped) = (Vec::new(), Vec::new());
+    for volume in snapshot.started().filter(|volume| is_on_node(&volume.bricks)) {
+        let works = |set: &[Brick]| {
+            let there: Vec<bool> =
+                set.iter().map(|brick| snapshot.standing(volume, brick) == Standing::Serves).collect();
+            is_usable(snapshot, volume, set, &there)
+        };
+        let list = if sets(volume).filter(|set| is_on_node(set)).all(works) { &mut working } else { &mut stopped };
+        list.push(&*volume.name);
+    }
+    (working, stopped)
 }
 
 /// A brick whose node answers and says that it does not serve, unless its disk is the reason.
@@ -60,43 +82,56 @@ fn down(snapshot: &Snapshot<'_>, volume: &Volume, brick: &Brick, effect: &str) -
     })
 }
 
-/// What the loss of these bricks means to applications.
-fn effect(volume: &Volume, set: &[Brick], standings: &[Standing]) -> String {
-    let copies = set.iter().filter(|brick| !brick.arbiter).count();
-    let there = set.iter().zip(standings).filter(|(brick, standing)| !brick.arbiter && **standing == Standing::Serves);
-    let there = there.count();
-    if there == 0 {
-        return format!("The files on it cannot be reached, others of volume {} can", volume.name);
+/// How many copies of a file are among the bricks that are `there`.
+fn copies_there(set: &[Brick], there: &[bool]) -> usize {
+    set.iter().zip(there).filter(|(brick, there)| !brick.arbiter && **there).count()
+}
+
+/// Whether clients work with the bricks of a set that are `there`.
+fn is_usable(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> bool {
+    if copies_there(set, there) == 0 {
+        return false;
     }
-    format!("Applications go on with {there} of {copies} copies; what changes meanwhile is healed when it returns")
+    if fence::is_used(volume)
+        && let Some(away) = there.iter().position(|there| !there)
+    {
+        let is_fenced = |brick: &Brick| fence::fenced(snapshot.state, volume).any(|fenced| fenced == brick.brick_id);
+        // The pool must be able to agree on a fence, and gives none while the brick that is left has one.
+        return is_fenced(&set[away]) || (snapshot.has_quorum && !set.iter().any(is_fenced));
+    }
+    !volume.is_replicate() || quorum(volume).is_met(there.iter().copied().collect::<ChildSet>(), there.len())
+}
+
+/// What the loss of these bricks means to applications.
+fn effect(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> String {
+    if !is_usable(snapshot, volume, set, there) {
+        let others =
+            if volume.subvolumes() > 1 { format!(", others of volume {} can", volume.name) } else { String::new() };
+        return format!("The files on it cannot be used{others}");
+    }
+    let (left, copies) = (copies_there(set, there), set.iter().filter(|brick| !brick.arbiter).count());
+    format!("Applications go on with {left} of {copies} copies; what changes meanwhile is healed when it returns")
 }
 
 /// The replica set cannot be used, or has nothing left.
-fn lost(volume: &Volume, set: &[Brick], standings: &[Standing]) -> Option<Finding> {
-    let is_away = |standing: &Standing| *standing != Standing::Serves;
-    let away: Vec<&Brick> =
-        set.iter().zip(standings).filter(|(_, standing)| is_away(standing)).map(|(brick, _)| brick).collect();
-    if away.is_empty() {
+fn lost(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> Option<Finding> {
+    let away: Vec<&Brick> = set.iter().zip(there).filter(|(_, there)| !**there).map(|(brick, _)| brick).collect();
+    if away.is_empty() || is_usable(snapshot, volume, set, there) {
         return None;
     }
     let bricks = listed(&away.iter().map(|brick| at(brick).to_string()).collect::<Vec<_>>());
-    let holds_data = |(brick, standing): (&Brick, &Standing)| !brick.arbiter && *standing == Standing::Serves;
-    let is_reachable = set.iter().zip(standings).any(holds_data);
-    let members: ChildSet = standings.iter().map(|standing| *standing == Standing::Serves).collect();
-    let (fault, what) = if !is_reachable {
-        // A volume without copies loses a brick and its files at once: that is told by the brick's own finding.
-        if set.len() == 1 {
+    let verb = if away.len() == 1 { "is" } else { "are" };
+    let (fault, what) = if copies_there(set, there) == 0 {
+        // A volume without copies loses a brick and its files at once: the brick's own finding tells that, if its node answers.
+        if matches!(set, [only] if snapshot.report(only.node).is_some()) {
             return None;
         }
         (
             &faults::DATA_UNREACHABLE,
-            format!("No copy of a part of volume {} can be reached: {bricks} are away", volume.name),
+            format!("No copy of a part of volume {} can be reached: {bricks} {verb} away", volume.name),
         )
-    } else if volume.is_replicate() && !quorum(volume).is_met(members, standings.len()) {
-        let verb = if away.len() == 1 { "is" } else { "are" };
-        (&faults::WRITE_QUORUM, format!("Volume {} cannot be used without {bricks}, which {verb} away", volume.name))
     } else {
-        return None;
+        (&faults::WRITE_QUORUM, format!("Volume {} cannot be used without {bricks}, which {verb} away", volume.name))
     };
     let (subject, volume) = (at(&set[0]).to_string(), volume.name.clone());
     Some(Finding {
@@ -116,7 +151,6 @@ fn quorum(volume: &Volume) -> Quorum {
     match volume.option("cluster.quorum-type") {
         Some("auto") => Quorum::Auto,
         Some("fixed") => Quorum::Fixed(count.unwrap_or(bricks)),
-        // The pool decides which one may be worked without: one is enough.
         Some(_) => Quorum::None,
         None => Quorum::default_for(bricks),
     }
@@ -185,12 +219,36 @@ mod tests {
     }
 
     #[test]
-    fn bricks_outlive_their_daemon() {
+    fn bricks_may_have_outlived_their_daemon() {
         let pool = Pool::replica_2()
             .option("auth.allow", "10.0.0.*")
             .option("cluster.quorum-type", "auto")
             .without(1, Trouble::Refused);
         assert_eq!(pool.seen_from(2).found(), ["node-down gfs1"]);
+    }
+
+    #[test]
+    fn files_without_copies_are_unreachable_with_their_host() {
+        let pool = Pool::replica_3().guarded().distributed().without(2, Trouble::Silent);
+        assert_eq!(pool.found(), ["data-unreachable gfs2:/srv/gfs/brick", "node-silent gfs2"]);
+    }
+
+    #[test]
+    fn one_of_a_pair_is_enough_only_if_the_witness_agrees() {
+        let alone = Pool::replica_2().guarded().without(2, Trouble::Silent);
+        let is_stopped = |pool: Pool| pool.found().contains(&"write-quorum gfs1:/srv/gfs/brick".to_owned());
+        assert!(!is_stopped(alone.clone()));
+        assert!(is_stopped(alone.clone().fenced(1)), "the brick that is left has missed changes");
+        assert!(is_stopped(alone.clone().without_quorum()), "nobody can agree on a fence");
+        assert!(!is_stopped(alone.fenced(2).without_quorum()), "it is agreed already");
+    }
+
+    #[test]
+    fn applications_are_not_said_to_go_on_without_a_quorum() {
+        let pool = Pool::replica_3().guarded().told(2, process(BrickProcess::Starting)).without(3, Trouble::Silent);
+        for finding in pool.findings() {
+            assert!(!finding.effect.as_ref().expect("has one").contains(" on with "), "{finding:?}");
+        }
     }
 
     #[test]

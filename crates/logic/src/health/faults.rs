@@ -57,8 +57,9 @@ faults! {
          (cluster.quorum-type, cluster.quorum-count). Applications get errors until enough bricks are back.\n\
          If the missing bricks are lost for good, put others in their place: 'mortar volume replace-brick'.";
     NODE_DOWN = Warning "node-down", "A member's host answers, and the node's daemon does not run there.",
-        "Its bricks serve on without the daemon (mortard). Nobody starts them again if they fail, the host takes no part in \
-         changes of the configuration, and mounts that begin now need another server of the volume.\n\
+        "Its bricks outlive the daemon (mortard) unless they were ended with it. Only the daemon can tell which, so they count as \
+         unknown. Nobody starts them again, mounts that begin now do not find them, and the host takes no part in changes of the \
+         configuration. It is an error where a volume cannot do without these bricks.\n\
          Start it: 'systemctl start mortard'. If it ends again, /var/log/mortar/mortard.log says why.";
     NODE_SILENT = Warning "node-silent", "A member does not answer at all: it is switched off, hangs, or is cut off.",
         "Seen from here, a host without power and a host without network are the same. Its bricks count as down. Applications go on \

@@ -8,7 +8,9 @@ use mortar_api::status::{
 use uuid::Uuid;
 
 use super::{Seen, Snapshot, look};
-use crate::pool::{Brick, Layout, Member, NodePart, State, Task, TaskMode, TaskState, Volume, VolumeState};
+use crate::pool::{
+    Brick, Command, Layout, Member, NodePart, State, Task, TaskMode, TaskState, Volume, VolumeState, apply,
+};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -163,6 +165,19 @@ impl Pool {
 
     pub(super) fn public(mut self, node: u128) -> Self {
         self.seen(node).is_public = true;
+        self
+    }
+
+    /// Each brick has files of its own.
+    pub(super) fn distributed(mut self) -> Self {
+        self.volume().layout = Layout::Distribute;
+        self
+    }
+
+    /// Clients work without the node's brick.
+    pub(super) fn fenced(mut self, node: u128) -> Self {
+        let fence = Command::Fence { volume: "imap0".to_owned(), brick: brick(node).brick_id };
+        apply(&mut self.state, fence).expect("has a witness");
         self
     }
 

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use mortar_api::status::{Finding, Severity, Trouble};
 use uuid::Uuid;
 
-use super::faults;
-use super::{Snapshot, finding, listed, remedy, remedy_on};
+use super::{Snapshot, bricks, faults, finding, listed, remedy, remedy_on};
 use crate::pool::Member;
 
 /// Clocks that follow a time server are much closer; file times are compared in seconds.
@@ -71,16 +70,14 @@ fn unreached(snapshot: &Snapshot<'_>, member: &Member, only: bool) -> Finding {
     let trouble = snapshot.trouble_with(member.uuid).cloned().unwrap_or(Trouble::Silent);
     let found = match &trouble {
         // A refusal comes from the host itself, so the way there is not cut. Other members may not have noticed yet.
-        Trouble::Refused => Finding {
-            doing: Some("Bricks that run there go on without it".to_owned()),
-            remedies: vec![remedy_on(name, &["systemctl", "start", "mortard"], "")],
-            ..finding(&faults::NODE_DOWN, name, format!("The daemon of {name} does not run; its host answers"))
-        },
+        Trouble::Refused => without_daemon(snapshot, member),
         Trouble::Silent | Trouble::Other { .. } if !elsewhere.is_empty() => {
             return cut_between(&own, name, &elsewhere);
         }
-        Trouble::Silent => silent(name, format!("{name} does not answer: it is switched off, hangs, or is cut off")),
-        Trouble::Other { why } => silent(name, format!("{name} does not answer as a member should: {why}")),
+        Trouble::Silent => {
+            silent(snapshot, member, format!("{name} does not answer: it is switched off, hangs, or is cut off"))
+        }
+        Trouble::Other { why } => silent(snapshot, member, format!("{name} does not answer as a member should: {why}")),
         Trouble::UnknownName | Trouble::OtherNode | Trouble::Stranger => misled(&own, name, &trouble),
     };
     if only && !snapshot.has_quorum {
@@ -96,9 +93,41 @@ fn capital(text: &str) -> String {
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
 }
 
-fn silent(name: &str, what: String) -> Finding {
+/// What becomes of volumes without a node's bricks, from [`bricks::volumes_on`]: the rest of a sentence.
+fn volumes_without(working: &[&str], stopped: &[&str]) -> Option<String> {
+    let told = |names: &[&str], one: &str, several: &str| match names {
+        [] => None,
+        [name] => Some(format!("volume {name} {one}")),
+        names => Some(format!("volumes {} {several}", listed(names))),
+    };
+    let parts = [
+        told(stopped, "has files that cannot be used", "have files that cannot be used"),
+        told(working, "goes on with the copies on other hosts", "go on with the copies on other hosts"),
+    ];
+    parts.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
+}
+
+/// Bricks outlive their daemon, and nobody can tell from here whether they have.
+fn without_daemon(snapshot: &Snapshot<'_>, member: &Member) -> Finding {
+    let name = &*member.hostname;
+    let (working, stopped) = bricks::volumes_on(snapshot, member.uuid);
+    let effect = volumes_without(&working, &stopped).map(|volumes| {
+        format!("Nobody sees whether its bricks still run, and new mounts do not find them. Without them {volumes}")
+    });
+    let found = finding(&faults::NODE_DOWN, name, format!("The daemon of {name} does not run; its host answers"));
     Finding {
-        effect: Some("Volumes go on with the copies on other hosts".to_owned()),
+        severity: if stopped.is_empty() { found.severity } else { Severity::Error },
+        effect,
+        remedies: vec![remedy_on(name, &["systemctl", "start", "mortard"], "")],
+        ..found
+    }
+}
+
+fn silent(snapshot: &Snapshot<'_>, member: &Member, what: String) -> Finding {
+    let name = &*member.hostname;
+    let (working, stopped) = bricks::volumes_on(snapshot, member.uuid);
+    Finding {
+        effect: volumes_without(&working, &stopped).map(|volumes| capital(&volumes)),
         doing: Some("It is asked again every second, and healed when it returns".to_owned()),
         remedies: vec![
             remedy(&["ping", "-c", "3", name], "does the host answer at all? If not, switch it on"),
@@ -175,7 +204,7 @@ fn no_quorum(snapshot: &Snapshot<'_>, away: &[&Member]) -> Finding {
     let names: Vec<&str> = away.iter().map(|member| &*member.hostname).collect();
     let missing = if names.is_empty() { String::new() } else { format!(": {} do not answer", listed(&names)) };
     Finding {
-        effect: Some("Data is served; volumes cannot be created, started or changed".to_owned()),
+        effect: Some("Bricks that run serve on; volumes cannot be created, started or changed".to_owned()),
         remedies: vec![remedy(&["mortar", "pool", "recover"], "only if the missing members are lost for good")],
         ..finding(
             &faults::POOL_QUORUM,
@@ -292,7 +321,7 @@ fn outdated(snapshot: &Snapshot<'_>) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use mortar_api::pool::Outdated;
-    use mortar_api::status::Trouble;
+    use mortar_api::status::{Severity, Trouble};
 
     use super::super::fixture::Pool;
 
@@ -306,8 +335,28 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_is_away_names_the_volumes_that_suffer() {
+        let told = |pool: Pool, trouble| {
+            let found = pool.without(2, trouble).findings().pop().expect("is found");
+            (found.severity, found.effect.unwrap_or_default())
+        };
+        let (copies, none) = (Pool::replica_3().guarded(), Pool::replica_3().guarded().distributed());
+        let goes_on = "Volume imap0 goes on with the copies on other hosts";
+        assert_eq!(told(copies.clone(), Trouble::Silent), (Severity::Warning, goes_on.to_owned()));
+        assert_eq!(told(none.clone(), Trouble::Silent).1, "Volume imap0 has files that cannot be used");
+        let (severity, effect) = told(copies, Trouble::Refused);
+        assert!(
+            severity == Severity::Warning && effect.starts_with("Nobody sees whether its bricks still run"),
+            "{effect}"
+        );
+        let (severity, effect) = told(none, Trouble::Refused);
+        assert!(severity == Severity::Error && effect.ends_with("has files that cannot be used"), "{effect}");
+    }
+
+    #[test]
     fn one_of_two_that_is_away_takes_the_quorum_with_it_in_one_finding() {
-        let pool = Pool::replica_2().guarded().without(2, Trouble::Silent).without_quorum();
+        let pool = Pool::replica_2().option("auth.allow", "10.0.0.*").option("cluster.quorum-type", "auto");
+        let pool = pool.without(2, Trouble::Silent).without_quorum();
         assert_eq!(pool.found(), ["node-silent gfs2"]);
         assert!(pool.findings()[0].effect.as_ref().is_some_and(|effect| effect.contains("configuration")));
     }
@@ -315,7 +364,7 @@ mod tests {
     #[test]
     fn a_lost_majority_is_an_error_of_its_own() {
         let pool = Pool::replica_3().guarded().without(2, Trouble::Refused).without(3, Trouble::Refused);
-        assert_eq!(pool.without_quorum().found(), ["pool-quorum gfs1", "node-down gfs2", "node-down gfs3"]);
+        assert_eq!(pool.without_quorum().found(), ["node-down gfs2", "node-down gfs3", "pool-quorum gfs1"]);
     }
 
     #[test]

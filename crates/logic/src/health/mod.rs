@@ -77,6 +77,8 @@ enum Standing {
     Serves,
     /// It does not serve, or its host is away.
     Away,
+    /// Its host answers, and its daemon is gone or too old to tell. Bricks outlive a daemon, unless they ended with it.
+    Unknown,
     /// Taken out of service by the admin.
     Reset,
 }
@@ -116,11 +118,10 @@ impl Snapshot<'_> {
         match self.brick_report(volume, brick) {
             Some(report) if matches!(report.process, P::Running { .. }) => Standing::Serves,
             Some(_) => Standing::Away,
-            // The daemon alone is gone, or too old to tell: bricks outlive it.
             None if self.nodes.get(&brick.node).is_some_and(|seen| seen.connected)
                 || self.trouble_with(brick.node) == Some(&Trouble::Refused) =>
             {
-                Standing::Serves
+                Standing::Unknown
             }
             None => Standing::Away,
         }

@@ -37,12 +37,14 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Volume {
     let group = volume.layout.group().max(1) as usize;
     let of_brick = |(index, brick): (usize, &pool::Brick)| {
         let report = snapshot.brick_report(volume, brick);
+        let standing = (volume.state == VolumeState::Started).then(|| snapshot.standing(volume, brick));
         Brick {
             at: at(brick),
             node: brick.node,
             set: index / group,
             arbiter: brick.arbiter,
-            online: volume.state == VolumeState::Started && snapshot.standing(volume, brick) == Standing::Serves,
+            online: standing == Some(Standing::Serves),
+            unknown: standing == Some(Standing::Unknown),
             disk: report.and_then(|report| report.disk.clone()),
             rates: report.map(|report| report.rates).unwrap_or_default(),
         }
@@ -160,7 +162,7 @@ fn job(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Option<Job> {
 
 #[cfg(test)]
 mod tests {
-    use mortar_api::status::{Rates, Room};
+    use mortar_api::status::{Rates, Room, Trouble};
 
     use super::super::fixture::Pool;
 
@@ -189,5 +191,15 @@ mod tests {
         let status = Pool::replica_2().told(1, busy).told(2, busy).look();
         let seen = status.volumes[0].rates;
         assert_eq!((seen.read_bytes_per_s, seen.written_bytes_per_s, seen.p99_us), (10.0, 7.0, Some(250)));
+    }
+
+    #[test]
+    fn a_brick_that_nobody_sees_is_not_online() {
+        let second = |trouble| {
+            let brick = &Pool::replica_2().without(2, trouble).look().volumes[0].bricks[1];
+            (brick.online, brick.unknown)
+        };
+        assert_eq!(second(Trouble::Refused), (false, true));
+        assert_eq!(second(Trouble::Silent), (false, false));
     }
 }

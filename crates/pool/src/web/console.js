@@ -194,15 +194,17 @@ function bricks(volume) {
   const head = (text, number) => make("th", { scope: "col", class: number && "number" }, text);
   const rows = volume.bricks.map((brick) => {
     const { disk, rates } = brick;
-    const state = brick.online ? make("span", { class: "well" }, "✓ serves") : make("span", { class: "error" }, "✕ away");
+    const [kind, word] = brick.online ? ["well", "✓ serves"] : brick.unknown ? ["warning", "? unknown"] : ["error", "✕ away"];
+    const state = make("span", { class: kind }, word);
     return make("tr", {}, cell(`${brick.at.host}:${brick.at.path}${brick.arbiter ? " (arbiter)" : ""}`), make("td", {}, state),
       cell(disk ? bytes(disk.bytes_free) : "–", true), cell(speed(rates.read_bytes_per_s), true), cell(speed(rates.written_bytes_per_s), true),
       cell(time(rates.p99_us), true));
   });
-  const away = volume.bricks.filter((brick) => !brick.online).length;
+  const unknown = volume.bricks.filter((brick) => brick.unknown).length;
+  const away = volume.bricks.filter((brick) => !brick.online).length - unknown;
   const sets = new Set(volume.bricks.map((brick) => brick.set)).size;
   return make("details", { "data-key": `bricks ${volume.name}` },
-    make("summary", { "data-key": `bricks summary ${volume.name}` }, `${volume.bricks.length} bricks${sets > 1 ? ` in ${sets} sets` : ""}${away ? `, ${away} away` : ""}`),
+    make("summary", { "data-key": `bricks summary ${volume.name}` }, `${volume.bricks.length} bricks${sets > 1 ? ` in ${sets} sets` : ""}${away ? `, ${away} away` : ""}${unknown ? `, ${unknown} unknown` : ""}`),
     make("div", { class: "wide", tabindex: 0, role: "region", "aria-label": `Bricks of ${volume.name}` },
       make("table", {}, make("thead", {}, make("tr", {}, head("Brick"), head("State"), head("Free", true), head("Read", true), head("Written", true), head("99 % within", true))),
         make("tbody", {}, rows))));
