@@ -65,6 +65,20 @@ impl Answer {
     }
 }
 
+/// `heal-count replica BRICK` finds its brick in the answer by name, and only the daemon knows all names of a host. A brick that it
+/// does not know stays as it was typed.
+pub async fn with_brick_as_listed(client: &Client, command: &Command) -> Command {
+    let mut command = command.clone();
+    if let Command::HealCount { name, replica: Some(brick) } = &mut command {
+        let status = Status { name: Some(name.clone()), brick: Some(brick.clone()), detail: false, clients: false };
+        let volumes = client.call(&status).await.unwrap_or_default();
+        if let Some(listed) = volumes.into_iter().flat_map(|volume| volume.processes).next() {
+            brick.host = listed.host;
+        }
+    }
+    command
+}
+
 /// Performs the command.
 pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallError> {
     Ok(match command.clone() {

@@ -6,7 +6,7 @@ use mortar_api::pool::Saved;
 
 use crate::client::Client;
 use crate::command::{Asked, parse};
-use crate::execute::{Answer, execute};
+use crate::execute::{Answer, execute, with_brick_as_listed};
 use crate::face::{self, Output, gluster, plain, xml};
 use crate::globals::{Format, Globals, Instead, UnknownOption};
 use crate::grammar::Top;
@@ -180,6 +180,7 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
     if let Command::GetState(request) = command {
         return state::write(&client, request).await;
     }
+    let command = &with_brick_as_listed(&client, command).await;
     let result = execute(&client, command).await;
     if let (Command::PoolSave { file }, Ok(Answer::Saved(saved))) = (command, &result) {
         return saved_to(file, saved);

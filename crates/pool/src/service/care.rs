@@ -15,6 +15,7 @@ use mortar_volume::graph::{Graph, GraphOptions};
 use mortar_wire::volfile::Volfile;
 
 use super::internal::RotateLocalLogs;
+use super::placing::as_listed;
 use super::route;
 use super::volume::{ask, owners};
 use crate::node::Node;
@@ -84,9 +85,12 @@ async fn clear_at(brick: &Arc<BrickClient>, request: &ClearLocks) -> Outcome<Str
 async fn rotate_logs(node: &Node, request: &RotateLogs) -> Result<(), Error> {
     let view = node.view();
     let volume = Node::find_volume(&view.state, &request.name)?;
-    let is_meant =
-        |host: &str, path: &str| request.brick.as_ref().is_none_or(|brick| brick.host == host && brick.path == path);
-    if let Some(brick) = &request.brick
+    let only = match &request.brick {
+        Some(brick) => Some(as_listed(node, &view.state, volume, brick).await),
+        None => None,
+    };
+    let is_meant = |host: &str, path: &str| only.as_ref().is_none_or(|brick| brick.host == host && brick.path == path);
+    if let Some(brick) = &only
         && !volume.bricks.iter().any(|known| is_meant(&known.host, &known.path))
     {
         return Err(Error::new(ErrorKind::NotFound, format!("No brick {brick} in volume {}", request.name)));

@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::Router;
 use mortar_api::heal::SubvolumeCrawls;
 use mortar_api::heal::{
-    Action, AskCrawls, AskProgress, BrickCrawls, BrickPending, Heal, Info, NodeProgress, Progress, Settle, Settled,
-    Statistics, Verified, Verify,
+    Action, AskCrawls, AskProgress, BrickCrawls, BrickPending, Heal, Info, NodeProgress, Progress, Rule, Settle,
+    Settled, Statistics, Verified, Verify,
 };
 use mortar_api::process::Request;
 use mortar_api::volume::BrickRef;
@@ -17,6 +17,7 @@ use mortar_logic::values::boolean;
 use mortar_rpc::control::Client;
 
 use super::internal::{LocalCrawls, LocalHeal, LocalProgress};
+use super::placing::as_listed;
 use super::route;
 use super::volume::ask;
 use crate::node::Node;
@@ -27,7 +28,7 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
     let router = route(router, |node, request: Heal| async move { heal(&node, request).await });
     let router = route(router, |node, request: Info| async move { info(&node, &request).await });
-    let router = route(router, |node, request: Settle| async move { settle(&node, &request).await });
+    let router = route(router, |node, request: Settle| async move { settle(&node, request).await });
     let router = route(router, |node, request: Verify| async move { verify(&node, &request).await });
     let router = route(router, |node, request: Statistics| async move { statistics(&node, &request).await });
     route(router, |node, request: Progress| async move { progress(&node, &request).await })
@@ -168,11 +169,14 @@ async fn info(node: &Node, request: &Info) -> Result<Vec<BrickPending>, Error> {
     crate::heal_info::pending(node, volume).await
 }
 
-async fn settle(node: &Node, request: &Settle) -> Result<Vec<Settled>, Error> {
+async fn settle(node: &Node, mut request: Settle) -> Result<Vec<Settled>, Error> {
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;
     started(volume)?;
-    crate::heal_info::settle(node, volume, request).await
+    if let Rule::SourceBrick(source) = &mut request.rule {
+        *source = as_listed(node, &view.state, volume, source).await;
+    }
+    crate::heal_info::settle(node, volume, &request).await
 }
 
 async fn verify(node: &Node, request: &Verify) -> Result<Verified, Error> {

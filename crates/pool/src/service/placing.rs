@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{NewBrick, Refusal, State};
+use mortar_logic::pool::{NewBrick, Refusal, State, Volume};
 use uuid::Uuid;
 
 use super::internal::{Prepare, Step};
@@ -45,6 +45,18 @@ pub(super) async fn named(
 pub(super) async fn known(node: &Node, state: &State, brick: &BrickRef) -> Result<NewBrick, Error> {
     let owner = resolve::member(state, node.uuid(), node.options.listen, &brick.host).await;
     Ok(NewBrick { host: resolve::plain_host(&brick.host).to_owned(), node: owner, path: clean_path(&brick.path)? })
+}
+
+/// A brick of the volume as the volume lists it, by whichever name or address of its host it was asked for. One that the volume
+/// does not have stays as it is.
+pub(super) async fn as_listed(node: &Node, state: &State, volume: &Volume, asked: &BrickRef) -> BrickRef {
+    let at_path = || volume.bricks.iter().filter(|brick| brick.path == asked.path);
+    let mut found = at_path().find(|brick| brick.host.eq_ignore_ascii_case(&asked.host));
+    if found.is_none() && at_path().next().is_some() {
+        let owner = resolve::member(state, node.uuid(), node.options.listen, &asked.host).await;
+        found = at_path().find(|brick| Some(brick.node) == owner);
+    }
+    BrickRef { host: found.map_or(&asked.host, |brick| &brick.host).clone(), path: asked.path.clone() }
 }
 
 /// A refusal about a change of bricks. GlusterFS's owner of a brick is who finds that its place is taken, and its answer

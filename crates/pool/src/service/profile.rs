@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::internal::internal_operation;
+use super::placing::as_listed;
 use super::route;
 use super::volume::ask;
 use crate::node::Node;
@@ -110,7 +111,11 @@ async fn top(node: &Node, request: &Top) -> Result<Vec<BrickTop>, Error> {
     if volume.state != VolumeState::Started {
         return Err(Error::new(ErrorKind::Conflict, format!("Volume {} is not started.", volume.name)));
     }
-    let is_meant = |brick: &&Brick| request.brick.as_ref().is_none_or(|wanted| *wanted == named(brick));
+    let only = match &request.brick {
+        Some(brick) => Some(as_listed(node, &view.state, volume, brick).await),
+        None => None,
+    };
+    let is_meant = |brick: &&Brick| only.as_ref().is_none_or(|wanted| *wanted == named(brick));
     let meant: Vec<&Brick> = volume.bricks.iter().filter(is_meant).collect();
     if let (true, Some(brick)) = (meant.is_empty(), &request.brick) {
         return Err(Error::new(ErrorKind::NotFound, format!("No brick {brick} in volume {}", volume.name)));

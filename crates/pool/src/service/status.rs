@@ -12,6 +12,7 @@ use mortar_rpc::control::Client;
 use uuid::Uuid;
 
 use super::internal::LocalStatus;
+use super::placing::as_listed;
 use super::route;
 use super::volume::ask;
 use crate::node::Node;
@@ -73,7 +74,7 @@ async fn of_volume(node: &Node, state: &State, volume: &Volume, request: &Status
     let daemons = found.into_iter().filter(|process| process.kind == ProcessKind::SelfHealDaemon);
     processes.extend(daemons.map(|process| named(node, state, process)));
     if let Some(brick) = &request.brick {
-        processes = only(processes, brick, &volume.name)?;
+        processes = only(processes, &as_listed(node, state, volume, brick).await, &volume.name)?;
     }
     Ok(VolumeStatus { name: volume.name.clone(), processes, tasks: super::rebalance::listed(volume) })
 }
