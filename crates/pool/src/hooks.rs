@@ -17,8 +17,6 @@ use crate::paths::{Paths, replace_file};
 
 /// A script that takes longer is ended: the next ones wait for it.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Where scripts lie on a node that was GlusterFS's.
-const GLUSTERFS_DIR: &str = "/var/lib/glusterd";
 
 /// A change of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,8 +93,7 @@ impl Event {
 /// Runs this node's scripts, one after the other. What one of them does wrong is logged and stops nothing.
 pub(crate) async fn run(paths: &Paths, state: &State, event: &Event, when: When) {
     let step = if when == When::Pre { "pre" } else { "post" };
-    let dirs = [Some(paths.data.as_path()), paths.is_usual().then_some(Path::new(GLUSTERFS_DIR))];
-    let dirs = dirs.into_iter().flatten().map(|dir| dir.join("hooks/1").join(event.operation.name()).join(step));
+    let dirs = paths.admins_dirs().map(|dir| dir.join("hooks/1").join(event.operation.name()).join(step));
     for script in dirs.flat_map(|dir| scripts(&dir)) {
         let mut command = Command::new(&script);
         command.args(event.arguments(when, state, &paths.data)).current_dir("/");

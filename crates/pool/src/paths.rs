@@ -7,6 +7,8 @@ use crate::volgen::{brick_volfile_id, dashed};
 
 /// Where the machine's own daemon keeps what must last.
 pub(crate) const DATA_DIR: &str = "/var/lib/mortar";
+/// The same of a node that was GlusterFS's.
+const GLUSTERFS_DIR: &str = "/var/lib/glusterd";
 
 /// The daemon's three directories and the files in them.
 #[derive(Debug, Clone)]
@@ -38,9 +40,11 @@ impl Paths {
         Ok(())
     }
 
-    /// The machine's own daemon, not one of several beside each other (quickstart, tests).
-    pub(crate) fn is_usual(&self) -> bool {
-        self.data == Path::new(DATA_DIR)
+    /// Where the admin's own hooks and groups of options are. GlusterFS's folder counts for the machine's own daemon, not for one
+    /// of several beside each other (quickstart, tests).
+    pub(crate) fn admins_dirs(&self) -> impl Iterator<Item = &Path> {
+        let is_usual = self.data == Path::new(DATA_DIR);
+        std::iter::once(self.data.as_path()).chain(is_usual.then_some(Path::new(GLUSTERFS_DIR)))
     }
 
     pub(crate) fn identity(&self) -> PathBuf {

@@ -3,7 +3,10 @@
 //! The files are lines of `KEY=VALUE`. Those named as GlusterFS's hold the same settings as the ones that it installs in
 //! `/var/lib/glusterd/groups`; `mail` and `shared` are ours (docs/groups.md says what it does and why).
 
+use super::fence;
+use super::v1::Volume;
 use crate::user_text::{self, NotText};
+use crate::values::is_on;
 
 /// Name and text of each set that comes with the program.
 const BUILT_IN: &[(&str, &str)] = &[
@@ -25,6 +28,38 @@ pub fn built_in(name: &str) -> Option<&'static str> {
 
 pub fn names() -> impl Iterator<Item = &'static str> {
     BUILT_IN.iter().map(|(name, _)| *name)
+}
+
+/// Takes out of a set what would change the quorum of two replicas that have one, unless it gives them a witness, and says why.
+/// GlusterFS's sets are made for three replicas, and whoever names a set does not see its lines.
+pub fn spare_quorum(volume: &Volume, options: &mut Vec<(String, String)>) -> Vec<String> {
+    if !volume.is_replicate() || volume.layout.group() != 2 || fence::may_split(volume) {
+        return Vec::new();
+    }
+    let weakens = |(key, value): &mut (String, String)| {
+        let key = super::options::complete(key).map_or("", |known| known.key);
+        matches!(key, fence::OPTION | "cluster.quorum-count")
+            && value != fence::WITNESS
+            && volume.option(key) != Some(value)
+    };
+    let why = |(key, value)| {
+        let name = &volume.name;
+        format!(
+            "{key} stays as it is: it keeps the two replicas out of split-brain. To change it: volume set {name} {key} {value}"
+        )
+    };
+    options.extract_if(.., weakens).map(why).collect()
+}
+
+/// What to tell whoever sets a set with `cluster.choose-local off`, which costs more here than in GlusterFS.
+pub fn note_on_local_reads(volume: &Volume, options: &[(String, String)]) -> Option<String> {
+    const KEY: &str = "cluster.choose-local";
+    options.iter().any(|(key, value)| key == KEY && !is_on(value)).then(|| {
+        format!(
+            "{KEY} is off now: mounts on the servers may read over the network what their own disk has. To undo that: volume reset {} {KEY}",
+            volume.name
+        )
+    })
 }
 
 /// Why a set's file says nothing that could be set.
@@ -74,7 +109,7 @@ fn pair(line: &str) -> Option<(String, String)> {
     let rest = rest.strip_prefix('"').unwrap_or(rest).trim_start();
     // Strips only one sign, because the value may begin with the same one.
     let value = rest.strip_prefix(['=', ':', ';', ',']).unwrap_or(rest);
-    // No value has a blank, so what follows one is a note.
+    // No value has a `#` behind a blank: that is a note.
     let value = value.split(" #").next().unwrap_or(value).trim();
     let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
     let is_option = key.contains('.') || (!key.is_empty() && rest.starts_with('='));
@@ -85,7 +120,7 @@ fn pair(line: &str) -> Option<(String, String)> {
 mod tests {
     use uuid::Uuid;
 
-    use super::{BadFile, built_in, names, parse, read};
+    use super::{BadFile, built_in, names, parse, read, spare_quorum};
     use crate::pool::{Command, Layout, Member, NewBrick, NewVolume, State, apply, check};
 
     fn volume(layout: Layout) -> State {
@@ -112,6 +147,24 @@ mod tests {
             let set = Command::SetOptions { volume: "v".to_owned(), options };
             check(&state, &set).unwrap_or_else(|refusal| panic!("{name}: {refusal}"));
         }
+    }
+
+    #[test]
+    fn no_set_weakens_what_keeps_two_replicas_apart() {
+        let is_left_out = |now: &str, line: &str| {
+            let mut pair = volume(Layout::Replicate { replica: 2, arbiter: 0 }).volumes["v"].clone();
+            pair.options.push(("cluster.quorum-type".to_owned(), now.to_owned()));
+            let mut options = parse(line).expect("parses");
+            let why = spare_quorum(&pair, &mut options);
+            assert_eq!(why.len() + options.len(), 1);
+            options.is_empty()
+        };
+        assert!(is_left_out("witness", "cluster.quorum-type=auto") && is_left_out("witness", "quorum-type=none"));
+        assert!(is_left_out("auto", "cluster.quorum-type=none") && is_left_out("fixed", "cluster.quorum-count=1"));
+        assert!(
+            !is_left_out("none", "cluster.quorum-type=auto") && !is_left_out("auto", "cluster.quorum-type=witness")
+        );
+        assert!(!is_left_out("witness", "cluster.quorum-type=witness") && !is_left_out("witness", "user.cifs=off"));
     }
 
     #[test]

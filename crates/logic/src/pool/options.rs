@@ -141,12 +141,31 @@ pub fn spelled(key: &str, value: &str) -> (String, String) {
         return (key.to_owned(), value.to_owned());
     }
     let key = if complete(key).is_some() { key.to_owned() } else { lower };
-    let value = value.trim();
     let known = complete(&key);
+    let tight = known.and_then(|known| without_blanks(known.kind, value));
+    let value = tight.as_deref().unwrap_or(value).trim();
     let listed = known.and_then(|known| known.values.iter().find(|known| known.eq_ignore_ascii_case(value)));
     let octal = known.and_then(|known| octal(known, value));
     let value = octal.unwrap_or_else(|| listed.map_or(value, |listed| listed).to_owned());
     (key, value)
+}
+
+/// A value without the blanks that people put before a unit (`1 GB`) and around the entries of a list, and without empty entries.
+/// Volfiles cannot hold blanks. Those within a number or an address stay, and the value is refused.
+fn without_blanks(kind: ValueKind, value: &str) -> Option<String> {
+    match kind {
+        ValueKind::Size | ValueKind::Percent | ValueKind::PercentOrSize | ValueKind::Time => {
+            let (number, unit) =
+                value.split_at(value.find(|letter: char| letter.is_ascii_alphabetic() || letter == '%')?);
+            Some(format!("{}{unit}", number.trim_end()))
+        }
+        ValueKind::AddressList => {
+            let tight = |text: &str, sign: &str| text.split(sign).map(str::trim).collect::<Vec<_>>().join(sign);
+            let entries = value.split(',').map(|entry| tight(&tight(&tight(entry, "|"), "("), ")"));
+            entries.filter(|entry| !entry.is_empty()).reduce(|list, entry| format!("{list},{entry}"))
+        }
+        _ => None,
+    }
 }
 
 /// GlusterFS reads a number with a 0 in front as octal (`storage.create-mask 0750`). Volumes keep it in decimal.
@@ -249,5 +268,22 @@ mod tests {
         assert_eq!(spelled("storage.create-mask", "0x1e8").1, "0x1e8");
         assert_eq!(spelled("storage.create-mask", "0").1, "0");
         assert_eq!(spelled("cluster.min-free-disk", "05%").1, "05%");
+    }
+
+    #[test]
+    fn blanks_before_units_and_around_entries_go() {
+        for (key, typed, kept) in [
+            ("auth.allow", "10.0.0.*, 127.0.0.1", "10.0.0.*,127.0.0.1"),
+            ("auth.reject", " gfs1 ,,gfs2, ", "gfs1,gfs2"),
+            ("auth.allow", "/a (gfs1 | gfs2) , /b( gfs3 )", "/a(gfs1|gfs2),/b(gfs3)"),
+            ("performance.cache-size", "1 GB", "1GB"),
+            ("cluster.min-free-disk", "10 %", "10%"),
+            ("network.ping-timeout", " 2 min ", "2min"),
+            ("performance.cache-size", "1 0GB", "1 0GB"),
+            ("auth.allow", "10.0.0.1 0", "10.0.0.1 0"),
+            ("auth.allow", ",", ","),
+        ] {
+            assert_eq!(spelled(key, typed).1, kept);
+        }
     }
 }

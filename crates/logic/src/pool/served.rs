@@ -205,4 +205,11 @@ mod tests {
             ["Only GlusterFS's clients follow performance.read-ahead; Mortar's do that work in another way."]
         );
     }
+
+    #[test]
+    fn notes_are_for_the_options_that_nothing_here_reads() {
+        assert_eq!(set("ctime.noatime", "off").notes, [] as [&str; 0]);
+        assert_eq!(set("transport.keepalive", "off").notes.len(), 1);
+        assert_eq!(set("performance.resync-failed-syncs-after-fsync", "on").notes.len(), 1);
+    }
 }

@@ -1,13 +1,14 @@
 //! Options of volumes and of the pool: set, shown, returned to their defaults.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
 use mortar_api::volume as api;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{Command, State, Volume, apply, check};
-use mortar_logic::pool::{groups, options, served};
+use mortar_logic::pool::{fence, groups, options, served};
 
 use super::volume::changed;
 use super::{hooks, route};
@@ -37,7 +38,11 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
         |options: &[(String, String)]| Command::SetOptions { volume: volume.clone(), options: options.to_vec() };
     // First what is no option or no value at all, in GlusterFS's words.
     check(&view.state, &command(&wanted)).map_err(|refusal| refusal_error(&refusal))?;
-    let judged = served::judge(&wanted);
+    let mut judged = served::judge(&wanted);
+    if let Some(volume) = view.state.volumes.get(&volume).filter(|_| group.is_some()) {
+        judged.refused.extend(groups::spare_quorum(volume, &mut judged.taken));
+        judged.notes.extend(groups::note_on_local_reads(volume, &judged.taken));
+    }
     if judged.taken.is_empty() || (group.is_none() && !judged.refused.is_empty()) {
         return Err(Error::new(ErrorKind::Invalid, judged.refused.join("\n")));
     }
@@ -60,27 +65,28 @@ fn group_of(options: &[(String, String)]) -> Option<&str> {
     }
 }
 
-/// The admin's own set in `groups/` of the data directory, or one that comes with the program.
+/// The admin's own set in `groups/` of the data directory or of GlusterFS's, or one that comes with the program.
 fn options_of_group(node: &Node, name: &str) -> Result<Vec<(String, String)>, Error> {
-    let file = node.paths.data.join("groups").join(name);
     let is_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
-    let invalid = |why: &dyn std::fmt::Display| Error::new(ErrorKind::Invalid, format!("{}: {why}", file.display()));
-    if is_name {
+    let invalid =
+        |file: &Path, why: &dyn std::fmt::Display| Error::new(ErrorKind::Invalid, format!("{}: {why}", file.display()));
+    for file in node.paths.admins_dirs().filter(|_| is_name).map(|dir| dir.join("groups").join(name)) {
         match read_bounded(&file) {
-            Ok(bytes) => return groups::read(&bytes).map_err(|bad| invalid(&bad)),
+            Ok(bytes) => return groups::read(&bytes).map_err(|bad| invalid(&file, &bad)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(invalid(&error)),
+            Err(error) => return Err(invalid(&file, &error)),
         }
     }
+    let file = node.paths.data.join("groups").join(name);
     let text = groups::built_in(name).ok_or_else(|| {
         let known: Vec<&str> = groups::names().collect();
         Error::new(ErrorKind::NotFound, format!("Unable to open file '{}'.", file.display()))
             .with_hint(format!("Groups that are there: {}", known.join(", ")))
     })?;
-    groups::parse(text).map_err(|bad| invalid(&bad))
+    groups::parse(text).map_err(|bad| invalid(&file, &bad))
 }
 
-fn read_bounded(file: &std::path::Path) -> std::io::Result<Vec<u8>> {
+fn read_bounded(file: &Path) -> std::io::Result<Vec<u8>> {
     use std::io::Read as _;
     let mut bytes = Vec::new();
     std::fs::File::open(file)?.take(GROUP_BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -107,7 +113,16 @@ async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> 
     let api::Reset { name, key, force } = request;
     let command = Command::ResetOptions { volume: name.clone(), key, force };
     check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
-    hooks::around(node, Operation::Reset, &name, &[], node.write(command)).await.map(changed)
+    let has_witness = || node.view().state.volumes.get(&name).is_some_and(fence::is_used);
+    let had_witness = has_witness();
+    let mut answer = changed(hooks::around(node, Operation::Reset, &name, &[], node.write(command)).await?);
+    if had_witness && !has_witness() {
+        let again = format!("volume set {name} {} {}", fence::OPTION, fence::WITNESS);
+        answer.warnings.push(format!(
+            "The two replicas have no witness now and may end in split-brain. To have one again: {again}"
+        ));
+    }
+    Ok(answer)
 }
 
 fn get(node: &Node, request: &api::Get) -> Result<Vec<api::OptionValue>, Error> {
