@@ -34,6 +34,8 @@ pub fn apply(steps: &[Step], begins: &mut dyn FnMut(&Step)) -> Result<(), Error>
 fn perform(step: &Step) -> Result<(), String> {
     match step {
         Step::MakeFolder { path } => fs::create_dir_all(path).map_err(|error| format!("{}: {error}", path.display())),
+        Step::MakePrivate { path } => fs::set_permissions(path, fs::Permissions::from_mode(0o700))
+            .map_err(|error| format!("{}: {error}", path.display())),
         Step::Fstab { table, line, replaces } => {
             change_fstab(table, &|text| fstab::with_line(text, line, replaces.as_deref()))
         }

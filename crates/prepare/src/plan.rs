@@ -225,6 +225,7 @@ fn attach(request: &Request, facts: &Facts, table: &str, made: &Made, steps: &mu
         steps.push(Step::Mount { file_system: request.file_system, device: made.device.clone(), at: at.clone() });
     }
     if !mounted || !facts.brick_exists {
+        steps.push(Step::MakePrivate { path: at.clone() });
         steps.push(Step::MakeFolder { path: request.brick_path() });
     }
     Ok(())

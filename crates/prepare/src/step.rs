@@ -45,6 +45,10 @@ pub enum Step {
     MakeFolder {
         path: PathBuf,
     },
+    /// Keeps all users but root out of a folder: they have no business with the files of a brick below it.
+    MakePrivate {
+        path: PathBuf,
+    },
     /// Adds `line` to the table of file systems; `replaces`: in the place of this one.
     Fstab {
         table: PathBuf,
@@ -73,17 +77,20 @@ pub fn first_partition(device: &Path) -> PathBuf {
 }
 
 /// Access times are not kept: GlusterFS's utime layer stores what is asked for in an xattr, and a brick would
-/// otherwise write on every read.
-pub const MOUNT_OPTIONS: &str = "noatime";
+/// otherwise write on every read. Devices and set-user-id programs that clients put on the volume must not work on its servers.
+pub const MOUNT_OPTIONS: &str = "noatime,nodev,nosuid";
 
-/// The line that mounts the brick's file system at boot. `nofail`: a host whose brick disk is broken boots all the same,
-/// and the other replica serves. ext4 is checked after the root; XFS's checker does nothing at boot.
+/// `nofail`: a host whose brick disk is broken boots all the same, and the other replica serves. systemd orders such a mount before
+/// nothing (systemd.mount(5)), so it is told that bricks start after it and end before it.
+const BOOT_OPTIONS: &str = "nofail,x-systemd.before=mortar-bricks.service";
+
+/// The line that mounts the brick's file system at boot. ext4 is checked after the root; XFS's checker does nothing at boot.
 pub fn fstab_line(file_system: FileSystem, uuid: &str, at: &Path) -> String {
     let pass = match file_system {
         FileSystem::Ext4 => 2,
         FileSystem::Xfs => 0,
     };
-    format!("UUID={uuid} {} {} {MOUNT_OPTIONS},nofail 0 {pass}", at.display(), file_system.name())
+    format!("UUID={uuid} {} {} {MOUNT_OPTIONS},{BOOT_OPTIONS} 0 {pass}", at.display(), file_system.name())
 }
 
 /// Options of mkfs, and why.
@@ -142,6 +149,7 @@ impl Step {
                 Performed::By(tool, all)
             }
             Self::MakeFolder { path } => Performed::Here(format!("mkdir -p {}", path.display())),
+            Self::MakePrivate { path } => Performed::Here(format!("chmod 700 {}", path.display())),
             Self::Fstab { table, line, replaces: None } => {
                 Performed::Here(format!("echo \"{line}\" >> {}", table.display()))
             }

@@ -64,7 +64,7 @@ fn one_command_asks_prepares_and_repeats_harmlessly() -> Result<()> {
         said(&output)
     );
     let table = fs::read_to_string(disk.fstab())?;
-    ensure!(table.starts_with("UUID=") && table.contains(" noatime,nofail "), "{table}");
+    ensure!(table.starts_with("UUID=") && table.contains(" noatime,nodev,nosuid,nofail,"), "{table}");
 
     fs::write(brick.join("mail"), "kept")?;
     let output = prepare(&disk, &["--yes", "--force"], "")?;

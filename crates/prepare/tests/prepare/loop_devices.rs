@@ -4,6 +4,7 @@
 //! checks that the failure names it and that a repeat continues at that step.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -77,13 +78,17 @@ fn prepares_and_repeats(file_system: FileSystem) {
     disk.apply(&disk.steps(&request).unwrap()).unwrap();
 
     assert!(request.brick_path().is_dir());
+    assert_eq!(fs::metadata(disk.disk.mount_point()).unwrap().mode() & 0o777, 0o700, "other users stay out");
     fs::write(request.brick_path().join("mail"), "kept").unwrap();
     let table = fs::read_to_string(disk.disk.fstab()).unwrap();
     let facts = disk.facts(&request);
     let uuid = facts.disk.partitions[0].signatures[0].uuid.clone().unwrap();
     let name = file_system.name();
     assert!(
-        table.contains(&format!("UUID={uuid} {} {name} noatime,nofail 0 ", disk.disk.mount_point().display())),
+        table.contains(&format!(
+            "UUID={uuid} {} {name} noatime,nodev,nosuid,nofail,",
+            disk.disk.mount_point().display()
+        )),
         "{table}"
     );
     assert_eq!(facts.disk.partitions[0].mounts, [disk.disk.mount_point()]);

@@ -8,6 +8,7 @@ use mortar_prepare::{Facts, LABEL, Plan, Refusal, Request, plan, words};
 
 const UUID: &str = "11111111-2222-4333-8444-555555555555";
 const OLD: &str = "99999999-2222-4333-8444-555555555555";
+const OPTIONS: &str = "noatime,nodev,nosuid,nofail,x-systemd.before=mortar-bricks.service";
 const TEN_GIB: u64 = 10 << 30;
 
 fn request() -> Request {
@@ -85,8 +86,9 @@ fn an_empty_disk_gets_everything() {
         "parted --script --align optimal /dev/vdb mklabel gpt mkpart mortar-brick 1MiB 100%".to_owned(),
         format!("mkfs.ext4 -q -F -L mortar-brick -U {UUID} -I 512 -i 8192 -m 1 -e remount-ro /dev/vdb1"),
         "mkdir -p /srv/gfs".to_owned(),
-        format!("echo \"UUID={UUID} /srv/gfs ext4 noatime,nofail 0 2\" >> /etc/fstab"),
-        "mount -t ext4 -o noatime /dev/vdb1 /srv/gfs".to_owned(),
+        format!("echo \"UUID={UUID} /srv/gfs ext4 {OPTIONS} 0 2\" >> /etc/fstab"),
+        "mount -t ext4 -o noatime,nodev,nosuid /dev/vdb1 /srv/gfs".to_owned(),
+        "chmod 700 /srv/gfs".to_owned(),
         "mkdir -p /srv/gfs/brick".to_owned(),
     ];
     let made = plan(&request(), &blank(), UUID).unwrap();
@@ -103,8 +105,9 @@ fn lvm_leaves_the_spare_and_names_things_as_the_howto() {
         "lvcreate --yes --wipesignatures y -l 90%VG -n lv_brick vg_gfs".to_owned(),
         format!("mkfs.xfs -q -f -L mortar-brick -m uuid={UUID} -i size=512 /dev/vg_gfs/lv_brick"),
         "mkdir -p /srv/gfs".to_owned(),
-        format!("echo \"UUID={UUID} /srv/gfs xfs noatime,nofail 0 0\" >> /etc/fstab"),
-        "mount -t xfs -o noatime /dev/vg_gfs/lv_brick /srv/gfs".to_owned(),
+        format!("echo \"UUID={UUID} /srv/gfs xfs {OPTIONS} 0 0\" >> /etc/fstab"),
+        "mount -t xfs -o noatime,nodev,nosuid /dev/vg_gfs/lv_brick /srv/gfs".to_owned(),
+        "chmod 700 /srv/gfs".to_owned(),
         "mkdir -p /srv/gfs/brick".to_owned(),
     ];
     assert_eq!(steps(&Request { file_system: FileSystem::Xfs, ..with_lvm() }, &blank()), expected);
@@ -122,20 +125,21 @@ fn a_prepared_brick_is_left_alone_even_with_force() {
 fn after_an_interruption_only_the_rest_is_done() {
     let after_partition = steps(&request(), &named(&[]));
     assert!(after_partition[0].starts_with("mkfs.ext4 "), "{after_partition:?}");
-    assert_eq!(after_partition.len(), 5);
+    assert_eq!(after_partition.len(), 6);
 
     let after_mkfs = steps(&request(), &named(&[("ext4", Some(LABEL))]));
     let expected = [
         "mkdir -p /srv/gfs".to_owned(),
-        format!("echo \"UUID={OLD} /srv/gfs ext4 noatime,nofail 0 2\" >> /etc/fstab"),
-        "mount -t ext4 -o noatime /dev/vdb1 /srv/gfs".to_owned(),
+        format!("echo \"UUID={OLD} /srv/gfs ext4 {OPTIONS} 0 2\" >> /etc/fstab"),
+        "mount -t ext4 -o noatime,nodev,nosuid /dev/vdb1 /srv/gfs".to_owned(),
+        "chmod 700 /srv/gfs".to_owned(),
         "mkdir -p /srv/gfs/brick".to_owned(),
     ];
     assert_eq!(after_mkfs, expected);
 
     let mut after_mount = prepared();
     after_mount.brick_exists = false;
-    assert_eq!(steps(&request(), &after_mount), ["mkdir -p /srv/gfs/brick"]);
+    assert_eq!(steps(&request(), &after_mount), ["chmod 700 /srv/gfs", "mkdir -p /srv/gfs/brick"]);
 }
 
 #[test]
@@ -195,7 +199,7 @@ fn systemd_reads_a_changed_fstab_before_the_mount() {
     let reload = texts.iter().position(|step| step == "systemctl daemon-reload").unwrap();
     assert!(texts[reload - 1].contains("fstab") && texts[reload + 1].starts_with("mount "), "{texts:?}");
     let texts = steps(&request(), &Facts { systemd: true, brick_exists: false, ..prepared() });
-    assert_eq!(texts, ["mkdir -p /srv/gfs/brick"], "an unchanged one is not read again");
+    assert_eq!(texts, ["chmod 700 /srv/gfs", "mkdir -p /srv/gfs/brick"], "an unchanged one is not read again");
 }
 
 #[test]
@@ -316,7 +320,7 @@ fn missing_tools_are_part_of_the_plan_so_that_a_dry_run_shows_it() {
     facts.tools.remove(&Tool::MkfsExt4);
     facts.tools.remove(&Tool::MkfsXfs);
     let Plan { missing, steps, .. } = plan(&request(), &facts, UUID).unwrap();
-    assert_eq!((missing, steps.len()), (vec![Tool::MkfsExt4], 6));
+    assert_eq!((missing, steps.len()), (vec![Tool::MkfsExt4], 7));
 }
 
 #[test]
