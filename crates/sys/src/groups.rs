@@ -11,7 +11,7 @@ const ENTRY_BYTES_MAX: usize = 1 << 20;
 const GROUPS_MAX: usize = 65_536;
 
 /// All groups of the user with this id; `None` when there is none. Asks what nsswitch.conf(5) names, which may be a server:
-/// it may take long.
+/// it may take long. The static binary's C library (musl) knows no nsswitch.conf: it asks `/etc/passwd`, `/etc/group` and nscd.
 pub fn of_user(uid: u32) -> Option<Vec<u32>> {
     let (name, primary) = entry(uid)?;
     let mut groups: Vec<gid_t> = vec![0; 64];

@@ -6,12 +6,14 @@ use std::process::Command;
 
 use mortar_api::status::PoolStatus;
 use mortar_pool::{PEER_PORT, PORT};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::process::{Resource, getrlimit};
 
 use super::{Check, own_disks};
 
-/// The first Linux whose FUSE has what the mount needs.
-const KERNEL: (u32, u32) = (5, 11);
+/// The first Linux whose FUSE has what the mount needs (FUSE_SETXATTR_EXT). FUSE tells its features only to a mount, so the number
+/// has to do here.
+const KERNEL: (u32, u32) = (5, 13);
 /// A brick keeps a descriptor for each file that clients use.
 const FILES_WANTED: u64 = 65_536;
 /// The pool's log and its snapshots, and logs.
@@ -26,16 +28,27 @@ pub(super) fn checks(status: Option<&PoolStatus>) -> Vec<Check> {
 
 fn kernel() -> Check {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    judge_kernel(&release)
+    let opened = openat2(CWD, "/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::empty());
+    judge_kernel(&release, opened.is_ok())
 }
 
-fn judge_kernel(release: &str) -> Check {
+/// `has_openat2`: the call with which bricks open everything works. A container's filter may refuse it on any kernel.
+fn judge_kernel(release: &str, has_openat2: bool) -> Check {
+    let mounts = format!("mounts need {}.{} or newer", KERNEL.0, KERNEL.1);
+    if !has_openat2 {
+        let found = format!("Linux {release} without openat2(2); bricks need it, as of Linux 5.6, and {mounts}");
+        return Check::bad(
+            "kernel",
+            found,
+            "Install a newer kernel; in a container, let its seccomp profile allow openat2.",
+        );
+    }
     let mut numbers = release.split(|letter: char| !letter.is_ascii_digit()).map_while(|part| part.parse().ok());
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
     if version >= KERNEL {
         return Check::good("kernel", format!("Linux {release}"));
     }
-    let found = format!("Linux {release}; mounts need {}.{} or newer, servers do not", KERNEL.0, KERNEL.1);
+    let found = format!("Linux {release}; bricks run on it, {mounts}");
     Check::bad("kernel", found, "Install a newer kernel where volumes are mounted.")
 }
 
@@ -138,9 +151,17 @@ mod tests {
     #[test]
     fn kernels_are_judged_by_their_numbers() {
         for (release, state) in
-            [("6.1.0-18-amd64", State::Good), ("5.11", State::Good), ("5.10.0-9", State::Bad), ("4.18", State::Bad)]
+            [("6.1.0-18-amd64", State::Good), ("5.13", State::Good), ("5.12.0-9", State::Bad), ("4.18", State::Bad)]
         {
-            assert_eq!(judge_kernel(release).state, state, "{release}");
+            assert_eq!(judge_kernel(release, true).state, state, "{release}");
+        }
+    }
+
+    #[test]
+    fn bricks_need_their_call_whatever_the_number() {
+        for release in ["5.4.0-42", "6.1.0"] {
+            let check = judge_kernel(release, false);
+            assert!(check.state == State::Bad && check.found.contains("bricks need it"), "{release}");
         }
     }
 }
