@@ -191,6 +191,10 @@ Watch it repair: start node 2 again
   {restart2}
   cat {brick2}/while-away
 
+See what is wrong and what to do, at any time:
+  {mortar} --socket={socket1} status
+  the console, in a browser: http://{address1}:{web_port}/
+
 Ctrl-C stops and unmounts everything; the data stays.
 ",
             mount = self.mount_point().display(),
@@ -200,7 +204,20 @@ Ctrl-C stops and unmounts everything; the data stays.
             brick2 = two.brick().display(),
             socket1 = one.socket().display(),
             run2 = two.run_dir().display(),
+            web_port = mortar_pool::WEB_PORT,
             restart2 = two.command_line(&mortar),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_guide_names_the_status_and_the_console() {
+        let guide = Cluster::new(Path::new("/q")).guide();
+        assert!(guide.contains(" --socket=/q/node1/run/mortard.sock status\n"), "{guide}");
+        assert!(guide.contains("http://127.77.0.1:24010/"), "{guide}");
     }
 }
