@@ -10,6 +10,7 @@ reload() { [ ! -d /run/systemd/system ] || systemctl daemon-reload; }
 if [ "${1:-}" = --remove ]; then
   [ ! -d /run/systemd/system ] || systemctl disable --now glusterd mortard mortar-bricks mortar-mounts 2>/dev/null || true
   files | grep -v '^/etc/' | while read -r file; do rm -f "$file"; done
+  rm -f /etc/logrotate.d/mortar-glusterfs
   reload
   exit 0
 fi
@@ -19,5 +20,6 @@ files | while read -r file; do
   # A new file under the old name: the program may be running.
   cp -P ".$file" "$file.new" && mv -f "$file.new" "$file"
 done
+/usr/share/mortar/logrotate/choose
 reload
 echo "Mortar is installed. Start the node's daemon, now and at every boot: systemctl enable --now mortard"

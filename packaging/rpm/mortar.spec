@@ -53,9 +53,9 @@ mv sbin/* usr/sbin
 mv usr/share/zsh/vendor-completions/* usr/share/zsh/site-functions
 mv etc/default/mortar etc/sysconfig/mortar
 sed -i 's|/etc/default/mortar|/etc/sysconfig/mortar|' .%{unitdir}/*.service
-# GlusterFS's rule for logs goes with its package here, and old versions of logrotate do not know the word.
-sed -i '/GlusterFS.s own rule/d; /ignoreduplicates/d' etc/logrotate.d/a-mortar
-mv etc/logrotate.d/a-mortar etc/logrotate.d/mortar-client
+# GlusterFS's rule for logs goes with its package here.
+cat etc/logrotate.d/a-mortar usr/share/mortar/logrotate/glusterfs >etc/logrotate.d/mortar-client
+rm -r etc/logrotate.d/a-mortar usr/share/mortar/logrotate
 rm -r lib sbin etc/default usr/share/zsh/vendor-completions
 
 %files client
