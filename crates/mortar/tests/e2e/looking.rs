@@ -73,6 +73,7 @@ fn views() -> Result<()> {
     shows(gfs1, "mortar top", &["kolab", "/inbox/secret-name"])?;
     shows(gfs1, "gluster volume top imap0 write", &["gfs2:/srv/gfs/brick", "/inbox/secret-name"])?;
     shows(gfs1, "gluster volume profile imap0 info", &["gfs2:/srv/gfs/brick", "WRITE"])?;
+    shows(kolab, &format!("mortar trace {SPOOL} --slower 0 --for 1"), &["inbox/secret-name took "])?;
     let report = gfs1.ok("mortar doctor --report /run/report >/dev/null; cat /run/report")?;
     ensure!(report.contains("imap0") && !report.contains("secret-name") && !report.contains("PRIVATE KEY"), "{report}");
     shows(gfs1, &console(&lab), &["imap0", "gfs2:/srv/gfs/brick", "✓ serves", "kolab"])?;
