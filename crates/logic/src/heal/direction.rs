@@ -31,14 +31,15 @@ impl Direction {
 /// volume has a client quorum.
 pub fn find_direction(slot: Slot, matrix: &Matrix, locked: ChildSet, quorum: Option<usize>) -> Direction {
     let self_accused = matrix.self_accused();
-    let mut sources = locked.filter(|child| matrix.accusers(child) == 0);
+    // A change that failed in its post-op left accusations on fewer than a quorum of witnesses. It cannot have been
+    // acknowledged, so a copy that misses it is not stale. A witness that accuses itself counts: it may have failed later.
+    let away = matrix.len() - locked.len();
+    let acknowledged = locked.filter(|child| quorum.is_some_and(|quorum| matrix.all_accusers(child) + away < quorum));
+    let is_cleared = |child| quorum.is_none() || matrix.all_accusers(child) == 0 || acknowledged.contains(child);
+    let mut sources = locked.filter(|child| matrix.accusers(child) == 0 && is_cleared(child));
     let honest_sources = sources.minus(self_accused);
     let sinks =
         matrix.children().filter(|accused| honest_sources.iter().any(|source| matrix.count(source, accused) != 0));
-    // A change that failed in its post-op left accusations on fewer than a quorum of witnesses. It cannot have been
-    // acknowledged, so a copy that misses it is not stale.
-    let away = matrix.len() - locked.len();
-    let acknowledged = locked.filter(|child| quorum.is_some_and(|quorum| matrix.accusers(child) + away < quorum));
     if sources.is_empty() && slot != Slot::Entry {
         sources = acknowledged;
     }
@@ -98,6 +99,15 @@ mod tests {
     fn who_accuses_itself_is_no_witness_against_others() {
         let matrix = Matrix::from_rows(&[&[0, 1], &[3, 1]], &[0, 0]);
         assert_eq!(check(&matrix), (set(&[0]), set(&[1])));
+    }
+
+    #[test]
+    fn with_a_copy_away_the_word_of_one_that_accuses_itself_counts() {
+        // Child 1 has missed what 0 and 2 acknowledged; later a write failed on 2.
+        let away = Matrix::from_rows(&[&[0, 0, 0], &[0, 0, 4], &[0, 12, 1]], &[0, 0, 0]);
+        assert_eq!(find_direction(Slot::Data, &away, set(&[1, 2]), Some(2)).sources, set(&[]));
+        let back = Matrix::from_rows(&[&[0, 12, 4], &[0, 0, 4], &[0, 12, 1]], &[0, 0, 0]);
+        assert_eq!(find_direction(Slot::Data, &back, back.children(), Some(2)).sources, set(&[0]));
     }
 
     #[test]

@@ -93,6 +93,11 @@ impl Matrix {
         trusted.filter(|witness| self.count(witness, accused) != 0).len()
     }
 
+    /// How many other children accuse `accused`, whether they accuse themselves or not.
+    pub fn all_accusers(&self, accused: SubvolId) -> usize {
+        self.children().filter(|witness| witness != accused && self.count(witness, accused) != 0).len()
+    }
+
     /// Adds the correction that [`crate::heal::undo`] computed, as a brick's xattrop does (wrapping 32-bit addition).
     pub fn apply(&mut self, child: SubvolId, correction: &crate::heal::Correction) {
         for (against, delta) in correction.pending.iter() {
