@@ -10,6 +10,7 @@
 //! do not wait for each other in a circle.
 
 mod name_lock;
+mod taking;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -325,63 +326,6 @@ impl KeptLocks {
         }
     }
 
-    /// Returns `None` when other clients hold single names of the directory.
-    async fn take(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        kind: LockKind,
-        fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<Option<Grant>> {
-        loop {
-            let Some(grant) = self.take_once(inode, kind, fd).await? else { return Ok(None) };
-            if !self.children.are_awaited(grant.to_blame(self.children.everybody().minus(grant.valid(&self.children))))
-            {
-                return Ok(Some(grant));
-            }
-            self.unlock(inode, kind, &grant).await;
-            self.children.wait_for_all().await;
-        }
-    }
-
-    async fn take_once(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        kind: LockKind,
-        fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<Option<Grant>> {
-        let call =
-            LockCall { gfid: inode.gfid, target: kind.target(), owner: self.locker.new_owner(), fd: fd.cloned() };
-        let targets = self.children.up();
-        let asked = self.children.epochs(targets);
-        if kind == LockKind::Data
-            && let Some((locked, informed)) = self.marks.lock_and_mark(&call, targets).await
-        {
-            let refused = Refused::of(&locked);
-            let granted = locked.or_errno()?;
-            let burst = Burst::raised(granted, informed);
-            return Ok(Some(Grant::new(call, asked, granted, refused, burst)));
-        }
-        if kind == LockKind::Data && self.children.takes_compounds(targets) {
-            // Another client has it.
-            inode.data.contend(self.times.contended_max);
-        }
-        let locked = match self.locker.try_lock(&call, targets).await {
-            Some(locked) => locked,
-            None if kind == LockKind::Entry => return Ok(None),
-            None => self.locker.wait_lock(&call, targets).await,
-        };
-        let refused = Refused::of(&locked);
-        let granted = locked.or_errno()?;
-        let grant = Grant::new(call, asked, granted, refused, Burst::default());
-        if kind == LockKind::Data
-            && let Err(failure) = self.marks.raise(inode, &grant).await
-        {
-            self.locker.unlock(&grant.call, grant.granted).await;
-            return Err(failure);
-        }
-        Ok(Some(grant))
-    }
-
     /// Reserves the place of the data lock that a CREATE brings along, so that a notice of contention that overtakes the reply is
     /// remembered. Must be followed by [`Self::settle_reserved`]. Returns `false` if the lock is in use or no more are kept.
     pub(crate) fn reserve_data(&self, inode: &Inode) -> bool {
@@ -541,22 +485,6 @@ impl KeptLocks {
         let owner = self.locker.new_owner();
         let call = LockCall { gfid: Gfid::ROOT, target: Target::DirectoryMove, owner, fd: None };
         self.lock_once(call, self.children.everybody()).await
-    }
-
-    /// Locks those of `among` that are up.
-    async fn lock_once(self: &Arc<Self>, call: LockCall, among: ChildSet) -> Outcome<OwnLock> {
-        loop {
-            let targets = self.children.up().and(among);
-            let asked = self.children.epochs(targets);
-            let locked = self.locker.lock(&call, targets).await;
-            let (refused, lacking) = (locked.errno, among.minus(locked.granted).minus(locked.gone));
-            let granted = locked.or_errno()?;
-            if !self.children.are_awaited(lacking) {
-                return Ok(OwnLock { locks: Arc::clone(self), call, asked, granted, refused });
-            }
-            self.locker.unlock(&call, granted).await;
-            self.children.wait_for_all().await;
-        }
     }
 
     /// Contents and attributes: their locks are never refused for contention.
