@@ -77,7 +77,8 @@ enum Standing {
     Serves,
     /// It does not serve, or its host is away.
     Away,
-    /// Its host answers, and its daemon is gone or too old to tell. Bricks outlive a daemon, unless they ended with it.
+    /// Its host answers, and its daemon is gone, too old to tell, or has yet to look. Bricks outlive a daemon, unless they
+    /// ended with it.
     Unknown,
     /// Taken out of service by the admin.
     Reset,
