@@ -22,8 +22,8 @@ use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
 use crate::inode::{Inode, Inodes};
 use crate::locks::gate::Range;
-use crate::locks::gone;
 use crate::locks::kept::{Hold, KeptLocks, LockKind};
+use crate::locks::{gone, is_gone};
 use crate::read::copies::BELIEVED_FOR;
 
 /// One change of contents.
@@ -184,7 +184,9 @@ impl DataChanges {
         };
         if let Err(why_not) = targets.check(self.children.quorum, self.children.len()) {
             hold.give_back();
-            return Err(refused.unwrap_or(why_not).into());
+            // A copy that lacks the file may have missed its creation: the file is not gone while a copy that may have it is away.
+            let is_anybody_away = self.children.up() != self.children.everybody();
+            return Err(refused.filter(|errno| !(is_gone(*errno) && is_anybody_away)).unwrap_or(why_not).into());
         }
         Ok(Begun { hold, targets, refused })
     }

@@ -255,6 +255,19 @@ async fn quorum_lost_stops_writes_and_reads() {
     assert_eq!(client.read(file).await.unwrap_err().errno, Errno::ENOTCONN);
 }
 
+/// After ESTALE, a write that was answered would be given up and not sent again.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_one_copy_has_missed_is_not_gone_while_another_is_away() {
+    let volume = Volume::new(3);
+    let client = volume.client();
+    volume.bricks[1].set_up(false);
+    let file = client.file("a").await;
+    volume.bricks[1].set_up(true);
+    idle().await;
+    volume.bricks[2].set_up(false);
+    assert_eq!(client.write(file, 0, "no").await.unwrap_err().errno, Errno::ENOTCONN);
+}
+
 #[tokio::test(start_paused = true)]
 async fn quorum_lost_in_a_create_leaves_the_dirty_mark() {
     let volume = Volume::new(3);
