@@ -298,7 +298,14 @@ impl Volume {
             options.process_name.as_ref().map_or_else(|| "fuse".to_owned(), |name| format!("fuse.{name}"));
         let (server, text, mut graph_options) = match &options.source {
             Source::Volume { servers, volfile_id, subdir } => {
-                let endpoint = |server: &String| Endpoint::Host { host: server.clone(), port: options.port };
+                let endpoint = |server: &String| {
+                    // With `--volfile-server-transport=unix` the server is the path of a socket.
+                    if server.starts_with('/') {
+                        Endpoint::Unix(server.into())
+                    } else {
+                        Endpoint::Host { host: server.clone(), port: options.port }
+                    }
+                };
                 let servers = servers.iter().map(endpoint).collect();
                 let asked = getspec::Options {
                     timeout: options.wait.min(Duration::from_secs(10)),

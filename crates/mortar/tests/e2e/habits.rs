@@ -1,10 +1,12 @@
 //! What admins of GlusterFS type and keep: any name of a host, blanks in values, their own groups of options, the daemon's socket.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use mortar_testkit::lab::Host;
-use mortar_testkit::needs;
+use mortar_testkit::{needs, wait};
 
-use crate::cluster::{self, System, must};
+use crate::cluster::{self, SPOOL, System, must};
 
 /// What a command that succeeds says on both of its outputs.
 fn said(host: &Host, line: &str) -> Result<String> {
@@ -88,7 +90,31 @@ fn socket() -> Result<()> {
     let words = format!("--volfile-server={SOCKET} --volfile-server-transport=unix --volfile-id=imap0");
     gfs1.ok(&format!("mkdir /run/spool && {} {words} /run/spool", theirs.display()))?;
     says(gfs1, "echo mail > /run/spool/1. && umount /run/spool && cat /srv/gfs/brick/1.", "mail")?;
+    says(gfs1, &format!("glusterfs {words} /run/spool && cat /run/spool/1. && umount /run/spool"), "mail")?;
 
     gfs1.ok("pid=$(cat /run/mortar/mortard.pid) && kill $pid && while test -e /proc/$pid/exe; do sleep 0.1; done")?;
     gfs1.ok(&format!("! test -L {SOCKET}")).map(drop)
+}
+
+#[test]
+fn a_full_heal_puts_back_what_was_deleted_in_a_running_brick() {
+    if needs::met("a_full_heal_puts_back_what_was_deleted_in_a_running_brick", &needs::LAB) {
+        must(deleted());
+    }
+}
+
+fn deleted() -> Result<()> {
+    const COMPARED: &str = "cat /srv/gfs/brick/user/inbox/1. /srv/gfs/brick/other/2.";
+    let lab = cluster::imap0()?;
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    let (kolab, gfs2) = (lab.host("kolab"), lab.host("gfs2"));
+    kolab.ok(&format!("cd {SPOOL} && mkdir -p user/inbox other && echo one > user/inbox/1. && echo two > other/2."))?;
+    kolab.ok(&format!("stat -f {SPOOL}"))?;
+    for victim in ["user", "*"] {
+        gfs2.ok(&format!("{COMPARED} && rm -rf /srv/gfs/brick/{victim} && gluster volume heal imap0 full"))?;
+        let is_back = || gfs2.ok(COMPARED).is_ok_and(|text| text == "one\ntwo\n");
+        ensure!(wait::until(Duration::from_secs(60), is_back), "after rm -rf {victim}: {:?}", gfs2.ok(COMPARED));
+    }
+    Ok(())
 }
