@@ -298,7 +298,7 @@ fn is_append(replies: &Replies) -> bool {
 /// Where a write that only appends begins, as far as its caller knows.
 fn appends_to(request: &Request, fd: Option<&OpenFd>) -> Option<u64> {
     match request {
-        Request::Write(write) => fd.filter(|open| open.flags & O_APPEND != 0).map(|_| write.offset),
+        Request::Write(write) if (write.flags | fd.map_or(0, |open| open.flags)) & O_APPEND != 0 => Some(write.offset),
         _ => None,
     }
 }

@@ -7,16 +7,21 @@
 //! these bytes are safe.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mortar_logic::replicate::unsynced::Sessions;
 use mortar_types::fop::{Read, Truncate};
 use mortar_types::{ChildSet, Context, Fd, Gfid, SubvolId};
 
 use crate::children::Children;
-use crate::locks::{LockCall, Locker, Target};
+use crate::locks::{LockCall, Locked, Locker, Target};
 
 /// The largest block of a file system. Beyond the block that has older bytes, contents come before the size.
 const BLOCK_BYTES_MAX: u32 = 64 << 10;
+
+/// A healer that was quicker holds the lock for a moment. It is not waited for on the brick: the healer may wait for a lock of this client.
+const LOCK_TRIES: usize = 20;
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// How a file has grown since its last sync.
 #[derive(Clone, Debug)]
@@ -25,12 +30,15 @@ pub(crate) struct Grown {
     pub(crate) from: u64,
     /// The copies that may have the appends, each with the session of its disk.
     pub(crate) made: Sessions,
+    /// Copies that have lost their power and were mended. A heal may bring them the zeros of one that returns later.
+    pub(crate) mended: ChildSet,
 }
 
 impl Grown {
     /// Adds a later append.
     pub(crate) fn join(self, later: Self) -> Self {
-        Self { from: self.from.min(later.from), made: self.made.map(|id, made| made.or(later.made[id])) }
+        let made = self.made.map(|id, made| made.or(later.made[id]));
+        Self { from: self.from.min(later.from), made, mended: ChildSet::NONE }
     }
 }
 
@@ -48,16 +56,28 @@ impl Mender {
     pub(crate) async fn mend(&self, gfid: Gfid, grown: Grown, there: ChildSet) -> Option<Grown> {
         let has_lost_power = |id: SubvolId| grown.made[id].is_some_and(|made| made != self.children.disk_session(id));
         let torn = there.filter(has_lost_power);
-        self.children.each(self.children.with_contents(torn), |id| self.cut_zeros(id, gfid, grown.from)).await;
+        let mended = torn.or(grown.mended);
+        let cut = self.children.with_contents(if torn.is_empty() { torn } else { mended.and(there) });
+        self.children.each(cut, |id| self.cut_zeros(id, gfid, grown.from)).await;
         let made = grown.made.map(|id, made| made.filter(|_| !torn[id]));
         let is_any_left = made.iter().any(|(_, made)| made.is_some());
-        is_any_left.then_some(Grown { made, ..grown })
+        is_any_left.then_some(Grown { made, mended, ..grown })
+    }
+
+    async fn lock(&self, call: &LockCall, id: SubvolId) -> Option<Locked> {
+        for _ in 0..LOCK_TRIES {
+            if let Some(locked) = self.locker.try_lock(call, ChildSet::only(id)).await {
+                return Some(locked);
+            }
+            tokio::time::sleep(LOCK_PAUSE).await;
+        }
+        None
     }
 
     async fn cut_zeros(&self, id: SubvolId, gfid: Gfid, from: u64) {
         let call = LockCall { gfid, target: Target::Data, owner: self.locker.new_owner(), fd: None };
-        // Who has the lock already works with the file as it is.
-        let Some(locked) = self.locker.try_lock(&call, ChildSet::only(id)).await else { return };
+        // A client that keeps the lock for longer works with the file as it is.
+        let Some(locked) = self.lock(&call, id).await else { return };
         let (ctx, child) = (Context::internal(Context::default().pid), self.children.get(id));
         let read = Read { gfid, fd: Fd::ANONYMOUS, offset: from, size: BLOCK_BYTES_MAX, flags: 0, xdata: None };
         if let Ok(tail) = child.fop(&ctx, read).await

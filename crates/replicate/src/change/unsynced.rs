@@ -247,7 +247,7 @@ impl Unsynced {
     /// Notes that a file of size `from` has been appended to by the children in `done`, or may have been.
     pub(crate) fn note_grown(&self, gfid: Gfid, from: u64, done: ChildSet, asked: &SubvolMap<u64>) {
         let made = asked.map(|id, session| done[id].then_some(*session));
-        self.memory.note_grown(gfid, Grown { from, made });
+        self.memory.note_grown(gfid, Grown { from, made, mended: ChildSet::NONE });
     }
 
     /// A child is gone. From now on it brings nothing to its disk.

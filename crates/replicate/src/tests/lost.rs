@@ -435,6 +435,31 @@ async fn zeros_that_a_power_cut_leaves_at_the_end_of_a_file_are_cut_off() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn zeros_that_a_heal_has_copied_from_the_brick_that_returned_later_are_cut_off() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.write(file, 0, "12").await.unwrap();
+    client.fsync(file).await.unwrap();
+    client.write(file, 2, "\0\0").await.unwrap();
+    client.layer.quiesce().await;
+    let disk = |brick: usize| volume.bricks[brick].connect() as Arc<dyn Fops>;
+    let (ctx, gfid, fd) = (Context::default(), file.0, Fd::ANONYMOUS);
+    disk(1).fop(&ctx, Fsync { gfid, fd, datasync: 0, xdata: None }).await.unwrap();
+    volume.bricks.iter().for_each(|brick| brick.set_up(false));
+    volume.bricks.iter().for_each(|brick| brick.lose_unsynced());
+    volume.bricks[0].set_up(true);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let copied = mortar_types::fop::Write { gfid, fd, offset: 2, flags: 0, data: "\0\0".into(), xdata: None };
+    disk(0).fop(&ctx, copied).await.unwrap();
+    volume.bricks[1].set_up(true);
+    tokio::time::sleep(OTHERS_TELL + Duration::from_millis(1)).await;
+    for brick in &volume.bricks {
+        assert_eq!(brick.at(&["a"]).unwrap().data, b"12");
+    }
+}
+
 /// The servers are away for longer than it takes a file system to commit by itself.
 #[tokio::test(start_paused = true)]
 async fn what_a_brick_may_have_forgotten_is_remembered_as_long_as_it_is_away() {

@@ -99,6 +99,25 @@ async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
     }
 }
 
+#[tokio::test]
+async fn an_append_that_is_sent_again_replaces_the_zeros_that_a_power_cut_made_of_it() {
+    let setting = Setting::new();
+    setting.warm_up().await;
+    let request = Create { flags: O_RDWR | O_CREAT | O_APPEND, ..create(Gfid::ROOT, "a", 0o644) };
+    let reply = setting.layer.fop(&ctx(), request).await.unwrap();
+    let write = |offset, data| Write { gfid: reply.stat.gfid, fd: reply.fd, offset, flags: 0, data, xdata: None };
+    setting.layer.fop(&ctx(), write(0, Bytes::from("one \0\0\0"))).await.unwrap();
+    setting.behind.all_done().await;
+    let held_up = setting.hold_up().await;
+    setting.layer.fop(&ctx(), write(4, Bytes::from("two"))).await.unwrap();
+    setting.slow.connection.cut();
+    drop(held_up);
+    setting.loses_connection().await;
+    setting.slow.connection.mend();
+    tokio::time::timeout(PATIENCE, setting.behind.all_done()).await.unwrap();
+    assert_eq!(&setting.contents("a").await[..], b"one two");
+}
+
 /// The brick refuses everything until it has its answer.
 #[tokio::test]
 async fn a_fence_is_heard_before_the_changes_that_it_holds_up_are_done() {
