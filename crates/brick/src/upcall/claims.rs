@@ -180,7 +180,7 @@ impl CacheInvalidation {
         let clients = self.clients.read();
         let of_client_at_work = |locker: &[u8; 24]| {
             let other = ClientId(u64::from_be_bytes(*locker.last_chunk()?));
-            clients.get(&other)?.activity.as_ref().and(locker.first_chunk().copied().map(Gfid))
+            clients.get(&other)?.activity.as_ref().and_then(|_| locker.first_chunk().copied().map(Gfid))
         };
         lockers.iter().flat_map(|lockers| lockers.as_chunks().0).filter_map(of_client_at_work).collect()
     }

@@ -181,10 +181,11 @@ impl<'a> Planned<'a> {
     }
 }
 
-/// Makes all sinks like their sources, on their disks. Returns whether that was done.
+/// Makes all sinks like their sources, on their disks, and syncs dirty sources. Returns whether that was done.
 async fn copy(session: &Session<'_>, files: &[&Planned<'_>]) -> bool {
     let copies = session.there.iter().map(async |sink| {
-        let files = files.iter().filter(|planned| planned.copy_to(sink).is_some());
+        let files =
+            files.iter().filter(|planned| planned.copy_to(sink).is_some() || planned.plan.marks.is_dirty_on(sink));
         let gfids: Vec<Gfid> = files.clone().map(|planned| planned.file.gfid).collect();
         let before = files.clone().flat_map(|planned| planned.requests(sink)).collect();
         let unlocked = files.filter(|planned| planned.unlocked_early().contains(sink));
@@ -248,6 +249,12 @@ pub(super) async fn sync(session: &Session<'_>, child: SubvolId, files: &[Gfid],
         return session.send(child, around, last).await.is_ok();
     }
     let others: Vec<u8> = others.iter().flat_map(|gfid| gfid.0).collect();
-    let xdata = Dict::new().with(keys::SYNC_ALSO, Value::ptr(others)).with(keys::SEQUENCE, around.encode());
+    let mut xdata = Dict::new();
+    if !others.is_empty() {
+        xdata.set(keys::SYNC_ALSO, Value::ptr(others));
+    }
+    if !around.before.is_empty() || !around.after.is_empty() {
+        xdata.set(keys::SEQUENCE, around.encode());
+    }
     session.call(child, fsync(Some(xdata))).await.is_ok()
 }

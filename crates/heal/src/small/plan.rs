@@ -103,6 +103,13 @@ impl Marks {
         !self.are_none && corrections.any(|correction| !correction.is_zero())
     }
 
+    /// Whether the child's contents lose their dirty mark. They are synced first, also on a source: nothing else would show what a power cut takes.
+    pub(super) fn is_dirty_on(&self, child: SubvolId) -> bool {
+        let of_contents = self.corrections.iter().filter(|(slot, _)| *slot == Slot::Data);
+        let mut corrections = of_contents.filter_map(|(_, corrections)| corrections[child].as_ref());
+        !self.are_none && corrections.any(|correction| correction.dirty < 0)
+    }
+
     /// Whether the child takes back accusations of others.
     pub(super) fn accuse_on(&self, child: SubvolId) -> bool {
         !self.are_none && takes_back(child, &self.corrections)

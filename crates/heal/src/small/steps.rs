@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{Read, Truncate, Write};
-use mortar_types::{Errno, Fd, FileType, FopKind, Gfid, SubvolId};
+use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId};
 
 use super::BYTES_MAX;
 use super::plan::{Plan, Transfer, differing_bits};
@@ -40,8 +40,10 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Option<Healed>
         if let Some(model) = looks.get(copy.source) {
             all_done(session.copy_times_and(gfid, model, copy.sinks, others).await)?;
         }
-        all_done(session.sync(gfid, FileType::Regular, copy.sinks).await)?;
     }
+    let sinks = copy.map_or(ChildSet::NONE, |copy| copy.sinks);
+    let synced = sinks.or(session.there.filter(|child| marks.is_dirty_on(child)));
+    all_done(session.sync(gfid, FileType::Regular, synced).await)?;
     if !marks.are_none {
         session.correct(gfid, FileType::Regular, &marks.corrections, None).await?;
     }

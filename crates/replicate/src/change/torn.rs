@@ -57,7 +57,8 @@ impl Mender {
         let has_lost_power = |id: SubvolId| grown.made[id].is_some_and(|made| made != self.children.disk_session(id));
         let torn = there.filter(has_lost_power);
         let mended = torn.or(grown.mended);
-        let cut = self.children.with_contents(if torn.is_empty() { torn } else { mended.and(there) });
+        // A copy that was mended may not count as there yet: it waits for the one that returns now.
+        let cut = self.children.with_contents(if torn.is_empty() { torn } else { mended });
         self.children.each(cut, |id| self.cut_zeros(id, gfid, grown.from)).await;
         let made = grown.made.map(|id, made| made.filter(|_| !torn[id]));
         let is_any_left = made.iter().any(|(_, made)| made.is_some());
@@ -67,7 +68,7 @@ impl Mender {
     async fn lock(&self, call: &LockCall, id: SubvolId) -> Option<Locked> {
         for _ in 0..LOCK_TRIES {
             if let Some(locked) = self.locker.try_lock(call, ChildSet::only(id)).await {
-                return Some(locked);
+                return Some(locked).filter(|locked| !locked.granted.is_empty());
             }
             tokio::time::sleep(LOCK_PAUSE).await;
         }

@@ -95,3 +95,9 @@ fn a_short_outage_of_the_network_splits_nothing() {
     check(30_832..30_833, MOUNTS, "outage");
     check(30_726..30_727, Setup { busy: true, folders: true, ..MOUNTS }, "pause,outage");
 }
+
+/// A client loses its connections after a write, and a heal takes the dirty mark away before the power goes.
+#[test]
+fn a_source_is_synced_before_it_loses_its_dirty_mark() {
+    check(1_002_198..1_002_199, MOUNTS, "blackout");
+}
