@@ -73,7 +73,12 @@ impl DataChanges {
         let inode = self.inodes.get(request.gfid().ok_or(Errno::EINVAL)?);
         if self.leads.may_lead(ctx, [&inode.data].into_iter()) {
             let sessions = self.children.disk_sessions();
-            if let Some(outcome) = self.leads.change_contents(ctx, &mut request, fd.as_deref()).await {
+            let led = self.leads.change_contents(ctx, &mut request, fd.as_deref()).await;
+            // The lead loses its power together with its brick, so it is this client that remembers.
+            if let Some(from) = size_before_led(&request, fd.as_deref(), led.as_ref()) {
+                self.unsynced.note_grown(inode.gfid, from, self.children.everybody(), &sessions);
+            }
+            if let Some(outcome) = led {
                 if outcome.is_ok() {
                     self.unsynced.note(inode.gfid, What::Contents, self.children.everybody(), &sessions).await;
                 }
@@ -143,7 +148,10 @@ impl DataChanges {
             burst.count(kind, is_append(&replies), is_complete, unstable_before);
             burst.set_good(targets.good.and(verdict.done).minus(short));
         }
-        if let Kind::Write { durable: false } = kind
+        // A synchronous append that has failed may be torn as well.
+        let has_failed = verdict.done.is_empty() || verdict.mark == Mark::StayDirty;
+        if let Kind::Write { durable } = kind
+            && (!durable || has_failed)
             && let Some(from) = size_before(&replies, appends_to)
         {
             self.unsynced.note_grown(inode.gfid, from, sent_to, &sessions);
@@ -164,9 +172,9 @@ impl DataChanges {
             }
         }
         match kind {
-            _ if verdict.mark == Mark::StayDirty => {}
+            _ if has_failed => {}
             Kind::Flush => self.unsynced.note_synced(inode.gfid, verdict.done).await,
-            Kind::Write { durable: true } => {}
+            Kind::Write { durable: true } => self.unsynced.note_written_through(inode.gfid),
             Kind::Write { durable: false } | Kind::Alone { .. } => {
                 self.unsynced.note(inode.gfid, What::Contents, verdict.done, &sessions).await;
             }
@@ -323,6 +331,16 @@ fn size_before(replies: &Replies, appends_to: Option<u64>) -> Option<u64> {
     match sizes.max() {
         Some(size) => is_append(replies).then_some(size),
         None => appends_to,
+    }
+}
+
+/// As [`size_before`], for an append that a lead was asked for and that may not be on the disks. `led`: its answer, if it gave one.
+fn size_before_led(request: &Request, fd: Option<&OpenFd>, led: Option<&Outcome<Reply>>) -> Option<u64> {
+    let (Request::Write(write), Some(offset)) = (request, appends_to(request, fd)) else { return None };
+    let is_durable = (write.flags | fd.map_or(0, |open| open.flags)) & O_DSYNC != 0;
+    match led {
+        Some(Ok(Reply::WriteReply(reply))) => (!is_durable && reply.pre.is_regular()).then_some(reply.pre.size),
+        _ => Some(offset),
     }
 }
 

@@ -250,6 +250,11 @@ impl Unsynced {
         self.memory.note_grown(gfid, Grown { from, made, mended: ChildSet::NONE });
     }
 
+    /// Notes a synchronous write, which brings earlier appends to the disks as well.
+    pub(crate) fn note_written_through(&self, gfid: Gfid) {
+        self.memory.forget_grown(gfid);
+    }
+
     /// A child is gone. From now on it brings nothing to its disk.
     pub(crate) fn child_is_lost(&self, id: SubvolId) {
         self.memory.state.lock().lost.entry(id).or_insert_with(Instant::now);

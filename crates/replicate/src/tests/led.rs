@@ -148,3 +148,28 @@ async fn one_copy_says_that_a_name_is_free_unless_it_has_missed_names() {
     volume.bricks[0].set_up(true);
     assert!(finds("new").await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn zeros_that_a_power_cut_makes_of_a_led_append_are_cut_off() {
+    let volume = Volume::new(2);
+    let clients = pair(&volume);
+    let files = log(&clients).await;
+    append(&clients[0], files[0], "1").await;
+    clients[0].fsync(files[0]).await.unwrap();
+    volume.clear_logs();
+    append(&clients[0], files[0], "\0\0").await;
+    assert_eq!(asks(&volume), 1);
+    for brick in &volume.bricks {
+        let sync = Fsync { gfid: files[0].0, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
+        (brick.connect() as Arc<dyn Fops>).fop(&Context::default(), sync).await.unwrap();
+    }
+    // The leads end with their bricks.
+    volume.bricks.iter().for_each(|brick| brick.lead(brick.connect()));
+    volume.bricks.iter().for_each(|brick| brick.set_up(false));
+    volume.bricks.iter().for_each(|brick| brick.lose_unsynced());
+    volume.bricks.iter().for_each(|brick| brick.set_up(true));
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for brick in &volume.bricks {
+        assert_eq!(brick.at(&["log"]).unwrap().data, b"12121");
+    }
+}

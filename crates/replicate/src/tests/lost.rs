@@ -435,6 +435,41 @@ async fn zeros_that_a_power_cut_leaves_at_the_end_of_a_file_are_cut_off() {
     }
 }
 
+/// The append is synchronous and its answers are lost, or the fsync after it is refused.
+#[tokio::test(start_paused = true)]
+async fn zeros_are_cut_off_after_a_sync_that_has_failed() {
+    use mortar_types::open_flags::{O_APPEND, O_DSYNC};
+    for (flags, kind, fault) in
+        [(O_DSYNC, FopKind::Write, Fault::DieAfter), (0, FopKind::Fsync, Fault::Fail(Errno::EIO))]
+    {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        let (gfid, fd) = client.file("a").await;
+        client.write((gfid, fd), 0, "12").await.unwrap();
+        client.fsync((gfid, fd)).await.unwrap();
+        for brick in &volume.bricks {
+            brick.set_plan(move |call| if call.request.kind() == kind { fault } else { Fault::None });
+        }
+        let (ctx, flags) = (Context::default(), flags | O_APPEND);
+        let append = mortar_types::fop::Write { gfid, fd, offset: 2, flags, data: "\0\0".into(), xdata: None };
+        let is_written = client.layer.call(&ctx, append.into()).await.is_ok();
+        assert!(!is_written || client.fsync((gfid, fd)).await.is_err());
+        for brick in &volume.bricks {
+            brick.clear_plan();
+            brick.set_up(true);
+            let sync = Fsync { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
+            (brick.connect() as Arc<dyn Fops>).fop(&ctx, sync).await.unwrap();
+            brick.set_up(false);
+            brick.lose_unsynced();
+        }
+        volume.bricks.iter().for_each(|brick| brick.set_up(true));
+        tokio::time::sleep(OTHERS_TELL + Duration::from_millis(1)).await;
+        for brick in &volume.bricks {
+            assert_eq!(brick.at(&["a"]).unwrap().data, b"12", "{kind:?}");
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn zeros_that_a_heal_has_copied_from_the_brick_that_returned_later_are_cut_off() {
     let volume = Volume::new(2);
