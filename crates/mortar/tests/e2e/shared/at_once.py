@@ -2,7 +2,7 @@
 
 RULE is what local file systems keep whoever is at work. The program fails when it sees the rule broken, and prints what it has done. With
 "result" for HOST it reads what all of them have printed, and fails unless that is what there is."""
-import collections, contextlib, fcntl, mmap, os, sys, time
+import collections, contextlib, errno, fcntl, mmap, os, sys, time
 
 GONE = (FileNotFoundError,)
 rule, directory, host, seconds = sys.argv[1], sys.argv[2], sys.argv[3], float(sys.argv[4])
@@ -174,14 +174,20 @@ class Listing:
 
 
 class Busy:
-    """A file that all change, move and remove is there or not."""
+    """A file that all change, move and remove is there or not. A process may meet ESTALE once: see the limits in docs/semantics.md."""
     def work(self, me, number):
         steps = [lambda: os.chmod('b', 0o600), lambda: os.utime('b'), lambda: os.truncate('b', 5), lambda: open('b', 'a').close(),
                  lambda: os.rename('b', 'c'), lambda: os.rename('c', 'b'), lambda: os.unlink('b')]
+        was_stale = False
         while going():
             number += 1
-            with contextlib.suppress(*GONE):
-                steps[number % len(steps)]()
+            try:
+                with contextlib.suppress(*GONE):
+                    steps[number % len(steps)]()
+            except OSError as error:
+                if error.errno != errno.ESTALE or was_stale:
+                    raise
+                was_stale = True
         yield from ()
 
     def result(self, done):
