@@ -148,9 +148,7 @@ impl Core {
         };
         let read = Read { gfid, fd: Fd::ANONYMOUS, offset, size: more, flags: 0, xdata: None };
         let there = self.child.fop(&Context::default(), read).await?.data;
-        // A power cut may have left the size that the append gave the file, and zeros instead of its bytes.
-        let is_torn = there.len() <= data.len() && there.iter().all(|byte| *byte == 0);
-        if is_torn || data.starts_with(&there) {
+        if data.starts_with(&there) {
             return Ok(offset);
         }
         let found = there.windows(data.len().max(1)).position(|part| part == data);

@@ -79,7 +79,7 @@ struct Setting {
     slow: Arc<Slow>,
     layer: Arc<dyn Fops>,
     behind: Arc<WriteBehind>,
-    brick: Brick,
+    _brick: Brick,
 }
 
 const WINDOW_BYTES: usize = 4 << 10;
@@ -102,7 +102,7 @@ impl Setting {
             takes_sequences: AtomicBool::new(true),
         });
         let behind = WriteBehind::new(Utime::new("utime", false, Arc::clone(&slow) as Arc<dyn Fops>), || WINDOW_BYTES);
-        Self { slow, layer: Arc::clone(&behind) as Arc<dyn Fops>, behind, brick }
+        Self { slow, layer: Arc::clone(&behind) as Arc<dyn Fops>, behind, _brick: brick }
     }
 
     /// Nothing is done until the returned value is dropped.

@@ -99,27 +99,6 @@ async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
     }
 }
 
-#[tokio::test]
-async fn an_append_that_is_sent_again_replaces_the_zeros_that_a_power_cut_made_of_it() {
-    let setting = Setting::new();
-    setting.warm_up().await;
-    let request = Create { flags: O_RDWR | O_CREAT | O_APPEND, ..create(Gfid::ROOT, "a", 0o644) };
-    let reply = setting.layer.fop(&ctx(), request).await.unwrap();
-    let write = |fd, offset, data| Write { gfid: reply.stat.gfid, fd, offset, flags: 0, data, xdata: None };
-    setting.layer.fop(&ctx(), write(reply.fd, 0, Bytes::from("one "))).await.unwrap();
-    setting.behind.all_done().await;
-    let held_up = setting.hold_up().await;
-    setting.layer.fop(&ctx(), write(reply.fd, 4, Bytes::from("two"))).await.unwrap();
-    setting.slow.connection.cut_before_answer_to(FopKind::Write);
-    drop(held_up);
-    setting.loses_connection().await;
-    let disk = setting.brick.connect() as Arc<dyn Fops>;
-    disk.fop(&ctx(), write(Fd::ANONYMOUS, 4, Bytes::from("\0\0\0"))).await.unwrap();
-    setting.slow.connection.mend();
-    tokio::time::timeout(PATIENCE, setting.behind.all_done()).await.unwrap();
-    assert_eq!(&setting.contents("a").await[..], b"one two");
-}
-
 /// The brick refuses everything until it has its answer.
 #[tokio::test]
 async fn a_fence_is_heard_before_the_changes_that_it_holds_up_are_done() {
