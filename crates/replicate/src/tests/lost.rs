@@ -407,17 +407,23 @@ async fn the_only_brick_that_comes_back_serves_after_a_while() {
     client.write(file, 0, "text").await.unwrap();
 }
 
+/// The file `a` on two replicas: "12" is synced, and two zeros after it are not.
+async fn with_unsynced_zeros() -> (Volume, Client, (Gfid, Fd)) {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.write(file, 0, "12").await.unwrap();
+    client.fsync(file).await.unwrap();
+    client.write(file, 2, "\0\0").await.unwrap();
+    client.layer.quiesce().await;
+    (volume, client, file)
+}
+
 /// The disks got the size that an append gave the file, and zeros instead of its contents: here a sync behind the client's back.
 #[tokio::test(start_paused = true)]
 async fn zeros_that_a_power_cut_leaves_at_the_end_of_a_file_are_cut_off() {
     for (loses_power, left) in [(true, "12"), (false, "12\0\0")] {
-        let volume = Volume::new(2);
-        let client = volume.client();
-        let file = client.file("a").await;
-        client.write(file, 0, "12").await.unwrap();
-        client.fsync(file).await.unwrap();
-        client.write(file, 2, "\0\0").await.unwrap();
-        client.layer.quiesce().await;
+        let (volume, _client, file) = with_unsynced_zeros().await;
         for brick in &volume.bricks {
             let disk = brick.connect() as Arc<dyn Fops>;
             let sync = Fsync { gfid: file.0, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
@@ -472,13 +478,7 @@ async fn zeros_are_cut_off_after_a_sync_that_has_failed() {
 
 #[tokio::test(start_paused = true)]
 async fn zeros_that_a_heal_has_copied_from_the_brick_that_returned_later_are_cut_off() {
-    let volume = Volume::new(2);
-    let client = volume.client();
-    let file = client.file("a").await;
-    client.write(file, 0, "12").await.unwrap();
-    client.fsync(file).await.unwrap();
-    client.write(file, 2, "\0\0").await.unwrap();
-    client.layer.quiesce().await;
+    let (volume, _client, file) = with_unsynced_zeros().await;
     let disk = |brick: usize| volume.bricks[brick].connect() as Arc<dyn Fops>;
     let (ctx, gfid, fd) = (Context::default(), file.0, Fd::ANONYMOUS);
     disk(1).fop(&ctx, Fsync { gfid, fd, datasync: 0, xdata: None }).await.unwrap();
