@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{CopyFileRange, LookupReply, Write};
-use mortar_types::{Context, Dict, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Effect, Context, Dict, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
 use crate::attributes::keeper;
 use crate::dir::Directories;
@@ -277,27 +277,12 @@ pub(super) fn is_marked(reply: &LookupReply) -> bool {
 
 /// Whether a change must be made at both ends of a copy.
 const fn is_repeated(request: &Request) -> bool {
-    is_content(request)
-        || matches!(
-            request,
-            Request::Setxattr(_)
-                | Request::Fsetxattr(_)
-                | Request::Removexattr(_)
-                | Request::Fremovexattr(_)
-                | Request::Fsync(_)
-        )
+    is_content(request) || matches!(request.effect(), Effect::Xattrs) || matches!(request, Request::Fsync(_))
 }
 
+/// Whether the request changes the contents of one file. A copy uses two files, and has a way of its own.
 const fn is_content(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Write(_)
-            | Request::Truncate(_)
-            | Request::Ftruncate(_)
-            | Request::Fallocate(_)
-            | Request::Discard(_)
-            | Request::Zerofill(_)
-    )
+    matches!(request.kind().effect(), Effect::Contents) && !matches!(request, Request::CopyFileRange(_))
 }
 
 /// An append as it is to be made at the target: where it went at the source. The copier may have brought it over already, and
@@ -312,7 +297,7 @@ fn append_in_place(request: &Request, open: Option<&OpenFd>, reply: &Reply) -> O
 
 /// Whether the reply contains the attributes that show a file's phase only on request.
 const fn asks_for_stat(request: &Request) -> bool {
-    matches!(request, Request::Setxattr(_) | Request::Fsetxattr(_) | Request::Removexattr(_) | Request::Fremovexattr(_))
+    matches!(request.effect(), Effect::Xattrs)
 }
 
 /// The attributes that show a file's phase at the time of the request, which may have changed the mode.

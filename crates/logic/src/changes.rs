@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Gfid, Iatt, Request};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -32,8 +31,7 @@ pub struct Change {
 impl Change {
     /// What a request changes. A file that loses a name, or one that CREATE meets and truncates, may have others.
     pub fn of(request: &Request) -> Option<Self> {
-        let truncates = matches!(request, Request::Open(open) if open.flags & O_TRUNC != 0);
-        if !request.kind().is_change() && !truncates {
+        if !request.effect().is_change() {
             return None;
         }
         let name = |(parent, name): (Gfid, &Bytes)| (parent, name.clone());

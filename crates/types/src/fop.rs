@@ -2,14 +2,15 @@
 //!
 //! Field meanings follow `rpc/xdr/src/glusterfs4-xdr.x` and `docs/compat.md`. The one table below makes the structs,
 //! [`Request`], [`FopKind`], the typed link from a request to its reply, and what all layers ask of a request: its inode, its
-//! open file, whether it changes anything. Adding a fop means adding a row.
+//! open file, what it changes ([`Effect`]). Adding a fop means adding a row.
 
 use bytes::Bytes;
 
 use crate::fops::{Fop, UnexpectedReply};
 
 use crate::iatt::Statvfs;
-use crate::{Dict, Gfid, Iatt, LkOwner};
+use crate::open_flags::O_TRUNC;
+use crate::{Dict, Effect, Gfid, Iatt, LkOwner};
 
 /// An open file as the layer that returned it knows it. Meaningful only to that layer: each layer keeps its own table
 /// from its fds to its children's. On the wire it is the brick connection's number.
@@ -293,13 +294,15 @@ macro_rules! each_gfid {
     ($request:ident $change:ident $other:ident $($rest:ident)*) => { each_gfid!($request $change $($rest)*) };
 }
 
-macro_rules! is_change {
-    (reads) => {
-        false
+/// Picks the name that a request makes and the name that it removes, by its effect.
+macro_rules! names_fields {
+    ($request:ident Creates) => { (Some(($request.parent, &$request.name)), None) };
+    ($request:ident Links) => { (Some(($request.new_parent, &$request.new_name)), None) };
+    ($request:ident Removes) => { (None, Some(($request.parent, &$request.name))) };
+    ($request:ident Renames) => {
+        (Some(($request.new_parent, &$request.new_name)), Some(($request.old_parent, &$request.old_name)))
     };
-    (changes) => {
-        true
-    };
+    ($request:ident $other:ident) => { (None, None) };
 }
 
 macro_rules! fops {
@@ -371,6 +374,12 @@ macro_rules! fops {
             pub const fn gfid(&self) -> Option<Gfid> {
                 match self { $(Self::$name(request) => gfid_field!(request $($field)*),)* }
             }
+
+            /// The name that the request may make, and the name that its success removes. A RENAME has both.
+            #[allow(unused_variables, reason = "not every request has a field of this kind")]
+            pub const fn made_and_removed(&self) -> (Option<Entry<'_>>, Option<Entry<'_>>) {
+                match self { $(Self::$name(request) => names_fields!(request $effect),)* }
+            }
         }
 
         /// Which fop, by its number on the wire (`GFS3_OP_*`).
@@ -393,88 +402,93 @@ macro_rules! fops {
                 match self { $(Self::$name => $label,)* }
             }
 
+            /// What the fop changes, whatever its flags. [`Request::effect`] also looks at the flags.
+            pub const fn effect(self) -> Effect {
+                match self { $(Self::$name => Effect::$effect,)* }
+            }
+
             /// Whether the fop can change anything on a brick's disk (a read-only mount or brick refuses it).
             pub const fn is_change(self) -> bool {
-                match self { $(Self::$name => is_change!($effect),)* }
+                self.effect().is_change()
             }
         }
     };
 }
 
 fops! {
-    Stat = 1, "STAT", reads { gfid: Gfid, } -> StatReply;
-    Readlink = 2, "READLINK", reads { gfid: Gfid, size: u32, } -> ReadlinkReply;
+    Stat = 1, "STAT", Reads { gfid: Gfid, } -> StatReply;
+    Readlink = 2, "READLINK", Reads { gfid: Gfid, size: u32, } -> ReadlinkReply;
     /// `mode` with type bits; `dev` Linux's 32-bit encoding (new_encode_dev).
-    Mknod = 3, "MKNOD", changes { parent: Gfid, dev: u64, mode: u32, umask: u32, name: Bytes, } -> EntryReply;
-    Mkdir = 4, "MKDIR", changes { parent: Gfid, mode: u32, umask: u32, name: Bytes, } -> EntryReply;
-    Unlink = 5, "UNLINK", changes { parent: Gfid, name: Bytes, flags: u32, } -> ChangeReply;
+    Mknod = 3, "MKNOD", Creates { parent: Gfid, dev: u64, mode: u32, umask: u32, name: Bytes, } -> EntryReply;
+    Mkdir = 4, "MKDIR", Creates { parent: Gfid, mode: u32, umask: u32, name: Bytes, } -> EntryReply;
+    Unlink = 5, "UNLINK", Removes { parent: Gfid, name: Bytes, flags: u32, } -> ChangeReply;
     /// `flags` bit 0: remove the whole tree (to the brick's landfill).
-    Rmdir = 6, "RMDIR", changes { parent: Gfid, flags: i32, name: Bytes, } -> ChangeReply;
-    Symlink = 7, "SYMLINK", changes { parent: Gfid, name: Bytes, umask: u32, target: Bytes, } -> EntryReply;
-    Rename = 8, "RENAME", changes { old_parent: Gfid, new_parent: Gfid, old_name: Bytes, new_name: Bytes, } -> RenameReply;
-    Link = 9, "LINK", changes { gfid: Gfid, new_parent: Gfid, new_name: Bytes, } -> EntryReply;
-    Truncate = 10, "TRUNCATE", changes { gfid: Gfid, offset: u64, } -> ChangeReply;
+    Rmdir = 6, "RMDIR", Removes { parent: Gfid, flags: i32, name: Bytes, } -> ChangeReply;
+    Symlink = 7, "SYMLINK", Creates { parent: Gfid, name: Bytes, umask: u32, target: Bytes, } -> EntryReply;
+    Rename = 8, "RENAME", Renames { old_parent: Gfid, new_parent: Gfid, old_name: Bytes, new_name: Bytes, } -> RenameReply;
+    Link = 9, "LINK", Links { gfid: Gfid, new_parent: Gfid, new_name: Bytes, } -> EntryReply;
+    Truncate = 10, "TRUNCATE", Contents { gfid: Gfid, offset: u64, } -> ChangeReply;
     /// `flags`: Linux open flags.
-    Open = 11, "OPEN", reads { gfid: Gfid, flags: u32, } -> OpenReply;
-    Read = 12, "READ", reads { gfid: Gfid, fd: Fd, offset: u64, size: u32, flags: u32, } -> ReadReply;
-    Write = 13, "WRITE", changes { gfid: Gfid, fd: Fd, offset: u64, flags: u32, data: Bytes, } -> WriteReply;
-    Statfs = 14, "STATFS", reads { gfid: Gfid, } -> StatfsReply;
-    Flush = 15, "FLUSH", reads { gfid: Gfid, fd: Fd, } -> AckReply;
+    Open = 11, "OPEN", Reads { gfid: Gfid, flags: u32, } -> OpenReply;
+    Read = 12, "READ", Reads { gfid: Gfid, fd: Fd, offset: u64, size: u32, flags: u32, } -> ReadReply;
+    Write = 13, "WRITE", Contents { gfid: Gfid, fd: Fd, offset: u64, flags: u32, data: Bytes, } -> WriteReply;
+    Statfs = 14, "STATFS", Reads { gfid: Gfid, } -> StatfsReply;
+    Flush = 15, "FLUSH", Reads { gfid: Gfid, fd: Fd, } -> AckReply;
     /// `datasync` 1: data only.
-    Fsync = 16, "FSYNC", reads { gfid: Gfid, fd: Fd, datasync: u32, } -> ChangeReply;
+    Fsync = 16, "FSYNC", Reads { gfid: Gfid, fd: Fd, datasync: u32, } -> ChangeReply;
     /// `flags`: XATTR_CREATE 1, XATTR_REPLACE 2.
-    Setxattr = 17, "SETXATTR", changes { gfid: Gfid, flags: u32, dict: Option<Dict>, } -> AckReply;
+    Setxattr = 17, "SETXATTR", Xattrs { gfid: Gfid, flags: u32, dict: Option<Dict>, } -> AckReply;
     /// `name` `None`: all of them.
-    Getxattr = 18, "GETXATTR", reads { gfid: Gfid, name: Option<Bytes>, } -> DictReply;
+    Getxattr = 18, "GETXATTR", Reads { gfid: Gfid, name: Option<Bytes>, } -> DictReply;
     /// An empty `name` removes every key of xdata.
-    Removexattr = 19, "REMOVEXATTR", changes { gfid: Gfid, name: Bytes, } -> AckReply;
-    Opendir = 20, "OPENDIR", reads { gfid: Gfid, } -> OpenReply;
-    Fsyncdir = 21, "FSYNCDIR", reads { gfid: Gfid, fd: Fd, datasync: i32, } -> AckReply;
+    Removexattr = 19, "REMOVEXATTR", Xattrs { gfid: Gfid, name: Bytes, } -> AckReply;
+    Opendir = 20, "OPENDIR", Reads { gfid: Gfid, } -> OpenReply;
+    Fsyncdir = 21, "FSYNCDIR", Reads { gfid: Gfid, fd: Fd, datasync: i32, } -> AckReply;
     /// `mask`: R 4, W 2, X 1.
-    Access = 22, "ACCESS", reads { gfid: Gfid, mask: u32, } -> AckReply;
-    Create = 23, "CREATE", changes { parent: Gfid, flags: u32, mode: u32, umask: u32, name: Bytes, } -> CreateReply;
-    Ftruncate = 24, "FTRUNCATE", changes { gfid: Gfid, fd: Fd, offset: u64, } -> ChangeReply;
-    Fstat = 25, "FSTAT", reads { gfid: Gfid, fd: Fd, } -> StatReply;
-    Lk = 26, "LK", reads { gfid: Gfid, fd: Fd, cmd: LockCmd, kind: LockType, flock: Flock, } -> LkReply;
+    Access = 22, "ACCESS", Reads { gfid: Gfid, mask: u32, } -> AckReply;
+    Create = 23, "CREATE", Creates { parent: Gfid, flags: u32, mode: u32, umask: u32, name: Bytes, } -> CreateReply;
+    Ftruncate = 24, "FTRUNCATE", Contents { gfid: Gfid, fd: Fd, offset: u64, } -> ChangeReply;
+    Fstat = 25, "FSTAT", Reads { gfid: Gfid, fd: Fd, } -> StatReply;
+    Lk = 26, "LK", Reads { gfid: Gfid, fd: Fd, cmd: LockCmd, kind: LockType, flock: Flock, } -> LkReply;
     /// By parent and name, or nameless by gfid (empty `name`). `gfid` is set beside a name on revalidation.
-    Lookup = 27, "LOOKUP", reads { gfid: Gfid, parent: Gfid, flags: u32, name: Bytes, } -> LookupReply;
-    Readdir = 28, "READDIR", reads { gfid: Gfid, fd: Fd, offset: u64, size: u32, } -> ReaddirReply;
-    Inodelk = 29, "INODELK", reads { gfid: Gfid, cmd: LockCmd, kind: LockType, flock: Flock, domain: Bytes, } -> AckReply;
-    Finodelk = 30, "FINODELK", reads
+    Lookup = 27, "LOOKUP", Reads { gfid: Gfid, parent: Gfid, flags: u32, name: Bytes, } -> LookupReply;
+    Readdir = 28, "READDIR", Reads { gfid: Gfid, fd: Fd, offset: u64, size: u32, } -> ReaddirReply;
+    Inodelk = 29, "INODELK", Reads { gfid: Gfid, cmd: LockCmd, kind: LockType, flock: Flock, domain: Bytes, } -> AckReply;
+    Finodelk = 30, "FINODELK", Reads
         { gfid: Gfid, fd: Fd, cmd: LockCmd, kind: LockType, flock: Flock, domain: Bytes, } -> AckReply;
     /// `name` `None`: the whole directory.
-    Entrylk = 31, "ENTRYLK", reads
+    Entrylk = 31, "ENTRYLK", Reads
         { gfid: Gfid, cmd: EntrylkCmd, kind: EntrylkType, name: Option<Bytes>, domain: Bytes, } -> AckReply;
-    Fentrylk = 32, "FENTRYLK", reads
+    Fentrylk = 32, "FENTRYLK", Reads
         { gfid: Gfid, fd: Fd, cmd: EntrylkCmd, kind: EntrylkType, name: Option<Bytes>, domain: Bytes, } -> AckReply;
-    Xattrop = 33, "XATTROP", changes { gfid: Gfid, op: XattropOp, dict: Option<Dict>, } -> DictReply;
-    Fxattrop = 34, "FXATTROP", changes { gfid: Gfid, fd: Fd, op: XattropOp, dict: Option<Dict>, } -> DictReply;
-    Fgetxattr = 35, "FGETXATTR", reads { gfid: Gfid, fd: Fd, name: Option<Bytes>, } -> DictReply;
-    Fsetxattr = 36, "FSETXATTR", changes { gfid: Gfid, fd: Fd, flags: u32, dict: Option<Dict>, } -> AckReply;
-    Rchecksum = 37, "RCHECKSUM", reads { gfid: Gfid, fd: Fd, offset: u64, len: u32, flags: u32, } -> RchecksumReply;
+    Xattrop = 33, "XATTROP", Marks { gfid: Gfid, op: XattropOp, dict: Option<Dict>, } -> DictReply;
+    Fxattrop = 34, "FXATTROP", Marks { gfid: Gfid, fd: Fd, op: XattropOp, dict: Option<Dict>, } -> DictReply;
+    Fgetxattr = 35, "FGETXATTR", Reads { gfid: Gfid, fd: Fd, name: Option<Bytes>, } -> DictReply;
+    Fsetxattr = 36, "FSETXATTR", Xattrs { gfid: Gfid, fd: Fd, flags: u32, dict: Option<Dict>, } -> AckReply;
+    Rchecksum = 37, "RCHECKSUM", Reads { gfid: Gfid, fd: Fd, offset: u64, len: u32, flags: u32, } -> RchecksumReply;
     /// Only the fields that `valid` names (see [`setattr_valid`]) are read.
-    Setattr = 38, "SETATTR", changes { gfid: Gfid, stat: Iatt, valid: i32, } -> ChangeReply;
-    Fsetattr = 39, "FSETATTR", changes { gfid: Gfid, fd: Fd, stat: Iatt, valid: i32, } -> ChangeReply;
+    Setattr = 38, "SETATTR", Attributes { gfid: Gfid, stat: Iatt, valid: i32, } -> ChangeReply;
+    Fsetattr = 39, "FSETATTR", Attributes { gfid: Gfid, fd: Fd, stat: Iatt, valid: i32, } -> ChangeReply;
     /// xdata keys are asked for every entry.
-    Readdirp = 40, "READDIRP", reads { gfid: Gfid, fd: Fd, offset: u64, size: u32, } -> ReaddirpReply;
-    Release = 41, "RELEASE", reads { gfid: Gfid, fd: Fd, } -> AckReply;
-    Releasedir = 42, "RELEASEDIR", reads { gfid: Gfid, fd: Fd, } -> AckReply;
-    Fremovexattr = 43, "FREMOVEXATTR", changes { gfid: Gfid, fd: Fd, name: Bytes, } -> AckReply;
+    Readdirp = 40, "READDIRP", Reads { gfid: Gfid, fd: Fd, offset: u64, size: u32, } -> ReaddirpReply;
+    Release = 41, "RELEASE", Reads { gfid: Gfid, fd: Fd, } -> AckReply;
+    Releasedir = 42, "RELEASEDIR", Reads { gfid: Gfid, fd: Fd, } -> AckReply;
+    Fremovexattr = 43, "FREMOVEXATTR", Xattrs { gfid: Gfid, fd: Fd, name: Bytes, } -> AckReply;
     /// `flags`: FALLOC_FL_*; punching and zeroing have fops of their own.
-    Fallocate = 44, "FALLOCATE", changes { gfid: Gfid, fd: Fd, flags: u32, offset: u64, size: u64, } -> ChangeReply;
-    Discard = 45, "DISCARD", changes { gfid: Gfid, fd: Fd, offset: u64, size: u64, } -> ChangeReply;
-    Zerofill = 46, "ZEROFILL", changes { gfid: Gfid, fd: Fd, offset: u64, size: u64, } -> ChangeReply;
-    Ipc = 47, "IPC", reads { op: i32, } -> AckReply;
-    Seek = 48, "SEEK", reads { gfid: Gfid, fd: Fd, offset: u64, what: SeekWhat, } -> SeekReply;
-    Lease = 50, "LEASE", reads { gfid: Gfid, lease: LeaseInfo, } -> LeaseReply;
-    GetActiveLk = 51, "GETACTIVELK", reads { gfid: Gfid, } -> ActiveLocksReply;
-    SetActiveLk = 52, "SETACTIVELK", reads { gfid: Gfid, locks: Vec<ActiveLock>, } -> AckReply;
-    Icreate = 53, "ICREATE", changes { gfid: Gfid, mode: u32, } -> StatReply;
-    Namelink = 54, "NAMELINK", changes { parent: Gfid, name: Bytes, } -> ChangeReply;
-    Put = 55, "PUT", changes {
+    Fallocate = 44, "FALLOCATE", Contents { gfid: Gfid, fd: Fd, flags: u32, offset: u64, size: u64, } -> ChangeReply;
+    Discard = 45, "DISCARD", Contents { gfid: Gfid, fd: Fd, offset: u64, size: u64, } -> ChangeReply;
+    Zerofill = 46, "ZEROFILL", Contents { gfid: Gfid, fd: Fd, offset: u64, size: u64, } -> ChangeReply;
+    Ipc = 47, "IPC", Reads { op: i32, } -> AckReply;
+    Seek = 48, "SEEK", Reads { gfid: Gfid, fd: Fd, offset: u64, what: SeekWhat, } -> SeekReply;
+    Lease = 50, "LEASE", Reads { gfid: Gfid, lease: LeaseInfo, } -> LeaseReply;
+    GetActiveLk = 51, "GETACTIVELK", Reads { gfid: Gfid, } -> ActiveLocksReply;
+    SetActiveLk = 52, "SETACTIVELK", Reads { gfid: Gfid, locks: Vec<ActiveLock>, } -> AckReply;
+    Icreate = 53, "ICREATE", Unserved { gfid: Gfid, mode: u32, } -> StatReply;
+    Namelink = 54, "NAMELINK", Unserved { parent: Gfid, name: Bytes, } -> ChangeReply;
+    Put = 55, "PUT", Creates {
         parent: Gfid, name: Bytes, mode: u32, umask: u32, flags: u32, offset: u64, xattr: Option<Dict>, data: Bytes,
     } -> EntryReply;
-    CopyFileRange = 56, "COPY_FILE_RANGE", changes {
+    CopyFileRange = 56, "COPY_FILE_RANGE", Contents {
         gfid_in: Gfid, gfid_out: Gfid, fd_in: Fd, fd_out: Fd, offset_in: u64, offset_out: u64, size: u32, flags: u32,
     } -> CopyReply;
 }
@@ -483,18 +497,11 @@ fops! {
 pub type Entry<'a> = (Gfid, &'a Bytes);
 
 impl Request {
-    /// The name that the request may make, and the name that its success removes. A RENAME has both.
-    pub const fn made_and_removed(&self) -> (Option<Entry<'_>>, Option<Entry<'_>>) {
+    /// What the request changes: its column in the table, except that an OPEN with `O_TRUNC` changes contents.
+    pub const fn effect(&self) -> Effect {
         match self {
-            Self::Create(r) => (Some((r.parent, &r.name)), None),
-            Self::Mknod(r) => (Some((r.parent, &r.name)), None),
-            Self::Mkdir(r) => (Some((r.parent, &r.name)), None),
-            Self::Symlink(r) => (Some((r.parent, &r.name)), None),
-            Self::Link(r) => (Some((r.new_parent, &r.new_name)), None),
-            Self::Unlink(r) => (None, Some((r.parent, &r.name))),
-            Self::Rmdir(r) => (None, Some((r.parent, &r.name))),
-            Self::Rename(r) => (Some((r.new_parent, &r.new_name)), Some((r.old_parent, &r.old_name))),
-            _ => (None, None),
+            Self::Open(open) if open.flags & O_TRUNC != 0 => Effect::Contents,
+            _ => self.kind().effect(),
         }
     }
 }
@@ -543,6 +550,21 @@ mod tests {
         let reply = CreateReply { fd: Fd(1), stat, preparent: stat, postparent: stat, xdata: None };
         Reply::from(reply).for_each_iatt(|_| count += 1);
         assert_eq!(count, 3);
+    }
+
+    #[test]
+    fn an_open_changes_contents_only_when_it_truncates() {
+        let open = |flags| Request::from(Open { gfid: Gfid::ROOT, flags, xdata: None }).effect();
+        assert_eq!((open(2), open(2 | O_TRUNC)), (Effect::Reads, Effect::Contents));
+    }
+
+    #[test]
+    fn a_rename_makes_one_name_and_removes_another() {
+        let (old_name, new_name) = (Bytes::from_static(b"old"), Bytes::from_static(b"new"));
+        let expected = (Some((Gfid::TRASH, &new_name)), Some((Gfid::ROOT, &old_name)));
+        let (old_name, new_name) = (old_name.clone(), new_name.clone());
+        let rename = Rename { old_parent: Gfid::ROOT, new_parent: Gfid::TRASH, old_name, new_name, xdata: None };
+        assert_eq!(Request::from(rename).made_and_removed(), expected);
     }
 
     #[test]

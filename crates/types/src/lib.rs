@@ -4,9 +4,11 @@
 #![forbid(unsafe_code)]
 
 pub mod belief;
+pub mod calendar;
 pub mod child_set;
 pub mod context;
 pub mod dict;
+pub mod effect;
 pub mod errno;
 pub mod fop;
 pub mod fops;
@@ -22,6 +24,7 @@ pub use belief::{Belief, Moment};
 pub use child_set::ChildSet;
 pub use context::{ClientId, Context, LkOwner, Pid, TimeFlags, TraceId};
 pub use dict::{Dict, Value};
+pub use effect::Effect;
 pub use errno::Errno;
 pub use fop::{Fd, FopKind, Reply, Request};
 pub use fops::{Failure, Fop, Fops, Outcome, PROMISED_FOR, RecallGuard, Recalled, Sole, Upcall, UpcallSink};

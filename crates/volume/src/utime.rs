@@ -4,12 +4,11 @@
 //! there, giving an inode its times by utimensat(2) moves its ctime, as on every file system.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use mortar_types::fop::{Fsetattr, Setattr, setattr_valid};
-use mortar_types::open_flags::O_TRUNC;
-use mortar_types::{Context, Fops, Gfid, Iatt, Outcome, Reply, Request, Sole, TimeFlags, Timespec, UpcallSink};
+use mortar_types::{Context, Effect, Fops, Gfid, Iatt, Outcome, Reply, Request, Sole, TimeFlags, Timespec, UpcallSink};
 
 /// The layer. A caller that brings times of its own (heal) keeps them.
 pub struct Utime {
@@ -67,9 +66,7 @@ impl Fops for Utime {
 }
 
 pub(crate) fn now() -> Timespec {
-    // A clock before 1970 counts as 1970.
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timespec::new(i64::try_from(since.as_secs()).unwrap_or(i64::MAX), since.subsec_nanos())
+    SystemTime::now().into()
 }
 
 /// A clock that is behind the last change by no more than this has been read twice in one moment, or is being adjusted.
@@ -96,19 +93,18 @@ pub(crate) fn stamp(request: &Request, now: Timespec) -> Option<(Timespec, TimeF
     use Request as R;
     let object = TimeFlags::CTIME.or(TimeFlags::MTIME);
     let parent = TimeFlags::PARENT_CTIME.or(TimeFlags::PARENT_MTIME);
-    let flags = match request {
-        R::Create(_) | R::Mkdir(_) | R::Mknod(_) | R::Symlink(_) | R::Put(_) => object.or(TimeFlags::ATIME).or(parent),
-        R::Unlink(_) | R::Rmdir(_) | R::Link(_) | R::Rename(_) | R::Namelink(_) => TimeFlags::CTIME.or(parent),
-        R::Write(_) | R::Truncate(_) | R::Ftruncate(_) | R::Discard(_) | R::CopyFileRange(_) => object,
-        // GlusterFS's mount never opens so: its kernel truncates by a call of its own.
-        R::Open(open) if open.flags & O_TRUNC != 0 => object,
-        R::Fallocate(_) | R::Zerofill(_) => TimeFlags::MTIME.or(TimeFlags::ATIME),
-        R::Read(_) => TimeFlags::ATIME,
-        R::Setxattr(_) | R::Fsetxattr(_) | R::Removexattr(_) | R::Fremovexattr(_) => TimeFlags::CTIME,
-        R::Setattr(Setattr { stat, valid, .. }) | R::Fsetattr(Fsetattr { stat, valid, .. }) => {
+    let flags = match (request, request.effect()) {
+        (R::Read(_), _) => TimeFlags::ATIME,
+        (R::Fallocate(_) | R::Zerofill(_), _) => TimeFlags::MTIME.or(TimeFlags::ATIME),
+        (R::Setattr(Setattr { stat, valid, .. }) | R::Fsetattr(Fsetattr { stat, valid, .. }), _) => {
             return Some(stamp_setattr(stat, *valid, now));
         }
-        _ => return None,
+        (_, Effect::Creates) => object.or(TimeFlags::ATIME).or(parent),
+        (_, Effect::Links | Effect::Removes | Effect::Renames) => TimeFlags::CTIME.or(parent),
+        // An OPEN with `O_TRUNC` is among them. GlusterFS's mount never sends one: its kernel truncates by a call of its own.
+        (_, Effect::Contents) => object,
+        (_, Effect::Attributes | Effect::Xattrs) => TimeFlags::CTIME,
+        (_, Effect::Reads | Effect::Marks | Effect::Unserved) => return None,
     };
     Some((now, flags))
 }
@@ -140,6 +136,7 @@ fn stamp_setattr(stat: &Iatt, valid: i32, now: Timespec) -> (Timespec, TimeFlags
 mod tests {
     use bytes::Bytes;
     use mortar_types::fop::{Fallocate, Fd, Lookup, Mkdir, Open, Read, Setxattr, Unlink, Write};
+    use mortar_types::open_flags::O_TRUNC;
     use mortar_types::{Gfid, Pid};
     use parking_lot::Mutex;
 

@@ -61,44 +61,30 @@ impl Effects {
     pub(super) fn of(request: &Request, victim: Option<Gfid>) -> Self {
         use Request as R;
         let mut effects = Self::default();
+        if let (mortar_types::Effect::Contents, Some(gfid)) = (request.effect(), request.gfid()) {
+            effects.change(gfid, SIZE | TIMES);
+            return effects;
+        }
+        let (made, removed_name) = request.made_and_removed();
+        for (parent, name) in removed_name.into_iter().chain(made) {
+            effects.names(parent, name);
+        }
+        if let (Some(_), Some(victim)) = (removed_name, victim) {
+            effects.change(victim, NLINK | TIMES);
+        }
         match request {
-            R::Write(r) => effects.change(r.gfid, SIZE | TIMES),
-            R::Truncate(r) => effects.change(r.gfid, SIZE | TIMES),
-            R::Ftruncate(r) => effects.change(r.gfid, SIZE | TIMES),
-            R::Fallocate(r) => effects.change(r.gfid, SIZE | TIMES),
-            R::Discard(r) => effects.change(r.gfid, SIZE | TIMES),
-            R::Zerofill(r) => effects.change(r.gfid, SIZE | TIMES),
-            R::CopyFileRange(r) => effects.change(r.gfid_out, SIZE | TIMES),
             R::Setattr(r) => effects.change(r.gfid, attribute_flags(r.valid)),
             R::Fsetattr(r) => effects.change(r.gfid, attribute_flags(r.valid)),
             R::Setxattr(r) => effects.xattrs(r.gfid, XATTR, r.dict.clone()),
             R::Fsetxattr(r) => effects.xattrs(r.gfid, XATTR, r.dict.clone()),
             R::Removexattr(r) => effects.xattrs(r.gfid, XATTR_REMOVED, removed(&r.name, r.xdata.as_ref())),
             R::Fremovexattr(r) => effects.xattrs(r.gfid, XATTR_REMOVED, removed(&r.name, r.xdata.as_ref())),
-            R::Open(r) if r.flags & O_TRUNC != 0 => effects.change(r.gfid, SIZE | TIMES),
-            R::Mknod(r) => effects.making(r.parent, &r.name),
-            R::Mkdir(r) => effects.making(r.parent, &r.name),
-            R::Symlink(r) => effects.names(r.parent, &r.name),
-            R::Create(r) => {
-                effects.names(r.parent, &r.name);
-                // The file may have been there, and have been truncated.
-                effects.object_flags = if r.flags & O_TRUNC == 0 { 0 } else { SIZE | TIMES };
-            }
-            R::Put(r) => effects.names(r.parent, &r.name),
-            R::Unlink(r) => effects.removal(r.parent, &r.name, victim),
-            R::Rmdir(r) => effects.removal(r.parent, &r.name, victim),
-            R::Link(r) => {
-                effects.names(r.new_parent, &r.new_name);
-                effects.change(r.gfid, NLINK | TIMES);
-            }
-            R::Rename(r) => {
-                effects.names(r.old_parent, &r.old_name);
-                effects.names(r.new_parent, &r.new_name);
-                if let Some(victim) = victim {
-                    effects.change(victim, NLINK | TIMES);
-                }
-                effects.object_flags = RENAME | TIMES;
-            }
+            // The new inode has its name before its owner, and may have been looked at in between.
+            R::Mknod(_) | R::Mkdir(_) => effects.object_flags = OWN | MODE | PERM | TIMES,
+            // The file may have been there, and have been truncated.
+            R::Create(r) if r.flags & O_TRUNC != 0 => effects.object_flags = SIZE | TIMES,
+            R::Link(r) => effects.change(r.gfid, NLINK | TIMES),
+            R::Rename(_) => effects.object_flags = RENAME | TIMES,
             R::Xattrop(r) => effects.accusation(r.gfid, r.dict.as_ref()),
             R::Fxattrop(r) => effects.accusation(r.gfid, r.dict.as_ref()),
             other => effects.seen.extend(inode_of(other)),
@@ -178,19 +164,6 @@ impl Effects {
     fn names(&mut self, parent: Gfid, name: &Bytes) {
         let effect = Effect::new(parent, PARENT_TIMES | TIMES);
         self.changes.push(Effect { name: Some(name.clone()), ..effect });
-    }
-
-    /// The new inode has its name before its owner, and may have been looked at in between.
-    fn making(&mut self, parent: Gfid, name: &Bytes) {
-        self.names(parent, name);
-        self.object_flags = OWN | MODE | PERM | TIMES;
-    }
-
-    fn removal(&mut self, parent: Gfid, name: &Bytes, victim: Option<Gfid>) {
-        self.names(parent, name);
-        if let Some(victim) = victim {
-            self.change(victim, NLINK | TIMES);
-        }
     }
 
     fn fill(&mut self, stat: Iatt) {

@@ -12,28 +12,8 @@ pub(super) const fn may_wait(open_flags: u32) -> bool {
 /// The inode whose contents or attributes a request changes, when the request names it. Taking a POSIX lock counts: what
 /// its holder before wrote must be seen.
 pub(super) const fn changed_by(request: &Request) -> Option<Gfid> {
-    use Request as R;
-    Some(match request {
-        R::Write(r) => r.gfid,
-        R::Truncate(r) => r.gfid,
-        R::Ftruncate(r) => r.gfid,
-        R::Setattr(r) => r.gfid,
-        R::Fsetattr(r) => r.gfid,
-        R::Fallocate(r) => r.gfid,
-        R::Discard(r) => r.gfid,
-        R::Zerofill(r) => r.gfid,
-        R::CopyFileRange(r) => r.gfid_out,
-        R::Setxattr(r) => r.gfid,
-        R::Fsetxattr(r) => r.gfid,
-        R::Removexattr(r) => r.gfid,
-        R::Fremovexattr(r) => r.gfid,
-        R::Xattrop(r) => r.gfid,
-        R::Fxattrop(r) => r.gfid,
-        R::Link(r) => r.gfid,
-        R::Open(r) if r.flags & O_TRUNC != 0 => r.gfid,
-        R::Lk(r) if !matches!(r.cmd, LockCmd::Get) => r.gfid,
-        _ => return None,
-    })
+    let locks = matches!(request, Request::Lk(lk) if !matches!(lk.cmd, LockCmd::Get));
+    if locks || request.effect().is_change() { request.gfid() } else { None }
 }
 
 /// Whether it may take the last name of an inode that it does not name by gfid.

@@ -145,18 +145,7 @@ impl Fops for Switch {
 
 /// What must not go by a volume that has grown since.
 const fn finds_names(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Lookup(_)
-            | Request::Create(_)
-            | Request::Mknod(_)
-            | Request::Symlink(_)
-            | Request::Link(_)
-            | Request::Mkdir(_)
-            | Request::Unlink(_)
-            | Request::Rmdir(_)
-            | Request::Rename(_)
-    )
+    matches!(request, Request::Lookup(_)) || request.effect().changes_names()
 }
 
 fn is_outdated(failure: &Failure) -> bool {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_logic::turns::Use;
-use mortar_types::{Gfid, Request};
+use mortar_types::{Effect, Gfid, Request};
 
 /// Something that requests use.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -32,48 +32,23 @@ impl Wait {
     pub(super) fn of(request: &Request) -> Self {
         use Request as R;
         let inode = |gfid, usage| Self::For(vec![(Thing::Inode(gfid), usage)]);
-        match request {
-            R::Statfs(_) | R::Ipc(_) | R::Releasedir(_) => Self::Nothing,
-            R::Lookup(r) if !r.name.is_empty() => {
-                // Other names in the directory may change meanwhile.
-                Self::For(vec![
-                    (Thing::Name(r.parent, r.name.clone()), Use::Reads),
-                    (Thing::Inode(r.parent), Use::Names),
-                ])
-            }
-            R::Write(r) => inode(r.gfid, Use::Writes),
-            R::Create(r) => made(r.parent, &r.name),
-            R::Mkdir(r) => made(r.parent, &r.name),
-            R::Mknod(r) => made(r.parent, &r.name),
-            R::Symlink(r) => made(r.parent, &r.name),
-            R::Lookup(_)
-            | R::Stat(_)
-            | R::Fstat(_)
-            | R::Readlink(_)
-            | R::Access(_)
-            | R::Open(_)
-            | R::Read(_)
-            | R::Seek(_)
-            | R::Getxattr(_)
-            | R::Fgetxattr(_)
-            | R::Opendir(_)
-            | R::Readdir(_)
-            | R::Readdirp(_)
-            | R::Lk(_)
-            | R::Flush(_)
-            | R::Release(_) => request.gfid().map_or(Self::All, |gfid| inode(gfid, Use::Reads)),
-            R::Setattr(_)
-            | R::Fsetattr(_)
-            | R::Truncate(_)
-            | R::Ftruncate(_)
-            | R::Fallocate(_)
-            | R::Discard(_)
-            | R::Zerofill(_)
-            | R::Setxattr(_)
-            | R::Fsetxattr(_) => request.gfid().map_or(Self::All, |gfid| inode(gfid, Use::Alone)),
-            // They wait for the making of the file, and that for its directory's.
-            R::Fsync(_) | R::Fsyncdir(_) => request.gfid().map_or(Self::All, Self::ChangesOf),
-            _ => Self::All,
+        let of_its_inode = |usage| request.gfid().map_or(Self::All, |gfid| inode(gfid, usage));
+        match (request, request.kind().effect()) {
+            (R::Statfs(_) | R::Ipc(_) | R::Releasedir(_), _) => Self::Nothing,
+            // Other names in the directory may change meanwhile.
+            (R::Lookup(r), _) if !r.name.is_empty() => Self::For(vec![
+                (Thing::Name(r.parent, r.name.clone()), Use::Reads),
+                (Thing::Inode(r.parent), Use::Names),
+            ]),
+            (R::Write(_), _) => of_its_inode(Use::Writes),
+            // A sync waits for the creation of its file, and that creation waits for the creation of its directory.
+            (R::Fsync(_) | R::Fsyncdir(_), _) => request.gfid().map_or(Self::All, Self::ChangesOf),
+            // These are rare, and a copy uses two files: they wait for everything.
+            (R::CopyFileRange(_) | R::Removexattr(_) | R::Fremovexattr(_), _) => Self::All,
+            (_, Effect::Reads) => of_its_inode(Use::Reads),
+            (_, Effect::Contents | Effect::Attributes | Effect::Xattrs) => of_its_inode(Use::Alone),
+            (_, Effect::Creates) => request.made_and_removed().0.map_or(Self::All, |(parent, name)| made(parent, name)),
+            (_, Effect::Marks | Effect::Links | Effect::Removes | Effect::Renames | Effect::Unserved) => Self::All,
         }
     }
 }

@@ -490,7 +490,7 @@ fn took_old_name(request: &Request, reply: &Outcome<Reply>) -> bool {
 }
 
 const fn makes_inode(request: &Request) -> bool {
-    matches!(request, Request::Create(_) | Request::Mknod(_) | Request::Mkdir(_) | Request::Symlink(_))
+    matches!(request.effect(), mortar_types::Effect::Creates)
 }
 
 /// Whether a change removes, moves or replaces what a name stands for. Where that is not the same everywhere, it could remove the
