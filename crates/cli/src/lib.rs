@@ -5,7 +5,6 @@
 //! [`grammar`] and [`command`] make a [`Command`], [`execute`] asks, [`face`] words the result without I/O.
 #![forbid(unsafe_code)]
 
-mod calendar;
 pub mod client;
 pub mod command;
 pub mod create;

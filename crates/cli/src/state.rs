@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use mortar_api::peer::{List, Members};
 use mortar_api::rebalance::{GetStatus, Status as Rebalance};
 use mortar_api::volume::{Get, Info, Layout, OptionValue, Process, ProcessKind, State, Status, Volume, VolumeStatus};
+use mortar_logic::calendar::CivilTime;
 
 use crate::client::{CallError, Client};
 use crate::command::{GetState, StateContent};
@@ -222,9 +223,8 @@ fn rebalance_lines(section: &mut Section<'_>, job: Option<&Rebalance>, local: uu
 
 /// `20261123_032147`, in UTC.
 fn stamp(seconds: u64) -> String {
-    let (days, time) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = crate::calendar::date(days);
-    format!("{year:04}{month:02}{day:02}_{:02}{:02}{:02}", time / 3600, time / 60 % 60, time % 60)
+    let CivilTime { year, month, day, hour, minute, second, .. } = CivilTime::from_seconds(seconds);
+    format!("{year:04}{month:02}{day:02}_{hour:02}{minute:02}{second:02}")
 }
 
 #[cfg(test)]

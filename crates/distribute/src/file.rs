@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{CopyFileRange, LookupReply, Write};
-use mortar_types::{Effect, Context, Dict, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Dict, Effect, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
 use crate::attributes::keeper;
 use crate::dir::Directories;

@@ -1,13 +1,12 @@
 //! What the layer remembers: where a file is, how a directory is laid out, which inode a name led to. Any of it may be
 //! out of date. The operation that uses it notices that and asks again. All tables are bounded.
 
-use std::collections::HashMap;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::distribute::layout::{Layout, Part};
+use mortar_logic::recent::RecentMap;
 use mortar_types::fop::LookupReply;
 use mortar_types::{Errno, Gfid, Outcome, SubvolId};
 use parking_lot::Mutex;
@@ -96,42 +95,7 @@ pub(super) struct Absence {
     pub(super) seen_at: Instant,
 }
 
-/// A bounded map. When the young half is full it becomes the old one, and entries that were not used since are dropped.
-pub(super) struct Memory<K, V> {
-    halves: Mutex<(HashMap<K, V>, HashMap<K, V>)>,
-}
-
-impl<K, V> Default for Memory<K, V> {
-    fn default() -> Self {
-        Self { halves: Mutex::new((HashMap::new(), HashMap::new())) }
-    }
-}
-
-impl<K: Hash + Eq, V: Clone> Memory<K, V> {
-    pub(super) fn get(&self, key: &K) -> Option<V> {
-        let mut halves = self.halves.lock();
-        if let Some(value) = halves.0.get(key) {
-            return Some(value.clone());
-        }
-        let (key, value) = halves.1.remove_entry(key)?;
-        halves.0.insert(key, value.clone());
-        Some(value)
-    }
-
-    pub(super) fn insert(&self, key: K, value: V) {
-        let mut halves = self.halves.lock();
-        halves.0.insert(key, value);
-        if halves.0.len() >= REMEMBERED_MAX {
-            halves.1 = std::mem::take(&mut halves.0);
-        }
-    }
-
-    pub(super) fn remove(&self, key: &K) {
-        let mut halves = self.halves.lock();
-        halves.0.remove(key);
-        halves.1.remove(key);
-    }
-}
+pub(super) type Memory<K, V> = RecentMap<K, V, REMEMBERED_MAX>;
 
 pub(super) type Name = (Gfid, Bytes);
 
@@ -154,23 +118,5 @@ impl Memories {
     pub(crate) fn found_file(&self, reply: LookupReply, at: &Arc<Subvol>) -> Entry {
         self.inodes.insert(reply.stat.gfid, Known::File(Arc::clone(at)));
         Entry { reply, cached: Some(Arc::clone(at)) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_unused_is_forgotten_and_the_used_stays() {
-        let memory: Memory<usize, usize> = Memory::default();
-        memory.insert(0, 7);
-        for at in 1..3 * REMEMBERED_MAX {
-            memory.insert(at, at);
-            assert!(at % 1000 != 0 || memory.get(&0) == Some(7));
-        }
-        assert_eq!(memory.get(&1), None);
-        memory.remove(&0);
-        assert_eq!(memory.get(&0), None);
     }
 }

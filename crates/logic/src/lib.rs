@@ -15,10 +15,13 @@ pub mod pace;
 pub mod pool;
 pub mod protection;
 pub mod rebalance;
+pub mod recent;
 pub mod replicate;
-pub mod shown;
+pub mod terminal_text;
+pub mod time_spent;
 pub mod turns;
 pub mod user_text;
 pub mod values;
-pub mod way;
 pub mod wildcard;
+
+pub use mortar_types::calendar;

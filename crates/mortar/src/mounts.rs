@@ -9,8 +9,8 @@ use mortar_api::metrics::SlowOperation;
 use mortar_api::process::{Reply, Request};
 use mortar_api::status::{MOUNTS_DIR, Mount, Observe, Observed};
 use mortar_cli::grammar::Trace;
-use mortar_logic::shown::visible;
-use mortar_logic::way::{Way, way};
+use mortar_logic::terminal_text::visible;
+use mortar_logic::time_spent::{Way, way};
 use mortar_observe::metrics::{Page, Scope};
 use mortar_rpc::control::Client;
 

@@ -51,13 +51,10 @@ pub fn attr(stat: &Iatt, numbers: InodeNumbers) -> Attr {
     }
 }
 
-/// Linux's `new_encode_dev` of the iatt's `major << 32 | minor`.
+/// The device number, which only device nodes have.
 fn rdev(stat: &Iatt) -> u32 {
     match stat.file_type() {
-        Some(FileType::BlockDevice | FileType::CharDevice) => {
-            let (major, minor) = ((stat.rdev >> 32) as u32 & 0xfff, (stat.rdev & 0xf_ffff) as u32);
-            (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12)
-        }
+        Some(FileType::BlockDevice | FileType::CharDevice) => stat.encoded_rdev(),
         _ => 0,
     }
 }

@@ -48,7 +48,7 @@ async fn make(mover: &Mover, file: &File, source: &Subvolume, target: &Subvolume
         let link: Bytes = mover.must(source, request).await?.target;
         mover.must(target, Symlink { parent, name, umask: 0, target: link, xdata }).await?;
     } else {
-        let dev = encode_dev(look.stat.rdev);
+        let dev = look.stat.encoded_rdev().into();
         mover.must(target, Mknod { parent, dev, mode: look.stat.mode, umask: 0, name, xdata }).await?;
     }
     Ok(())
@@ -73,10 +73,4 @@ async fn dress(mover: &Mover, file: &File, target: &Subvolume, look: &Look) -> R
         Err(error) if error.errno() == Some(Errno::EOPNOTSUPP) => Ok(()),
         outcome => outcome.map(drop),
     }
-}
-
-/// From an iatt's `major << 32 | minor` to what MKNOD carries (Linux's new_encode_dev).
-const fn encode_dev(rdev: u64) -> u64 {
-    let (major, minor) = (rdev >> 32, rdev & 0xffff_ffff);
-    (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12)
 }

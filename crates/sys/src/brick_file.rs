@@ -2,11 +2,11 @@
 //!
 //! The brick itself needs that, and so does a client on the same machine that reads the file without it.
 
+use mortar_types::iatt::S_IFMT;
 use mortar_types::iatt::iatt_flags;
 use mortar_types::{Gfid, Iatt, Mdata, Timespec};
 use rustix::fs::Stat;
 
-const S_IFMT: u32 = 0o170_000;
 const S_IFDIR: u32 = 0o040_000;
 /// Bytes of the blocks that `st_blocks` counts.
 const BLOCK_BYTES: u64 = 512;

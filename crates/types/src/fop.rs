@@ -296,13 +296,21 @@ macro_rules! each_gfid {
 
 /// Picks the name that a request makes and the name that it removes, by its effect.
 macro_rules! names_fields {
-    ($request:ident Creates) => { (Some(($request.parent, &$request.name)), None) };
-    ($request:ident Links) => { (Some(($request.new_parent, &$request.new_name)), None) };
-    ($request:ident Removes) => { (None, Some(($request.parent, &$request.name))) };
+    ($request:ident Creates) => {
+        (Some(($request.parent, &$request.name)), None)
+    };
+    ($request:ident Links) => {
+        (Some(($request.new_parent, &$request.new_name)), None)
+    };
+    ($request:ident Removes) => {
+        (None, Some(($request.parent, &$request.name)))
+    };
     ($request:ident Renames) => {
         (Some(($request.new_parent, &$request.new_name)), Some(($request.old_parent, &$request.old_name)))
     };
-    ($request:ident $other:ident) => { (None, None) };
+    ($request:ident $other:ident) => {
+        (None, None)
+    };
 }
 
 macro_rules! fops {

@@ -2,6 +2,9 @@
 
 use crate::Gfid;
 
+/// The bits of a mode that give the [`FileType`].
+pub const S_IFMT: u32 = 0o170_000;
+
 /// Seconds and nanoseconds since the epoch; `nsec` is below 1 000 000 000 in anything Mortar makes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Debug)]
 pub struct Timespec {
@@ -25,6 +28,15 @@ impl Timespec {
     }
 }
 
+#[allow(clippy::disallowed_types, reason = "converts a time that the caller has read, and reads no clock")]
+impl From<std::time::SystemTime> for Timespec {
+    /// A time before 1970 counts as 1970. Linux does not let its clock be set to one.
+    fn from(time: std::time::SystemTime) -> Self {
+        let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        Self::new(i64::try_from(since.as_secs()).unwrap_or(i64::MAX), since.subsec_nanos())
+    }
+}
+
 /// What kind of object an inode is (`S_IFMT` of the mode).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum FileType {
@@ -40,7 +52,7 @@ pub enum FileType {
 impl FileType {
     /// `None` when the type bits name no known type (0 in a zeroed iatt).
     pub const fn from_mode(mode: u32) -> Option<Self> {
-        match mode & 0o170_000 {
+        match mode & S_IFMT {
             0o100_000 => Some(Self::Regular),
             0o040_000 => Some(Self::Directory),
             0o120_000 => Some(Self::Symlink),
@@ -122,11 +134,17 @@ impl Iatt {
     }
 
     pub const fn is_dir(&self) -> bool {
-        self.mode & 0o170_000 == 0o040_000
+        self.mode & S_IFMT == 0o040_000
     }
 
     pub const fn is_regular(&self) -> bool {
-        self.mode & 0o170_000 == 0o100_000
+        self.mode & S_IFMT == 0o100_000
+    }
+
+    /// [`Self::rdev`] as MKNOD and FUSE carry it (Linux's `new_encode_dev`): 12 bits of major and 20 of minor.
+    pub const fn encoded_rdev(&self) -> u32 {
+        let (major, minor) = ((self.rdev >> 32) as u32 & 0xfff, (self.rdev & 0xf_ffff) as u32);
+        (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12)
     }
 
     /// Whether it carries nothing (the reply's "no data").
@@ -162,6 +180,12 @@ pub struct Statvfs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn device_numbers_are_encoded_as_the_kernel_does() {
+        let encoded = |rdev| Iatt { rdev, ..Iatt::default() }.encoded_rdev();
+        assert_eq!([(7 << 32) | 3, (8 << 32) | 0x112].map(encoded), [0x703, 0x10_0812]);
+    }
 
     #[test]
     fn file_types_round_trip_through_mode_and_dirent() {

@@ -120,7 +120,7 @@ impl Stats {
     /// is the caller's current time.
     fn set_given_times(&self, inode: &Inode, loc: Loc<'_>, ctx: &Context, wanted: &Iatt, valid: i32) -> Outcome<()> {
         let Some(mut times) = self.attributes.mdata(inode, loc) else { return Ok(()) };
-        let now = ctx.time.unwrap_or_else(now);
+        let now = ctx.time.unwrap_or_else(|| std::time::SystemTime::now().into());
         let given = |bit: i32, now_bit: i32, time: Timespec| {
             (valid & bit != 0).then_some(if valid & now_bit != 0 { now } else { time })
         };
@@ -198,9 +198,4 @@ fn timestamps(wanted: &Iatt, valid: i32) -> Timestamps {
         last_access: pick(setattr_valid::ATIME, setattr_valid::ATIME_NOW, wanted.atime),
         last_modification: pick(setattr_valid::MTIME, setattr_valid::MTIME_NOW, wanted.mtime),
     }
-}
-
-fn now() -> Timespec {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
-    Timespec::new(now.tv_sec, u32::try_from(now.tv_nsec).unwrap_or(0))
 }

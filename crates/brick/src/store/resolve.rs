@@ -22,7 +22,7 @@ use crate::store::removed::RemovedDirs;
 const DEPTH_MAX: usize = 16_384;
 
 /// The type bits of a mode.
-pub(crate) const S_IFMT: u32 = 0o170_000;
+pub(crate) const S_IFMT: u32 = mortar_types::iatt::S_IFMT;
 pub(crate) const S_IFLNK: u32 = 0o120_000;
 pub(crate) const S_IFDIR: u32 = 0o040_000;
 pub(crate) const S_IFREG: u32 = 0o100_000;

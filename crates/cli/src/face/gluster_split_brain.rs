@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use mortar_api::heal::{BrickCrawls, Crawl, Rule, SettleFailureKind, Settled};
+use mortar_logic::calendar::CivilTime;
 
 use super::Output;
-use crate::calendar::{self, MONTHS};
 
 /// The exit code where the file is not there (`EINVAL`), and where it was not settled.
 const NOT_FOUND: u8 = 22;
@@ -86,12 +86,11 @@ fn crawl(text: &mut String, crawl: &Crawl) {
 
 /// As ctime(3) writes it, in UTC: `Mon Nov 23 03:23:21 2026`.
 fn date(seconds: u64) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    let (days, time) = (seconds / 86_400, seconds % 86_400);
-    let weekday = DAYS[(days % 7) as usize];
-    let (year, month, day) = calendar::date(days);
-    let name = MONTHS[month - 1];
-    format!("{weekday} {name} {day:>2} {:02}:{:02}:{:02} {year}", time / 3600, time / 60 % 60, time % 60)
+    const DAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
+    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    let CivilTime { year, month, day, weekday, hour, minute, second } = CivilTime::from_seconds(seconds);
+    let (weekday, month) = (DAYS[weekday as usize], MONTHS[month as usize - 1]);
+    format!("{weekday} {month} {day:>2} {hour:02}:{minute:02}:{second:02} {year}")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The screen of `mortar top`.
 
 use mortar_api::status::Volume;
-use mortar_logic::shown::visible;
+use mortar_logic::terminal_text::visible;
 
 use super::table::{row, table};
 use super::units::{bytes, micros, short};

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use mortar_api::status::{Finding, PoolStatus, Severity, Volume};
 use mortar_api::volume::State;
 use mortar_logic::health::faults::{self, Fault};
-use mortar_logic::shown::visible;
+use mortar_logic::terminal_text::visible;
 
 use super::Output;
 use super::table::{row, table};

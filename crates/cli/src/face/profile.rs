@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 
 use mortar_api::metrics::{Counted, FileCount, Operation};
 use mortar_api::profile::{Action, BrickProfile, BrickTop};
+use mortar_logic::calendar::CivilTime;
 
-use crate::calendar::date;
 use crate::profile::{Parts, TopBy};
 
 /// Block sizes on one line.
@@ -107,7 +107,7 @@ pub(super) fn top(by: TopBy, bricks: &[BrickTop], limit: usize) -> String {
             text.push_str("Count\t\tfilename\n=======================\n");
         }
         for file in ordered(by, files, limit) {
-            let path = mortar_logic::shown::visible(&file.path);
+            let path = mortar_logic::terminal_text::visible(&file.path);
             if is_speed {
                 let (clock, micros) = when(by, file);
                 let _ = writeln!(text, "{:>4} {path:<47} {clock} +0000.{micros:06}", by.of(file) as u64);
@@ -122,11 +122,7 @@ pub(super) fn top(by: TopBy, bricks: &[BrickTop], limit: usize) -> String {
 /// When the fastest transfer was: date and time, and microseconds.
 pub(super) fn when(by: TopBy, file: &FileCount) -> (String, u64) {
     let at_ms = if by == TopBy::ReadPerf { file.fastest_read.at_ms } else { file.fastest_write.at_ms };
-    let seconds = at_ms / 1000;
-    let ((year, month, day), second) = (date(seconds / 86_400), seconds % 86_400);
-    let clock =
-        format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60);
-    (clock, at_ms % 1000 * 1000)
+    (CivilTime::from_seconds(at_ms / 1000).to_string(), at_ms % 1000 * 1000)
 }
 
 #[cfg(test)]

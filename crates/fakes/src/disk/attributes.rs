@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{DictReply, StatReply, XattropOp, setattr_valid};
+use mortar_types::iatt::S_IFMT;
 use mortar_types::{Dict, Errno, Gfid, Iatt, Reply, Timespec, Value, keys};
 
 use super::State;
@@ -49,7 +50,7 @@ impl State {
         self.remember();
         self.change(gfid, |node| {
             if valid & setattr_valid::MODE != 0 {
-                node.mode = (node.mode & 0o170_000) | (stat.mode & 0o7777);
+                node.mode = (node.mode & S_IFMT) | (stat.mode & 0o7777);
             }
             if valid & setattr_valid::UID != 0 {
                 node.uid = stat.uid;

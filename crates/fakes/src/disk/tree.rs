@@ -51,7 +51,7 @@ impl Node {
     }
 
     pub const fn is_dir(&self) -> bool {
-        self.mode & 0o170_000 == 0o040_000
+        matches!(FileType::from_mode(self.mode), Some(FileType::Directory))
     }
 
     pub fn is_regular(&self) -> bool {

@@ -141,7 +141,7 @@ impl Maker<'_> {
                 self.session.must_as(ctx, sink, Symlink { parent, name, umask: 0, target, xdata }).await?;
             }
             _ => {
-                let dev = encode_dev(self.model.stat.rdev);
+                let dev = self.model.stat.encoded_rdev().into();
                 self.session.must_as(ctx, sink, Mknod { parent, dev, mode, umask: 0, name, xdata }).await?;
             }
         }
@@ -182,22 +182,5 @@ impl Created {
             }
             Err(error) => self.failures.push((child, error)),
         }
-    }
-}
-
-/// From an iatt's `major << 32 | minor` to what MKNOD carries (Linux's new_encode_dev).
-const fn encode_dev(rdev: u64) -> u64 {
-    let (major, minor) = (rdev >> 32, rdev & 0xffff_ffff);
-    (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn device_numbers_are_encoded_as_the_kernel_does() {
-        assert_eq!(encode_dev((7 << 32) | 3), 0x703);
-        assert_eq!(encode_dev((8 << 32) | 0x112), 0x10_0812);
     }
 }

@@ -1,7 +1,7 @@
 //! Metadata heal: from which copy to which (`__afr_selfheal_metadata_finalize_source`), and which xattrs take part.
 
 use bytes::Bytes;
-use mortar_types::{ChildSet, Iatt, SubvolId, SubvolMap, Timespec, keys};
+use mortar_types::{ChildSet, FileType, Iatt, SubvolId, SubvolMap, Timespec, keys};
 
 use crate::heal::data::Copy;
 use crate::heal::{Direction, Resolve};
@@ -130,7 +130,7 @@ pub fn decide(
 fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Resolve) -> Decision {
     let attributes: Vec<_> = locked.iter().filter_map(|child| copies[child].as_ref()).collect();
     let equal = attributes.windows(2).all(|pair| pair[0].is_like(pair[1]));
-    let is_dir = attributes.first().is_some_and(|copy| copy.mode & 0o170_000 == 0o040_000);
+    let is_dir = attributes.first().is_some_and(|copy| FileType::from_mode(copy.mode) == Some(FileType::Directory));
     let differ_in_layout_only =
         attributes.windows(2).all(|pair| pair[0].without_layout().is_like(&pair[1].without_layout()));
     let as_copy = |child: SubvolId| {

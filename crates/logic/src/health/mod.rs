@@ -23,7 +23,7 @@ use mortar_api::volume::BrickRef;
 use uuid::Uuid;
 
 use crate::pool::{Brick, Member, State, Volume, VolumeState};
-use crate::shown::shell_word;
+use crate::terminal_text::shell_word;
 use faults::Fault;
 
 /// Everything that one member knows of the pool at one moment.

@@ -12,7 +12,7 @@ use mortar_api::status::{GetStatus, PoolStatus};
 use mortar_cli::Output;
 use mortar_cli::client::Client;
 use mortar_cli::grammar::Doctor;
-use mortar_logic::shown::visible;
+use mortar_logic::terminal_text::visible;
 
 /// The daemon of this host may be what is wrong.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(10);

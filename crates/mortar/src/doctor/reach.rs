@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use mortar_logic::shown::visible;
+use mortar_logic::terminal_text::visible;
 use mortar_pool::{PEER_PORT, PORT};
 use tokio::net::TcpStream;
 

@@ -82,7 +82,7 @@ pub(super) async fn setattr(
         }
         stat = Some(post);
     }
-    let (wanted, valid) = changes(change, now());
+    let (wanted, valid) = changes(change, std::time::SystemTime::now().into());
     if valid != 0 {
         stat = Some(set_fields(call, inode, fd, wanted, valid).await?);
     }
@@ -159,11 +159,6 @@ fn changes(change: &request::Setattr, now: Timespec) -> (Iatt, i32) {
     stat.mtime = if change.valid & fattr::MTIME_NOW != 0 { now } else { time(change.mtime) };
     stat.ctime = time(change.ctime);
     (stat, valid)
-}
-
-fn now() -> Timespec {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
-    Timespec::new(now.tv_sec, u32::try_from(now.tv_nsec).unwrap_or(0))
 }
 
 #[cfg(test)]

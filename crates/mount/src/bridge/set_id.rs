@@ -2,7 +2,7 @@
 //! kernel does it.
 
 use mortar_types::fop::{Fsetattr, Setattr, Stat, setattr_valid};
-use mortar_types::{Context, Fd, Gfid, Iatt};
+use mortar_types::{Context, Fd, FileType, Gfid, Iatt};
 
 use super::attributes::set_fields;
 use super::inodes::Inode;
@@ -54,7 +54,7 @@ pub(super) async fn clear_group(call: Call<'_>, inode: Inode<'_>) -> Result<Resp
 /// The rule of Linux's `setattr_should_drop_suidgid`: a set-group-id bit without the group's right to execute stays for members
 /// of the group.
 const fn without_set_id(mode: u32, is_member: bool) -> u32 {
-    if mode & 0o170_000 != 0o100_000 {
+    if !matches!(FileType::from_mode(mode), Some(FileType::Regular)) {
         return mode;
     }
     let mode = mode & !S_ISUID;

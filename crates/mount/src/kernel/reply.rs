@@ -1,7 +1,7 @@
 //! Replies to the kernel and notifications, as bytes.
 
 use bytes::Bytes;
-use mortar_types::{Errno, Statvfs};
+use mortar_types::{Errno, FileType, Statvfs};
 
 use crate::kernel::abi;
 use crate::kernel::request::Lock;
@@ -27,7 +27,7 @@ impl Attr {
     /// How long the kernel may believe them. Set-id bits go with a change of contents by another user; the kernel leaves that to
     /// us and would go on showing the old mode.
     const fn validity(&self, valid: Validity) -> Validity {
-        let has_set_id = self.mode & 0o170_000 == 0o100_000 && self.mode & 0o6000 != 0;
+        let has_set_id = matches!(FileType::from_mode(self.mode), Some(FileType::Regular)) && self.mode & 0o6000 != 0;
         if has_set_id { Validity { sec: 0, nsec: 0 } } else { valid }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortar_api::status::{Finding, Severity};
-use mortar_logic::shown::visible;
+use mortar_logic::terminal_text::visible;
 
 /// A fault that was not seen for so long is over; shorter gaps are the same one.
 const OVER_AFTER_MS: u64 = 10_000;

@@ -20,6 +20,7 @@ use mortar_types::fop::{
     ChangeReply, Create, CreateReply, EntryReply, Mkdir, Rename, RenameReply, Rmdir, Unlink, Write, WriteReply,
     setattr_valid,
 };
+use mortar_types::iatt::S_IFMT;
 use mortar_types::open_flags::O_DSYNC;
 use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Recalled, Reply, Request, Timespec, keys};
 use tokio::time::Instant;
@@ -39,7 +40,6 @@ const KNOWN_MAX: usize = 65_536;
 /// Ways of making something that are remembered of a directory.
 const PATTERNS_MAX: usize = 16;
 
-const TYPE_BITS: u32 = 0o170_000;
 const SET_ID_BITS: u32 = 0o6000;
 /// Every file system of a brick takes files of this size: ext4's smallest blocks are of 1 KiB, and it counts 2^32 of them.
 const FILE_BYTES_MAX: u64 = 1 << 42;
@@ -499,7 +499,7 @@ impl Answer {
 pub(super) fn set_fields(stat: &mut Iatt, wanted: &Iatt, valid: i32) {
     use setattr_valid::{ATIME, GID, MODE, MTIME, UID};
     if valid & MODE != 0 {
-        stat.mode = stat.mode & TYPE_BITS | wanted.mode & !TYPE_BITS;
+        stat.mode = stat.mode & S_IFMT | wanted.mode & !S_IFMT;
     }
     if valid & UID != 0 {
         stat.uid = wanted.uid;
