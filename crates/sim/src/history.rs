@@ -310,6 +310,11 @@ impl History {
         }
     }
 
+    /// Whether the client of an application is gone.
+    pub fn is_dead(&self, who: &str) -> bool {
+        self.inner.lock().dead.contains(client(who))
+    }
+
     /// All bricks have lost their power: what nobody has synced may be lost.
     pub fn lose_power(&self) {
         let moment = self.tick();

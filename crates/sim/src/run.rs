@@ -39,6 +39,8 @@ const CONTENDED_PAUSE_MS: u64 = 20;
 /// In some runs with caches, everybody rests for so long that clients believe nothing any more: the first to come back is alone with
 /// directories.
 const REST_MS: Range<u64> = 3_000..26_000;
+/// Clients that begin to connect later than this may not have all bricks when their layers stop waiting for them.
+const CONNECTS_WITHIN_MS: u64 = 1_000;
 /// The directory that clients mount, where some do.
 const HOME: &str = "home";
 
@@ -179,6 +181,11 @@ impl Play {
                     Actor::new("c0.home".to_owned(), Arc::clone(&volume), self.rng.fork(), self.stage.clone(), 1);
                 home = actor.make_home(HOME).await.ok_or("error: the directory to be mounted is not made")?;
                 self.links[1..self.clients.len()].iter().flatten().for_each(|link| link.go_on());
+                if self.stage.net.now_ms() > CONNECTS_WITHIN_MS {
+                    // Their layers have waited for the bricks since the run began, and would go on with the first one that answers.
+                    // A real mount begins to wait only now.
+                    self.wait_for_links().await?;
+                }
                 if self.rng.chance(50) {
                     // Nobody believes anything of the volume's root any more.
                     tokio::time::sleep(3 * PROMISED_FOR).await;

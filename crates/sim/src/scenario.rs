@@ -145,9 +145,10 @@ impl FaultSet {
         self.power_cut || self.blackout
     }
 
-    /// Whether a change may fail that its client has answered already: a disk refuses it, or others were served meanwhile.
+    /// Whether a change may fail that its client has answered already: a disk refuses it, or others were served while the client stood
+    /// still or before it was back after a blackout.
     pub const fn may_refuse(self) -> bool {
-        self.disk || self.pause
+        self.disk || self.pause || self.blackout
     }
 
     /// Whether one client can find a copy wanting that another one believes to be good.

@@ -92,9 +92,11 @@ impl Delays {
         for (at, (client, pause)) in pauses.iter().enumerate() {
             let mut waits: BTreeMap<&str, (u64, String)> = BTreeMap::new();
             let met = |delay: &&Delay| delay.began < pause.end && delay.began + delay.took > pause.start;
+            // The applications of a client that has died wait for their own lost connections.
+            let is_of_another = |delay: &&Delay| !delay.who.starts_with(client) && !history.is_dead(&delay.who);
             // A wait that lasts through several pauses counts for each with its own part.
             let next = pauses.get(at + 1).map_or(u64::MAX, |(_, next)| next.start);
-            for delay in delays.iter().filter(met).filter(|delay| !delay.who.starts_with(client)) {
+            for delay in delays.iter().filter(met).filter(is_of_another) {
                 let (sum, text) = waits.entry(&delay.who).or_default();
                 *sum += next.min(delay.began + delay.took) - pause.start.max(delay.began);
                 text.push_str(&format!(" {} at {} ms for {} ms", delay.what, delay.began, delay.took));
