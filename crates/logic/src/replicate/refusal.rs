@@ -16,7 +16,7 @@ pub struct Refusal {
     pub errno: Errno,
     /// The copies that refused and know all names. They accuse the others.
     pub witnesses: ChildSet,
-    /// The copies that made the change.
+    /// The copies that made the change, or may have.
     pub strayed: ChildSet,
     /// The witnesses know better. If not, nobody may be accused: the heal must keep the names of all.
     pub is_certain: bool,
@@ -32,7 +32,7 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
     let witnesses =
         outcomes.select(|id, outcome| informed[id] && matches!(outcome, Outcome::Failed(errno) if is_refusal(*errno)));
     if strayed.is_empty() {
-        return None;
+        return beside_lost_copies(outcomes, witnesses, quorum);
     }
     if witnesses.is_empty() {
         // Each copy has missed some name. One that a quorum has was not removed, since that takes a quorum, too.
@@ -54,6 +54,15 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
     });
     let errno = final_errno(errnos);
     Some(Refusal { errno, witnesses, strayed, is_certain })
+}
+
+/// A copy that was lost before it answered may have made the name that the others have for another inode. The caller is told that the
+/// name exists, so a heal must keep the inode of the copies that said so.
+fn beside_lost_copies(outcomes: &SubvolMap<Outcome>, witnesses: ChildSet, quorum: Quorum) -> Option<Refusal> {
+    let lost = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::ENOTCONN));
+    let having = witnesses.filter(|id| outcomes[id] == Outcome::Failed(Errno::EEXIST));
+    let is_certain = !lost.is_empty() && !having.is_empty() && quorum.is_met(having, outcomes.len());
+    is_certain.then_some(Refusal { errno: Errno::EEXIST, witnesses: having, strayed: lost, is_certain })
 }
 
 /// Whether an errno says that a change of names was impossible, not that it went wrong.

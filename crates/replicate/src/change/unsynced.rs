@@ -319,7 +319,12 @@ impl Unsynced {
             return outcome;
         }
         if self.accuse_forgetful(gfid, &forgotten, synced).await {
-            return self.sync_directory(ctx, request, fd, synced).await.1;
+            let outcome = self.sync_directory(ctx, request, fd, synced).await.1;
+            if outcome.is_err() {
+                // The names are on some disks and the accusation may be on none: a power cut would leave unequal copies without a mark.
+                self.memory.put_back(gfid, changes);
+            }
+            return outcome;
         }
         // No accusation could be recorded, so the copies are compared when all are back.
         self.doubt_all(gfid, &changes);

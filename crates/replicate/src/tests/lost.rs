@@ -162,6 +162,40 @@ async fn who_may_have_forgotten_a_removal_is_accused_of_it_when_the_directory_is
     }
 }
 
+/// The second brick synced the name, and lost its power before it had synced that the first one lacks it.
+#[tokio::test(start_paused = true)]
+async fn a_name_that_one_brick_synced_is_compared_if_the_accusation_was_not_synced() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let fd = client.fop(Opendir { gfid: Gfid::ROOT, xdata: None }).await.unwrap().fd;
+    client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(false);
+    let mut syncs = 0;
+    volume.bricks[1].set_plan(move |call| {
+        syncs += usize::from(call.request.kind() == FopKind::Fsyncdir);
+        if syncs == 2 { Fault::Die } else { Fault::None }
+    });
+    client.fop(Fsyncdir { gfid: Gfid::ROOT, fd, datasync: 0, xdata: None }).await.unwrap_err();
+    volume.bricks[1].clear_plan();
+    lose_power(&volume, &[0, 1]).await;
+    for brick in 0..2 {
+        assert_eq!(volume.counters(brick, &[], "trusted.afr.dirty"), "00000000 00000000 00000001", "brick {brick}");
+    }
+}
+
+/// The lost brick may have made the name, and a heal must not prefer it to the one that the caller was told of.
+#[tokio::test(start_paused = true)]
+async fn a_brick_that_is_lost_while_the_other_one_refuses_a_name_is_accused() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    volume.bricks[1].set_plan(|call| if call.request.kind() == FopKind::Mkdir { Fault::DieAfter } else { Fault::None });
+    assert_eq!(client.mkdir(Gfid::ROOT, "d").await.unwrap_err().errno, Errno::EEXIST);
+    assert_eq!(volume.counters(0, &[], PENDING[1]), "00000000 00000000 00000001");
+    assert_eq!(volume.bricks[0].indexed_names(Gfid::ROOT), ["d"]);
+}
+
 /// Either or both bricks made the change, and neither could record that the other may not have.
 #[tokio::test(start_paused = true)]
 async fn what_all_bricks_were_asked_as_they_died_is_marked_when_they_are_back() {

@@ -76,6 +76,7 @@ impl NameMarks {
                 self.changelogs.mark(parent, refusal.witnesses, refusal.strayed, Slot::Entry, lower, xdata).await;
             // With a directory that they have seen removed everything goes that strays in it.
             if !recorded.is_recorded() {
+                self.doubt_names(plan);
                 return Err(Errno::EIO.into());
             }
         }

@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use mortar_types::fop::{Link, Rmdir, Unlink};
-use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Request, Value, keys};
+use mortar_types::fop::{Fsyncdir, Link, Rmdir, Unlink};
+use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Request, Value, keys};
 
 use super::stat_of;
 use crate::all_children::Replies;
@@ -61,7 +61,23 @@ impl Undo {
             }
             _ => Unlink { parent, name, flags: 0, xdata: None }.into(),
         };
-        self.children.broadcast(&Context::internal(ctx.pid), made, &undo).await;
+        self.take_back(ctx, parent, made, &undo).await;
+    }
+
+    /// Removes a name and syncs its directory. Without the sync, a power cut could keep the name and lose its removal, although the
+    /// caller was told that the name was never made.
+    async fn take_back(&self, ctx: &Context, parent: Gfid, made: ChildSet, removal: &Request) -> Replies {
+        let ctx = Context::internal(ctx.pid);
+        let mut replies = self.children.broadcast(&ctx, made, removal).await;
+        // Only Mortar's bricks sync a directory that is not open.
+        let removed = replies.select(|id, reply| matches!(reply, Some(Ok(_))) && self.children.get(id).compounds());
+        let sync = Fsyncdir { gfid: parent, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
+        for (id, reply) in self.children.broadcast(&ctx, removed, &sync.into()).await.iter() {
+            if let Some(Err(failure)) = reply {
+                replies[id] = Some(Err(failure.clone()));
+            }
+        }
+        replies
     }
 
     /// Removes a name that some copies have made for a file that others no longer have: another client has removed the name that was the
@@ -95,7 +111,7 @@ impl Undo {
         }
         tracing::info!(gfid = %link.gfid, "another client removed the file, so its new name is taken back");
         let unlink = Unlink { parent: link.new_parent, name: link.new_name.clone(), flags: 0, xdata: None };
-        let taken = self.children.broadcast(&Context::internal(ctx.pid), made, &unlink.into()).await;
+        let taken = self.take_back(ctx, link.new_parent, made, &unlink.into()).await;
         for (id, reply) in taken.iter() {
             match reply {
                 Some(Ok(_)) => replies[id] = Some(Err(Errno::ENOENT.into())),
