@@ -9,13 +9,15 @@ use mortar_rpc::server::{Listener, Server};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
-use crate::jobs;
-use crate::node::{Node, StartError};
+use crate::admin::{self, PeerListener};
+use crate::bricks::ages;
+use crate::clients::gluster_quorum::Unaware;
+use crate::clients::volfile_server::{self, Front, VolfileServer};
+use crate::members::node::{Node, StartError};
+use crate::members::{membership, peers};
 use crate::options::Options;
-use crate::service::{self, PeerListener, ages};
-use crate::unaware::Unaware;
-use crate::volfile_server::{self, Front, VolfileServer};
-use crate::{observe, peers, web};
+use crate::supervisor::rebalance_reports;
+use crate::{observe, web};
 
 /// Forming a pool of one takes a few writes to disk.
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,20 +52,20 @@ impl Daemon {
         let node = Node::start(options).await?;
         let socket = node.paths.api_socket();
         let (rpc, local_volfiles) = Listener::handed();
-        let local = service::serve_unix(&socket, service::local_router(Arc::clone(&node)), rpc)
+        let local = admin::serve_unix(&socket, admin::local_router(Arc::clone(&node)), rpc)
             .map_err(io(format!("the API socket {}", socket.display())))?;
 
         let mut tasks = JoinSet::new();
         tasks.spawn(local);
-        tasks.spawn(service::serve_peers(members, Arc::clone(&node), service::peer_router(Arc::clone(&node))));
+        tasks.spawn(admin::serve_peers(members, Arc::clone(&node), admin::peer_router(Arc::clone(&node))));
         let hears = Arc::clone(&node);
-        let on_standing = move |from: Uuid, answer| service::hear_standing(&hears, from, &answer);
+        let on_standing = move |from: Uuid, answer| membership::hear_standing(&hears, from, &answer);
         tasks.spawn(peers::maintain(Arc::clone(&node.peers), node.watch_view(), Arc::new(on_standing)));
-        tasks.spawn(service::keep_membership(Arc::clone(&node)));
+        tasks.spawn(membership::keep_membership(Arc::clone(&node)));
         node.supervisor.ask_before_bricks_start(Arc::new(ages::Gate(Arc::downgrade(&node))));
         tasks.spawn(Arc::clone(&node.supervisor).follow());
         tasks.spawn(ages::keep(Arc::clone(&node)));
-        tasks.spawn(jobs::follow(Arc::clone(&node)));
+        tasks.spawn(rebalance_reports::follow(Arc::clone(&node)));
         let unaware = Arc::new(Unaware::new(Arc::clone(&node)));
         tasks.spawn(Arc::clone(&unaware).keep());
         tasks.spawn(observe::follow(Arc::clone(&node)));

@@ -7,7 +7,7 @@ use mortar_logic::pool::Member;
 use tempfile::TempDir;
 use uuid::Uuid;
 
-use crate::node::Node;
+use crate::members::node::Node;
 use crate::options::Options;
 
 pub(crate) const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);

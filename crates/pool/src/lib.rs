@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   24008 (mTLS)   ─┐                      ┌─ raft ── redb: log, state
-//!   mortard.sock   ─┼─ service ── node ────┤
+//!   mortard.sock   ─┼─ admin ──── node ────┤
 //!                   │                      └─ view ─┬─ supervisor ── bricks, heald
 //!   24007 (RPC)    ─┴─ volfile_server ──────────────┘
 //! ```
@@ -11,43 +11,27 @@
 //! works right after a start and without a quorum; only changes go through the consensus.
 #![forbid(unsafe_code)]
 
-mod accuse;
+mod admin;
 mod bricks;
-mod crowd;
+mod clients;
+mod connection_limit;
 mod daemon;
 #[cfg(test)]
 mod fixture;
-mod getspec;
-mod heal_connections;
-mod heal_info;
-mod heal_words;
+mod heal;
 mod hooks;
-mod identity;
-mod jobs;
-mod node;
+mod members;
 mod observe;
-mod old_marks;
 mod options;
 mod paths;
-mod peers;
-mod portmap;
-mod raft;
-mod resolve;
-mod saved;
-mod service;
-mod socket_owner;
 mod supervisor;
-mod tls;
-mod unaware;
-mod volfile_server;
 pub mod volgen;
 mod web;
-mod witness;
 
 pub use daemon::{Daemon, run};
-pub use identity::IdentityError;
-pub use node::StartError;
+pub use members::backup::{RestoreError, Restored, restore};
+pub use members::identity::IdentityError;
+pub use members::node::StartError;
+pub use members::raft::DatabaseError;
+pub use members::tls::TlsError;
 pub use options::{Options, PEER_PORT, PORT, WEB_PORT, Web, everywhere};
-pub use raft::DatabaseError;
-pub use saved::{RestoreError, Restored, restore};
-pub use tls::TlsError;

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{LocalHistory, LocalReport, Remembered, history, now_ms};
-use crate::node::Node;
-use crate::peers::CallError;
+use crate::members::node::Node;
+use crate::members::peers::CallError;
 
 /// A member that takes longer is told of by what it said last.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);

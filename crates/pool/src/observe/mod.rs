@@ -2,10 +2,10 @@
 //! the console and Prometheus are answered at once and faults are known since when.
 
 mod disks;
+mod finding_ages;
 mod gather;
 mod history;
-mod known;
-mod page;
+mod metrics_page;
 mod process;
 mod sample;
 mod waiting;
@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::node::Node;
-use crate::service::internal_operation;
+use crate::admin::internal_operation;
+use crate::members::node::Node;
+use finding_ages::Known;
 use history::Rings;
-use known::Known;
 use sample::{Sample, Sampler};
 
 pub(crate) use gather::{gathered_history, look};
@@ -97,7 +97,11 @@ async fn follow_names(node: &Node) {
     loop {
         let mut public = Vec::new();
         for member in node.view().state.members.values() {
-            if crate::resolve::addresses(&member.hostname).await.into_iter().any(crate::resolve::is_public) {
+            if crate::members::resolve::addresses(&member.hostname)
+                .await
+                .into_iter()
+                .any(crate::members::resolve::is_public)
+            {
                 public.push(member.uuid);
             }
         }
@@ -129,7 +133,7 @@ impl Observer {
     /// Prometheus's page for this node.
     pub(crate) fn page(&self, node: &Node) -> String {
         let (sample, status) = (self.sample.read().clone(), self.status.read().clone());
-        page::of(node, &sample, &status).text()
+        metrics_page::of(node, &sample, &status).text()
     }
 }
 

@@ -12,7 +12,7 @@ use mortar_rpc::control::{Client, Error};
 
 use super::disks::Disks;
 use super::waiting::Waiting;
-use crate::node::Node;
+use crate::members::node::Node;
 use crate::supervisor::{Key, State, heals};
 
 /// The bricks of a volume that has just been started take a moment, and a daemon that has just started has to find those that outlived

@@ -3,10 +3,18 @@
 //!
 //! They outlive this daemon. At its start it finds them by their control sockets and takes them over; one that has died
 //! is started again, with a growing pause when it keeps dying.
+//!
+//! | module | job |
+//! |---|---|
+//! | `process` | one process: found or started, watched, started again, stopped |
+//! | `ports` | the ports of bricks |
+//! | `rebalance` | which rebalance processes are wanted, and their arguments |
+//! | `rebalance_reports` | the progress that these processes report, kept and told to the pool |
 
 mod ports;
 mod process;
 mod rebalance;
+pub(crate) mod rebalance_reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,12 +33,12 @@ pub(crate) use ports::Ports;
 pub(crate) use process::{Admission, Refused, Running, Spec};
 use process::{Brick, Report};
 
-use crate::getspec::shared_brick_count;
+use crate::clients::getspec::shared_brick_count;
+use crate::clients::portmap::Portmap;
 use crate::hooks;
+use crate::members::peers::Peers;
+use crate::members::raft::View;
 use crate::paths::{Paths, replace_file};
-use crate::peers::Peers;
-use crate::portmap::Portmap;
-use crate::raft::View;
 use crate::volgen::{self, Surroundings};
 
 /// After a configuration could not be written.

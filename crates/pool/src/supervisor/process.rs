@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::Ports;
+use crate::clients::portmap::{Portmap, Registration};
 use crate::paths::replace_file;
-use crate::portmap::{Portmap, Registration};
 
 /// How a process is started and where it is found.
 #[derive(Debug, Clone, PartialEq, Eq)]

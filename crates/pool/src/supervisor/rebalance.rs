@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mortar_logic::pool::{State, Task};
 
 use super::{Key, Spec, Supervisor};
-use crate::jobs::{api_mode, own_part};
+use crate::supervisor::rebalance_reports::{api_mode, own_part};
 
 impl Supervisor {
     /// One for each job that this node has something to do in.

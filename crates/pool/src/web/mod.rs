@@ -17,8 +17,8 @@ use hyper_util::service::TowerToHyperService;
 use mortar_observe::metrics::Page;
 use tokio::net::TcpListener;
 
-use crate::crowd::Crowd;
-use crate::node::Node;
+use crate::connection_limit::Crowd;
+use crate::members::node::Node;
 use crate::observe::{gathered_history, look};
 
 const HTML: &str = include_str!("console.html");

@@ -1,0 +1,123 @@
+//! What admins do to running bricks without changing the configuration: take locks from clients, begin new logs.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use axum::Router;
+use bytes::Bytes;
+use mortar_api::volume::{ClearLocks, RotateLogs};
+use mortar_api::{Error, ErrorKind};
+use mortar_client::{BrickClient, State};
+use mortar_logic::pool::{Volume, VolumeState};
+use mortar_types::fop::{Getxattr, Lookup};
+use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Pid};
+use mortar_volume::graph::{Graph, GraphOptions};
+use mortar_wire::volfile::Volfile;
+
+use super::brick_placement::as_listed;
+use super::internal::RotateLocalLogs;
+use super::route;
+use super::volume::{ask, owners};
+use crate::members::node::Node;
+use crate::volgen::{self, Trust};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const ROTATE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+    let router = route(router, |node, request: ClearLocks| async move { clear_locks(&node, &request).await });
+    route(router, |node, request: RotateLogs| async move { rotate_logs(&node, &request).await })
+}
+
+async fn clear_locks(node: &Node, request: &ClearLocks) -> Result<Vec<String>, Error> {
+    let view = node.view();
+    let volume = Node::find_volume(&view.state, &request.name)?;
+    if volume.state != VolumeState::Started {
+        return Err(Error::new(ErrorKind::Conflict, format!("Volume {} is not started", request.name)));
+    }
+    let graph = connect(node, volume)?;
+    let cleared = futures::future::join_all(graph.bricks().iter().map(|brick| clear_at(brick, request))).await;
+    let mut lines = Vec::new();
+    let mut failed = Errno::ENOTCONN;
+    for cleared in cleared {
+        match cleared {
+            Ok(line) => lines.push(line),
+            // Where other bricks have it, this one need not.
+            Err(failure) => failed = failure.errno,
+        }
+    }
+    if lines.is_empty() {
+        let message = format!("{}: {}", request.path, failed.text());
+        return Err(Error::new(ErrorKind::NotFound, message));
+    }
+    Ok(lines)
+}
+
+fn connect(node: &Node, volume: &Volume) -> Result<Graph, Error> {
+    let internal = |error: &dyn std::fmt::Display| Error::new(ErrorKind::Internal, error.to_string());
+    let text = volgen::client(volume, Trust::Trusted);
+    let volfile: Volfile = Volfile::parse(&text).map_err(|error| internal(&error))?;
+    let mut options = GraphOptions::new("mortard", volume.name.clone());
+    options.glusterd_port = Some(node.options.port);
+    Graph::build(&volfile, options).map_err(|error| internal(&error))
+}
+
+async fn clear_at(brick: &Arc<BrickClient>, request: &ClearLocks) -> Outcome<String> {
+    let mut state = brick.state();
+    let up = state.wait_for(|state| matches!(state, State::Up));
+    if !matches!(tokio::time::timeout(CONNECT_TIMEOUT, up).await, Ok(Ok(_))) {
+        return Err(Errno::ENOTCONN.into());
+    }
+    let (ctx, fops) = (Context::internal(Pid::SELF_HEAL_DAEMON), Arc::clone(brick) as Arc<dyn Fops>);
+    let mut gfid = Gfid::ROOT;
+    for name in request.path.split('/').filter(|name| !name.is_empty()) {
+        let name = Bytes::from(name.to_owned());
+        let lookup = Lookup { gfid: Gfid::NULL, parent: gfid, flags: 0, name, xdata: None };
+        gfid = fops.fop(&ctx, lookup).await?.stat.gfid;
+    }
+    let key = format!("glusterfs.clrlk.{}", request.what);
+    let name = Some(Bytes::from(key.clone()));
+    let reply = fops.fop(&ctx, Getxattr { gfid, name, xdata: None }).await?;
+    let line = reply.dict.as_ref().and_then(|dict| dict.get_str(&key));
+    line.map(str::to_owned).ok_or_else(|| Errno::EPROTO.into())
+}
+
+async fn rotate_logs(node: &Node, request: &RotateLogs) -> Result<(), Error> {
+    let view = node.view();
+    let volume = Node::find_volume(&view.state, &request.name)?;
+    let only = match &request.brick {
+        Some(brick) => Some(as_listed(node, &view.state, volume, brick).await),
+        None => None,
+    };
+    let is_meant = |host: &str, path: &str| only.as_ref().is_none_or(|brick| brick.host == host && brick.path == path);
+    if let Some(brick) = &only
+        && !volume.bricks.iter().any(|known| is_meant(&known.host, &known.path))
+    {
+        return Err(Error::new(ErrorKind::NotFound, format!("No brick {brick} in volume {}", request.name)));
+    }
+    for owner in owners(volume) {
+        let bricks = volume.bricks.iter().filter(|brick| brick.node == owner && is_meant(&brick.host, &brick.path));
+        let paths: Vec<String> = bricks.map(|brick| brick.path.clone()).collect();
+        if !paths.is_empty() {
+            ask(node, owner, &RotateLocalLogs { paths }, ROTATE_TIMEOUT).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Processes begin a new log by themselves when theirs has another name.
+pub(super) fn rotate_local_logs(node: &Node, request: &RotateLocalLogs) -> Result<(), Error> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    for path in &request.paths {
+        let log = node.paths.brick_log(path);
+        let mut old = log.clone().into_os_string();
+        old.push(format!(".{now}"));
+        match std::fs::rename(&log, old) {
+            Ok(()) => {}
+            // To the journal, or nothing was logged yet.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(Error::new(ErrorKind::Internal, format!("{}: {error}", log.display()))),
+        }
+    }
+    Ok(())
+}

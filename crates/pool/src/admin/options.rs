@@ -1,0 +1,201 @@
+//! Options of volumes and of the pool: set, shown, returned to their defaults.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::Router;
+use mortar_api::volume as api;
+use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::{Command, State, Volume, apply, check};
+use mortar_logic::pool::{fence, groups, options, served};
+
+use super::volume::changed;
+use super::{hooks, route};
+use crate::hooks::Operation;
+use crate::members::node::{Node, refusal_error};
+use crate::volgen;
+
+/// A file of options has some dozen lines.
+const GROUP_BYTES_MAX: u64 = 64 << 10;
+
+pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+    let router = route(router, |node, request: api::Set| async move { set(&node, request).await });
+    let router = route(router, |node, request: api::Reset| async move { reset(&node, request).await });
+    let router = route(router, |node, request: api::Get| async move { get(&node, &request) });
+    route(router, |_, _: api::OptionHelp| async move { Ok(option_help()) })
+}
+
+async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
+    let view = node.view();
+    let volume = request.name;
+    let (wanted, group) = match group_of(&request.options) {
+        Some(name) => (options_of_group(node, name)?, Some(name.to_owned())),
+        None => (request.options, None),
+    };
+    let wanted: Vec<_> = wanted.iter().map(|(key, value)| options::spelled(key, value)).collect();
+    let command =
+        |options: &[(String, String)]| Command::SetOptions { volume: volume.clone(), options: options.to_vec() };
+    // First what is no option or no value at all, in GlusterFS's words.
+    check(&view.state, &command(&wanted)).map_err(|refusal| refusal_error(&refusal))?;
+    let mut judged = served::judge(&wanted);
+    if let Some(volume) = view.state.volumes.get(&volume).filter(|_| group.is_some()) {
+        judged.refused.extend(groups::spare_quorum(volume, &mut judged.taken));
+        judged.notes.extend(groups::note_on_local_reads(volume, &judged.taken));
+    }
+    if judged.taken.is_empty() || (group.is_none() && !judged.refused.is_empty()) {
+        return Err(Error::new(ErrorKind::Invalid, judged.refused.join("\n")));
+    }
+    let command = command(&judged.taken);
+    fits_our_processes(&view.state, &command, &volume)?;
+    let setting = node.write(command);
+    let mut answer = changed(hooks::around(node, Operation::Set, &volume, &judged.taken, setting).await?);
+    if let Some(group) = group {
+        answer.warnings.extend(judged.refused.iter().map(|why| format!("Left out of group {group}: {why}")));
+    }
+    answer.warnings.extend(judged.notes);
+    Ok(answer)
+}
+
+/// `group NAME` stands for the options of that set.
+fn group_of(options: &[(String, String)]) -> Option<&str> {
+    match options {
+        [(key, name)] if key == "group" => Some(name),
+        _ => None,
+    }
+}
+
+/// The admin's own set in `groups/` of the data directory or of GlusterFS's, or one that comes with the program.
+fn options_of_group(node: &Node, name: &str) -> Result<Vec<(String, String)>, Error> {
+    let is_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
+    let invalid =
+        |file: &Path, why: &dyn std::fmt::Display| Error::new(ErrorKind::Invalid, format!("{}: {why}", file.display()));
+    for file in node.paths.admins_dirs().filter(|_| is_name).map(|dir| dir.join("groups").join(name)) {
+        match read_bounded(&file) {
+            Ok(bytes) => return groups::read(&bytes).map_err(|bad| invalid(&file, &bad)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(invalid(&file, &error)),
+        }
+    }
+    let file = node.paths.data.join("groups").join(name);
+    let text = groups::built_in(name).ok_or_else(|| {
+        let known: Vec<&str> = groups::names().collect();
+        Error::new(ErrorKind::NotFound, format!("Unable to open file '{}'.", file.display()))
+            .with_hint(format!("Groups that are there: {}", known.join(", ")))
+    })?;
+    groups::parse(text).map_err(|bad| invalid(&file, &bad))
+}
+
+fn read_bounded(file: &Path) -> std::io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let mut bytes = Vec::new();
+    std::fs::File::open(file)?.take(GROUP_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > GROUP_BYTES_MAX {
+        return Err(std::io::Error::other(format!("the file is larger than {GROUP_BYTES_MAX} bytes")));
+    }
+    Ok(bytes)
+}
+
+/// Refuses what GlusterFS's rules allow and our own bricks or mounts could not read: the volume would serve until the next
+/// start of a process, and then no more.
+fn fits_our_processes(state: &State, command: &Command, name: &str) -> Result<(), Error> {
+    let Some(before) = state.volumes.get(name) else { return Ok(()) };
+    let mut state = state.clone();
+    apply(&mut state, command.clone()).map_err(|refusal| refusal_error(&refusal))?;
+    match (state.volumes.get(name).map(volgen::runs_here), volgen::runs_here(before)) {
+        (Some(Err(why)), Ok(())) => Err(Error::new(ErrorKind::Invalid, why)),
+        // What was wrong already must not keep the admin from mending it step by step.
+        _ => Ok(()),
+    }
+}
+
+async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> {
+    let api::Reset { name, key, force } = request;
+    let command = Command::ResetOptions { volume: name.clone(), key, force };
+    check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
+    let has_witness = || node.view().state.volumes.get(&name).is_some_and(fence::is_used);
+    let had_witness = has_witness();
+    let mut answer = changed(hooks::around(node, Operation::Reset, &name, &[], node.write(command)).await?);
+    if had_witness && !has_witness() {
+        let again = format!("volume set {name} {} {}", fence::OPTION, fence::WITNESS);
+        answer.warnings.push(format!(
+            "The two replicas have no witness now and may end in split-brain. To have one again: {again}"
+        ));
+    }
+    Ok(answer)
+}
+
+fn get(node: &Node, request: &api::Get) -> Result<Vec<api::OptionValue>, Error> {
+    let view = node.view();
+    if request.name == "all" {
+        return get_pool_option(&view.state, &request.key);
+    }
+    let volume = Node::find_volume(&view.state, &request.name)?;
+    if request.key == "all" {
+        // Keys of two translators are listed twice, as there.
+        return Ok(options::all().iter().filter_map(|known| value_of(volume, known)).collect());
+    }
+    if request.key.starts_with("user.") {
+        let value = volume.option(&request.key).map(|value| (value.to_owned(), false));
+        let (value, default) = value.unwrap_or_else(|| ("(null)".to_owned(), true));
+        return Ok(vec![api::OptionValue { key: request.key.clone(), value, default }]);
+    }
+    let known = options::complete(&request.key).ok_or_else(|| no_such_option(&request.key))?;
+    Ok(value_of(volume, known).into_iter().collect())
+}
+
+fn value_of(volume: &Volume, known: &options::Known) -> Option<api::OptionValue> {
+    let key = known.key.to_owned();
+    if let Some(value) = volume.option(known.key) {
+        return Some(api::OptionValue { key, value: value.to_owned(), default: false });
+    }
+    // On replicated volumes only, where it was set at creation.
+    let (value, default) = match (known.key, volume.is_replicate()) {
+        ("performance.client-io-threads", false) => ("on", false),
+        _ => known.shown()?,
+    };
+    Some(api::OptionValue { key, value: value.to_owned(), default })
+}
+
+fn no_such_option(key: &str) -> Error {
+    let hint = mortar_logic::pool::hint::did_you_mean(key);
+    let hint = hint.map_or_else(String::new, |hint| format!("\nDid you mean {hint}?"));
+    Error::new(ErrorKind::NotFound, format!("Option {key} does not exist{hint}"))
+}
+
+/// Values of pool-wide options that nothing has set (`glusterd-op-sm.c: valid_all_vol_opts`).
+const POOL_DEFAULTS: &[(&str, &str)] = &[
+    ("cluster.server-quorum-ratio", "51"),
+    ("cluster.enable-shared-storage", "disable"),
+    ("cluster.op-version", "100000"),
+    ("cluster.max-op-version", "100000"),
+    ("cluster.brick-multiplex", "disable"),
+    ("cluster.max-bricks-per-process", "250"),
+    ("glusterd.vol_count_per_thread", "100"),
+    ("cluster.localtime-logging", "disable"),
+    ("cluster.daemon-log-level", "INFO"),
+];
+
+fn get_pool_option(state: &State, key: &str) -> Result<Vec<api::OptionValue>, Error> {
+    let value = |(key, default): &(&str, &str)| {
+        let set = state.global_options.iter().find(|(known, _)| known == key).map(|(_, value)| value.clone());
+        api::OptionValue {
+            key: (*key).to_owned(),
+            default: set.is_none(),
+            value: set.unwrap_or_else(|| (*default).to_owned()),
+        }
+    };
+    if key == "all" {
+        return Ok(POOL_DEFAULTS.iter().map(value).collect());
+    }
+    let known = options::complete(key).ok_or_else(|| no_such_option(key))?;
+    match POOL_DEFAULTS.iter().find(|(name, _)| *name == known.key) {
+        Some(entry) => Ok(vec![value(entry)]),
+        None => Err(Error::new(ErrorKind::Invalid, "Not a valid option for all volumes")),
+    }
+}
+
+fn option_help() -> BTreeMap<String, String> {
+    let documented = options::all().iter().filter(|known| known.documented);
+    documented.filter_map(|known| known.shown().map(|(value, _)| (known.key.to_owned(), value.to_owned()))).collect()
+}

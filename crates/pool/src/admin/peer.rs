@@ -1,0 +1,321 @@
+//! Membership: probe, detach, list, recover.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use mortar_api::peer::{Detach, List, Members, Peer, PeerState, Probe, Probed, Recover};
+use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::{Command, Member, Refusal, check};
+use uuid::Uuid;
+
+use super::internal::{ForgetVoter, Released};
+use super::join::{Claim, Hello, HelloAnswer};
+use super::route;
+use crate::members::node::{Node, refusal_error};
+use crate::members::peers::{CallError, claim_call};
+use crate::members::resolve::{self, host_port};
+
+/// How long a probe waits until the new member takes part.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+    let router = route(router, |node, request: Probe| async move { probe(&node, &request.host).await });
+    let router = route(router, |node, request: Detach| async move { detach(&node, &request).await });
+    let router = route(router, |node, _: List| async move { Ok(list(&node)) });
+    route(router, |node, request: Recover| async move { recover(&node, &request).await })
+}
+
+fn list(node: &Node) -> Members {
+    let view = node.view();
+    let voters = node.voters();
+    let others = view.state.members.values().filter(|member| member.uuid != node.uuid());
+    let peers = others
+        .map(|member| Peer {
+            uuid: member.uuid,
+            hostname: member.hostname.clone(),
+            other_names: member.other_names.clone(),
+            connected: node.peers.is_connected(member.uuid),
+            state: PeerState::InCluster,
+            voter: voters.contains(&member.uuid),
+        })
+        .collect();
+    let own = node.out_of_log().map(|reason| node.without_log(&reason));
+    let is_out = |member: &&Member| node.peers.is_connected(member.uuid) && !node.peers.takes_part(member.uuid);
+    let others = view.state.members.values().filter(|member| member.uuid != node.uuid()).filter(is_out).map(|member| {
+        let name = &member.hostname;
+        format!("{name} cannot write the pool's log and has no vote until it can: make room in its data directory, see its log.")
+    });
+    Members { local: node.uuid(), peers, freshness: node.freshness(), notes: own.into_iter().chain(others).collect() }
+}
+
+fn not_connected() -> Error {
+    Error::new(ErrorKind::Unreachable, "Probe returned with Transport endpoint is not connected")
+}
+
+async fn probe(node: &Arc<Node>, host: &str) -> Result<Probed, Error> {
+    let Ok(_permit) = node.membership.try_acquire() else {
+        return Err(Error::new(ErrorKind::Conflict, "Another member is being taken in or out just now. Try again."));
+    };
+    let host = resolve::plain_host(host);
+    let view = node.view();
+    let known = match resolve::member(&view.state, node.uuid(), node.options.listen, host).await {
+        Some(uuid) if uuid == node.uuid() => return Ok(Probed::Localhost),
+        Some(uuid) if node.peers.is_connected(uuid) => return known_already(node, uuid, host).await,
+        Some(uuid) => view.state.members.get(&uuid),
+        None => None,
+    };
+    let hello = match (greet(node, host).await, known) {
+        (Ok(hello), _) => hello,
+        // It is away, and a member all the same.
+        (Err(_), Some(member)) => return known_already(node, member.uuid, host).await,
+        (Err(error), None) => return Err(error),
+    };
+    let found = hello.member.uuid;
+    if let Some(member) = known.filter(|member| member.uuid != found) {
+        return bring_back(node, member.clone(), hello).await;
+    }
+    take_fresh(node, host, hello).await
+}
+
+/// Takes a fresh node into the pool although a member may have its name.
+pub(super) async fn take_in(node: &Arc<Node>, host: &str) -> Result<Probed, Error> {
+    let Ok(_permit) = node.membership.try_acquire() else {
+        return Err(Error::new(ErrorKind::Conflict, "Another member is being taken in or out just now. Try again."));
+    };
+    let host = resolve::plain_host(host);
+    let hello = greet(node, host).await?;
+    take_fresh(node, host, hello).await
+}
+
+async fn take_fresh(node: &Arc<Node>, host: &str, hello: HelloAnswer) -> Result<Probed, Error> {
+    let view = node.view();
+    let found = hello.member.uuid;
+    if found == node.uuid() && hello.instance == node.instance {
+        return Ok(Probed::Localhost);
+    }
+    let is_copy = found == node.uuid() || is_elsewhere(node, found, &hello).await;
+    if view.state.members.contains_key(&found) && !is_copy {
+        return known_already(node, found, host).await;
+    }
+    if !hello.fresh {
+        return Err(if is_copy { copied(host, found) } else { not_free(host, hello.you.as_deref()) });
+    }
+    knows_enough(node, host, &hello)?;
+    // A copy's own id is made now; a version that does not tell its process could not take one.
+    let uuid = is_copy.then(Uuid::new_v4);
+    if is_copy && hello.instance.is_nil() {
+        return Err(copied(host, found));
+    }
+    let claimed = claim(node, host, uuid).await?;
+    let member = Member { hostname: host.to_owned(), other_names: Vec::new(), ..claimed };
+    admit(node, member, hello.you).await
+}
+
+/// A member must understand what the pool has agreed on.
+fn knows_enough(node: &Node, host: &str, hello: &HelloAnswer) -> Result<(), Error> {
+    let version = node.view().state.version();
+    if hello.knows >= version {
+        return Ok(());
+    }
+    let refusal = format!("{host} runs an older Mortar, which does not know pool version {version}. Upgrade it first.");
+    Err(Error::new(ErrorKind::Conflict, refusal))
+}
+
+/// Asks a host who it is.
+async fn greet(node: &Node, host: &str) -> Result<HelloAnswer, Error> {
+    let address = host_port(host, node.options.peer_port);
+    let stranger = Arc::clone(&node.tls.current().stranger);
+    match claim_call(&address, stranger, "claim/hello", &Hello {}).await {
+        Ok(hello) => Ok(hello),
+        Err(CallError::Refused(error)) => Err(error),
+        Err(error) => {
+            tracing::info!(host, %error, "probe failed");
+            let addresses = resolve::addresses(host).await;
+            let hint = if addresses.is_empty() {
+                format!("The name {host} is not known here: see /etc/hosts and the name server.")
+            } else {
+                let port = node.options.peer_port;
+                format!("Does mortard run on {host}, and does its firewall let this host to port {port}?")
+            };
+            Err(not_connected().with_hint(hint))
+        }
+    }
+}
+
+/// Whether a member of that id runs beside the node that was asked: one is a copy of the other's disk.
+async fn is_elsewhere(node: &Node, uuid: Uuid, asked: &HelloAnswer) -> bool {
+    let view = node.view();
+    let Some(member) = view.state.members.get(&uuid).filter(|_| node.peers.is_connected(uuid)) else { return false };
+    greet(node, &member.hostname).await.is_ok_and(|known| known.instance != asked.instance)
+}
+
+fn copied(host: &str, uuid: Uuid) -> Error {
+    Error::new(
+        ErrorKind::Conflict,
+        format!(
+            "{host} has the id of a node of this pool ({uuid}): its disk was copied from that one. Give it an id of its own: on \
+             {host} stop the daemon, remove node.json and pool.redb from /var/lib/mortar, start it, and probe it again. It \
+             forgets the volumes it copied."
+        ),
+    )
+}
+
+fn not_free(host: &str, own_name: Option<&str>) -> Error {
+    let error = Error::new(
+        ErrorKind::Conflict,
+        format!("{host} is either already part of another cluster or having volumes configured"),
+    );
+    match own_name {
+        Some(name) => {
+            error.with_hint(format!("To take this host into the pool of {host}, run there: mortar peer probe {name}"))
+        }
+        None => error,
+    }
+}
+
+/// Has a free node join this pool, as the member that is named.
+async fn claim(node: &Node, host: &str, uuid: Option<Uuid>) -> Result<Member, Error> {
+    let identity = node.identity();
+    let claim = Claim { pool_id: identity.pool_id, authority: identity.authority, uuid };
+    let address = host_port(host, node.options.peer_port);
+    let stranger = Arc::clone(&node.tls.current().stranger);
+    let claiming = claim_call::<_, Member>(&address, stranger, "claim/claim", &claim);
+    tokio::time::timeout(CLAIM_TIMEOUT, claiming).await.map_err(|_| not_connected())?.map_err(Error::from)
+}
+
+/// A member's host was installed anew: the node that answers there becomes that member, with its bricks and its place in the
+/// volumes. What it knew of the pool's log is lost, so that it has no vote until it has all of it again.
+async fn bring_back(node: &Arc<Node>, lost: Member, hello: HelloAnswer) -> Result<Probed, Error> {
+    if !hello.fresh || hello.instance.is_nil() {
+        return Err(not_free(&lost.hostname, hello.you.as_deref()));
+    }
+    knows_enough(node, &lost.hostname, &hello)?;
+    tracing::warn!(host = lost.hostname, uuid = %lost.uuid, "the member's host was installed anew; it is taken in again");
+    if node.freshness().quorum {
+        forget_voter(node, lost.uuid).await?;
+    } else if node.voters().iter().all(|voter| *voter == node.uuid() || *voter == lost.uuid) {
+        // Of two, this one is all that is left, and knows everything that was agreed on.
+        node.recover().await?;
+    } else {
+        return Err(node.no_quorum());
+    }
+    let claimed = claim(node, &lost.hostname, Some(lost.uuid)).await?;
+    let member = Member { port: claimed.port, peer_port: claimed.peer_port, ..lost };
+    admit(node, member, None).await
+}
+
+async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
+    match node.metrics().current_leader {
+        Some(leader) if leader == node.uuid() => crate::members::membership::forget_voter(node, uuid).await,
+        Some(leader) => Ok(node.channel(leader).call(&ForgetVoter { uuid }).await?),
+        None => Err(node.no_quorum()),
+    }
+}
+
+/// The claimed node becomes a member, or goes back to what it was.
+async fn admit(node: &Arc<Node>, member: Member, own_name: Option<String>) -> Result<Probed, Error> {
+    let uuid = member.uuid;
+    node.peers.set_address(uuid, host_port(&member.hostname, member.peer_port));
+    if let Err(error) = node.write(Command::AddMember { member }).await {
+        if let Err(failed) = node.channel(uuid).call(&Released {}).await {
+            tracing::warn!(%uuid, error = %failed, "the claimed node could not be released");
+        }
+        return Err(error);
+    }
+    if let Some(name) = own_name.filter(|name| !is_loopback(name)) {
+        // Only a nicety for `peer status` on the others.
+        let _ = node.write(Command::NameMember { uuid: node.uuid(), name }).await;
+    }
+    let mut changes = node.peers.changes();
+    let joined = async {
+        while !(node.peers.is_connected(uuid) && node.voters().contains(&uuid) && node.peers.applied_by(uuid) > 0) {
+            if node.voters().len() >= 5 && node.peers.is_connected(uuid) {
+                break;
+            }
+            let _ = tokio::time::timeout(Duration::from_millis(100), changes.changed()).await;
+        }
+    };
+    if tokio::time::timeout(JOIN_TIMEOUT, joined).await.is_err() {
+        tracing::warn!(%uuid, "the new member does not take part yet; it will when it answers");
+    }
+    Ok(Probed::Added)
+}
+
+/// Of two nodes on one machine the one sees the other under a name that means itself.
+fn is_loopback(name: &str) -> bool {
+    name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
+}
+
+async fn known_already(node: &Node, uuid: Uuid, host: &str) -> Result<Probed, Error> {
+    let named = node.view().state.members.get(&uuid).is_some_and(|member| member.is_named(host));
+    if !named && let Err(error) = node.write(Command::NameMember { uuid, name: host.to_owned() }).await {
+        tracing::info!(%error, host, "the member's further name is not recorded");
+    }
+    Ok(Probed::AlreadyMember)
+}
+
+async fn detach(node: &Arc<Node>, request: &Detach) -> Result<(), Error> {
+    let host = &request.host;
+    let Ok(_permit) = node.membership.try_acquire() else {
+        return Err(Error::new(ErrorKind::Conflict, "Another member is being taken in or out just now. Try again."));
+    };
+    let view = node.view();
+    let uuid = match resolve::member(&view.state, node.uuid(), node.options.listen, host).await {
+        Some(uuid) if uuid == node.uuid() => {
+            return Err(Error::new(ErrorKind::Invalid, format!("{host} is localhost")));
+        }
+        Some(uuid) => uuid,
+        None => return Err(refusal_error(&Refusal::NotAMember(host.clone()))),
+    };
+    let command = Command::RemoveMember { uuid };
+    check(&view.state, &command).map_err(|refusal| match refusal {
+        // By the name that was typed.
+        Refusal::PeerHasBricks(_) => refusal_error(&Refusal::PeerHasBricks(host.clone())),
+        other => refusal_error(&other),
+    })?;
+    let connected = node.peers.is_connected(uuid);
+    if !connected && !request.force {
+        return Err(Error::new(ErrorKind::Unreachable, "One of the peers is probably down. Check with 'peer status'"));
+    }
+    let channel = node.channel(uuid);
+    node.write(command).await?;
+    if connected {
+        leave_consensus(node, uuid).await;
+        // Over a connection that is checked before the removal counts; otherwise a heartbeat tells it.
+        if let Err(error) = channel.call(&Released {}).await {
+            tracing::info!(%uuid, %error, "the detached node will learn of it by its heartbeat");
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the detached node has no vote, so that it cannot be missed.
+async fn leave_consensus(node: &Node, uuid: Uuid) {
+    let left = async {
+        while node.voters().contains(&uuid) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    if tokio::time::timeout(JOIN_TIMEOUT, left).await.is_err() {
+        tracing::warn!(%uuid, "the detached node still has a vote");
+    }
+}
+
+async fn recover(node: &Arc<Node>, request: &Recover) -> Result<(), Error> {
+    if !request.confirmed {
+        return Err(Error::new(
+            ErrorKind::Invalid,
+            "Recovering makes this node the whole pool. It must be confirmed that the other members will not come back \
+             as they are.",
+        ));
+    }
+    let Ok(_permit) = node.membership.try_acquire() else {
+        return Err(Error::new(ErrorKind::Conflict, "Another member is being taken in or out just now. Try again."));
+    };
+    if node.freshness().quorum {
+        return Err(Error::new(ErrorKind::Conflict, "The pool has a quorum; there is nothing to recover."));
+    }
+    node.recover().await
+}

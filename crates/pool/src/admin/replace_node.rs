@@ -1,0 +1,90 @@
+//! A new machine in the place of a member that is lost for good.
+//!
+//! It is a member of its own. The lost one's bricks are made on it one by one and filled by the other replicas; then the lost
+//! one leaves the pool. Interrupted, the command is simply given again.
+
+use std::sync::Arc;
+
+use axum::Router;
+use mortar_api::pool::{ReplaceNode, ReplacedNode};
+use mortar_api::volume::BrickRef;
+use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::{Command, NewBrick, State, Volume, VolumeState};
+use uuid::Uuid;
+
+use super::{bricks, peer, route};
+use crate::members::node::Node;
+
+pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+    route(router, |node, request: ReplaceNode| async move { replace(&node, &request).await })
+}
+
+async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode, Error> {
+    let view = node.view();
+    let lost = lost(node, &view.state, &request.host)?;
+    let host = request.with.as_ref().unwrap_or(&request.host);
+    // One that was taken in by an interrupted attempt is there already.
+    let new = match named(&view.state, host).find(|uuid| *uuid != lost) {
+        Some(new) => new,
+        None => {
+            all_have_copies(&view.state, lost)?;
+            peer::take_in(node, host).await?;
+            let view = node.view();
+            named(&view.state, host).find(|uuid| *uuid != lost).ok_or_else(|| {
+                Error::new(ErrorKind::Internal, format!("{host} was taken into the pool and is not in its list"))
+            })?
+        }
+    };
+    let mut answer = ReplacedNode { bricks: Vec::new(), warnings: Vec::new() };
+    let places: Vec<(String, String)> =
+        of_node(&view.state, lost).map(|(volume, path)| (volume.name.clone(), path)).collect();
+    for (volume, path) in places {
+        let from = NewBrick { host: request.host.clone(), node: Some(lost), path: path.clone() };
+        let to = NewBrick { host: host.clone(), node: Some(new), path: path.clone() };
+        let changed = bricks::exchange_for(node, &volume, from, to, request.force).await?;
+        answer.warnings.extend(changed.warnings);
+        answer.bricks.push(BrickRef { host: host.clone(), path });
+    }
+    node.write(Command::RemoveMember { uuid: lost }).await?;
+    Ok(answer)
+}
+
+fn named<'a>(state: &'a State, host: &'a str) -> impl Iterator<Item = Uuid> + 'a {
+    state.members.values().filter(move |member| member.is_named(host)).map(|member| member.uuid)
+}
+
+/// The member of that name that does not answer.
+fn lost(node: &Node, state: &State, host: &str) -> Result<Uuid, Error> {
+    let mut members = named(state, host).peekable();
+    if members.peek().is_none() {
+        return Err(Error::new(ErrorKind::NotFound, format!("{host} is not part of cluster")));
+    }
+    if !node.freshness().quorum {
+        return Err(node.no_quorum());
+    }
+    members.find(|uuid| !node.peers.is_connected(*uuid)).ok_or_else(|| {
+        let advice = format!("{host} answers. Only a member that is lost can be replaced; move the bricks of others by 'volume replace-brick'.");
+        Error::new(ErrorKind::Conflict, advice)
+    })
+}
+
+fn of_node(state: &State, node: Uuid) -> impl Iterator<Item = (&Volume, String)> {
+    let bricks = state.volumes.values().flat_map(|volume| volume.bricks.iter().map(move |brick| (volume, brick)));
+    bricks.filter(move |(_, brick)| brick.node == node).map(|(volume, brick)| (volume, brick.path.clone()))
+}
+
+/// Whether what the lost node had can be filled from other bricks; asked before anything is changed.
+fn all_have_copies(state: &State, lost: Uuid) -> Result<(), Error> {
+    for (volume, path) in of_node(state, lost) {
+        let name = &volume.name;
+        let why = match (volume.is_replicate(), volume.state) {
+            (true, VolumeState::Started) => continue,
+            (true, _) => format!("Volume {name} is not started. Start it first, so that its bricks can be filled."),
+            (false, _) => format!(
+                "Volume {name} has no second copy of the files on {path}. Take the brick out of it first ('volume remove-brick … force'), or restore the volume from a backup."
+            ),
+        };
+        return Err(Error::new(ErrorKind::Conflict, why));
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! A volume that is created over bricks of an earlier one: what those accuse each other of is kept
+//! ([`mortar_logic::pool::old_marks`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::Router;
+use mortar_api::{Error, ErrorKind, Operation};
+use mortar_logic::pool::{Layout, NewVolume, old_marks};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::brick_placement::PREPARE_TIMEOUT;
+use super::route;
+use super::volume::ask;
+use crate::bricks::old_marks::{Half, accused, rename};
+use crate::members::node::Node;
+
+/// Whom do the marks on a brick of the asked node accuse? With `rename`, they are given other names.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct OldMarks {
+    path: String,
+    rename: Option<(Half, BTreeMap<String, Vec<String>>)>,
+}
+
+impl Operation for OldMarks {
+    const PATH: &'static str = "internal/old-marks";
+    type Answer = BTreeSet<String>;
+}
+
+pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+    route(router, |_, request: OldMarks| async move {
+        let internal = |text: String| Error::new(ErrorKind::Internal, text);
+        let named = request.path.clone();
+        let done = tokio::task::spawn_blocking(move || {
+            let brick = Path::new(&request.path);
+            match &request.rename {
+                Some((half, renamed)) => rename(brick, renamed, *half).map(|()| BTreeSet::new()),
+                None => accused(brick),
+            }
+        });
+        let done = done.await.map_err(|error| internal(error.to_string()))?;
+        done.map_err(|error| internal(format!("The changelogs on brick {named} cannot be read or written: {error}")))
+    })
+}
+
+/// Marks that have to be renamed for a volume to be.
+pub(super) struct Takeover(Vec<(Uuid, String, BTreeMap<String, Vec<String>>)>);
+
+impl Takeover {
+    /// # Errors
+    /// When a brick cannot be read: old contents could pass for good ones.
+    pub(super) async fn find(node: &Node, new: &NewVolume) -> Result<Self, Error> {
+        let mut renames = Vec::new();
+        if !matches!(new.layout, Layout::Replicate { .. }) {
+            return Ok(Self(renames));
+        }
+        for (set, bricks) in new.bricks.chunks(new.layout.group().max(1) as usize).enumerate() {
+            let ids: Vec<String> =
+                (0..bricks.len()).map(|at| format!("{}-client-{}", new.name, set * bricks.len() + at)).collect();
+            let mut accused = Vec::new();
+            for brick in bricks {
+                let request = OldMarks { path: brick.path.clone(), rename: None };
+                let owner = brick.node.unwrap_or_else(|| node.uuid());
+                accused.push(ask(node, owner, &request, PREPARE_TIMEOUT).await?);
+            }
+            for (brick, renamed) in bricks.iter().zip(old_marks::rename(&accused, &ids)) {
+                if !renamed.is_empty() {
+                    let owner = brick.node.unwrap_or_else(|| node.uuid());
+                    renames.push((owner, brick.path.clone(), renamed));
+                }
+            }
+        }
+        Ok(Self(renames))
+    }
+
+    /// # Errors
+    /// When a brick cannot be written.
+    pub(super) async fn rename(&self, node: &Node, half: Half) -> Result<(), Error> {
+        for (owner, path, renamed) in &self.0 {
+            let request = OldMarks { path: path.clone(), rename: Some((half, renamed.clone())) };
+            ask(node, *owner, &request, PREPARE_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+}

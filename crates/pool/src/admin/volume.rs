@@ -1,0 +1,330 @@
+//! Volumes: life cycle, description, options.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use axum::Router;
+use mortar_api::volume as api;
+use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::{Applied, Command, Layout, NewVolume, Volume, VolumeState, check, fence, served};
+use uuid::Uuid;
+
+use super::brick_placement::{self, Failed, PREPARE_TIMEOUT, Work};
+use super::internal::{Settle, StartCheck};
+use super::takeover::Takeover;
+use super::{hooks, route};
+use crate::bricks::old_marks::Half;
+use crate::clients::getspec;
+use crate::hooks::Operation;
+use crate::members::node::{Node, refusal_error};
+use crate::members::resolve;
+use crate::supervisor::Missing;
+use crate::volgen::Trust;
+
+/// How long a start waits for members to bring their bricks up.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+    let router = route(router, |node, request: api::Create| async move { create(&node, request).await });
+    let router = route(router, |node, request: api::Start| async move { start(&node, &request).await });
+    let router = route(router, |node, request: api::Stop| async move { stop(&node, &request).await });
+    let router = route(router, |node, request: api::Delete| async move { delete(&node, request).await });
+    let router = route(router, |node, request: api::Info| async move { info(&node, &request) });
+    let router = route(router, |node, _: api::Names| async move { Ok(names(&node)) });
+    route(router, |node, request: api::GetSpec| async move { get_spec(&node, &request) })
+}
+
+pub(super) fn changed(applied: Applied) -> api::Changed {
+    let (name, id) = applied.volume.unwrap_or_else(|| ("all".to_owned(), Uuid::nil()));
+    api::Changed { name, id, warnings: applied.warnings }
+}
+
+const fn layout_of(layout: api::Layout) -> Layout {
+    match layout {
+        api::Layout::Distribute => Layout::Distribute,
+        api::Layout::Replicate { replica, arbiter } => Layout::Replicate { replica, arbiter },
+        api::Layout::Disperse { data, redundancy } => Layout::Disperse { data, redundancy },
+    }
+}
+
+const fn api_layout(layout: Layout) -> api::Layout {
+    match layout {
+        Layout::Distribute => api::Layout::Distribute,
+        Layout::Replicate { replica, arbiter } => api::Layout::Replicate { replica, arbiter },
+        Layout::Disperse { data, redundancy } => api::Layout::Disperse { data, redundancy },
+    }
+}
+
+async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error> {
+    if matches!(request.layout, api::Layout::Disperse { .. }) {
+        let message = "Mortar has no erasure coding: it could neither mount nor heal a dispersed volume. Use 'replica 3', or \
+                       'replica 3 arbiter 1', whose third bricks hold names only.";
+        return Err(Error::new(ErrorKind::Invalid, message));
+    }
+    let view = node.view();
+    let bricks = brick_placement::named(node, &view.state, &request.name, &request.bricks).await?;
+    let created = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let new = NewVolume {
+        name: request.name,
+        id: Uuid::new_v4(),
+        layout: layout_of(request.layout),
+        bricks,
+        force: request.force,
+        username: Uuid::new_v4(),
+        password: Uuid::new_v4(),
+        created_ms: u64::try_from(created.as_millis()).unwrap_or(u64::MAX),
+    };
+    let command = Command::CreateVolume(new.clone());
+    check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
+    let work = Work::of(&view.state, new.id, new.force, &new.bricks);
+    let made = work.make(node, &view.state).await?;
+    let written = async {
+        let takeover = Takeover::find(node, &new).await?;
+        takeover.rename(node, Half::AddNew).await?;
+        Ok::<_, Error>((node.write(command).await?, takeover))
+    };
+    match hooks::around(node, Operation::Create, &new.name, &[], written).await {
+        Ok((applied, takeover)) => {
+            if let Err(error) = takeover.rename(node, Half::DropOld).await {
+                // They only cost a heal when GlusterFS serves the bricks again.
+                tracing::warn!(%error, "marks of an earlier volume stay on a brick");
+            }
+            let mut created = changed(applied);
+            created.warnings.extend(never_to_split(node, &new).await);
+            created.warnings.extend(speak_ipv6(node, &new).await);
+            Ok(created)
+        }
+        Err(error) => {
+            work.undo(node, made).await;
+            Err(error)
+        }
+    }
+}
+
+/// Two replicas have the pool decide which of them may be worked without, where it can; what the admin should know of that.
+async fn never_to_split(node: &Node, new: &NewVolume) -> Option<String> {
+    if new.layout != (Layout::Replicate { replica: 2, arbiter: 0 }) {
+        return None;
+    }
+    if node.view().state.members.len() < fence::MEMBERS_MIN {
+        let advice = "With two members nobody can tell which of two replicas is right when they lose each other, and each may be \
+                      written to: a split-brain. A third member decides, and needs no brick; the host that mounts the volume can be \
+                      it: 'mortar peer probe HOST', then 'mortar volume set VOLUME cluster.quorum-type witness'.";
+        return Some(advice.replace("VOLUME", &new.name));
+    }
+    let options = vec![(fence::OPTION.to_owned(), fence::WITNESS.to_owned())];
+    match node.write(Command::SetOptions { volume: new.name.clone(), options }).await {
+        Ok(_) => Some(
+            "The pool is the volume's witness (cluster.quorum-type witness): one replica at a time may be worked without, so they \
+             never split."
+                .to_owned(),
+        ),
+        Err(error) => Some(format!("The volume has no quorum: {error}")),
+    }
+}
+
+/// GlusterFS's clients look for addresses of the one family that the volume names, which is IPv4 at first.
+async fn speak_ipv6(node: &Node, new: &NewVolume) -> Option<String> {
+    let mut has_ipv6_only = false;
+    for brick in &new.bricks {
+        let addresses = resolve::addresses(&brick.host).await;
+        has_ipv6_only |= !addresses.is_empty() && addresses.iter().all(IpAddr::is_ipv6);
+    }
+    if !has_ipv6_only {
+        return None;
+    }
+    let options = vec![("transport.address-family".to_owned(), "inet6".to_owned())];
+    let set = node.write(Command::SetOptions { volume: new.name.clone(), options }).await;
+    set.err().map(|error| format!("GlusterFS's clients will not find the bricks' IPv6 addresses: {error}"))
+}
+
+/// Asks a member, or this node itself over its own pool port.
+pub(crate) async fn ask<O: mortar_api::Operation>(
+    node: &Node,
+    owner: Uuid,
+    request: &O,
+    limit: Duration,
+) -> Result<O::Answer, Error> {
+    if owner == node.uuid() {
+        node.peers.set_address(owner, own_address(node));
+    }
+    match tokio::time::timeout(limit, node.channel(owner).call(request)).await {
+        Ok(answer) => Ok(answer?),
+        Err(_) => Err(Error::new(ErrorKind::Unreachable, "the member does not answer in time")),
+    }
+}
+
+fn own_address(node: &Node) -> String {
+    let listen = node.options.listen;
+    let address = if listen.is_unspecified() { std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST) } else { listen };
+    std::net::SocketAddr::new(address, node.options.peer_port).to_string()
+}
+
+/// Members that own bricks of the volume.
+pub(super) fn owners(volume: &Volume) -> Vec<Uuid> {
+    let mut owners: Vec<Uuid> = volume.bricks.iter().map(|brick| brick.node).collect();
+    owners.sort_unstable();
+    owners.dedup();
+    owners
+}
+
+async fn start(node: &Node, request: &api::Start) -> Result<api::Changed, Error> {
+    let view = node.view();
+    let command = Command::StartVolume { name: request.name.clone(), force: request.force };
+    check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
+    let volume = Node::find_volume(&view.state, &request.name)?;
+    let check = StartCheck { volume: request.name.clone(), force: request.force };
+    for owner in owners(volume) {
+        let checked = ask(node, owner, &check, PREPARE_TIMEOUT).await;
+        match checked {
+            Ok(()) => {}
+            // A member that is away starts its bricks when it is back.
+            Err(error) if error.kind == ErrorKind::Unreachable => {
+                tracing::info!(%owner, %error, "a member's bricks are not checked before the start");
+            }
+            // A missing brick must not keep the others down when the admin insists.
+            Err(error) if request.force => tracing::warn!(%owner, %error, "starting the volume anyway"),
+            Err(error) => {
+                let host = volume.bricks.iter().find(|brick| brick.node == owner).map(|brick| brick.host.clone());
+                let failed = Failed { owner, host: host.unwrap_or_default(), error };
+                return Err(failed.named(node, &view.state, "Pre Validation"));
+            }
+        }
+    }
+    let starting = started(node, request, volume, command);
+    hooks::around(node, Operation::Start, &request.name, &[], starting).await
+}
+
+/// Has the volume started, and waits for its bricks.
+async fn started(node: &Node, request: &api::Start, volume: &Volume, command: Command) -> Result<api::Changed, Error> {
+    let mut answer = changed(node.write(command).await?);
+    let settled = settle_with(node, volume, request.force).await;
+    if let Some((owner, failed)) = settled.failed
+        && !request.force
+    {
+        // A volume that is said to be started while a brick cannot start would be tried again for ever.
+        node.write(Command::StopVolume { name: request.name.clone(), force: true }).await?;
+        let host = volume.bricks.iter().find(|brick| brick.node == owner).map(|brick| brick.host.clone());
+        let host = if owner == node.uuid() { "localhost".to_owned() } else { host.unwrap_or_default() };
+        let message = format!("Commit failed on {host}. Please check log file for details. {failed}");
+        tracing::error!(volume = %request.name, %owner, reason = failed, "not started");
+        let hint = format!("Mend it, or start the other bricks with: mortar volume start {} force", request.name);
+        return Err(Error::new(ErrorKind::Conflict, message).with_hint(hint));
+    }
+    answer.warnings.extend(settled.warnings);
+    answer.warnings.extend(served::unserved(volume));
+    Ok(answer)
+}
+
+/// What became of the processes after a change.
+#[derive(Default)]
+pub(super) struct Settled {
+    pub(super) warnings: Vec<String>,
+    /// The first brick that ended at its start, with its owner.
+    failed: Option<(Uuid, String)>,
+}
+
+/// Waits until the members' processes have followed a change.
+pub(super) async fn settle(node: &Node, volume: &Volume) -> Settled {
+    settle_with(node, volume, false).await
+}
+
+/// `revive`: bricks that were ended on purpose are to run again.
+async fn settle_with(node: &Node, volume: &Volume, revive: bool) -> Settled {
+    let index = node.view().applied_index;
+    let asked = owners(volume).into_iter().filter(|owner| node.peers.is_connected(*owner)).map(|owner| async move {
+        let request = Settle { index, volume: volume.name.clone(), revive };
+        (owner, ask(node, owner, &request, SETTLE_TIMEOUT).await)
+    });
+    let mut settled = Settled::default();
+    for (owner, answered) in futures::future::join_all(asked).await {
+        let missing = match answered {
+            Ok(missing) => missing,
+            Err(error) => {
+                settled.warnings.push(error.message);
+                continue;
+            }
+        };
+        for Missing { name, why } in missing {
+            let text = why.as_ref().map_or_else(
+                || format!("{name} is not running yet; see its log"),
+                |why| format!("{name} did not start: {why}"),
+            );
+            if why.is_some() && settled.failed.is_none() {
+                settled.failed = Some((owner, text.clone()));
+            }
+            settled.warnings.push(text);
+        }
+    }
+    settled
+}
+
+async fn stop(node: &Node, request: &api::Stop) -> Result<api::Changed, Error> {
+    let view = node.view();
+    let command = Command::StopVolume { name: request.name.clone(), force: request.force };
+    check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
+    let stopping = async {
+        let mut answer = changed(node.write(command).await?);
+        if let Some(volume) = view.state.volumes.get(&request.name) {
+            answer.warnings.extend(settle(node, volume).await.warnings);
+        }
+        Ok(answer)
+    };
+    hooks::around(node, Operation::Stop, &request.name, &[], stopping).await
+}
+
+async fn delete(node: &Node, request: api::Delete) -> Result<api::Changed, Error> {
+    let name = request.name;
+    let command = Command::DeleteVolume { name: name.clone() };
+    check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
+    hooks::around(node, Operation::Delete, &name, &[], node.write(command)).await.map(changed)
+}
+
+fn info(node: &Node, request: &api::Info) -> Result<api::Volumes, Error> {
+    let view = node.view();
+    let volumes = match &request.name {
+        Some(name) => vec![described(Node::find_volume(&view.state, name)?)],
+        None => view.state.volumes.values().map(described).collect(),
+    };
+    Ok(api::Volumes { volumes, freshness: node.freshness() })
+}
+
+fn described(volume: &Volume) -> api::Volume {
+    api::Volume {
+        name: volume.name.clone(),
+        id: volume.id,
+        state: match volume.state {
+            VolumeState::Created => api::State::Created,
+            VolumeState::Started => api::State::Started,
+            VolumeState::Stopped => api::State::Stopped,
+        },
+        layout: api_layout(volume.layout),
+        bricks: volume
+            .bricks
+            .iter()
+            .map(|brick| api::Brick {
+                at: api::BrickRef { host: brick.host.clone(), path: brick.path.clone() },
+                host_uuid: brick.node,
+                arbiter: brick.arbiter,
+                brick_id: brick.brick_id.clone(),
+                decommissioned: brick.decommissioned,
+                reset: brick.reset,
+            })
+            .collect(),
+        options: volume.options.iter().rev().cloned().collect(),
+        snapshot_count: 0,
+        unserved: served::unserved(volume),
+    }
+}
+
+fn names(node: &Node) -> Vec<String> {
+    node.view().state.volumes.keys().cloned().collect()
+}
+
+fn get_spec(node: &Node, request: &api::GetSpec) -> Result<String, Error> {
+    let view = node.view();
+    getspec::volfile(&view.state, &request.volfile_id, Trust::Trusted, &node.paths.data).map_err(|errno| {
+        Error::new(ErrorKind::NotFound, format!("Failed to get volfile for {}: {}", request.volfile_id, errno.text()))
+    })
+}

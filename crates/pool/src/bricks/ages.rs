@@ -1,0 +1,437 @@
+//! Keeps bricks from serving contents that are older than what they have acknowledged ([`mortar_logic::pool::age`]).
+//!
+//! Before a brick's process starts, its node compares the brick's age with what the bricks of the same replica set remember,
+//! raises it and tells the others. While the brick runs this is repeated, every minute and whenever a member is back.
+//!
+//! ```text
+//!  older than the others remember:   mortar-joins is left on the brick        (on disk; what follows is repeated after a crash)
+//!                                    the roots of the good bricks accuse it   (on disk)
+//!                                    the age is raised, the process starts and sets the old contents aside
+//! ```
+//! A brick that the admin adds to a set comes with `mortar-joins` and takes the same way.
+//!
+//! When both hosts of a pair have lost their power, the one that lived longer may have changes that the other one lacks. Where no witness
+//! decides, a brick whose host was down therefore waits for the other one before it serves
+//! ([`mortar_logic::replicate::outage`] is the same for clients that were there).
+
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Router;
+use futures::future::join_all;
+use mortar_api::Operation;
+use mortar_logic::pool::age::{FORMAT, Other, Record, Verdict, catch_up, good_ones, judge};
+use mortar_logic::pool::{Command, Volume, VolumeState, fence};
+use mortar_logic::replicate::outage::ABSENT_MAX;
+use mortar_sys::brick_state::{self, Joining};
+use mortar_sys::disk_session;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::admin::route;
+use crate::admin::volume::ask;
+use crate::bricks::mark_empty_bricks::{Witness, accuse};
+use crate::bricks::volume_id_of;
+use crate::members::node::Node;
+use crate::paths::replace_file;
+use crate::supervisor::{Admission, Key, Refused};
+
+/// Between two raises while a brick runs: a snapshot that is put back within this time of being taken may pass for current.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// How soon a member that is back is asked.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long a brick's first start waits for members that may be starting too.
+const MEMBERS_GRACE: Duration = Duration::from_secs(3);
+const MEMBERS_POLL: Duration = Duration::from_millis(50);
+/// Clients wait longer for the second brick than this.
+const BRICKS_POLL: Duration = Duration::from_millis(250);
+/// For a small file on a disk that works.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A brick tells its age to the bricks of its set that the asked node has.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Meet {
+    volume: String,
+    /// `VOL-client-K`
+    brick: String,
+    age: u64,
+}
+
+impl Operation for Meet {
+    const PATH: &'static str = "internal/ages";
+    type Answer = Vec<Other>;
+}
+
+pub(crate) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+    route(router, |node, request: Meet| async move { Ok(meet(&node, &request).await) })
+}
+
+/// What a node knows of the ages of its bricks beside their records.
+#[derive(Debug, Default)]
+pub(crate) struct Ages {
+    /// One at a time changes a brick's record.
+    records: Mutex<HashMap<PathBuf, Arc<Mutex<()>>>>,
+    /// Bricks that were set back or may lack changes, and wait for a good one.
+    waiting: Mutex<HashSet<PathBuf>>,
+    /// Those of them that the admin has started as they are. Until this daemon ends.
+    forced: Mutex<HashSet<PathBuf>>,
+}
+
+impl Ages {
+    fn lock_of(&self, brick: &Path) -> Arc<Mutex<()>> {
+        Arc::clone(self.records.lock().entry(brick.to_owned()).or_default())
+    }
+
+    /// Which of these bricks wait for a good one are to be served as they are, however old.
+    pub(crate) fn force<'a>(&self, bricks: impl Iterator<Item = &'a str>) {
+        let waiting = self.waiting.lock();
+        self.forced.lock().extend(bricks.map(PathBuf::from).filter(|brick| waiting.contains(brick)));
+    }
+}
+
+/// A brick of this node, as its volume knows it.
+#[derive(Clone)]
+struct Own {
+    volume: Volume,
+    index: usize,
+    path: PathBuf,
+}
+
+/// Why a brick's record says nothing of the brick.
+enum Unfit {
+    /// The contents are another brick's.
+    OfBrick(String),
+    /// It was written by a newer release, or cannot be read or written now.
+    Unusable(String),
+}
+
+impl Own {
+    fn find(node: &Node, volume_id: Uuid, path: &str) -> Option<Self> {
+        let view = node.view();
+        let volume = view.state.volumes.values().find(|volume| volume.id == volume_id)?;
+        let index = volume.bricks.iter().position(|brick| brick.node == node.uuid() && brick.path == path)?;
+        Some(Self { volume: volume.clone(), index, path: path.into() })
+    }
+
+    fn id(&self) -> &str {
+        &self.volume.bricks[self.index].brick_id
+    }
+
+    /// The places of the other bricks of its replica set.
+    fn others(&self) -> impl Iterator<Item = usize> + use<> {
+        let group = if self.volume.is_replicate() { self.volume.layout.group().max(1) as usize } else { 1 };
+        let (first, index) = (self.index - self.index % group, self.index);
+        (first..first + group).filter(move |other| *other != index)
+    }
+
+    /// Changes the record, and writes it if `change` says so. For a thread that may block.
+    fn record(&self, ages: &Ages, change: impl FnOnce(&mut Record) -> bool) -> Result<Record, Unfit> {
+        let lock = ages.lock_of(&self.path);
+        let _one_at_a_time = lock.lock();
+        let file = brick_state::age_file(&self.path);
+        let unusable = |error: &dyn std::fmt::Display| Unfit::Unusable(format!("{}: {error}", file.display()));
+        let found = match std::fs::read(&file) {
+            Ok(text) => parse(&text).map_err(|error| unusable(&error))?,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) => return Err(unusable(&error)),
+        };
+        // What another volume left says nothing.
+        let mut record = match found.filter(|found| found.volume == self.volume.id) {
+            Some(found) if found.brick != self.id() => return Err(Unfit::OfBrick(found.brick)),
+            Some(found) => found,
+            None => Record::new(self.volume.id, self.id()),
+        };
+        if change(&mut record) {
+            let text = serde_json::to_vec(&record).map_err(|error| unusable(&error))?;
+            replace_file(&file, &text).map_err(|error| unusable(&error))?;
+        }
+        Ok(record)
+    }
+
+    /// The same without blocking this thread.
+    async fn change(
+        &self,
+        node: &Arc<Node>,
+        change: impl FnOnce(&mut Record) -> bool + Send + 'static,
+    ) -> Result<Record, Unfit> {
+        let (own, node) = (self.clone(), Arc::clone(node));
+        let changing = tokio::task::spawn_blocking(move || own.record(&node.ages, change));
+        match tokio::time::timeout(ANSWER_TIMEOUT, changing).await {
+            Ok(Ok(changed)) => changed,
+            Ok(Err(error)) => Err(Unfit::Unusable(error.to_string())),
+            Err(_) => Err(Unfit::Unusable(format!("{} does not answer", self.path.display()))),
+        }
+    }
+}
+
+/// `None`: damaged, which is as good as missing.
+fn parse(text: &[u8]) -> Result<Option<Record>, String> {
+    #[derive(Deserialize)]
+    struct Format {
+        format: u32,
+    }
+    let Ok(Format { format }) = serde_json::from_slice(text) else { return Ok(None) };
+    if format > FORMAT {
+        return Err(format!("has format {format}, which a newer release has written"));
+    }
+    Ok(serde_json::from_slice(text).ok())
+}
+
+/// This node's bricks of the set hear of a brick's age.
+async fn meet(node: &Arc<Node>, request: &Meet) -> Vec<Other> {
+    let view = node.view();
+    let Some(volume) = view.state.volumes.get(&request.volume) else { return Vec::new() };
+    let Some(index) = volume.bricks.iter().position(|brick| brick.brick_id == request.brick) else { return Vec::new() };
+    let asker = Own { volume: volume.clone(), index, path: PathBuf::new() };
+    let own = asker.others().filter(|other| volume.bricks[*other].node == node.uuid() && !volume.bricks[*other].reset);
+    let heard = own.map(|index| async move {
+        let own = Own { index, path: volume.bricks[index].path.clone().into(), volume: volume.clone() };
+        if volume_id_of(&own.path) != Some(volume.id) {
+            return None;
+        }
+        let (brick, age) = (request.brick.clone(), request.age);
+        let record = own.change(node, move |record| record.hear(&brick, age)).await.ok()?;
+        Some(Other { record, is_whole: brick_state::is_whole(&own.path) })
+    });
+    join_all(heard).await.into_iter().flatten().collect()
+}
+
+/// Tells a brick's age to the others of its set; what those say that can be asked.
+async fn tell(node: &Arc<Node>, own: &Own, age: u64) -> Vec<Other> {
+    let mut owners: Vec<Uuid> = own.others().map(|other| own.volume.bricks[other].node).collect();
+    owners.sort_unstable();
+    owners.dedup();
+    let request = Meet { volume: own.volume.name.clone(), brick: own.id().to_owned(), age };
+    let asked = owners.into_iter().filter(|owner| node.peers.is_connected(*owner)).map(|owner| {
+        let request = &request;
+        async move {
+            if owner == node.uuid() {
+                return meet(node, request).await;
+            }
+            // An older release does not know the question.
+            ask(node, owner, request, ANSWER_TIMEOUT).await.unwrap_or_default()
+        }
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Raises the age on the brick, and then tells it: nobody may remember more than the brick has reached.
+async fn raise(node: &Arc<Node>, own: &Own, others: &[Other]) {
+    if others.is_empty() {
+        return;
+    }
+    let known = others.to_vec();
+    let raised = own.change(node, move |record| {
+        catch_up(record, &known);
+        record.age += 1;
+        record.is_alone = false;
+        true
+    });
+    match raised.await {
+        Ok(record) => drop(tell(node, own, record.age).await),
+        Err(unfit) => tracing::warn!(brick = own.id(), reason = unfit.text(), "the brick's age cannot be raised"),
+    }
+}
+
+impl Unfit {
+    fn text(&self) -> &str {
+        match self {
+            Self::OfBrick(text) | Self::Unusable(text) => text,
+        }
+    }
+}
+
+/// The good bricks accuse this one of having nothing.
+async fn accuse_from(node: &Arc<Node>, own: &Own, good: &[String]) -> Result<(), String> {
+    let empty = vec![own.id().to_owned()];
+    let witnesses: Vec<Witness> = own
+        .others()
+        .filter(|other| good.contains(&own.volume.bricks[*other].brick_id))
+        .map(|brick| Witness { brick, empty: empty.clone() })
+        .collect();
+    if witnesses.is_empty() {
+        return Err("no other brick of its replica set that has everything can be asked".to_owned());
+    }
+    accuse(node, &own.volume, &witnesses, false).await.map_err(|error| error.message)?;
+    if own.volume.option(fence::OPTION) == Some(fence::WITNESS) {
+        // Nobody may work with this brick alone. Refused when the other one is fenced, and then that keeps clients away.
+        let command = Command::Fence { volume: own.volume.name.clone(), brick: own.id().to_owned() };
+        if let Err(error) = node.write(command).await {
+            tracing::info!(brick = own.id(), %error, "the brick is not fenced");
+        }
+    }
+    Ok(())
+}
+
+/// Waits until members that have bricks of the same set answer, for as long as they may still be starting.
+async fn wait_for_members(node: &Node, own: &Own) {
+    let is_there = || own.others().all(|other| node.peers.is_connected(own.volume.bricks[other].node));
+    while !is_there() && node.started.elapsed() < MEMBERS_GRACE {
+        tokio::time::sleep(MEMBERS_POLL).await;
+    }
+}
+
+/// Waits until the disks of the other bricks are there, too, because one of them may have later changes. The admin can end that.
+async fn wait_for_bricks(node: &Arc<Node>, own: &Own, record: &Record) {
+    let count = own.others().filter(|other| !own.volume.bricks[*other].reset).count();
+    node.ages.waiting.lock().insert(own.path.clone());
+    let (begun, mut is_told) = (Instant::now(), false);
+    while tell(node, own, record.age).await.len() < count
+        && begun.elapsed() < ABSENT_MAX
+        && !node.ages.forced.lock().contains(&own.path)
+    {
+        if !is_told {
+            is_told = true;
+            let seconds = ABSENT_MAX.as_secs();
+            tracing::warn!(brick = own.id(), seconds, "waits for the other brick, which may have later changes");
+        }
+        tokio::time::sleep(BRICKS_POLL).await;
+    }
+    node.ages.waiting.lock().remove(&own.path);
+}
+
+/// Asked before a brick's process is started.
+pub(crate) struct Gate(pub(crate) Weak<Node>);
+
+#[async_trait]
+impl Admission for Gate {
+    async fn admit(&self, volume: Uuid, path: &str) -> Result<(), Refused> {
+        let Some(node) = self.0.upgrade() else { return Ok(()) };
+        let Some(own) = Own::find(&node, volume, path) else { return Ok(()) };
+        if volume_id_of(&own.path) != Some(volume) {
+            // The process says what is wrong.
+            return Ok(());
+        }
+        admit(&node, &own).await
+    }
+}
+
+async fn admit(node: &Arc<Node>, own: &Own) -> Result<(), Refused> {
+    let joining = brick_state::joining(&own.path);
+    let record = match own.change(node, |record| record.age == 0).await {
+        Ok(record) => record,
+        Err(Unfit::OfBrick(other)) => return Err(Refused::Never(strange_contents(own, &other))),
+        Err(Unfit::Unusable(reason)) => {
+            tracing::warn!(brick = own.id(), reason, "the brick's age is not known; it starts anyway");
+            return Ok(());
+        }
+    };
+    if own.others().next().is_none() {
+        return Ok(());
+    }
+    let session = disk_session::of(&own.path);
+    wait_for_members(node, own).await;
+    if fence::may_split(&own.volume) && record.may_lack_changes(session.as_deref()) {
+        wait_for_bricks(node, own, &record).await;
+    }
+    // If this cannot be written, the next start does not wait.
+    let _written =
+        own.change(node, move |record| std::mem::replace(&mut record.session, session.clone()) != session).await;
+    let others = tell(node, own, record.age).await;
+    let good = match judge(&record, &others) {
+        _ if joining.is_some() => good_ones(&record, &others),
+        Verdict::Current => {
+            raise(node, own, &others).await;
+            return Ok(());
+        }
+        Verdict::NoneIsBetter => {
+            tracing::warn!(
+                brick = own.id(),
+                "its contents are older than what it has acknowledged, as are those of every other brick of its set that answers"
+            );
+            raise(node, own, &others).await;
+            return Ok(());
+        }
+        Verdict::SetBack { good } => good,
+    };
+    if joining != Some(Joining::Added) && node.ages.forced.lock().contains(&own.path) {
+        tracing::warn!(
+            brick = own.id(),
+            "its contents are older than what it has acknowledged; it starts because the admin forces it"
+        );
+        return brick_state::unmark_joining(&own.path).map_err(|errno| Refused::Now(errno.to_string()));
+    }
+    if joining.is_none() {
+        tracing::warn!(brick = own.id(), "its disk has been set back to an older state; it is healed as a whole");
+        brick_state::mark_joining(&own.path, Joining::SetBack).map_err(|errno| Refused::Now(errno.to_string()))?;
+    }
+    node.ages.waiting.lock().insert(own.path.clone());
+    accuse_from(node, own, &good).await.map_err(|reason| {
+        let advice = "Its contents are older than what it has acknowledged. It starts when a good brick of its replica set is \
+                      up, or as it is by 'volume start VOLUME force'.";
+        Refused::Now(format!("{} ({reason})", advice.replace("VOLUME", &own.volume.name)))
+    })?;
+    node.ages.waiting.lock().remove(&own.path);
+    raise(node, own, &others).await;
+    Ok(())
+}
+
+fn strange_contents(own: &Own, of: &str) -> String {
+    let place = |brick: &mortar_logic::pool::Brick| format!("{}:{}", brick.host, brick.path);
+    let here = place(&own.volume.bricks[own.index]);
+    let other = own.volume.bricks.iter().find(|brick| brick.brick_id == of).map_or_else(|| of.to_owned(), place);
+    format!(
+        "{here} holds the contents of brick {other}. Mount the right disk there; or have it filled anew: 'volume reset-brick {0} \
+         {here} start', then 'volume reset-brick {0} {here} {here} commit force'.",
+        own.volume.name
+    )
+}
+
+/// Compares and raises the ages of the bricks that run, until dropped.
+pub(crate) async fn keep(node: Arc<Node>) {
+    let mut last = Instant::now();
+    let mut connected: HashSet<Uuid> = HashSet::new();
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let members = node.view().state.members.keys().copied().collect::<Vec<_>>();
+        let now: HashSet<Uuid> = members.into_iter().filter(|member| node.peers.is_connected(*member)).collect();
+        let is_back = now.difference(&connected).next().is_some();
+        connected = now;
+        if !is_back && last.elapsed() < INTERVAL {
+            continue;
+        }
+        last = Instant::now();
+        let view = node.view();
+        for volume in view.state.volumes.values().filter(|volume| volume.state == VolumeState::Started) {
+            let own = volume.bricks.iter().enumerate().filter(|(_, brick)| brick.node == node.uuid() && !brick.reset);
+            for (index, brick) in own {
+                let key = Key::Brick { volume: volume.name.clone(), path: brick.path.clone() };
+                if volume.is_replicate() && node.supervisor.running(&key).is_some() {
+                    look_after(&node, &Own { volume: volume.clone(), index, path: brick.path.clone().into() }, &key)
+                        .await;
+                }
+            }
+        }
+    }
+}
+
+/// A brick that runs: its host may have been set back with everything in memory, or it began when nobody could be asked.
+async fn look_after(node: &Arc<Node>, own: &Own, key: &Key) {
+    let Ok(record) = own.change(node, |_| false).await else { return };
+    let others = tell(node, own, record.age).await;
+    if others.is_empty() && !record.is_alone {
+        let _written = own.change(node, |record| !std::mem::replace(&mut record.is_alone, true)).await;
+    }
+    let Verdict::SetBack { good } = judge(&record, &others) else { return raise(node, own, &others).await };
+    // While no good brick is up, an old one is better than none.
+    if let Err(reason) = accuse_from(node, own, &good).await {
+        tracing::warn!(brick = own.id(), reason, "serves contents that are older than what it has acknowledged");
+        return;
+    }
+    match brick_state::mark_joining(&own.path, Joining::SetBack) {
+        Ok(()) => {
+            tracing::warn!(
+                brick = own.id(),
+                "its disk has been set back to an older state; it starts again, to be healed"
+            );
+            node.ages.forced.lock().remove(&own.path);
+            node.supervisor.restart(key);
+        }
+        Err(errno) => tracing::error!(brick = own.id(), %errno, "cannot stop the brick from serving old contents"),
+    }
+}

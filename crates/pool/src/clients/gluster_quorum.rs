@@ -1,0 +1,275 @@
+//! GlusterFS's clients on volumes of two replicas whose witness is the pool.
+//!
+//! They cannot ask before they work without a brick, so the pool decides for them beforehand: while they are connected, this
+//! daemon watches the bricks and has one fenced that is away. What their volfile then says of the quorum lets them go on with
+//! the other brick only; until then, and again when the fence is lifted, they need both.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use mortar_client::State as Reached;
+use mortar_logic::pool::{Command, State, Volume, VolumeState, fence};
+use mortar_rpc::server::Connection;
+use mortar_volume::graph::{Graph, GraphOptions};
+use mortar_wire::volfile::Volfile;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use crate::clients::volfile_server::FETCHSPEC;
+use crate::members::node::Node;
+use crate::volgen;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// A brick that is started anew is back by then.
+const AWAY_FOR: Duration = Duration::from_millis(500);
+/// How long fences are believed that this node cannot ask the pool about. Lifting one takes longer.
+const BELIEVED_FOR: Duration = Duration::from_secs(2);
+/// How long a mount waits for the first look at the bricks. Without it a mount would fail while one of them is away.
+const FIRST_LOOK: Duration = Duration::from_secs(3);
+
+/// Of one pair, as AFR's options say it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Quorum {
+    Both,
+    /// Half of the bricks, when the first one is among them.
+    First,
+    /// AFR has no word for the second one. It is only said while the second one is there.
+    Any,
+}
+
+impl Quorum {
+    const fn options(self) -> &'static str {
+        match self {
+            Self::Both => "option quorum-type fixed\n    option quorum-count 2",
+            Self::First => "option quorum-type auto",
+            Self::Any => "option quorum-type fixed\n    option quorum-count 1",
+        }
+    }
+}
+
+struct Mounted {
+    volume: String,
+    client: Weak<Connection>,
+    /// `None`: it waits for its first volfile.
+    told: Option<Vec<Quorum>>,
+}
+
+impl Mounted {
+    fn is(&self, volume: &str, client: &Weak<Connection>) -> bool {
+        self.volume == volume && self.client.ptr_eq(client)
+    }
+}
+
+/// The clients of this daemon that do not know the witness.
+pub(crate) struct Unaware {
+    node: Arc<Node>,
+    mounted: Mutex<Vec<Mounted>>,
+    /// The bricks that are there, of each volume that is watched.
+    there: watch::Sender<BTreeMap<String, BTreeSet<String>>>,
+    /// When this node had the pool last.
+    agreed: Mutex<Option<Instant>>,
+    came: Notify,
+}
+
+impl std::fmt::Debug for Unaware {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Unaware").field("mounted", &self.mounted.lock().len()).finish_non_exhaustive()
+    }
+}
+
+impl Unaware {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
+        Self {
+            node,
+            mounted: Mutex::default(),
+            there: watch::Sender::default(),
+            agreed: Mutex::default(),
+            came: Notify::new(),
+        }
+    }
+
+    /// The volfile `spec` of a volume that the client mounts, with a quorum that it understands.
+    pub(crate) async fn volfile(&self, spec: &str, volume: &Volume, client: &Weak<Connection>) -> String {
+        let name = &volume.name;
+        if !self.mounted.lock().iter().any(|known| known.is(name, client)) {
+            self.remember(Mounted { volume: name.clone(), client: Weak::clone(client), told: None });
+            self.came.notify_one();
+        }
+        let mut there = self.there.subscribe();
+        if volume.state == VolumeState::Started {
+            // Late: the client is told as soon as more is known.
+            let _ = tokio::time::timeout(FIRST_LOOK, there.wait_for(|there| there.contains_key(name))).await;
+        }
+        let quorums = self.quorums(&self.node.view().state, name);
+        self.remember(Mounted { volume: name.clone(), client: Weak::clone(client), told: Some(quorums.clone()) });
+        with_quorums(spec, name, &quorums)
+    }
+
+    fn remember(&self, new: Mounted) {
+        let mut mounted = self.mounted.lock();
+        mounted.retain(|known| !known.is(&new.volume, &new.client));
+        mounted.push(new);
+    }
+
+    fn quorums(&self, state: &State, name: &str) -> Vec<Quorum> {
+        let Some(volume) = state.volumes.get(name) else { return Vec::new() };
+        let there = self.there.borrow();
+        let is_there = |brick: usize| {
+            let id = volume.bricks.get(brick).map(|brick| &brick.brick_id);
+            id.zip(there.get(name)).is_some_and(|(id, there)| there.contains(id))
+        };
+        // What a node without the pool knows of fences may be old.
+        let may_be_old = self.agreed.lock().is_none_or(|agreed| agreed.elapsed() > BELIEVED_FOR);
+        let quorum = |(pair, needed)| match needed {
+            fence::Needed::First if !may_be_old => Quorum::First,
+            fence::Needed::Second if !may_be_old && is_there(pair * 2 + 1) => Quorum::Any,
+            _ => Quorum::Both,
+        };
+        fence::needed(state, volume).into_iter().enumerate().map(quorum).collect()
+    }
+
+    /// Watches the bricks of what is mounted, until dropped.
+    pub(crate) async fn keep(self: Arc<Self>) {
+        let mut view = self.node.watch_view();
+        let mut watched = BTreeMap::new();
+        loop {
+            tokio::select! {
+                changed = view.changed() => if changed.is_err() { return },
+                () = self.came.notified() => {}
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+            }
+            if self.node.freshness().quorum {
+                *self.agreed.lock() = Some(Instant::now());
+            }
+            let seen = Arc::clone(&view.borrow_and_update());
+            let volumes = self.volumes(&seen.state);
+            watched.retain(|name, _| volumes.iter().any(|volume| volume.name == *name));
+            self.there.send_if_modified(|there| {
+                let before = there.len();
+                there.retain(|name, _| watched.contains_key(name));
+                there.len() != before
+            });
+            for volume in volumes {
+                self.look(volume, &mut watched).await;
+            }
+            self.tell();
+        }
+    }
+
+    /// The volumes that are mounted by clients which cannot ask.
+    fn volumes<'a>(&self, state: &'a State) -> Vec<&'a Volume> {
+        let mut mounted = self.mounted.lock();
+        mounted.retain(|mounted| mounted.client.strong_count() > 0);
+        let is_mounted = |volume: &&Volume| mounted.iter().any(|mounted| mounted.volume == volume.name);
+        let needs_care = |volume: &&Volume| volume.state == VolumeState::Started && fence::is_used(volume);
+        state.volumes.values().filter(needs_care).filter(is_mounted).collect()
+    }
+
+    async fn look(&self, volume: &Volume, watched: &mut BTreeMap<String, Watched>) {
+        let Some(text) = volgen::self_heal_daemon(volume) else { return };
+        if watched.get(&volume.name).is_none_or(|known| known.volfile != text) {
+            match Watched::new(&self.node, &volume.name, text) {
+                Ok(new) => watched.insert(volume.name.clone(), new),
+                Err(error) => return tracing::warn!(volume = %volume.name, %error, "its bricks cannot be watched"),
+            };
+        }
+        let Some(watch) = watched.get_mut(&volume.name) else { return };
+        let Some(there) = watch.look(volume) else { return };
+        for pair in volume.bricks.chunks(2) {
+            let away: Vec<_> = pair.iter().filter(|brick| !there.contains(&brick.brick_id)).collect();
+            let ([away], [_, _]) = (&away[..], pair) else { continue };
+            let is_fenced = fence::fenced_for_good(&self.node.view().state, volume).any(|brick| brick == away.brick_id);
+            if is_fenced {
+                continue;
+            }
+            let command = Command::Fence { volume: volume.name.clone(), brick: away.brick_id.clone() };
+            match self.node.agree(command).await {
+                Ok(_) => {
+                    tracing::info!(brick = %away.brick_id, "fenced for GlusterFS's clients, which go on without it");
+                }
+                Err(error) => tracing::debug!(brick = %away.brick_id, %error, "not fenced for GlusterFS's clients"),
+            }
+        }
+        self.there.send_if_modified(|known| known.insert(volume.name.clone(), there.clone()) != Some(there));
+    }
+
+    /// Has every client fetch its volfile whose quorum is another one now.
+    fn tell(&self) {
+        let view = self.node.view();
+        for mounted in self.mounted.lock().iter_mut() {
+            let now = self.quorums(&view.state, &mounted.volume);
+            if mounted.told.as_ref().is_some_and(|told| *told != now)
+                && let Some(client) = mounted.client.upgrade()
+            {
+                client.callback(FETCHSPEC, BytesMut::new());
+                mounted.told = Some(now);
+            }
+        }
+    }
+}
+
+/// Connections to a volume's bricks.
+struct Watched {
+    volfile: String,
+    graph: Graph,
+    /// Since when bricks have been away.
+    away: BTreeMap<String, Instant>,
+}
+
+impl Watched {
+    fn new(node: &Node, volume: &str, volfile: String) -> Result<Self, String> {
+        let parsed: Volfile = Volfile::parse(&volfile).map_err(|error| error.to_string())?;
+        let mut options = GraphOptions::new("mortard", format!("shd/{volume}"));
+        options.glusterd_port = Some(node.options.port);
+        let graph = Graph::build(&parsed, options).map_err(|error| error.to_string())?;
+        Ok(Self { volfile, graph, away: BTreeMap::new() })
+    }
+
+    /// The bricks that are there; `None` while one may only be late.
+    fn look(&mut self, volume: &Volume) -> Option<BTreeSet<String>> {
+        let mut there = BTreeSet::new();
+        let mut is_sure = true;
+        for (brick, connection) in volume.bricks.iter().zip(self.graph.bricks()) {
+            if matches!(*connection.state().borrow(), Reached::Up) {
+                self.away.remove(&brick.brick_id);
+                there.insert(brick.brick_id.clone());
+            } else {
+                let since = self.away.entry(brick.brick_id.clone()).or_insert_with(Instant::now);
+                is_sure &= since.elapsed() >= AWAY_FOR;
+            }
+        }
+        is_sure.then_some(there)
+    }
+}
+
+/// In each replica set's part of the volfile the quorum that counts for it.
+fn with_quorums(spec: &str, volume: &str, quorums: &[Quorum]) -> String {
+    let mut quorum = Quorum::Both;
+    let mut text = String::with_capacity(spec.len());
+    for line in spec.split_inclusive('\n') {
+        if let Some(name) = line.trim().strip_prefix("volume ") {
+            let pair = name.strip_prefix(volume).and_then(|rest| rest.strip_prefix("-replicate-"));
+            let known = pair.and_then(|pair| quorums.get(pair.parse::<usize>().ok()?));
+            quorum = known.copied().unwrap_or(Quorum::Both);
+        }
+        text += &line.replace("option quorum-type witness", quorum.options());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Quorum, with_quorums};
+
+    #[test]
+    fn each_replica_set_has_its_own_quorum() {
+        let set = |number| format!("volume v-replicate-{number}\n    option quorum-type witness\nend-volume\n");
+        let spec = set(0) + &set(1) + &set(2);
+        let text = with_quorums(&spec, "v", &[Quorum::First, Quorum::Any]);
+        let options: Vec<&str> = text.lines().filter_map(|line| line.trim().strip_prefix("option quorum-")).collect();
+        assert_eq!(options, ["type auto", "type fixed", "count 1", "type fixed", "count 2"]);
+    }
+}

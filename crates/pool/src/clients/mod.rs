@@ -1,0 +1,17 @@
+//! What mounts, bricks and healers ask on port 24007.
+//!
+//! | module | job |
+//! |---|---|
+//! | `volfile_server` | the RPC server: handshake and portmap |
+//! | `getspec` | which volfile a GETSPEC key means |
+//! | `portmap` | which port each local brick listens on |
+//! | `witness` | requests to fence a brick of a pair, or to lift the fence |
+//! | `gluster_quorum` | fences for GlusterFS's clients, which cannot ask the witness |
+//! | `socket_owner` | which local user is at the other end of a connection |
+
+pub(crate) mod getspec;
+pub(crate) mod gluster_quorum;
+pub(crate) mod portmap;
+mod socket_owner;
+pub(crate) mod volfile_server;
+mod witness;

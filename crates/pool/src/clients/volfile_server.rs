@@ -1,0 +1,351 @@
+//! The daemon's port 24007 as mounts, bricks and old tools know it: handshake and portmap.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use mortar_logic::pool::fence;
+use mortar_rpc::Procedure;
+use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
+use mortar_types::{ClientId, Dict, Errno, Value};
+use mortar_wire::handshake::{
+    CommonReply, EventNotifyReply, EventNotifyRequest, GetVolumeInfoReply, GetVolumeInfoRequest, GetspecReply,
+    GetspecRequest,
+};
+use mortar_wire::message::Message;
+use mortar_wire::portmap::{
+    BrickByPortReply, BrickByPortRequest, PortByBrickReply, PortByBrickRequest, SignInRequest, SignOutRequest,
+    SignReply,
+};
+use mortar_wire::programs;
+use mortar_wire::xdr::Writer;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::clients::getspec;
+use crate::clients::gluster_quorum::Unaware;
+use crate::clients::portmap::{FIRST_HEARD, FIRST_START, Registration};
+use crate::clients::socket_owner;
+use crate::clients::witness;
+use crate::members::node::Node;
+use crate::members::raft::View;
+use crate::members::resolve;
+use crate::volgen::{self, Trust};
+
+/// What DUMP lists, in glusterd's order and by its names.
+const PROGRAMS: &[Program] = &[
+    Program { name: "Gluster Portmap", number: programs::PORTMAP.number, version: programs::PORTMAP.version },
+    Program {
+        name: "Gluster Handshake",
+        number: programs::GLUSTERD_HANDSHAKE.number,
+        version: programs::GLUSTERD_HANDSHAKE.version,
+    },
+];
+
+pub(crate) const FETCHSPEC: Procedure =
+    Procedure::new(programs::CALLBACK.number, programs::CALLBACK.version, programs::callback::FETCHSPEC);
+
+/// In GETSPEC's xdata: the client takes `quorum-type witness`.
+const KNOWS_WITNESS: &str = "mortar.witness";
+
+/// In GETSPEC's flags: the client wants to know the other volfile servers.
+const WANTS_SERVERS: u32 = 1;
+
+/// The largest request has a key of 4 KiB.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) fn options() -> Options {
+    Options { record_bytes_max: REQUEST_BYTES_MAX, ..Options::default() }
+}
+
+/// Shared by all connections.
+#[derive(Debug)]
+pub(crate) struct VolfileServer {
+    node: Arc<Node>,
+    view: watch::Receiver<Arc<View>>,
+    connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
+    unaware: Arc<Unaware>,
+}
+
+impl VolfileServer {
+    pub(crate) fn new(node: Arc<Node>, unaware: Arc<Unaware>) -> Arc<Self> {
+        Arc::new(Self { view: node.watch_view(), node, connections: Mutex::default(), unaware })
+    }
+
+    /// Tells every connection to fetch its volfile again, whenever a volume changes, until dropped.
+    pub(crate) async fn announce_changes(self: Arc<Self>) {
+        let mut view = self.view.clone();
+        let mut volumes = view.borrow_and_update().state.volumes.clone();
+        while view.changed().await.is_ok() {
+            let changed = {
+                let now = &view.borrow_and_update().state.volumes;
+                let changed = *now != volumes;
+                if changed {
+                    volumes.clone_from(now);
+                }
+                changed
+            };
+            if changed {
+                self.tell_all();
+            }
+        }
+    }
+
+    fn tell_all(&self) {
+        let open: Vec<_> = self.connections.lock().values().filter_map(Weak::upgrade).collect();
+        for connection in open {
+            connection.callback(FETCHSPEC, BytesMut::new());
+        }
+    }
+
+    async fn getspec(&self, request: GetspecRequest, trust: Trust, client: &Client) -> GetspecReply {
+        let view = self.view.borrow().clone();
+        let knows_witness = request.xdata.into_dict().get_i64(KNOWS_WITNESS) == Some(1);
+        let spec = match request.key.strip_prefix(witness::SERVICE) {
+            Some(words) => witness::answer(&self.node, words, trust, &client.peer).await,
+            None => match getspec::mounted(&view.state, &request.key) {
+                Some(volume) if !knows_witness && fence::is_used(volume) => {
+                    Ok(self.unaware.volfile(&volgen::client(volume, trust), volume, &client.connection).await)
+                }
+                Some(volume) if !knows_witness => Ok(volgen::client_without_witness(volume, trust)),
+                _ => getspec::volfile(&view.state, &request.key, trust, &self.node.paths.data),
+            },
+        };
+        match spec {
+            Ok(spec) => GetspecReply {
+                op_ret: i32::try_from(spec.len()).unwrap_or(i32::MAX),
+                op_errno: 0,
+                spec,
+                xdata: self.servers(&view, request.flags).into(),
+            },
+            Err(errno) => {
+                tracing::info!(key = %request.key, %errno, "volfile refused");
+                GetspecReply { op_ret: -1, op_errno: errno.0, spec: String::new(), xdata: Dict::new().into() }
+            }
+        }
+    }
+
+    /// The connected peers, for clients to turn to when this node is gone.
+    fn servers(&self, view: &View, flags: u32) -> Dict {
+        let others = view
+            .state
+            .members
+            .values()
+            .filter(|member| member.uuid != self.node.peers.local() && self.node.peers.is_connected(member.uuid));
+        let list: String = others.map(|member| format!("{}:{} ", member.hostname, member.port)).collect();
+        let mut dict = Dict::new();
+        if flags & WANTS_SERVERS != 0 && !list.is_empty() {
+            dict.set("cluster.brick-vol-servers", Value::str(list));
+        }
+        dict
+    }
+
+    async fn port_of(&self, path: &str) -> Option<u16> {
+        let local = self.node.peers.local();
+        let expected = {
+            let view = self.view.borrow();
+            view.state.volumes.values().flat_map(|volume| &volume.bricks).any(|b| b.node == local && b.path == path)
+        };
+        self.node.portmap.port_of(path, if expected { FIRST_START } else { FIRST_HEARD }).await
+    }
+
+    fn volume_info(&self, request: GetVolumeInfoRequest) -> GetVolumeInfoReply {
+        let dict = request.dict.into_dict();
+        let view = self.view.borrow().clone();
+        let volume = dict.get_str("volname").and_then(|name| view.state.volumes.get(name));
+        match volume {
+            Some(volume) => GetVolumeInfoReply {
+                dict: Dict::new().with("volume_id", Value::str(volume.id.to_string())).into(),
+                ..GetVolumeInfoReply::default()
+            },
+            None => GetVolumeInfoReply {
+                op_ret: -1,
+                op_errno: Errno::EINVAL.0,
+                error_text: "Volume does not exist".to_owned(),
+                dict: Dict::new().into(),
+            },
+        }
+    }
+}
+
+/// A service that hands out sessions; the server itself lives on in the daemon.
+#[derive(Debug)]
+pub(crate) struct Front(pub Arc<VolfileServer>);
+
+impl Service for Front {
+    fn connected(&self, connection: Arc<Connection>) -> Arc<dyn Session> {
+        self.0.connections.lock().insert(connection.id(), Arc::downgrade(&connection));
+        Arc::new(Client {
+            server: Arc::clone(&self.0),
+            id: connection.id(),
+            peer: connection.peer().clone(),
+            connection: Arc::downgrade(&connection),
+            trust: OnceLock::new(),
+            has_asked: AtomicBool::new(false),
+        })
+    }
+}
+
+/// Whether the volume's login may be told: only to processes of this machine that run as root, or as this daemon does.
+/// Any other user of the machine is as much a stranger as another host; strangers are admitted by their address.
+fn trust(peer: &Peer) -> Trust {
+    let user = match peer {
+        Peer::Unix { uid, .. } => Some(*uid),
+        Peer::Tcp { remote, local } if resolve::is_of_this_machine(remote.ip().to_canonical()) => {
+            socket_owner::owner(*remote, *local)
+        }
+        Peer::Tcp { .. } => None,
+    };
+    let is_trusted = user.is_some_and(|user| user == 0 || user == rustix::process::geteuid().as_raw());
+    if is_trusted { Trust::Trusted } else { Trust::Untrusted }
+}
+
+#[derive(Debug)]
+struct Client {
+    server: Arc<VolfileServer>,
+    id: ClientId,
+    peer: Peer,
+    connection: Weak<Connection>,
+    /// Found out when it first matters: most connections only ask for a port.
+    trust: OnceLock<Trust>,
+    has_asked: AtomicBool,
+}
+
+impl Client {
+    fn trust(&self) -> Trust {
+        *self.trust.get_or_init(|| trust(&self.peer))
+    }
+
+    async fn handshake(&self, number: u32, body: bytes::Bytes) -> Option<Response> {
+        match number {
+            programs::handshake::GETSPEC => Some(match GetspecRequest::decode(body) {
+                Ok(request) => reply(&self.server.getspec(request, self.trust(), self).await),
+                Err(_) => Response::GarbageArgs,
+            }),
+            programs::handshake::PING => Some(reply(&CommonReply::default())),
+            programs::handshake::EVENT_NOTIFY => Some(answer(body, |_: EventNotifyRequest| EventNotifyReply {
+                dict: Dict::new().into(),
+                ..EventNotifyReply::default()
+            })),
+            programs::handshake::GET_VOLUME_INFO => Some(answer(body, |request| self.server.volume_info(request))),
+            _ => None,
+        }
+    }
+
+    async fn portmap(&self, number: u32, body: bytes::Bytes) -> Option<Response> {
+        let map = &self.server.node.portmap;
+        match number {
+            programs::portmap::PORT_BY_BRICK => {
+                let Ok(request) = PortByBrickRequest::decode(body) else { return Some(Response::GarbageArgs) };
+                Some(reply(&match self.server.port_of(&request.brick).await {
+                    Some(port) => PortByBrickReply { op_ret: 0, op_errno: 0, status: 1, port: port.into() },
+                    None => PortByBrickReply { op_ret: -1, op_errno: Errno::ENOENT.0, status: 0, port: 0 },
+                }))
+            }
+            programs::portmap::BRICK_BY_PORT => {
+                Some(answer(body, |request: BrickByPortRequest| {
+                    match u16::try_from(request.port).ok().and_then(|port| map.brick_at(port)) {
+                        Some(brick) => BrickByPortReply { op_ret: 0, op_errno: 0, status: 1, brick },
+                        None => {
+                            BrickByPortReply { op_ret: -1, op_errno: Errno::ENOENT.0, status: 0, brick: String::new() }
+                        }
+                    }
+                }))
+            }
+            programs::portmap::SIGN_IN => Some(answer(body, |request: SignInRequest| self.sign_in(&request))),
+            programs::portmap::SIGN_OUT => Some(answer(body, |request: SignOutRequest| {
+                // Whoever may sign in may sign out; both only change where clients look.
+                if let Ok(port) = u16::try_from(request.port)
+                    && self.trust() == Trust::Trusted
+                {
+                    map.forget(&request.brick, port);
+                }
+                SignReply { op_ret: 0, op_errno: 0 }
+            })),
+            _ => None,
+        }
+    }
+
+    fn sign_in(&self, request: &SignInRequest) -> SignReply {
+        let port = u16::try_from(request.port).ok().filter(|port| *port != 0);
+        match port {
+            // A brick runs on this machine; a stranger must not send clients elsewhere.
+            Some(port) if self.trust() == Trust::Trusted => {
+                let pid = u32::try_from(request.pid).unwrap_or(0);
+                self.server.node.portmap.register(&request.brick, Registration { port, pid, by: Some(self.id) });
+                SignReply { op_ret: 0, op_errno: 0 }
+            }
+            Some(_) => SignReply { op_ret: -1, op_errno: Errno::EPERM.0 },
+            None => SignReply { op_ret: -1, op_errno: Errno::EINVAL.0 },
+        }
+    }
+}
+
+fn answer<Q: Message, A: Message>(body: bytes::Bytes, work: impl FnOnce(Q) -> A) -> Response {
+    match Q::decode(body) {
+        Ok(request) => reply(&work(request)),
+        Err(_) => Response::GarbageArgs,
+    }
+}
+
+fn reply(message: &impl Message) -> Response {
+    let mut out = Writer::new();
+    message.encode(&mut out);
+    Response::success(out.into_inner())
+}
+
+#[async_trait]
+impl Session for Client {
+    fn programs(&self) -> &[Program] {
+        PROGRAMS
+    }
+
+    /// There is no login here. Whoever has asked something may stay: mounts wait for changes on an idle connection.
+    fn is_admitted(&self) -> bool {
+        self.has_asked.load(Ordering::Relaxed)
+    }
+
+    async fn handle(&self, call: IncomingCall) -> Response {
+        self.has_asked.store(true, Ordering::Relaxed);
+        let Procedure { program, number, .. } = call.procedure;
+        let response = if program == programs::PORTMAP.number {
+            self.portmap(number, call.body).await
+        } else {
+            self.handshake(number, call.body).await
+        };
+        response.unwrap_or(Response::ProcUnavail)
+    }
+
+    fn disconnected(&self) {
+        self.server.connections.lock().remove(&self.id);
+        self.server.node.portmap.disconnected(self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_rpc::server::Listener;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::fixture;
+
+    #[tokio::test]
+    async fn connections_that_have_ended_leave_nothing() {
+        let (_dir, node) = fixture::node().await;
+        let volfiles = VolfileServer::new(Arc::clone(&node), Arc::new(Unaware::new(node)));
+        let listener = Listener::bind_tcp(fixture::ANY_PORT).expect("listens");
+        let address = listener.local_address().expect("has one");
+        let server = listener.serve(Arc::new(Front(Arc::clone(&volfiles))), options());
+        for _ in 0..1000 {
+            let mut client = TcpStream::connect(address).await.expect("connects");
+            client.shutdown().await.expect("hangs up");
+            client.read_to_end(&mut Vec::new()).await.expect("the server has, too");
+        }
+        server.shutdown().await;
+        assert_eq!(volfiles.connections.lock().len(), 0);
+    }
+}

@@ -1,0 +1,21 @@
+//! This node as a member of the pool, and its way to the other members.
+//!
+//! | module | job |
+//! |---|---|
+//! | `node` | `Node`: one member, with its identity and its share of the consensus |
+//! | `identity` | the node's uuid, its pool, and the certificate that proves both |
+//! | `tls` | mutual TLS between members |
+//! | `peers` | the other members: where they are, whether they answer, requests to them |
+//! | `raft` | the pool's log and the state that results from it, on disk |
+//! | `membership` | keeps the consensus's voters and learners as the configuration has them |
+//! | `resolve` | which member a host name means |
+//! | `backup` | the configuration saved to a file, and restored from it |
+
+pub(crate) mod backup;
+pub(crate) mod identity;
+pub(crate) mod membership;
+pub(crate) mod node;
+pub(crate) mod peers;
+pub(crate) mod raft;
+pub(crate) mod resolve;
+pub(crate) mod tls;
