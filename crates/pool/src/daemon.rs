@@ -13,8 +13,9 @@ use crate::admin::{self, PeerListener};
 use crate::bricks::ages;
 use crate::clients::gluster_quorum::Unaware;
 use crate::clients::volfile_server::{self, Front, VolfileServer};
-use crate::members::node::{Node, StartError};
+use crate::members::node::StartError;
 use crate::members::{membership, peers};
+use crate::mortard::Mortard;
 use crate::options::Options;
 use crate::supervisor::rebalance_reports;
 use crate::{observe, web};
@@ -27,7 +28,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A running daemon. Dropped, it stops listening but leaves its processes running.
 #[derive(Debug)]
 pub struct Daemon {
-    node: Arc<Node>,
+    mortard: Arc<Mortard>,
     /// Of volfiles and ports: on 24007, and on the Unix socket.
     servers: [Server; 2],
     tasks: JoinSet<()>,
@@ -49,30 +50,28 @@ impl Daemon {
         let (address, what) = bind("pool", options.peer_port);
         let members = PeerListener::bind(address).map_err(io(what))?;
 
-        let node = Node::start(options).await?;
+        let mortard = Mortard::start(options).await?;
+        let node = Arc::clone(&mortard.node);
         let socket = node.paths.api_socket();
         let (rpc, local_volfiles) = Listener::handed();
-        let local = admin::serve_unix(&socket, admin::local_router(Arc::clone(&node)), rpc)
+        let local = admin::serve_unix(&socket, admin::local_router(Arc::clone(&mortard)), rpc)
             .map_err(io(format!("the API socket {}", socket.display())))?;
 
         let mut tasks = JoinSet::new();
         tasks.spawn(local);
-        tasks.spawn(admin::serve_peers(members, Arc::clone(&node), admin::peer_router(Arc::clone(&node))));
-        let hears = Arc::clone(&node);
-        let on_standing = move |from: Uuid, answer| membership::hear_standing(&hears, from, &answer);
-        tasks.spawn(peers::maintain(Arc::clone(&node.peers), node.watch_view(), Arc::new(on_standing)));
-        tasks.spawn(membership::keep_membership(Arc::clone(&node)));
-        node.supervisor.ask_before_bricks_start(Arc::new(ages::Gate(Arc::downgrade(&node))));
-        tasks.spawn(Arc::clone(&node.supervisor).follow());
-        tasks.spawn(ages::keep(Arc::clone(&node)));
-        tasks.spawn(rebalance_reports::follow(Arc::clone(&node)));
+        tasks.spawn(admin::serve_peers(members, Arc::clone(&node), admin::peer_router(Arc::clone(&mortard))));
+        keep_in_touch(&mortard, &mut tasks);
+        keep_processes(&mortard, &mut tasks);
         let unaware = Arc::new(Unaware::new(Arc::clone(&node)));
         tasks.spawn(Arc::clone(&unaware).keep());
-        tasks.spawn(observe::follow(Arc::clone(&node)));
+        let observed = Arc::clone(&mortard);
+        tasks.spawn(async move {
+            observe::follow(&observed.node, &observed.observer, &observed.supervisor, &observed.rebalances).await;
+        });
         if let Some(address) = node.options.web_address() {
-            tasks.spawn(web::serve(address, Arc::clone(&node)));
+            tasks.spawn(web::serve(address, Arc::clone(&mortard)));
         }
-        let volfile_server = VolfileServer::new(Arc::clone(&node), unaware);
+        let volfile_server = VolfileServer::new(Arc::clone(&node), Arc::clone(&mortard.portmap), unaware);
         let serve = |listener: Listener| {
             listener.serve(Arc::new(Front(Arc::clone(&volfile_server))), volfile_server::options())
         };
@@ -90,29 +89,49 @@ impl Daemon {
             let _ = tokio::time::timeout(FORM_TIMEOUT, formed).await;
         }
         tracing::info!(node = %node.uuid(), "the daemon runs");
-        Ok(Self { node, servers, tasks })
+        Ok(Self { mortard, servers, tasks })
     }
 
     /// This node's uuid.
     pub fn uuid(&self) -> Uuid {
-        self.node.uuid()
+        self.mortard.node.uuid()
     }
 
     /// Ends the daemon; bricks and heald go on.
     pub async fn stop(mut self) {
-        self.node.supervisor.abandon();
+        self.mortard.supervisor.abandon();
         self.tasks.shutdown().await;
         for server in self.servers {
             server.shutdown().await;
         }
-        self.node.stop().await;
+        self.mortard.node.stop().await;
     }
 
     /// Ends the daemon and its processes.
     pub async fn stop_with_processes(self) {
-        self.node.supervisor.stop_all().await;
+        self.mortard.supervisor.stop_all().await;
         self.stop().await;
     }
+}
+
+/// Starts the heartbeats to the other members, and the task that keeps the consensus's members as the configuration has them.
+fn keep_in_touch(mortard: &Mortard, tasks: &mut JoinSet<()>) {
+    let node = &mortard.node;
+    let hears = Arc::clone(node);
+    let on_standing = move |from: Uuid, answer| membership::hear_standing(&hears, from, &answer);
+    tasks.spawn(peers::maintain(Arc::clone(&node.peers), node.watch_view(), Arc::new(on_standing)));
+    tasks.spawn(membership::keep_membership(Arc::clone(node)));
+}
+
+/// Starts the supervisor, and the tasks that look after the ages of bricks and after rebalances.
+fn keep_processes(mortard: &Arc<Mortard>, tasks: &mut JoinSet<()>) {
+    let supervisor = &mortard.supervisor;
+    supervisor.ask_before_bricks_start(Arc::new(ages::Gate(Arc::downgrade(&mortard.ages))));
+    tasks.spawn(Arc::clone(supervisor).follow());
+    tasks.spawn(ages::keep(Arc::clone(&mortard.ages), Arc::clone(supervisor)));
+    let mortard = Arc::clone(mortard);
+    tasks
+        .spawn(async move { rebalance_reports::follow(&mortard.node, &mortard.supervisor, &mortard.rebalances).await });
 }
 
 /// Runs the daemon until SIGTERM or SIGINT; its bricks and heald go on, and are found again by the next one. `ready` is

@@ -1,4 +1,4 @@
-//! A node for tests of the daemon's parts: a pool of its own, with nothing listening.
+//! A daemon for tests of the daemon's parts: a pool of its own, with nothing listening.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,18 +7,18 @@ use mortar_logic::pool::Member;
 use tempfile::TempDir;
 use uuid::Uuid;
 
-use crate::members::node::Node;
+use crate::mortard::Mortard;
 use crate::options::Options;
 
 pub(crate) const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-pub(crate) async fn node() -> (TempDir, Arc<Node>) {
+pub(crate) async fn mortard() -> (TempDir, Arc<Mortard>) {
     let dir = tempfile::tempdir().expect("a directory");
     let [data_dir, run_dir, log_dir] = ["data", "run", "log"].map(|name| dir.path().join(name));
     let options = Options { data_dir, run_dir, log_dir, listen: ANY_PORT.ip(), ..Options::default() };
-    let node = Node::start(options).await.expect("starts");
-    node.form_if_new().await.expect("forms a pool");
-    (dir, node)
+    let mortard = Mortard::start(options).await.expect("starts");
+    mortard.node.form_if_new().await.expect("forms a pool");
+    (dir, mortard)
 }
 
 /// A member that is only in the configuration.

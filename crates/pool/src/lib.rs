@@ -9,6 +9,21 @@
 //!
 //! The view is the configuration that this node has applied. Everything that serves or supervises follows it, so it
 //! works right after a start and without a quorum; only changes go through the consensus.
+//!
+//! A module uses only those that stand below it in this table.
+//!
+//! | module | job |
+//! |---|---|
+//! | `daemon` | starts the listeners and the tasks, and ends them |
+//! | `admin`, `web` | the operations of the API, and what members ask each other; the console and the metrics |
+//! | `mortard` | `Mortard`: all parts side by side, for the operations that need several |
+//! | `observe`, `heal`, `bricks` | this node's and the pool's state; questions about heal; brick directories, their ages and marks |
+//! | `supervisor` | the processes of bricks, heald and rebalances |
+//! | `clients` | port 24007: volfiles, portmap, the witness |
+//! | `members` | `Node`: one member, with identity, TLS, the consensus and the way to the other members |
+//! | `options`, `hooks` | how the daemon is started; the admin's scripts |
+//! | `paths` | where the daemon keeps what |
+//! | `volgen`, `connection_limit` | the text of volfiles; a bound on the connections of a port |
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -21,6 +36,7 @@ mod fixture;
 mod heal;
 mod hooks;
 mod members;
+mod mortard;
 mod observe;
 mod options;
 mod paths;

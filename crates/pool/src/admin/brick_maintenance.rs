@@ -15,18 +15,21 @@ use mortar_volume::graph::{Graph, GraphOptions};
 use mortar_wire::volfile::Volfile;
 
 use super::brick_placement::as_listed;
-use super::internal::RotateLocalLogs;
-use super::route;
-use super::volume::{ask, owners};
+use super::messages::RotateLocalLogs;
+use super::routing::route;
+use super::volume::owners;
+use crate::members::ask::ask;
 use crate::members::node::Node;
+use crate::mortard::Mortard;
 use crate::volgen::{self, Trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ROTATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, request: ClearLocks| async move { clear_locks(&node, &request).await });
-    route(router, |node, request: RotateLogs| async move { rotate_logs(&node, &request).await })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router =
+        route(router, |mortard, request: ClearLocks| async move { clear_locks(&mortard.node, &request).await });
+    route(router, |mortard, request: RotateLogs| async move { rotate_logs(&mortard.node, &request).await })
 }
 
 async fn clear_locks(node: &Node, request: &ClearLocks) -> Result<Vec<String>, Error> {

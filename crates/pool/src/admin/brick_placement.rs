@@ -9,9 +9,9 @@ use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{NewBrick, Refusal, State, Volume};
 use uuid::Uuid;
 
-use super::internal::{Prepare, Step};
-use super::volume::ask;
+use super::messages::{Prepare, Step};
 use crate::bricks::{self, Before, Place};
+use crate::members::ask::ask;
 use crate::members::node::{Node, refusal_error};
 use crate::members::resolve;
 

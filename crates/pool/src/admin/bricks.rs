@@ -14,29 +14,34 @@ use uuid::Uuid;
 
 use super::brick_placement::{self, Failed, Work, change_error};
 use super::rebalance::{absent, can_move_files, gathered};
+use super::routing::route;
 use super::volume::{changed, settle};
-use super::{heal, hooks, route, status};
+use super::{heal, hooks, status};
 use crate::bricks::Before;
 use crate::bricks::mark_empty_bricks::{Witness, accuse};
 use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
+use crate::mortard::Mortard;
 
 /// How long heald may take to have the new set of bricks before it is told to begin.
 const HEAL_DELAY: Duration = Duration::from_secs(2);
 const HEAL_ATTEMPTS: u32 = 15;
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, request: api::Add| async move { add(&node, request).await });
-    let router = route(router, |node, request: api::RemoveStart| async move { remove_start(&node, request).await });
-    let router = route(router, |node, request: api::RemoveStatus| async move {
-        let bricks = resolved(&node, &request.bricks).await?;
-        remove_status(&node, &request.volume, &bricks).await
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, request: api::Add| async move { add(&mortard, request).await });
+    let router =
+        route(router, |mortard, request: api::RemoveStart| async move { remove_start(&mortard, request).await });
+    let router = route(router, |mortard, request: api::RemoveStatus| async move {
+        let bricks = resolved(&mortard.node, &request.bricks).await?;
+        remove_status(&mortard, &request.volume, &bricks).await
     });
-    let router = route(router, |node, request: api::RemoveStop| async move { remove_stop(&node, request).await });
-    let router = route(router, |node, request: api::RemoveCommit| async move { remove_commit(&node, request).await });
-    let router = route(router, |node, request: api::Replace| async move { replace(&node, request).await });
-    let router = route(router, |node, request: api::ResetStart| async move { reset_start(&node, request).await });
-    route(router, |node, request: api::ResetCommit| async move { reset_commit(&node, request).await })
+    let router = route(router, |mortard, request: api::RemoveStop| async move { remove_stop(&mortard, request).await });
+    let router =
+        route(router, |mortard, request: api::RemoveCommit| async move { remove_commit(&mortard.node, request).await });
+    let router = route(router, |mortard, request: api::Replace| async move { replace(&mortard.node, request).await });
+    let router =
+        route(router, |mortard, request: api::ResetStart| async move { reset_start(&mortard.node, request).await });
+    route(router, |mortard, request: api::ResetCommit| async move { reset_commit(&mortard.node, request).await })
 }
 
 /// Bricks that are in a volume.
@@ -54,7 +59,8 @@ fn checked(node: &Node, state: &State, bricks: &[NewBrick], command: &Command) -
     check(state, command).map(drop).map_err(|refusal| change_error(node, state, bricks, &refusal))
 }
 
-async fn add(node: &Arc<Node>, request: api::Add) -> Result<Changed, Error> {
+async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let Some(before) = view.state.volumes.get(&request.volume) else {
         return Err(refusal_error(&Why::NoVolumeToGrow(request.volume).into()));
@@ -78,7 +84,7 @@ async fn add(node: &Arc<Node>, request: api::Add) -> Result<Changed, Error> {
         _ => Vec::new(),
     };
     if !witnesses.is_empty() {
-        all_are_up(node, before).await?;
+        all_are_up(mortard, before).await?;
     }
     let grows_sets = after.as_ref().is_some_and(|after| after.layout != before.layout);
     let work = Work::of(&view.state, before.id, request.force, &bricks).joining(grows_sets);
@@ -122,13 +128,13 @@ fn newcomers(before: &Volume, after: &Volume) -> Vec<Witness> {
     .collect()
 }
 
-async fn processes(node: &Node, volume: &str) -> Result<Vec<Process>, Error> {
+async fn processes(mortard: &Mortard, volume: &str) -> Result<Vec<Process>, Error> {
     let request = AskStatus { name: Some(volume.to_owned()), brick: None, detail: false, clients: false };
-    Ok(status::status(node, &request).await?.into_iter().flat_map(|status| status.processes).collect())
+    Ok(status::status(mortard, &request).await?.into_iter().flat_map(|status| status.processes).collect())
 }
 
-async fn all_are_up(node: &Node, volume: &Volume) -> Result<(), Error> {
-    let running = processes(node, &volume.name).await?;
+async fn all_are_up(mortard: &Mortard, volume: &Volume) -> Result<(), Error> {
+    let running = processes(mortard, &volume.name).await?;
     let down = volume.bricks.iter().find(|brick| {
         !running.iter().any(|process| process.online && process.peer_id == brick.node && process.path == brick.path)
     });
@@ -178,7 +184,8 @@ fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Witness>) {
     });
 }
 
-async fn remove_start(node: &Node, request: api::RemoveStart) -> Result<api::Removal, Error> {
+async fn remove_start(mortard: &Mortard, request: api::RemoveStart) -> Result<api::Removal, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let bricks = resolved(node, &request.bricks).await?;
     let task = Uuid::new_v4();
@@ -186,14 +193,15 @@ async fn remove_start(node: &Node, request: api::RemoveStart) -> Result<api::Rem
     let command = Command::StartRemoval(StartRemoval { volume, bricks: bricks.clone(), replica, task });
     checked(node, &view.state, &bricks, &command)?;
     can_move_files(node)?;
-    can_be_emptied(node, &view.state, &request.volume, &bricks).await?;
+    can_be_emptied(mortard, &view.state, &request.volume, &bricks).await?;
     node.write(command).await?;
     Ok(api::Removal { task: Some(task), warnings: absent(node, &request.volume) })
 }
 
 /// Files move off bricks that run (`glusterd_remove_brick_validate_bricks`).
-async fn can_be_emptied(node: &Node, state: &State, volume: &str, bricks: &[NewBrick]) -> Result<(), Error> {
-    let running = processes(node, volume).await?;
+async fn can_be_emptied(mortard: &Mortard, state: &State, volume: &str, bricks: &[NewBrick]) -> Result<(), Error> {
+    let node = &mortard.node;
+    let running = processes(mortard, volume).await?;
     for brick in bricks {
         let named = format!("{}:{}", brick.host, brick.path);
         let Some(owner) = brick.node.filter(|owner| node.peers.is_connected(*owner)) else {
@@ -212,7 +220,8 @@ async fn can_be_emptied(node: &Node, state: &State, volume: &str, bricks: &[NewB
     Ok(())
 }
 
-async fn remove_status(node: &Node, name: &str, bricks: &[NewBrick]) -> Result<Status, Error> {
+async fn remove_status(mortard: &Mortard, name: &str, bricks: &[NewBrick]) -> Result<Status, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let volume = Node::find_volume(&view.state, name)?;
     let task = volume.task.as_ref().filter(|task| task.mode == TaskMode::Decommission);
@@ -223,16 +232,17 @@ async fn remove_status(node: &Node, name: &str, bricks: &[NewBrick]) -> Result<S
     if bricks.iter().any(|brick| is_unknown(&brick)) {
         return Err(Error::new(ErrorKind::NotFound, format!("Incorrect brick for volume {name}")));
     }
-    Ok(gathered(node, volume, task).await)
+    Ok(gathered(mortard, volume, task).await)
 }
 
-async fn remove_stop(node: &Node, request: api::RemoveStop) -> Result<Status, Error> {
+async fn remove_stop(mortard: &Mortard, request: api::RemoveStop) -> Result<Status, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let bricks = resolved(node, &request.bricks).await?;
     let command = Command::StopRemoval { volume: request.volume.clone(), bricks: bricks.clone() };
     checked(node, &view.state, &bricks, &command)?;
     node.write(command).await?;
-    remove_status(node, &request.volume, &bricks).await
+    remove_status(mortard, &request.volume, &bricks).await
 }
 
 async fn remove_commit(node: &Node, request: api::RemoveCommit) -> Result<api::Removal, Error> {

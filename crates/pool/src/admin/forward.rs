@@ -10,7 +10,7 @@ use axum::response::Response;
 use mortar_api::{Error, ErrorKind, MEMBER_HEADER};
 use serde_json::Value;
 
-use super::{REQUEST_BYTES_MAX, json, refusal, status_of};
+use super::routing::{REQUEST_BYTES_MAX, json, refusal, status_of};
 use crate::members::node::Node;
 use crate::members::peers::CallError;
 use crate::members::resolve;

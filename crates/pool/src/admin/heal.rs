@@ -17,21 +17,22 @@ use mortar_logic::values::boolean;
 use mortar_rpc::control::Client;
 
 use super::brick_placement::as_listed;
-use super::internal::{LocalCrawls, LocalHeal, LocalProgress};
-use super::route;
-use super::volume::ask;
+use super::messages::{LocalCrawls, LocalHeal, LocalProgress};
+use super::routing::route;
+use crate::members::ask::ask;
 use crate::members::node::Node;
+use crate::mortard::Mortard;
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, request: Heal| async move { heal(&node, request).await });
-    let router = route(router, |node, request: Info| async move { info(&node, &request).await });
-    let router = route(router, |node, request: Settle| async move { settle(&node, request).await });
-    let router = route(router, |node, request: Verify| async move { verify(&node, &request).await });
-    let router = route(router, |node, request: Statistics| async move { statistics(&node, &request).await });
-    route(router, |node, request: Progress| async move { progress(&node, &request).await })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, request: Heal| async move { heal(&mortard, request).await });
+    let router = route(router, |mortard, request: Info| async move { info(&mortard, &request).await });
+    let router = route(router, |mortard, request: Settle| async move { settle(&mortard, request).await });
+    let router = route(router, |mortard, request: Verify| async move { verify(&mortard, &request).await });
+    let router = route(router, |mortard, request: Statistics| async move { statistics(&mortard.node, &request).await });
+    route(router, |mortard, request: Progress| async move { progress(&mortard.node, &request).await })
 }
 
 fn healable(volume: &Volume) -> Result<&Volume, Error> {
@@ -53,7 +54,8 @@ fn started(volume: &Volume) -> Result<(), Error> {
     Err(Error::new(ErrorKind::Conflict, format!("Volume {} is not started.", volume.name)))
 }
 
-async fn heal(node: &Node, request: Heal) -> Result<(), Error> {
+async fn heal(mortard: &Mortard, request: Heal) -> Result<(), Error> {
+    let node = &mortard.node;
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;
     let switch = match request.action {
@@ -67,16 +69,17 @@ async fn heal(node: &Node, request: Heal) -> Result<(), Error> {
         Action::GranularDisable => ("cluster.granular-entry-heal", "disable"),
     };
     if request.action == Action::GranularEnable && volume.option(switch.0).and_then(boolean) != Some(true) {
-        nothing_is_pending(node, volume).await?;
+        nothing_is_pending(mortard, volume).await?;
     }
     let (key, value) = (switch.0.to_owned(), switch.1.to_owned());
     node.write(Command::SetHealOption { volume: request.volume, key, value }).await.map(|_| ())
 }
 
 /// From the moment that names are in the indexes, healers look at no others. What was missed before is in none.
-async fn nothing_is_pending(node: &Node, volume: &Volume) -> Result<(), Error> {
+async fn nothing_is_pending(mortard: &Mortard, volume: &Volume) -> Result<(), Error> {
+    let node = &mortard.node;
     started(volume)?;
-    let bricks = crate::heal::info::pending(node, volume).await?;
+    let bricks = crate::heal::info::pending(node, &mortard.heal_connections, volume).await?;
     let why_not = if !bricks.iter().all(|brick| brick.connected) {
         "One or more bricks could be down. Please execute the command again after bringing all bricks online and finishing any \
          pending heals"
@@ -162,28 +165,31 @@ async fn progress(node: &Node, request: &Progress) -> Result<Vec<NodeProgress>, 
     Ok(futures::future::join_all(answers).await)
 }
 
-async fn info(node: &Node, request: &Info) -> Result<Vec<BrickPending>, Error> {
+async fn info(mortard: &Mortard, request: &Info) -> Result<Vec<BrickPending>, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;
     started(volume)?;
-    crate::heal::info::pending(node, volume).await
+    crate::heal::info::pending(node, &mortard.heal_connections, volume).await
 }
 
-async fn settle(node: &Node, mut request: Settle) -> Result<Vec<Settled>, Error> {
+async fn settle(mortard: &Mortard, mut request: Settle) -> Result<Vec<Settled>, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;
     started(volume)?;
     if let Rule::SourceBrick(source) = &mut request.rule {
         *source = as_listed(node, &view.state, volume, source).await;
     }
-    crate::heal::info::settle(node, volume, &request).await
+    crate::heal::info::settle(node, &mortard.heal_connections, volume, &request).await
 }
 
-async fn verify(node: &Node, request: &Verify) -> Result<Verified, Error> {
+async fn verify(mortard: &Mortard, request: &Verify) -> Result<Verified, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;
     started(volume)?;
-    crate::heal::info::verify(node, volume).await
+    crate::heal::info::verify(node, &mortard.heal_connections, volume).await
 }
 
 pub(super) async fn local_crawls(node: &Node, request: &LocalCrawls) -> Vec<SubvolumeCrawls> {

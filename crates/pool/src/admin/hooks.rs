@@ -6,8 +6,8 @@ use std::time::Duration;
 use mortar_api::{Error, Operation as ApiOperation};
 use serde::{Deserialize, Serialize};
 
-use super::volume::ask;
 use crate::hooks::{self, Event, Operation, When};
+use crate::members::ask::ask;
 use crate::members::node::Node;
 
 /// A change does not wait for scripts any longer.

@@ -9,10 +9,11 @@ use mortar_logic::pool::version::{FIRST, NEWEST};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Caller, guarded};
+use super::routing::{Caller, guarded};
 use crate::members::identity::Authority;
 use crate::members::node::Node;
 use crate::members::resolve;
+use crate::mortard::Mortard;
 
 /// Who are you, and are you free?
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -57,9 +58,10 @@ impl Operation for Claim {
     type Answer = Member;
 }
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = guarded(router, |_, _| true, |node, caller, _: Hello| async move { Ok(hello(&node, caller)) });
-    guarded(router, |_, _| true, |node, _, request: Claim| claim(node, request))
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router =
+        guarded(router, |_, _| true, |mortard, caller, _: Hello| async move { Ok(hello(&mortard.node, caller)) });
+    guarded(router, |_, _| true, |mortard, _, request: Claim| claim(Arc::clone(&mortard.node), request))
 }
 
 fn hello(node: &Node, caller: Caller) -> HelloAnswer {

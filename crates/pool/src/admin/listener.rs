@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use uuid::Uuid;
 
-use super::Caller;
+use super::routing::Caller;
 use super::strangers::STRANGER_TIMEOUT;
 use crate::connection_limit::Crowd;
 use crate::members::node::Node;
@@ -220,11 +220,12 @@ mod tests {
 
     impl Port {
         async fn open() -> Self {
-            let (_dir, node) = fixture::node().await;
+            let (_dir, mortard) = fixture::mortard().await;
+            let node = Arc::clone(&mortard.node);
             node.agree(Command::AddMember { member: fixture::member(1) }).await.expect("is agreed");
             let listener = PeerListener::bind(fixture::ANY_PORT).expect("listens");
             let address = listener.0.local_addr().expect("has one");
-            tokio::spawn(serve_peers(listener, Arc::clone(&node), super::super::peer_router(Arc::clone(&node))));
+            tokio::spawn(serve_peers(listener, Arc::clone(&node), super::super::peer_router(mortard)));
             Self { _dir, node, address }
         }
 

@@ -6,16 +6,16 @@ use axum::Router;
 use mortar_api::history::GetHistory;
 use mortar_api::status::GetStatus;
 
-use super::route;
-use crate::members::node::Node;
+use super::routing::route;
+use crate::mortard::Mortard;
 use crate::observe::{LocalHistory, LocalReport, gathered_history, look};
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, _: GetStatus| async move { Ok(look(&node).await) });
-    route(router, |node, _: GetHistory| async move { Ok(gathered_history(&node).await) })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, _: GetStatus| async move { Ok(look(&mortard.node, &mortard.observer).await) });
+    route(router, |mortard, _: GetHistory| async move { Ok(gathered_history(&mortard.node, &mortard.observer).await) })
 }
 
-pub(super) fn internal_routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, _: LocalReport| async move { Ok(node.observer.report(&node)) });
-    route(router, |node, _: LocalHistory| async move { Ok(node.observer.history()) })
+pub(super) fn internal_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, _: LocalReport| async move { Ok(mortard.observer.report(&mortard.node)) });
+    route(router, |mortard, _: LocalHistory| async move { Ok(mortard.observer.history()) })
 }

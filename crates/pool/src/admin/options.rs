@@ -10,19 +10,21 @@ use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{Command, State, Volume, apply, check};
 use mortar_logic::pool::{fence, groups, options, served};
 
+use super::hooks;
+use super::routing::route;
 use super::volume::changed;
-use super::{hooks, route};
 use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
+use crate::mortard::Mortard;
 use crate::volgen;
 
 /// A file of options has some dozen lines.
 const GROUP_BYTES_MAX: u64 = 64 << 10;
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, request: api::Set| async move { set(&node, request).await });
-    let router = route(router, |node, request: api::Reset| async move { reset(&node, request).await });
-    let router = route(router, |node, request: api::Get| async move { get(&node, &request) });
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, request: api::Set| async move { set(&mortard.node, request).await });
+    let router = route(router, |mortard, request: api::Reset| async move { reset(&mortard.node, request).await });
+    let router = route(router, |mortard, request: api::Get| async move { get(&mortard.node, &request) });
     route(router, |_, _: api::OptionHelp| async move { Ok(option_help()) })
 }
 

@@ -9,22 +9,23 @@ use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{Command, Member, Refusal, check};
 use uuid::Uuid;
 
-use super::internal::{ForgetVoter, Released};
 use super::join::{Claim, Hello, HelloAnswer};
-use super::route;
+use super::messages::{ForgetVoter, Released};
+use super::routing::route;
 use crate::members::node::{Node, refusal_error};
 use crate::members::peers::{CallError, claim_call};
 use crate::members::resolve::{self, host_port};
+use crate::mortard::Mortard;
 
 /// How long a probe waits until the new member takes part.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(8);
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, request: Probe| async move { probe(&node, &request.host).await });
-    let router = route(router, |node, request: Detach| async move { detach(&node, &request).await });
-    let router = route(router, |node, _: List| async move { Ok(list(&node)) });
-    route(router, |node, request: Recover| async move { recover(&node, &request).await })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, request: Probe| async move { probe(&mortard.node, &request.host).await });
+    let router = route(router, |mortard, request: Detach| async move { detach(&mortard.node, &request).await });
+    let router = route(router, |mortard, _: List| async move { Ok(list(&mortard.node)) });
+    route(router, |mortard, request: Recover| async move { recover(&mortard.node, &request).await })
 }
 
 fn list(node: &Node) -> Members {

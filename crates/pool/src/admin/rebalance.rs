@@ -14,19 +14,20 @@ use mortar_logic::pool::change::{Refusal as Why, StartTask, Steer as Order};
 use mortar_logic::pool::{Command, Exchange, NodePart, State, Task, TaskMode, Volume, check};
 use uuid::Uuid;
 
-use super::internal::LocalRebalance;
-use super::route;
-use super::volume::ask;
+use super::messages::LocalRebalance;
+use super::routing::route;
+use crate::members::ask::ask;
 use crate::members::node::{Node, refusal_error};
+use crate::mortard::Mortard;
 use crate::supervisor::rebalance_reports::{api_mode, api_state};
 
 /// Who has not answered by then is shown as it was last known.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, request: Start| async move { start(&node, request).await });
-    let router = route(router, |node, request: Steer| async move { steer(&node, &request).await });
-    route(router, |node, request: GetStatus| async move { status(&node, &request.volume).await })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, request: Start| async move { start(&mortard.node, request).await });
+    let router = route(router, |mortard, request: Steer| async move { steer(&mortard, &request).await });
+    route(router, |mortard, request: GetStatus| async move { status(&mortard, &request.volume).await })
 }
 
 /// Refuses what needs files moved when no process of this daemon can move them: better than a job that never ends.
@@ -72,7 +73,8 @@ fn name_of(state: &State, member: Uuid) -> String {
     state.members.get(&member).map_or_else(|| member.to_string(), |member| member.hostname.clone())
 }
 
-async fn steer(node: &Node, request: &Steer) -> Result<Status, Error> {
+async fn steer(mortard: &Mortard, request: &Steer) -> Result<Status, Error> {
+    let node = &mortard.node;
     let what = match request.control {
         Control::Pause => Order::Pause,
         Control::Resume => Order::Resume,
@@ -84,23 +86,25 @@ async fn steer(node: &Node, request: &Steer) -> Result<Status, Error> {
     let view = node.view();
     let volume = Node::find_volume(&view.state, &request.volume)?;
     let task = volume.task.as_ref().ok_or_else(|| not_started(&request.volume))?;
-    Ok(gathered(node, volume, task).await)
+    Ok(gathered(mortard, volume, task).await)
 }
 
 fn not_started(volume: &str) -> Error {
     refusal_error(&Why::NoRebalance(volume.to_owned()).into())
 }
 
-async fn status(node: &Node, name: &str) -> Result<Status, Error> {
+async fn status(mortard: &Mortard, name: &str) -> Result<Status, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let volume = Node::find_volume(&view.state, name)?;
     let task = volume.task.as_ref().filter(|task| task.mode != TaskMode::Decommission);
-    Ok(gathered(node, volume, task.ok_or_else(|| not_started(name))?).await)
+    Ok(gathered(mortard, volume, task.ok_or_else(|| not_started(name))?).await)
 }
 
 /// Every participant's part: as its process says, or as was last known. Others first, this node last, as GlusterFS
 /// lists them.
-pub(super) async fn gathered(node: &Node, volume: &Volume, task: &Task) -> Status {
+pub(super) async fn gathered(mortard: &Mortard, volume: &Volume, task: &Task) -> Status {
+    let node = &mortard.node;
     let view = node.view();
     let mut participants: Vec<Uuid> = Vec::new();
     for brick in &volume.bricks {
@@ -116,7 +120,7 @@ pub(super) async fn gathered(node: &Node, volume: &Volume, task: &Task) -> Statu
         let state = &view.state;
         async move {
             let part = task.nodes.get(&member).cloned().unwrap_or_default();
-            let (connected, progress) = part_of(node, volume, task, member).await;
+            let (connected, progress) = part_of(mortard, volume, task, member).await;
             let host = if member == node.uuid() { "localhost".to_owned() } else { name_of(state, member) };
             NodeStatus { host, node: member, connected, progress: agreed(task, &part, progress) }
         }
@@ -124,9 +128,10 @@ pub(super) async fn gathered(node: &Node, volume: &Volume, task: &Task) -> Statu
     Status { task: task.id, mode: api_mode(task.mode), nodes: futures::future::join_all(nodes).await }
 }
 
-async fn part_of(node: &Node, volume: &Volume, task: &Task, member: Uuid) -> (bool, Option<Progress>) {
+async fn part_of(mortard: &Mortard, volume: &Volume, task: &Task, member: Uuid) -> (bool, Option<Progress>) {
+    let node = &mortard.node;
     if member == node.uuid() {
-        return (true, node.jobs.progress(node, &volume.name, task.id).await);
+        return (true, mortard.rebalances.progress(node, &volume.name, task.id).await);
     }
     if !node.peers.is_connected(member) {
         return (false, None);

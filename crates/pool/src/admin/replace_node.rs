@@ -12,11 +12,13 @@ use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{Command, NewBrick, State, Volume, VolumeState};
 use uuid::Uuid;
 
-use super::{bricks, peer, route};
+use super::routing::route;
+use super::{bricks, peer};
 use crate::members::node::Node;
+use crate::mortard::Mortard;
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    route(router, |node, request: ReplaceNode| async move { replace(&node, &request).await })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    route(router, |mortard, request: ReplaceNode| async move { replace(&mortard.node, &request).await })
 }
 
 async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode, Error> {

@@ -12,10 +12,11 @@ use mortar_rpc::control::Client;
 use uuid::Uuid;
 
 use super::brick_placement::as_listed;
-use super::internal::LocalStatus;
-use super::route;
-use super::volume::ask;
+use super::messages::LocalStatus;
+use super::routing::route;
+use crate::members::ask::ask;
 use crate::members::node::Node;
+use crate::mortard::Mortard;
 use crate::supervisor::{Key, Running, heals};
 
 /// Status must come fast; who has not answered by then is shown as offline.
@@ -24,11 +25,12 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(4);
 const CONTROL_TIMEOUT: Duration = Duration::from_millis(700);
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    route(router, |node, request: Status| async move { status(&node, &request).await })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    route(router, |mortard, request: Status| async move { status(&mortard, &request).await })
 }
 
-pub(super) async fn status(node: &Node, request: &Status) -> Result<Vec<VolumeStatus>, Error> {
+pub(super) async fn status(mortard: &Mortard, request: &Status) -> Result<Vec<VolumeStatus>, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let volumes: Vec<&Volume> = match request.name.as_deref() {
         Some(name) if name != "all" => {
@@ -42,12 +44,13 @@ pub(super) async fn status(node: &Node, request: &Status) -> Result<Vec<VolumeSt
     };
     let mut answer = Vec::new();
     for volume in volumes {
-        answer.push(of_volume(node, &view.state, volume, request).await?);
+        answer.push(of_volume(mortard, &view.state, volume, request).await?);
     }
     Ok(answer)
 }
 
-async fn of_volume(node: &Node, state: &State, volume: &Volume, request: &Status) -> Result<VolumeStatus, Error> {
+async fn of_volume(mortard: &Mortard, state: &State, volume: &Volume, request: &Status) -> Result<VolumeStatus, Error> {
+    let node = &mortard.node;
     let asked = LocalStatus { volume: volume.name.clone(), detail: request.detail, clients: request.clients };
     let limit = if request.detail || request.clients { DETAIL_TIMEOUT } else { MEMBER_TIMEOUT };
     let members: Vec<Uuid> = members_of(node, state, volume);
@@ -55,7 +58,7 @@ async fn of_volume(node: &Node, state: &State, volume: &Volume, request: &Status
         let asked = &asked;
         async move {
             if *member == node.uuid() {
-                return local(node, asked).await;
+                return local(mortard, asked).await;
             }
             if !node.peers.is_connected(*member) {
                 return Vec::new();
@@ -126,14 +129,15 @@ fn named(node: &Node, state: &State, process: Process) -> Process {
 }
 
 /// This node's processes of a volume.
-pub(super) async fn local(node: &Node, request: &LocalStatus) -> Vec<Process> {
+pub(super) async fn local(mortard: &Mortard, request: &LocalStatus) -> Vec<Process> {
+    let node = &mortard.node;
     let view = node.view();
     let Some(volume) = view.state.volumes.get(&request.volume) else { return Vec::new() };
     let mut processes = Vec::new();
     for brick in volume.bricks.iter().filter(|brick| brick.node == node.uuid()) {
         let key = Key::Brick { volume: volume.name.clone(), path: brick.path.clone() };
         let mut process = offline_brick(&brick.host, &brick.path, brick.node);
-        if let Some(running) = node.supervisor.running(&key) {
+        if let Some(running) = mortard.supervisor.running(&key) {
             process = online(process, &running);
             if request.detail || request.clients {
                 let control = node.paths.brick_control(&volume.name, &brick.path);
@@ -147,7 +151,7 @@ pub(super) async fn local(node: &Node, request: &LocalStatus) -> Vec<Process> {
     }
     if heals(volume) {
         let daemon = Process { kind: ProcessKind::SelfHealDaemon, ..offline_brick("localhost", "", node.uuid()) };
-        processes.push(match node.supervisor.running(&Key::Heald) {
+        processes.push(match mortard.supervisor.running(&Key::Heald) {
             Some(running) => online(daemon, &running),
             None => daemon,
         });

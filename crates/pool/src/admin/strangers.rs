@@ -10,7 +10,7 @@ use axum::response::Response;
 use mortar_api::Operation as _;
 
 use super::join::{Claim, Hello};
-use super::{Caller, forbidden};
+use super::routing::{Caller, forbidden};
 use crate::members::node::Node;
 use crate::members::peers::HEARTBEAT;
 

@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::brick_placement::PREPARE_TIMEOUT;
-use super::route;
-use super::volume::ask;
+use super::routing::route;
 use crate::bricks::old_marks::{Half, accused, rename};
+use crate::members::ask::ask;
 use crate::members::node::Node;
+use crate::mortard::Mortard;
 
 /// Whom do the marks on a brick of the asked node accuse? With `rename`, they are given other names.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ impl Operation for OldMarks {
     type Answer = BTreeSet<String>;
 }
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     route(router, |_, request: OldMarks| async move {
         let internal = |text: String| Error::new(ErrorKind::Internal, text);
         let named = request.path.clone();

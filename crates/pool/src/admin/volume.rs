@@ -11,28 +11,31 @@ use mortar_logic::pool::{Applied, Command, Layout, NewVolume, Volume, VolumeStat
 use uuid::Uuid;
 
 use super::brick_placement::{self, Failed, PREPARE_TIMEOUT, Work};
-use super::internal::{Settle, StartCheck};
+use super::hooks;
+use super::messages::{Settle, StartCheck};
+use super::routing::route;
 use super::takeover::Takeover;
-use super::{hooks, route};
 use crate::bricks::old_marks::Half;
 use crate::clients::getspec;
 use crate::hooks::Operation;
+use crate::members::ask::ask;
 use crate::members::node::{Node, refusal_error};
 use crate::members::resolve;
+use crate::mortard::Mortard;
 use crate::supervisor::Missing;
 use crate::volgen::Trust;
 
 /// How long a start waits for members to bring their bricks up.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    let router = route(router, |node, request: api::Create| async move { create(&node, request).await });
-    let router = route(router, |node, request: api::Start| async move { start(&node, &request).await });
-    let router = route(router, |node, request: api::Stop| async move { stop(&node, &request).await });
-    let router = route(router, |node, request: api::Delete| async move { delete(&node, request).await });
-    let router = route(router, |node, request: api::Info| async move { info(&node, &request) });
-    let router = route(router, |node, _: api::Names| async move { Ok(names(&node)) });
-    route(router, |node, request: api::GetSpec| async move { get_spec(&node, &request) })
+pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = route(router, |mortard, request: api::Create| async move { create(&mortard.node, request).await });
+    let router = route(router, |mortard, request: api::Start| async move { start(&mortard.node, &request).await });
+    let router = route(router, |mortard, request: api::Stop| async move { stop(&mortard.node, &request).await });
+    let router = route(router, |mortard, request: api::Delete| async move { delete(&mortard.node, request).await });
+    let router = route(router, |mortard, request: api::Info| async move { info(&mortard.node, &request) });
+    let router = route(router, |mortard, _: api::Names| async move { Ok(names(&mortard.node)) });
+    route(router, |mortard, request: api::GetSpec| async move { get_spec(&mortard.node, &request) })
 }
 
 pub(super) fn changed(applied: Applied) -> api::Changed {
@@ -137,28 +140,6 @@ async fn speak_ipv6(node: &Node, new: &NewVolume) -> Option<String> {
     let options = vec![("transport.address-family".to_owned(), "inet6".to_owned())];
     let set = node.write(Command::SetOptions { volume: new.name.clone(), options }).await;
     set.err().map(|error| format!("GlusterFS's clients will not find the bricks' IPv6 addresses: {error}"))
-}
-
-/// Asks a member, or this node itself over its own pool port.
-pub(crate) async fn ask<O: mortar_api::Operation>(
-    node: &Node,
-    owner: Uuid,
-    request: &O,
-    limit: Duration,
-) -> Result<O::Answer, Error> {
-    if owner == node.uuid() {
-        node.peers.set_address(owner, own_address(node));
-    }
-    match tokio::time::timeout(limit, node.channel(owner).call(request)).await {
-        Ok(answer) => Ok(answer?),
-        Err(_) => Err(Error::new(ErrorKind::Unreachable, "the member does not answer in time")),
-    }
-}
-
-fn own_address(node: &Node) -> String {
-    let listen = node.options.listen;
-    let address = if listen.is_unspecified() { std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST) } else { listen };
-    std::net::SocketAddr::new(address, node.options.peer_port).to_string()
 }
 
 /// Members that own bricks of the volume.

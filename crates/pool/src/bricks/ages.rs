@@ -20,7 +20,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use axum::Router;
 use futures::future::join_all;
 use mortar_api::Operation;
 use mortar_logic::pool::age::{FORMAT, Other, Record, Verdict, catch_up, good_ones, judge};
@@ -33,13 +32,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::admin::route;
-use crate::admin::volume::ask;
 use crate::bricks::mark_empty_bricks::{Witness, accuse};
 use crate::bricks::volume_id_of;
+use crate::members::ask::ask;
 use crate::members::node::Node;
 use crate::paths::replace_file;
-use crate::supervisor::{Admission, Key, Refused};
+use crate::supervisor::{Admission, Key, Refused, Supervisor};
 
 /// Between two raises while a brick runs: a snapshot that is put back within this time of being taken may pass for current.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -67,13 +65,10 @@ impl Operation for Meet {
     type Answer = Vec<Other>;
 }
 
-pub(crate) fn routes(router: Router<Arc<Node>>) -> Router<Arc<Node>> {
-    route(router, |node, request: Meet| async move { Ok(meet(&node, &request).await) })
-}
-
 /// What a node knows of the ages of its bricks beside their records.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Ages {
+    node: Arc<Node>,
     /// One at a time changes a brick's record.
     records: Mutex<HashMap<PathBuf, Arc<Mutex<()>>>>,
     /// Bricks that were set back or may lack changes, and wait for a good one.
@@ -83,6 +78,10 @@ pub(crate) struct Ages {
 }
 
 impl Ages {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
+        Self { node, records: Mutex::default(), waiting: Mutex::default(), forced: Mutex::default() }
+    }
+
     fn lock_of(&self, brick: &Path) -> Arc<Mutex<()>> {
         Arc::clone(self.records.lock().entry(brick.to_owned()).or_default())
     }
@@ -156,11 +155,11 @@ impl Own {
     /// The same without blocking this thread.
     async fn change(
         &self,
-        node: &Arc<Node>,
+        ages: &Arc<Ages>,
         change: impl FnOnce(&mut Record) -> bool + Send + 'static,
     ) -> Result<Record, Unfit> {
-        let (own, node) = (self.clone(), Arc::clone(node));
-        let changing = tokio::task::spawn_blocking(move || own.record(&node.ages, change));
+        let (own, ages) = (self.clone(), Arc::clone(ages));
+        let changing = tokio::task::spawn_blocking(move || own.record(&ages, change));
         match tokio::time::timeout(ANSWER_TIMEOUT, changing).await {
             Ok(Ok(changed)) => changed,
             Ok(Err(error)) => Err(Unfit::Unusable(error.to_string())),
@@ -183,7 +182,8 @@ fn parse(text: &[u8]) -> Result<Option<Record>, String> {
 }
 
 /// This node's bricks of the set hear of a brick's age.
-async fn meet(node: &Arc<Node>, request: &Meet) -> Vec<Other> {
+pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
+    let node = &ages.node;
     let view = node.view();
     let Some(volume) = view.state.volumes.get(&request.volume) else { return Vec::new() };
     let Some(index) = volume.bricks.iter().position(|brick| brick.brick_id == request.brick) else { return Vec::new() };
@@ -195,14 +195,15 @@ async fn meet(node: &Arc<Node>, request: &Meet) -> Vec<Other> {
             return None;
         }
         let (brick, age) = (request.brick.clone(), request.age);
-        let record = own.change(node, move |record| record.hear(&brick, age)).await.ok()?;
+        let record = own.change(ages, move |record| record.hear(&brick, age)).await.ok()?;
         Some(Other { record, is_whole: brick_state::is_whole(&own.path) })
     });
     join_all(heard).await.into_iter().flatten().collect()
 }
 
 /// Tells a brick's age to the others of its set; what those say that can be asked.
-async fn tell(node: &Arc<Node>, own: &Own, age: u64) -> Vec<Other> {
+async fn tell(ages: &Arc<Ages>, own: &Own, age: u64) -> Vec<Other> {
+    let node = &ages.node;
     let mut owners: Vec<Uuid> = own.others().map(|other| own.volume.bricks[other].node).collect();
     owners.sort_unstable();
     owners.dedup();
@@ -211,7 +212,7 @@ async fn tell(node: &Arc<Node>, own: &Own, age: u64) -> Vec<Other> {
         let request = &request;
         async move {
             if owner == node.uuid() {
-                return meet(node, request).await;
+                return meet(ages, request).await;
             }
             // An older release does not know the question.
             ask(node, owner, request, ANSWER_TIMEOUT).await.unwrap_or_default()
@@ -221,19 +222,19 @@ async fn tell(node: &Arc<Node>, own: &Own, age: u64) -> Vec<Other> {
 }
 
 /// Raises the age on the brick, and then tells it: nobody may remember more than the brick has reached.
-async fn raise(node: &Arc<Node>, own: &Own, others: &[Other]) {
+async fn raise(ages: &Arc<Ages>, own: &Own, others: &[Other]) {
     if others.is_empty() {
         return;
     }
     let known = others.to_vec();
-    let raised = own.change(node, move |record| {
+    let raised = own.change(ages, move |record| {
         catch_up(record, &known);
         record.age += 1;
         record.is_alone = false;
         true
     });
     match raised.await {
-        Ok(record) => drop(tell(node, own, record.age).await),
+        Ok(record) => drop(tell(ages, own, record.age).await),
         Err(unfit) => tracing::warn!(brick = own.id(), reason = unfit.text(), "the brick's age cannot be raised"),
     }
 }
@@ -247,7 +248,7 @@ impl Unfit {
 }
 
 /// The good bricks accuse this one of having nothing.
-async fn accuse_from(node: &Arc<Node>, own: &Own, good: &[String]) -> Result<(), String> {
+async fn accuse_from(node: &Node, own: &Own, good: &[String]) -> Result<(), String> {
     let empty = vec![own.id().to_owned()];
     let witnesses: Vec<Witness> = own
         .others()
@@ -277,13 +278,13 @@ async fn wait_for_members(node: &Node, own: &Own) {
 }
 
 /// Waits until the disks of the other bricks are there, too, because one of them may have later changes. The admin can end that.
-async fn wait_for_bricks(node: &Arc<Node>, own: &Own, record: &Record) {
+async fn wait_for_bricks(ages: &Arc<Ages>, own: &Own, record: &Record) {
     let count = own.others().filter(|other| !own.volume.bricks[*other].reset).count();
-    node.ages.waiting.lock().insert(own.path.clone());
+    ages.waiting.lock().insert(own.path.clone());
     let (begun, mut is_told) = (Instant::now(), false);
-    while tell(node, own, record.age).await.len() < count
+    while tell(ages, own, record.age).await.len() < count
         && begun.elapsed() < ABSENT_MAX
-        && !node.ages.forced.lock().contains(&own.path)
+        && !ages.forced.lock().contains(&own.path)
     {
         if !is_told {
             is_told = true;
@@ -292,28 +293,28 @@ async fn wait_for_bricks(node: &Arc<Node>, own: &Own, record: &Record) {
         }
         tokio::time::sleep(BRICKS_POLL).await;
     }
-    node.ages.waiting.lock().remove(&own.path);
+    ages.waiting.lock().remove(&own.path);
 }
 
 /// Asked before a brick's process is started.
-pub(crate) struct Gate(pub(crate) Weak<Node>);
+pub(crate) struct Gate(pub(crate) Weak<Ages>);
 
 #[async_trait]
 impl Admission for Gate {
     async fn admit(&self, volume: Uuid, path: &str) -> Result<(), Refused> {
-        let Some(node) = self.0.upgrade() else { return Ok(()) };
-        let Some(own) = Own::find(&node, volume, path) else { return Ok(()) };
+        let Some(ages) = self.0.upgrade() else { return Ok(()) };
+        let Some(own) = Own::find(&ages.node, volume, path) else { return Ok(()) };
         if volume_id_of(&own.path) != Some(volume) {
             // The process says what is wrong.
             return Ok(());
         }
-        admit(&node, &own).await
+        admit(&ages, &own).await
     }
 }
 
-async fn admit(node: &Arc<Node>, own: &Own) -> Result<(), Refused> {
+async fn admit(ages: &Arc<Ages>, own: &Own) -> Result<(), Refused> {
     let joining = brick_state::joining(&own.path);
-    let record = match own.change(node, |record| record.age == 0).await {
+    let record = match own.change(ages, |record| record.age == 0).await {
         Ok(record) => record,
         Err(Unfit::OfBrick(other)) => return Err(Refused::Never(strange_contents(own, &other))),
         Err(Unfit::Unusable(reason)) => {
@@ -325,18 +326,18 @@ async fn admit(node: &Arc<Node>, own: &Own) -> Result<(), Refused> {
         return Ok(());
     }
     let session = disk_session::of(&own.path);
-    wait_for_members(node, own).await;
+    wait_for_members(&ages.node, own).await;
     if fence::may_split(&own.volume) && record.may_lack_changes(session.as_deref()) {
-        wait_for_bricks(node, own, &record).await;
+        wait_for_bricks(ages, own, &record).await;
     }
     // If this cannot be written, the next start does not wait.
     let _written =
-        own.change(node, move |record| std::mem::replace(&mut record.session, session.clone()) != session).await;
-    let others = tell(node, own, record.age).await;
+        own.change(ages, move |record| std::mem::replace(&mut record.session, session.clone()) != session).await;
+    let others = tell(ages, own, record.age).await;
     let good = match judge(&record, &others) {
         _ if joining.is_some() => good_ones(&record, &others),
         Verdict::Current => {
-            raise(node, own, &others).await;
+            raise(ages, own, &others).await;
             return Ok(());
         }
         Verdict::NoneIsBetter => {
@@ -344,12 +345,12 @@ async fn admit(node: &Arc<Node>, own: &Own) -> Result<(), Refused> {
                 brick = own.id(),
                 "its contents are older than what it has acknowledged, as are those of every other brick of its set that answers"
             );
-            raise(node, own, &others).await;
+            raise(ages, own, &others).await;
             return Ok(());
         }
         Verdict::SetBack { good } => good,
     };
-    if joining != Some(Joining::Added) && node.ages.forced.lock().contains(&own.path) {
+    if joining != Some(Joining::Added) && ages.forced.lock().contains(&own.path) {
         tracing::warn!(
             brick = own.id(),
             "its contents are older than what it has acknowledged; it starts because the admin forces it"
@@ -360,14 +361,14 @@ async fn admit(node: &Arc<Node>, own: &Own) -> Result<(), Refused> {
         tracing::warn!(brick = own.id(), "its disk has been set back to an older state; it is healed as a whole");
         brick_state::mark_joining(&own.path, Joining::SetBack).map_err(|errno| Refused::Now(errno.to_string()))?;
     }
-    node.ages.waiting.lock().insert(own.path.clone());
-    accuse_from(node, own, &good).await.map_err(|reason| {
+    ages.waiting.lock().insert(own.path.clone());
+    accuse_from(&ages.node, own, &good).await.map_err(|reason| {
         let advice = "Its contents are older than what it has acknowledged. It starts when a good brick of its replica set is \
                       up, or as it is by 'volume start VOLUME force'.";
         Refused::Now(format!("{} ({reason})", advice.replace("VOLUME", &own.volume.name)))
     })?;
-    node.ages.waiting.lock().remove(&own.path);
-    raise(node, own, &others).await;
+    ages.waiting.lock().remove(&own.path);
+    raise(ages, own, &others).await;
     Ok(())
 }
 
@@ -383,7 +384,8 @@ fn strange_contents(own: &Own, of: &str) -> String {
 }
 
 /// Compares and raises the ages of the bricks that run, until dropped.
-pub(crate) async fn keep(node: Arc<Node>) {
+pub(crate) async fn keep(ages: Arc<Ages>, supervisor: Arc<Supervisor>) {
+    let node = &ages.node;
     let mut last = Instant::now();
     let mut connected: HashSet<Uuid> = HashSet::new();
     loop {
@@ -401,9 +403,14 @@ pub(crate) async fn keep(node: Arc<Node>) {
             let own = volume.bricks.iter().enumerate().filter(|(_, brick)| brick.node == node.uuid() && !brick.reset);
             for (index, brick) in own {
                 let key = Key::Brick { volume: volume.name.clone(), path: brick.path.clone() };
-                if volume.is_replicate() && node.supervisor.running(&key).is_some() {
-                    look_after(&node, &Own { volume: volume.clone(), index, path: brick.path.clone().into() }, &key)
-                        .await;
+                if volume.is_replicate() && supervisor.running(&key).is_some() {
+                    look_after(
+                        &ages,
+                        &supervisor,
+                        &Own { volume: volume.clone(), index, path: brick.path.clone().into() },
+                        &key,
+                    )
+                    .await;
                 }
             }
         }
@@ -411,15 +418,15 @@ pub(crate) async fn keep(node: Arc<Node>) {
 }
 
 /// A brick that runs: its host may have been set back with everything in memory, or it began when nobody could be asked.
-async fn look_after(node: &Arc<Node>, own: &Own, key: &Key) {
-    let Ok(record) = own.change(node, |_| false).await else { return };
-    let others = tell(node, own, record.age).await;
+async fn look_after(ages: &Arc<Ages>, supervisor: &Supervisor, own: &Own, key: &Key) {
+    let Ok(record) = own.change(ages, |_| false).await else { return };
+    let others = tell(ages, own, record.age).await;
     if others.is_empty() && !record.is_alone {
-        let _written = own.change(node, |record| !std::mem::replace(&mut record.is_alone, true)).await;
+        let _written = own.change(ages, |record| !std::mem::replace(&mut record.is_alone, true)).await;
     }
-    let Verdict::SetBack { good } = judge(&record, &others) else { return raise(node, own, &others).await };
+    let Verdict::SetBack { good } = judge(&record, &others) else { return raise(ages, own, &others).await };
     // While no good brick is up, an old one is better than none.
-    if let Err(reason) = accuse_from(node, own, &good).await {
+    if let Err(reason) = accuse_from(&ages.node, own, &good).await {
         tracing::warn!(brick = own.id(), reason, "serves contents that are older than what it has acknowledged");
         return;
     }
@@ -429,8 +436,8 @@ async fn look_after(node: &Arc<Node>, own: &Own, key: &Key) {
                 brick = own.id(),
                 "its disk has been set back to an older state; it starts again, to be healed"
             );
-            node.ages.forced.lock().remove(&own.path);
-            node.supervisor.restart(key);
+            ages.forced.lock().remove(&own.path);
+            supervisor.restart(key);
         }
         Err(errno) => tracing::error!(brick = own.id(), %errno, "cannot stop the brick from serving old contents"),
     }

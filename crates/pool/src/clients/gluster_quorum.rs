@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::clients::volfile_server::FETCHSPEC;
+use crate::clients::callbacks::FETCHSPEC;
 use crate::members::node::Node;
 use crate::volgen;
 

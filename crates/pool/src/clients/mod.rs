@@ -3,12 +3,14 @@
 //! | module | job |
 //! |---|---|
 //! | `volfile_server` | the RPC server: handshake and portmap |
+//! | `callbacks` | what the daemon sends to clients unasked |
 //! | `getspec` | which volfile a GETSPEC key means |
 //! | `portmap` | which port each local brick listens on |
 //! | `witness` | requests to fence a brick of a pair, or to lift the fence |
 //! | `gluster_quorum` | fences for GlusterFS's clients, which cannot ask the witness |
 //! | `socket_owner` | which local user is at the other end of a connection |
 
+mod callbacks;
 pub(crate) mod getspec;
 pub(crate) mod gluster_quorum;
 pub(crate) mod portmap;

@@ -24,9 +24,10 @@ use mortar_wire::xdr::Writer;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::clients::callbacks::FETCHSPEC;
 use crate::clients::getspec;
 use crate::clients::gluster_quorum::Unaware;
-use crate::clients::portmap::{FIRST_HEARD, FIRST_START, Registration};
+use crate::clients::portmap::{FIRST_HEARD, FIRST_START, Portmap, Registration};
 use crate::clients::socket_owner;
 use crate::clients::witness;
 use crate::members::node::Node;
@@ -43,9 +44,6 @@ const PROGRAMS: &[Program] = &[
         version: programs::GLUSTERD_HANDSHAKE.version,
     },
 ];
-
-pub(crate) const FETCHSPEC: Procedure =
-    Procedure::new(programs::CALLBACK.number, programs::CALLBACK.version, programs::callback::FETCHSPEC);
 
 /// In GETSPEC's xdata: the client takes `quorum-type witness`.
 const KNOWS_WITNESS: &str = "mortar.witness";
@@ -64,14 +62,15 @@ pub(crate) fn options() -> Options {
 #[derive(Debug)]
 pub(crate) struct VolfileServer {
     node: Arc<Node>,
+    portmap: Arc<Portmap>,
     view: watch::Receiver<Arc<View>>,
     connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
     unaware: Arc<Unaware>,
 }
 
 impl VolfileServer {
-    pub(crate) fn new(node: Arc<Node>, unaware: Arc<Unaware>) -> Arc<Self> {
-        Arc::new(Self { view: node.watch_view(), node, connections: Mutex::default(), unaware })
+    pub(crate) fn new(node: Arc<Node>, portmap: Arc<Portmap>, unaware: Arc<Unaware>) -> Arc<Self> {
+        Arc::new(Self { view: node.watch_view(), node, portmap, connections: Mutex::default(), unaware })
     }
 
     /// Tells every connection to fetch its volfile again, whenever a volume changes, until dropped.
@@ -148,7 +147,7 @@ impl VolfileServer {
             let view = self.view.borrow();
             view.state.volumes.values().flat_map(|volume| &volume.bricks).any(|b| b.node == local && b.path == path)
         };
-        self.node.portmap.port_of(path, if expected { FIRST_START } else { FIRST_HEARD }).await
+        self.portmap.port_of(path, if expected { FIRST_START } else { FIRST_HEARD }).await
     }
 
     fn volume_info(&self, request: GetVolumeInfoRequest) -> GetVolumeInfoReply {
@@ -235,7 +234,7 @@ impl Client {
     }
 
     async fn portmap(&self, number: u32, body: bytes::Bytes) -> Option<Response> {
-        let map = &self.server.node.portmap;
+        let map = &self.server.portmap;
         match number {
             programs::portmap::PORT_BY_BRICK => {
                 let Ok(request) = PortByBrickRequest::decode(body) else { return Some(Response::GarbageArgs) };
@@ -274,7 +273,7 @@ impl Client {
             // A brick runs on this machine; a stranger must not send clients elsewhere.
             Some(port) if self.trust() == Trust::Trusted => {
                 let pid = u32::try_from(request.pid).unwrap_or(0);
-                self.server.node.portmap.register(&request.brick, Registration { port, pid, by: Some(self.id) });
+                self.server.portmap.register(&request.brick, Registration { port, pid, by: Some(self.id) });
                 SignReply { op_ret: 0, op_errno: 0 }
             }
             Some(_) => SignReply { op_ret: -1, op_errno: Errno::EPERM.0 },
@@ -320,7 +319,7 @@ impl Session for Client {
 
     fn disconnected(&self) {
         self.server.connections.lock().remove(&self.id);
-        self.server.node.portmap.disconnected(self.id);
+        self.server.portmap.disconnected(self.id);
     }
 }
 
@@ -335,8 +334,10 @@ mod tests {
 
     #[tokio::test]
     async fn connections_that_have_ended_leave_nothing() {
-        let (_dir, node) = fixture::node().await;
-        let volfiles = VolfileServer::new(Arc::clone(&node), Arc::new(Unaware::new(node)));
+        let (_dir, mortard) = fixture::mortard().await;
+        let node = Arc::clone(&mortard.node);
+        let volfiles =
+            VolfileServer::new(Arc::clone(&node), Arc::clone(&mortard.portmap), Arc::new(Unaware::new(node)));
         let listener = Listener::bind_tcp(fixture::ANY_PORT).expect("listens");
         let address = listener.local_address().expect("has one");
         let server = listener.serve(Arc::new(Front(Arc::clone(&volfiles))), options());

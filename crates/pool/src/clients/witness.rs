@@ -115,7 +115,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_fence_is_written_to_the_log_once() {
-        let (_dir, node) = fixture::node().await;
+        let (_dir, mortard) = fixture::mortard().await;
+        let node = &mortard.node;
         let brick = |number| NewBrick {
             host: format!("gfs{number}"),
             node: Some(Uuid::from_u128(number)),
@@ -141,7 +142,7 @@ mod tests {
             node.agree(command).await.expect("is agreed");
         }
         let from = Peer::Unix { uid: 0, pid: None };
-        let ask = async |words| answer(&node, words, Trust::Trusted, &from).await.map(drop);
+        let ask = async |words| answer(node, words, Trust::Trusted, &from).await.map(drop);
         let first = node.view().applied_index;
         for _ in 0..100 {
             assert_eq!(ask("v/fence/v-client-0").await, Ok(()));

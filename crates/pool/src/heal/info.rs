@@ -17,6 +17,7 @@ use mortar_types::{Fops, Gfid, SubvolId};
 use mortar_volume::graph::{Graph, ReplicaSet};
 
 use crate::heal::advice::Words;
+use crate::heal::connections::Connections;
 use crate::members::node::Node;
 use crate::supervisor::heals;
 
@@ -27,8 +28,12 @@ const INFO_TIMEOUT: Duration = Duration::from_secs(300);
 ///
 /// # Errors
 /// When the volume's own volfile cannot be run, or the bricks take too long.
-pub(crate) async fn pending(node: &Node, volume: &Volume) -> Result<Vec<BrickPending>, Error> {
-    let graph = node.heal_connections.graph(node, volume).await?;
+pub(crate) async fn pending(
+    node: &Node,
+    connections: &Connections,
+    volume: &Volume,
+) -> Result<Vec<BrickPending>, Error> {
+    let graph = connections.graph(node, volume).await?;
     let asked = async {
         let mut answer = Vec::new();
         for (number, (set, bricks)) in sets(&graph, volume)?.into_iter().enumerate() {
@@ -69,8 +74,13 @@ fn keep_waiting(of_set: &mut [BrickPending], fenced: usize) {
 ///
 /// # Errors
 /// When the rule's brick is none of the volume's, the target is no path or gfid, or bricks do not answer.
-pub(crate) async fn settle(node: &Node, volume: &Volume, request: &Settle) -> Result<Vec<Settled>, Error> {
-    let graph = node.heal_connections.graph(node, volume).await?;
+pub(crate) async fn settle(
+    node: &Node,
+    connections: &Connections,
+    volume: &Volume,
+    request: &Settle,
+) -> Result<Vec<Settled>, Error> {
+    let graph = connections.graph(node, volume).await?;
     let sets = sets(&graph, volume)?;
     let ruled: Vec<_> = sets
         .iter()
@@ -122,8 +132,8 @@ fn weight(settled: &Settled) -> u8 {
 ///
 /// # Errors
 /// When a brick is down.
-pub(crate) async fn verify(node: &Node, volume: &Volume) -> Result<Verified, Error> {
-    let graph = node.heal_connections.graph(node, volume).await?;
+pub(crate) async fn verify(node: &Node, connections: &Connections, volume: &Volume) -> Result<Verified, Error> {
+    let graph = connections.graph(node, volume).await?;
     let mut total = Verified::default();
     for (set, bricks) in sets(&graph, volume)? {
         let report = heal::verify::verify(&set).await.map_err(unreachable)?;

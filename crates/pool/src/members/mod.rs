@@ -3,6 +3,9 @@
 //! | module | job |
 //! |---|---|
 //! | `node` | `Node`: one member, with its identity and its share of the consensus |
+//! | `proposals` | how a node has a command agreed on |
+//! | `versions` | whether all members know the pool version that a command needs |
+//! | `ask` | a request with a time limit to any member |
 //! | `identity` | the node's uuid, its pool, and the certificate that proves both |
 //! | `tls` | mutual TLS between members |
 //! | `peers` | the other members: where they are, whether they answer, requests to them |
@@ -11,11 +14,14 @@
 //! | `resolve` | which member a host name means |
 //! | `backup` | the configuration saved to a file, and restored from it |
 
+pub(crate) mod ask;
 pub(crate) mod backup;
 pub(crate) mod identity;
 pub(crate) mod membership;
 pub(crate) mod node;
 pub(crate) mod peers;
+mod proposals;
 pub(crate) mod raft;
 pub(crate) mod resolve;
 pub(crate) mod tls;
+pub(crate) mod versions;

@@ -1,4 +1,4 @@
-//! The node: its identity, its share of the consensus, and the way to change the configuration.
+//! The node: its identity and its share of the consensus, from its start through every change of pool.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,40 +7,24 @@ use std::time::Duration;
 
 use mortar_api::{Error, ErrorKind, Freshness};
 use mortar_logic::pool::version::NEWEST;
-use mortar_logic::pool::{Applied, Command, Kind, Member, Refusal, State, check};
+use mortar_logic::pool::{Command, Kind, Member, Refusal, State};
 use openraft::BasicNode;
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::admin::Intervals;
-use crate::admin::internal::{Reached, Write};
-use crate::bricks::ages::Ages;
-use crate::clients::portmap::Portmap;
-use crate::heal::connections::Connections;
 use crate::members::identity::{Authority, Identity, IdentityError, Origin};
-use crate::members::peers::{CallError, Channel, Peers};
+use crate::members::peers::{Channel, Peers};
 use crate::members::raft::{self, Database, DatabaseError, Metrics, Network, Raft, View};
 use crate::members::resolve::host_port;
 use crate::members::tls::{Tls, TlsError};
-use crate::observe::Observer;
 use crate::options::Options;
 use crate::paths::Paths;
-use crate::supervisor::rebalance_reports::Jobs;
-use crate::supervisor::{Settings, Supervisor};
 
-/// A change that has not been agreed on by then is reported as not done.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
-const WRITE_RETRY: Duration = Duration::from_millis(50);
-/// How long members may lag behind a change before its maker is answered all the same.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
-/// After a start or a break it takes a moment until it is known who answers.
-const MAJORITY_GRACE: Duration = Duration::from_millis(1500);
 /// How long a predecessor may take to end.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Without a leader for so long while a majority answers, something is wrong.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
+const OPEN_RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -75,7 +59,7 @@ impl Life {
     }
 }
 
-/// Shared by everything in the daemon.
+/// One member of the pool: its identity, its share of the consensus, and the way to the other members.
 pub(crate) struct Node {
     /// Tells this process from another one that runs on a copy of its disk.
     pub instance: Uuid,
@@ -83,19 +67,12 @@ pub(crate) struct Node {
     pub paths: Paths,
     pub tls: Arc<Tls>,
     pub peers: Arc<Peers>,
-    pub portmap: Arc<Portmap>,
-    pub supervisor: Arc<Supervisor>,
-    pub jobs: Jobs,
     identity: RwLock<Identity>,
     database: Database,
     raft: RwLock<Life>,
     view: watch::Sender<Arc<View>>,
     /// Held by whoever takes nodes in or moves this one: one at a time.
     pub membership: Semaphore,
-    pub heal_connections: Connections,
-    pub ages: Ages,
-    pub observer: Observer,
-    pub intervals: Intervals,
     pub started: Instant,
 }
 
@@ -117,32 +94,17 @@ impl Node {
         let peers = Peers::new(identity.uuid, identity.pool_id, Arc::clone(&tls));
         let view = watch::Sender::new(Arc::new(raft::stored_view(&database)?));
         let life = Life::begin(identity.uuid, &database, &peers, &view).await?;
-        let portmap = Arc::new(Portmap::default());
-        let executable = match &options.executable {
-            Some(executable) => executable.clone(),
-            None => std::env::current_exe()
-                .map_err(|error| StartError::Io { what: "finding the own executable".to_owned(), error })?,
-        };
-        let settings = Settings { paths: paths.clone(), listen: options.listen, port: options.port, executable };
-        let supervisor = Supervisor::new(settings, Arc::clone(&peers), view.subscribe(), Arc::clone(&portmap));
         Ok(Arc::new(Self {
             instance: Uuid::new_v4(),
             options,
             paths,
             tls,
             peers,
-            portmap,
-            supervisor,
-            jobs: Jobs::default(),
             identity: RwLock::new(identity),
             database,
             raft: RwLock::new(life),
             view,
             membership: Semaphore::new(1),
-            heal_connections: Connections::default(),
-            ages: Ages::default(),
-            observer: Observer::default(),
-            intervals: Intervals::default(),
             started: Instant::now(),
         }))
     }
@@ -337,7 +299,7 @@ impl Node {
         (voters.iter().filter(is_there).count(), voters.len())
     }
 
-    fn has_majority(&self) -> bool {
+    pub(super) fn has_majority(&self) -> bool {
         let (answering, voters) = self.answering();
         answering * 2 > voters
     }
@@ -367,145 +329,6 @@ impl Node {
         )
     }
 
-    /// Has a command agreed on and waits until the members that answer have applied it, so that whoever is asked next,
-    /// wherever, sees the change.
-    ///
-    /// # Errors
-    /// What the configuration refuses, or that there is no quorum.
-    pub(crate) async fn write(&self, command: Command) -> Result<Applied, Error> {
-        let (index, applied) = self.propose(command).await?;
-        let view = self.view();
-        let others = view.state.members.keys().filter(|uuid| **uuid != self.uuid() && self.peers.is_connected(**uuid));
-        let reached = others.map(|uuid| async move {
-            let channel = self.channel(*uuid);
-            // A member that lags does not keep the others: the change is made.
-            let _ = tokio::time::timeout(APPLY_TIMEOUT, channel.call(&Reached { index })).await;
-        });
-        futures::future::join(self.reach(index), futures::future::join_all(reached)).await;
-        Ok(applied)
-    }
-
-    /// Has a command agreed on, without waiting for anybody to have applied it: for what only the log decides.
-    ///
-    /// # Errors
-    /// As [`Self::write`].
-    pub(crate) async fn agree(&self, command: Command) -> Result<Applied, Error> {
-        self.propose(command).await.map(|(_, applied)| applied)
-    }
-
-    /// Waits until this node has applied an entry of the log, for a bounded time.
-    pub(crate) async fn reach(&self, index: u64) {
-        let mut view = self.view.subscribe();
-        // A node that lags answers all the same: the change is made.
-        let _ = tokio::time::timeout(APPLY_TIMEOUT, view.wait_for(|view| view.applied_index >= index)).await;
-    }
-
-    /// Has a command agreed on, after the pool's version was raised for it where that is needed; answers its place in the
-    /// log.
-    async fn propose(&self, command: Command) -> Result<(u64, Applied), Error> {
-        if let Some(to) = self.version_to_raise(&command).await? {
-            self.propose_as_it_is(Command::RaiseVersion { to }).await?;
-        }
-        self.propose_as_it_is(command).await
-    }
-
-    /// Here or by the leader.
-    async fn propose_as_it_is(&self, command: Command) -> Result<(u64, Applied), Error> {
-        let begun = Instant::now();
-        let deadline = begun + WRITE_TIMEOUT;
-        loop {
-            if self.out_of_log().is_some() {
-                return Err(self.no_quorum());
-            }
-            if !self.has_majority() {
-                if begun.elapsed() >= MAJORITY_GRACE && !self.voters().is_empty() || begun.elapsed() >= LEADER_TIMEOUT {
-                    return Err(self.no_quorum());
-                }
-                tokio::time::sleep(WRITE_RETRY).await;
-                continue;
-            }
-            let leader = self.metrics().current_leader;
-            let attempt = match leader {
-                Some(leader) if leader == self.uuid() => Some(self.propose_here(command.clone(), deadline).await?),
-                Some(leader) => {
-                    let request = Write { command: command.clone() };
-                    let asked = self.channel(leader);
-                    match tokio::time::timeout_at(deadline, asked.call(&request)).await {
-                        Err(_) => return Err(self.no_quorum()),
-                        Ok(Ok(written)) => Some(written.map(|written| (written.index, written.applied))),
-                        // Whether a leader that is lost meanwhile took it is not known; a command that was applied is
-                        // refused the second time or changes nothing.
-                        Ok(Err(CallError::Refused(error))) => return Err(error),
-                        Ok(Err(_)) => None,
-                    }
-                }
-                None => None,
-            };
-            match attempt {
-                Some(Some(done)) => return Ok(done),
-                Some(None) | None if begun.elapsed() >= LEADER_TIMEOUT => return Err(self.no_quorum()),
-                Some(None) | None => tokio::time::sleep(WRITE_RETRY).await,
-            }
-        }
-    }
-
-    /// As the leader; `None` when this node is not it any more.
-    async fn propose_here(&self, command: Command, deadline: Instant) -> Result<Option<(u64, Applied)>, Error> {
-        use openraft::error::{ClientWriteError, RaftError};
-        if let Ok(Some(known)) = tokio::time::timeout_at(deadline, self.known_fence(&command)).await {
-            return known.map(Some);
-        }
-        let raft = self.raft();
-        match tokio::time::timeout_at(deadline, raft.client_write(command)).await {
-            Err(_) => Err(self.no_quorum()),
-            Ok(Ok(written)) => match written.data.0 {
-                Ok(applied) => {
-                    // Followers apply what a heartbeat says is committed; the next regular one is too late for somebody
-                    // who waits. A failure only means that it comes with that one.
-                    let _ = raft.trigger().heartbeat().await;
-                    Ok(Some((written.log_id.index, applied)))
-                }
-                Err(refusal) => Err(refusal_error(&refusal)),
-            },
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Ok(None),
-            Ok(Err(error)) => Err(Error::new(ErrorKind::Internal, error.to_string())),
-        }
-    }
-
-    /// As the leader: the answer to a fence that changes nothing, without an entry in the log. Every client asks for its fence again
-    /// and again. The state counts only after a majority has confirmed the leader: one that is cut off may not know that the fence
-    /// is being lifted.
-    async fn known_fence(&self, command: &Command) -> Option<Result<(u64, Applied), Error>> {
-        if !matches!(command, Command::Fence { .. }) {
-            return None;
-        }
-        let known = || {
-            let view = self.view();
-            match check(&view.state, command) {
-                Ok(applied) => (!applied.changed).then_some(Ok((view.applied_index, applied))),
-                Err(refusal) => Some(Err(refusal_error(&refusal))),
-            }
-        };
-        // A new fence does not wait for the confirmation.
-        drop(known()?);
-        self.raft().ensure_linearizable().await.ok()?;
-        known()
-    }
-
-    /// A command that another member asks the leader to have agreed on. `None`: this node is not the leader.
-    ///
-    /// # Errors
-    /// As [`Self::write`].
-    pub(crate) async fn write_for_member(&self, command: Command) -> Result<Option<(u64, Applied)>, Error> {
-        if self.metrics().current_leader != Some(self.uuid()) {
-            return Ok(None);
-        }
-        if !self.has_majority() {
-            return Err(self.no_quorum());
-        }
-        self.propose_here(command, Instant::now() + WRITE_TIMEOUT).await
-    }
-
     pub(crate) fn find_volume<'a>(state: &'a State, name: &str) -> Result<&'a mortar_logic::pool::Volume, Error> {
         state.volumes.get(name).ok_or_else(|| refusal_error(&Refusal::NoSuchVolume(name.to_owned())))
     }
@@ -533,7 +356,7 @@ async fn open_database(path: &std::path::Path) -> Result<Database, DatabaseError
     loop {
         match Database::open(path) {
             Err(DatabaseError::Storage(redb::Error::DatabaseAlreadyOpen)) if Instant::now() < deadline => {
-                tokio::time::sleep(WRITE_RETRY).await;
+                tokio::time::sleep(OPEN_RETRY).await;
             }
             opened => return opened,
         }

@@ -11,7 +11,7 @@ use mortar_logic::pool::Member;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::{LocalHistory, LocalReport, Remembered, history, now_ms};
+use super::{LocalHistory, LocalReport, Observer, Remembered, history, now_ms};
 use crate::members::node::Node;
 use crate::members::peers::CallError;
 
@@ -26,10 +26,10 @@ const CLOCK_ANSWER_MAX_MS: u64 = 500;
 const LEADER_GRACE: Duration = Duration::from_secs(5);
 
 /// The pool's state and what is wrong with it, as this node sees it now.
-pub(crate) async fn look(node: &Node) -> PoolStatus {
+pub(crate) async fn look(node: &Node, observer: &Observer) -> PoolStatus {
     let view = node.view();
     let members = view.state.members.values();
-    let seen = join_all(members.map(|member| async move { (member.uuid, see(node, member).await) })).await;
+    let seen = join_all(members.map(|member| async move { (member.uuid, see(node, observer, member).await) })).await;
     let snapshot = Snapshot {
         state: &view.state,
         local: node.uuid(),
@@ -38,21 +38,21 @@ pub(crate) async fn look(node: &Node) -> PoolStatus {
         nodes: seen.into_iter().collect(),
     };
     let mut status = health::look(&snapshot);
-    node.observer.known.lock().date(&mut status.findings, status.taken_ms);
+    observer.known.lock().date(&mut status.findings, status.taken_ms);
     status
 }
 
-async fn see(node: &Node, member: &Member) -> Seen {
-    let is_public = node.observer.public.read().contains(&member.uuid);
+async fn see(node: &Node, observer: &Observer, member: &Member) -> Seen {
+    let is_public = observer.public.read().contains(&member.uuid);
     if member.uuid == node.uuid() {
-        return Seen { report: Some(node.observer.report(node)), connected: true, clock_ahead_ms: None, is_public };
+        return Seen { report: Some(observer.report(node)), connected: true, clock_ahead_ms: None, is_public };
     }
     if !node.peers.is_connected(member.uuid) {
         return Seen { is_public, ..Seen::default() };
     }
     let (asked, channel) = (now_ms(), node.channel(member.uuid));
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, channel.call(&LocalReport {})).await;
-    let mut reports = node.observer.reports.lock();
+    let mut reports = observer.reports.lock();
     match answer {
         Ok(Ok(report)) => {
             let answered = now_ms();
@@ -74,7 +74,7 @@ async fn see(node: &Node, member: &Member) -> Seen {
 }
 
 /// What the volumes have done, by all members that answer.
-pub(crate) async fn gathered_history(node: &Node) -> History {
+pub(crate) async fn gathered_history(node: &Node, observer: &Observer) -> History {
     let view = node.view();
     let others =
         view.state.members.keys().filter(|member| **member != node.uuid() && node.peers.is_connected(**member));
@@ -84,7 +84,7 @@ pub(crate) async fn gathered_history(node: &Node) -> History {
         (*member, answer.ok().and_then(Result::ok).unwrap_or_default())
     });
     let mut told: Vec<(Uuid, Vec<BrickHistory>)> = join_all(asked).await;
-    told.push((node.uuid(), node.observer.history()));
+    told.push((node.uuid(), observer.history()));
     let set_of = |member: Uuid, brick: &BrickHistory| {
         let volume = view.state.volumes.get(&brick.volume)?;
         let at = volume.bricks.iter().position(|known| known.node == member && known.path == brick.path)?;

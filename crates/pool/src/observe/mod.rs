@@ -1,10 +1,20 @@
 //! What this node knows of itself and, with the other members, of the pool: looked at every few seconds, so that `mortar status`,
 //! the console and Prometheus are answered at once and faults are known since when.
+//!
+//! | module | job |
+//! |---|---|
+//! | `sample` | one look at this node, with `disks`, `process` and `waiting` (what is pending where no heald runs) |
+//! | `gather` | the whole pool, asked member by member |
+//! | `finding_ages` | since when each fault is known |
+//! | `history` | the last hours of this node's bricks |
+//! | `intervals` | the intervals of `volume profile` |
+//! | `metrics_page` | the page for Prometheus |
 
 mod disks;
 mod finding_ages;
 mod gather;
 mod history;
+pub(crate) mod intervals;
 mod metrics_page;
 mod process;
 mod sample;
@@ -21,8 +31,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::admin::internal_operation;
 use crate::members::node::Node;
+use crate::members::peers::messages::internal_operation;
+use crate::supervisor::Supervisor;
+use crate::supervisor::rebalance_reports::Jobs;
 use finding_ages::Known;
 use history::Rings;
 use sample::{Sample, Sampler};
@@ -66,33 +78,37 @@ struct Remembered {
 }
 
 /// Looks at this node and at the pool until dropped.
-pub(crate) async fn follow(node: Arc<Node>) {
-    tokio::join!(follow_node(&node), follow_pool(&node), follow_names(&node));
+pub(crate) async fn follow(node: &Node, observer: &Observer, supervisor: &Supervisor, rebalances: &Jobs) {
+    tokio::join!(
+        follow_node(node, observer, supervisor, rebalances),
+        follow_pool(node, observer),
+        follow_names(node, observer)
+    );
 }
 
-async fn follow_node(node: &Node) {
+async fn follow_node(node: &Node, observer: &Observer, supervisor: &Supervisor, rebalances: &Jobs) {
     let mut sampler = Sampler::default();
     loop {
-        let sample = sampler.take(node).await;
-        node.observer.rings.lock().note(&sample, now_ms());
-        *node.observer.sample.write() = Arc::new(sample);
+        let sample = sampler.take(node, supervisor, rebalances).await;
+        observer.rings.lock().note(&sample, now_ms());
+        *observer.sample.write() = Arc::new(sample);
         tokio::time::sleep(SAMPLE_EVERY).await;
     }
 }
 
-async fn follow_pool(node: &Node) {
+async fn follow_pool(node: &Node, observer: &Observer) {
     // The first look at the own processes comes first.
     tokio::time::sleep(SAMPLE_EVERY).await;
     loop {
-        let status = look(node).await;
+        let status = look(node, observer).await;
         let members = u32::try_from(status.nodes.len()).unwrap_or(u32::MAX);
-        *node.observer.status.write() = Arc::new(status);
+        *observer.status.write() = Arc::new(status);
         tokio::time::sleep(LOOK_EVERY * (1 + members / MEMBERS_PER_LOOK)).await;
     }
 }
 
 /// Names are resolved seldom: a name server may take seconds.
-async fn follow_names(node: &Node) {
+async fn follow_names(node: &Node, observer: &Observer) {
     const EVERY: Duration = Duration::from_secs(60);
     loop {
         let mut public = Vec::new();
@@ -105,7 +121,7 @@ async fn follow_names(node: &Node) {
                 public.push(member.uuid);
             }
         }
-        *node.observer.public.write() = public;
+        *observer.public.write() = public;
         tokio::time::sleep(EVERY).await;
     }
 }

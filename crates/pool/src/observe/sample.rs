@@ -13,7 +13,8 @@ use mortar_rpc::control::{Client, Error};
 use super::disks::Disks;
 use super::waiting::Waiting;
 use crate::members::node::Node;
-use crate::supervisor::{Key, State, heals};
+use crate::supervisor::rebalance_reports::Jobs;
+use crate::supervisor::{Key, State, Supervisor, heals};
 
 /// The bricks of a volume that has just been started take a moment, and a daemon that has just started has to find those that outlived
 /// its predecessor. Until then they are not down.
@@ -76,13 +77,13 @@ struct Before {
 }
 
 impl Sampler {
-    pub(super) async fn take(&mut self, node: &Node) -> Sample {
+    pub(super) async fn take(&mut self, node: &Node, supervisor: &Supervisor, jobs: &Jobs) -> Sample {
         let view = node.view();
         let started: Vec<&Volume> =
             view.state.volumes.values().filter(|volume| volume.state == VolumeState::Started).collect();
         let mut sample = Sample::default();
-        sample.report.outdated = node.supervisor.outdated();
-        sample.report.heals = self.healer(node, &started, &mut sample.processes).await;
+        sample.report.outdated = supervisor.outdated();
+        sample.report.heals = self.healer(node, supervisor, &started, &mut sample.processes).await;
         self.disks.begin();
         let mut known = HashMap::new();
         for volume in &started {
@@ -90,7 +91,7 @@ impl Sampler {
             for brick in volume.bricks.iter().filter(|brick| brick.node == node.uuid() && !brick.reset) {
                 let key = (volume.name.clone(), brick.path.clone());
                 let mut before = self.bricks.remove(&key).unwrap_or_default();
-                let (mut report, process) = before.look(node, volume, brick).await;
+                let (mut report, process) = before.look(node, supervisor, volume, brick).await;
                 report.disk = self.disks.look(&brick.path, volume.option("storage.reserve")).await;
                 if let Some(disk) = &mut report.disk {
                     // A file system may tell its room, and hold up every change.
@@ -110,23 +111,29 @@ impl Sampler {
                 known.insert(key, before);
             }
             if let Some(task) = &volume.task
-                && let Some(progress) = node.jobs.progress(node, &volume.name, task.id).await
+                && let Some(progress) = jobs.progress(node, &volume.name, task.id).await
             {
                 sample.report.jobs.insert(volume.name.clone(), progress);
             }
         }
         self.bricks = known;
-        sample.processes.extend(rebalances(node, &started));
+        sample.processes.extend(rebalances(supervisor, &started));
         sample.processes.extend(mounts().await);
         sample
     }
 
-    async fn healer(&mut self, node: &Node, started: &[&Volume], processes: &mut Vec<Process>) -> Vec<HealReport> {
+    async fn healer(
+        &mut self,
+        node: &Node,
+        supervisor: &Supervisor,
+        started: &[&Volume],
+        processes: &mut Vec<Process>,
+    ) -> Vec<HealReport> {
         let healed: Vec<&&Volume> = started.iter().filter(|volume| heals(volume)).collect();
         if healed.is_empty() {
             return Vec::new();
         }
-        let running = node.supervisor.running(&Key::Heald);
+        let running = supervisor.running(&Key::Heald);
         let observed = match &running {
             Some(_) => observe(&node.paths.heald_control()).await,
             None => None,
@@ -151,9 +158,15 @@ impl Sampler {
 }
 
 impl Before {
-    async fn look(&mut self, node: &Node, volume: &Volume, brick: &Brick) -> (BrickReport, Process) {
+    async fn look(
+        &mut self,
+        node: &Node,
+        supervisor: &Supervisor,
+        volume: &Volume,
+        brick: &Brick,
+    ) -> (BrickReport, Process) {
         let key = Key::Brick { volume: volume.name.clone(), path: brick.path.clone() };
-        let state = node.supervisor.state(&key);
+        let state = supervisor.state(&key);
         let mut observed = Observed::default();
         let process = match state {
             State::Running(pid) => {
@@ -274,9 +287,9 @@ async fn cannot_write(brick: &str) -> bool {
     tokio::time::timeout(ANSWER_TIMEOUT, trying).await.is_ok_and(|tried| tried.unwrap_or(false))
 }
 
-fn rebalances(node: &Node, started: &[&Volume]) -> Vec<Process> {
+fn rebalances(supervisor: &Supervisor, started: &[&Volume]) -> Vec<Process> {
     let of = |volume: &&Volume| {
-        let running = node.supervisor.running(&Key::Rebalance { volume: volume.name.clone() })?;
+        let running = supervisor.running(&Key::Rebalance { volume: volume.name.clone() })?;
         let (name, observed) = (format!("rebalance of {}", volume.name), Observed::default());
         Some(Process { name, volume: volume.name.clone(), kind: Kind::Rebalance, pid: Some(running.pid), observed })
     };

@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_api::process::Request;
@@ -16,6 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::Supervisor;
 use crate::members::node::Node;
 use crate::paths::replace_file;
 
@@ -126,14 +126,14 @@ async fn told(control: &Path, order: Control) {
 }
 
 /// Looks after this node's parts until dropped.
-pub(crate) async fn follow(node: Arc<Node>) {
+pub(crate) async fn follow(node: &Node, supervisor: &Supervisor, jobs: &Jobs) {
     let mut view = node.watch_view();
     loop {
         let now = view.borrow_and_update().clone();
         let parts = now.state.volumes.values().filter_map(|volume| Some((volume, own_part(volume, node.uuid())?)));
-        let tended = parts.map(|(volume, task)| tend(&node, &volume.name, task));
+        let tended = parts.map(|(volume, task)| tend(node, supervisor, jobs, &volume.name, task));
         futures::future::join_all(tended).await;
-        node.jobs.known.lock().retain(|name, _| now.state.volumes.contains_key(name));
+        jobs.known.lock().retain(|name, _| now.state.volumes.contains_key(name));
         tokio::select! {
             changed = view.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(LOOK_EVERY) => {}
@@ -141,14 +141,14 @@ pub(crate) async fn follow(node: Arc<Node>) {
     }
 }
 
-async fn tend(node: &Node, volume: &str, task: &Task) {
+async fn tend(node: &Node, supervisor: &Supervisor, jobs: &Jobs, volume: &str, task: &Task) {
     let control = node.paths.rebalance_control(volume);
     // Until a process of the wanted kind runs, one of an earlier job may answer there.
-    if !node.supervisor.rebalances(volume) {
+    if !supervisor.rebalances(volume) {
         return;
     }
     let Some(progress) = asked(&control).await else { return };
-    node.jobs.keep(node, volume, Known { format: FORMAT, task: task.id, progress: progress.clone() });
+    jobs.keep(node, volume, Known { format: FORMAT, task: task.id, progress: progress.clone() });
     match (progress.state, task.paused) {
         (State::InProgress, true) => told(&control, Control::Pause).await,
         (State::Paused, false) => told(&control, Control::Resume).await,

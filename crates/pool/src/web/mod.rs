@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 
 use crate::connection_limit::Crowd;
 use crate::members::node::Node;
+use crate::mortard::Mortard;
 use crate::observe::{gathered_history, look};
 
 const HTML: &str = include_str!("console.html");
@@ -38,10 +39,10 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
      form-action 'none'; frame-ancestors 'none'";
 
 /// Serves until dropped.
-pub(crate) async fn serve(address: SocketAddr, node: Arc<Node>) {
+pub(crate) async fn serve(address: SocketAddr, mortard: Arc<Mortard>) {
     let listener = bind(address).await;
     tracing::info!(%address, "console and metrics are served");
-    accept(listener, router(node), HEAD_TIMEOUT).await;
+    accept(listener, router(mortard), HEAD_TIMEOUT).await;
 }
 
 /// Not `axum::serve`, which gives hyper no timer and so lets connections stay for ever.
@@ -83,27 +84,32 @@ async fn bind(address: SocketAddr) -> TcpListener {
     }
 }
 
-fn router(node: Arc<Node>) -> Router {
+fn router(mortard: Arc<Mortard>) -> Router {
     let file =
         |kind: &'static str, text: &'static str| get(move || async move { ([(header::CONTENT_TYPE, kind)], text) });
     Router::new()
         .route("/", file("text/html; charset=utf-8", HTML))
         .route("/console.css", file("text/css; charset=utf-8", STYLE))
         .route("/console.js", file("text/javascript; charset=utf-8", SCRIPT))
-        .route("/status.json", get(|State(node): State<Arc<Node>>| async move { axum::Json(look(&node).await) }))
-        .route(
-            "/history.json",
-            get(|State(node): State<Arc<Node>>| async move { axum::Json(gathered_history(&node).await) }),
-        )
+        .route("/status.json", get(status))
+        .route("/history.json", get(history))
         .route("/metrics", get(metrics))
         .layer(from_fn(headers))
-        .layer(from_fn_with_state(Arc::clone(&node), known_hosts))
-        .with_state(node)
+        .layer(from_fn_with_state(Arc::clone(&mortard.node), known_hosts))
+        .with_state(mortard)
 }
 
-async fn metrics(State(node): State<Arc<Node>>) -> Response {
+async fn status(State(mortard): State<Arc<Mortard>>) -> Response {
+    axum::Json(look(&mortard.node, &mortard.observer).await).into_response()
+}
+
+async fn history(State(mortard): State<Arc<Mortard>>) -> Response {
+    axum::Json(gathered_history(&mortard.node, &mortard.observer).await).into_response()
+}
+
+async fn metrics(State(mortard): State<Arc<Mortard>>) -> Response {
     // Looks into /proc for each process.
-    match tokio::task::spawn_blocking(move || node.observer.page(&node)).await {
+    match tokio::task::spawn_blocking(move || mortard.observer.page(&mortard.node)).await {
         Ok(page) => ([(header::CONTENT_TYPE, Page::CONTENT_TYPE)], page).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }

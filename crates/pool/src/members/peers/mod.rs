@@ -1,7 +1,10 @@
 //! The other members: where they are, whether they answer, and how to ask them.
+//!
+//! `channel` carries requests, `heartbeat` finds out who answers, `messages` has the requests about the pool's log.
 
 mod channel;
 mod heartbeat;
+pub(crate) mod messages;
 
 use std::collections::HashMap;
 use std::sync::Arc;

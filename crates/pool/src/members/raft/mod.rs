@@ -1,4 +1,6 @@
 //! The pool's consensus: openraft over a redb file, with the state machine of `mortar_logic::pool`.
+//!
+//! `log` and `machine` are openraft's storage, both in the file of `database`; `network` sends its messages.
 
 mod database;
 mod log;

@@ -1,0 +1,85 @@
+//! Which pool versions the members know, and whether a command must raise the pool's version first.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use mortar_api::pool::Outdated;
+use mortar_api::{Error, ErrorKind, Operation};
+use mortar_logic::pool::version::{FIRST, NEWEST, Way, way};
+use mortar_logic::pool::{Command, State};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::node::Node;
+
+/// The asked node's own program and processes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct LocalVersion {}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct LocalVersionAnswer {
+    pub program: String,
+    pub knows: u32,
+    pub outdated: Vec<Outdated>,
+}
+
+impl Operation for LocalVersion {
+    const PATH: &'static str = "internal/version";
+    type Answer = LocalVersionAnswer;
+}
+
+impl Node {
+    /// Asks another member for its program and processes. `None`: it does not answer, or is older than the question.
+    pub(crate) async fn ask_version(&self, member: Uuid) -> Option<LocalVersionAnswer> {
+        self.channel(member).call(&LocalVersion {}).await.ok()
+    }
+
+    /// The newest pool version that a member knows. One that does not answer counts as knowing the first version only.
+    async fn newest_version_of(&self, member: Uuid) -> u32 {
+        if member == self.uuid() {
+            return NEWEST;
+        }
+        if !self.peers.is_connected(member) {
+            return FIRST;
+        }
+        self.ask_version(member).await.map_or(FIRST, |answer| answer.knows)
+    }
+
+    /// The version that must be raised to before the command can be agreed on, if any.
+    ///
+    /// # Errors
+    /// When members do not know it, or it is for the admin to raise it.
+    pub(super) async fn version_to_raise(&self, command: &Command) -> Result<Option<u32>, Error> {
+        let (needed, view) = (command.needs(), self.view());
+        // The usual case asks nobody. What raises the version has been judged by whoever proposes it.
+        if needed <= view.state.version() || matches!(command, Command::RaiseVersion { .. }) {
+            return Ok(None);
+        }
+        let asked =
+            view.state.members.keys().map(|member| async move { (*member, self.newest_version_of(*member).await) });
+        let newest: BTreeMap<Uuid, u32> = join_all(asked).await.into_iter().collect();
+        let known = |uuid: Uuid| newest.get(&uuid).copied();
+        match way(&view.state, needed, known) {
+            Way::Free => Ok(None),
+            Way::Raise => Ok(Some(needed)),
+            Way::AskAdmin => Err(Error::new(
+                ErrorKind::Conflict,
+                format!(
+                    "This needs pool version {needed}, the pool has {}. Raise it: mortar pool upgrade",
+                    view.state.version()
+                ),
+            )),
+            Way::Older(members) => Err(older(&view.state, &members)),
+        }
+    }
+}
+
+fn older(state: &State, members: &[Uuid]) -> Error {
+    let names: Vec<&str> =
+        members.iter().filter_map(|uuid| state.members.get(uuid)).map(|member| &*member.hostname).collect();
+    let names = names.join(", ");
+    Error::new(
+        ErrorKind::Conflict,
+        format!("This needs a newer Mortar on {names}, or they do not answer. See: mortar pool upgrade"),
+    )
+}
