@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::operation;
-use crate::process::{Reply, Request, question};
 use crate::volume::BrickRef;
 
 /// Starts a heal, or changes how the volume heals.
@@ -189,16 +188,12 @@ pub struct SubvolumeCrawls {
 pub struct AskCrawls {
     pub volume: String,
 }
-question!(AskCrawls => Vec<SubvolumeCrawls>,
-    AskCrawls { volume } => Request::Crawls { volume }, Reply::Crawls { subvolumes } => subvolumes);
 
 /// Asks a healer how far the heal of a volume is. The host's name is for the daemon to fill in.
 #[derive(Debug, Clone)]
 pub struct AskProgress {
     pub volume: String,
 }
-question!(AskProgress => NodeProgress,
-    AskProgress { volume } => Request::Progress { volume }, Reply::Progress(progress) => progress);
 
 /// How far the running heal is, per node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,16 +1,16 @@
 //! What the node's daemon asks the processes that it supervises, over their control sockets.
 //!
-//! The requests of a role are told by [`Question`]s of the role's own module.
+//! A role's [`Question`]s are defined in the role's own module. Here each gets its request and its reply.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::heal::{NodeProgress, SubvolumeCrawls};
+use crate::heal::{self, NodeProgress, SubvolumeCrawls};
 use crate::metrics::{FileCount, SlowOperation};
 use crate::rebalance;
-use crate::status::Observed;
+use crate::status::{Observe, Observed};
 use crate::volume::{BrickClient, BrickDetail};
 
 /// Asked of a brick or of the heal daemon.
@@ -112,7 +112,6 @@ macro_rules! question {
         }
     };
 }
-pub(crate) use question;
 
 /// How the process is; see [`Request::Status`].
 #[derive(Debug, Clone, Copy)]
@@ -122,6 +121,13 @@ pub struct AskStatus {
 }
 question!(AskStatus => StatusReply,
     AskStatus { detail, clients } => Request::Status { detail, clients }, Reply::Status(status) => status);
+question!(heal::AskCrawls => Vec<SubvolumeCrawls>,
+    heal::AskCrawls { volume } => Request::Crawls { volume }, Reply::Crawls { subvolumes } => subvolumes);
+question!(heal::AskProgress => NodeProgress,
+    heal::AskProgress { volume } => Request::Progress { volume }, Reply::Progress(progress) => progress);
+question!(rebalance::AskProgress => rebalance::Progress,
+    rebalance::AskProgress => Request::RebalanceStatus, Reply::Rebalance(progress) => *progress);
+question!(Observe => Observed, Observe => Request::Observe, Reply::Observed(observed) => *observed);
 
 #[cfg(test)]
 mod tests {

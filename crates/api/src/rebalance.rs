@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::operation;
-use crate::process::{Reply, Request, question};
 
 /// What the job does (GlusterFS: `enum gf_defrag_cmd`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -265,7 +264,6 @@ pub struct Example {
 /// Asks the process of a job how far its part is.
 #[derive(Debug, Clone, Copy)]
 pub struct AskProgress;
-question!(AskProgress => Progress, AskProgress => Request::RebalanceStatus, Reply::Rebalance(progress) => *progress);
 
 /// What is asked of a running job, on the process's control socket and of the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,6 @@ use uuid::Uuid;
 use crate::metrics::Counted;
 use crate::operation;
 use crate::pool::Outdated;
-use crate::process::{Reply, Request, question};
 use crate::rebalance::Progress;
 use crate::volume::{BrickRef, State};
 
@@ -321,7 +320,6 @@ pub struct RefusedClient {
 /// Asks a process what it counts and knows.
 #[derive(Debug, Clone, Copy)]
 pub struct Observe;
-question!(Observe => Observed, Observe => Request::Observe, Reply::Observed(observed) => *observed);
 
 /// What a process tells of itself when the node's daemon looks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

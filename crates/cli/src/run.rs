@@ -246,7 +246,8 @@ async fn watch(globals: &Globals, command: &Command) -> Output {
     let clear = if std::io::stdout().is_terminal() { CLEAR } else { "" };
     loop {
         let result = execute(&client, command).await;
-        let goes_on = matches!(&result, Ok(Answer::Rebalance(status)) if !face::overall(status).is_final());
+        let goes_on =
+            matches!(&result, Ok(Answer::Rebalance(status)) if !face::gluster_growth::overall(status).is_final());
         let mut output = word(Face::Mortar, globals.format, command, &result);
         output.stdout.insert_str(0, clear);
         if !goes_on {

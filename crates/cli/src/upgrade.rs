@@ -12,7 +12,7 @@ use mortar_api::pool::{NodeVersion, Outdated, PoolVersions, Raise, Renew, Versio
 use mortar_api::volume::{Info as VolumeInfo, Layout, Volume};
 
 use crate::client::{CallError, Client};
-use crate::face::{Output, plain};
+use crate::face::{Output, pool_status};
 use crate::prompt::{self, Reply};
 
 const PAUSE: Duration = Duration::from_secs(1);
@@ -78,7 +78,11 @@ async fn take_steps(client: &Client, unasked: bool) -> Result<Output, CallError>
         let versions = client.call(&Versions {}).await?;
         match next(&versions) {
             Step::Install(advice) => {
-                return Ok(Output { stdout: plain::pool_versions(&versions), stderr: format!("{advice}\n"), code: 1 });
+                return Ok(Output {
+                    stdout: pool_status::pool_versions(&versions),
+                    stderr: format!("{advice}\n"),
+                    code: 1,
+                });
             }
             Step::Renew { node, process } => {
                 if let Some(volume) = &process.volume {
@@ -104,7 +108,7 @@ async fn take_steps(client: &Client, unasked: bool) -> Result<Output, CallError>
                 }
                 client.call(&Raise {}).await?;
             }
-            Step::Done => return Ok(Output::out(plain::pool_versions(&versions))),
+            Step::Done => return Ok(Output::out(pool_status::pool_versions(&versions))),
         }
     }
 }

@@ -12,8 +12,8 @@ use super::gluster_growth;
 use super::gluster_heal;
 use super::gluster_split_brain;
 use super::gluster_status;
-use super::plain;
 use super::plain_heal;
+use super::pool_status;
 use super::profile;
 use super::volume_words::{brick_count, peer_state, state_text, type_text};
 use crate::Command;
@@ -86,6 +86,9 @@ pub fn render(command: &Command, result: &Result<Answer, CallError>) -> Output {
 const MISFIT: &str = "the daemon's answer does not fit the command; are its version and this one's the same?";
 
 fn success(command: &Command, answer: &Answer) -> Output {
+    if let Some(output) = heal_success(command, answer) {
+        return output;
+    }
     match (command, answer) {
         (Command::Growth(growth), answer) => {
             gluster_growth::success(growth, answer).unwrap_or_else(|| Output::fail(MISFIT, 1))
@@ -127,6 +130,30 @@ fn success(command: &Command, answer: &Answer) -> Output {
                 text + &format!("Option: {key}\nDefault Value: {default}\nDescription: {description}\n\n")
             }))
         }
+        (Command::VolumeProfile { name, action: action @ (Action::Start | Action::Stop), .. }, _) => {
+            Output::out(profile::steered(name, *action))
+        }
+        (Command::VolumeProfile { action, parts, .. }, Answer::Profile(bricks)) => {
+            Output::out(profile::profile(*action, *parts, bricks))
+        }
+        (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => Output::out(profile::top(*by, bricks, *limit)),
+        (Command::PoolReplaceNode(_), _) => Output::out("pool replace-node: success\n"),
+        (_, Answer::Versions(versions)) => Output::out(pool_status::pool_versions(versions)),
+        (_, Answer::HealProgress(nodes)) => Output::out(plain_heal::progress(nodes)),
+        (Command::ClearLocks(_), Answer::Names(lines)) => Output::out(
+            lines.iter().fold("Volume clear-locks successful\n".to_owned(), |text, line| text + line + "\n"),
+        ),
+        (Command::RotateLogs(_), _) => Output::out("log rotate successful\n"),
+        (Command::VolumeSync, _) => Output::out("volume sync: success\n"),
+        (Command::UuidGet, Answer::Text(text)) => Output::out(format!("UUID: {text}\n")),
+        (_, Answer::Text(text)) => Output::out(text.clone()),
+        _ => Output::fail(MISFIT, 1),
+    }
+}
+
+/// `None`: the command is not about heal, or the answer does not fit it.
+fn heal_success(command: &Command, answer: &Answer) -> Option<Output> {
+    Some(match (command, answer) {
         (Command::Heal { name, action }, _) => Output::out(gluster_heal::started(name, *action)),
         (Command::HealInfo { view, .. }, Answer::Pending(bricks)) => Output::out(gluster_heal::info(*view, bricks)),
         (Command::HealCount { name, replica: None }, Answer::Pending(bricks)) => {
@@ -141,30 +168,13 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::HealSettle { rule, .. }, Answer::Settled(settled)) => {
             Output::out(gluster_split_brain::all(rule, settled))
         }
-        (Command::VolumeProfile { name, action: action @ (Action::Start | Action::Stop), .. }, _) => {
-            Output::out(profile::steered(name, *action))
-        }
-        (Command::VolumeProfile { action, parts, .. }, Answer::Profile(bricks)) => {
-            Output::out(profile::profile(*action, *parts, bricks))
-        }
-        (Command::VolumeTop { by, limit, .. }, Answer::Top(bricks)) => Output::out(profile::top(*by, bricks, *limit)),
-        // GlusterFS has no such command.
-        (Command::VolumeVerify { name }, Answer::Verified(verified)) => plain_heal::verified(name, verified),
-        (Command::PoolReplaceNode(_), _) => Output::out("pool replace-node: success\n"),
-        (_, Answer::Versions(versions)) => Output::out(plain::pool_versions(versions)),
-        (_, Answer::HealProgress(nodes)) => Output::out(plain_heal::progress(nodes)),
         (Command::HealStatistics { name }, Answer::Crawls(bricks)) => {
             Output::out(gluster_split_brain::statistics(name, bricks))
         }
-        (Command::ClearLocks(_), Answer::Names(lines)) => Output::out(
-            lines.iter().fold("Volume clear-locks successful\n".to_owned(), |text, line| text + line + "\n"),
-        ),
-        (Command::RotateLogs(_), _) => Output::out("log rotate successful\n"),
-        (Command::VolumeSync, _) => Output::out("volume sync: success\n"),
-        (Command::UuidGet, Answer::Text(text)) => Output::out(format!("UUID: {text}\n")),
-        (_, Answer::Text(text)) => Output::out(text.clone()),
-        _ => Output::fail(MISFIT, 1),
-    }
+        // GlusterFS has no such command.
+        (Command::VolumeVerify { name }, Answer::Verified(verified)) => plain_heal::verified(name, verified),
+        _ => return None,
+    })
 }
 
 fn failure(command: &Command, why: &str) -> Output {

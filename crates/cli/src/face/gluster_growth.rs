@@ -99,6 +99,15 @@ pub(super) fn shown(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     status.nodes.iter().filter(|node| node.progress.state != State::NotStarted)
 }
 
+/// The whole's state: what a node has that is not done, if one has.
+pub(crate) fn overall(status: &Status) -> State {
+    let has = |state| shown(status).any(|node| node.progress.state == state);
+    [State::InProgress, State::Paused, State::Failed, State::Stopped, State::Completed]
+        .into_iter()
+        .find(|state| has(*state))
+        .unwrap_or_default()
+}
+
 fn status_table(status: &Status) -> String {
     if status.mode == Mode::FixLayout { layout_table(status) } else { files_table(status) }
 }

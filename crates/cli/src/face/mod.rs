@@ -1,4 +1,7 @@
 //! Wording of results, without I/O: a command and its answer in, text and an exit code out.
+//!
+//! There are three outputs: `gluster` (GlusterFS's text), `plain` (Mortar's text) and `xml`. Each has its larger subjects in
+//! files that begin with its name. `table`, `units` and `volume_words` are shared.
 
 pub mod gluster;
 pub mod gluster_growth;
@@ -17,12 +20,11 @@ pub mod table;
 mod units;
 pub mod volume_words;
 pub mod xml;
+mod xml_element;
 mod xml_growth;
 mod xml_profile;
 mod xml_status;
 pub mod xml_volume;
-
-pub(crate) use xml_growth::overall;
 
 /// What a command prints and how it exits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! `mortar` in text: tables, and what to do next.
 
 use mortar_api::peer::{Members, Probed};
-use mortar_api::pool::{PoolVersions, ReplacedNode};
+use mortar_api::pool::ReplacedNode;
 use mortar_api::volume::{ProcessKind, State, Volume, VolumeStatus};
 
 use super::Output;
@@ -68,7 +68,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
         }),
         (Command::PeerDetach { host, .. }, _) => Output::out(format!("{host} has left the pool.\n")),
         (Command::PeerStatus | Command::PoolList, Answer::Members(members)) => Output::out(pool(members)),
-        (_, Answer::Versions(versions)) => Output::out(pool_versions(versions)),
+        (_, Answer::Versions(versions)) => Output::out(pool_status::pool_versions(versions)),
         (Command::PoolReplaceNode(replace), Answer::ReplacedNode(replaced)) => {
             Output::out(replaced_node(&replace.host, replaced))
         }
@@ -124,21 +124,6 @@ fn replaced_node(host: &str, replaced: &ReplacedNode) -> String {
         text.push_str(&format!("Note: {warning}\n"));
     }
     text
-}
-
-/// The nodes with their programs, and what is to be done next.
-pub fn pool_versions(versions: &PoolVersions) -> String {
-    let mut rows = vec![row(&["HOST", "MORTAR", "KNOWS", "STILL RUN AN OLDER ONE"])];
-    for node in &versions.nodes {
-        let program = match (&node.program, node.connected) {
-            (Some(program), _) => program,
-            (None, true) => "older",
-            (None, false) => "does not answer",
-        };
-        let outdated: Vec<&str> = node.outdated.iter().map(|outdated| &*outdated.process).collect();
-        rows.push(row(&[&node.hostname, program, &format!("version {}", node.knows), &outdated.join(", ")]));
-    }
-    format!("{}The pool has version {}.\n", table(&rows), versions.pool)
 }
 
 fn pool(members: &Members) -> String {

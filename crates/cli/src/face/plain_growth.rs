@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use mortar_api::rebalance::{Control, Mode, NodeStatus, State, Status};
 
+use super::gluster_growth::overall;
 use super::table::{row, table};
 use super::volume_words::human_size;
-use super::xml_growth::overall;
 use crate::execute::Answer;
 use crate::growth::Growth;
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use mortar_api::pool::PoolVersions;
 use mortar_api::status::{Finding, PoolStatus, Severity, Volume};
 use mortar_api::volume::State;
 use mortar_logic::health::faults::{self, Fault};
@@ -182,6 +183,21 @@ fn wrapped(text: &str) -> String {
         out.push('\n');
     }
     out
+}
+
+/// The nodes with their programs, and what is to be done next.
+pub fn pool_versions(versions: &PoolVersions) -> String {
+    let mut rows = vec![row(&["HOST", "MORTAR", "KNOWS", "STILL RUN AN OLDER ONE"])];
+    for node in &versions.nodes {
+        let program = match (&node.program, node.connected) {
+            (Some(program), _) => program,
+            (None, true) => "older",
+            (None, false) => "does not answer",
+        };
+        let outdated: Vec<&str> = node.outdated.iter().map(|outdated| &*outdated.process).collect();
+        rows.push(row(&[&node.hostname, program, &format!("version {}", node.knows), &outdated.join(", ")]));
+    }
+    format!("{}The pool has version {}.\n", table(&rows), versions.pool)
 }
 
 #[cfg(test)]

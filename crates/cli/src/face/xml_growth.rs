@@ -1,10 +1,10 @@
 //! The documents of `add-brick`, `remove-brick`, `replace-brick`, `reset-brick` and `rebalance` (GlusterFS
 //! `cli/src/cli-xml-output.c: cli_xml_output_vol_rebalance`).
 
-use mortar_api::rebalance::{Control, Mode, Progress, State, Status};
+use mortar_api::rebalance::{Control, Mode, Progress, Status};
 
-use super::gluster_growth::shown;
-use super::xml::{Element, head, leaf, node, operation};
+use super::gluster_growth::{overall, shown};
+use super::xml_element::{Element, head, leaf, node, operation};
 use crate::execute::Answer;
 use crate::growth::Growth;
 
@@ -105,15 +105,6 @@ fn nodes(status: &Status) -> Vec<Element> {
     total.state = overall(status);
     children.push(node("aggregate", counters(&total, status.mode)));
     children
-}
-
-/// The whole's state: what a node has that is not done, if one has.
-pub(crate) fn overall(status: &Status) -> State {
-    let has = |state| shown(status).any(|node| node.progress.state == state);
-    [State::InProgress, State::Paused, State::Failed, State::Stopped, State::Completed]
-        .into_iter()
-        .find(|state| has(*state))
-        .unwrap_or_default()
 }
 
 fn counters(progress: &Progress, mode: Mode) -> Vec<Element> {

@@ -4,7 +4,7 @@ use mortar_api::metrics::Counted;
 use mortar_api::profile::{Action, BrickProfile, BrickTop};
 
 use super::profile::{average, ordered, sizes, when};
-use super::xml::{Element, leaf, node};
+use super::xml_element::{Element, leaf, node};
 use crate::profile::{Parts, TopBy};
 
 pub(super) const fn number(action: Action) -> u8 {

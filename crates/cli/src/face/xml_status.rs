@@ -3,7 +3,7 @@
 use mortar_api::volume::{Process, ProcessKind, VolumeStatus};
 
 use super::gluster_status::{mallinfo, port};
-use super::xml::{Element, leaf, node};
+use super::xml_element::{Element, leaf, node};
 use crate::command::StatusView;
 
 pub(super) fn status(view: StatusView, volumes: &[VolumeStatus]) -> Element {

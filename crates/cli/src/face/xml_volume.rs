@@ -3,7 +3,7 @@
 use mortar_api::volume::{Layout, Volume};
 
 use super::volume_words::{groups, state_number, state_text, type_number, type_text};
-use super::xml::{Element, leaf, node};
+use super::xml_element::{Element, leaf, node};
 
 pub(super) fn info(volumes: &[Volume]) -> Element {
     let mut children: Vec<Element> = volumes.iter().map(volume).collect();

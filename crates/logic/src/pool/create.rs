@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use mortar_types::ChildSet;
 
-use super::apply::{NewBrick, NewVolume};
 use super::refusal::Refusal;
-use super::v1::{Brick, Layout, State, Volume, VolumeState};
+use super::v1::{Brick, Layout, NewBrick, NewVolume, State, Volume, VolumeState};
 
 /// GlusterFS's limit (`GD_VOLUME_NAME_MAX` less the NUL).
 const NAME_BYTES_MAX: usize = 255;

@@ -5,10 +5,9 @@
 //! has been healed, the fence is lifted in two steps with a wait between them. During the wait, every client that was
 //! told of the fence asks again, and one that still works without the brick reverts the first step.
 
-use serde::{Deserialize, Serialize};
-
-use super::apply::Applied;
+use super::command::Applied;
 use super::refusal::Refusal;
+pub use super::v1::Fence;
 use super::v1::{State, Volume};
 
 /// `cluster.quorum-type`, and its value that asks for fences.
@@ -16,16 +15,6 @@ pub const OPTION: &str = "cluster.quorum-type";
 pub const WITNESS: &str = "witness";
 /// Fewer members cannot agree when one is lost.
 pub const MEMBERS_MIN: usize = 3;
-
-/// A brick that is worked without.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fence {
-    /// `VOL-client-K`.
-    pub brick: String,
-    /// A healer has begun to lift the fence, under this number.
-    #[serde(default)]
-    pub lifting: Option<u64>,
-}
 
 /// Whether the pool decides which of two bricks may be worked without.
 pub fn is_used(volume: &Volume) -> bool {

@@ -6,10 +6,20 @@
 //!
 //! Checks that need a disk (is the brick's directory fit) or the network (does the host answer) are the daemon's; those
 //! that need only the state are here, and run both before the command is proposed and when it is applied.
+//!
+//! | module | job |
+//! |---|---|
+//! | `v1`, `command`, `refusal` | the stored types, the entries of the log, the reasons to refuse one |
+//! | `apply` | what each command does, with `create` (new volumes), `change` (bricks and jobs) and `fence` (the witness) |
+//! | `options`, `served`, `groups` | the options that exist, what Mortar does with each, named sets of them |
+//! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
+//! | `version` | which pool version a command needs |
+//! | `age`, `old_marks` | whether a brick's contents were set back; changelogs that an earlier volume has left |
 
 pub mod age;
 mod apply;
 pub mod change;
+mod command;
 mod create;
 pub mod fence;
 pub mod groups;
@@ -22,9 +32,13 @@ pub mod v1;
 mod validate;
 pub mod version;
 
-pub use apply::{Applied, Command, NewBrick, NewVolume, apply, check};
+pub use apply::{apply, check};
+pub use command::{Applied, Command};
 pub use refusal::{Kind, Refusal};
-pub use v1::{Brick, Exchange, Layout, Member, NodePart, State, Task, TaskMode, TaskState, Volume, VolumeState};
+pub use v1::{
+    Brick, Exchange, Layout, Member, NewBrick, NewVolume, NodePart, State, Task, TaskMode, TaskState, Volume,
+    VolumeState,
+};
 
 #[cfg(test)]
 mod tests;

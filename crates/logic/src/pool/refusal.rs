@@ -84,7 +84,7 @@ pub enum Refusal {
     #[error("Brick {host}:{path} is not part of volume {volume}")]
     NoSuchBrick { volume: String, host: String, path: String },
     #[error(transparent)]
-    Change(#[from] super::change::Refusal),
+    Change(#[from] super::change::refusal::Refusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,

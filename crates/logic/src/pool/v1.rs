@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::fence::Fence;
-
 /// Everything the members agree on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -251,4 +249,44 @@ pub struct NodePart {
     pub failures: u64,
     pub skipped: u64,
     pub elapsed_ms: u64,
+}
+
+/// A brick that is worked without.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fence {
+    /// `VOL-client-K`.
+    pub brick: String,
+    /// A healer has begun to lift the fence, under this number.
+    #[serde(default)]
+    pub lifting: Option<u64>,
+}
+
+/// A volume to be, with everything random in it already drawn.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewVolume {
+    pub name: String,
+    pub id: Uuid,
+    pub layout: Layout,
+    pub bricks: Vec<NewBrick>,
+    pub force: bool,
+    pub username: Uuid,
+    pub password: Uuid,
+    pub created_ms: u64,
+}
+
+#[cfg(test)]
+impl NewVolume {
+    /// A volume `v` for tests of what comes after its creation.
+    pub(crate) fn for_test(layout: Layout, bricks: Vec<NewBrick>) -> Self {
+        let (name, id, username, password) = ("v".to_owned(), Uuid::from_u128(7), Uuid::nil(), Uuid::nil());
+        Self { name, id, layout, bricks, force: false, username, password, created_ms: 0 }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewBrick {
+    pub host: String,
+    /// The member that `host` names, `None` when it names none.
+    pub node: Option<Uuid>,
+    pub path: String,
 }

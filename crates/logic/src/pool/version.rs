@@ -11,7 +11,7 @@
 
 use uuid::Uuid;
 
-use super::apply::Command;
+use super::command::Command;
 use super::v1::State;
 
 /// Programs that say nothing of versions know this one; pools that say nothing have it.

@@ -3,10 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::refusal::Refusal as Why;
-use crate::pool::apply::NewBrick;
 use crate::pool::create::{groups_are_spread, is_arbiter, no_brick_overlaps, place, set_fits};
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{Brick, Layout, State, Volume, VolumeState};
+use crate::pool::v1::{Brick, Layout, NewBrick, State, Volume, VolumeState};
 
 /// Bricks to add, with everything resolved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@
 //! host answer, is the directory fit) is the daemon's.
 
 mod add;
-mod refusal;
+pub(super) mod refusal;
 mod remove;
 mod replace;
 mod task;
@@ -21,8 +21,7 @@ pub(super) use remove::{commit, start as start_removal, stop as stop_removal};
 pub(super) use replace::{commit_reset, replace, start_reset};
 pub(super) use task::{report, start as start_task, steer};
 
-use super::apply::NewBrick;
-use super::v1::{Volume, VolumeState};
+use super::v1::{NewBrick, Volume, VolumeState};
 
 /// Where in the volume the brick that the admin names is.
 fn position(volume: &Volume, named: &NewBrick) -> Option<usize> {

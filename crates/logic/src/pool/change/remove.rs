@@ -6,10 +6,9 @@ use uuid::Uuid;
 use super::refusal::Refusal as Why;
 use super::task::new_task;
 use super::{is_started, position};
-use crate::pool::apply::NewBrick;
 use crate::pool::create::is_arbiter;
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{Layout, State, TaskMode, TaskState, Volume};
+use crate::pool::v1::{Layout, NewBrick, State, TaskMode, TaskState, Volume};
 
 /// `remove-brick … start`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,10 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::refusal::Refusal as Why;
 use super::{is_started, position};
-use crate::pool::apply::NewBrick;
 use crate::pool::create::{groups_are_spread, no_brick_overlaps, place};
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{Exchange, Layout, State, Volume};
+use crate::pool::v1::{Exchange, Layout, NewBrick, State, Volume};
 
 /// `replace-brick … commit force`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

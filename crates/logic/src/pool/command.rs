@@ -1,0 +1,119 @@
+//! The entries of the pool's log, and what is answered when one is applied.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::change::{AddBricks, Removal, ReplaceBrick, Report, Reset, StartRemoval, StartTask, Steer};
+use super::v1::{Member, NewBrick, NewVolume, State};
+
+/// An entry of the pool's log. Part of the stored format: variants and fields are only ever added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "command")]
+pub enum Command {
+    /// The first entry: a node forms a pool of itself.
+    Form {
+        pool_id: Uuid,
+        member: Member,
+        /// What the node's program knows of versions.
+        #[serde(default)]
+        born: u32,
+    },
+    /// From now on the pool uses what this version has. Older programs cannot be members any more.
+    RaiseVersion {
+        to: u32,
+    },
+    AddMember {
+        member: Member,
+    },
+    RemoveMember {
+        uuid: Uuid,
+    },
+    /// A member turned out to have one more name.
+    NameMember {
+        uuid: Uuid,
+        name: String,
+    },
+    /// A member that knew itself by an address only has been called by its name, or listens elsewhere now.
+    UpdateMember {
+        member: Member,
+    },
+    CreateVolume(NewVolume),
+    StartVolume {
+        name: String,
+        force: bool,
+    },
+    StopVolume {
+        name: String,
+        force: bool,
+    },
+    DeleteVolume {
+        name: String,
+    },
+    /// `volume` may be `all`.
+    SetOptions {
+        volume: String,
+        options: Vec<(String, String)>,
+    },
+    /// `key` `None`: all that may be reset.
+    ResetOptions {
+        volume: String,
+        key: Option<String>,
+        force: bool,
+    },
+    /// Heal switches (`cluster.granular-entry-heal`, …) that `volume set` refuses on a volume that was started.
+    SetHealOption {
+        volume: String,
+        key: String,
+        value: String,
+    },
+    AddBricks(AddBricks),
+    StartRemoval(StartRemoval),
+    StopRemoval {
+        volume: String,
+        bricks: Vec<NewBrick>,
+    },
+    RemoveBricks(Removal),
+    ReplaceBrick(ReplaceBrick),
+    StartReset(Reset),
+    CommitReset {
+        reset: Reset,
+        to: NewBrick,
+    },
+    StartTask(StartTask),
+    SteerTask {
+        volume: String,
+        what: Steer,
+    },
+    ReportTask(Report),
+    /// A client works without this brick from now on (`cluster.quorum-type witness`).
+    Fence {
+        volume: String,
+        brick: String,
+    },
+    /// The brick has been healed: the first step of lifting its fence, or the second.
+    LiftFence {
+        volume: String,
+        brick: String,
+        number: u64,
+        done: bool,
+    },
+    /// Only `survivor` is left of the pool, which goes on under a new id. `state` is the survivor's. The new log begins
+    /// with it, so that members that join later get all of it.
+    Recover {
+        survivor: Uuid,
+        pool_id: Uuid,
+        state: Box<State>,
+    },
+}
+
+/// What a command did.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applied {
+    /// The volume that was made, changed or deleted.
+    pub volume: Option<(String, Uuid)>,
+    /// `false`: the state was so already.
+    pub changed: bool,
+    /// Something the admin should know although it worked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
