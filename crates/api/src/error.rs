@@ -37,6 +37,11 @@ impl Error {
         Self { kind, message: message.into(), hint: None }
     }
 
+    /// A failure inside the daemon, in the words of its cause.
+    pub fn internal(cause: impl std::fmt::Display) -> Self {
+        Self::new(ErrorKind::Internal, cause.to_string())
+    }
+
     #[must_use]
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());

@@ -20,6 +20,7 @@
 //! | `observe`, `heal`, `bricks` | this node's and the pool's state; questions about heal; brick directories, their ages and marks |
 //! | `supervisor` | the processes of bricks, heald and rebalances |
 //! | `clients` | port 24007: volfiles, portmap, the witness |
+//! | `connect` | the daemon's own connections to a volume's bricks |
 //! | `members` | `Node`: one member, with identity, TLS, the consensus and the way to the other members |
 //! | `options`, `hooks` | how the daemon is started; the admin's scripts |
 //! | `paths` | where the daemon keeps what |
@@ -29,6 +30,7 @@
 mod admin;
 mod bricks;
 mod clients;
+mod connect;
 mod connection_limit;
 mod daemon;
 #[cfg(test)]

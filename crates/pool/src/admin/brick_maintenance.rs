@@ -7,21 +7,19 @@ use axum::Router;
 use bytes::Bytes;
 use mortar_api::volume::{ClearLocks, RotateLogs};
 use mortar_api::{Error, ErrorKind};
-use mortar_client::{BrickClient, State};
-use mortar_logic::pool::{Volume, VolumeState};
+use mortar_client::BrickClient;
+use mortar_logic::pool::VolumeState;
 use mortar_types::fop::{Getxattr, Lookup};
 use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Pid};
-use mortar_volume::graph::{Graph, GraphOptions};
-use mortar_wire::volfile::Volfile;
 
 use super::brick_placement::as_listed;
 use super::messages::RotateLocalLogs;
 use super::routing::route;
 use super::volume::owners;
+use crate::connect;
 use crate::members::ask::ask;
 use crate::members::node::Node;
 use crate::mortard::Mortard;
-use crate::volgen::{self, Trust};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ROTATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +36,7 @@ async fn clear_locks(node: &Node, request: &ClearLocks) -> Result<Vec<String>, E
     if volume.state != VolumeState::Started {
         return Err(Error::new(ErrorKind::Conflict, format!("Volume {} is not started", request.name)));
     }
-    let graph = connect(node, volume)?;
+    let graph = connect::as_client(node, volume)?;
     let cleared = futures::future::join_all(graph.bricks().iter().map(|brick| clear_at(brick, request))).await;
     let mut lines = Vec::new();
     let mut failed = Errno::ENOTCONN;
@@ -56,19 +54,8 @@ async fn clear_locks(node: &Node, request: &ClearLocks) -> Result<Vec<String>, E
     Ok(lines)
 }
 
-fn connect(node: &Node, volume: &Volume) -> Result<Graph, Error> {
-    let internal = |error: &dyn std::fmt::Display| Error::new(ErrorKind::Internal, error.to_string());
-    let text = volgen::client(volume, Trust::Trusted);
-    let volfile: Volfile = Volfile::parse(&text).map_err(|error| internal(&error))?;
-    let mut options = GraphOptions::new("mortard", volume.name.clone());
-    options.glusterd_port = Some(node.options.port);
-    Graph::build(&volfile, options).map_err(|error| internal(&error))
-}
-
 async fn clear_at(brick: &Arc<BrickClient>, request: &ClearLocks) -> Outcome<String> {
-    let mut state = brick.state();
-    let up = state.wait_for(|state| matches!(state, State::Up));
-    if !matches!(tokio::time::timeout(CONNECT_TIMEOUT, up).await, Ok(Ok(_))) {
+    if !connect::comes_up(brick, CONNECT_TIMEOUT).await {
         return Err(Errno::ENOTCONN.into());
     }
     let (ctx, fops) = (Context::internal(Pid::SELF_HEAL_DAEMON), Arc::clone(brick) as Arc<dyn Fops>);
@@ -119,7 +106,7 @@ pub(super) fn rotate_local_logs(node: &Node, request: &RotateLocalLogs) -> Resul
             Ok(()) => {}
             // To the journal, or nothing was logged yet.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(Error::new(ErrorKind::Internal, format!("{}: {error}", log.display()))),
+            Err(error) => return Err(Error::internal(format!("{}: {error}", log.display()))),
         }
     }
     Ok(())

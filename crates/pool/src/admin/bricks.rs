@@ -275,7 +275,7 @@ async fn replace(node: &Arc<Node>, request: api::Replace) -> Result<Changed, Err
     let from = brick_placement::known(node, &view.state, &request.from).await?;
     let to = brick_placement::named(node, &view.state, &request.volume, std::slice::from_ref(&request.to)).await?;
     let [to] = to.as_slice() else {
-        return Err(Error::new(ErrorKind::Internal, "one brick replaces one"));
+        return Err(Error::internal("one brick replaces one"));
     };
     exchange_for(node, &request.volume, from, to.clone(), request.force).await
 }

@@ -137,7 +137,7 @@ async fn prepare(node: Arc<Node>, request: Prepare) -> Result<Vec<Before>, Error
         prepare_now(&request, &data_dir)
     })
     .await
-    .map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?
+    .map_err(Error::internal)?
 }
 
 fn prepare_now(request: &Prepare, data_dir: &Path) -> Result<Vec<Before>, Error> {
@@ -187,7 +187,7 @@ async fn start_check(mortard: &Mortard, request: &StartCheck) -> Result<(), Erro
         })
     })
     .await
-    .map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?
+    .map_err(Error::internal)?
 }
 
 async fn settle(mortard: &Mortard, request: &Settle) -> Vec<Missing> {

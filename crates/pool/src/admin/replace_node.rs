@@ -32,9 +32,9 @@ async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode
             all_have_copies(&view.state, lost)?;
             peer::take_in(node, host).await?;
             let view = node.view();
-            named(&view.state, host).find(|uuid| *uuid != lost).ok_or_else(|| {
-                Error::new(ErrorKind::Internal, format!("{host} was taken into the pool and is not in its list"))
-            })?
+            named(&view.state, host)
+                .find(|uuid| *uuid != lost)
+                .ok_or_else(|| Error::internal(format!("{host} was taken into the pool and is not in its list")))?
         }
     };
     let mut answer = ReplacedNode { bricks: Vec::new(), warnings: Vec::new() };

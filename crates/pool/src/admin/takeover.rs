@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
-use mortar_api::{Error, ErrorKind, Operation};
+use mortar_api::{Error, Operation};
 use mortar_logic::pool::{Layout, NewVolume, old_marks};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -32,7 +32,6 @@ impl Operation for OldMarks {
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     route(router, |_, request: OldMarks| async move {
-        let internal = |text: String| Error::new(ErrorKind::Internal, text);
         let named = request.path.clone();
         let done = tokio::task::spawn_blocking(move || {
             let brick = Path::new(&request.path);
@@ -41,8 +40,10 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
                 None => accused(brick),
             }
         });
-        let done = done.await.map_err(|error| internal(error.to_string()))?;
-        done.map_err(|error| internal(format!("The changelogs on brick {named} cannot be read or written: {error}")))
+        let done = done.await.map_err(Error::internal)?;
+        done.map_err(|error| {
+            Error::internal(format!("The changelogs on brick {named} cannot be read or written: {error}"))
+        })
     })
 }
 

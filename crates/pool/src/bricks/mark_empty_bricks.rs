@@ -9,16 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_api::{Error, ErrorKind};
-use mortar_client::{BrickClient, State};
+use mortar_client::BrickClient;
 use mortar_logic::pool::Volume;
 use mortar_logic::replicate::changelog::Changelog;
 use mortar_types::fop::{Fsyncdir, Xattrop, XattropOp};
 use mortar_types::{Context, Dict, Fd, Fops, Gfid, Pid, Value, keys};
-use mortar_volume::graph::{Graph, GraphOptions};
-use mortar_wire::volfile::Volfile;
 
+use crate::connect;
 use crate::members::node::Node;
-use crate::volgen::{self, Trust};
 
 /// Bricks that run on a network that works answer in milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,12 +34,7 @@ pub(crate) struct Witness {
 /// # Errors
 /// When too few do; those that did keep their marks, which only cost a heal that finds nothing.
 pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Witness], all: bool) -> Result<(), Error> {
-    let internal = |error: &dyn std::fmt::Display| Error::new(ErrorKind::Internal, error.to_string());
-    let text = volgen::client(volume, Trust::Trusted);
-    let volfile: Volfile = Volfile::parse(&text).map_err(|error| internal(&error))?;
-    let mut options = GraphOptions::new("mortard", volume.name.clone());
-    options.glusterd_port = Some(node.options.port);
-    let graph = Graph::build(&volfile, options).map_err(|error| internal(&error))?;
+    let graph = connect::as_client(node, volume)?;
     let bricks = graph.bricks();
     let marks = witnesses.iter().map(|witness| async move {
         let brick = bricks.get(witness.brick)?;
@@ -68,9 +61,7 @@ pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Witness], 
 }
 
 async fn mark(brick: &Arc<BrickClient>, empty: &[String]) -> bool {
-    let mut state = brick.state();
-    let up = state.wait_for(|state| matches!(state, State::Up));
-    if !matches!(tokio::time::timeout(CONNECT_TIMEOUT, up).await, Ok(Ok(_))) {
+    if !connect::comes_up(brick, CONNECT_TIMEOUT).await {
         return false;
     }
     // On a directory the data counter says that all names are to be compared, not only those that an index has.

@@ -9,18 +9,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mortar_client::State as Reached;
+use mortar_api::Error;
 use mortar_logic::pool::{Command, State, Volume, VolumeState, fence};
 use mortar_rpc::server::Connection;
-use mortar_volume::graph::{Graph, GraphOptions};
-use mortar_wire::volfile::Volfile;
+use mortar_volume::graph::Graph;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::clients::callbacks::FETCHSPEC;
 use crate::members::node::Node;
-use crate::volgen;
+use crate::{connect, volgen};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A brick that is started anew is back by then.
@@ -220,11 +219,8 @@ struct Watched {
 }
 
 impl Watched {
-    fn new(node: &Node, volume: &str, volfile: String) -> Result<Self, String> {
-        let parsed: Volfile = Volfile::parse(&volfile).map_err(|error| error.to_string())?;
-        let mut options = GraphOptions::new("mortard", format!("shd/{volume}"));
-        options.glusterd_port = Some(node.options.port);
-        let graph = Graph::build(&parsed, options).map_err(|error| error.to_string())?;
+    fn new(node: &Node, volume: &str, volfile: String) -> Result<Self, Error> {
+        let graph = connect::as_healer(node, "mortard", volume, &volfile)?;
         Ok(Self { volfile, graph, away: BTreeMap::new() })
     }
 
@@ -233,7 +229,7 @@ impl Watched {
         let mut there = BTreeSet::new();
         let mut is_sure = true;
         for (brick, connection) in volume.bricks.iter().zip(self.graph.bricks()) {
-            if matches!(*connection.state().borrow(), Reached::Up) {
+            if connect::is_up(connection) {
                 self.away.remove(&brick.brick_id);
                 there.insert(brick.brick_id.clone());
             } else {

@@ -6,14 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mortar_api::{Error, ErrorKind};
-use mortar_client::State;
 use mortar_logic::pool::Volume;
-use mortar_volume::graph::{Graph, GraphOptions};
-use mortar_wire::volfile::Volfile;
+use mortar_volume::graph::Graph;
 use parking_lot::Mutex;
 
 use crate::members::node::Node;
-use crate::volgen;
+use crate::{connect, volgen};
 
 /// A brick that has not accepted the connection by then is told as not connected.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,17 +34,13 @@ impl Connections {
     /// # Errors
     /// When the volume does not heal, or its own volfile cannot be run.
     pub(crate) async fn graph(&self, node: &Node, volume: &Volume) -> Result<Arc<Graph>, Error> {
-        let internal = |error: &dyn std::fmt::Display| Error::new(ErrorKind::Internal, error.to_string());
         let text = volgen::self_heal_daemon(volume)
             .ok_or_else(|| Error::new(ErrorKind::Invalid, format!("Volume {} does not heal", volume.name)))?;
         if let Some(kept) = self.kept(&volume.name, &text) {
             return Ok(kept);
         }
-        let volfile: Volfile = Volfile::parse(&text).map_err(|error| internal(&error))?;
-        let mut options = GraphOptions::new("glfsheal", format!("shd/{}", volume.name));
-        options.glusterd_port = Some(node.options.port);
-        let graph = Arc::new(Graph::build(&volfile, options).map_err(|error| internal(&error))?);
-        settle_connections(&graph).await;
+        let graph = Arc::new(connect::as_healer(node, "glfsheal", &volume.name, &text)?);
+        connect::first_attempts(&graph, CONNECT_TIMEOUT).await;
         if are_all_up(&graph) {
             self.keep(volume.name.clone(), text, Arc::clone(&graph));
         }
@@ -85,18 +79,5 @@ impl Connections {
 }
 
 fn are_all_up(graph: &Graph) -> bool {
-    graph.bricks().iter().all(|brick| matches!(*brick.state().borrow(), State::Up))
-}
-
-/// Waits until each brick has accepted or refused.
-async fn settle_connections(graph: &Graph) {
-    let waits = graph.bricks().iter().map(|brick| {
-        let mut state = brick.state();
-        async move {
-            // A client that is gone is as good as one that refused.
-            let _ = state.wait_for(|state| !matches!(state, State::Connecting)).await;
-        }
-    });
-    // Who is late is told as not connected.
-    let _ = tokio::time::timeout(CONNECT_TIMEOUT, futures::future::join_all(waits)).await;
+    graph.bricks().iter().all(|brick| connect::is_up(brick))
 }

@@ -203,7 +203,7 @@ fn sets<'a>(graph: &Graph, volume: &'a Volume) -> Result<Vec<(heal::ReplicaSet, 
         let children: Vec<Arc<dyn Fops>> = set.bricks.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();
         heal::volfile::replica_set(&set.section, children.into())
             .map(|healed| (heal::ReplicaSet { returned: Arc::clone(&set.returned), ..healed }, bricks))
-            .map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
+            .map_err(Error::internal)
     };
     graph.replica_sets().iter().zip(groups).map(of_set).collect()
 }

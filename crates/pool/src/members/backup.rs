@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use mortar_api::Error;
 use mortar_api::pool::Saved;
-use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::State;
 use mortar_logic::pool::version::NEWEST;
 use uuid::Uuid;
@@ -41,13 +41,12 @@ pub struct Restored {
 }
 
 pub(crate) fn save(node: &Node) -> Result<Saved, Error> {
-    let unwritable = |error: serde_json::Error| Error::new(ErrorKind::Internal, error.to_string());
     let view = node.view();
     Ok(Saved {
         format: FORMAT,
         pool_version: view.state.version(),
-        node: serde_json::to_value(node.identity()).map_err(unwritable)?,
-        state: serde_json::to_value(&view.state).map_err(unwritable)?,
+        node: serde_json::to_value(node.identity()).map_err(Error::internal)?,
+        state: serde_json::to_value(&view.state).map_err(Error::internal)?,
     })
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_api::{Error, ErrorKind};
+use mortar_api::Error;
 use mortar_logic::pool::{Command, Member};
 use openraft::{BasicNode, ChangeMembers};
 use uuid::Uuid;
@@ -122,7 +122,7 @@ pub(crate) async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
     };
     match tokio::time::timeout(CHANGE_TIMEOUT, node.raft().change_membership(change, false)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(Error::new(ErrorKind::Internal, error.to_string())),
+        Ok(Err(error)) => Err(Error::internal(error)),
         Err(_) => Err(node.no_quorum()),
     }
 }

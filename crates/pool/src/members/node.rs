@@ -164,15 +164,14 @@ impl Node {
             return Ok(());
         }
         let raft = self.raft();
-        let internal = |error: String| Error::new(ErrorKind::Internal, error);
-        if !raft.is_initialized().await.map_err(|error| internal(error.to_string()))? {
+        if !raft.is_initialized().await.map_err(Error::internal)? {
             let own = self.own_member();
             let address = BasicNode::new(host_port(&own.hostname, own.peer_port));
             let members = BTreeMap::from([(identity.uuid, address)]);
-            raft.initialize(members).await.map_err(|error| internal(error.to_string()))?;
+            raft.initialize(members).await.map_err(Error::internal)?;
         } else if self.voters().len() == 1 {
             // Nobody else to ask: no need to wait for an election timeout.
-            raft.trigger().elect().await.map_err(|error| internal(error.to_string()))?;
+            raft.trigger().elect().await.map_err(Error::internal)?;
         }
         let state = self.view().state.clone();
         if state.pool_id.is_nil() {
@@ -190,12 +189,11 @@ impl Node {
     /// # Errors
     /// When the new identity cannot be stored; the node stays as it is then.
     pub(crate) async fn enter(&self, identity: Identity) -> Result<(), Error> {
-        let internal = |error: &dyn std::fmt::Display| Error::new(ErrorKind::Internal, error.to_string());
         // From here on a crash ends in the new pool: at the next start the database does not fit and is made to.
-        identity.save(&self.paths.identity()).map_err(|error| internal(&error))?;
+        identity.save(&self.paths.identity()).map_err(Error::internal)?;
         self.end_life().await;
-        self.database.belong_to(identity.pool_id, identity.recovered_from).map_err(|error| internal(&error))?;
-        let view = raft::stored_view(&self.database).map_err(|error| internal(&error))?;
+        self.database.belong_to(identity.pool_id, identity.recovered_from).map_err(Error::internal)?;
+        let view = raft::stored_view(&self.database).map_err(Error::internal)?;
         self.restart(identity, view).await
     }
 
@@ -253,13 +251,11 @@ impl Node {
     }
 
     async fn restart(&self, identity: Identity, view: View) -> Result<(), Error> {
-        let internal = |error: &dyn std::fmt::Display| Error::new(ErrorKind::Internal, error.to_string());
-        self.tls.replace(&identity).map_err(|error| internal(&error))?;
+        self.tls.replace(&identity).map_err(Error::internal)?;
         self.peers.enter_pool(identity.pool_id, identity.uuid);
         self.view.send_replace(Arc::new(view));
-        let life = Life::begin(identity.uuid, &self.database, &self.peers, &self.view)
-            .await
-            .map_err(|error| internal(&error))?;
+        let life =
+            Life::begin(identity.uuid, &self.database, &self.peers, &self.view).await.map_err(Error::internal)?;
         *self.raft.write() = life;
         *self.identity.write() = identity;
         self.form_if_new().await
@@ -270,8 +266,7 @@ impl Node {
     /// # Errors
     /// As [`Self::enter`].
     pub(crate) async fn become_fresh(&self) -> Result<(), Error> {
-        let identity =
-            Identity::fresh(self.uuid()).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+        let identity = Identity::fresh(self.uuid()).map_err(Error::internal)?;
         self.enter(identity).await
     }
 

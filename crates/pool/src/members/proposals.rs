@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mortar_api::{Error, ErrorKind};
+use mortar_api::Error;
 use mortar_logic::pool::{Applied, Command, check};
 use tokio::time::Instant;
 
@@ -123,7 +123,7 @@ impl Node {
                 Err(refusal) => Err(refusal_error(&refusal)),
             },
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Ok(None),
-            Ok(Err(error)) => Err(Error::new(ErrorKind::Internal, error.to_string())),
+            Ok(Err(error)) => Err(Error::internal(error)),
         }
     }
 

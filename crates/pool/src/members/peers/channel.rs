@@ -122,7 +122,7 @@ impl Line {
         }
         Err(CallError::Refused(
             serde_json::from_slice(&body)
-                .unwrap_or_else(|_| Error::new(ErrorKind::Internal, format!("the node answered with status {status}"))),
+                .unwrap_or_else(|_| Error::internal(format!("the node answered with status {status}"))),
         ))
     }
 }

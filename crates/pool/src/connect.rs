@@ -1,0 +1,54 @@
+//! The daemon as a client of a volume's bricks. The connections last as long as the [`Graph`] that holds them.
+
+use std::time::Duration;
+
+use mortar_api::Error;
+use mortar_client::{BrickClient, State};
+use mortar_logic::pool::Volume;
+use mortar_volume::graph::{Graph, GraphOptions};
+use mortar_wire::volfile::Volfile;
+
+use crate::members::node::Node;
+use crate::volgen::{self, Trust};
+
+/// Begins to connect to the volume's bricks as a trusted mount does.
+///
+/// # Errors
+/// When the volume's own volfile cannot be run.
+pub(crate) fn as_client(node: &Node, volume: &Volume) -> Result<Graph, Error> {
+    graph(node, &volgen::client(volume, Trust::Trusted), GraphOptions::new("mortard", volume.name.clone()))
+}
+
+/// Begins to connect to the volume's bricks with heald's `volfile`. The bricks know this client by the name `process`.
+///
+/// # Errors
+/// When the volfile cannot be run.
+pub(crate) fn as_healer(node: &Node, process: &'static str, volume: &str, volfile: &str) -> Result<Graph, Error> {
+    graph(node, volfile, GraphOptions::new(process, format!("shd/{volume}")))
+}
+
+fn graph(node: &Node, volfile: &str, mut options: GraphOptions) -> Result<Graph, Error> {
+    let volfile: Volfile = Volfile::parse(volfile).map_err(Error::internal)?;
+    options.glusterd_port = Some(node.options.port);
+    Graph::build(&volfile, options).map_err(Error::internal)
+}
+
+pub(crate) fn is_up(brick: &BrickClient) -> bool {
+    matches!(*brick.state().borrow(), State::Up)
+}
+
+/// Whether the brick is connected within `limit`. A refused attempt does not end the wait: the next one may succeed.
+pub(crate) async fn comes_up(brick: &BrickClient, limit: Duration) -> bool {
+    reaches(brick, limit, |state| matches!(state, State::Up)).await
+}
+
+/// Waits until each brick has accepted or refused the first attempt, at most for `limit`.
+pub(crate) async fn first_attempts(graph: &Graph, limit: Duration) {
+    let waits = graph.bricks().iter().map(|brick| reaches(brick, limit, |state| !matches!(state, State::Connecting)));
+    futures::future::join_all(waits).await;
+}
+
+async fn reaches(brick: &BrickClient, limit: Duration, is_wanted: fn(&State) -> bool) -> bool {
+    let mut state = brick.state();
+    matches!(tokio::time::timeout(limit, state.wait_for(is_wanted)).await, Ok(Ok(_)))
+}
