@@ -13,7 +13,18 @@ use super::{change, create, fence, validate, version};
 /// # Errors
 /// [`Refusal`] with the reason in GlusterFS's words.
 pub fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
-    let applied = match command {
+    let before = cfg!(debug_assertions).then(|| state.clone());
+    let outcome = carry_out(state, command);
+    debug_assert!(outcome.is_ok() || before.as_ref() == Some(&*state), "a refused command leaves the state as it was");
+    let applied = outcome?;
+    if applied.changed {
+        state.revision += 1;
+    }
+    Ok(applied)
+}
+
+fn carry_out(state: &mut State, command: Command) -> Result<Applied, Refusal> {
+    match command {
         Command::Form { pool_id, member, born } => form(state, pool_id, member, born),
         Command::RaiseVersion { to } => raise_version(state, to),
         Command::AddMember { member } => Ok(add_member(state, member)),
@@ -49,11 +60,7 @@ pub fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
         Command::Fence { volume, brick } => fence::fence(state, &volume, &brick),
         Command::LiftFence { volume, brick, number, done } => fence::lift(state, &volume, &brick, number, done),
         Command::Recover { survivor, pool_id, state: kept } => recover(state, survivor, pool_id, *kept),
-    }?;
-    if applied.changed {
-        state.revision += 1;
     }
-    Ok(applied)
 }
 
 /// What [`apply`] would say, without doing it.
@@ -135,6 +142,7 @@ fn update_member(state: &mut State, member: Member) -> Result<Applied, Refusal> 
 
 fn create_volume(state: &mut State, new: &NewVolume) -> Result<Applied, Refusal> {
     let volume = create::volume(state, new)?;
+    debug_assert!(!state.volumes.contains_key(&volume.name), "a new volume never takes the place of an existing one");
     let applied = changed_volume(&volume);
     state.volumes.insert(volume.name.clone(), volume);
     Ok(applied)
@@ -142,6 +150,12 @@ fn create_volume(state: &mut State, new: &NewVolume) -> Result<Applied, Refusal>
 
 /// Puts a changed volume in the place of the old one.
 fn enter(state: &mut State, volume: Volume) -> Applied {
+    let old = state.volumes.get(&volume.name);
+    debug_assert!(old.is_none_or(|old| old.id == volume.id), "a changed volume keeps its id, which its bricks carry");
+    debug_assert!(
+        old.is_none_or(|old| old.next_brick <= volume.next_brick),
+        "brick numbers never go back, because changelogs are named by them"
+    );
     let applied = changed_volume(&volume);
     state.volumes.insert(volume.name.clone(), volume);
     applied
@@ -327,6 +341,7 @@ fn recover(state: &mut State, survivor: Uuid, pool_id: Uuid, kept: State) -> Res
         state.members.remove(&uuid);
         state.removed.insert(uuid);
     }
+    debug_assert!(state.members.contains_key(&survivor), "the survivor stays a member of the recovered pool");
     state.previous_pools.insert(state.pool_id);
     state.pool_id = pool_id;
     Ok(changed())

@@ -38,7 +38,15 @@ pub(super) fn fence(state: &mut State, volume: &str, brick: &str) -> Result<Appl
         Some(fence) if fence.brick == brick && fence.lifting.is_none() => return Ok(Applied::default()),
         _ => {}
     }
-    state.fences.insert(pair.key, Fence { brick: brick.to_owned(), lifting: None });
+    let replaced = state.fences.insert(pair.key, Fence { brick: brick.to_owned(), lifting: None });
+    debug_assert!(
+        replaced.is_none_or(|fence| fence.brick == brick || fence.brick != pair.other),
+        "a fence never takes the place of the fence of the pair's other brick"
+    );
+    debug_assert!(
+        fenced_for_good(state, &state.volumes[volume]).any(|fenced| fenced == brick),
+        "fencing a brick reverts the first step of lifting its fence"
+    );
     Ok(Applied { changed: true, ..Applied::default() })
 }
 
@@ -55,6 +63,10 @@ pub(super) fn lift(state: &mut State, volume: &str, brick: &str, number: u64, do
     } else {
         return Err(Refusal::OtherCommand(format!("{brick} was fenced again, or another healer lifts the fence")));
     }
+    debug_assert!(
+        needed(state, &state.volumes[volume]).get(pair.number) == Some(&Needed::Both),
+        "from the first step of lifting a fence on, a client that cannot ask the pool needs both bricks"
+    );
     Ok(Applied { changed: true, ..Applied::default() })
 }
 
@@ -65,6 +77,8 @@ pub(super) fn forget(state: &mut State, volume: &Volume) {
 }
 
 struct Pair {
+    /// Its place among the pairs of the volume.
+    number: usize,
     key: String,
     other: String,
 }
@@ -77,7 +91,7 @@ fn pair_of(state: &State, name: &str, brick: &str) -> Result<Pair, Refusal> {
     }
     let at = volume.bricks.iter().position(|known| known.brick_id == brick).ok_or_else(unknown)?;
     let other = volume.bricks.get(at ^ 1).ok_or_else(unknown)?.brick_id.clone();
-    Ok(Pair { key: format!("{}/{}", volume.id, at / 2), other })
+    Ok(Pair { number: at / 2, key: format!("{}/{}", volume.id, at / 2), other })
 }
 
 /// The fenced bricks of a volume.

@@ -188,7 +188,7 @@ impl Supervisor {
                 stopping.insert(key, entry.task);
             }
         }
-        let mut is_written = true;
+        let (mut is_written, wanted_count) = (true, wanted.len());
         for (key, (spec, configuration)) in wanted {
             let known = entries.get_mut(&key);
             if known.as_ref().is_some_and(|entry| entry.configuration.as_ref() == Some(&configuration)) {
@@ -209,6 +209,11 @@ impl Supervisor {
                 }
             }
         }
+        debug_assert_eq!(entries.len(), wanted_count, "the table has one entry for each wanted process, and no other");
+        debug_assert!(
+            entries.values().all(|entry| !*entry.stop.borrow()),
+            "a process that was told to stop has left the table"
+        );
         is_written
     }
 

@@ -237,6 +237,10 @@ impl Keeper {
     }
 
     fn publish(&self, running: &Running) {
+        debug_assert!(
+            self.report.borrow().running().is_none(),
+            "a process is withdrawn before its successor is published"
+        );
         if let (Some(Brick { path, .. }), Some(port)) = (&self.spec.brick, running.port) {
             self.portmap.register(path, Registration { port, pid: running.pid, by: None });
         }

@@ -83,6 +83,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut machine = self.current().await?.clone();
         let mut outcomes = Vec::new();
         for entry in entries {
+            debug_assert!(
+                machine.applied.is_none_or(|applied| applied.index < entry.log_id.index),
+                "each entry of the log is applied once, and in order"
+            );
             machine.applied = Some(entry.log_id);
             outcomes.push(Outcome(match entry.payload {
                 EntryPayload::Blank => Ok(Applied::default()),
