@@ -2,52 +2,54 @@
 //!
 //! ```text
 //!   24008 (mTLS)   ─┐                      ┌─ raft ── redb: log, state
-//!   mortard.sock   ─┼─ service ── node ────┤
+//!   mortard.sock   ─┼─ admin ──── node ────┤
 //!                   │                      └─ view ─┬─ supervisor ── bricks, heald
 //!   24007 (RPC)    ─┴─ volfile_server ──────────────┘
 //! ```
 //!
 //! The view is the configuration that this node has applied. Everything that serves or supervises follows it, so it
 //! works right after a start and without a quorum; only changes go through the consensus.
+//!
+//! A module uses only those that stand below it in this table.
+//!
+//! | module | job |
+//! |---|---|
+//! | `daemon` | starts the listeners and the tasks, and ends them |
+//! | `admin`, `web` | the operations of the API, and what members ask each other; the console and the metrics |
+//! | `mortard` | `Mortard`: all parts side by side, for the operations that need several |
+//! | `observe`, `heal`, `bricks` | this node's and the pool's state; questions about heal; brick directories, their ages and marks |
+//! | `supervisor` | the processes of bricks, heald and rebalances |
+//! | `clients` | port 24007: volfiles, portmap, the witness |
+//! | `connect` | the daemon's own connections to a volume's bricks |
+//! | `members` | `Node`: one member, with identity, TLS, the consensus and the way to the other members |
+//! | `options`, `hooks` | how the daemon is started; the admin's scripts |
+//! | `paths` | where the daemon keeps what |
+//! | `volgen`, `connection_limit` | the text of volfiles; a bound on the connections of a port |
 #![forbid(unsafe_code)]
 
-mod accuse;
+mod admin;
 mod bricks;
-mod crowd;
+mod clients;
+mod connect;
+mod connection_limit;
 mod daemon;
 #[cfg(test)]
 mod fixture;
-mod getspec;
-mod heal_connections;
-mod heal_info;
-mod heal_words;
+mod heal;
 mod hooks;
-mod identity;
-mod jobs;
-mod node;
+mod members;
+mod mortard;
 mod observe;
-mod old_marks;
 mod options;
 mod paths;
-mod peers;
-mod portmap;
-mod raft;
-mod resolve;
-mod saved;
-mod service;
-mod socket_owner;
 mod supervisor;
-mod tls;
-mod unaware;
-mod volfile_server;
 pub mod volgen;
 mod web;
-mod witness;
 
 pub use daemon::{Daemon, run};
-pub use identity::IdentityError;
-pub use node::StartError;
+pub use members::backup::{RestoreError, Restored, restore};
+pub use members::identity::IdentityError;
+pub use members::node::StartError;
+pub use members::raft::DatabaseError;
+pub use members::tls::TlsError;
 pub use options::{Options, PEER_PORT, PORT, WEB_PORT, Web, everywhere};
-pub use raft::DatabaseError;
-pub use saved::{RestoreError, Restored, restore};
-pub use tls::TlsError;

@@ -1,162 +1,30 @@
-//! Commands and what they do to the state.
+//! What commands do to the state.
 
-use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::change::{self, AddBricks, Removal, ReplaceBrick, Report, Reset, StartRemoval, StartTask, Steer};
+use super::command::{Applied, Command};
 use super::options::{self, Scope};
 use super::refusal::Refusal;
-use super::v1::{Layout, Member, State, Volume, VolumeState, put};
-use super::{create, fence, validate, version};
-
-/// An entry of the pool's log. Part of the stored format: variants and fields are only ever added.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", tag = "command")]
-pub enum Command {
-    /// The first entry: a node forms a pool of itself.
-    Form {
-        pool_id: Uuid,
-        member: Member,
-        /// What the node's program knows of versions.
-        #[serde(default)]
-        born: u32,
-    },
-    /// From now on the pool uses what this version has. Older programs cannot be members any more.
-    RaiseVersion {
-        to: u32,
-    },
-    AddMember {
-        member: Member,
-    },
-    RemoveMember {
-        uuid: Uuid,
-    },
-    /// A member turned out to have one more name.
-    NameMember {
-        uuid: Uuid,
-        name: String,
-    },
-    /// A member that knew itself by an address only has been called by its name, or listens elsewhere now.
-    UpdateMember {
-        member: Member,
-    },
-    CreateVolume(NewVolume),
-    StartVolume {
-        name: String,
-        force: bool,
-    },
-    StopVolume {
-        name: String,
-        force: bool,
-    },
-    DeleteVolume {
-        name: String,
-    },
-    /// `volume` may be `all`.
-    SetOptions {
-        volume: String,
-        options: Vec<(String, String)>,
-    },
-    /// `key` `None`: all that may be reset.
-    ResetOptions {
-        volume: String,
-        key: Option<String>,
-        force: bool,
-    },
-    /// Heal switches (`cluster.granular-entry-heal`, …) that `volume set` refuses on a volume that was started.
-    SetHealOption {
-        volume: String,
-        key: String,
-        value: String,
-    },
-    AddBricks(AddBricks),
-    StartRemoval(StartRemoval),
-    StopRemoval {
-        volume: String,
-        bricks: Vec<NewBrick>,
-    },
-    RemoveBricks(Removal),
-    ReplaceBrick(ReplaceBrick),
-    StartReset(Reset),
-    CommitReset {
-        reset: Reset,
-        to: NewBrick,
-    },
-    StartTask(StartTask),
-    SteerTask {
-        volume: String,
-        what: Steer,
-    },
-    ReportTask(Report),
-    /// A client works without this brick from now on (`cluster.quorum-type witness`).
-    Fence {
-        volume: String,
-        brick: String,
-    },
-    /// The brick has been healed: the first step of lifting its fence, or the second.
-    LiftFence {
-        volume: String,
-        brick: String,
-        number: u64,
-        done: bool,
-    },
-    /// Only `survivor` is left of the pool, which goes on under a new id. `state` is the survivor's. The new log begins
-    /// with it, so that members that join later get all of it.
-    Recover {
-        survivor: Uuid,
-        pool_id: Uuid,
-        state: Box<State>,
-    },
-}
-
-/// A volume to be, with everything random in it already drawn.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewVolume {
-    pub name: String,
-    pub id: Uuid,
-    pub layout: Layout,
-    pub bricks: Vec<NewBrick>,
-    pub force: bool,
-    pub username: Uuid,
-    pub password: Uuid,
-    pub created_ms: u64,
-}
-
-#[cfg(test)]
-impl NewVolume {
-    /// A volume `v` for tests of what comes after its creation.
-    pub(crate) fn for_test(layout: Layout, bricks: Vec<NewBrick>) -> Self {
-        let (name, id, username, password) = ("v".to_owned(), Uuid::from_u128(7), Uuid::nil(), Uuid::nil());
-        Self { name, id, layout, bricks, force: false, username, password, created_ms: 0 }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewBrick {
-    pub host: String,
-    /// The member that `host` names, `None` when it names none.
-    pub node: Option<Uuid>,
-    pub path: String,
-}
-
-/// What a command did.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
-    /// The volume that was made, changed or deleted.
-    pub volume: Option<(String, Uuid)>,
-    /// `false`: the state was so already.
-    pub changed: bool,
-    /// Something the admin should know although it worked.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-}
+use super::v1::{Member, NewVolume, State, Volume, VolumeState, put};
+use super::{change, create, fence, validate, version};
 
 /// Applies a command; a refused one changes nothing.
 ///
 /// # Errors
 /// [`Refusal`] with the reason in GlusterFS's words.
 pub fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
-    let applied = match command {
+    let before = cfg!(debug_assertions).then(|| state.clone());
+    let outcome = carry_out(state, command);
+    debug_assert!(outcome.is_ok() || before.as_ref() == Some(&*state), "a refused command leaves the state as it was");
+    let applied = outcome?;
+    if applied.changed {
+        state.revision += 1;
+    }
+    Ok(applied)
+}
+
+fn carry_out(state: &mut State, command: Command) -> Result<Applied, Refusal> {
+    match command {
         Command::Form { pool_id, member, born } => form(state, pool_id, member, born),
         Command::RaiseVersion { to } => raise_version(state, to),
         Command::AddMember { member } => Ok(add_member(state, member)),
@@ -192,11 +60,7 @@ pub fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
         Command::Fence { volume, brick } => fence::fence(state, &volume, &brick),
         Command::LiftFence { volume, brick, number, done } => fence::lift(state, &volume, &brick, number, done),
         Command::Recover { survivor, pool_id, state: kept } => recover(state, survivor, pool_id, *kept),
-    }?;
-    if applied.changed {
-        state.revision += 1;
     }
-    Ok(applied)
 }
 
 /// What [`apply`] would say, without doing it.
@@ -278,6 +142,7 @@ fn update_member(state: &mut State, member: Member) -> Result<Applied, Refusal> 
 
 fn create_volume(state: &mut State, new: &NewVolume) -> Result<Applied, Refusal> {
     let volume = create::volume(state, new)?;
+    debug_assert!(!state.volumes.contains_key(&volume.name), "a new volume never takes the place of an existing one");
     let applied = changed_volume(&volume);
     state.volumes.insert(volume.name.clone(), volume);
     Ok(applied)
@@ -285,6 +150,12 @@ fn create_volume(state: &mut State, new: &NewVolume) -> Result<Applied, Refusal>
 
 /// Puts a changed volume in the place of the old one.
 fn enter(state: &mut State, volume: Volume) -> Applied {
+    let old = state.volumes.get(&volume.name);
+    debug_assert!(old.is_none_or(|old| old.id == volume.id), "a changed volume keeps its id, which its bricks carry");
+    debug_assert!(
+        old.is_none_or(|old| old.next_brick <= volume.next_brick),
+        "brick numbers never go back, because changelogs are named by them"
+    );
     let applied = changed_volume(&volume);
     state.volumes.insert(volume.name.clone(), volume);
     applied
@@ -470,6 +341,7 @@ fn recover(state: &mut State, survivor: Uuid, pool_id: Uuid, kept: State) -> Res
         state.members.remove(&uuid);
         state.removed.insert(uuid);
     }
+    debug_assert!(state.members.contains_key(&survivor), "the survivor stays a member of the recovered pool");
     state.previous_pools.insert(state.pool_id);
     state.pool_id = pool_id;
     Ok(changed())

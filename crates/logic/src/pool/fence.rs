@@ -5,10 +5,9 @@
 //! has been healed, the fence is lifted in two steps with a wait between them. During the wait, every client that was
 //! told of the fence asks again, and one that still works without the brick reverts the first step.
 
-use serde::{Deserialize, Serialize};
-
-use super::apply::Applied;
+use super::command::Applied;
 use super::refusal::Refusal;
+pub use super::v1::Fence;
 use super::v1::{State, Volume};
 
 /// `cluster.quorum-type`, and its value that asks for fences.
@@ -16,16 +15,6 @@ pub const OPTION: &str = "cluster.quorum-type";
 pub const WITNESS: &str = "witness";
 /// Fewer members cannot agree when one is lost.
 pub const MEMBERS_MIN: usize = 3;
-
-/// A brick that is worked without.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fence {
-    /// `VOL-client-K`.
-    pub brick: String,
-    /// A healer has begun to lift the fence, under this number.
-    #[serde(default)]
-    pub lifting: Option<u64>,
-}
 
 /// Whether the pool decides which of two bricks may be worked without.
 pub fn is_used(volume: &Volume) -> bool {
@@ -49,7 +38,15 @@ pub(super) fn fence(state: &mut State, volume: &str, brick: &str) -> Result<Appl
         Some(fence) if fence.brick == brick && fence.lifting.is_none() => return Ok(Applied::default()),
         _ => {}
     }
-    state.fences.insert(pair.key, Fence { brick: brick.to_owned(), lifting: None });
+    let replaced = state.fences.insert(pair.key, Fence { brick: brick.to_owned(), lifting: None });
+    debug_assert!(
+        replaced.is_none_or(|fence| fence.brick == brick || fence.brick != pair.other),
+        "a fence never takes the place of the fence of the pair's other brick"
+    );
+    debug_assert!(
+        fenced_for_good(state, &state.volumes[volume]).any(|fenced| fenced == brick),
+        "fencing a brick reverts the first step of lifting its fence"
+    );
     Ok(Applied { changed: true, ..Applied::default() })
 }
 
@@ -66,6 +63,10 @@ pub(super) fn lift(state: &mut State, volume: &str, brick: &str, number: u64, do
     } else {
         return Err(Refusal::OtherCommand(format!("{brick} was fenced again, or another healer lifts the fence")));
     }
+    debug_assert!(
+        needed(state, &state.volumes[volume]).get(pair.number) == Some(&Needed::Both),
+        "from the first step of lifting a fence on, a client that cannot ask the pool needs both bricks"
+    );
     Ok(Applied { changed: true, ..Applied::default() })
 }
 
@@ -76,6 +77,8 @@ pub(super) fn forget(state: &mut State, volume: &Volume) {
 }
 
 struct Pair {
+    /// Its place among the pairs of the volume.
+    number: usize,
     key: String,
     other: String,
 }
@@ -88,7 +91,7 @@ fn pair_of(state: &State, name: &str, brick: &str) -> Result<Pair, Refusal> {
     }
     let at = volume.bricks.iter().position(|known| known.brick_id == brick).ok_or_else(unknown)?;
     let other = volume.bricks.get(at ^ 1).ok_or_else(unknown)?.brick_id.clone();
-    Ok(Pair { key: format!("{}/{}", volume.id, at / 2), other })
+    Ok(Pair { number: at / 2, key: format!("{}/{}", volume.id, at / 2), other })
 }
 
 /// The fenced bricks of a volume.

@@ -3,10 +3,18 @@
 //!
 //! They outlive this daemon. At its start it finds them by their control sockets and takes them over; one that has died
 //! is started again, with a growing pause when it keeps dying.
+//!
+//! | module | job |
+//! |---|---|
+//! | `process` | one process: found or started, watched, started again, stopped |
+//! | `ports` | the ports of bricks |
+//! | `rebalance` | which rebalance processes are wanted, and their arguments |
+//! | `rebalance_reports` | the progress that these processes report, kept and told to the pool |
 
 mod ports;
 mod process;
 mod rebalance;
+pub(crate) mod rebalance_reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,12 +33,12 @@ pub(crate) use ports::Ports;
 pub(crate) use process::{Admission, Refused, Running, Spec};
 use process::{Brick, Report};
 
-use crate::getspec::shared_brick_count;
+use crate::clients::getspec::shared_brick_count;
+use crate::clients::portmap::Portmap;
 use crate::hooks;
+use crate::members::peers::Peers;
+use crate::members::raft::View;
 use crate::paths::{Paths, replace_file};
-use crate::peers::Peers;
-use crate::portmap::Portmap;
-use crate::raft::View;
 use crate::volgen::{self, Surroundings};
 
 /// After a configuration could not be written.
@@ -180,7 +188,7 @@ impl Supervisor {
                 stopping.insert(key, entry.task);
             }
         }
-        let mut is_written = true;
+        let (mut is_written, wanted_count) = (true, wanted.len());
         for (key, (spec, configuration)) in wanted {
             let known = entries.get_mut(&key);
             if known.as_ref().is_some_and(|entry| entry.configuration.as_ref() == Some(&configuration)) {
@@ -201,6 +209,11 @@ impl Supervisor {
                 }
             }
         }
+        debug_assert_eq!(entries.len(), wanted_count, "the table has one entry for each wanted process, and no other");
+        debug_assert!(
+            entries.values().all(|entry| !*entry.stop.borrow()),
+            "a process that was told to stop has left the table"
+        );
         is_written
     }
 

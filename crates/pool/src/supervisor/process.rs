@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::Ports;
+use crate::clients::portmap::{Portmap, Registration};
 use crate::paths::replace_file;
-use crate::portmap::{Portmap, Registration};
 
 /// How a process is started and where it is found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -237,6 +237,10 @@ impl Keeper {
     }
 
     fn publish(&self, running: &Running) {
+        debug_assert!(
+            self.report.borrow().running().is_none(),
+            "a process is withdrawn before its successor is published"
+        );
         if let (Some(Brick { path, .. }), Some(port)) = (&self.spec.brick, running.port) {
             self.portmap.register(path, Registration { port, pid: running.pid, by: None });
         }

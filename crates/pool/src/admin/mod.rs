@@ -1,0 +1,70 @@
+//! The HTTP service: the admin API on the Unix socket and, over mutual TLS, on 24008, and there also what members say
+//! to each other.
+//!
+//! | module | job |
+//! |---|---|
+//! | `listener`, `routing` | the sockets; from an operation to a route, and who may call it |
+//! | `strangers`, `forward` | limits for callers without a certificate; requests that another member is to answer |
+//! | `messages`, `internal` | what members ask each other, and the answers |
+//! | `peer`, `join`, `replace_node` | probe, detach, recover; how a fresh node is taken in; a new machine for a lost one |
+//! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
+//! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
+//! | `brick_maintenance` | clearing locks, rotating logs |
+//! | `heal`, `rebalance` | commands for heald and for rebalances, and their progress |
+//! | `status`, `profile`, `observe` | what runs where; what bricks have counted; the pool's status and history |
+//! | `version` | the nodes' programs, the pool's version, saving the configuration |
+//! | `hooks` | the admin's scripts on all members around a change |
+
+mod brick_maintenance;
+mod brick_placement;
+mod bricks;
+mod forward;
+mod heal;
+mod hooks;
+mod internal;
+mod join;
+mod listener;
+mod messages;
+mod observe;
+mod options;
+mod peer;
+mod profile;
+mod rebalance;
+mod replace_node;
+mod routing;
+mod status;
+mod strangers;
+mod takeover;
+mod version;
+mod volume;
+
+use std::sync::Arc;
+
+use axum::Router;
+
+pub(crate) use listener::{PeerListener, serve_peers, serve_unix};
+use routing::REQUEST_BYTES_MAX;
+
+use crate::mortard::Mortard;
+
+/// What the Unix socket serves.
+pub(crate) fn local_router(mortard: Arc<Mortard>) -> Router {
+    let forward = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), forward::forward);
+    let limit = axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX);
+    api_routes(Router::new()).layer(limit).layer(forward).with_state(mortard)
+}
+
+/// What 24008 serves.
+pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
+    let router = internal::routes(join::routes(api_routes(Router::new())));
+    let router = profile::internal_routes(router);
+    let router = observe::internal_routes(version::internal_routes(takeover::routes(router)));
+    let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);
+    router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(mortard)
+}
+
+fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
+    let router = bricks::routes(rebalance::routes(router));
+    let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(router)))));
+    profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
+}
