@@ -5,6 +5,19 @@
 //! ```
 //!
 //! Every layer but the topmost is a [`mortar_types::Fops`]. [`run`] builds the stack from a brick volfile.
+//!
+//! ```text
+//! run/             the process: start, signals, the control socket
+//! server/          connections: handshake, fd numbers, counters
+//! options          a volfile as the options of all layers; auth and squash are two of its rules
+//! upcall/          promises to clients, recalls, sole clients, fences
+//! locks/           inodelk, entrylk and POSIX locks
+//! arbiter          the layer of a brick that keeps no contents
+//! store/           performs requests on the disk; done recognises a change that is sent again
+//! index/           the list of inodes and names that need a heal
+//! intents/         the log that syncs small new files
+//! tree/            the directory on disk: inodes, handles, names, times, permissions, open files
+//! ```
 #![forbid(unsafe_code)]
 
 mod arbiter;
@@ -16,5 +29,7 @@ pub mod locks;
 pub mod options;
 pub mod run;
 pub mod server;
+mod squash;
 pub mod store;
+mod tree;
 pub mod upcall;

@@ -13,7 +13,7 @@ use mortar_types::Gfid;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
 use crate::auth::{AddressList, Rules};
-use crate::server::{Squash, SquashWho};
+use crate::squash::{Squash, SquashWho};
 use crate::store::{ModeRule, Reserve, StoreOptions};
 use crate::upcall;
 

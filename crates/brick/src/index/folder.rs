@@ -7,7 +7,7 @@ use mortar_sys::{Result, dirents};
 use mortar_types::{Errno, Gfid};
 use parking_lot::Mutex;
 
-use crate::store::handle::parse_gfid;
+use crate::tree::handle_path::parse_gfid;
 
 pub(super) struct Folder {
     name: &'static str,

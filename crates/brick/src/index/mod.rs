@@ -8,6 +8,10 @@
 //! reason, which heal removes, never a reason without an entry.
 //!
 //! Source: GlusterFS `xlators/features/index/src/index.c`.
+//!
+//! ```text
+//! folder  one folder of the index: its base file and the links to it
+//! ```
 
 mod folder;
 
@@ -19,8 +23,8 @@ use mortar_types::keys::{XATTROP_ENTRY_CREATE, XATTROP_ENTRY_DELETE, XATTROP_PUR
 use mortar_types::{Dict, EntryName, Errno, Gfid, InvalidName};
 use rustix::fs::Stat;
 
-use crate::store::handle::{gfid_text, parse_gfid};
-use crate::store::inode::{Cached, Inode};
+use crate::tree::handle_path::{gfid_text, parse_gfid};
+use crate::tree::inode::{Cached, Inode};
 
 use folder::Folder;
 
@@ -37,7 +41,7 @@ pub(crate) enum VirtualDir {
     EntriesOf(Gfid),
 }
 
-/// The watched kinds, in the order of [`crate::store::inode::Memory::indexed`].
+/// The watched kinds, in the order of [`crate::tree::inode::Memory::indexed`].
 const PENDING: usize = 0;
 const DIRTY: usize = 1;
 

@@ -2,7 +2,7 @@
 //! system's journal, which costs several times as much.
 //!
 //! `.glusterfs/mortar/intents` holds what was promised lately: each record is a whole file, with its name, attributes and xattrs.
-//! When the brick starts, what a power cut took is made again from it ([`crate::store`], `replay`). A few seconds after a record
+//! When the brick starts, what a power cut took is made again from it (`store::upkeep::replay`). A few seconds after a record
 //! was written a *checkpoint* brings what it promised to its place on the disk, and the record is of no more use.
 //!
 //! Why a replay never undoes what came after a record (file systems bring changes of names and xattrs to disk in their order,
@@ -16,6 +16,15 @@
 //! * *The name was another file's before, or the directory is new, was moved or its parents were.* The record would lean on changes
 //!   that may be lost; until those are on disk such files are synced by the file system ([`recent`]).
 //! * *Somebody else worked on the brick meanwhile* (GlusterFS): its health checks are younger than the log, which is then dropped.
+//!
+//! ```text
+//! log     the file: headers, and writing records in their order
+//! record  a record's form on disk
+//! ring    where in the file the next record goes
+//! recent  changes of names that may not be on disk yet
+//! settle  what a checkpoint syncs
+//! alarm   when the next checkpoint is due
+//! ```
 
 mod alarm;
 mod log;

@@ -9,7 +9,7 @@ use mortar_sys::{Loc, Result};
 use mortar_types::{Errno, Gfid};
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW};
 
-use crate::store::handle::HandlePath;
+use crate::tree::handle_path::HandlePath;
 
 /// Files open at once.
 const OPEN_MAX: usize = 128;

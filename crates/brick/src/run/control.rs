@@ -9,7 +9,7 @@ use mortar_rpc::control::Handler;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use super::{Event, mounts};
+use super::{Event, file_system};
 use crate::options::BrickOptions;
 use crate::server::Brick;
 
@@ -36,7 +36,7 @@ impl Control {
         let path = self.path.clone();
         let detail = match detail {
             // The file system may not answer for long.
-            true => tokio::task::spawn_blocking(move || mounts::detail(&path)).await.ok().flatten(),
+            true => tokio::task::spawn_blocking(move || file_system::detail(&path)).await.ok().flatten(),
             false => None,
         };
         StatusReply {

@@ -2,11 +2,23 @@
 //!
 //! One [`Brick`] per process, one session per connection. A connection serves only DUMP, PING and the handshake until
 //! SETVOLUME has succeeded. Edge answers follow a real 10.3 brick (`docs/compat.md`).
+//!
+//! ```text
+//! session          one connection: decodes calls, passes them down, encodes replies
+//! handshake        SETVOLUME (refusals remembers clients that were not admitted)
+//! connection_name  the parts of the name that a client gives its connection
+//! fds              a connection's fd numbers
+//! gids             the groups of a user, where the brick looks them up
+//! subdir           mounts of one directory of the volume
+//! sequence, lead   requests that bring others along; changes that this brick makes on all copies
+//! sink             upcalls become callbacks on the connection
+//! counters         calls by kind, for metrics (file_usage counts them by inode)
+//! ```
 
 mod connection_name;
 mod counters;
 mod fds;
-mod files;
+mod file_usage;
 mod gids;
 mod handshake;
 mod lead;
@@ -14,7 +26,6 @@ mod refusals;
 mod sequence;
 mod session;
 mod sink;
-mod squash;
 mod subdir;
 
 use std::collections::HashMap;
@@ -33,16 +44,16 @@ use parking_lot::{Mutex, RwLock};
 use crate::arbiter::Arbiter;
 use crate::locks::Locks;
 use crate::options::{BrickOptions, ServerOptions};
+pub use crate::squash::{Squash, SquashWho};
 use crate::upcall::CacheInvalidation;
 
 use counters::Counters;
-use files::Files;
+use file_usage::Files;
 use gids::Gids;
 pub use lead::lead;
 use refusals::Refusals;
 pub use sequence::perform_all;
 use session::ClientSession;
-pub use squash::{Squash, SquashWho};
 pub use subdir::Root;
 
 /// The layers below the server. `top` is what fops are given to; the others also need to know of clients.

@@ -28,7 +28,7 @@ use parking_lot::{Mutex, RwLock};
 use super::Brick;
 use super::connection_name;
 use super::fds::{FdTable, Open};
-use super::files::Use;
+use super::file_usage::Use;
 use super::handshake::{Bound, setvolume};
 use super::lead::lead;
 use super::sequence::perform_all;

@@ -1,7 +1,14 @@
 //! The store: one directory in GlusterFS's on-disk format, as a layer of fops.
 //!
 //! [`Store`] is the shell: it decides what may block and sends that to a thread that may. [`brick::Brick`] does the work,
-//! synchronously. Nothing is remembered that is not on disk, except open files; see [`inode`].
+//! synchronously. Nothing is remembered that is not on disk, except open files; see [`crate::tree::inode`].
+//!
+//! ```text
+//! opening   checks and prepares the directory at the start
+//! brick     the store's state, and the table from a request to its function
+//! fops/     one file for each family of requests
+//! upkeep/   syncs, replay, free space, the landfill, the health check
+//! ```
 //!
 //! Invariants:
 //! * No symbolic link below the brick is ever followed, and no name has a slash: nothing outside the brick is reached.
@@ -11,69 +18,28 @@
 //!
 //! It can fail with whatever the file system says: ENOSPC, EDQUOT, EIO and EROFS are answered as they are.
 
-mod acl_text;
-mod answers;
-mod aside;
-mod attr_fops;
-mod attributes;
 mod brick;
-mod checksum;
-mod create;
-mod creation;
-mod data;
-mod extents;
-mod fds;
-mod files;
-mod gfid2path;
-pub(crate) mod handle;
-mod handles;
-mod health;
-mod held;
-pub(crate) mod inode;
-mod known;
-mod landfill;
-mod lookup;
-mod mdata;
-mod modes;
-mod notes;
-mod open_flags;
+pub(crate) mod fops;
 mod opening;
-mod options;
-mod pattern;
-mod permission;
-mod readdir;
-mod remove;
-mod removed;
-mod rename;
-mod replay;
-mod resolve;
-mod set_aside;
-mod settings;
-mod shared_sync;
-mod space;
-mod synced;
-mod synced_xattrs;
-mod virtual_xattr;
-mod xattr_fops;
-mod xattr_room;
-mod xattrop;
+pub(crate) mod upkeep;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use brick::Brick;
-use health::HealthCheck;
-use landfill::Janitor;
 use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request};
 use mortar_wire::record::RECORD_BYTES_MAX;
 use parking_lot::Mutex;
+use upkeep::health::{self, HealthCheck};
+use upkeep::landfill::{self, Janitor};
 
 use crate::intents::Keeper;
+use crate::tree::open_flags;
 
-pub use health::HealthFailure;
-pub use modes::ModeRule;
+pub use crate::tree::modes::ModeRule;
+pub use crate::tree::options::{OnHealthFailure, OpenError, Reserve, StoreOptions};
 pub use opening::initialise;
-pub use options::{OnHealthFailure, OpenError, Reserve, StoreOptions};
+pub use upkeep::health::HealthFailure;
 
 /// The most one READ answers: what a record carries beside the attributes.
 pub(crate) const READ_BYTES_MAX: usize = RECORD_BYTES_MAX - 4096;

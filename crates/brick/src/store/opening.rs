@@ -12,14 +12,14 @@ use rustix::fs::{Mode, OFlags};
 use crate::index::Index;
 use crate::intents;
 use crate::intents::{Intents, Unreadable};
-use crate::store::aside;
-use crate::store::aside::Aside;
 use crate::store::brick::{Brick, OpenedBrick};
-use crate::store::handle::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT};
-use crate::store::inode::InodeTable;
-use crate::store::known::KnownTable;
-use crate::store::options::{OpenError, StoreOptions};
-use crate::store::replay::Replayer;
+use crate::store::fops::former_contents;
+use crate::store::fops::former_contents::Aside;
+use crate::store::upkeep::replay::Replayer;
+use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT};
+use crate::tree::identities::KnownTable;
+use crate::tree::inode::InodeTable;
+use crate::tree::options::{OpenError, StoreOptions};
 
 /// Descriptors left for connections and whatever else a process opens, out of those it may have.
 const DESCRIPTORS_FOR_CACHE_SHARE: u64 = 2;
@@ -36,7 +36,7 @@ impl Brick {
         let prepare = |part: &str, result: Result<()>| {
             result.map_err(|source| OpenError::Prepare { path: path(), part: part.to_owned(), source })
         };
-        prepare("mortar/aside", aside::set_aside(root.as_fd()))?;
+        prepare("mortar/aside", former_contents::set_aside(root.as_fd()))?;
         prepare("", make_layout(root.as_fd()))?;
         prepare("unlink", empty_unlinked(root.as_fd()))?;
         prepare("landfill", adopt_old_landfill(root.as_fd()))?;

@@ -1,0 +1,249 @@
+//! OPEN, READ, WRITE, FLUSH, FSYNC and RELEASE.
+
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mortar_sys::at::OpenFlags;
+use mortar_sys::{Loc, Result, at, file};
+use mortar_types::fop::{
+    AckReply, ChangeReply, Flush, Fsync, Open as OpenRequest, OpenReply, Read, ReadReply, Write, WriteReply,
+};
+use mortar_types::keys::{OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, SYNC_ALSO, WRITE_IS_APPEND, WRITTEN_AT};
+use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, TimeFlags, Value};
+use mortar_wire::fop::decode_time;
+
+use crate::store::upkeep::fsync::Syncing;
+use crate::store::upkeep::space::Room;
+use crate::store::upkeep::spare_room::is_answered;
+use crate::tree::attributes::Attributes;
+use crate::tree::fds::{Open, OpenFile};
+use crate::tree::handles::Handles;
+use crate::tree::open_files::OpenFiles;
+use crate::tree::open_flags::{O_APPEND, O_DSYNC, O_TRUNC};
+use crate::tree::permission::Want;
+use crate::tree::resolve::{Node, Place, Tree, is_regular};
+use crate::tree::{open_flags, permission};
+
+/// Rebalance's write: EBUSY when a client has written there meanwhile.
+const AVOID_OVERWRITE: &str = "glusterfs.avoid.overwrite";
+const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
+
+/// What mounts and heal read at a time is less.
+const USUAL_READ_BYTES_MAX: usize = 4 << 20;
+
+/// Files that one FSYNC brings to the disk at most: each is opened for it.
+const SYNCED_TOGETHER_MAX: usize = 512;
+
+/// Opens, reads and writes files.
+pub(crate) struct Data {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) attributes: Arc<Attributes>,
+    pub(crate) handles: Arc<Handles>,
+    pub(crate) files: Arc<OpenFiles>,
+    pub(crate) syncing: Arc<Syncing>,
+    pub(crate) room: Arc<Room>,
+}
+
+impl Data {
+    pub(crate) fn open(&self, ctx: &Context, request: &OpenRequest) -> Outcome<OpenReply> {
+        let (node, stat) = self.tree.node_with_stat(request.gfid)?;
+        let loc = node.loc();
+        permission::permit(ctx, loc, &stat, Want::of_open(request.flags))?;
+        if request.flags & O_TRUNC != 0 && is_regular(&stat) {
+            self.syncing.before_truncation(request.gfid)?;
+        }
+        let file = match &node.place {
+            // Seen on real bricks: a directory opens as a file, for calls that only need an fd of it.
+            Place::Dir(dir) => at::open_dir(dir.as_fd(), b".")?,
+            // Opening a device or a fifo would act on it, or wait.
+            _ if !is_regular(&stat) => return Err(Errno::EINVAL.into()),
+            Place::File(_) | Place::Unlinked(_) => open_place(&node, open_flags::of_client(request.flags))?,
+        };
+        if request.flags & O_TRUNC != 0 {
+            self.attributes.touch_contents(ctx, &node.inode, loc);
+        }
+        Ok(OpenReply { fd: self.files.add(node.inode, file, request.flags), xdata: None })
+    }
+
+    pub(crate) fn read(&self, request: &Read) -> Outcome<ReadReply> {
+        let open = self.files.file(request.gfid, request.fd)?;
+        let size = read_size(&open, request)?;
+        let reply = self.read_reply(&open, request, file::read_once(open.fd(), request.offset, size)?)?;
+        if is_whole(&reply, size) {
+            return Ok(reply);
+        }
+        // The read was short, but not at the end of the file, and a client would take the rest for zeroes. Read again, so
+        // that an error shows. The end is the one seen first: a file that keeps growing would never be read to its end.
+        let data = Bytes::from(file::read_at(open.fd(), request.offset, size)?);
+        let eof = reaches_end(request, &data, reply.stat.size);
+        Ok(ReadReply { data, eof, ..reply })
+    }
+
+    /// Like [`Self::read`], but answers `None` instead of waiting for the disk.
+    pub(crate) fn read_cached(&self, request: &Read) -> Outcome<Option<ReadReply>> {
+        let open = self.files.file(request.gfid, request.fd)?;
+        let size = request.size as usize;
+        let Some(data) = file::read_cached(open.fd(), request.offset, size)? else {
+            return Ok(None);
+        };
+        let reply = self.read_reply(&open, request, data)?;
+        Ok(is_whole(&reply, size).then_some(reply))
+    }
+
+    /// Moves the access time where the client asks for it, by the rule of Linux's `relatime`: when the file has changed since it
+    /// was read the last time, and else once a day.
+    pub(crate) fn touch_read(&self, ctx: &Context, request: &Read, stat: &Iatt) {
+        const DAY: i64 = 86_400;
+        let Some(time) = ctx.time.filter(|_| ctx.time_flags == TimeFlags::ATIME) else { return };
+        let is_due = stat.atime <= stat.mtime || stat.atime <= stat.ctime || time.sec - stat.atime.sec >= DAY;
+        if is_due && let Ok(open) = self.files.file(request.gfid, request.fd) {
+            self.attributes.touch(ctx, &open.inode, Loc::Fd(open.fd()), TimeFlags::ATIME);
+        }
+    }
+
+    fn read_reply(&self, open: &OpenFile, request: &Read, data: Vec<u8>) -> Outcome<ReadReply> {
+        let loc = Loc::Fd(open.fd());
+        let stat = loc.stat()?;
+        let eof = reaches_end(request, &data, u64::try_from(stat.st_size).unwrap_or(0));
+        let stat = self.attributes.iatt_from(&open.inode, loc, &stat);
+        Ok(ReadReply { stat, data: Bytes::from(data), eof, xdata: None })
+    }
+
+    pub(crate) fn write(&self, ctx: &Context, request: &Write) -> Outcome<WriteReply> {
+        let earlier = written_at(ctx, request);
+        let ctx = earlier.as_ref().unwrap_or(ctx);
+        let open = self.files.file(request.gfid, request.fd)?;
+        open.check()?;
+        let loc = Loc::Fd(open.fd());
+        let xdata = request.xdata.as_ref();
+        let asked = |key: &str| xdata.is_some_and(|xdata| xdata.contains(key));
+        // The file system writes a file's data one after the other anyway. So what is answered is true of this very write
+        // (`glusterfs.write-update-atomic`), as is whether it appended.
+        let serial = open.inode.serialise();
+        let before = loc.stat()?;
+        let size = u64::try_from(before.st_size).unwrap_or(0);
+        let flags = if request.fd.is_anonymous() { request.flags } else { open.flags };
+        let append = flags & O_APPEND != 0;
+        let offset = if append { size } else { request.offset };
+        let end = offset.checked_add(request.data.len() as u64).ok_or(Errno::EFBIG)?;
+        if append || end > size {
+            self.room.check(ctx, xdata)?;
+        }
+        if asked(AVOID_OVERWRITE) && mortar_sys::xattr::get(loc, PROTECT_WRITES.as_bytes())?.is_some() {
+            return Err(Errno::EBUSY.into());
+        }
+        let pre = self.attributes.iatt_from(&open.inode, loc, &before);
+        let is_append = offset == size;
+        let is_whole = open.inode.memory().fresh.as_ref().is_some_and(|fresh| is_append && fresh.size == size);
+        if !is_whole {
+            self.syncing.before_rewrite(&open, &serial)?;
+        }
+        let mut written = file::write_at(open.fd(), offset, &request.data)?;
+        while written < request.data.len() && is_answered(xdata) && self.room.give() {
+            // With more room, the next one tells what is wrong otherwise.
+            let more = file::write_at(open.fd(), offset + written as u64, &request.data[written..]);
+            written += more.unwrap_or(0);
+        }
+        if let Some(fresh) = open.inode.memory().fresh.as_mut() {
+            fresh.size += written as u64;
+        }
+        if (request.flags | open.flags) & O_DSYNC != 0 {
+            // O_SYNC contains O_DSYNC. A synced write that did not reach the disk has failed, whatever the cache holds.
+            self.syncing.sync_locked(ctx, &open, &serial)?;
+        }
+        self.attributes.touch_contents(ctx, &open.inode, loc);
+        let post = self.attributes.iatt(&open.inode, loc)?;
+        let xdata = write_answers(xdata, &open, is_append);
+        let written = u32::try_from(written).map_err(|_| Errno::EINVAL)?;
+        Ok(WriteReply { written, pre, post, xdata: Some(xdata) })
+    }
+
+    /// Nothing is kept here between a write and its reply; posix locks are the lock layer's.
+    pub(crate) fn flush(&self, request: &Flush) -> Outcome<AckReply> {
+        if !request.fd.is_anonymous() {
+            self.files.table.get(request.fd)?;
+        }
+        Ok(AckReply { xdata: None })
+    }
+
+    pub(crate) fn fsync(&self, ctx: &Context, request: &Fsync) -> Outcome<ChangeReply> {
+        let open = self.files.file(request.gfid, request.fd)?;
+        open.check()?;
+        let loc = Loc::Fd(open.fd());
+        let pre = self.attributes.iatt(&open.inode, loc)?;
+        if let Some(others) = request.xdata.as_ref().and_then(|xdata| xdata.get(SYNC_ALSO)) {
+            self.syncing.sync_together(&open, &gfids_of(others)?)?;
+        } else if !self.syncing.promise(ctx, &open, &open.inode.serialise()) {
+            self.syncing.sync_file(&open, request.datasync != 0)?;
+        }
+        let post = self.attributes.iatt(&open.inode, loc)?;
+        Ok(ChangeReply { pre, post, xdata: Some(Dict::new()) })
+    }
+
+    /// RELEASE and RELEASEDIR; a number that stands for nothing is fine (observed on 10.3).
+    pub(crate) fn release(&self, fd: Fd) -> Outcome<AckReply> {
+        let inode = match self.files.table.remove(fd) {
+            Some(Open::File(open)) => open.inode.clone(),
+            Some(Open::Dir(open)) => open.inode.clone(),
+            Some(Open::Index(_)) | None => return Ok(AckReply { xdata: None }),
+        };
+        if inode.count_close() == 0 {
+            inode.memory().anonymous = None;
+            self.handles.drop_unlinked(&inode);
+        }
+        Ok(AckReply { xdata: None })
+    }
+}
+
+pub(crate) fn open_place(node: &Node, flags: OpenFlags) -> Result<std::os::fd::OwnedFd> {
+    match node.loc() {
+        Loc::At(root, path) => at::open(root, path, flags, 0),
+        Loc::Fd(_) => Err(Errno::EISDIR),
+    }
+}
+
+/// The value of [`SYNC_ALSO`].
+fn gfids_of(value: &Value) -> Result<Vec<Gfid>> {
+    let (gfids, rest) = value.as_bytes().ok_or(Errno::EINVAL)?.as_chunks();
+    let is_right = rest.is_empty() && gfids.len() <= SYNCED_TOGETHER_MAX;
+    if is_right { Ok(gfids.iter().copied().map(Gfid).collect()) } else { Err(Errno::EINVAL) }
+}
+
+/// How much is read. No memory is asked for what lies behind the end of the file.
+fn read_size(open: &OpenFile, request: &Read) -> Result<usize> {
+    let size = (request.size as usize).min(crate::store::READ_BYTES_MAX);
+    if size <= USUAL_READ_BYTES_MAX {
+        return Ok(size);
+    }
+    let file_size = u64::try_from(Loc::Fd(open.fd()).stat()?.st_size).unwrap_or(0);
+    Ok(size.min(usize::try_from(file_size.saturating_sub(request.offset)).unwrap_or(size)))
+}
+
+fn reaches_end(request: &Read, data: &[u8], file_size: u64) -> bool {
+    request.offset.saturating_add(data.len() as u64) >= file_size
+}
+
+fn is_whole(reply: &ReadReply, size: usize) -> bool {
+    reply.eof || reply.data.len() >= size
+}
+
+/// The caller of a WRITE that names its own time.
+fn written_at(ctx: &Context, request: &Write) -> Option<Context> {
+    let time = decode_time(request.xdata.as_ref()?.get(WRITTEN_AT)?)?;
+    Some(Context { time: Some(time), time_flags: TimeFlags::MTIME.or(TimeFlags::CTIME), ..ctx.clone() })
+}
+
+fn write_answers(request: Option<&Dict>, open: &OpenFile, is_append: bool) -> Dict {
+    let mut reply = Dict::new();
+    let Some(request) = request else { return reply };
+    for (key, _) in request.iter() {
+        match key {
+            WRITE_IS_APPEND => reply.set(WRITE_IS_APPEND, Value::Uint(is_append.into())),
+            OPEN_FD_COUNT => reply.set(OPEN_FD_COUNT, Value::Uint(open.inode.open_fds().into())),
+            OPEN_ACTIVE_FD_COUNT => reply.set(OPEN_ACTIVE_FD_COUNT, Value::Uint(open.inode.open_fds().into())),
+            _ => {}
+        }
+    }
+    reply
+}

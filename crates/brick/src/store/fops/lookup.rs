@@ -1,0 +1,215 @@
+//! LOOKUP, and finding out which inode a name belongs to.
+
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use mortar_sys::xattr::{self, SetMode};
+use mortar_sys::{Loc, Result};
+use mortar_types::fop::{Lookup, LookupReply};
+use mortar_types::keys::{GFID_REQ, GFIDLESS_LOOKUP, UNLINKED_LOOKUP, XATTR_GFID};
+use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, InvalidName, Outcome, Pid, Value, keys};
+use rustix::fs::Stat;
+
+use crate::index::{Index, VirtualDir};
+use crate::store::fops::xdata_answers::{Answers, Subject};
+use crate::tree::attributes::{Attributes, backend_iatt};
+use crate::tree::handle_path::HIDDEN_DIR;
+use crate::tree::handles::Handles;
+use crate::tree::link_names::Notes;
+use crate::tree::permission::Want;
+use crate::tree::resolve::{Place, Tree, gfid_of, is_dir};
+use crate::tree::{identities, permission};
+
+/// An inode without a gfid that changed so lately may be one that is being made: it is left alone
+/// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
+const FRESH_SECONDS: i64 = 1;
+
+/// The two names that every directory has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dots {
+    Itself,
+    Above,
+}
+
+impl Dots {
+    pub(crate) fn of(name: &[u8]) -> Option<Self> {
+        match name {
+            b"." => Some(Self::Itself),
+            b".." => Some(Self::Above),
+            _ => None,
+        }
+    }
+}
+
+/// Finds names and inodes.
+pub(crate) struct Lookups {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) attributes: Arc<Attributes>,
+    pub(crate) handles: Arc<Handles>,
+    pub(crate) notes: Arc<Notes>,
+    pub(crate) index: Arc<Index>,
+    pub(crate) answers: Arc<Answers>,
+    /// Device and inode number of `.glusterfs`, which is never an answer, whatever path leads to it.
+    pub(crate) hidden: (u64, u64),
+}
+
+impl Lookups {
+    pub(crate) fn lookup(&self, ctx: &Context, request: Lookup) -> Outcome<LookupReply> {
+        let xdata = request.xdata.as_ref();
+        let result = if request.name.is_empty() {
+            if ctx.pid == Pid::SELF_HEAL_DAEMON {
+                self.tree.forget_if_displaced(request.gfid)?;
+            }
+            self.lookup_by_gfid(request.gfid, xdata)
+        } else if let Some(reply) = self.index_lookup_named(request.parent, &request.name)? {
+            Ok(reply)
+        } else {
+            self.lookup_by_name(ctx, request.parent, request.name, xdata)
+        };
+        // A replica that lacks the name still reports whether its index has something to heal.
+        result.map_err(|failure| self.with_link_count(failure, xdata))
+    }
+
+    fn with_link_count(&self, mut failure: Failure, xdata: Option<&Dict>) -> Failure {
+        if failure.errno == Errno::ENOENT && failure.xdata.is_none() {
+            let mut reply = Dict::new();
+            self.answers.link_count(xdata, &mut reply);
+            failure.xdata = (!reply.is_empty()).then_some(reply);
+        }
+        failure
+    }
+
+    fn lookup_by_name(
+        &self,
+        ctx: &Context,
+        parent: Gfid,
+        name: bytes::Bytes,
+        xdata: Option<&Dict>,
+    ) -> Outcome<LookupReply> {
+        if let Some(dots) = Dots::of(&name) {
+            return self.lookup_dots(ctx, parent, dots, xdata);
+        }
+        let name = EntryName::new(name).map_err(InvalidName::errno)?;
+        if parent.is_root() && name.as_bytes() == HIDDEN_DIR {
+            return Err(Errno::EPERM.into());
+        }
+        let parent = self.tree.parent(parent)?;
+        if parent.inode.are_entries_changing() {
+            // One system call tells that a name is missing, and need not wait.
+            parent.at(&name).stat()?;
+        }
+        let entries = parent.inode.read_entries();
+        let now = identities::now();
+        let stat = parent.at(&name).stat()?;
+        if (stat.st_dev, stat.st_ino) == self.hidden {
+            return Err(Errno::ENOENT.into());
+        }
+        let parent_stat = parent.loc().stat()?;
+        permission::permit(ctx, parent.loc(), &parent_stat, Want::SEARCH)?;
+        let postparent = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let gfid_req = xdata.and_then(|xdata| xdata.get_gfid(GFID_REQ)).filter(|gfid| !gfid.is_null());
+        let inode = match self.handles.identify(&parent, &name, &stat, gfid_req) {
+            Ok(inode) => inode,
+            Err(Errno::ENODATA) if xdata.is_some_and(|xdata| xdata.contains(GFIDLESS_LOOKUP)) => {
+                let stat = backend_iatt(Gfid::NULL, &stat);
+                return Ok(LookupReply { stat, postparent, xdata: Some(Dict::new()) });
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let loc = parent.at(&name);
+        let iatt = self.attributes.iatt_from(&inode, loc, &stat);
+        self.attributes.remember(&inode, &stat, now);
+        let reply = self.answers.all(&Subject { inode: &inode, loc, stat: &stat }, xdata)?;
+        drop(entries);
+        if ctx.pid == Pid::SELF_HEAL_DAEMON && !is_dir(&stat) {
+            self.notes.settle(&inode, &parent, &name);
+        }
+        Ok(LookupReply { stat: iatt, postparent, xdata: Some(reply) })
+    }
+
+    /// By `.` libgfapi sees whether a directory is still there, and NFS servers go up by `..`.
+    fn lookup_dots(&self, ctx: &Context, parent: Gfid, dots: Dots, xdata: Option<&Dict>) -> Outcome<LookupReply> {
+        let parent = self.tree.parent(parent)?;
+        let parent_stat = parent.loc().stat()?;
+        permission::permit(ctx, parent.loc(), &parent_stat, Want::SEARCH)?;
+        let postparent = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let found = match dots {
+            Dots::Itself => parent,
+            // What lies above a brick has no gfid (observed on 10.3).
+            Dots::Above if parent.gfid().is_root() => return Err(Errno::ENODATA.into()),
+            Dots::Above => self.tree.parent(self.tree.dir_handle(parent.gfid())?.parent)?,
+        };
+        let (inode, loc) = (&found.inode, found.loc());
+        let stat = loc.stat()?;
+        let reply = self.answers.all(&Subject { inode, loc, stat: &stat }, xdata)?;
+        Ok(LookupReply { stat: self.attributes.iatt_from(inode, loc, &stat), postparent, xdata: Some(reply) })
+    }
+
+    fn lookup_by_gfid(&self, gfid: Gfid, xdata: Option<&Dict>) -> Outcome<LookupReply> {
+        if let Some(reply) = self.index_lookup(gfid, xdata)? {
+            return Ok(reply);
+        }
+        // A handle that leads nowhere is no inode either; its directory may still be met by name.
+        let (node, found) = self.tree.find_with_stat(gfid).map_err(|error| match error {
+            Errno::ESTALE => Errno::ENOENT,
+            other => other,
+        })?;
+        let loc = node.loc();
+        let stat = match found {
+            Some(stat) => stat,
+            None => loc.stat()?,
+        };
+        match &node.place {
+            Place::File(_) if stat.st_nlink == 1 && self.handles.drop_orphan(&node.inode)? => {
+                return Err(Errno::ENOENT.into());
+            }
+            Place::Unlinked(_) if !xdata.is_some_and(|xdata| xdata.contains(UNLINKED_LOOKUP)) => {
+                return Err(Errno::ENOENT.into());
+            }
+            _ => {}
+        }
+        let iatt = self.attributes.iatt_from(&node.inode, loc, &stat);
+        let reply = self.answers.all(&Subject { inode: &node.inode, loc, stat: &stat }, xdata)?;
+        Ok(LookupReply { stat: iatt, postparent: Iatt::default(), xdata: Some(reply) })
+    }
+
+    /// A lookup in the index's virtual directories; `None`: the gfid is not one of theirs. GlusterFS's self-heal daemon
+    /// asks which kind of directory it is and sweeps nothing without an answer (`index.c: index_lookup_wrapper`).
+    fn index_lookup(&self, gfid: Gfid, xdata: Option<&Dict>) -> Result<Option<LookupReply>> {
+        let Some(dir) = self.index.virtual_dir(gfid) else { return Ok(None) };
+        let fd = self.index.open(dir)?;
+        let stat = backend_iatt(gfid, &Loc::Fd(fd.as_fd()).stat()?);
+        let mut reply = Dict::new();
+        if xdata.is_some_and(|xdata| xdata.contains(keys::INDEX_TYPE_REQUEST)) {
+            // 1: entries are gfids to heal; 2: entries are directories of changed names.
+            let kind = if dir == VirtualDir::EntryChanges { 2 } else { 1 };
+            reply.set(keys::INDEX_TYPE_RESPONSE, Value::Uint(kind));
+        }
+        Ok(Some(LookupReply { stat, postparent: Iatt::default(), xdata: Some(reply) }))
+    }
+
+    fn index_lookup_named(&self, parent: Gfid, name: &[u8]) -> Result<Option<LookupReply>> {
+        let Some(dir) = self.index.virtual_dir(parent) else { return Ok(None) };
+        let (gfid, stat) = self.index.lookup(dir, name)?;
+        let fd = self.index.open(dir)?;
+        let postparent = backend_iatt(parent, &Loc::Fd(fd.as_fd()).stat()?);
+        Ok(Some(LookupReply { stat: backend_iatt(gfid, &stat), postparent, xdata: Some(Dict::new()) }))
+    }
+}
+
+pub(crate) fn give_gfid(loc: Loc<'_>, stat: &Stat, gfid_req: Option<Gfid>) -> Result<Gfid> {
+    let gfid = gfid_req.ok_or(Errno::ENODATA)?;
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec;
+    if now.saturating_sub(stat.st_ctime) < FRESH_SECONDS {
+        return Err(Errno::ENOENT);
+    }
+    match xattr::set(loc, XATTR_GFID.as_bytes(), gfid.as_bytes(), SetMode::Create) {
+        Ok(()) => {
+            tracing::info!(%gfid, "gave a gfid to an inode that had none");
+            Ok(gfid)
+        }
+        // Another lookup was faster.
+        Err(Errno::EEXIST) => gfid_of(loc)?.ok_or(Errno::ENODATA),
+        Err(error) => Err(error),
+    }
+}

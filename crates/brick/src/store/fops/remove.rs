@@ -1,0 +1,232 @@
+//! UNLINK and RMDIR.
+
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use mortar_sys::{Loc, Result, at, xattr};
+use mortar_types::fop::{ChangeReply, Rmdir, Unlink};
+use mortar_types::keys::{
+    GET_FILE_BLOCK_COUNT, GET_LINK_COUNT, IATT_IN_XATTR, KEEP_LAST_NAME, REQUEST_LINK_COUNT, RESPONSE_LINK_COUNT,
+    XATTR_DHT_LINKTO,
+};
+use mortar_types::{Context, Dict, EntryName, Errno, Gfid, Outcome, Value};
+use rustix::fs::Stat;
+
+use crate::index::Index;
+use crate::intents::Intents;
+use crate::tree::attributes::{Attributes, backend_iatt};
+use crate::tree::handle_path::{HandlePath, gfid_text, hidden_path};
+use crate::tree::handles::Handles;
+use crate::tree::identities::KnownTable;
+use crate::tree::inode::Cached;
+use crate::tree::link_names::Notes;
+use crate::tree::permission::Want;
+use crate::tree::resolve::{Parent, Tree, gfid_of, is_dir, is_regular};
+use crate::tree::{permission, resolve};
+
+/// Distribute's guards of an unlink (`dht-common.h`).
+const DONT_UNLINK_FOR_OPEN_FD: &str = "dont-unlink-for-open-fd";
+const UNLINK_ONLY_IF_LINKTO: &str = "unlink-only-if-dht-linkto-file";
+
+/// What to do about a name that is its inode's last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Last {
+    Goes,
+    /// EBUSY, and it is left.
+    Stays,
+}
+
+/// RMDIR's flag to throw away a whole tree.
+const FLAG_TREE: i32 = 1;
+
+/// Removes entries.
+pub(crate) struct Removals {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) attributes: Arc<Attributes>,
+    pub(crate) handles: Arc<Handles>,
+    pub(crate) notes: Arc<Notes>,
+    pub(crate) known: Arc<KnownTable>,
+    pub(crate) index: Arc<Index>,
+    pub(crate) intents: Arc<Intents>,
+}
+
+impl Removals {
+    pub(crate) fn unlink(&self, ctx: &Context, request: Unlink) -> Outcome<ChangeReply> {
+        if let Some(dir) = self.index.virtual_dir(request.parent) {
+            self.index.unlink(dir, &request.name)?;
+            if let Some((gfid, kind)) = self.index.forgets(dir, &request.name) {
+                self.tree.inodes.get(gfid).memory().indexed[kind] = Cached::Unknown;
+            }
+            return self.index_change_reply(request.parent, dir);
+        }
+        let name = resolve::entry_name(request.parent, request.name)?;
+        let parent = self.tree.parent(request.parent)?;
+        let _entries = parent.inode.lock_entries();
+        let victim = parent.at(&name).stat()?;
+        if is_dir(&victim) {
+            return Err(Errno::EISDIR.into());
+        }
+        let parent_stat = parent.loc().stat()?;
+        permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
+        permission::permit_removal(ctx, &parent_stat, &victim)?;
+        self.check_unlink_guards(&parent, &name, &victim, request.xdata.as_ref())?;
+        let pre = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let stays = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(KEEP_LAST_NAME));
+        let last = if stays { Last::Stays } else { Last::Goes };
+        let gfid = self.remove_file_entry(&parent, &name, &victim, last)?;
+        if let Some(gfid) = gfid.filter(|_| victim.st_nlink > 2) {
+            let handle = HandlePath::new(gfid);
+            self.attributes.touch_self(
+                ctx,
+                &self.tree.inodes.get(gfid),
+                Loc::At(self.tree.root_fd(), handle.as_bytes()),
+            );
+        }
+        self.attributes.touch_parent(ctx, &parent.inode, parent.loc());
+        let post = self.attributes.iatt(&parent.inode, parent.loc())?;
+        let xdata = unlink_answers(gfid, &victim, request.xdata.as_ref());
+        Ok(ChangeReply { pre, post, xdata: Some(xdata) })
+    }
+
+    fn check_unlink_guards(
+        &self,
+        parent: &Parent,
+        name: &EntryName,
+        victim: &Stat,
+        xdata: Option<&Dict>,
+    ) -> Result<()> {
+        let Some(xdata) = xdata else { return Ok(()) };
+        let asked = |key: &str| xdata.get(key).is_some_and(|value| value.as_i64() != Some(0));
+        if asked(DONT_UNLINK_FOR_OPEN_FD)
+            && let Some(gfid) = gfid_of(parent.at(name))?
+            && self.tree.inodes.get(gfid).open_fds() > 0
+        {
+            return Err(Errno::EBUSY);
+        }
+        if asked(UNLINK_ONLY_IF_LINKTO) && !is_linkto(victim, parent.at(name))? {
+            return Err(Errno::EBUSY);
+        }
+        Ok(())
+    }
+
+    /// Removes a name of a file, and with the last one its handle. `stat`: the file's attributes, read under the parent's entry
+    /// lock, which the caller holds. Returns the gfid when it had one.
+    pub(crate) fn remove_file_entry(
+        &self,
+        parent: &Parent,
+        name: &EntryName,
+        stat: &Stat,
+        last: Last,
+    ) -> Result<Option<Gfid>> {
+        let loc = parent.at(name);
+        let known = self.known.get(stat).map(|known| known.gfid);
+        let Some(gfid) = known.map_or_else(|| gfid_of(loc), |gfid| Ok(Some(gfid)))? else {
+            at::unlink(parent.fd.as_fd(), name.as_bytes())?;
+            return Ok(None);
+        };
+        let inode = self.tree.inodes.get(gfid);
+        let _serial = inode.serialise();
+        // Counted under the inode's lock: names in other directories come and go meanwhile.
+        let is_last = loc.stat()?.st_nlink <= 2;
+        if is_last && last == Last::Stays {
+            return Err(Errno::EBUSY);
+        }
+        let removing = self.intents.removing()?;
+        at::unlink(parent.fd.as_fd(), name.as_bytes())?;
+        removing.has_freed(parent.gfid(), name);
+        // The name and the handle were all: the handle goes too.
+        if is_last {
+            self.handles.retire(&inode)?;
+        } else {
+            let handle = HandlePath::new(gfid);
+            self.notes.remove(&inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), parent.gfid(), name);
+        }
+        Ok(Some(gfid))
+    }
+
+    pub(crate) fn rmdir(&self, ctx: &Context, request: Rmdir) -> Outcome<ChangeReply> {
+        if let Some(dir) = self.index.virtual_dir(request.parent) {
+            self.index.rmdir(dir, &request.name)?;
+            return self.index_change_reply(request.parent, dir);
+        }
+        let name = resolve::entry_name(request.parent, request.name)?;
+        let parent = self.tree.parent(request.parent)?;
+        let _entries = parent.inode.lock_entries();
+        let victim = parent.at(&name).stat()?;
+        if !is_dir(&victim) {
+            return Err(Errno::ENOTDIR.into());
+        }
+        let parent_stat = parent.loc().stat()?;
+        permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
+        permission::permit_removal(ctx, &parent_stat, &victim)?;
+        let pre = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let gfid = gfid_of(parent.at(&name))?;
+        let inode = gfid.map(|gfid| self.tree.inodes.get(gfid));
+        let victim = at::open_dir(parent.fd.as_fd(), name.as_bytes())?;
+        let removing = self.intents.removing()?;
+        if request.flags & FLAG_TREE == 0 {
+            at::rmdir(parent.fd.as_fd(), name.as_bytes()).map_err(|error| match error {
+                Errno::EEXIST => Errno::ENOTEMPTY,
+                other => other,
+            })?;
+        } else {
+            self.throw_away(&parent, &name, gfid)?;
+        }
+        removing.has_freed(parent.gfid(), &name);
+        if let Some(inode) = &inode {
+            self.handles.remove_of_dir(inode, parent.gfid(), &name)?;
+            if request.flags & FLAG_TREE == 0 {
+                self.tree.removed.keep(inode.gfid, Arc::new(victim));
+            }
+        }
+        self.attributes.touch_parent(ctx, &parent.inode, parent.loc());
+        let post = self.attributes.iatt(&parent.inode, parent.loc())?;
+        Ok(ChangeReply { pre, post, xdata: Some(Dict::new()) })
+    }
+
+    /// Moves a tree to the landfill, where the janitor takes it apart.
+    fn throw_away(&self, parent: &Parent, name: &EntryName, gfid: Option<Gfid>) -> Result<()> {
+        let into = |gfid: Gfid| {
+            let path = hidden_path("landfill", &gfid_text(gfid));
+            at::rename_noreplace(parent.fd.as_fd(), name.as_bytes(), self.tree.root_fd(), &path)
+        };
+        match into(gfid.unwrap_or_else(Gfid::random)) {
+            // An earlier tree of the same gfid waits there.
+            Err(Errno::EEXIST) => into(Gfid::random()),
+            result => result,
+        }
+    }
+
+    fn index_change_reply(&self, gfid: Gfid, dir: crate::index::VirtualDir) -> Outcome<ChangeReply> {
+        let fd = self.index.open(dir)?;
+        let stat = backend_iatt(gfid, &Loc::Fd(fd.as_fd()).stat()?);
+        Ok(ChangeReply { pre: stat, post: stat, xdata: None })
+    }
+}
+
+/// Whether it is a pointer of distribute: mode exactly 01000, and the xattr that says where to.
+pub(crate) fn is_linkto(stat: &Stat, loc: Loc<'_>) -> Result<bool> {
+    if !is_regular(stat) || stat.st_mode & 0o7777 != 0o1000 {
+        return Ok(false);
+    }
+    Ok(xattr::get(loc, XATTR_DHT_LINKTO.as_bytes())?.is_some())
+}
+
+fn unlink_answers(gfid: Option<Gfid>, victim: &Stat, request: Option<&Dict>) -> Dict {
+    let asked = |key: &str| request.is_some_and(|request| request.contains(key));
+    let links = victim.st_nlink.saturating_sub(1);
+    // Real bricks always answer this one, 0 when it was not asked.
+    let mut reply = Dict::new().with(GET_LINK_COUNT, Value::Uint(if asked(GET_LINK_COUNT) { links } else { 0 }));
+    if asked(REQUEST_LINK_COUNT) {
+        reply.set(RESPONSE_LINK_COUNT, Value::Uint(links));
+    }
+    if asked(GET_FILE_BLOCK_COUNT) {
+        reply.set(GET_FILE_BLOCK_COUNT, Value::Uint(u64::try_from(victim.st_blocks).unwrap_or(0)));
+    }
+    if asked(IATT_IN_XATTR) {
+        let mut stat = backend_iatt(gfid.unwrap_or(Gfid::NULL), victim);
+        stat.nlink = stat.nlink.saturating_sub(1);
+        reply.set(IATT_IN_XATTR, Value::Iatt(Box::new(stat)));
+    }
+    reply
+}

@@ -1,0 +1,183 @@
+//! RENAME.
+//!
+//! The kernel's rename comes first and is the fop; handles and notes follow. See [`crate::tree::handles`] for what a crash between
+//! them leaves, and what repairs it.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+
+use mortar_sys::{Loc, Result, at};
+use mortar_types::fop::{Rename, RenameReply};
+use mortar_types::keys::{GET_LINK_COUNT, REQUEST_LINK_COUNT, RESPONSE_LINK_COUNT};
+use mortar_types::{Context, Dict, EntryName, Errno, Outcome, Value};
+use rustix::fs::Stat;
+
+use crate::intents::Intents;
+use crate::tree::attributes::Attributes;
+use crate::tree::handle_path::HandlePath;
+use crate::tree::handles::Handles;
+use crate::tree::inode::{Inode, lock_pair};
+use crate::tree::link_names::Notes;
+use crate::tree::permission::Want;
+use crate::tree::resolve::{Parent, Tree, gfid_of, is_dir};
+use crate::tree::{permission, resolve};
+
+/// One end of a rename.
+struct End {
+    parent: Parent,
+    name: EntryName,
+}
+
+/// What the new name stood for.
+struct Replaced {
+    stat: Stat,
+    inode: Option<Arc<Inode>>,
+    /// Open, when it is a directory.
+    dir: Option<Arc<OwnedFd>>,
+}
+
+/// Renames entries.
+pub(crate) struct Renames {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) attributes: Arc<Attributes>,
+    pub(crate) handles: Arc<Handles>,
+    pub(crate) notes: Arc<Notes>,
+    pub(crate) intents: Arc<Intents>,
+}
+
+impl Renames {
+    pub(crate) fn rename(&self, ctx: &Context, request: Rename) -> Outcome<RenameReply> {
+        let old_name = resolve::entry_name(request.old_parent, request.old_name)?;
+        let new_name = resolve::entry_name(request.new_parent, request.new_name)?;
+        let old = End { parent: self.tree.parent(request.old_parent)?, name: old_name };
+        // A missing source is ENOENT whatever the target is (observed on 10.3).
+        old.parent.at(&old.name).stat()?;
+        let new = End { parent: self.tree.parent(request.new_parent)?, name: new_name };
+        let _entries = lock_pair(&old.parent.inode, &new.parent.inode);
+
+        let stat = old.parent.at(&old.name).stat()?;
+        let inode = self.handles.identify(&old.parent, &old.name, &stat, None)?;
+        let mut replaced = self.replaced(&new)?;
+        let (old_stat, new_stat) = (old.parent.loc().stat()?, new.parent.loc().stat()?);
+        permit_rename(ctx, &old, &new, [&old_stat, &new_stat], &stat, replaced.as_ref())?;
+        let preoldparent = self.attributes.iatt_from(&old.parent.inode, old.parent.loc(), &old_stat);
+        let prenewparent = self.attributes.iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
+
+        let _moving = is_dir(&stat).then(|| self.intents.moving_directory());
+        // A file that has only its handle would be taken for what a crash has left, and its names in other directories come and go.
+        let victim = replaced.as_ref().filter(|replaced| replaced.dir.is_none()).and_then(|file| file.inode.clone());
+        let serial = victim.as_ref().map(|victim| victim.serialise());
+        if let Some(replaced) = replaced.as_mut().filter(|_| serial.is_some()) {
+            replaced.stat = new.parent.at(&new.name).stat()?;
+        }
+        let removing = self.intents.removing()?;
+        inode.memory().fresh = None;
+        at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())?;
+        removing.has_freed(old.parent.gfid(), &old.name);
+        // Renaming one hard link onto another of the same file does nothing at all.
+        let same = replaced.as_ref().is_some_and(|replaced| replaced.stat.st_ino == stat.st_ino);
+        if !same {
+            if let Some(replaced) = &replaced {
+                self.retire_replaced(&new, replaced)?;
+                self.touch_replaced(ctx, replaced);
+            }
+            self.follow_rename(&inode, &stat, &old, &new)?;
+        }
+
+        drop(serial);
+        let loc = new.parent.at(&new.name);
+        self.attributes.touch_self(ctx, &inode, loc);
+        self.attributes.touch_parent(ctx, &old.parent.inode, old.parent.loc());
+        self.attributes.touch_parent(ctx, &new.parent.inode, new.parent.loc());
+        Ok(RenameReply {
+            stat: self.attributes.iatt(&inode, loc)?,
+            preoldparent,
+            postoldparent: self.attributes.iatt(&old.parent.inode, old.parent.loc())?,
+            prenewparent,
+            postnewparent: self.attributes.iatt(&new.parent.inode, new.parent.loc())?,
+            xdata: Some(rename_answers(request.xdata.as_ref(), replaced.as_ref())),
+        })
+    }
+
+    fn replaced(&self, new: &End) -> Result<Option<Replaced>> {
+        let loc = new.parent.at(&new.name);
+        match loc.stat() {
+            Ok(stat) => {
+                let inode = gfid_of(loc)?.map(|gfid| self.tree.inodes.get(gfid));
+                let open = || at::open_dir(new.parent.fd.as_fd(), new.name.as_bytes()).map(Arc::new);
+                let dir = is_dir(&stat).then(open).transpose()?;
+                Ok(Some(Replaced { stat, inode, dir }))
+            }
+            Err(Errno::ENOENT) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// What the new name stood for has lost that name. The caller has a file's lock.
+    fn retire_replaced(&self, new: &End, replaced: &Replaced) -> Result<()> {
+        let Some(inode) = &replaced.inode else { return Ok(()) };
+        if let Some(dir) = &replaced.dir {
+            self.handles.remove_of_dir(inode, new.parent.gfid(), &new.name)?;
+            self.tree.removed.keep(inode.gfid, dir.clone());
+            return Ok(());
+        }
+        if replaced.stat.st_nlink <= 2 {
+            return self.handles.retire(inode);
+        }
+        let handle = HandlePath::new(inode.gfid);
+        self.notes.remove(inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), new.parent.gfid(), &new.name);
+        Ok(())
+    }
+
+    /// A replaced file that has other names has lost a link, which changes it.
+    fn touch_replaced(&self, ctx: &Context, replaced: &Replaced) {
+        if let Some(inode) = &replaced.inode
+            && !is_dir(&replaced.stat)
+            && replaced.stat.st_nlink > 2
+        {
+            let handle = HandlePath::new(inode.gfid);
+            self.attributes.touch_self(ctx, inode, Loc::At(self.tree.root_fd(), handle.as_bytes()));
+        }
+    }
+
+    /// The moved inode's handle or note follows it.
+    fn follow_rename(&self, inode: &Inode, stat: &Stat, old: &End, new: &End) -> Result<()> {
+        if is_dir(stat) {
+            return self.handles.write_of_dir(inode.gfid, new.parent.gfid(), &new.name);
+        }
+        let loc = new.parent.at(&new.name);
+        // The old note first: an inode with many links may have no room for both.
+        self.notes.remove(inode, loc, old.parent.gfid(), &old.name);
+        self.notes.add(inode, loc, new.parent.gfid(), &new.name);
+        Ok(())
+    }
+}
+
+fn permit_rename(
+    ctx: &Context,
+    old: &End,
+    new: &End,
+    parents: [&Stat; 2],
+    moved: &Stat,
+    replaced: Option<&Replaced>,
+) -> Result<()> {
+    permission::permit(ctx, old.parent.loc(), parents[0], Want::CHANGE_ENTRIES)?;
+    permission::permit(ctx, new.parent.loc(), parents[1], Want::CHANGE_ENTRIES)?;
+    permission::permit_removal(ctx, parents[0], moved)?;
+    replaced.map_or(Ok(()), |replaced| permission::permit_removal(ctx, parents[1], &replaced.stat))
+}
+
+fn rename_answers(request: Option<&Dict>, replaced: Option<&Replaced>) -> Dict {
+    let mut reply = Dict::new();
+    let links = replaced.filter(|replaced| !is_dir(&replaced.stat)).map(|replaced| replaced.stat.st_nlink - 1);
+    if let Some(links) = links {
+        let asked = |key: &str| request.is_some_and(|request| request.contains(key));
+        if asked(GET_LINK_COUNT) {
+            reply.set(GET_LINK_COUNT, Value::Uint(links));
+        }
+        if asked(REQUEST_LINK_COUNT) {
+            reply.set(RESPONSE_LINK_COUNT, Value::Uint(links));
+        }
+    }
+    reply
+}

@@ -1,0 +1,195 @@
+//! FSYNC of files, by the intent log where it takes them ([`crate::intents`]).
+
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mortar_sys::file::WriteBack;
+use mortar_sys::{Loc, Result, at, file, xattr};
+use mortar_types::{Context, EntryName, Errno, Fd, Gfid};
+use parking_lot::MutexGuard;
+use rustix::fs::Stat;
+
+use crate::index::Index;
+use crate::intents::{CONTENTS_BYTES_MAX, Haste, Intents, Synced};
+use crate::store::upkeep::shared_sync::SharedSync;
+use crate::tree::attributes::timespec;
+use crate::tree::fds::OpenFile;
+use crate::tree::open_files::OpenFiles;
+use crate::tree::resolve::Tree;
+
+/// Up to this many files are synced one by one. Only heals and moves sync more, when no application is at work.
+const SYNCED_EACH_MAX: usize = 16;
+
+/// A file that was made by this process and only appended to since: the log can promise it as a whole.
+#[derive(Clone, Debug)]
+pub(crate) struct Fresh {
+    pub(crate) parent: Gfid,
+    pub(crate) name: EntryName,
+    /// The end of what was appended, bytes.
+    pub(crate) size: u64,
+    /// Of the last change of names before it was made ([`crate::intents::Intents::stamp`]).
+    pub(crate) stamp: u64,
+}
+
+/// Brings changes to the disk.
+pub(crate) struct Syncing {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) files: Arc<OpenFiles>,
+    pub(crate) index: Arc<Index>,
+    pub(crate) intents: Arc<Intents>,
+    pub(crate) shared_sync: SharedSync,
+}
+
+impl Syncing {
+    /// Brings a file to the disk, or into the log. The caller holds the inode's lock.
+    pub(crate) fn sync_locked(&self, ctx: &Context, open: &OpenFile, serial: &MutexGuard<'_, ()>) -> Result<()> {
+        if self.promise(ctx, open, serial) { Ok(()) } else { self.sync_file(open, false) }
+    }
+
+    /// The file system has synced the file.
+    pub(crate) fn note_synced(&self, open: &OpenFile) {
+        let stamp = open.inode.memory().fresh.as_ref().map(|fresh| fresh.stamp);
+        if let Some(stamp) = stamp {
+            self.intents.has_synced(stamp);
+        }
+    }
+
+    /// Has the log promise the file; false where it does not take it.
+    pub(crate) fn promise(&self, ctx: &Context, open: &OpenFile, _serial: &MutexGuard<'_, ()>) -> bool {
+        let fresh = open.inode.memory().fresh.clone();
+        let Some(fresh) = fresh.filter(|fresh| fresh.size <= CONTENTS_BYTES_MAX) else { return false };
+        // An accusation must be on disk before the change that the accused copy missed is acknowledged. The file system's
+        // journal ensures that, the intent log does not.
+        if self.index.is_pending(&open.inode) || self.index.is_pending(&self.tree.inodes.get(fresh.parent)) {
+            return false;
+        }
+        let Some(log) = self.intents.ready(fresh.parent, &fresh.name) else { return false };
+        let loc = Loc::Fd(open.fd());
+        let Ok(Some(synced)) = describe(open, fresh) else { return false };
+        // Moves and heals have many files under way, and no application behind them.
+        let haste = if ctx.pid.is_internal() { Haste::WithOthers } else { Haste::Now };
+        self.intents.promise(log, synced, haste, || loc.stat().is_ok_and(|stat| has_one_name(&stat)))
+    }
+
+    /// Whether a write there finds a promise in its way ([`Self::before_rewrite`]).
+    pub(crate) fn must_sync_before(&self, gfid: Gfid, offset: u64) -> bool {
+        self.intents.holds(gfid)
+            && self.tree.inodes.get(gfid).memory().fresh.as_ref().is_none_or(|fresh| fresh.size != offset)
+    }
+
+    /// To be called before contents change otherwise than by appending: what the log has promised of the file must not be
+    /// replayed over the change. The caller holds the inode's lock.
+    pub(crate) fn before_rewrite(&self, open: &OpenFile, _serial: &MutexGuard<'_, ()>) -> Result<()> {
+        open.inode.memory().fresh = None;
+        if !self.intents.holds(open.inode.gfid) {
+            return Ok(());
+        }
+        self.sync_file(open, false)?;
+        self.intents.retract(open.inode.gfid)
+    }
+
+    /// As [`Self::before_rewrite`], for a file that is about to be opened with O_TRUNC.
+    pub(crate) fn before_truncation(&self, gfid: Gfid) -> Result<()> {
+        let inode = self.tree.inodes.get(gfid);
+        let serial = inode.serialise();
+        inode.memory().fresh = None;
+        if !self.intents.holds(gfid) {
+            return Ok(());
+        }
+        self.before_rewrite(&*self.files.file(gfid, Fd::ANONYMOUS)?, &serial)
+    }
+
+    /// Brings a file's data to the disk. After a failure the kernel may have dropped dirty pages and would report success
+    /// the next time; the inode remembers that it lied.
+    pub(crate) fn sync_file(&self, open: &OpenFile, data_only: bool) -> Result<()> {
+        let result = if data_only { file::fdatasync(open.fd()) } else { file::fsync(open.fd()) };
+        match result {
+            Ok(()) => self.note_synced(open),
+            Err(errno) => latch_failure(open, errno),
+        }
+        result
+    }
+
+    /// Brings several files to the disk. Many are brought by one sync of the file system, although that may have much
+    /// else to write; afterwards each file is checked for a failure of its own.
+    pub(crate) fn sync_together(&self, first: &OpenFile, others: &[Gfid]) -> Result<()> {
+        let others = others.iter().map(|gfid| self.files.file(*gfid, Fd::ANONYMOUS)).collect::<Result<Vec<_>>>()?;
+        let files: Vec<&OpenFile> = others.iter().map(|open| &**open).chain([first]).collect();
+        if files.len() <= SYNCED_EACH_MAX {
+            return self.sync_each(&files);
+        }
+        let synced = self.sync_all();
+        let written = with_data_of(&files, file::check_written);
+        synced.and(written)
+    }
+
+    /// When the contents of all are on the disk, the first fsync has the file system write what it has to say of any of them.
+    fn sync_each(&self, files: &[&OpenFile]) -> Result<()> {
+        let begun = with_data_of(files, |file| file::write_back(file, WriteBack::Begin));
+        let written = with_data_of(files, |file| file::write_back(file, WriteBack::Finish));
+        files.iter().map(|open| self.sync_file(open, false)).fold(begun.and(written), Result::and)
+    }
+
+    /// Brings all earlier changes to the disk, sharing one sync with other callers.
+    pub(crate) fn sync_all(&self) -> Result<()> {
+        self.shared_sync.run(|| {
+            // The kernel reports a failure once per descriptor. A new one is opened here, so that the descriptor of the
+            // intent log's checkpoints misses none.
+            let root = at::open_dir(self.tree.root.as_fd(), b".")?;
+            file::sync_file_system(root.as_fd())
+        })
+    }
+}
+
+/// Its name and its handle.
+fn has_one_name(stat: &Stat) -> bool {
+    stat.st_nlink == 2
+}
+
+/// `None` when it is not as it should be: then the file system syncs it.
+fn describe(open: &OpenFile, fresh: Fresh) -> Result<Option<Synced>> {
+    let loc = Loc::Fd(open.fd());
+    let stat = loc.stat()?;
+    let contents = file::read_at(open.fd(), 0, fresh.size as usize)?;
+    if !has_one_name(&stat) || contents.len() as u64 != fresh.size {
+        return Ok(None);
+    }
+    let mut xattrs = Vec::new();
+    for name in xattr::list(loc)?.iter() {
+        if let Some(value) = xattr::get(loc, name)? {
+            xattrs.push((Bytes::copy_from_slice(name), Bytes::from(value)));
+        }
+    }
+    Ok(Some(Synced {
+        gfid: open.inode.gfid,
+        parent: fresh.parent,
+        name: fresh.name,
+        mode: stat.st_mode & 0o7777,
+        uid: stat.st_uid,
+        gid: stat.st_gid,
+        atime: timespec(stat.st_atime, stat.st_atime_nsec),
+        mtime: timespec(stat.st_mtime, stat.st_mtime_nsec),
+        ctime: timespec(stat.st_ctime, stat.st_ctime_nsec),
+        xattrs,
+        contents: Bytes::from(contents),
+    }))
+}
+
+/// Calls `work` for all files, even after a failure: the kernel reports a failure once per descriptor, so a later fsync
+/// would not show it.
+fn with_data_of(files: &[&OpenFile], work: impl Fn(BorrowedFd<'_>) -> Result<()>) -> Result<()> {
+    let mut result = Ok(());
+    for open in files {
+        if let Err(errno) = work(open.fd()) {
+            latch_failure(open, errno);
+            result = Err(errno);
+        }
+    }
+    result
+}
+
+fn latch_failure(open: &OpenFile, errno: Errno) {
+    tracing::error!(gfid = %open.inode.gfid, %errno, "a sync failed: data may be lost; fds open now answer EIO");
+    open.inode.latch_failure();
+}

@@ -1,0 +1,19 @@
+//! What keeps the brick's disk usable and its contents durable.
+//!
+//! ```text
+//! fsync        brings files to the disk, or into the intent log
+//! shared_sync  one sync of the file system for all callers that want one at the same time
+//! replay       at the start: restores the files that the intent log promises
+//! space        the reserve of free space, and STATFS
+//! spare_room   blocks that are kept for changes which a client has answered already
+//! landfill     the thread that takes removed trees apart
+//! health       the thread that checks whether the disk still answers
+//! ```
+
+pub(crate) mod fsync;
+pub(crate) mod health;
+pub(crate) mod landfill;
+pub(crate) mod replay;
+pub(crate) mod shared_sync;
+pub(crate) mod space;
+pub(crate) mod spare_room;

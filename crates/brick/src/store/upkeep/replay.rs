@@ -1,0 +1,157 @@
+//! Makes good what the intent log promises and a power cut took, before the brick is served ([`crate::intents`]).
+//!
+//! Every step may be repeated: a crash during a replay is followed by another one. The log is forgotten when all is on disk.
+
+use std::collections::HashMap;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+
+use mortar_sys::at::OpenFlags;
+use mortar_sys::xattr::{self, SetMode};
+use mortar_sys::{Loc, Result, at, file};
+use mortar_types::{Dict, Errno, Timespec, Value};
+use rustix::fs::Timestamps;
+
+use crate::index::Index;
+use crate::intents::{Intents, Record, Synced, Unreadable};
+use crate::tree::attributes::timespec;
+use crate::tree::handle_path::HandlePath;
+use crate::tree::handles::Handles;
+use crate::tree::resolve::{Tree, is_regular};
+
+/// The kernel removes it from a file whenever a process writes to the file.
+const CAPABILITY: &[u8] = b"security.capability";
+
+/// Replays the intent log.
+pub(crate) struct Replayer {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) handles: Arc<Handles>,
+    pub(crate) index: Arc<Index>,
+    pub(crate) intents: Arc<Intents>,
+}
+
+impl Replayer {
+    /// Restores every file that the log promises.
+    pub(crate) fn replay(&self) -> std::result::Result<(), Unreadable> {
+        let records = self.intents.promised()?;
+        if records.is_empty() {
+            return Ok(());
+        }
+        let found = records.len();
+        let last: HashMap<_, _> =
+            records.into_iter().map(|(number, record)| (record.gfid(), (number, record))).collect();
+        let mut restored = 0;
+        for (number, record) in last.into_values() {
+            if let Record::Synced(synced) = record {
+                restored += usize::from(self.restore(number, &synced)?);
+            }
+        }
+        // Only now may they be forgotten.
+        self.intents.replayed()?;
+        tracing::info!(found, restored, "files that were synced before the brick died are on its disk");
+        Ok(())
+    }
+
+    /// Returns whether something was missing.
+    fn restore(&self, number: u64, synced: &Synced) -> Result<bool> {
+        let is_followed_by_removal = self.intents.is_followed_by_removal(number);
+        let handle = HandlePath::new(synced.gfid);
+        match at::stat(self.tree.root_fd(), handle.as_bytes()) {
+            Ok(stat) if is_regular(&stat) => {
+                let opened = at::open(self.tree.root_fd(), handle.as_bytes(), OpenFlags::RDWR, 0)?;
+                let capability = xattr::get(Loc::Fd(opened.as_fd()), CAPABILITY)?;
+                let mut is_changed = restore_contents(&opened, synced)?;
+                if timespec(stat.st_ctime, stat.st_ctime_nsec) < synced.ctime {
+                    self.restore_attributes(&opened, synced)?;
+                    is_changed = true;
+                } else if is_changed {
+                    // The file is right but for its contents, and writing them changed what it must keep.
+                    let loc = Loc::Fd(opened.as_fd());
+                    capability.map_or(Ok(()), |value| xattr::set(loc, CAPABILITY, &value, SetMode::Any))?;
+                    let times = [(stat.st_atime, stat.st_atime_nsec), (stat.st_mtime, stat.st_mtime_nsec)];
+                    set_times(loc, times.map(|(sec, nsec)| timespec(sec, nsec)))?;
+                }
+                // The handle is made before the name.
+                if stat.st_nlink == 1 && !is_followed_by_removal {
+                    self.restore_name(&opened, synced)?;
+                    is_changed = true;
+                }
+                Ok(is_changed)
+            }
+            Err(Errno::ENOENT) if !is_followed_by_removal => self.make_again(synced),
+            Ok(_) | Err(Errno::ENOENT) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn make_again(&self, synced: &Synced) -> Result<bool> {
+        let parent = match self.tree.open_dir(synced.parent) {
+            Ok(parent) => parent,
+            Err(errno @ (Errno::ENOENT | Errno::ESTALE | Errno::ENOTDIR)) => {
+                tracing::error!(gfid = %synced.gfid, parent = %synced.parent, name = %synced.name, %errno, "cannot restore a synced file: its directory is gone");
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        };
+        let opened = at::open_unnamed(parent.as_fd(), OpenFlags::RDWR, 0o600)?;
+        restore_contents(&opened, synced)?;
+        self.restore_attributes(&opened, synced)?;
+        let inode = self.tree.inodes.get(synced.gfid);
+        self.handles.make_new(&inode, |path| at::link_fd(opened.as_fd(), self.tree.root_fd(), path.as_bytes()))?;
+        self.restore_name(&opened, synced)?;
+        Ok(true)
+    }
+
+    fn restore_name(&self, opened: &OwnedFd, synced: &Synced) -> Result<()> {
+        let parent = self.tree.open_dir(synced.parent)?;
+        match at::link_fd(opened.as_fd(), parent.as_fd(), synced.name.as_bytes()) {
+            Err(Errno::EEXIST) => {
+                // Not by any order of changes that a file system of a log may leave.
+                tracing::error!(gfid = %synced.gfid, name = %synced.name, "cannot restore a synced file: another file has its name");
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Owner before mode and xattrs, since a new owner clears set-user-id bits and capabilities, as writing does.
+    fn restore_attributes(&self, opened: &OwnedFd, synced: &Synced) -> Result<()> {
+        let loc = Loc::Fd(opened.as_fd());
+        at::chown(loc, Some(synced.uid), Some(synced.gid))?;
+        at::chmod(loc, synced.mode)?;
+        for name in xattr::list(loc)?.iter().filter(|name| synced.xattrs.iter().all(|(kept, _)| kept != name)) {
+            xattr::remove(loc, name)?;
+        }
+        for (name, value) in &synced.xattrs {
+            self.index_again(synced, name, value)?;
+            xattr::set(loc, name, value, SetMode::Any)?;
+        }
+        set_times(loc, [synced.atime, synced.mtime])
+    }
+
+    /// A change log that marks something must have its entry in the index first.
+    fn index_again(&self, synced: &Synced, name: &[u8], value: &[u8]) -> Result<()> {
+        let Ok(name) = std::str::from_utf8(name) else { return Ok(()) };
+        let mark = Dict::new().with(name.to_owned(), Value::ptr(value.to_vec()));
+        self.index.before(&self.tree.inodes.get(synced.gfid), &mark, None)
+    }
+}
+
+/// Only appending leaves a record valid, so that whatever differs was never written.
+fn restore_contents(opened: &OwnedFd, synced: &Synced) -> Result<bool> {
+    let found = file::read_at(opened.as_fd(), 0, synced.contents.len())?;
+    if found == synced.contents {
+        return Ok(false);
+    }
+    if file::write_at(opened.as_fd(), 0, &synced.contents)? < synced.contents.len() {
+        return Err(Errno::ENOSPC);
+    }
+    Ok(true)
+}
+
+/// Of access and of modification.
+fn set_times(loc: Loc<'_>, times: [Timespec; 2]) -> Result<()> {
+    let [last_access, last_modification] =
+        times.map(|time| rustix::fs::Timespec { tv_sec: time.sec, tv_nsec: i64::from(time.nsec) });
+    at::set_times(loc, &Timestamps { last_access, last_modification })
+}

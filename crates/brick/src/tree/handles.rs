@@ -1,0 +1,234 @@
+//! Making, checking, repairing and removing handles.
+//!
+//! Crash windows and what closes them (a crash is a power cut or a `kill -9` between two system calls):
+//! * new file: it gets all its xattrs while it has no name, then its handle, then its name. After a crash it is absent, or it is a handle without
+//!   a name, which no client can reach: [`Handles::drop_orphan`] removes it when its gfid is asked for.
+//! * new directory: its name comes first. If it lacks its gfid, a lookup that carries `gfid-req` gives it one. If it lacks its handle, the next
+//!   lookup by name makes it ([`Handles::check`]).
+//! * removed file: the name goes first, then the handle. Between them it is a handle without a name, as above. (GlusterFS removes the handle
+//!   first, and leaves a name that nothing repairs.)
+//! * removed directory: the handle leads nowhere; it is answered ENOENT and replaced when its gfid is made again.
+//! * renamed directory: the handle names the old place, until the next lookup by name writes it anew. It is replaced by a rename, so there always
+//!   is a handle.
+//! * renamed or linked file: the note of its name (gfid2path) is the old one, or is missing. A healer's lookup by the new name corrects it
+//!   ([`crate::tree::link_names::Notes::settle`]). The healer looks because the index of the other bricks, which noted that this one died in the
+//!   change, makes it.
+
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use mortar_sys::{Result, at};
+use mortar_types::{EntryName, Errno, Gfid};
+use rustix::fs::Stat;
+
+use crate::store::fops::lookup;
+use crate::tree::handle_path::{DirHandle, HandlePath, gfid_text, hidden_path, unlinked_path};
+use crate::tree::held_files::Held;
+use crate::tree::identities::KnownTable;
+use crate::tree::inode::Inode;
+use crate::tree::resolve::{Parent, Tree, gfid_of, is_dir};
+
+/// Handles of files and directories.
+pub(crate) struct Handles {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) known: Arc<KnownTable>,
+    pub(crate) held: Held,
+}
+
+impl Handles {
+    /// Makes a handle by `make`, which gets its path below the root, and the folders above it when they are missing.
+    pub(crate) fn make(&self, path: &HandlePath, make: impl Fn(&HandlePath) -> Result<()>) -> Result<()> {
+        match make(path) {
+            Err(Errno::ENOENT) => {
+                self.make_level(path.second_level(), path.first_level())?;
+                make(path)
+            }
+            result => result,
+        }
+    }
+
+    /// The folders of the first byte exist since the brick's start, unless an admin removed one.
+    fn make_level(&self, second: &[u8], first: &[u8]) -> Result<()> {
+        let make = |folder| match at::mkdir(self.tree.root.as_fd(), folder, 0o700) {
+            Err(Errno::EEXIST) => Ok(()),
+            result => result,
+        };
+        match make(second) {
+            Err(Errno::ENOENT) => make(first).and_then(|()| make(second)),
+            result => result,
+        }
+    }
+
+    /// Makes the handle of a new file. Replaces what a crash left under the same gfid; fails with EEXIST if a file uses
+    /// it.
+    pub(crate) fn make_new(&self, inode: &Inode, make: impl Fn(&HandlePath) -> Result<()>) -> Result<()> {
+        let path = HandlePath::new(inode.gfid);
+        match self.make(&path, &make) {
+            Err(Errno::EEXIST) if self.remove_if_orphan(inode, &path)? => self.make(&path, &make),
+            result => result,
+        }
+    }
+
+    /// Removes a handle that is its inode's only name, unless the file is open. Takes the inode's lock, because a file
+    /// that is being made or removed looks the same for a moment. Returns whether it removed one.
+    pub(crate) fn drop_orphan(&self, inode: &Inode) -> Result<bool> {
+        let _serial = inode.serialise();
+        let path = HandlePath::new(inode.gfid);
+        let orphan = self.remove_if_orphan(inode, &path)?;
+        if orphan {
+            tracing::info!(gfid = %inode.gfid, "removed a file that had lost its last name before a crash");
+            inode.forget();
+        }
+        Ok(orphan)
+    }
+
+    fn remove_if_orphan(&self, inode: &Inode, path: &HandlePath) -> Result<bool> {
+        match at::stat(self.tree.root.as_fd(), path.as_bytes()) {
+            Ok(stat) if stat.st_nlink == 1 && !is_dir(&stat) && inode.open_fds() == 0 => {
+                // A directory's handle has one name too; it is an orphan only when it leads nowhere.
+                if self.tree.open_dir(inode.gfid).is_ok() {
+                    return Ok(false);
+                }
+                at::unlink(self.tree.root.as_fd(), path.as_bytes())?;
+                Ok(true)
+            }
+            Ok(_) | Err(Errno::ENOENT) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes a directory's handle, in the place of an old one if there is one.
+    pub(crate) fn write_of_dir(&self, gfid: Gfid, parent: Gfid, name: &EntryName) -> Result<()> {
+        let text = DirHandle { parent, name: name.clone() }.to_text();
+        let path = HandlePath::new(gfid);
+        match self.make(&path, |path| at::symlink(&text, self.tree.root.as_fd(), path.as_bytes())) {
+            Err(Errno::EEXIST) => {}
+            result => return result,
+        }
+        if at::readlink(self.tree.root.as_fd(), path.as_bytes()).is_ok_and(|old| old == text) {
+            return Ok(());
+        }
+        // Made aside and renamed over the old one: at no moment is the directory without a handle.
+        let aside = hidden_path("mortar", &gfid_text(gfid));
+        match at::symlink(&text, self.tree.root.as_fd(), &aside) {
+            Err(Errno::EEXIST) => {
+                at::unlink(self.tree.root.as_fd(), &aside)?;
+                at::symlink(&text, self.tree.root.as_fd(), &aside)?;
+            }
+            result => result?,
+        }
+        at::rename(self.tree.root.as_fd(), &aside, self.tree.root.as_fd(), path.as_bytes())
+    }
+
+    /// Makes sure that the inode found under this name is found by its gfid, too. Done once per remembered inode. The caller keeps the
+    /// entries of `parent` still: a missing handle is made from the name, and must not become a link of another file.
+    pub(crate) fn check(&self, inode: &Inode, parent: &Parent, name: &EntryName, stat: &Stat) -> Result<()> {
+        if inode.memory().handle_checked {
+            return Ok(());
+        }
+        let _serial = inode.serialise();
+        if is_dir(stat) {
+            self.check_dir_handle(inode, parent, name)?;
+        } else {
+            self.check_file_handle(inode, parent, name, stat)?;
+        }
+        inode.memory().handle_checked = true;
+        Ok(())
+    }
+
+    fn check_dir_handle(&self, inode: &Inode, parent: &Parent, name: &EntryName) -> Result<()> {
+        match self.tree.dir_handle(inode.gfid) {
+            Ok(handle) if handle.parent == parent.gfid() && handle.name == *name => return Ok(()),
+            // Elsewhere: right if a directory of this gfid is there (two of one gfid are damage that is not made worse).
+            Ok(_) if self.tree.open_dir(inode.gfid).is_ok() => return Ok(()),
+            Ok(_) | Err(Errno::ENOENT | Errno::ESTALE) => {}
+            Err(error) => return Err(error),
+        }
+        tracing::info!(gfid = %inode.gfid, %name, "repaired the handle of a directory");
+        self.write_of_dir(inode.gfid, parent.gfid(), name)
+    }
+
+    fn check_file_handle(&self, inode: &Inode, parent: &Parent, name: &EntryName, stat: &Stat) -> Result<()> {
+        let path = HandlePath::new(inode.gfid);
+        match at::stat(self.tree.root.as_fd(), path.as_bytes()) {
+            Ok(handle) if handle.st_ino == stat.st_ino => return Ok(()),
+            Ok(_) if self.remove_if_orphan(inode, &path)? => {}
+            Ok(_) => {
+                tracing::warn!(gfid = %inode.gfid, %name, "two files have one gfid; served by name only");
+                return Ok(());
+            }
+            Err(Errno::ENOENT) => {}
+            Err(error) => return Err(error),
+        }
+        tracing::info!(gfid = %inode.gfid, %name, "repaired the handle of a file");
+        self.make(&path, |path| at::link(parent.fd.as_fd(), name.as_bytes(), self.tree.root.as_fd(), path.as_bytes()))
+    }
+
+    /// Removes the handle of a file whose last name is gone, or parks it while the file is open or held. The caller has the
+    /// inode's lock.
+    pub(crate) fn retire(&self, inode: &Inode) -> Result<()> {
+        let path = HandlePath::new(inode.gfid);
+        let root = self.tree.root.as_fd();
+        inode.forget();
+        let result = if inode.open_fds() > 0 || self.held.contains(inode.gfid) {
+            inode.memory().parked = true;
+            at::rename(root, path.as_bytes(), root, &unlinked_path(inode.gfid))
+        } else {
+            at::unlink(root, path.as_bytes())
+        };
+        match result {
+            Err(Errno::ENOENT) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Removes a directory's handle if it names this place.
+    pub(crate) fn remove_of_dir(&self, inode: &Inode, parent: Gfid, name: &EntryName) -> Result<()> {
+        inode.forget();
+        match self.tree.dir_handle(inode.gfid) {
+            Ok(handle) if handle.parent == parent && handle.name == *name => {
+                at::unlink(self.tree.root.as_fd(), HandlePath::new(inode.gfid).as_bytes())
+            }
+            Ok(_) | Err(Errno::ENOENT | Errno::ESTALE | Errno::ENOTDIR) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The file's last fd went: a parked one goes too.
+    pub(crate) fn drop_unlinked(&self, inode: &Inode) {
+        // Under the lock an unlink sees the fd, or this sees what the unlink parked.
+        let _serial = inode.serialise();
+        if inode.open_fds() > 0 || self.held.contains(inode.gfid) || !std::mem::take(&mut inode.memory().parked) {
+            return;
+        }
+        match at::unlink(self.tree.root.as_fd(), &unlinked_path(inode.gfid)) {
+            Ok(()) | Err(Errno::ENOENT) => {}
+            // The next start of the brick empties the folder.
+            Err(errno) => tracing::warn!(gfid = %inode.gfid, %errno, "cannot remove an unlinked file"),
+        }
+    }
+
+    /// Finds the inode under a name and checks its handle. An inode without a gfid gets `gfid_req`. ENODATA when there is
+    /// none, ENOENT when the inode is so new that another fop may still be making it.
+    pub(crate) fn identify(
+        &self,
+        parent: &Parent,
+        name: &EntryName,
+        stat: &Stat,
+        gfid_req: Option<Gfid>,
+    ) -> Result<Arc<Inode>> {
+        let loc = parent.at(name);
+        if let Some(known) = self.known.get(stat) {
+            let inode = self.tree.inodes.get(known.gfid);
+            inode.memory().handle_checked = true;
+            return Ok(inode);
+        }
+        let gfid = match gfid_of(loc)? {
+            Some(gfid) if !gfid.is_null() => gfid,
+            _ => lookup::give_gfid(loc, stat, gfid_req)?,
+        };
+        let inode = self.tree.inodes.get(gfid);
+        self.check(&inode, parent, name, stat)?;
+        Ok(inode)
+    }
+}

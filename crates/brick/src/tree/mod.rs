@@ -1,0 +1,37 @@
+//! The brick's directory on disk, in GlusterFS's format. The store, which performs requests, stands on it.
+//!
+//! ```text
+//! finding      resolve        from a gfid to a place on disk
+//!              handle_path    the paths below .glusterfs, and the text of a directory's handle
+//!              handles        makes, checks, repairs and removes handles; what a crash leaves of them
+//!              link_names     the names of a file, noted with its inode (gfid2path has the xattr's form)
+//! remembering  inode          the locks and cached facts of each inode
+//!              identities     gfids and times of unchanged files, so that a listing reads no xattrs
+//!              removed_dirs   removed directories that a process may still stand in
+//!              held_files     removed files that a client may still open
+//! attributes   attributes     what clients see of an inode, and its times (mdata has the rules for these)
+//!              permission     mode bits and ACLs (acl_text has their text form, modes the volume's masks)
+//! open files   fds            the table of fd numbers
+//!              open_files     the file that a request's fd stands for (open_flags: how it is opened)
+//! options      options        what a store is opened with (settings holds the current ones)
+//! ```
+
+pub(crate) mod acl_text;
+pub(crate) mod attributes;
+pub(crate) mod fds;
+pub(crate) mod gfid2path;
+pub(crate) mod handle_path;
+pub(crate) mod handles;
+pub(crate) mod held_files;
+pub(crate) mod identities;
+pub(crate) mod inode;
+pub(crate) mod link_names;
+pub(crate) mod mdata;
+pub(crate) mod modes;
+pub(crate) mod open_files;
+pub(crate) mod open_flags;
+pub(crate) mod options;
+pub(crate) mod permission;
+pub(crate) mod removed_dirs;
+pub(crate) mod resolve;
+pub(crate) mod settings;

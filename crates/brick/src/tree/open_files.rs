@@ -1,0 +1,105 @@
+//! Requests' open files, and the anonymous one that each inode has.
+
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::Arc;
+
+use mortar_sys::at::OpenFlags;
+use mortar_sys::{Loc, Result};
+use mortar_types::{Errno, Fd, Gfid, Outcome};
+
+use crate::store::fops::data;
+use crate::tree::fds::{FdTable, Open, OpenFile};
+use crate::tree::inode::Inode;
+use crate::tree::open_flags;
+use crate::tree::resolve::{Node, Place, Tree, is_regular};
+
+/// The open files of the store.
+pub(crate) struct OpenFiles {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) table: FdTable,
+}
+
+impl OpenFiles {
+    pub(crate) fn add(&self, inode: Arc<Inode>, file: OwnedFd, flags: u32) -> Fd {
+        self.insert(inode, Arc::new(file), flags)
+    }
+
+    /// The same for a file that was just made, and opened for reading and writing. Its first contents may come with the anonymous fd.
+    pub(crate) fn add_new(&self, inode: Arc<Inode>, file: OwnedFd, flags: u32) -> Fd {
+        let file = Arc::new(file);
+        // The kernel would write at the end of the file, whatever the offset.
+        if flags & open_flags::O_APPEND == 0 {
+            inode.memory().anonymous = Some(Arc::clone(&file));
+        }
+        self.insert(inode, file, flags)
+    }
+
+    fn insert(&self, inode: Arc<Inode>, file: Arc<OwnedFd>, flags: u32) -> Fd {
+        inode.count_open();
+        let failures_at_open = inode.failures();
+        self.table.insert(Open::File(Arc::new(OpenFile { inode, file, flags, failures_at_open })))
+    }
+
+    /// The open file of a request. The anonymous fd is the inode's own, opened when it is first needed.
+    pub(crate) fn file(&self, gfid: Gfid, fd: Fd) -> Result<Arc<OpenFile>> {
+        if !fd.is_anonymous() {
+            return match self.table.get(fd)? {
+                Open::File(open) => Ok(open),
+                Open::Dir(_) | Open::Index(_) => Err(Errno::EISDIR),
+            };
+        }
+        let inode = self.tree.inodes.get(gfid);
+        let known = inode.memory().anonymous.clone();
+        let file = match known {
+            Some(file) => file,
+            None => self.open_anonymous(gfid)?,
+        };
+        let failures_at_open = inode.failures();
+        Ok(Arc::new(OpenFile { inode, file, flags: open_flags::O_RDWR, failures_at_open }))
+    }
+
+    fn open_anonymous(&self, gfid: Gfid) -> Result<Arc<std::os::fd::OwnedFd>> {
+        let (node, found) = self.tree.find_with_stat(gfid)?;
+        if node.is_dir() {
+            return Err(Errno::EISDIR);
+        }
+        if !found.as_ref().is_some_and(is_regular) {
+            return Err(Errno::EINVAL);
+        }
+        let file = Arc::new(data::open_place(&node, OpenFlags::RDWR)?);
+        // Not kept for a file without names: keeping it open would keep it on disk.
+        if matches!(node.place, Place::File(_)) {
+            node.inode.memory().anonymous = Some(file.clone());
+        }
+        Ok(file)
+    }
+
+    /// The attributes of an open file or directory, whatever it is.
+    pub(crate) fn opened(&self, gfid: Gfid, fd: Fd) -> Result<Opened> {
+        if fd.is_anonymous() {
+            return self.tree.find(gfid).map(Opened::Node);
+        }
+        self.table.get(fd).map(Opened::Fd)
+    }
+}
+
+/// What an fd fop that is not about data works on.
+pub(crate) enum Opened {
+    Node(Node),
+    Fd(Open),
+}
+
+impl Opened {
+    /// Calls `work` with the inode and its place; EBADF for a directory of the index.
+    pub(crate) fn with<T>(
+        &self,
+        work: impl FnOnce(&Arc<crate::tree::inode::Inode>, Loc<'_>) -> Outcome<T>,
+    ) -> Outcome<T> {
+        match self {
+            Self::Node(node) => work(&node.inode, node.loc()),
+            Self::Fd(Open::File(open)) => work(&open.inode, Loc::Fd(open.fd())),
+            Self::Fd(Open::Dir(open)) => work(&open.inode, Loc::Fd(open.dir.as_fd())),
+            Self::Fd(Open::Index(_)) => Err(Errno::EBADF.into()),
+        }
+    }
+}

@@ -1,0 +1,466 @@
+//! What clients may keep of what they were told, and how they hear that it has changed.
+//!
+//! **Promises** to Mortar's own mounts (`keys::PROMISES`): while a mount may believe what it was told of an inode, the change
+//! of another client, whichever kind it is, is answered only when the mount has dropped that from its caches
+//! ([`Upcall::Recall`]). A mount that does not answer delays others by [`recalls::PATIENCE`], once.
+//!
+//! **Cache invalidation** (`features.cache-invalidation`, GlusterFS `xlators/features/upcall`) tells GlusterFS's clients that
+//! another client changed an inode, and nobody waits for them. Off by default.
+//!
+//! **The sole client** of the brick, or of an inode, may answer changes before the brick has them ([`sole`], [`claims`]).
+//!
+//! The order that makes promises hold: a client is noted as a viewer *before* an inode is read for it, and the viewers are
+//! looked up *after* the inode was changed. Where the reply alone tells which inode it is about, changes during the call are
+//! watched for, and what changed is read once more or not told.
+//!
+//! A mount that has answered a recall keeps nothing that the next write, or the next name in a directory, could make wrong. It hears of these again
+//! only when it has asked again ([`memory::Interest`]).
+//!
+//! The memory holds what is still believed, and is bounded: when an inode has to be forgotten before its time, its viewers are told first.
+//!
+//! ```text
+//! effects        which inodes a request changes or looks at
+//! memory         which clients may still believe what they were told of an inode
+//! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
+//! sole, claims   the only client of the brick; the only client of an inode
+//! fences         clients that are silent or away, and the changes that they may no longer make
+//! lockers        clients that may keep a POSIX lock which no process needs
+//! removed_files  asks the store to keep removed files that a client may still open
+//! ```
+
+mod claims;
+mod effects;
+mod fences;
+mod lockers;
+mod memory;
+mod recalls;
+mod removed_files;
+mod sole;
+mod telling;
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use mortar_logic::changes::{Changes, Watch};
+use mortar_types::fop::{AckReply, Lk, LockCmd, LockType, Lookup};
+use mortar_types::{
+    ClientId, Context, Dict, Errno, FopKind, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, Pid, Recalled, Reply, Request,
+    Sole as Standing, Upcall, UpcallSink, Value, keys,
+};
+use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
+
+use claims::Claims;
+use effects::{Effect, Effects};
+use fences::{Fences, Touch};
+use lockers::Lockers;
+use memory::{Interest, Memory};
+use recalls::Recalls;
+pub use sole::RulesChange;
+use sole::{Activity, Sole, counts};
+
+/// `UP_*` bits (`libglusterfs/src/glusterfs/upcall-utils.h`).
+pub mod flags {
+    pub const NLINK: u32 = mortar_types::Recalled::NLINK;
+    pub const MODE: u32 = 2;
+    pub const OWN: u32 = 4;
+    pub const SIZE: u32 = mortar_types::Recalled::SIZE;
+    pub const TIMES: u32 = 0x10;
+    pub const ATIME: u32 = 0x20;
+    pub const PERM: u32 = 0x40;
+    pub const RENAME: u32 = 0x80;
+    pub const FORGET: u32 = mortar_types::Recalled::FORGET;
+    pub const PARENT_TIMES: u32 = 0x200;
+    pub const XATTR: u32 = 0x400;
+    pub const XATTR_REMOVED: u32 = 0x800;
+    pub const ACCUSED: u32 = mortar_types::Recalled::ACCUSED;
+}
+
+/// IPC's `op` for this layer (`GF_IPC_TARGET_UPCALL`).
+const IPC_TARGET_UPCALL: i32 = 2;
+
+/// The layer's switches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Options {
+    /// `features.cache-invalidation`.
+    pub enabled: bool,
+    /// `features.cache-invalidation-timeout`: who has not looked for so long is not told.
+    pub timeout: Duration,
+    /// Inodes remembered at most. More than a brick can list in the time for which a mount believes it, so that a walk recalls nothing.
+    pub inodes_max: usize,
+    /// A client is alone when no other has had anything done for so long.
+    pub alone_after: Duration,
+    /// A client may be the sole one of an inode when no other has looked at it for so long.
+    pub apart_after: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            timeout: Duration::from_secs(60),
+            inodes_max: 1 << 21,
+            alone_after: ALONE_AFTER,
+            apart_after: APART_AFTER,
+        }
+    }
+}
+
+/// What others were told is not believed any more by then, unless their mounts have longer timeouts: those must drop their caches.
+const ALONE_AFTER: Duration = PROMISED_FOR.saturating_mul(2).saturating_add(TRAVEL);
+/// Clients that take turns with an inode would spend more time with asking each other for it than they save.
+const APART_AFTER: Duration = Duration::from_secs(2);
+/// Nobody is promised anything for longer. The number of inodes bounds the memory, so a mount with long timeouts may have them.
+const BELIEVED_MAX: Duration = Duration::from_secs(86_400);
+/// What a reply may take from the brick to a client's caches, where its time begins to count.
+const TRAVEL: Duration = Duration::from_secs(1);
+/// Inodes with claims, and inodes with locks that may stay.
+const KEPT_MAX: usize = 131_072;
+/// A name that leads elsewhere each time it is looked up is told as it was the last time.
+const LOOKS_MAX: usize = 8;
+
+#[derive(Clone)]
+struct Client {
+    sink: Arc<dyn UpcallSink>,
+    /// How long its caches believe a reply, for a client that is promised recalls.
+    promised: Option<Duration>,
+    /// By which a lead names it. Only a client that drops missing names does without the recalls of its own changes.
+    process: Option<Arc<str>>,
+    drops_missing: bool,
+    /// `None` for healers and movers: they do everything under the locks that changes take as well.
+    activity: Option<Arc<Activity>>,
+    touch: Arc<Touch>,
+}
+
+/// Who a client is.
+#[derive(Clone, Debug, Default)]
+pub struct Newcomer {
+    /// For how long its caches believe a reply, when it wants to be promised recalls.
+    pub believes: Option<Duration>,
+    /// See [`keys::DROPS_MISSING`].
+    pub drops_missing: bool,
+    /// See [`keys::AUTHOR`].
+    pub process: Option<Arc<str>>,
+    /// It heals or moves files.
+    pub is_background: bool,
+    /// By what it is known on each of its connections, if it understands [`Recalled::FENCED`].
+    pub mount: Option<String>,
+}
+
+/// The layer.
+pub struct CacheInvalidation {
+    inner: Arc<dyn Fops>,
+    /// `features.cache-invalidation`. Copied out of `options`: asked on every fop.
+    enabled: AtomicBool,
+    options: RwLock<Options>,
+    memory: Mutex<Memory>,
+    clients: RwLock<HashMap<ClientId, Client>>,
+    recalls: Recalls,
+    /// Who may have locks that no process needs.
+    lockers: Lockers,
+    sole: Sole,
+    claims: Claims,
+    fences: Fences,
+    changes: Arc<Changes>,
+    started: Instant,
+    names: RandomState,
+    /// For work that nobody waits for.
+    me: Weak<Self>,
+}
+
+impl CacheInvalidation {
+    pub fn new(inner: Arc<dyn Fops>, options: Options) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            inner,
+            enabled: AtomicBool::new(options.enabled),
+            options: RwLock::new(options),
+            memory: Mutex::new(Memory::new(options.inodes_max)),
+            clients: RwLock::new(HashMap::new()),
+            recalls: Recalls::default(),
+            lockers: Lockers::new(options.inodes_max.min(KEPT_MAX)),
+            sole: Sole::default(),
+            claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
+            fences: Fences::default(),
+            changes: Arc::default(),
+            started: Instant::now(),
+            names: RandomState::new(),
+            me: Weak::clone(me),
+        })
+    }
+
+    /// Takes changed options. Promises that were made are kept.
+    pub fn reconfigure(&self, options: Options) {
+        *self.options.write() = options;
+        self.enabled.store(options.enabled, Ordering::Relaxed);
+    }
+
+    /// Admits a client whose upcalls go to `sink`. Answers how many changes the brick had done when it was last in touch with the mount
+    /// ([`mortar_types::Belief::since`]).
+    pub fn connect(&self, client: ClientId, sink: Arc<dyn UpcallSink>, newcomer: &Newcomer) -> u64 {
+        let promised = newcomer.believes.map(|believes| believes.min(BELIEVED_MAX) + TRAVEL);
+        let activity = (!newcomer.is_background).then(Arc::default);
+        let mount = newcomer.mount.as_ref().filter(|_| promised.is_some() && activity.is_some());
+        let name = mount.map_or_else(|| fences::unnamed(client), |mount| self.names.hash_one(mount));
+        let (touch, since) = self.fences.connect(name, mount.is_some());
+        let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
+        let process = newcomer.process.clone().filter(|_| drops_missing);
+        self.clients.write().insert(client, Client { sink, promised, process, drops_missing, activity, touch });
+        since
+    }
+
+    /// Lets a client that is about to connect look around, until the answer is dropped. Others are asked for what they have answered
+    /// there, as for any client at work.
+    pub fn visit(&self, client: ClientId) -> Visit<'_> {
+        let is_new = !self.clients.read().contains_key(&client);
+        if is_new {
+            self.connect(client, Arc::new(Deaf), &Newcomer::default());
+        }
+        Visit(is_new.then_some((self, client)))
+    }
+
+    /// The client has closed its connection, and its caches ask anew before they believe anything.
+    pub fn disconnect(&self, client: ClientId) {
+        let known = self.clients.read().get(&client).cloned();
+        if let Some(known) = known {
+            // First: others that do not find the client any more go on without asking it.
+            self.fences.disconnect(&known.touch);
+            self.clients.write().remove(&client);
+            self.memory.lock().forget_client(client);
+            self.lockers.forget_client(client);
+            self.recalls.disconnected(client);
+            self.sole.end(client);
+            self.claims.forget_client(client);
+        }
+    }
+
+    /// Inodes of which clients are told when they change.
+    pub fn remembered(&self) -> usize {
+        self.memory.lock().len()
+    }
+
+    /// For how long the client may believe a reply without being asked; `None`: nobody tells it of changes.
+    fn believes(&self, client: ClientId) -> Option<Duration> {
+        let promised = self.clients.read().get(&client)?.promised;
+        promised.or_else(|| self.enabled.load(Ordering::Relaxed).then(|| self.options.read().timeout))
+    }
+
+    /// A lock is asked for. Other clients first give back those that no process of theirs needs any more, and this one hears
+    /// whether it may keep the lock in the same way: not while clients take turns, nor while one waits, since nobody would tell that one.
+    async fn lock(&self, ctx: &Context, request: Lk) -> Outcome<Reply> {
+        let (gfid, sets) = (request.gfid, request.cmd != LockCmd::Get);
+        let waits = request.cmd == LockCmd::SetWait;
+        let promised = self.clients.read().get(&ctx.client).and_then(|client| client.promised).filter(|_| sets);
+        let _waiting = waits.then(|| self.lockers.wait(gfid, ctx.client));
+        let now = self.started.elapsed();
+        let noted = promised.map(|promised| self.lockers.note(gfid, ctx.client, now, promised));
+        let (may_stay, forgotten) = noted.unwrap_or_default();
+        if let Some((gfid, clients)) = forgotten {
+            self.tell_clients(&clients, &[Effect::new(gfid, Recalled::LOCKS)]).await;
+        }
+        let others = self.lockers.others(gfid, ctx.client, now);
+        if !others.is_empty() {
+            self.tell_clients(&others, &[Effect::new(gfid, Recalled::LOCKS)]).await;
+            for client in others {
+                let promised = self.clients.read().get(&client).and_then(|client| client.promised);
+                self.lockers.released(gfid, client, now + promised.unwrap_or_default());
+            }
+        }
+        let mut reply = self.inner.fop(ctx, request).await?;
+        if may_stay && !self.lockers.is_awaited(gfid, ctx.client) {
+            reply.xdata.get_or_insert_default().set(keys::LOCK_MAY_STAY, Value::Int(1));
+        }
+        Ok(reply.into())
+    }
+
+    async fn watched(&self, ctx: &Context, mut request: Request, is_at_work: bool) -> Outcome<Reply> {
+        let by = [ctx.client, self.author(ctx, &mut request).unwrap_or(ctx.client)];
+        let believes = self.believes(ctx.client);
+        let has_others = self.memory.lock().has_others(ctx.client, self.started.elapsed());
+        let victim = if has_others { self.victim(&request).await } else { None };
+        if let Some(victim) = victim {
+            self.tell(by, &[Effect::new(victim, Recalled::NAME_GOES)]).await;
+            self.hold_victim(ctx.client, &request, victim).await;
+        }
+        let effects = Effects::of(&request, victim);
+        self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
+        if effects.changes.is_empty() {
+            return self.look(ctx, request, believes, is_at_work).await;
+        }
+        let reply = self.inner.call(ctx, request).await?;
+        let effects = effects.completed(&reply);
+        if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {
+            self.fences.note(&client.touch, &effects.changes);
+        }
+        self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
+        effects.notes().for_each(|change| self.changes.note(change));
+        self.tell(by, &effects.changes).await;
+        Ok(reply)
+    }
+
+    /// The mount for which a lead makes the change. Only a member of the pool is believed.
+    fn author(&self, ctx: &Context, request: &mut Request) -> Option<ClientId> {
+        let author = request.xdata_mut().as_mut()?.remove(keys::AUTHOR).filter(|_| !ctx.is_stranger)?;
+        let author = author.as_str()?;
+        self.clients.read().iter().find(|(_, client)| client.process.as_deref() == Some(author)).map(|(id, _)| *id)
+    }
+
+    /// A fop that changes nothing. What it tells of inodes that it finds by name is as new as the client's note.
+    async fn look(
+        &self,
+        ctx: &Context,
+        request: Request,
+        believes: Option<Duration>,
+        is_at_work: bool,
+    ) -> Outcome<Reply> {
+        if !matches!(request, Request::Lookup(_) | Request::Readdirp(_)) || believes.is_none() && !is_at_work {
+            return self.inner.call(ctx, request).await;
+        }
+        let directory = match &request {
+            Request::Lookup(lookup) => lookup.parent,
+            Request::Readdirp(list) => list.gfid,
+            _ => Gfid::NULL,
+        };
+        for _ in 1..LOOKS_MAX {
+            let watch = self.changes.watch();
+            let mut reply = self.inner.call(ctx, request.clone()).await?;
+            let seen = Effects::default().completed(&reply).seen;
+            self.note(ctx.client, &seen, Interest::Caches, believes).await;
+            let is_old = is_at_work && self.make_way_at(ctx.client, &seen).await;
+            if !is_old && !withhold_changed(&mut reply, directory, &request, &watch) {
+                return Ok(reply);
+            }
+        }
+        self.inner.call(ctx, request).await
+    }
+
+    async fn note(&self, client: ClientId, seen: &[Gfid], interest: Interest, believes: Option<Duration>) {
+        let Some(believes) = believes else { return };
+        let now = self.started.elapsed();
+        let note = |gfid: &Gfid| self.memory.lock().note(*gfid, client, interest, now, now + believes);
+        let viewers = |(gfid, clients): (Gfid, Vec<ClientId>)| clients.into_iter().map(move |client| (client, gfid));
+        let forgotten: Vec<(ClientId, Gfid)> = seen.iter().filter_map(note).flat_map(viewers).collect();
+        if !forgotten.is_empty() {
+            // One recall for a whole listing.
+            self.tell_of(&forgotten, flags::FORGET).await;
+        }
+    }
+
+    /// The inode whose link a fop takes away: its other viewers must hear of it.
+    async fn victim(&self, request: &Request) -> Option<Gfid> {
+        let (parent, name) = match request {
+            Request::Unlink(r) => (r.parent, r.name.clone()),
+            Request::Rmdir(r) => (r.parent, r.name.clone()),
+            Request::Rename(r) => (r.new_parent, r.new_name.clone()),
+            _ => return None,
+        };
+        self.inode_of(parent, &name).await
+    }
+
+    async fn inode_of(&self, parent: Gfid, name: &Bytes) -> Option<Gfid> {
+        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+        self.inner.fop(&Context::internal(Pid(0)), lookup).await.ok().map(|reply| reply.stat.gfid)
+    }
+}
+
+/// See [`CacheInvalidation::visit`].
+pub struct Visit<'a>(Option<(&'a CacheInvalidation, ClientId)>);
+
+impl Drop for Visit<'_> {
+    fn drop(&mut self) {
+        if let Some((upcall, client)) = self.0 {
+            upcall.disconnect(client);
+        }
+    }
+}
+
+/// A visitor believes nothing that it is told, so it need not hear of changes.
+struct Deaf;
+
+impl UpcallSink for Deaf {
+    fn upcall(&self, _upcall: Upcall) {}
+}
+
+/// Takes out of a listing what has changed since; whether a lookup must be made again.
+fn withhold_changed(reply: &mut Reply, directory: Gfid, request: &Request, watch: &Watch) -> bool {
+    let look = watch.look();
+    if look.is_quiet() {
+        return false;
+    }
+    match (reply, request) {
+        (Reply::LookupReply(reply), Request::Lookup(lookup)) => look.is_stale(directory, &lookup.name, &reply.stat),
+        (Reply::ReaddirpReply(reply), _) => {
+            for entry in &mut reply.entries {
+                if look.is_stale(directory, &entry.entry.name, &entry.stat) {
+                    // Without identity and attributes: who needs them looks the name up.
+                    entry.stat = Iatt::default();
+                }
+            }
+            false
+        }
+        _ => false,
+    }
+}
+
+/// Whether a request takes a lock that a client keeps for itself.
+fn may_wait_for_locks(request: &Request) -> bool {
+    use FopKind as K;
+    matches!(request.kind(), K::Inodelk | K::Finodelk | K::Entrylk | K::Fentrylk)
+        || request.xdata().is_some_and(|xdata| xdata.contains(keys::LOCK_DATA))
+}
+
+#[async_trait]
+impl Fops for CacheInvalidation {
+    async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        self.check_belief(ctx, &request).await?;
+        let working = if counts(request.kind()) { self.make_way(ctx.client).await } else { None };
+        if working.is_some() {
+            self.come(ctx.client, &mut request).await;
+        }
+        match request {
+            Request::Ipc(ipc) if ipc.op == keys::IPC_SOLE => {
+                let answer = match self.standing(ctx.client).await {
+                    Standing::Nowhere => 0,
+                    Standing::Everywhere => 1,
+                    Standing::Claimed => 2,
+                };
+                Ok(AckReply { xdata: Some(Dict::new().with(keys::SOLE, Value::Int(answer))) }.into())
+            }
+            Request::Ipc(ipc) if ipc.op == keys::IPC_CLAIM => {
+                let gfids =
+                    ipc.xdata.as_ref().and_then(|xdata| xdata.get(keys::CLAIM)?.as_bytes()).ok_or(Errno::EINVAL)?;
+                let inodes: Vec<Gfid> = gfids.as_chunks().0.iter().map(|gfid| Gfid(*gfid)).collect();
+                let given: Vec<u8> = self.claim(ctx.client, &inodes).await.into_iter().map(u8::from).collect();
+                Ok(AckReply { xdata: Some(Dict::new().with(keys::CLAIM, Value::Ptr(given.into()))) }.into())
+            }
+            Request::Ipc(ipc) if ipc.op == keys::IPC_RECALLED => {
+                let id = ipc.xdata.as_ref().and_then(|xdata| xdata.get_i64(keys::RECALLED));
+                if let Some(id) = id {
+                    self.recalls.answered(ctx.client, id.cast_unsigned());
+                }
+                Ok(AckReply { xdata: None }.into())
+            }
+            // A client tells which xattrs it keeps. All are told of, so there is nothing to remember.
+            Request::Ipc(ipc) if ipc.op == IPC_TARGET_UPCALL => Ok(AckReply { xdata: None }.into()),
+            Request::Lk(request) if request.kind != LockType::Unlock => self.lock(ctx, request).await,
+            request if working.is_some() && may_wait_for_locks(&request) => self.lock_inode(ctx, request).await,
+            request => self.watched(ctx, request, working.is_some()).await,
+        }
+    }
+
+    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
+        self.inner.subscribe(sink);
+    }
+
+    fn is_up(&self) -> bool {
+        self.inner.is_up()
+    }
+
+    fn name(&self) -> &str {
+        self.inner.name()
+    }
+}
