@@ -23,23 +23,11 @@ use mortar_types::keys::{XATTROP_ENTRY_CREATE, XATTROP_ENTRY_DELETE, XATTROP_PUR
 use mortar_types::{Dict, EntryName, Errno, Gfid, InvalidName};
 use rustix::fs::Stat;
 
+use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::{gfid_text, parse_gfid};
 use crate::tree::inode::{Cached, Inode};
 
 use folder::Folder;
-
-/// A directory of the index that clients can list.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum VirtualDir {
-    /// `indices/xattrop`.
-    Pending,
-    /// `indices/dirty`.
-    Dirty,
-    /// `indices/entry-changes`.
-    EntryChanges,
-    /// `indices/entry-changes/GFID`: changed names of that directory.
-    EntriesOf(Gfid),
-}
 
 /// The watched kinds, in the order of [`crate::tree::inode::Memory::indexed`].
 const PENDING: usize = 0;

@@ -1,7 +1,7 @@
 //! The brick's state, and the one table from requests to what does them. Everything here is synchronous; the shell in
 //! [`super`] decides what runs on a thread that may block.
 
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
 use mortar_sys::{Loc, at};
@@ -29,212 +29,57 @@ use crate::store::fops::xattrop::Changelogs;
 use crate::store::fops::xattrs::Xattrs;
 use crate::store::fops::xdata_answers::Answers;
 use crate::store::upkeep::fsync::Syncing;
+use crate::store::upkeep::hold::hold_all;
 use crate::store::upkeep::landfill::Landfill;
 use crate::store::upkeep::shared_sync::SharedSync;
 use crate::store::upkeep::space::Room;
-use crate::store::upkeep::spare_room::{SetAside, is_answered};
-use crate::tree::attributes::Attributes;
-use crate::tree::fds::FdTable;
-use crate::tree::handles::Handles;
-use crate::tree::held_files::Held;
-use crate::tree::identities::KnownTable;
-use crate::tree::inode::InodeTable;
-use crate::tree::link_names::Notes;
-use crate::tree::open_files::OpenFiles;
+use crate::store::upkeep::spare_room::is_answered;
+use crate::tree::Tree;
 use crate::tree::options::StoreOptions;
-use crate::tree::removed_dirs::RemovedDirs;
-use crate::tree::resolve::Tree;
-use crate::tree::settings::Settings;
 
-/// A brick, made of parts that each know only what they use.
+/// All state of a store. The parts that perform requests borrow from it, each only what it uses.
 pub(crate) struct Brick {
-    pub(crate) settings: Arc<Settings>,
     pub(crate) tree: Arc<Tree>,
-    pub(crate) index: Arc<Index>,
+    pub(crate) index: Index,
     pub(crate) intents: Arc<Intents>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) syncing: Arc<Syncing>,
     pub(crate) landfill: Arc<Landfill>,
-    room: Arc<Room>,
-    set_aside: Arc<SetAside>,
-    lookups: Lookups,
-    stats: Stats,
-    pub(crate) data: Data,
-    extents: Extents,
-    listings: Listings,
-    pub(crate) new_files: NewFiles,
-    removals: Arc<Removals>,
-    renames: Renames,
-    xattrs: Arc<Xattrs>,
-    changelogs: Changelogs,
+    room: Room,
+    aside: Aside,
+    shared_sync: SharedSync,
     done: Done,
+    /// Device and inode number of `.glusterfs`.
+    hidden: (u64, u64),
 }
 
 /// What a brick's directory holds, opened.
 pub(crate) struct OpenedBrick {
-    pub(crate) root: Arc<OwnedFd>,
+    pub(crate) tree: Tree,
     /// Device and inode number of `.glusterfs`.
     pub(crate) hidden: (u64, u64),
-    pub(crate) inodes: InodeTable,
-    pub(crate) known: KnownTable,
     pub(crate) index: Index,
     pub(crate) intents: Intents,
     pub(crate) aside: Aside,
 }
 
 impl Brick {
-    pub(crate) fn new(options: StoreOptions, opened: OpenedBrick) -> Self {
-        let OpenedBrick { root, hidden, inodes, known, index, intents, aside } = opened;
-        let (known, index, aside) = (Arc::new(known), Arc::new(index), Arc::new(aside));
-        let (settings, intents) = (Arc::new(Settings::new(options)), Arc::new(intents));
-        let tree = Arc::new(Tree { root, inodes, removed: RemovedDirs::default() });
-        let attributes = Arc::new(Attributes { settings: Arc::clone(&settings), known: Arc::clone(&known) });
-        let handles = Arc::new(Handles { tree: Arc::clone(&tree), known: Arc::clone(&known), held: Held::default() });
-        let notes = Arc::new(Notes { tree: Arc::clone(&tree), settings: Arc::clone(&settings) });
-        let files = Arc::new(OpenFiles { tree: Arc::clone(&tree), table: FdTable::default() });
-        let set_aside = Arc::new(SetAside::new(Arc::clone(&tree.root)));
-        let room =
-            Arc::new(Room::new(Arc::clone(&tree), Arc::clone(&settings), Arc::clone(&intents), Arc::clone(&set_aside)));
-        let syncing = Arc::new(Syncing {
-            tree: Arc::clone(&tree),
-            files: Arc::clone(&files),
-            index: Arc::clone(&index),
-            intents: Arc::clone(&intents),
-            shared_sync: SharedSync::default(),
-        });
-        let answers = Arc::new(Answers { index: Arc::clone(&index), notes: Arc::clone(&notes) });
-        let creations = Arc::new(Creations {
-            tree: Arc::clone(&tree),
-            settings: Arc::clone(&settings),
-            attributes: Arc::clone(&attributes),
-            handles: Arc::clone(&handles),
-            room: Arc::clone(&room),
-        });
-        let old_files = Arc::new(OldFiles {
-            tree: Arc::clone(&tree),
-            settings: Arc::clone(&settings),
-            attributes: Arc::clone(&attributes),
-            handles: Arc::clone(&handles),
-            aside: Arc::clone(&aside),
-            creations: Arc::clone(&creations),
-        });
-        let removals = Arc::new(Removals {
-            tree: Arc::clone(&tree),
-            attributes: Arc::clone(&attributes),
-            handles: Arc::clone(&handles),
-            notes: Arc::clone(&notes),
-            known,
-            index: Arc::clone(&index),
-            intents: Arc::clone(&intents),
-        });
-        let virtual_xattrs =
-            Virtual { settings: Arc::clone(&settings), notes: Arc::clone(&notes), index: Arc::clone(&index), aside };
-        let xattrs = Arc::new(Xattrs {
-            tree: Arc::clone(&tree),
-            attributes: Arc::clone(&attributes),
-            files: Arc::clone(&files),
-            room: Arc::clone(&room),
-            virtual_xattrs,
-            old_files: Arc::clone(&old_files),
-        });
-        Self {
-            done: Done::default(),
-            landfill: Arc::new(Landfill {
-                tree: Arc::clone(&tree),
-                handles: Arc::clone(&handles),
-                intents: Arc::clone(&intents),
-            }),
-            lookups: Lookups {
-                tree: Arc::clone(&tree),
-                attributes: Arc::clone(&attributes),
-                handles: Arc::clone(&handles),
-                notes: Arc::clone(&notes),
-                index: Arc::clone(&index),
-                answers: Arc::clone(&answers),
-                hidden,
-            },
-            stats: Stats {
-                tree: Arc::clone(&tree),
-                settings: Arc::clone(&settings),
-                attributes: Arc::clone(&attributes),
-                files: Arc::clone(&files),
-                answers: Arc::clone(&answers),
-            },
-            data: Data {
-                tree: Arc::clone(&tree),
-                attributes: Arc::clone(&attributes),
-                handles: Arc::clone(&handles),
-                files: Arc::clone(&files),
-                syncing: Arc::clone(&syncing),
-                room: Arc::clone(&room),
-            },
-            extents: Extents {
-                tree: Arc::clone(&tree),
-                attributes: Arc::clone(&attributes),
-                files: Arc::clone(&files),
-                syncing: Arc::clone(&syncing),
-                room: Arc::clone(&room),
-            },
-            listings: Listings {
-                tree: Arc::clone(&tree),
-                attributes: Arc::clone(&attributes),
-                handles: Arc::clone(&handles),
-                files: Arc::clone(&files),
-                syncing: Arc::clone(&syncing),
-                index: Arc::clone(&index),
-                answers: Arc::clone(&answers),
-            },
-            new_files: NewFiles {
-                tree: Arc::clone(&tree),
-                settings: Arc::clone(&settings),
-                attributes: Arc::clone(&attributes),
-                handles: Arc::clone(&handles),
-                notes: Arc::clone(&notes),
-                room: Arc::clone(&room),
-                intents: Arc::clone(&intents),
-                files: Arc::clone(&files),
-                syncing: Arc::clone(&syncing),
-                creations,
-                old_files,
-                removals: Arc::clone(&removals),
-                xattrs: Arc::clone(&xattrs),
-            },
-            renames: Renames {
-                tree: Arc::clone(&tree),
-                attributes: Arc::clone(&attributes),
-                handles,
-                notes,
-                intents: Arc::clone(&intents),
-            },
-            changelogs: Changelogs {
-                tree: Arc::clone(&tree),
-                attributes,
-                files: Arc::clone(&files),
-                index: Arc::clone(&index),
-                answers,
-            },
-            settings,
-            tree,
-            index,
-            intents,
-            files,
-            syncing,
-            room,
-            set_aside,
-            removals,
-            xattrs,
-        }
+    pub(crate) fn new(opened: OpenedBrick) -> Self {
+        let OpenedBrick { tree, hidden, index, intents, aside } = opened;
+        let (tree, intents) = (Arc::new(tree), Arc::new(intents));
+        let room = Room::new(Arc::clone(&tree), Arc::clone(&intents));
+        let landfill = Arc::new(Landfill { tree: Arc::clone(&tree), intents: Arc::clone(&intents) });
+        let (shared_sync, done) = (SharedSync::default(), Done::default());
+        Self { tree, index, intents, landfill, room, aside, shared_sync, done, hidden }
     }
 
     pub(super) fn reconfigure(&self, options: StoreOptions) {
-        self.settings.replace(options);
+        self.tree.settings.replace(options);
         self.room.forget();
         self.own_root();
     }
 
     /// Gives the volume's root the owner that the options name. Best effort: the volume is served without it, too.
     pub(super) fn own_root(&self) {
-        let (uid, gid) = (self.settings.get().owner_uid, self.settings.get().owner_gid);
+        let (uid, gid) = (self.tree.settings.get().owner_uid, self.tree.settings.get().owner_gid);
         let root = Loc::Fd(self.tree.root.as_fd());
         let is_owned =
             |stat: &Stat| uid.is_none_or(|uid| uid == stat.st_uid) && gid.is_none_or(|gid| gid == stat.st_gid);
@@ -257,7 +102,7 @@ impl Brick {
             (Reply::CreateReply(mut reply), Some(flags)) if !is_first => {
                 // The first one's fd was another client's.
                 let open = Open { gfid: reply.stat.gfid, flags: flags & !(O_CREAT | O_EXCL | O_TRUNC), xdata: None };
-                reply.fd = self.data.open(&Context::internal(ctx.pid), &open)?.fd;
+                reply.fd = self.data().open(&Context::internal(ctx.pid), &open)?.fd;
                 Ok(Reply::CreateReply(reply))
             }
             (reply, _) => Ok(reply),
@@ -271,8 +116,8 @@ impl Brick {
         }
         loop {
             match self.perform_once(ctx, request.clone()) {
-                Err(failure) if failure.errno == Errno::ENOSPC && self.set_aside.give() => {}
-                Ok(mut reply) if self.set_aside.has_given() => {
+                Err(failure) if failure.errno == Errno::ENOSPC && self.room.set_aside.give() => {}
+                Ok(mut reply) if self.room.set_aside.has_given() => {
                     reply.xdata_mut().get_or_insert_default().set(ANSWERED, Value::Int(1));
                     return Ok(reply);
                 }
@@ -300,60 +145,60 @@ impl Brick {
 
     fn perform_once(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         Ok(match request {
-            Request::Lookup(r) => self.lookups.lookup(ctx, r)?.into(),
-            Request::Stat(r) => self.stats.stat(&r)?.into(),
-            Request::Fstat(r) => self.stats.fstat(&r)?.into(),
-            Request::Readlink(r) => self.stats.readlink(&r)?.into(),
-            Request::Access(r) => self.stats.access(ctx, &r)?.into(),
+            Request::Lookup(r) => self.lookups().lookup(ctx, r)?.into(),
+            Request::Stat(r) => self.stats().stat(&r)?.into(),
+            Request::Fstat(r) => self.stats().fstat(&r)?.into(),
+            Request::Readlink(r) => self.stats().readlink(&r)?.into(),
+            Request::Access(r) => self.stats().access(ctx, &r)?.into(),
             Request::Statfs(r) => self.room.statfs(&r)?.into(),
-            Request::Setattr(r) => self.stats.setattr(ctx, &r)?.into(),
-            Request::Fsetattr(r) => self.stats.fsetattr(ctx, &r)?.into(),
+            Request::Setattr(r) => self.stats().setattr(ctx, &r)?.into(),
+            Request::Fsetattr(r) => self.stats().fsetattr(ctx, &r)?.into(),
 
-            Request::Create(r) => self.new_files.create(ctx, r)?.into(),
-            Request::Mknod(r) => self.new_files.mknod(ctx, r)?.into(),
-            Request::Mkdir(r) => self.new_files.mkdir(ctx, r)?.into(),
-            Request::Symlink(r) => self.new_files.symlink(ctx, r)?.into(),
-            Request::Link(r) => self.new_files.link(ctx, r)?.into(),
-            Request::Put(r) => self.new_files.put(ctx, r)?.into(),
-            Request::Unlink(r) => self.removals.unlink(ctx, r)?.into(),
-            Request::Rmdir(r) => self.removals.rmdir(ctx, r)?.into(),
-            Request::Rename(r) => self.renames.rename(ctx, r)?.into(),
+            Request::Create(r) => self.new_files().create(ctx, r)?.into(),
+            Request::Mknod(r) => self.new_files().mknod(ctx, r)?.into(),
+            Request::Mkdir(r) => self.new_files().mkdir(ctx, r)?.into(),
+            Request::Symlink(r) => self.new_files().symlink(ctx, r)?.into(),
+            Request::Link(r) => self.new_files().link(ctx, r)?.into(),
+            Request::Put(r) => self.new_files().put(ctx, r)?.into(),
+            Request::Unlink(r) => self.removals().unlink(ctx, r)?.into(),
+            Request::Rmdir(r) => self.removals().rmdir(ctx, r)?.into(),
+            Request::Rename(r) => self.renames().rename(ctx, r)?.into(),
 
-            Request::Open(r) => self.data.open(ctx, &r)?.into(),
+            Request::Open(r) => self.data().open(ctx, &r)?.into(),
             Request::Read(r) => {
-                let reply = self.data.read(&r)?;
-                self.data.touch_read(ctx, &r, &reply.stat);
+                let reply = self.data().read(&r)?;
+                self.data().touch_read(ctx, &r, &reply.stat);
                 reply.into()
             }
-            Request::Write(r) => self.data.write(ctx, &r)?.into(),
-            Request::Flush(r) => self.data.flush(&r)?.into(),
-            Request::Fsync(r) => self.data.fsync(ctx, &r)?.into(),
-            Request::Truncate(r) => self.extents.truncate(ctx, &r)?.into(),
-            Request::Ftruncate(r) => self.extents.ftruncate(ctx, &r)?.into(),
-            Request::Fallocate(r) => self.extents.fallocate(ctx, &r)?.into(),
-            Request::Discard(r) => self.extents.discard(ctx, &r)?.into(),
-            Request::Zerofill(r) => self.extents.zerofill(ctx, &r)?.into(),
-            Request::Seek(r) => self.extents.seek(&r)?.into(),
-            Request::CopyFileRange(r) => self.extents.copy_file_range(ctx, &r)?.into(),
-            Request::Rchecksum(r) => self.extents.rchecksum(&r)?.into(),
-            Request::Release(r) => self.data.release(r.fd)?.into(),
+            Request::Write(r) => self.data().write(ctx, &r)?.into(),
+            Request::Flush(r) => self.data().flush(&r)?.into(),
+            Request::Fsync(r) => self.data().fsync(ctx, &r)?.into(),
+            Request::Truncate(r) => self.extents().truncate(ctx, &r)?.into(),
+            Request::Ftruncate(r) => self.extents().ftruncate(ctx, &r)?.into(),
+            Request::Fallocate(r) => self.extents().fallocate(ctx, &r)?.into(),
+            Request::Discard(r) => self.extents().discard(ctx, &r)?.into(),
+            Request::Zerofill(r) => self.extents().zerofill(ctx, &r)?.into(),
+            Request::Seek(r) => self.extents().seek(&r)?.into(),
+            Request::CopyFileRange(r) => self.extents().copy_file_range(ctx, &r)?.into(),
+            Request::Rchecksum(r) => self.extents().rchecksum(&r)?.into(),
+            Request::Release(r) => self.data().release(r.fd)?.into(),
 
-            Request::Opendir(r) => self.listings.opendir(ctx, &r)?.into(),
-            Request::Readdir(r) => self.listings.readdir(&r)?.into(),
-            Request::Readdirp(r) => self.listings.readdirp(&r)?.into(),
-            Request::Fsyncdir(r) => self.listings.fsyncdir(&r)?.into(),
-            Request::Releasedir(r) => self.data.release(r.fd)?.into(),
+            Request::Opendir(r) => self.listings().opendir(ctx, &r)?.into(),
+            Request::Readdir(r) => self.listings().readdir(&r)?.into(),
+            Request::Readdirp(r) => self.listings().readdirp(&r)?.into(),
+            Request::Fsyncdir(r) => self.listings().fsyncdir(&r)?.into(),
+            Request::Releasedir(r) => self.data().release(r.fd)?.into(),
 
-            Request::Setxattr(r) => self.xattrs.setxattr(ctx, &r)?.into(),
-            Request::Fsetxattr(r) => self.xattrs.fsetxattr(ctx, &r)?.into(),
-            Request::Getxattr(r) => self.xattrs.getxattr(ctx, &r)?.into(),
-            Request::Fgetxattr(r) => self.xattrs.fgetxattr(ctx, &r)?.into(),
-            Request::Removexattr(r) => self.xattrs.removexattr(ctx, &r)?.into(),
-            Request::Fremovexattr(r) => self.xattrs.fremovexattr(ctx, &r)?.into(),
-            Request::Xattrop(r) => self.changelogs.xattrop(&r)?.into(),
-            Request::Fxattrop(r) => self.changelogs.fxattrop(&r)?.into(),
+            Request::Setxattr(r) => self.xattrs().setxattr(ctx, &r)?.into(),
+            Request::Fsetxattr(r) => self.xattrs().fsetxattr(ctx, &r)?.into(),
+            Request::Getxattr(r) => self.xattrs().getxattr(ctx, &r)?.into(),
+            Request::Fgetxattr(r) => self.xattrs().fgetxattr(ctx, &r)?.into(),
+            Request::Removexattr(r) => self.xattrs().removexattr(ctx, &r)?.into(),
+            Request::Fremovexattr(r) => self.xattrs().fremovexattr(ctx, &r)?.into(),
+            Request::Xattrop(r) => self.changelogs().xattrop(&r)?.into(),
+            Request::Fxattrop(r) => self.changelogs().fxattrop(&r)?.into(),
 
-            Request::Ipc(r) if r.op == keys::IPC_HOLD => self.data.handles.hold_all(&r)?.into(),
+            Request::Ipc(r) if r.op == keys::IPC_HOLD => hold_all(&self.tree, &r)?.into(),
             // Questions to translators that a Mortar brick does not have (change log, EC): `posix_ipc`.
             Request::Ipc(_) => return Err(Errno::EOPNOTSUPP.into()),
             // Locks and leases are layers above; nobody sends the last four (`ICREATE` and `NAMELINK` have no
@@ -369,5 +214,82 @@ impl Brick {
             | Request::Icreate(_)
             | Request::Namelink(_) => return Err(Errno::ENOSYS.into()),
         })
+    }
+}
+
+/// The parts. Each is a few references, so making one for a request allocates nothing and counts no `Arc`.
+impl Brick {
+    fn lookups(&self) -> Lookups<'_> {
+        Lookups { tree: &self.tree, index: &self.index, answers: self.answers(), hidden: self.hidden }
+    }
+
+    fn stats(&self) -> Stats<'_> {
+        Stats { tree: &self.tree, answers: self.answers() }
+    }
+
+    fn listings(&self) -> Listings<'_> {
+        Listings { tree: &self.tree, syncing: self.syncing(), index: &self.index, answers: self.answers() }
+    }
+
+    pub(super) fn data(&self) -> Data<'_> {
+        Data { tree: &self.tree, syncing: self.syncing(), room: &self.room }
+    }
+
+    fn extents(&self) -> Extents<'_> {
+        Extents { tree: &self.tree, syncing: self.syncing(), room: &self.room }
+    }
+
+    pub(super) fn new_files(&self) -> NewFiles<'_> {
+        NewFiles {
+            tree: &self.tree,
+            room: &self.room,
+            intents: &self.intents,
+            syncing: self.syncing(),
+            creations: self.creations(),
+            old_files: self.old_files(),
+            removals: self.removals(),
+            xattrs: self.xattrs(),
+        }
+    }
+
+    fn removals(&self) -> Removals<'_> {
+        Removals { tree: &self.tree, index: &self.index, intents: &self.intents }
+    }
+
+    fn renames(&self) -> Renames<'_> {
+        Renames { tree: &self.tree, intents: &self.intents }
+    }
+
+    fn xattrs(&self) -> Xattrs<'_> {
+        Xattrs {
+            tree: &self.tree,
+            room: &self.room,
+            virtual_xattrs: self.virtual_xattrs(),
+            old_files: self.old_files(),
+        }
+    }
+
+    fn changelogs(&self) -> Changelogs<'_> {
+        Changelogs { tree: &self.tree, index: &self.index, answers: self.answers() }
+    }
+
+    pub(super) fn syncing(&self) -> Syncing<'_> {
+        Syncing { tree: &self.tree, index: &self.index, intents: &self.intents, shared_sync: &self.shared_sync }
+    }
+
+    fn answers(&self) -> Answers<'_> {
+        Answers { tree: &self.tree, index: &self.index }
+    }
+
+    fn creations(&self) -> Creations<'_> {
+        Creations { tree: &self.tree, room: &self.room }
+    }
+
+    fn old_files(&self) -> OldFiles<'_> {
+        OldFiles { tree: &self.tree, aside: &self.aside, creations: self.creations() }
+    }
+
+    fn virtual_xattrs(&self) -> Virtual<'_> {
+        Virtual { tree: &self.tree, index: &self.index, aside: &self.aside }
     }
 }

@@ -19,16 +19,15 @@
 //! It can fail with whatever the file system says: ENOSPC, EDQUOT, EIO and EROFS are answered as they are.
 
 mod brick;
-pub(crate) mod fops;
+mod fops;
 mod opening;
-pub(crate) mod upkeep;
+mod upkeep;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use brick::Brick;
 use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request};
-use mortar_wire::record::RECORD_BYTES_MAX;
 use parking_lot::Mutex;
 use upkeep::health::{self, HealthCheck};
 use upkeep::landfill::{self, Janitor};
@@ -37,12 +36,8 @@ use crate::intents::Keeper;
 use crate::tree::open_flags;
 
 pub use crate::tree::modes::ModeRule;
-pub use crate::tree::options::{OnHealthFailure, OpenError, Reserve, StoreOptions};
+pub use crate::tree::options::{HealthFailure, OnHealthFailure, OpenError, Reserve, StoreOptions};
 pub use opening::initialise;
-pub use upkeep::health::HealthFailure;
-
-/// The most one READ answers: what a record carries beside the attributes.
-pub(crate) const READ_BYTES_MAX: usize = RECORD_BYTES_MAX - 4096;
 
 /// Reads and writes up to this size are done where the request came in: the page cache takes them faster than a thread could
 /// be woken.
@@ -64,7 +59,7 @@ struct Background {
 
 impl Background {
     pub(crate) fn start(brick: &Arc<Brick>) -> Self {
-        let options = brick.settings.get();
+        let options = brick.tree.settings.get();
         Self {
             _health: health::start(brick.tree.root.clone(), &options),
             _janitor: landfill::start(Arc::downgrade(&brick.landfill), options.landfill_purge_interval),
@@ -85,7 +80,7 @@ impl Store {
 
     /// Takes changed options. Which directory it is, the watchlists of its index and the size of its caches stay.
     pub fn reconfigure(&self, options: StoreOptions) {
-        let old = Arc::clone(&self.brick.settings.get());
+        let old = Arc::clone(&self.brick.tree.settings.get());
         let on_health_failure = old.on_health_failure.clone();
         let of_background = |options: &StoreOptions| {
             (options.health_check_interval, options.health_check_timeout, options.landfill_purge_interval)
@@ -99,7 +94,7 @@ impl Store {
 
     /// Open fds, for the brick's figures.
     pub fn open_fds(&self) -> usize {
-        self.brick.files.table.len()
+        self.brick.tree.fds.len()
     }
 
     /// Brings everything to the disk, so that the brick can be served by GlusterFS from here on: it does not know of the
@@ -122,9 +117,9 @@ impl Fops for Store {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         if let Request::Read(read) = &request
             && read.size as usize <= INLINE_IO_BYTES
-            && let Some(reply) = self.brick.data.read_cached(read)?
+            && let Some(reply) = self.brick.data().read_cached(read)?
         {
-            self.brick.data.touch_read(ctx, read, &reply.stat);
+            self.brick.data().touch_read(ctx, read, &reply.stat);
             return Ok(reply.into());
         }
         if !self.may_block(&request) {
@@ -164,9 +159,9 @@ impl Store {
             Request::Open(open) => open.flags & open_flags::O_TRUNC != 0 && self.brick.intents.holds(open.gfid),
             Request::Write(write) => {
                 write.data.len() > INLINE_IO_BYTES
-                    || self.brick.syncing.must_sync_before(write.gfid, write.offset)
+                    || self.brick.syncing().must_sync_before(write.gfid, write.offset)
                     || write.flags & open_flags::O_DSYNC != 0
-                    || self.brick.files.table.is_synced(write.fd)
+                    || self.brick.tree.fds.is_synced(write.fd)
             }
             Request::Put(put) => put.data.len() > INLINE_IO_BYTES,
             _ => false,
@@ -200,21 +195,21 @@ mod tests {
             name: "f".into(),
             xdata: Some(Dict::new().with(GFID_REQ, Value::Gfid(gfid))),
         };
-        let fd = brick.new_files.create(&ctx, create).expect("it is new").fd;
+        let fd = brick.new_files().create(&ctx, create).expect("it is new").fd;
         let write = |fd| {
             let request = Write { gfid, fd, offset: 0, flags: 0, data: "x".into(), xdata: None };
-            brick.data.write(&ctx, &request).map(drop).map_err(|failure| failure.errno)
+            brick.data().write(&ctx, &request).map(drop).map_err(|failure| failure.errno)
         };
         let fsync = |fd| {
             let request = Fsync { gfid, fd, datasync: 0, xdata: None };
-            brick.data.fsync(&ctx, &request).map(drop).map_err(|failure| failure.errno)
+            brick.data().fsync(&ctx, &request).map(drop).map_err(|failure| failure.errno)
         };
         assert_eq!((write(fd), fsync(fd)), (Ok(()), Ok(())));
         // What sync_file does when the kernel says that data was lost.
         brick.tree.inodes.get(gfid).latch_failure();
         assert_eq!((write(fd), fsync(fd)), (Err(Errno::EIO), Err(Errno::EIO)));
         let open = mortar_types::fop::Open { gfid, flags: 2, xdata: None };
-        let again = brick.data.open(&ctx, &open).expect("it opens").fd;
+        let again = brick.data().open(&ctx, &open).expect("it opens").fd;
         assert_eq!((write(again), fsync(again), write(fd)), (Ok(()), Ok(()), Err(Errno::EIO)));
         assert_eq!(write(Fd::ANONYMOUS), Ok(()));
         let _ = std::fs::remove_dir_all(path);

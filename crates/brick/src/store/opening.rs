@@ -16,6 +16,7 @@ use crate::store::brick::{Brick, OpenedBrick};
 use crate::store::fops::former_contents;
 use crate::store::fops::former_contents::Aside;
 use crate::store::upkeep::replay::Replayer;
+use crate::tree::Tree;
 use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT};
 use crate::tree::identities::KnownTable;
 use crate::tree::inode::InodeTable;
@@ -26,75 +27,65 @@ const DESCRIPTORS_FOR_CACHE_SHARE: u64 = 2;
 
 impl Brick {
     pub(crate) fn open_brick(options: StoreOptions) -> std::result::Result<Self, OpenError> {
-        let path = || options.root.clone();
         // New inodes get the modes that clients ask for; a parent's default ACL is the kernel's to apply.
         rustix::process::umask(Mode::empty());
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let root = rustix::fs::open(&options.root, flags, Mode::empty())
-            .map_err(|error| OpenError::Root { path: path(), source: mortar_sys::errno(error) })?;
-        check_root(root.as_fd(), &options)?;
-        let prepare = |part: &str, result: Result<()>| {
-            result.map_err(|source| OpenError::Prepare { path: path(), part: part.to_owned(), source })
-        };
-        prepare("mortar/aside", former_contents::set_aside(root.as_fd()))?;
-        prepare("", make_layout(root.as_fd()))?;
-        prepare("unlink", empty_unlinked(root.as_fd()))?;
-        prepare("landfill", adopt_old_landfill(root.as_fd()))?;
-        let hidden = at::open_dir(root.as_fd(), HIDDEN_DIR).map_err(|source| OpenError::Prepare {
-            path: path(),
-            part: String::new(),
-            source,
-        })?;
-        let hidden_stat = Loc::Fd(hidden.as_fd()).stat().map_err(|source| OpenError::Prepare {
-            path: path(),
-            part: String::new(),
-            source,
-        })?;
-        let index = Index::open_at(hidden.as_fd(), options.pending_watchlist.clone(), options.dirty_watchlist.clone())
-            .map_err(|source| OpenError::Prepare { path: path(), part: "indices".to_owned(), source })?;
-        let descriptors = file::raise_open_files_limit().unwrap_or(1024) / DESCRIPTORS_FOR_CACHE_SHARE;
-        let inodes_max = options.inode_cache_max.min(usize::try_from(descriptors).unwrap_or(usize::MAX));
-        let root = Arc::new(root);
-        let intents = Intents::open(root.clone()).map_err(|source| OpenError::Prepare {
-            path: path(),
-            part: "mortar".to_owned(),
-            source,
-        })?;
-        let aside = Aside::open(root.as_fd()).map_err(|source| OpenError::Prepare {
-            path: path(),
-            part: "mortar/aside".to_owned(),
-            source,
-        })?;
-        // Where it cannot be tried, it is not so.
-        let are_times_exact = change_time::is_exact(hidden.as_fd()).unwrap_or(false);
-        let brick = Self::new(
-            options,
-            OpenedBrick {
-                root,
-                hidden: (hidden_stat.st_dev, hidden_stat.st_ino),
-                inodes: InodeTable::new(inodes_max),
-                known: KnownTable::new(hidden_stat.st_dev, are_times_exact),
-                index,
-                intents,
-                aside,
-            },
-        );
-        let replayer = Replayer {
-            tree: Arc::clone(&brick.tree),
-            handles: Arc::clone(&brick.data.handles),
-            index: Arc::clone(&brick.index),
-            intents: Arc::clone(&brick.intents),
-        };
-        replayer.replay().map_err(|error| {
-            let path = brick.settings.get().root.clone();
-            match error {
-                Unreadable::Newer => OpenError::NewerIntents { path },
-                Unreadable::Failed(source) => OpenError::Prepare { path, part: "mortar/intents".to_owned(), source },
-            }
-        })?;
+        let root = open_root(&options)?;
+        prepare_hidden(root.as_fd(), &options)?;
+        let brick = Self::new(open_parts(Arc::new(root), options)?);
+        brick.replay_intents()?;
         brick.own_root();
         Ok(brick)
     }
+
+    fn replay_intents(&self) -> std::result::Result<(), OpenError> {
+        let replayer = Replayer { tree: &self.tree, index: &self.index, intents: &self.intents };
+        replayer.replay().map_err(|error| {
+            let options = self.tree.settings.get();
+            match error {
+                Unreadable::Newer => OpenError::NewerIntents { path: options.root.clone() },
+                Unreadable::Failed(source) => failed(&options, "mortar/intents")(source),
+            }
+        })
+    }
+}
+
+/// Makes the error for a failure with this part of `.glusterfs`.
+fn failed(options: &StoreOptions, part: &'static str) -> impl FnOnce(Errno) -> OpenError {
+    move |source| OpenError::Prepare { path: options.root.clone(), part: part.to_owned(), source }
+}
+
+/// Opens the brick's directory, and checks that it belongs to the volume.
+fn open_root(options: &StoreOptions) -> std::result::Result<OwnedFd, OpenError> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let root = rustix::fs::open(&options.root, flags, Mode::empty())
+        .map_err(|error| OpenError::Root { path: options.root.clone(), source: mortar_sys::errno(error) })?;
+    check_root(root.as_fd(), options)?;
+    Ok(root)
+}
+
+/// Makes what is missing in `.glusterfs`, and puts away what earlier starts have left.
+fn prepare_hidden(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::Result<(), OpenError> {
+    former_contents::set_aside(root).map_err(failed(options, "mortar/aside"))?;
+    make_layout(root).map_err(failed(options, ""))?;
+    empty_unlinked(root).map_err(failed(options, "unlink"))?;
+    adopt_old_landfill(root).map_err(failed(options, "landfill"))
+}
+
+/// Opens the index, the intent log and the former contents, and makes the tables of inodes.
+fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<OpenedBrick, OpenError> {
+    let hidden = at::open_dir(root.as_fd(), HIDDEN_DIR).map_err(failed(&options, ""))?;
+    let hidden_stat = Loc::Fd(hidden.as_fd()).stat().map_err(failed(&options, ""))?;
+    let index = Index::open_at(hidden.as_fd(), options.pending_watchlist.clone(), options.dirty_watchlist.clone())
+        .map_err(failed(&options, "indices"))?;
+    let descriptors = file::raise_open_files_limit().unwrap_or(1024) / DESCRIPTORS_FOR_CACHE_SHARE;
+    let inodes_max = options.inode_cache_max.min(usize::try_from(descriptors).unwrap_or(usize::MAX));
+    let intents = Intents::open(Arc::clone(&root)).map_err(failed(&options, "mortar"))?;
+    let aside = Aside::open(root.as_fd()).map_err(failed(&options, "mortar/aside"))?;
+    // If the test fails, assume coarse change times.
+    let are_times_exact = change_time::is_exact(hidden.as_fd()).unwrap_or(false);
+    let known = KnownTable::new(hidden_stat.st_dev, are_times_exact);
+    let tree = Tree::new(root, options, InodeTable::new(inodes_max), known);
+    Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, intents, aside })
 }
 
 fn check_root(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::Result<(), OpenError> {

@@ -1,28 +1,31 @@
 //! Iatts from the backend's attributes, and the times kept in `trusted.glusterfs.mdata`.
 
-use std::sync::Arc;
-
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result};
 use mortar_types::keys::XATTR_MDATA;
 use mortar_types::{Context, Errno, Gfid, Iatt, Mdata, TimeFlags};
 use rustix::fs::Stat;
 
-use crate::tree::identities::{Known, KnownTable};
+use crate::tree::Tree;
+use crate::tree::identities::Known;
 use crate::tree::inode::{Cached, Inode};
 use crate::tree::resolve::is_dir;
-use crate::tree::settings::Settings;
 use crate::tree::{identities, mdata};
 
 pub(crate) use mortar_sys::brick_file::{apply, backend_iatt, timespec};
 
 /// Attributes of inodes as clients see them.
-pub(crate) struct Attributes {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) known: Arc<KnownTable>,
+pub(crate) struct Attributes<'a> {
+    tree: &'a Tree,
 }
 
-impl Attributes {
+impl Tree {
+    pub(crate) const fn attributes(&self) -> Attributes<'_> {
+        Attributes { tree: self }
+    }
+}
+
+impl Attributes<'_> {
     /// The attributes of an inode as clients see them, read now.
     pub(crate) fn iatt(&self, inode: &Inode, loc: Loc<'_>) -> Result<Iatt> {
         let stat = loc.stat()?;
@@ -43,7 +46,7 @@ impl Attributes {
     /// As [`Self::iatt_from`], for an inode whose kept times are at hand.
     pub(crate) fn iatt_with(&self, gfid: Gfid, times: Option<&Mdata>, stat: &Stat) -> Iatt {
         let mut iatt = backend_iatt(gfid, stat);
-        if let Some(times) = times.filter(|_| self.settings.get().ctime) {
+        if let Some(times) = times.filter(|_| self.tree.settings.get().ctime) {
             apply(&mut iatt, times);
         }
         iatt
@@ -51,7 +54,7 @@ impl Attributes {
 
     /// The kept times where they count, `None` when the backend's do.
     pub(crate) fn mdata(&self, inode: &Inode, loc: Loc<'_>) -> Option<Mdata> {
-        stored_mdata(inode, loc).filter(|_| self.settings.get().ctime)
+        stored_mdata(inode, loc).filter(|_| self.tree.settings.get().ctime)
     }
 
     /// Remembers an inode's gfid and times while it is unchanged. Its handle and times must just have been checked;
@@ -62,12 +65,12 @@ impl Attributes {
             // They could not be read; next time perhaps.
             Cached::Unknown => return,
         };
-        self.known.remember(stat, now, Known { gfid: inode.gfid, times });
+        self.tree.known.remember(stat, now, Known { gfid: inode.gfid, times });
     }
 
     /// As [`Self::remember`], after a change: a listing that follows need not read what is known.
     pub(crate) fn remember_changed(&self, inode: &Inode, stat: &Stat) {
-        if !is_dir(stat) && self.known.is_exact() && inode.memory().handle_checked {
+        if !is_dir(stat) && self.tree.known.is_exact() && inode.memory().handle_checked {
             self.remember(inode, stat, identities::now());
         }
     }
@@ -75,7 +78,7 @@ impl Attributes {
     /// Moves an inode's times as the caller's clock says. Best effort, as in GlusterFS: the fop itself is done. An inode from
     /// before `features.ctime` gets its first value from a client (`set-ctime-mdata`), not here.
     pub(crate) fn touch(&self, ctx: &Context, inode: &Inode, loc: Loc<'_>, flags: TimeFlags) {
-        if !self.settings.get().ctime {
+        if !self.tree.settings.get().ctime {
             return forget_times(inode, loc);
         }
         let Some(time) = ctx.time.filter(|_| !flags.is_empty()) else { return };
@@ -116,7 +119,7 @@ impl Attributes {
 
     /// The kept times of an inode just made, `None` when the caller gave no time.
     pub(crate) fn born_mdata(&self, ctx: &Context) -> Option<Mdata> {
-        ctx.time.filter(|_| self.settings.get().ctime && ctx.time_flags.0 & 7 != 0).map(mdata::born)
+        ctx.time.filter(|_| self.tree.settings.get().ctime && ctx.time_flags.0 & 7 != 0).map(mdata::born)
     }
 }
 
@@ -155,4 +158,9 @@ fn forget_times(inode: &Inode, loc: Loc<'_>) {
         Ok(()) | Err(Errno::ENODATA) => memory.mdata = Cached::Known(None),
         Err(errno) => tracing::warn!(gfid = %inode.gfid, %errno, "cannot drop the old times of an inode"),
     }
+}
+
+/// Whether the kernel could store an xattr of this name.
+pub(crate) fn has_xattr_namespace(key: &str) -> bool {
+    ["trusted.", "user.", "security.", "system."].iter().any(|space| key.starts_with(space))
 }

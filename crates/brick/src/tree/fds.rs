@@ -7,10 +7,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 use mortar_sys::Result;
-use mortar_types::{Errno, Fd};
+use mortar_types::{Errno, Fd, Gfid};
 use parking_lot::{Mutex, RwLock};
 
-use crate::index::VirtualDir;
 use crate::tree::inode::Inode;
 use crate::tree::open_flags::O_DSYNC;
 
@@ -74,6 +73,19 @@ pub(crate) struct DirStream {
     pub(crate) waiting: VecDeque<Listed>,
     /// The kernel has nothing after what waits.
     pub(crate) ended: bool,
+}
+
+/// A directory of the index that clients can list.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VirtualDir {
+    /// `indices/xattrop`.
+    Pending,
+    /// `indices/dirty`.
+    Dirty,
+    /// `indices/entry-changes`.
+    EntryChanges,
+    /// `indices/entry-changes/GFID`: changed names of that directory.
+    EntriesOf(Gfid),
 }
 
 /// A directory of the index being listed.

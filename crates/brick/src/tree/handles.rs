@@ -17,25 +17,33 @@
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use mortar_sys::{Result, at};
+use mortar_sys::xattr::{self, SetMode};
+use mortar_sys::{Loc, Result, at};
+use mortar_types::keys::XATTR_GFID;
 use mortar_types::{EntryName, Errno, Gfid};
 use rustix::fs::Stat;
 
-use crate::store::fops::lookup;
+use crate::tree::Tree;
 use crate::tree::handle_path::{DirHandle, HandlePath, gfid_text, hidden_path, unlinked_path};
-use crate::tree::held_files::Held;
-use crate::tree::identities::KnownTable;
 use crate::tree::inode::Inode;
-use crate::tree::resolve::{Parent, Tree, gfid_of, is_dir};
+use crate::tree::resolve::{Parent, gfid_of, is_dir};
+
+/// An inode without a gfid that changed so lately may be one that is being made: it is left alone
+/// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
+const FRESH_SECONDS: i64 = 1;
 
 /// Handles of files and directories.
-pub(crate) struct Handles {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) known: Arc<KnownTable>,
-    pub(crate) held: Held,
+pub(crate) struct Handles<'a> {
+    tree: &'a Tree,
 }
 
-impl Handles {
+impl Tree {
+    pub(crate) const fn handles(&self) -> Handles<'_> {
+        Handles { tree: self }
+    }
+}
+
+impl Handles<'_> {
     /// Makes a handle by `make`, which gets its path below the root, and the folders above it when they are missing.
     pub(crate) fn make(&self, path: &HandlePath, make: impl Fn(&HandlePath) -> Result<()>) -> Result<()> {
         match make(path) {
@@ -170,7 +178,7 @@ impl Handles {
         let path = HandlePath::new(inode.gfid);
         let root = self.tree.root.as_fd();
         inode.forget();
-        let result = if inode.open_fds() > 0 || self.held.contains(inode.gfid) {
+        let result = if inode.open_fds() > 0 || self.tree.held.contains(inode.gfid) {
             inode.memory().parked = true;
             at::rename(root, path.as_bytes(), root, &unlinked_path(inode.gfid))
         } else {
@@ -198,7 +206,7 @@ impl Handles {
     pub(crate) fn drop_unlinked(&self, inode: &Inode) {
         // Under the lock an unlink sees the fd, or this sees what the unlink parked.
         let _serial = inode.serialise();
-        if inode.open_fds() > 0 || self.held.contains(inode.gfid) || !std::mem::take(&mut inode.memory().parked) {
+        if inode.open_fds() > 0 || self.tree.held.contains(inode.gfid) || !std::mem::take(&mut inode.memory().parked) {
             return;
         }
         match at::unlink(self.tree.root.as_fd(), &unlinked_path(inode.gfid)) {
@@ -218,17 +226,35 @@ impl Handles {
         gfid_req: Option<Gfid>,
     ) -> Result<Arc<Inode>> {
         let loc = parent.at(name);
-        if let Some(known) = self.known.get(stat) {
+        if let Some(known) = self.tree.known.get(stat) {
             let inode = self.tree.inodes.get(known.gfid);
             inode.memory().handle_checked = true;
             return Ok(inode);
         }
         let gfid = match gfid_of(loc)? {
             Some(gfid) if !gfid.is_null() => gfid,
-            _ => lookup::give_gfid(loc, stat, gfid_req)?,
+            _ => give_gfid(loc, stat, gfid_req)?,
         };
         let inode = self.tree.inodes.get(gfid);
         self.check(&inode, parent, name, stat)?;
         Ok(inode)
+    }
+}
+
+/// Gives `gfid_req` to an inode that has no gfid. Returns the gfid that the inode has afterwards.
+fn give_gfid(loc: Loc<'_>, stat: &Stat, gfid_req: Option<Gfid>) -> Result<Gfid> {
+    let gfid = gfid_req.ok_or(Errno::ENODATA)?;
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec;
+    if now.saturating_sub(stat.st_ctime) < FRESH_SECONDS {
+        return Err(Errno::ENOENT);
+    }
+    match xattr::set(loc, XATTR_GFID.as_bytes(), gfid.as_bytes(), SetMode::Create) {
+        Ok(()) => {
+            tracing::info!(%gfid, "gave a gfid to an inode that had none");
+            Ok(gfid)
+        }
+        // Another lookup was faster.
+        Err(Errno::EEXIST) => gfid_of(loc)?.ok_or(Errno::ENODATA),
+        Err(error) => Err(error),
     }
 }

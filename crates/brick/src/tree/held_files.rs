@@ -1,26 +1,17 @@
 //! Files that stay on the disk for a while when they have lost their last name, though no client has them open.
 //!
 //! A client that was cut off opens its files again by their gfids when it is back, and one that hears of a removal too late does so then.
-//! [`Held`] says which files these are and until when; [`Handles`] keeps them, and removes them in the end.
+//! [`Held`] says which files these are and until when; [`super::handles`] keeps them, and `store::upkeep::hold` removes them in the end.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::ops::ControlFlow;
+use std::time::Instant;
 
-use mortar_sys::{Loc, Result};
-use mortar_types::fop::{AckReply, Ipc};
-use mortar_types::{Errno, Gfid, keys};
+use mortar_types::Gfid;
 use parking_lot::Mutex;
-
-use crate::tree::handle_path::unlinked_path;
-use crate::tree::handles::Handles;
 
 /// Files at a time, some 100 bytes each. With more, the one whose time ends first is given up.
 const HELD_MAX: usize = 65_536;
-/// Nobody is waited for any longer: what such files hold is missing from the disk.
-const HELD_FOR_AT_MOST: Duration = Duration::from_secs(60);
-/// How often it is looked whose time has ended.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct Held(Mutex<Files>);
@@ -37,6 +28,28 @@ struct Files {
 impl Held {
     pub(crate) fn contains(&self, gfid: Gfid) -> bool {
         self.0.lock().until.contains_key(&gfid)
+    }
+
+    /// Holds a file at least until this time. Returns the file that is given up to make room for it.
+    pub(crate) fn hold(&self, gfid: Gfid, until: Instant) -> Option<Gfid> {
+        self.0.lock().hold(gfid, until)
+    }
+
+    /// Calls `start` if files are held and no thread lets go of them. `start` returns whether it has started one.
+    pub(crate) fn ensure_thread(&self, start: impl FnOnce() -> bool) {
+        let mut files = self.0.lock();
+        if !files.is_tended && !files.order.is_empty() {
+            files.is_tended = start();
+        }
+    }
+
+    /// For that thread: the next file whose time has ended, if there is one. `Break` when no file is held any more:
+    /// the thread must end then.
+    pub(crate) fn next_ended(&self) -> ControlFlow<(), Option<Gfid>> {
+        let mut files = self.0.lock();
+        let ended = files.end(Instant::now());
+        files.is_tended = ended.is_some() || !files.order.is_empty();
+        if files.is_tended { ControlFlow::Continue(ended) } else { ControlFlow::Break(()) }
     }
 }
 
@@ -67,69 +80,10 @@ impl Files {
     }
 }
 
-impl Handles {
-    /// [`keys::IPC_HOLD`].
-    pub(crate) fn hold_all(self: &Arc<Self>, request: &Ipc) -> Result<AckReply> {
-        let xdata = request.xdata.as_ref().ok_or(Errno::EINVAL)?;
-        let gfids = xdata.get(keys::HELD).and_then(|gfids| gfids.as_bytes()).ok_or(Errno::EINVAL)?;
-        let time = Duration::from_millis(xdata.get_u64(keys::HELD_MS).ok_or(Errno::EINVAL)?);
-        let until = Instant::now() + time.min(HELD_FOR_AT_MOST);
-        for gfid in gfids.as_chunks().0 {
-            let given_up = self.held.0.lock().hold(Gfid(*gfid), until);
-            given_up.into_iter().for_each(|gfid| self.let_go(gfid));
-        }
-        self.tend_held();
-        Ok(AckReply { xdata: None })
-    }
-
-    fn tend_held(self: &Arc<Self>) {
-        let mut files = self.held.0.lock();
-        if files.is_tended || files.order.is_empty() {
-            return;
-        }
-        let handles = Arc::downgrade(self);
-        match std::thread::Builder::new().name("held".to_owned()).spawn(move || tend(&handles)) {
-            Ok(_) => files.is_tended = true,
-            // The next one that is held tries again, and the next start of the brick removes them.
-            Err(error) => tracing::warn!(%error, "removed files stay on the disk"),
-        }
-    }
-
-    /// Nobody is expected to open the file any more.
-    fn let_go(&self, gfid: Gfid) {
-        let inode = self.tree.inodes.get(gfid);
-        {
-            let _serial = inode.serialise();
-            // The inode may have been forgotten since it was parked. A client may have the file open, and closes it later.
-            inode.memory().parked = Loc::At(self.tree.root_fd(), &unlinked_path(gfid)).stat().is_ok();
-        }
-        self.drop_unlinked(&inode);
-    }
-}
-
-/// Lets go of files until none is held.
-fn tend(handles: &Weak<Handles>) {
-    loop {
-        std::thread::sleep(LOOK_EVERY);
-        let Some(handles) = handles.upgrade() else { return };
-        loop {
-            let ended = {
-                let mut files = handles.held.0.lock();
-                let ended = files.end(Instant::now());
-                files.is_tended = ended.is_some() || !files.order.is_empty();
-                if !files.is_tended {
-                    return;
-                }
-                ended
-            };
-            let Some(gfid) = ended else { break };
-            handles.let_go(gfid);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -13,9 +13,7 @@ use std::collections::HashMap;
 
 use mortar_types::{Gfid, Mdata};
 use parking_lot::Mutex;
-use rustix::fs::Stat;
-
-use crate::tree::resolve::is_dir;
+use rustix::fs::{FileType, Stat};
 
 /// How old a change must be to be told from a second one by its ctime: far above any tick (10 ms at the most), and above
 /// what a clock is usually slewed or stepped by.
@@ -71,7 +69,8 @@ impl KnownTable {
     /// inode after the stat then gets a later ctime, however long the reading took.
     pub(crate) fn remember(&self, stat: &Stat, now: i64, known: Known) {
         let settled = self.is_exact || now.saturating_sub(stat.st_ctime) >= SETTLED_SECONDS;
-        if stat.st_dev != self.dev || is_dir(stat) || !settled {
+        let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
+        if stat.st_dev != self.dev || is_dir || !settled {
             return;
         }
         let mut shard = self.shard(stat.st_ino).lock();

@@ -9,16 +9,25 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use mortar_types::{Gfid, Mdata};
+use mortar_types::{EntryName, Gfid, Mdata};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-
-use crate::store::upkeep::fsync::Fresh;
 
 /// Something read from disk once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cached<T> {
     Unknown,
     Known(T),
+}
+
+/// A file that was made by this process and only appended to since: the log can promise it as a whole.
+#[derive(Clone, Debug)]
+pub(crate) struct Fresh {
+    pub(crate) parent: Gfid,
+    pub(crate) name: EntryName,
+    /// The end of what was appended, bytes.
+    pub(crate) size: u64,
+    /// Of the last change of names before it was made ([`crate::intents::Intents::stamp`]).
+    pub(crate) stamp: u64,
 }
 
 /// What may be forgotten.

@@ -1,31 +1,35 @@
 //! The names of a file, as noted with its inode (gfid2path), and the paths that they make.
 
 use std::os::fd::AsFd;
-use std::sync::Arc;
 
 use mortar_sys::{Loc, Result};
 use mortar_types::{EntryName, Errno, Gfid};
 
+use crate::tree::Tree;
 use crate::tree::gfid2path;
 use crate::tree::handle_path::DirHandle;
 use crate::tree::inode::Inode;
-use crate::tree::resolve::{Parent, Tree, gfid_of};
-use crate::tree::settings::Settings;
+use crate::tree::resolve::{Parent, gfid_of};
 
 /// Paths longer than a client could use are cut off at this many components: also the guard against damaged handles.
 const DEPTH_MAX: usize = 4096;
 
 /// The notes of names. Best effort: readers check each name.
-pub(crate) struct Notes {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) settings: Arc<Settings>,
+pub(crate) struct Notes<'a> {
+    tree: &'a Tree,
 }
 
-impl Notes {
+impl Tree {
+    pub(crate) const fn notes(&self) -> Notes<'_> {
+        Notes { tree: self }
+    }
+}
+
+impl Notes<'_> {
     /// Notes a link with its inode. Best effort: the link is made, and on ext4 the notes of some fifty links fill an
     /// inode's room for xattrs.
     pub(crate) fn add(&self, inode: &Inode, loc: Loc<'_>, parent: Gfid, name: &EntryName) {
-        if self.settings.get().gfid2path
+        if self.tree.settings.get().gfid2path
             && let Err(errno) = gfid2path::add(loc, parent, name)
         {
             tracing::debug!(gfid = %inode.gfid, %errno, "cannot note a link");
@@ -34,7 +38,7 @@ impl Notes {
 
     /// Drops the note of a link that is gone. Best effort: readers check the name, so a note left behind does no harm.
     pub(crate) fn remove(&self, inode: &Inode, loc: Loc<'_>, parent: Gfid, name: &EntryName) {
-        if self.settings.get().gfid2path
+        if self.tree.settings.get().gfid2path
             && let Err(errno) = gfid2path::remove(loc, parent, name)
         {
             tracing::debug!(gfid = %inode.gfid, %errno, "cannot drop the note of a link");
@@ -44,7 +48,7 @@ impl Notes {
     /// Makes a file's notes agree with its names: notes `name`, and drops notes of names that lead elsewhere. Best
     /// effort, as notes are.
     pub(crate) fn settle(&self, inode: &Inode, parent: &Parent, name: &EntryName) {
-        if !self.settings.get().gfid2path {
+        if !self.tree.settings.get().gfid2path {
             return;
         }
         // Under the lock no rename is between the name and its note.

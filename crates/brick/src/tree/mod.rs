@@ -35,3 +35,45 @@ pub(crate) mod permission;
 pub(crate) mod removed_dirs;
 pub(crate) mod resolve;
 pub(crate) mod settings;
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use fds::FdTable;
+use held_files::Held;
+use identities::KnownTable;
+use inode::InodeTable;
+use options::StoreOptions;
+use removed_dirs::RemovedDirs;
+use settings::Settings;
+
+/// The brick's directory, and all that is remembered of it.
+///
+/// [`Self::attributes`], [`Self::handles`], [`Self::notes`] and [`Self::files`] return parts that borrow from it.
+pub(crate) struct Tree {
+    /// Held open, so that its file system cannot be unmounted.
+    pub(crate) root: Arc<OwnedFd>,
+    pub(crate) settings: Settings,
+    pub(crate) inodes: InodeTable,
+    /// Gfids and times of files that have not changed since these were read.
+    pub(crate) known: KnownTable,
+    /// Directories that were removed a moment ago.
+    pub(crate) removed: RemovedDirs,
+    /// Files that stay on the disk for a while after they have lost their last name.
+    pub(crate) held: Held,
+    pub(crate) fds: FdTable,
+}
+
+impl Tree {
+    pub(crate) fn new(root: Arc<OwnedFd>, options: StoreOptions, inodes: InodeTable, known: KnownTable) -> Self {
+        Self {
+            root,
+            settings: Settings::new(options),
+            inodes,
+            known,
+            removed: RemovedDirs::default(),
+            held: Held::default(),
+            fds: FdTable::default(),
+        }
+    }
+}

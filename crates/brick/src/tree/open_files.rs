@@ -4,22 +4,27 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use mortar_sys::at::OpenFlags;
-use mortar_sys::{Loc, Result};
+use mortar_sys::{Loc, Result, at};
 use mortar_types::{Errno, Fd, Gfid, Outcome};
 
-use crate::store::fops::data;
-use crate::tree::fds::{FdTable, Open, OpenFile};
+use crate::tree::Tree;
+use crate::tree::fds::{Open, OpenFile};
 use crate::tree::inode::Inode;
 use crate::tree::open_flags;
-use crate::tree::resolve::{Node, Place, Tree, is_regular};
+use crate::tree::resolve::{Node, Place, is_regular};
 
 /// The open files of the store.
-pub(crate) struct OpenFiles {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) table: FdTable,
+pub(crate) struct OpenFiles<'a> {
+    tree: &'a Tree,
 }
 
-impl OpenFiles {
+impl Tree {
+    pub(crate) const fn files(&self) -> OpenFiles<'_> {
+        OpenFiles { tree: self }
+    }
+}
+
+impl OpenFiles<'_> {
     pub(crate) fn add(&self, inode: Arc<Inode>, file: OwnedFd, flags: u32) -> Fd {
         self.insert(inode, Arc::new(file), flags)
     }
@@ -37,13 +42,13 @@ impl OpenFiles {
     fn insert(&self, inode: Arc<Inode>, file: Arc<OwnedFd>, flags: u32) -> Fd {
         inode.count_open();
         let failures_at_open = inode.failures();
-        self.table.insert(Open::File(Arc::new(OpenFile { inode, file, flags, failures_at_open })))
+        self.tree.fds.insert(Open::File(Arc::new(OpenFile { inode, file, flags, failures_at_open })))
     }
 
     /// The open file of a request. The anonymous fd is the inode's own, opened when it is first needed.
     pub(crate) fn file(&self, gfid: Gfid, fd: Fd) -> Result<Arc<OpenFile>> {
         if !fd.is_anonymous() {
-            return match self.table.get(fd)? {
+            return match self.tree.fds.get(fd)? {
                 Open::File(open) => Ok(open),
                 Open::Dir(_) | Open::Index(_) => Err(Errno::EISDIR),
             };
@@ -66,7 +71,7 @@ impl OpenFiles {
         if !found.as_ref().is_some_and(is_regular) {
             return Err(Errno::EINVAL);
         }
-        let file = Arc::new(data::open_place(&node, OpenFlags::RDWR)?);
+        let file = Arc::new(open_place(&node, OpenFlags::RDWR)?);
         // Not kept for a file without names: keeping it open would keep it on disk.
         if matches!(node.place, Place::File(_)) {
             node.inode.memory().anonymous = Some(file.clone());
@@ -79,7 +84,7 @@ impl OpenFiles {
         if fd.is_anonymous() {
             return self.tree.find(gfid).map(Opened::Node);
         }
-        self.table.get(fd).map(Opened::Fd)
+        self.tree.fds.get(fd).map(Opened::Fd)
     }
 }
 
@@ -91,15 +96,20 @@ pub(crate) enum Opened {
 
 impl Opened {
     /// Calls `work` with the inode and its place; EBADF for a directory of the index.
-    pub(crate) fn with<T>(
-        &self,
-        work: impl FnOnce(&Arc<crate::tree::inode::Inode>, Loc<'_>) -> Outcome<T>,
-    ) -> Outcome<T> {
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&Arc<Inode>, Loc<'_>) -> Outcome<T>) -> Outcome<T> {
         match self {
             Self::Node(node) => work(&node.inode, node.loc()),
             Self::Fd(Open::File(open)) => work(&open.inode, Loc::Fd(open.fd())),
             Self::Fd(Open::Dir(open)) => work(&open.inode, Loc::Fd(open.dir.as_fd())),
             Self::Fd(Open::Index(_)) => Err(Errno::EBADF.into()),
         }
+    }
+}
+
+/// Opens the file that a node stands for. EISDIR for a directory.
+pub(crate) fn open_place(node: &Node, flags: OpenFlags) -> Result<OwnedFd> {
+    match node.loc() {
+        Loc::At(root, path) => at::open(root, path, flags, 0),
+        Loc::Fd(_) => Err(Errno::EISDIR),
     }
 }

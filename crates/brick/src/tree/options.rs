@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use mortar_types::{Errno, Gfid};
 
-use crate::store::upkeep::health::HealthFailure;
 use crate::tree::modes::ModeRule;
 
 /// Space kept free for heal and for the file system itself (`storage.reserve`).
@@ -22,6 +21,17 @@ impl Reserve {
     pub fn from_option(number: f64) -> Self {
         if number < 100.0 { Self::Percent(number.max(0.0)) } else { Self::Bytes(number as u64) }
     }
+}
+
+/// Why a brick's disk is not trusted any more.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum HealthFailure {
+    #[error("cannot write .glusterfs/health_check: {0}")]
+    Io(Errno),
+    #[error(".glusterfs/health_check holds something else than was written")]
+    Different,
+    #[error("the disk has not answered for {0:?}")]
+    Hangs(Duration),
 }
 
 /// Called once, from the health checker's thread, when the brick's disk no longer answers as it should.

@@ -13,9 +13,9 @@ use mortar_types::keys::XATTR_GFID;
 use mortar_types::{EntryName, Errno, Gfid, InvalidName};
 use rustix::fs::Stat;
 
+use crate::tree::Tree;
 use crate::tree::handle_path::{DirHandle, HIDDEN_DIR, HandlePath, unlinked_path};
-use crate::tree::inode::{Inode, InodeTable};
-use crate::tree::removed_dirs::RemovedDirs;
+use crate::tree::inode::Inode;
 
 /// Directories above each other that are followed: a path of `PATH_MAX` bytes holds 2048, trees built by `openat` may be
 /// deeper. Beyond it handles must be damaged.
@@ -102,15 +102,7 @@ impl Parent {
     }
 }
 
-/// The brick's directory, and the way from a gfid to a place in it.
-pub(crate) struct Tree {
-    /// Held open, so that its file system cannot be unmounted.
-    pub(crate) root: Arc<OwnedFd>,
-    pub(crate) inodes: InodeTable,
-    /// Directories that were removed a moment ago.
-    pub(crate) removed: RemovedDirs,
-}
-
+/// The way from a gfid to a place on disk.
 impl Tree {
     pub(crate) fn at(&self, inode: Arc<Inode>, place: Place) -> Node {
         Node { inode, place, root: Arc::clone(&self.root) }

@@ -1,7 +1,5 @@
 //! STAT, FSTAT, READLINK, SETATTR and FSETATTR.
 
-use std::sync::Arc;
-
 use mortar_sys::{Loc, at};
 use mortar_types::fop::{
     Access, AckReply, ChangeReply, Fsetattr, Fstat, Readlink, ReadlinkReply, Setattr, Stat, StatReply, setattr_valid,
@@ -10,24 +8,19 @@ use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Timespec};
 use rustix::fs::{Timestamps, UTIME_NOW, UTIME_OMIT};
 
 use crate::store::fops::xdata_answers::{Answers, Subject};
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
 use crate::tree::inode::Inode;
-use crate::tree::open_files::OpenFiles;
 use crate::tree::permission::{EXECUTE, Want, is_privileged};
-use crate::tree::resolve::{Tree, is_dir, is_symlink};
-use crate::tree::settings::Settings;
+use crate::tree::resolve::{is_dir, is_symlink};
 use crate::tree::{attributes, permission};
 
 /// Reads and changes attributes.
-pub(crate) struct Stats {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) answers: Arc<Answers>,
+pub(crate) struct Stats<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) answers: Answers<'a>,
 }
 
-impl Stats {
+impl Stats<'_> {
     pub(crate) fn stat(&self, request: &Stat) -> Outcome<StatReply> {
         let (node, stat) = match self.tree.node_with_stat(request.gfid) {
             Err(Errno::ESTALE) => {
@@ -41,7 +34,8 @@ impl Stats {
     }
 
     pub(crate) fn fstat(&self, request: &Fstat) -> Outcome<StatReply> {
-        self.files
+        self.tree
+            .files()
             .opened(request.gfid, request.fd)?
             .with(|inode, loc| self.stat_reply(inode, loc, &loc.stat()?, request.xdata.as_ref()))
     }
@@ -53,7 +47,7 @@ impl Stats {
         stat: &rustix::fs::Stat,
         xdata: Option<&Dict>,
     ) -> Outcome<StatReply> {
-        let iatt = self.attributes.iatt_from(inode, loc, stat);
+        let iatt = self.tree.attributes().iatt_from(inode, loc, stat);
         let xdata = self.answers.all(&Subject { inode, loc, stat }, xdata)?;
         Ok(StatReply { stat: iatt, xdata: Some(xdata) })
     }
@@ -63,7 +57,7 @@ impl Stats {
         let Loc::At(root, path) = node.loc() else { return Err(Errno::EINVAL.into()) };
         let mut target = at::readlink(root, path)?;
         target.truncate(request.size as usize);
-        let stat = self.attributes.iatt(&node.inode, node.loc())?;
+        let stat = self.tree.attributes().iatt(&node.inode, node.loc())?;
         Ok(ReadlinkReply { stat, target: target.into(), xdata: None })
     }
 
@@ -73,7 +67,8 @@ impl Stats {
     }
 
     pub(crate) fn fsetattr(&self, ctx: &Context, request: &Fsetattr) -> Outcome<ChangeReply> {
-        self.files
+        self.tree
+            .files()
             .opened(request.gfid, request.fd)?
             .with(|inode, loc| self.setattr_at(ctx, inode, loc, (&request.stat, request.valid), request.xdata.as_ref()))
     }
@@ -89,7 +84,7 @@ impl Stats {
         let has = |bit: i32| valid & bit != 0;
         let before = loc.stat()?;
         permit_setattr(ctx, loc, &before, wanted, valid)?;
-        let pre = self.attributes.iatt_from(inode, loc, &before);
+        let pre = self.tree.attributes().iatt_from(inode, loc, &before);
 
         let uid = has(setattr_valid::UID).then_some(wanted.uid);
         let gid = has(setattr_valid::GID).then_some(wanted.gid);
@@ -98,18 +93,21 @@ impl Stats {
         }
         // A link's own mode cannot be changed; asking for it is not an error (`posix-inode-fd-ops.c: posix_do_chmod`).
         if has(setattr_valid::MODE) && !is_symlink(&before) {
-            let rule =
-                if is_dir(&before) { self.settings.get().directory_modes } else { self.settings.get().file_modes };
+            let rule = if is_dir(&before) {
+                self.tree.settings.get().directory_modes
+            } else {
+                self.tree.settings.get().file_modes
+            };
             at::chmod(loc, if ctx.pid.is_internal() { wanted.mode } else { rule.apply(wanted.mode) })?;
         }
         if has(setattr_valid::ATIME | setattr_valid::MTIME) {
             at::set_times(loc, &timestamps(wanted, valid))?;
             self.set_given_times(inode, loc, ctx, wanted, valid)?;
         }
-        self.attributes.touch_self(ctx, inode, loc);
+        self.tree.attributes().touch_self(ctx, inode, loc);
         let stat = loc.stat()?;
-        let post = self.attributes.iatt_from(inode, loc, &stat);
-        self.attributes.remember_changed(inode, &stat);
+        let post = self.tree.attributes().iatt_from(inode, loc, &stat);
+        self.tree.attributes().remember_changed(inode, &stat);
         // Clients that shard files read the whole file's size from here.
         let xdata = self.answers.all(&Subject { inode, loc, stat: &stat }, xdata)?;
         Ok(ChangeReply { pre, post, xdata: Some(xdata) })
@@ -119,7 +117,7 @@ impl Stats {
     /// get them this way (`posix-metadata.c: posix_update_utime_in_mdata`). Setting them is itself a change, whose time
     /// is the caller's current time.
     fn set_given_times(&self, inode: &Inode, loc: Loc<'_>, ctx: &Context, wanted: &Iatt, valid: i32) -> Outcome<()> {
-        let Some(mut times) = self.attributes.mdata(inode, loc) else { return Ok(()) };
+        let Some(mut times) = self.tree.attributes().mdata(inode, loc) else { return Ok(()) };
         let now = ctx.time.unwrap_or_else(now);
         let given = |bit: i32, now_bit: i32, time: Timespec| {
             (valid & bit != 0).then_some(if valid & now_bit != 0 { now } else { time })

@@ -11,9 +11,9 @@ use crate::store::fops::extents::Extents;
 /// The most that one checksum is of: heal asks for 1 MiB.
 const CHECKED_BYTES_MAX: u32 = 16 << 20;
 
-impl Extents {
+impl Extents<'_> {
     pub(crate) fn rchecksum(&self, request: &Rchecksum) -> Outcome<RchecksumReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         let data = file::read_at(open.fd(), request.offset, request.len.min(CHECKED_BYTES_MAX) as usize)?;
         let strong = Sha256::digest(&data).to_vec();
         let xdata = Dict::new().with(FIPS_RCHECKSUM, Value::Int(1));

@@ -17,15 +17,11 @@ use crate::store::fops::remove::{Last, Removals, is_linkto};
 use crate::store::fops::xattrs::Xattrs;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
 use crate::tree::handle_path::HandlePath;
-use crate::tree::handles::Handles;
-use crate::tree::link_names::Notes;
-use crate::tree::open_files::OpenFiles;
 use crate::tree::open_flags::O_TRUNC;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, Place, S_IFMT, S_IFREG, Tree};
-use crate::tree::settings::Settings;
+use crate::tree::resolve::{Parent, Place, S_IFMT, S_IFREG};
 use crate::tree::{open_flags, permission, resolve};
 
 /// Links beyond which no more are noted in gfid2path xattrs: they would not fit (`posix-entry-ops.c: posix_link`).
@@ -34,27 +30,26 @@ const NOTED_LINKS_MAX: u64 = 500;
 const O_EXCL: u32 = 0o200;
 
 /// Makes entries.
-pub(crate) struct NewFiles {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) notes: Arc<Notes>,
-    pub(crate) room: Arc<Room>,
-    pub(crate) intents: Arc<Intents>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) syncing: Arc<Syncing>,
-    pub(crate) creations: Arc<Creations>,
-    pub(crate) old_files: Arc<OldFiles>,
-    pub(crate) removals: Arc<Removals>,
-    pub(crate) xattrs: Arc<Xattrs>,
+pub(crate) struct NewFiles<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) room: &'a Room,
+    pub(crate) intents: &'a Intents,
+    pub(crate) syncing: Syncing<'a>,
+    pub(crate) creations: Creations<'a>,
+    pub(crate) old_files: OldFiles<'a>,
+    pub(crate) removals: Removals<'a>,
+    pub(crate) xattrs: Xattrs<'a>,
 }
 
-impl NewFiles {
+impl NewFiles<'_> {
     pub(crate) fn create(&self, ctx: &Context, request: Create) -> Outcome<CreateReply> {
         let creation = self.creations.prepare(ctx, request.parent, request.name, request.xdata.as_ref())?;
-        let mode =
-            self.creations.mode(&creation, request.mode & 0o7777, request.umask, self.settings.get().file_modes)?;
+        let mode = self.creations.mode(
+            &creation,
+            request.mode & 0o7777,
+            request.umask,
+            self.tree.settings.get().file_modes,
+        )?;
         let _entries = creation.parent.inode.lock_entries();
         let serial = creation.inode.serialise();
         let stamp = self.intents.stamp();
@@ -70,7 +65,7 @@ impl NewFiles {
             Err(error) => return Err(error.into()),
         };
         let entry = self.creations.finish(&creation, stat)?;
-        let fd = self.files.add_new(inode, file, request.flags);
+        let fd = self.tree.files().add_new(inode, file, request.flags);
         Ok(CreateReply { fd, stat, preparent: entry.preparent, postparent: entry.postparent, xdata: None })
     }
 
@@ -85,7 +80,7 @@ impl NewFiles {
         let loc = Loc::Fd(file.as_fd());
         self.creations.dress(creation, loc, mode, false)?;
         self.creations.publish(creation, file.as_fd())?;
-        let stat = self.attributes.iatt(&creation.inode, loc)?;
+        let stat = self.tree.attributes().iatt(&creation.inode, loc)?;
         Ok((file, stat))
     }
 
@@ -100,13 +95,13 @@ impl NewFiles {
             at::unlink(creation.parent.fd.as_fd(), creation.name.as_bytes())?;
             return Err(error);
         }
-        let stat = self.attributes.iatt(&creation.inode, loc)?;
+        let stat = self.tree.attributes().iatt(&creation.inode, loc)?;
         Ok((file, stat))
     }
 
     /// The handle of a file that has its name.
     fn link_named(&self, creation: &Creation<'_>) -> Result<()> {
-        self.handles.make_new(&creation.inode, |path| {
+        self.tree.handles().make_new(&creation.inode, |path| {
             at::link(creation.parent.fd.as_fd(), creation.name.as_bytes(), self.tree.root_fd(), path.as_bytes())
         })
     }
@@ -118,15 +113,15 @@ impl NewFiles {
         if let Some(error) = existing_file_error(&found) {
             return Err(error.into());
         }
-        let inode = self.handles.identify(parent, name, &found, Some(creation.gfid()))?;
+        let inode = self.tree.handles().identify(parent, name, &found, Some(creation.gfid()))?;
         permission::permit(creation.ctx, parent.at(name), &found, Want::of_open(flags))?;
         if flags & O_TRUNC != 0 {
             self.syncing.before_truncation(inode.gfid)?;
         }
         let file = at::open(parent.fd.as_fd(), name.as_bytes(), open_flags::of_client(flags), 0)?;
-        let stat = self.attributes.iatt(&inode, Loc::Fd(file.as_fd()))?;
-        let postparent = self.attributes.iatt(&parent.inode, parent.loc())?;
-        let fd = self.files.add(inode, file, flags);
+        let stat = self.tree.attributes().iatt(&inode, Loc::Fd(file.as_fd()))?;
+        let postparent = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
+        let fd = self.tree.files().add(inode, file, flags);
         Ok(CreateReply { fd, stat, preparent: creation.preparent, postparent, xdata: None })
     }
 
@@ -136,8 +131,12 @@ impl NewFiles {
             0 => S_IFREG,
             kind => kind,
         };
-        let mode =
-            self.creations.mode(&creation, request.mode & 0o7777, request.umask, self.settings.get().file_modes)?;
+        let mode = self.creations.mode(
+            &creation,
+            request.mode & 0o7777,
+            request.umask,
+            self.tree.settings.get().file_modes,
+        )?;
         let _entries = creation.parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
         if creation.is_internal()
@@ -178,15 +177,15 @@ impl NewFiles {
         if let Place::Unlinked(path) = &node.place {
             // Its handle first, so that it is never a name alone.
             let (root, handle) = (self.tree.root_fd(), HandlePath::new(creation.gfid()));
-            self.handles.make(&handle, |handle| at::rename(root, path, root, handle.as_bytes()))?;
+            self.tree.handles().make(&handle, |handle| at::rename(root, path, root, handle.as_bytes()))?;
             creation.inode.memory().parked = false;
         }
         let handle = HandlePath::new(creation.gfid());
         let (parent, name) = (&creation.parent, &creation.name);
         creation.inode.memory().fresh = None;
         at::link(self.tree.root_fd(), handle.as_bytes(), parent.fd.as_fd(), name.as_bytes())?;
-        self.notes.add(&creation.inode, parent.at(name), parent.gfid(), name);
-        self.attributes.iatt(&creation.inode, parent.at(name)).map(Some)
+        self.tree.notes().add(&creation.inode, parent.at(name), parent.gfid(), name);
+        self.tree.attributes().iatt(&creation.inode, parent.at(name)).map(Some)
     }
 
     /// A device, fifo or socket. Rare, so by the plain way of name first: see [`Self::create_named`].
@@ -199,7 +198,7 @@ impl NewFiles {
             at::unlink(parent.fd.as_fd(), name.as_bytes())?;
             return Err(error);
         }
-        self.attributes.iatt(&creation.inode, loc)
+        self.tree.attributes().iatt(&creation.inode, loc)
     }
 
     pub(crate) fn mkdir(&self, ctx: &Context, request: Mkdir) -> Outcome<EntryReply> {
@@ -208,7 +207,7 @@ impl NewFiles {
             &creation,
             request.mode & 0o7777,
             request.umask,
-            self.settings.get().directory_modes,
+            self.tree.settings.get().directory_modes,
         )?;
         let (parent, name) = (&creation.parent, &creation.name);
         let _entries = parent.inode.lock_entries();
@@ -231,9 +230,9 @@ impl NewFiles {
         let fd = Arc::new(at::open_dir(parent.fd.as_fd(), name.as_bytes())?);
         self.creations.dress(creation, Loc::Fd(fd.as_fd()), mode, true)?;
         // A directory of this gfid elsewhere is an older one that heal has not moved: the new one wins.
-        self.handles.write_of_dir(creation.gfid(), parent.gfid(), name)?;
+        self.tree.handles().write_of_dir(creation.gfid(), parent.gfid(), name)?;
         creation.inode.memory().dir = Some(fd.clone());
-        self.attributes.iatt(&creation.inode, Loc::Fd(fd.as_fd()))
+        self.tree.attributes().iatt(&creation.inode, Loc::Fd(fd.as_fd()))
     }
 
     pub(crate) fn symlink(&self, ctx: &Context, request: Symlink) -> Outcome<EntryReply> {
@@ -242,7 +241,8 @@ impl NewFiles {
         let _entries = parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
         // A link has no ACL to inherit, so it can be made as its handle and get its name when it is complete.
-        self.handles
+        self.tree
+            .handles()
             .make_new(&creation.inode, |path| at::symlink(&request.target, self.tree.root_fd(), path.as_bytes()))?;
         let handle = HandlePath::new(creation.gfid());
         let loc = Loc::At(self.tree.root_fd(), handle.as_bytes());
@@ -250,14 +250,14 @@ impl NewFiles {
             .dress_symlink(&creation, loc)
             .and_then(|()| at::link(self.tree.root_fd(), handle.as_bytes(), parent.fd.as_fd(), name.as_bytes()));
         if let Err(error) = named {
-            self.handles.retire(&creation.inode)?;
+            self.tree.handles().retire(&creation.inode)?;
             // A directory with a project quota of its own takes no link to an inode of another project.
             if error != Errno::EXDEV {
                 return Err(error.into());
             }
             self.symlink_named(&creation, &request.target)?;
         }
-        let stat = self.attributes.iatt(&creation.inode, loc)?;
+        let stat = self.tree.attributes().iatt(&creation.inode, loc)?;
         Ok(self.creations.finish(&creation, stat)?)
     }
 
@@ -291,7 +291,7 @@ impl NewFiles {
         self.room.check(ctx, request.xdata.as_ref())?;
         let parent_stat = parent.loc().stat()?;
         permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
-        let preparent = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let preparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
 
         let _entries = parent.inode.lock_entries();
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(FORCE_REPLACE)) {
@@ -299,7 +299,7 @@ impl NewFiles {
         }
         let _serial = node.inode.serialise();
         let links = node.loc().stat()?.st_nlink;
-        let links_max = self.settings.get().max_hardlinks;
+        let links_max = self.tree.settings.get().max_hardlinks;
         let is_internal = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(INTERNAL_FOP));
         if links_max != 0 && !is_internal && links > u64::from(links_max) {
             return Err(Errno::EMLINK.into());
@@ -309,27 +309,31 @@ impl NewFiles {
         at::link(root, path, parent.fd.as_fd(), name.as_bytes())?;
         if let Place::Unlinked(path) = &node.place {
             let handle = HandlePath::new(request.gfid);
-            self.handles.make(&handle, |handle| at::rename(root, path, root, handle.as_bytes()))?;
+            self.tree.handles().make(&handle, |handle| at::rename(root, path, root, handle.as_bytes()))?;
             node.inode.memory().parked = false;
         }
         let loc = parent.at(&name);
         if links < NOTED_LINKS_MAX {
-            self.notes.add(&node.inode, loc, parent.gfid(), &name);
+            self.tree.notes().add(&node.inode, loc, parent.gfid(), &name);
         }
-        self.attributes.touch_self(ctx, &node.inode, loc);
-        self.attributes.touch_parent(ctx, &parent.inode, parent.loc());
+        self.tree.attributes().touch_self(ctx, &node.inode, loc);
+        self.tree.attributes().touch_parent(ctx, &parent.inode, parent.loc());
         Ok(EntryReply {
-            stat: self.attributes.iatt(&node.inode, loc)?,
+            stat: self.tree.attributes().iatt(&node.inode, loc)?,
             preparent,
-            postparent: self.attributes.iatt(&parent.inode, parent.loc())?,
+            postparent: self.tree.attributes().iatt(&parent.inode, parent.loc())?,
             xdata: None,
         })
     }
 
     pub(crate) fn put(&self, ctx: &Context, request: Put) -> Outcome<EntryReply> {
         let creation = self.creations.prepare(ctx, request.parent, request.name, request.xdata.as_ref())?;
-        let mode =
-            self.creations.mode(&creation, request.mode & 0o7777, request.umask, self.settings.get().file_modes)?;
+        let mode = self.creations.mode(
+            &creation,
+            request.mode & 0o7777,
+            request.umask,
+            self.tree.settings.get().file_modes,
+        )?;
         let _entries = creation.parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
         let (opened, _) = self.create_file(&creation, request.flags, mode)?;
@@ -342,7 +346,7 @@ impl NewFiles {
         for (key, value) in request.xattr.iter().flat_map(Dict::iter) {
             self.xattrs.set_one(&creation.inode, loc, key, value, SetMode::Any)?;
         }
-        let stat = self.attributes.iatt(&creation.inode, loc)?;
+        let stat = self.tree.attributes().iatt(&creation.inode, loc)?;
         Ok(self.creations.finish(&creation, stat)?)
     }
 

@@ -1,10 +1,8 @@
 //! OPEN, READ, WRITE, FLUSH, FSYNC and RELEASE.
 
 use std::os::fd::AsFd;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_sys::at::OpenFlags;
 use mortar_sys::{Loc, Result, at, file};
 use mortar_types::fop::{
     AckReply, ChangeReply, Flush, Fsync, Open as OpenRequest, OpenReply, Read, ReadReply, Write, WriteReply,
@@ -12,22 +10,25 @@ use mortar_types::fop::{
 use mortar_types::keys::{OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, SYNC_ALSO, WRITE_IS_APPEND, WRITTEN_AT};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, TimeFlags, Value};
 use mortar_wire::fop::decode_time;
+use mortar_wire::record::RECORD_BYTES_MAX;
 
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
 use crate::store::upkeep::spare_room::is_answered;
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
 use crate::tree::fds::{Open, OpenFile};
-use crate::tree::handles::Handles;
-use crate::tree::open_files::OpenFiles;
+use crate::tree::open_files::open_place;
 use crate::tree::open_flags::{O_APPEND, O_DSYNC, O_TRUNC};
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Node, Place, Tree, is_regular};
+use crate::tree::resolve::{Place, is_regular};
 use crate::tree::{open_flags, permission};
 
 /// Rebalance's write: EBUSY when a client has written there meanwhile.
 const AVOID_OVERWRITE: &str = "glusterfs.avoid.overwrite";
 const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
+
+/// The most one READ answers: what a record carries beside the attributes.
+const READ_BYTES_MAX: usize = RECORD_BYTES_MAX - 4096;
 
 /// What mounts and heal read at a time is less.
 const USUAL_READ_BYTES_MAX: usize = 4 << 20;
@@ -36,16 +37,13 @@ const USUAL_READ_BYTES_MAX: usize = 4 << 20;
 const SYNCED_TOGETHER_MAX: usize = 512;
 
 /// Opens, reads and writes files.
-pub(crate) struct Data {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) syncing: Arc<Syncing>,
-    pub(crate) room: Arc<Room>,
+pub(crate) struct Data<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) syncing: Syncing<'a>,
+    pub(crate) room: &'a Room,
 }
 
-impl Data {
+impl Data<'_> {
     pub(crate) fn open(&self, ctx: &Context, request: &OpenRequest) -> Outcome<OpenReply> {
         let (node, stat) = self.tree.node_with_stat(request.gfid)?;
         let loc = node.loc();
@@ -61,13 +59,13 @@ impl Data {
             Place::File(_) | Place::Unlinked(_) => open_place(&node, open_flags::of_client(request.flags))?,
         };
         if request.flags & O_TRUNC != 0 {
-            self.attributes.touch_contents(ctx, &node.inode, loc);
+            self.tree.attributes().touch_contents(ctx, &node.inode, loc);
         }
-        Ok(OpenReply { fd: self.files.add(node.inode, file, request.flags), xdata: None })
+        Ok(OpenReply { fd: self.tree.files().add(node.inode, file, request.flags), xdata: None })
     }
 
     pub(crate) fn read(&self, request: &Read) -> Outcome<ReadReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         let size = read_size(&open, request)?;
         let reply = self.read_reply(&open, request, file::read_once(open.fd(), request.offset, size)?)?;
         if is_whole(&reply, size) {
@@ -82,7 +80,7 @@ impl Data {
 
     /// Like [`Self::read`], but answers `None` instead of waiting for the disk.
     pub(crate) fn read_cached(&self, request: &Read) -> Outcome<Option<ReadReply>> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         let size = request.size as usize;
         let Some(data) = file::read_cached(open.fd(), request.offset, size)? else {
             return Ok(None);
@@ -97,8 +95,8 @@ impl Data {
         const DAY: i64 = 86_400;
         let Some(time) = ctx.time.filter(|_| ctx.time_flags == TimeFlags::ATIME) else { return };
         let is_due = stat.atime <= stat.mtime || stat.atime <= stat.ctime || time.sec - stat.atime.sec >= DAY;
-        if is_due && let Ok(open) = self.files.file(request.gfid, request.fd) {
-            self.attributes.touch(ctx, &open.inode, Loc::Fd(open.fd()), TimeFlags::ATIME);
+        if is_due && let Ok(open) = self.tree.files().file(request.gfid, request.fd) {
+            self.tree.attributes().touch(ctx, &open.inode, Loc::Fd(open.fd()), TimeFlags::ATIME);
         }
     }
 
@@ -106,14 +104,14 @@ impl Data {
         let loc = Loc::Fd(open.fd());
         let stat = loc.stat()?;
         let eof = reaches_end(request, &data, u64::try_from(stat.st_size).unwrap_or(0));
-        let stat = self.attributes.iatt_from(&open.inode, loc, &stat);
+        let stat = self.tree.attributes().iatt_from(&open.inode, loc, &stat);
         Ok(ReadReply { stat, data: Bytes::from(data), eof, xdata: None })
     }
 
     pub(crate) fn write(&self, ctx: &Context, request: &Write) -> Outcome<WriteReply> {
         let earlier = written_at(ctx, request);
         let ctx = earlier.as_ref().unwrap_or(ctx);
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         open.check()?;
         let loc = Loc::Fd(open.fd());
         let xdata = request.xdata.as_ref();
@@ -133,7 +131,7 @@ impl Data {
         if asked(AVOID_OVERWRITE) && mortar_sys::xattr::get(loc, PROTECT_WRITES.as_bytes())?.is_some() {
             return Err(Errno::EBUSY.into());
         }
-        let pre = self.attributes.iatt_from(&open.inode, loc, &before);
+        let pre = self.tree.attributes().iatt_from(&open.inode, loc, &before);
         let is_append = offset == size;
         let is_whole = open.inode.memory().fresh.as_ref().is_some_and(|fresh| is_append && fresh.size == size);
         if !is_whole {
@@ -152,8 +150,8 @@ impl Data {
             // O_SYNC contains O_DSYNC. A synced write that did not reach the disk has failed, whatever the cache holds.
             self.syncing.sync_locked(ctx, &open, &serial)?;
         }
-        self.attributes.touch_contents(ctx, &open.inode, loc);
-        let post = self.attributes.iatt(&open.inode, loc)?;
+        self.tree.attributes().touch_contents(ctx, &open.inode, loc);
+        let post = self.tree.attributes().iatt(&open.inode, loc)?;
         let xdata = write_answers(xdata, &open, is_append);
         let written = u32::try_from(written).map_err(|_| Errno::EINVAL)?;
         Ok(WriteReply { written, pre, post, xdata: Some(xdata) })
@@ -162,44 +160,37 @@ impl Data {
     /// Nothing is kept here between a write and its reply; posix locks are the lock layer's.
     pub(crate) fn flush(&self, request: &Flush) -> Outcome<AckReply> {
         if !request.fd.is_anonymous() {
-            self.files.table.get(request.fd)?;
+            self.tree.fds.get(request.fd)?;
         }
         Ok(AckReply { xdata: None })
     }
 
     pub(crate) fn fsync(&self, ctx: &Context, request: &Fsync) -> Outcome<ChangeReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         open.check()?;
         let loc = Loc::Fd(open.fd());
-        let pre = self.attributes.iatt(&open.inode, loc)?;
+        let pre = self.tree.attributes().iatt(&open.inode, loc)?;
         if let Some(others) = request.xdata.as_ref().and_then(|xdata| xdata.get(SYNC_ALSO)) {
             self.syncing.sync_together(&open, &gfids_of(others)?)?;
         } else if !self.syncing.promise(ctx, &open, &open.inode.serialise()) {
             self.syncing.sync_file(&open, request.datasync != 0)?;
         }
-        let post = self.attributes.iatt(&open.inode, loc)?;
+        let post = self.tree.attributes().iatt(&open.inode, loc)?;
         Ok(ChangeReply { pre, post, xdata: Some(Dict::new()) })
     }
 
     /// RELEASE and RELEASEDIR; a number that stands for nothing is fine (observed on 10.3).
     pub(crate) fn release(&self, fd: Fd) -> Outcome<AckReply> {
-        let inode = match self.files.table.remove(fd) {
+        let inode = match self.tree.fds.remove(fd) {
             Some(Open::File(open)) => open.inode.clone(),
             Some(Open::Dir(open)) => open.inode.clone(),
             Some(Open::Index(_)) | None => return Ok(AckReply { xdata: None }),
         };
         if inode.count_close() == 0 {
             inode.memory().anonymous = None;
-            self.handles.drop_unlinked(&inode);
+            self.tree.handles().drop_unlinked(&inode);
         }
         Ok(AckReply { xdata: None })
-    }
-}
-
-pub(crate) fn open_place(node: &Node, flags: OpenFlags) -> Result<std::os::fd::OwnedFd> {
-    match node.loc() {
-        Loc::At(root, path) => at::open(root, path, flags, 0),
-        Loc::Fd(_) => Err(Errno::EISDIR),
     }
 }
 
@@ -212,7 +203,7 @@ fn gfids_of(value: &Value) -> Result<Vec<Gfid>> {
 
 /// How much is read. No memory is asked for what lies behind the end of the file.
 fn read_size(open: &OpenFile, request: &Read) -> Result<usize> {
-    let size = (request.size as usize).min(crate::store::READ_BYTES_MAX);
+    let size = (request.size as usize).min(READ_BYTES_MAX);
     if size <= USUAL_READ_BYTES_MAX {
         return Ok(size);
     }

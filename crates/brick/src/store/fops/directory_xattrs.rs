@@ -17,7 +17,7 @@ const SYNCED: [&str; 5] = [
     SELINUX_KEPT,
 ];
 
-impl Xattrs {
+impl Xattrs<'_> {
     /// Takes away the xattrs of these kinds that `dict` does not have, when `xdata` says that it has all.
     pub(super) fn drop_other_xattrs(
         &self,

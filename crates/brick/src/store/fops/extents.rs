@@ -11,12 +11,10 @@ use mortar_types::{Context, Dict, Errno, Fd, Iatt, Outcome};
 
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
 use crate::tree::fds::OpenFile;
-use crate::tree::open_files::OpenFiles;
 use crate::tree::permission;
 use crate::tree::permission::Want;
-use crate::tree::resolve::Tree;
 
 /// The flag of FALLOCATE that may come from a client: others have fops of their own.
 const FALLOC_FL_KEEP_SIZE: u32 = 1;
@@ -25,24 +23,22 @@ const FALLOC_FL_KEEP_SIZE: u32 = 1;
 static ZEROES: [u8; 128 * 1024] = [0; 128 * 1024];
 
 /// Changes of a file's extent and of ranges in it.
-pub(crate) struct Extents {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) syncing: Arc<Syncing>,
-    pub(crate) room: Arc<Room>,
+pub(crate) struct Extents<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) syncing: Syncing<'a>,
+    pub(crate) room: &'a Room,
 }
 
-impl Extents {
+impl Extents<'_> {
     pub(crate) fn truncate(&self, ctx: &Context, request: &Truncate) -> Outcome<ChangeReply> {
         let (node, stat) = self.tree.node_with_stat(request.gfid)?;
         permission::permit(ctx, node.loc(), &stat, Want::WRITE)?;
-        let open = self.files.file(request.gfid, Fd::ANONYMOUS)?;
+        let open = self.tree.files().file(request.gfid, Fd::ANONYMOUS)?;
         self.resize(ctx, &open, request.offset, request.xdata.as_ref())
     }
 
     pub(crate) fn ftruncate(&self, ctx: &Context, request: &Ftruncate) -> Outcome<ChangeReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         self.resize(ctx, &open, request.offset, request.xdata.as_ref())
     }
 
@@ -72,16 +68,16 @@ impl Extents {
             self.room.check(ctx, xdata)?;
         }
         let loc = Loc::Fd(open.fd());
-        let pre = self.attributes.iatt(&open.inode, loc)?;
+        let pre = self.tree.attributes().iatt(&open.inode, loc)?;
         self.syncing.before_rewrite(open, &open.inode.serialise())?;
         change(open)?;
-        self.attributes.touch_contents(ctx, &open.inode, loc);
-        let post = self.attributes.iatt(&open.inode, loc)?;
+        self.tree.attributes().touch_contents(ctx, &open.inode, loc);
+        let post = self.tree.attributes().iatt(&open.inode, loc)?;
         Ok(ChangeReply { pre, post, xdata: Some(Dict::new()) })
     }
 
     pub(crate) fn fallocate(&self, ctx: &Context, request: &Fallocate) -> Outcome<ChangeReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         let flags = match request.flags {
             0 => AllocFlags::empty(),
             FALLOC_FL_KEEP_SIZE => AllocFlags::KEEP_SIZE,
@@ -93,7 +89,7 @@ impl Extents {
     }
 
     pub(crate) fn discard(&self, ctx: &Context, request: &Discard) -> Outcome<ChangeReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         let flags = AllocFlags::KEEP_SIZE | AllocFlags::PUNCH_HOLE;
         self.change_data(ctx, &open, request.xdata.as_ref(), false, |open| {
             file::fallocate(open.fd(), flags, request.offset, request.size)
@@ -101,14 +97,14 @@ impl Extents {
     }
 
     pub(crate) fn zerofill(&self, ctx: &Context, request: &Zerofill) -> Outcome<ChangeReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         self.change_data(ctx, &open, request.xdata.as_ref(), true, |open| {
             zero_range(open, request.offset, request.size)
         })
     }
 
     pub(crate) fn seek(&self, request: &Seek) -> Outcome<SeekReply> {
-        let open = self.files.file(request.gfid, request.fd)?;
+        let open = self.tree.files().file(request.gfid, request.fd)?;
         // Data positions move the description's own, which nothing here uses: reads and writes carry their offsets.
         let offset = match request.what {
             SeekWhat::Data => file::seek_data(open.fd(), request.offset)?,
@@ -118,8 +114,8 @@ impl Extents {
     }
 
     pub(crate) fn copy_file_range(&self, ctx: &Context, request: &CopyFileRange) -> Outcome<CopyReply> {
-        let from = self.files.file(request.gfid_in, request.fd_in)?;
-        let to = self.files.file(request.gfid_out, request.fd_out)?;
+        let from = self.tree.files().file(request.gfid_in, request.fd_in)?;
+        let to = self.tree.files().file(request.gfid_out, request.fd_out)?;
         to.check()?;
         self.room.check(ctx, request.xdata.as_ref())?;
         if request.flags != 0 {
@@ -128,14 +124,14 @@ impl Extents {
         let pre = self.iatt_of_open(&to)?;
         self.syncing.before_rewrite(&to, &to.inode.serialise())?;
         let copied = copy(&from, &to, request)?;
-        self.attributes.touch_contents(ctx, &to.inode, Loc::Fd(to.fd()));
+        self.tree.attributes().touch_contents(ctx, &to.inode, Loc::Fd(to.fd()));
         let (stat, post) = (self.iatt_of_open(&from)?, self.iatt_of_open(&to)?);
         let copied = u32::try_from(copied).map_err(|_| Errno::EINVAL)?;
         Ok(CopyReply { copied, stat, pre, post, xdata: Some(Dict::new()) })
     }
 
     fn iatt_of_open(&self, open: &Arc<OpenFile>) -> Result<Iatt> {
-        self.attributes.iatt(&open.inode, Loc::Fd(open.fd()))
+        self.tree.attributes().iatt(&open.inode, Loc::Fd(open.fd()))
     }
 }
 

@@ -28,12 +28,10 @@ use parking_lot::RwLock;
 
 use crate::intents;
 use crate::store::fops::new_entry::{Creation, Creations};
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
 use crate::tree::gfid2path;
-use crate::tree::handle_path::{DirHandle, HIDDEN_DIR, HandlePath, gfid_text, hidden_path};
-use crate::tree::handles::Handles;
-use crate::tree::resolve::{Tree, is_regular};
-use crate::tree::settings::Settings;
+use crate::tree::handle_path::{DISCARDED, DirHandle, HIDDEN_DIR, HandlePath, gfid_text, hidden_path};
+use crate::tree::resolve::is_regular;
 
 const FOLDER: &[u8] = b".glusterfs/mortar";
 const NOTE_BYTES_MAX: usize = 64;
@@ -44,8 +42,6 @@ const NEW: &[u8] = b"new";
 /// Trees with changes that no other brick has.
 const KEPT: &str = ".glusterfs/mortar/kept";
 
-/// Trees that the janitor removes.
-pub(crate) const DISCARDED: &[u8] = b".glusterfs/mortar/discarded";
 /// Directories above each other that are followed.
 const DEPTH_MAX: usize = 4096;
 
@@ -235,16 +231,13 @@ impl Old {
 }
 
 /// Files that the brick held before it joined its replica set again.
-pub(crate) struct OldFiles {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) aside: Arc<Aside>,
-    pub(crate) creations: Arc<Creations>,
+pub(crate) struct OldFiles<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) aside: &'a Aside,
+    pub(crate) creations: Creations<'a>,
 }
 
-impl OldFiles {
+impl OldFiles<'_> {
     /// Gives a file that a heal makes the contents that it had here. `None`: there are none.
     ///
     /// The healer has accused this copy before, so no client reads the old contents, and it compares them with the good
@@ -265,14 +258,15 @@ impl OldFiles {
         at::chmod(loc, mode)?;
         self.creations.dress(creation, loc, mode, false)?;
         let (tree, root) = (old.tree.as_fd(), self.tree.root_fd());
-        self.handles
+        self.tree
+            .handles()
             .make_new(&creation.inode, |path| at::rename(tree, old.handle.as_bytes(), root, path.as_bytes()))?;
         let (parent, name) = (&creation.parent, &creation.name);
         if let Err(error) = at::link(root, old.handle.as_bytes(), parent.fd.as_fd(), name.as_bytes()) {
-            self.handles.retire(&creation.inode)?;
+            self.tree.handles().retire(&creation.inode)?;
             return Err(error);
         }
-        self.attributes.iatt(&creation.inode, parent.at(name)).map(Some)
+        self.tree.attributes().iatt(&creation.inode, parent.at(name)).map(Some)
     }
 
     /// A file was made anew with all that it has: what it had here only takes room.
@@ -305,7 +299,7 @@ impl OldFiles {
             let new_name = Gfid::random().to_string();
             at::rename(aside.as_fd(), name.as_bytes(), root, &[to, b"/", new_name.as_bytes()].concat())?;
             if is_kept {
-                let place = self.settings.get().root.join(KEPT).join(new_name);
+                let place = self.tree.settings.get().root.join(KEPT).join(new_name);
                 tracing::warn!(
                     place = %place.display(),
                     "files were changed on this brick alone after its disk had been set back: they are kept there, remove them \

@@ -1,28 +1,21 @@
 //! LOOKUP, and finding out which inode a name belongs to.
 
 use std::os::fd::AsFd;
-use std::sync::Arc;
 
-use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result};
 use mortar_types::fop::{Lookup, LookupReply};
-use mortar_types::keys::{GFID_REQ, GFIDLESS_LOOKUP, UNLINKED_LOOKUP, XATTR_GFID};
+use mortar_types::keys::{GFID_REQ, GFIDLESS_LOOKUP, UNLINKED_LOOKUP};
 use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, InvalidName, Outcome, Pid, Value, keys};
-use rustix::fs::Stat;
 
-use crate::index::{Index, VirtualDir};
+use crate::index::Index;
 use crate::store::fops::xdata_answers::{Answers, Subject};
-use crate::tree::attributes::{Attributes, backend_iatt};
+use crate::tree::Tree;
+use crate::tree::attributes::backend_iatt;
+use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::HIDDEN_DIR;
-use crate::tree::handles::Handles;
-use crate::tree::link_names::Notes;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Place, Tree, gfid_of, is_dir};
+use crate::tree::resolve::{Place, is_dir};
 use crate::tree::{identities, permission};
-
-/// An inode without a gfid that changed so lately may be one that is being made: it is left alone
-/// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
-const FRESH_SECONDS: i64 = 1;
 
 /// The two names that every directory has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,18 +35,15 @@ impl Dots {
 }
 
 /// Finds names and inodes.
-pub(crate) struct Lookups {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) notes: Arc<Notes>,
-    pub(crate) index: Arc<Index>,
-    pub(crate) answers: Arc<Answers>,
+pub(crate) struct Lookups<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) index: &'a Index,
+    pub(crate) answers: Answers<'a>,
     /// Device and inode number of `.glusterfs`, which is never an answer, whatever path leads to it.
     pub(crate) hidden: (u64, u64),
 }
 
-impl Lookups {
+impl Lookups<'_> {
     pub(crate) fn lookup(&self, ctx: &Context, request: Lookup) -> Outcome<LookupReply> {
         let xdata = request.xdata.as_ref();
         let result = if request.name.is_empty() {
@@ -106,9 +96,9 @@ impl Lookups {
         }
         let parent_stat = parent.loc().stat()?;
         permission::permit(ctx, parent.loc(), &parent_stat, Want::SEARCH)?;
-        let postparent = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let postparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
         let gfid_req = xdata.and_then(|xdata| xdata.get_gfid(GFID_REQ)).filter(|gfid| !gfid.is_null());
-        let inode = match self.handles.identify(&parent, &name, &stat, gfid_req) {
+        let inode = match self.tree.handles().identify(&parent, &name, &stat, gfid_req) {
             Ok(inode) => inode,
             Err(Errno::ENODATA) if xdata.is_some_and(|xdata| xdata.contains(GFIDLESS_LOOKUP)) => {
                 let stat = backend_iatt(Gfid::NULL, &stat);
@@ -117,12 +107,12 @@ impl Lookups {
             Err(error) => return Err(error.into()),
         };
         let loc = parent.at(&name);
-        let iatt = self.attributes.iatt_from(&inode, loc, &stat);
-        self.attributes.remember(&inode, &stat, now);
+        let iatt = self.tree.attributes().iatt_from(&inode, loc, &stat);
+        self.tree.attributes().remember(&inode, &stat, now);
         let reply = self.answers.all(&Subject { inode: &inode, loc, stat: &stat }, xdata)?;
         drop(entries);
         if ctx.pid == Pid::SELF_HEAL_DAEMON && !is_dir(&stat) {
-            self.notes.settle(&inode, &parent, &name);
+            self.tree.notes().settle(&inode, &parent, &name);
         }
         Ok(LookupReply { stat: iatt, postparent, xdata: Some(reply) })
     }
@@ -132,7 +122,7 @@ impl Lookups {
         let parent = self.tree.parent(parent)?;
         let parent_stat = parent.loc().stat()?;
         permission::permit(ctx, parent.loc(), &parent_stat, Want::SEARCH)?;
-        let postparent = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let postparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
         let found = match dots {
             Dots::Itself => parent,
             // What lies above a brick has no gfid (observed on 10.3).
@@ -142,7 +132,7 @@ impl Lookups {
         let (inode, loc) = (&found.inode, found.loc());
         let stat = loc.stat()?;
         let reply = self.answers.all(&Subject { inode, loc, stat: &stat }, xdata)?;
-        Ok(LookupReply { stat: self.attributes.iatt_from(inode, loc, &stat), postparent, xdata: Some(reply) })
+        Ok(LookupReply { stat: self.tree.attributes().iatt_from(inode, loc, &stat), postparent, xdata: Some(reply) })
     }
 
     fn lookup_by_gfid(&self, gfid: Gfid, xdata: Option<&Dict>) -> Outcome<LookupReply> {
@@ -160,7 +150,7 @@ impl Lookups {
             None => loc.stat()?,
         };
         match &node.place {
-            Place::File(_) if stat.st_nlink == 1 && self.handles.drop_orphan(&node.inode)? => {
+            Place::File(_) if stat.st_nlink == 1 && self.tree.handles().drop_orphan(&node.inode)? => {
                 return Err(Errno::ENOENT.into());
             }
             Place::Unlinked(_) if !xdata.is_some_and(|xdata| xdata.contains(UNLINKED_LOOKUP)) => {
@@ -168,7 +158,7 @@ impl Lookups {
             }
             _ => {}
         }
-        let iatt = self.attributes.iatt_from(&node.inode, loc, &stat);
+        let iatt = self.tree.attributes().iatt_from(&node.inode, loc, &stat);
         let reply = self.answers.all(&Subject { inode: &node.inode, loc, stat: &stat }, xdata)?;
         Ok(LookupReply { stat: iatt, postparent: Iatt::default(), xdata: Some(reply) })
     }
@@ -194,22 +184,5 @@ impl Lookups {
         let fd = self.index.open(dir)?;
         let postparent = backend_iatt(parent, &Loc::Fd(fd.as_fd()).stat()?);
         Ok(Some(LookupReply { stat: backend_iatt(gfid, &stat), postparent, xdata: Some(Dict::new()) }))
-    }
-}
-
-pub(crate) fn give_gfid(loc: Loc<'_>, stat: &Stat, gfid_req: Option<Gfid>) -> Result<Gfid> {
-    let gfid = gfid_req.ok_or(Errno::ENODATA)?;
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec;
-    if now.saturating_sub(stat.st_ctime) < FRESH_SECONDS {
-        return Err(Errno::ENOENT);
-    }
-    match xattr::set(loc, XATTR_GFID.as_bytes(), gfid.as_bytes(), SetMode::Create) {
-        Ok(()) => {
-            tracing::info!(%gfid, "gave a gfid to an inode that had none");
-            Ok(gfid)
-        }
-        // Another lookup was faster.
-        Err(Errno::EEXIST) => gfid_of(loc)?.ok_or(Errno::ENODATA),
-        Err(error) => Err(error),
     }
 }

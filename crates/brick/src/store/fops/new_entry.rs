@@ -13,15 +13,13 @@ use mortar_types::keys::{
 use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, Mdata, Outcome, Value, key};
 use rustix::fs::Stat;
 
-use crate::store::upkeep::fsync::Fresh;
 use crate::store::upkeep::space::Room;
-use crate::tree::attributes::Attributes;
-use crate::tree::handles::Handles;
-use crate::tree::inode::{Cached, Inode};
+use crate::tree::Tree;
+use crate::tree::attributes::has_xattr_namespace;
+use crate::tree::inode::{Cached, Fresh, Inode};
 use crate::tree::modes::ModeRule;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, Tree, is_dir};
-use crate::tree::settings::Settings;
+use crate::tree::resolve::{Parent, is_dir};
 use crate::tree::{attributes, gfid2path, permission, resolve};
 
 const S_ISGID: u32 = 0o2000;
@@ -61,15 +59,12 @@ impl Creation<'_> {
 }
 
 /// What all fops share that make an entry.
-pub(crate) struct Creations {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) room: Arc<Room>,
+pub(crate) struct Creations<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) room: &'a Room,
 }
 
-impl Creations {
+impl Creations<'_> {
     /// Checks a request that makes `name`, and reads the parent.
     pub(crate) fn prepare<'a>(
         &self,
@@ -86,7 +81,7 @@ impl Creations {
         let parent_stat = parent.loc().stat()?;
         permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
         let preop_key = check_preop(&parent, xdata)?;
-        let preparent = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let preparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
         let gid = if parent_stat.st_mode & S_ISGID != 0 { parent_stat.st_gid } else { ctx.gid };
         let inode = self.tree.inodes.get(gfid);
         Ok(Creation { ctx, parent, name, parent_stat, preparent, inode, xdata, preop_key, uid: ctx.uid, gid })
@@ -117,10 +112,10 @@ impl Creations {
             let now = loc.stat()?.st_mode;
             at::chmod(loc, (now & 0o7777) | (mode & S_ISUGID))?;
         }
-        if !is_dir && self.settings.get().gfid2path {
+        if !is_dir && self.tree.settings.get().gfid2path {
             gfid2path::add(loc, creation.parent.gfid(), &creation.name)?;
         }
-        let times = self.attributes.born_mdata(creation.ctx);
+        let times = self.tree.attributes().born_mdata(creation.ctx);
         if let Some(times) = &times {
             attributes::set_mdata(&creation.inode, loc, times)?;
         }
@@ -130,12 +125,14 @@ impl Creations {
 
     /// Names a dressed file: first its handle, then its name, which so appears complete.
     pub(crate) fn publish(&self, creation: &Creation<'_>, file: std::os::fd::BorrowedFd<'_>) -> Result<()> {
-        self.handles.make_new(&creation.inode, |path| at::link_fd(file, self.tree.root_fd(), path.as_bytes()))?;
+        self.tree
+            .handles()
+            .make_new(&creation.inode, |path| at::link_fd(file, self.tree.root_fd(), path.as_bytes()))?;
         let named = at::link_fd(file, creation.parent.fd.as_fd(), creation.name.as_bytes());
         match named {
             // Now, so that what is read next of the file is remembered.
             Ok(()) => creation.inode.memory().handle_checked = true,
-            Err(_) => self.handles.retire(&creation.inode)?,
+            Err(_) => self.tree.handles().retire(&creation.inode)?,
         }
         named
     }
@@ -144,8 +141,8 @@ impl Creations {
     pub(crate) fn finish(&self, creation: &Creation<'_>, stat: Iatt) -> Result<mortar_types::fop::EntryReply> {
         let parent = &creation.parent;
         creation.inode.memory().handle_checked = true;
-        self.attributes.touch_parent(creation.ctx, &parent.inode, parent.loc());
-        let postparent = self.attributes.iatt(&parent.inode, parent.loc())?;
+        self.tree.attributes().touch_parent(creation.ctx, &parent.inode, parent.loc());
+        let postparent = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
         Ok(mortar_types::fop::EntryReply { stat, preparent: creation.preparent, postparent, xdata: None })
     }
 }
@@ -221,11 +218,6 @@ fn is_stored_key(key: &str) -> bool {
         PREOP_PARENT_KEY,
     ];
     !OWN.contains(&key) && has_xattr_namespace(key)
-}
-
-/// Whether the kernel could store an xattr of this name.
-pub(crate) fn has_xattr_namespace(key: &str) -> bool {
-    ["trusted.", "user.", "security.", "system."].iter().any(|space| key.starts_with(space))
 }
 
 /// A dict value as GlusterFS's bricks store it: text with its NUL, numbers as decimal text.

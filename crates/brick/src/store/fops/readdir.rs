@@ -20,13 +20,11 @@ use mortar_types::{Context, Dict, EntryName, Errno, Fd, Gfid, Iatt, Outcome, Val
 use crate::index::Index;
 use crate::store::fops::xdata_answers::{Answers, Subject};
 use crate::store::upkeep::fsync::Syncing;
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
 use crate::tree::fds::{DirStream, Listed, Open, OpenDir, OpenIndex};
 use crate::tree::handle_path::HIDDEN_DIR;
-use crate::tree::handles::Handles;
-use crate::tree::open_files::OpenFiles;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, Tree, gfid_of, is_dir};
+use crate::tree::resolve::{Parent, gfid_of, is_dir};
 use crate::tree::{identities, permission};
 
 /// Bytes that an entry takes in a reply beside its name (`gfx_dirlist`, `gfx_dirplist`: with 148 bytes of attributes).
@@ -39,20 +37,17 @@ const REPLY_BYTES_MAX: usize = 1024 * 1024;
 const FILTER_DIRECTORIES: &str = "readdir-filter-directories";
 
 /// Lists directories.
-pub(crate) struct Listings {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) syncing: Arc<Syncing>,
-    pub(crate) index: Arc<Index>,
-    pub(crate) answers: Arc<Answers>,
+pub(crate) struct Listings<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) syncing: Syncing<'a>,
+    pub(crate) index: &'a Index,
+    pub(crate) answers: Answers<'a>,
 }
 
-impl Listings {
+impl Listings<'_> {
     pub(crate) fn opendir(&self, ctx: &Context, request: &Opendir) -> Outcome<OpenReply> {
         if let Some(open) = self.open_index(request.gfid)? {
-            return Ok(OpenReply { fd: self.files.table.insert(open), xdata: None });
+            return Ok(OpenReply { fd: self.tree.fds.insert(open), xdata: None });
         }
         let node = self.tree.node_or_removed(request.gfid)?;
         let fd = node.dir()?;
@@ -63,7 +58,7 @@ impl Listings {
         let dir = at::open_dir(fd.as_fd(), b".")?;
         node.inode.count_open();
         let open = OpenDir { inode: node.inode, dir, stream: parking_lot::Mutex::new(DirStream::default()) };
-        Ok(OpenReply { fd: self.files.table.insert(Open::Dir(Arc::new(open))), xdata: None })
+        Ok(OpenReply { fd: self.tree.fds.insert(Open::Dir(Arc::new(open))), xdata: None })
     }
 
     /// `None`: the gfid is no index's.
@@ -75,7 +70,7 @@ impl Listings {
     /// The open directory, one made for this call for the anonymous fd.
     fn open_dir_of(&self, gfid: Gfid, fd: Fd) -> Result<Open> {
         if !fd.is_anonymous() {
-            return self.files.table.get(fd);
+            return self.tree.fds.get(fd);
         }
         if let Some(open) = self.open_index(gfid)? {
             return Ok(open);
@@ -209,7 +204,7 @@ impl<'a> Questions<'a> {
 
 /// A listing under way.
 struct Listing<'a> {
-    parts: &'a Listings,
+    parts: &'a Listings<'a>,
     open: &'a OpenDir,
     /// When it began, seconds.
     now: i64,
@@ -313,8 +308,8 @@ impl Listing<'_> {
         let loc = Loc::At(parent.fd.as_fd(), &name);
         let _entries = parent.inode.read_entries();
         let Ok(stat) = loc.stat() else { return Ok((self.without_stat(entry, Gfid::NULL), 0)) };
-        if let Some(known) = self.parts.attributes.known.get(&stat) {
-            let iatt = self.parts.attributes.iatt_with(known.gfid, known.times.as_ref(), &stat);
+        if let Some(known) = self.parts.tree.known.get(&stat) {
+            let iatt = self.parts.tree.attributes().iatt_with(known.gfid, known.times.as_ref(), &stat);
             let request = questions.of(&iatt);
             if request.is_none() {
                 return Ok((self.with_stat(entry, iatt, Dict::new()), 0));
@@ -328,10 +323,10 @@ impl Listing<'_> {
         }
         let inode = self.parts.tree.inodes.get(gfid);
         if let Ok(name) = EntryName::new(name.clone()) {
-            self.parts.handles.check(&inode, parent, &name, &stat)?;
+            self.parts.tree.handles().check(&inode, parent, &name, &stat)?;
         }
-        let iatt = self.parts.attributes.iatt_from(&inode, loc, &stat);
-        self.parts.attributes.remember(&inode, &stat, self.now);
+        let iatt = self.parts.tree.attributes().iatt_from(&inode, loc, &stat);
+        self.parts.tree.attributes().remember(&inode, &stat, self.now);
         let request = questions.of(&iatt);
         self.answered(entry, iatt, &Subject { inode: &inode, loc, stat: &stat }, request)
     }
@@ -344,7 +339,7 @@ impl Listing<'_> {
             return Ok(match loc.stat() {
                 Ok(stat) if !gfid.is_null() => {
                     // With the kept times, because clients cache what a listing reports.
-                    let iatt = self.parts.attributes.iatt_from(&self.parts.tree.inodes.get(gfid), loc, &stat);
+                    let iatt = self.parts.tree.attributes().iatt_from(&self.parts.tree.inodes.get(gfid), loc, &stat);
                     (self.with_stat(entry, iatt, Dict::new()), 0)
                 }
                 _ => (self.without_stat(entry, gfid), 0),
@@ -352,7 +347,7 @@ impl Listing<'_> {
         }
         let loc = parent.loc();
         let Ok(stat) = loc.stat() else { return Ok((self.without_stat(entry, gfid), 0)) };
-        let iatt = self.parts.attributes.iatt_from(&parent.inode, loc, &stat);
+        let iatt = self.parts.tree.attributes().iatt_from(&parent.inode, loc, &stat);
         self.answered(entry, iatt, &Subject { inode: &parent.inode, loc, stat: &stat }, request)
     }
 

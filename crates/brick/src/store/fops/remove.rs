@@ -14,14 +14,13 @@ use rustix::fs::Stat;
 
 use crate::index::Index;
 use crate::intents::Intents;
-use crate::tree::attributes::{Attributes, backend_iatt};
+use crate::tree::Tree;
+use crate::tree::attributes::backend_iatt;
+use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::{HandlePath, gfid_text, hidden_path};
-use crate::tree::handles::Handles;
-use crate::tree::identities::KnownTable;
 use crate::tree::inode::Cached;
-use crate::tree::link_names::Notes;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, Tree, gfid_of, is_dir, is_regular};
+use crate::tree::resolve::{Parent, gfid_of, is_dir, is_regular};
 use crate::tree::{permission, resolve};
 
 /// Distribute's guards of an unlink (`dht-common.h`).
@@ -40,17 +39,13 @@ pub(crate) enum Last {
 const FLAG_TREE: i32 = 1;
 
 /// Removes entries.
-pub(crate) struct Removals {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) notes: Arc<Notes>,
-    pub(crate) known: Arc<KnownTable>,
-    pub(crate) index: Arc<Index>,
-    pub(crate) intents: Arc<Intents>,
+pub(crate) struct Removals<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) index: &'a Index,
+    pub(crate) intents: &'a Intents,
 }
 
-impl Removals {
+impl Removals<'_> {
     pub(crate) fn unlink(&self, ctx: &Context, request: Unlink) -> Outcome<ChangeReply> {
         if let Some(dir) = self.index.virtual_dir(request.parent) {
             self.index.unlink(dir, &request.name)?;
@@ -70,20 +65,20 @@ impl Removals {
         permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
         permission::permit_removal(ctx, &parent_stat, &victim)?;
         self.check_unlink_guards(&parent, &name, &victim, request.xdata.as_ref())?;
-        let pre = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let pre = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
         let stays = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(KEEP_LAST_NAME));
         let last = if stays { Last::Stays } else { Last::Goes };
         let gfid = self.remove_file_entry(&parent, &name, &victim, last)?;
         if let Some(gfid) = gfid.filter(|_| victim.st_nlink > 2) {
             let handle = HandlePath::new(gfid);
-            self.attributes.touch_self(
+            self.tree.attributes().touch_self(
                 ctx,
                 &self.tree.inodes.get(gfid),
                 Loc::At(self.tree.root_fd(), handle.as_bytes()),
             );
         }
-        self.attributes.touch_parent(ctx, &parent.inode, parent.loc());
-        let post = self.attributes.iatt(&parent.inode, parent.loc())?;
+        self.tree.attributes().touch_parent(ctx, &parent.inode, parent.loc());
+        let post = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
         let xdata = unlink_answers(gfid, &victim, request.xdata.as_ref());
         Ok(ChangeReply { pre, post, xdata: Some(xdata) })
     }
@@ -119,7 +114,7 @@ impl Removals {
         last: Last,
     ) -> Result<Option<Gfid>> {
         let loc = parent.at(name);
-        let known = self.known.get(stat).map(|known| known.gfid);
+        let known = self.tree.known.get(stat).map(|known| known.gfid);
         let Some(gfid) = known.map_or_else(|| gfid_of(loc), |gfid| Ok(Some(gfid)))? else {
             at::unlink(parent.fd.as_fd(), name.as_bytes())?;
             return Ok(None);
@@ -136,10 +131,10 @@ impl Removals {
         removing.has_freed(parent.gfid(), name);
         // The name and the handle were all: the handle goes too.
         if is_last {
-            self.handles.retire(&inode)?;
+            self.tree.handles().retire(&inode)?;
         } else {
             let handle = HandlePath::new(gfid);
-            self.notes.remove(&inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), parent.gfid(), name);
+            self.tree.notes().remove(&inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), parent.gfid(), name);
         }
         Ok(Some(gfid))
     }
@@ -159,7 +154,7 @@ impl Removals {
         let parent_stat = parent.loc().stat()?;
         permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
         permission::permit_removal(ctx, &parent_stat, &victim)?;
-        let pre = self.attributes.iatt_from(&parent.inode, parent.loc(), &parent_stat);
+        let pre = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
         let gfid = gfid_of(parent.at(&name))?;
         let inode = gfid.map(|gfid| self.tree.inodes.get(gfid));
         let victim = at::open_dir(parent.fd.as_fd(), name.as_bytes())?;
@@ -174,13 +169,13 @@ impl Removals {
         }
         removing.has_freed(parent.gfid(), &name);
         if let Some(inode) = &inode {
-            self.handles.remove_of_dir(inode, parent.gfid(), &name)?;
+            self.tree.handles().remove_of_dir(inode, parent.gfid(), &name)?;
             if request.flags & FLAG_TREE == 0 {
                 self.tree.removed.keep(inode.gfid, Arc::new(victim));
             }
         }
-        self.attributes.touch_parent(ctx, &parent.inode, parent.loc());
-        let post = self.attributes.iatt(&parent.inode, parent.loc())?;
+        self.tree.attributes().touch_parent(ctx, &parent.inode, parent.loc());
+        let post = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
         Ok(ChangeReply { pre, post, xdata: Some(Dict::new()) })
     }
 
@@ -197,7 +192,7 @@ impl Removals {
         }
     }
 
-    fn index_change_reply(&self, gfid: Gfid, dir: crate::index::VirtualDir) -> Outcome<ChangeReply> {
+    fn index_change_reply(&self, gfid: Gfid, dir: VirtualDir) -> Outcome<ChangeReply> {
         let fd = self.index.open(dir)?;
         let stat = backend_iatt(gfid, &Loc::Fd(fd.as_fd()).stat()?);
         Ok(ChangeReply { pre: stat, post: stat, xdata: None })

@@ -13,13 +13,11 @@ use mortar_types::{Context, Dict, EntryName, Errno, Outcome, Value};
 use rustix::fs::Stat;
 
 use crate::intents::Intents;
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
 use crate::tree::handle_path::HandlePath;
-use crate::tree::handles::Handles;
 use crate::tree::inode::{Inode, lock_pair};
-use crate::tree::link_names::Notes;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, Tree, gfid_of, is_dir};
+use crate::tree::resolve::{Parent, gfid_of, is_dir};
 use crate::tree::{permission, resolve};
 
 /// One end of a rename.
@@ -37,15 +35,12 @@ struct Replaced {
 }
 
 /// Renames entries.
-pub(crate) struct Renames {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) notes: Arc<Notes>,
-    pub(crate) intents: Arc<Intents>,
+pub(crate) struct Renames<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) intents: &'a Intents,
 }
 
-impl Renames {
+impl Renames<'_> {
     pub(crate) fn rename(&self, ctx: &Context, request: Rename) -> Outcome<RenameReply> {
         let old_name = resolve::entry_name(request.old_parent, request.old_name)?;
         let new_name = resolve::entry_name(request.new_parent, request.new_name)?;
@@ -56,12 +51,12 @@ impl Renames {
         let _entries = lock_pair(&old.parent.inode, &new.parent.inode);
 
         let stat = old.parent.at(&old.name).stat()?;
-        let inode = self.handles.identify(&old.parent, &old.name, &stat, None)?;
+        let inode = self.tree.handles().identify(&old.parent, &old.name, &stat, None)?;
         let mut replaced = self.replaced(&new)?;
         let (old_stat, new_stat) = (old.parent.loc().stat()?, new.parent.loc().stat()?);
         permit_rename(ctx, &old, &new, [&old_stat, &new_stat], &stat, replaced.as_ref())?;
-        let preoldparent = self.attributes.iatt_from(&old.parent.inode, old.parent.loc(), &old_stat);
-        let prenewparent = self.attributes.iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
+        let preoldparent = self.tree.attributes().iatt_from(&old.parent.inode, old.parent.loc(), &old_stat);
+        let prenewparent = self.tree.attributes().iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
 
         let _moving = is_dir(&stat).then(|| self.intents.moving_directory());
         // A file that has only its handle would be taken for what a crash has left, and its names in other directories come and go.
@@ -86,15 +81,15 @@ impl Renames {
 
         drop(serial);
         let loc = new.parent.at(&new.name);
-        self.attributes.touch_self(ctx, &inode, loc);
-        self.attributes.touch_parent(ctx, &old.parent.inode, old.parent.loc());
-        self.attributes.touch_parent(ctx, &new.parent.inode, new.parent.loc());
+        self.tree.attributes().touch_self(ctx, &inode, loc);
+        self.tree.attributes().touch_parent(ctx, &old.parent.inode, old.parent.loc());
+        self.tree.attributes().touch_parent(ctx, &new.parent.inode, new.parent.loc());
         Ok(RenameReply {
-            stat: self.attributes.iatt(&inode, loc)?,
+            stat: self.tree.attributes().iatt(&inode, loc)?,
             preoldparent,
-            postoldparent: self.attributes.iatt(&old.parent.inode, old.parent.loc())?,
+            postoldparent: self.tree.attributes().iatt(&old.parent.inode, old.parent.loc())?,
             prenewparent,
-            postnewparent: self.attributes.iatt(&new.parent.inode, new.parent.loc())?,
+            postnewparent: self.tree.attributes().iatt(&new.parent.inode, new.parent.loc())?,
             xdata: Some(rename_answers(request.xdata.as_ref(), replaced.as_ref())),
         })
     }
@@ -117,15 +112,15 @@ impl Renames {
     fn retire_replaced(&self, new: &End, replaced: &Replaced) -> Result<()> {
         let Some(inode) = &replaced.inode else { return Ok(()) };
         if let Some(dir) = &replaced.dir {
-            self.handles.remove_of_dir(inode, new.parent.gfid(), &new.name)?;
+            self.tree.handles().remove_of_dir(inode, new.parent.gfid(), &new.name)?;
             self.tree.removed.keep(inode.gfid, dir.clone());
             return Ok(());
         }
         if replaced.stat.st_nlink <= 2 {
-            return self.handles.retire(inode);
+            return self.tree.handles().retire(inode);
         }
         let handle = HandlePath::new(inode.gfid);
-        self.notes.remove(inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), new.parent.gfid(), &new.name);
+        self.tree.notes().remove(inode, Loc::At(self.tree.root_fd(), handle.as_bytes()), new.parent.gfid(), &new.name);
         Ok(())
     }
 
@@ -136,19 +131,19 @@ impl Renames {
             && replaced.stat.st_nlink > 2
         {
             let handle = HandlePath::new(inode.gfid);
-            self.attributes.touch_self(ctx, inode, Loc::At(self.tree.root_fd(), handle.as_bytes()));
+            self.tree.attributes().touch_self(ctx, inode, Loc::At(self.tree.root_fd(), handle.as_bytes()));
         }
     }
 
     /// The moved inode's handle or note follows it.
     fn follow_rename(&self, inode: &Inode, stat: &Stat, old: &End, new: &End) -> Result<()> {
         if is_dir(stat) {
-            return self.handles.write_of_dir(inode.gfid, new.parent.gfid(), &new.name);
+            return self.tree.handles().write_of_dir(inode.gfid, new.parent.gfid(), &new.name);
         }
         let loc = new.parent.at(&new.name);
         // The old note first: an inode with many links may have no room for both.
-        self.notes.remove(inode, loc, old.parent.gfid(), &old.name);
-        self.notes.add(inode, loc, new.parent.gfid(), &new.name);
+        self.tree.notes().remove(inode, loc, old.parent.gfid(), &old.name);
+        self.tree.notes().add(inode, loc, new.parent.gfid(), &new.name);
         Ok(())
     }
 }

@@ -4,7 +4,6 @@
 
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
 
 use mortar_sys::{Loc, Result, at, dirents};
 use mortar_types::fop::DictReply;
@@ -14,39 +13,40 @@ use mortar_types::keys::{
 };
 use mortar_types::{Dict, Errno, FileType, Gfid, Value};
 
-use crate::index::{Index, VirtualDir};
+use crate::index::Index;
 use crate::store::fops::former_contents::Aside;
+use crate::tree::Tree;
 use crate::tree::acl_text;
+use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::{HandlePath, parse_gfid};
 use crate::tree::inode::Inode;
-use crate::tree::link_names::Notes;
-use crate::tree::settings::Settings;
 
 const REAL_FILENAME_PREFIX: &str = "glusterfs.get_real_filename:";
 
 /// Answers xattrs that are not stored.
-pub(crate) struct Virtual {
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) notes: Arc<Notes>,
-    pub(crate) index: Arc<Index>,
-    pub(crate) aside: Arc<Aside>,
+pub(crate) struct Virtual<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) index: &'a Index,
+    pub(crate) aside: &'a Aside,
 }
 
-impl Virtual {
+impl Virtual<'_> {
     /// The answer, `None` for a name that is an xattr.
     pub(crate) fn get(&self, inode: &Inode, loc: Loc<'_>, name: &str) -> Result<Option<DictReply>> {
         let gfid = inode.gfid;
         let value = match name {
             PATHINFO | "glusterfs.pathinfo" => Value::Str(self.pathinfo(gfid, loc)?.into()),
-            NODE_UUID => Value::str(self.settings.get().node_uuid.ok_or(Errno::ENODATA)?.to_string()),
+            NODE_UUID => Value::str(self.tree.settings.get().node_uuid.ok_or(Errno::ENODATA)?.to_string()),
             "trusted.glusterfs.list-node-uuids" => {
-                Value::str(self.settings.get().node_uuid.ok_or(Errno::ENODATA)?.to_string())
+                Value::str(self.tree.settings.get().node_uuid.ok_or(Errno::ENODATA)?.to_string())
             }
             "glusterfs.gfid" => Value::ptr(gfid.0.to_vec()),
             "glusterfs.gfid.string" => Value::str(gfid.to_string()),
-            "glusterfs.gfidtopath" | "glusterfs.gfid2path" => Value::Str(self.notes.joined_paths(gfid, loc)?.into()),
+            "glusterfs.gfidtopath" | "glusterfs.gfid2path" => {
+                Value::Str(self.tree.notes().joined_paths(gfid, loc)?.into())
+            }
             "glusterfs.ancestry.path" => {
-                let path = self.notes.paths_of(gfid, loc)?.into_iter().next().ok_or(Errno::ENODATA)?;
+                let path = self.tree.notes().paths_of(gfid, loc)?.into_iter().next().ok_or(Errno::ENODATA)?;
                 Value::Str(path.into())
             }
             OPEN_FD_COUNT => Value::Uint(inode.open_fds().into()),
@@ -60,7 +60,7 @@ impl Virtual {
             }
             XATTROP_INDEX_COUNT => Value::Uint(self.index.pending_count()),
             PARENT if gfid.is_root() => Value::ptr(gfid.0.to_vec()),
-            PARENT => Value::ptr(self.notes.tree.dir_handle(gfid)?.parent.0.to_vec()),
+            PARENT => Value::ptr(self.tree.dir_handle(gfid)?.parent.0.to_vec()),
             _ => match (name.strip_prefix(REAL_FILENAME_PREFIX), name.strip_prefix(INODE_OF_NUMBER)) {
                 (Some(wanted), _) => Value::Str(real_filename(loc, wanted)?.into()),
                 (_, Some(number)) => Value::ptr(self.inode_of_number(number)?.0.to_vec()),
@@ -86,7 +86,7 @@ impl Virtual {
         let mut folder = Gfid::NULL;
         folder.0[..2].copy_from_slice(&number.to_be_bytes()[..2]);
         let missing = |errno| if errno == Errno::ENOENT { Errno::ENODATA } else { errno };
-        let dir = at::open_dir(self.notes.tree.root_fd(), HandlePath::new(folder).second_level()).map_err(missing)?;
+        let dir = at::open_dir(self.tree.root_fd(), HandlePath::new(folder).second_level()).map_err(missing)?;
         let mut found = None;
         dirents::list(dir.as_fd(), 0, |entry| {
             found = parse_gfid(&entry.name).filter(|gfid| gfid.number() == number);
@@ -97,12 +97,12 @@ impl Virtual {
 
     /// `<POSIX(BRICK):HOST:REALPATH>`.
     fn pathinfo(&self, gfid: Gfid, loc: Loc<'_>) -> Result<Vec<u8>> {
-        let options = self.settings.get();
+        let options = self.tree.settings.get();
         let brick = options.root.as_os_str().as_bytes();
         let path = if gfid.is_root() {
             b"/".to_vec()
         } else {
-            self.notes.paths_of(gfid, loc)?.into_iter().next().unwrap_or_default()
+            self.tree.notes().paths_of(gfid, loc)?.into_iter().next().unwrap_or_default()
         };
         let uuid = options.node_uuid.filter(|_| options.node_uuid_pathinfo);
         let host = uuid.map_or_else(|| options.hostname.clone(), |uuid| uuid.to_string());

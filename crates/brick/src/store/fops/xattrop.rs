@@ -13,32 +13,29 @@ use mortar_types::fop::{DictReply, Fxattrop, Xattrop, XattropOp};
 use mortar_types::{Dict, Errno, Outcome, Value};
 
 use crate::index::Index;
-use crate::store::fops::new_entry::has_xattr_namespace;
 use crate::store::fops::xattr_room;
 use crate::store::fops::xattrs::is_brick_key;
 use crate::store::fops::xdata_answers::{Answers, Subject};
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
+use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::Inode;
-use crate::tree::open_files::OpenFiles;
-use crate::tree::resolve::Tree;
 
 /// Combines stored counters with given ones.
-pub(crate) struct Changelogs {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) index: Arc<Index>,
-    pub(crate) answers: Arc<Answers>,
+pub(crate) struct Changelogs<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) index: &'a Index,
+    pub(crate) answers: Answers<'a>,
 }
 
-impl Changelogs {
+impl Changelogs<'_> {
     pub(crate) fn xattrop(&self, request: &Xattrop) -> Outcome<DictReply> {
         let node = self.tree.node(request.gfid)?;
         self.combine(&node.inode, node.loc(), request.op, request.dict.as_ref(), request.xdata.as_ref())
     }
 
     pub(crate) fn fxattrop(&self, request: &Fxattrop) -> Outcome<DictReply> {
-        self.files
+        self.tree
+            .files()
             .opened(request.gfid, request.fd)?
             .with(|inode, loc| self.combine(inode, loc, request.op, request.dict.as_ref(), request.xdata.as_ref()))
     }
@@ -72,7 +69,7 @@ impl Changelogs {
         }
         self.index.after(inode, &reply, xdata)?;
         let stat = loc.stat()?;
-        self.attributes.remember_changed(inode, &stat);
+        self.tree.attributes().remember_changed(inode, &stat);
         let xdata = self.answers.all(&Subject { inode, loc, stat: &stat }, xdata)?;
         Ok(DictReply { len: 0, dict: Some(reply), xdata: Some(xdata) })
     }

@@ -2,7 +2,7 @@
 //! [`crate::store::fops::virtual_xattrs`].
 
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result};
@@ -14,15 +14,14 @@ use mortar_types::keys::{
 use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Pid, Value, key};
 
 use crate::store::fops::former_contents::OldFiles;
-use crate::store::fops::new_entry::{has_xattr_namespace, stored_value};
+use crate::store::fops::new_entry::stored_value;
 use crate::store::fops::virtual_xattrs::Virtual;
 use crate::store::fops::xattr_room;
 use crate::store::upkeep::space::Room;
-use crate::tree::attributes::Attributes;
+use crate::tree::Tree;
+use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::{Cached, Inode};
-use crate::tree::open_files::OpenFiles;
 use crate::tree::permission::{Want, is_privileged};
-use crate::tree::resolve::Tree;
 use crate::tree::{acl_text, attributes, mdata, permission};
 
 const IO_STATS_DUMP: &str = "trusted.io-stats-dump";
@@ -40,23 +39,21 @@ const POSTSTAT_KEYS: [&str; 2] = [IATT_IN_XATTR, "virt-gf-poststat"];
 const PRESTAT_KEY: &str = "virt-gf-prestat";
 
 /// Reads and changes xattrs.
-pub(crate) struct Xattrs {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) attributes: Arc<Attributes>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) room: Arc<Room>,
-    pub(crate) virtual_xattrs: Virtual,
-    pub(crate) old_files: Arc<OldFiles>,
+pub(crate) struct Xattrs<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) room: &'a Room,
+    pub(crate) virtual_xattrs: Virtual<'a>,
+    pub(crate) old_files: OldFiles<'a>,
 }
 
-impl Xattrs {
+impl Xattrs<'_> {
     pub(crate) fn setxattr(&self, ctx: &Context, request: &Setxattr) -> Outcome<AckReply> {
         let node = self.tree.node(request.gfid)?;
         self.set_all(ctx, &node.inode, node.loc(), request.flags, request.dict.as_ref(), request.xdata.as_ref())
     }
 
     pub(crate) fn fsetxattr(&self, ctx: &Context, request: &Fsetxattr) -> Outcome<AckReply> {
-        self.files.opened(request.gfid, request.fd)?.with(|inode, loc| {
+        self.tree.files().opened(request.gfid, request.fd)?.with(|inode, loc| {
             self.set_all(ctx, inode, loc, request.flags, request.dict.as_ref(), request.xdata.as_ref())
         })
     }
@@ -82,13 +79,13 @@ impl Xattrs {
         for key in dict.keys().filter(|key| is_taken(key)) {
             permit_xattr(ctx, loc, key)?;
         }
-        let pre = self.attributes.iatt(inode, loc)?;
+        let pre = self.tree.attributes().iatt(inode, loc)?;
         self.drop_other_xattrs(ctx, inode, loc, dict, xdata)?;
         for (key, value) in dict.iter().filter(|(key, _)| is_taken(key)) {
             self.set_one(inode, loc, key, value, mode)?;
         }
-        self.attributes.touch_self(ctx, inode, loc);
-        Ok(AckReply { xdata: Some(with_iatts(&pre, &self.attributes.iatt(inode, loc)?)) })
+        self.tree.attributes().touch_self(ctx, inode, loc);
+        Ok(AckReply { xdata: Some(with_iatts(&pre, &self.tree.attributes().iatt(inode, loc)?)) })
     }
 
     /// Sets one key of a dict: an xattr, or what has a meaning of its own.
@@ -128,7 +125,7 @@ impl Xattrs {
     /// The later of what is kept and what is given: a replica, or a client that has just met an inode from before ctime, tells
     /// its times (`posix-metadata.c: posix_set_mdata_xattr_legacy_files`).
     fn merge_mdata(&self, inode: &Inode, loc: Loc<'_>, given: &Mdata) -> Result<()> {
-        let new = match self.attributes.mdata(inode, loc) {
+        let new = match self.tree.attributes().mdata(inode, loc) {
             Some(kept) => mdata::merge(&kept, given),
             None => *given,
         };
@@ -141,7 +138,8 @@ impl Xattrs {
     }
 
     pub(crate) fn fgetxattr(&self, ctx: &Context, request: &Fgetxattr) -> Outcome<DictReply> {
-        self.files
+        self.tree
+            .files()
             .opened(request.gfid, request.fd)?
             .with(|inode, loc| self.get_any(ctx, inode, loc, request.name.as_deref()))
     }
@@ -183,7 +181,8 @@ impl Xattrs {
     }
 
     pub(crate) fn fremovexattr(&self, ctx: &Context, request: &Fremovexattr) -> Outcome<AckReply> {
-        self.files
+        self.tree
+            .files()
             .opened(request.gfid, request.fd)?
             .with(|inode, loc| self.remove_any(ctx, inode, loc, &request.name, request.xdata.as_ref()))
     }
@@ -196,7 +195,7 @@ impl Xattrs {
         name: &[u8],
         xdata: Option<&Dict>,
     ) -> Outcome<AckReply> {
-        let pre = self.attributes.iatt(inode, loc)?;
+        let pre = self.tree.attributes().iatt(inode, loc)?;
         if name.is_empty() {
             // In bulk: the keys of xdata. One that is gone already is as good as removed.
             for key in xdata.into_iter().flat_map(Dict::keys).filter(|key| has_xattr_namespace(key)) {
@@ -208,8 +207,8 @@ impl Xattrs {
         } else {
             self.remove_one(ctx, inode, loc, &key::of_bytes(name))?;
         }
-        self.attributes.touch_self(ctx, inode, loc);
-        Ok(AckReply { xdata: Some(with_iatts(&pre, &self.attributes.iatt(inode, loc)?)) })
+        self.tree.attributes().touch_self(ctx, inode, loc);
+        Ok(AckReply { xdata: Some(with_iatts(&pre, &self.tree.attributes().iatt(inode, loc)?)) })
     }
 
     pub(super) fn remove_one(&self, ctx: &Context, inode: &Inode, loc: Loc<'_>, name: &str) -> Result<()> {

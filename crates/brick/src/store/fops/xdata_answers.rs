@@ -2,8 +2,6 @@
 //!
 //! Source: GlusterFS `posix-helpers.c: _posix_xattr_get_set`.
 
-use std::sync::Arc;
-
 use mortar_sys::{Loc, Result, file, xattr};
 use mortar_types::keys::{
     CONTENT, GET_SIZE, LINK_COUNT, LIST_XATTR, OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, XATTR_ACL_ACCESS,
@@ -13,10 +11,10 @@ use mortar_types::{Dict, Errno, Value, key};
 use rustix::fs::Stat;
 
 use crate::index::Index;
-use crate::store::fops::new_entry::has_xattr_namespace;
 use crate::store::fops::pattern;
+use crate::tree::Tree;
+use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::Inode;
-use crate::tree::link_names::Notes;
 use crate::tree::resolve::is_regular;
 use crate::tree::{acl_text, open_flags};
 
@@ -34,12 +32,12 @@ pub(crate) struct Subject<'a> {
 }
 
 /// Answers the keys of a request.
-pub(crate) struct Answers {
-    pub(crate) index: Arc<Index>,
-    pub(crate) notes: Arc<Notes>,
+pub(crate) struct Answers<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) index: &'a Index,
 }
 
-impl Answers {
+impl Answers<'_> {
     /// The reply's xdata: a value for every key that has an answer here.
     pub(crate) fn all(&self, subject: &Subject<'_>, request: Option<&Dict>) -> Result<Dict> {
         let mut reply = Dict::new();
@@ -68,7 +66,8 @@ impl Answers {
                     answer_acl(subject, XATTR_ACL_DEFAULT, acl_text::DEFAULT_KEY, &mut reply);
                 }
                 "glusterfs.ancestry.path" => {
-                    if let Some(path) = self.notes.paths_of(subject.inode.gfid, subject.loc)?.into_iter().next() {
+                    if let Some(path) = self.tree.notes().paths_of(subject.inode.gfid, subject.loc)?.into_iter().next()
+                    {
                         reply.set(key.to_owned(), Value::Str(path.into()));
                     }
                 }

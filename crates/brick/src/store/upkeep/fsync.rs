@@ -1,47 +1,34 @@
 //! FSYNC of files, by the intent log where it takes them ([`crate::intents`]).
 
 use std::os::fd::{AsFd as _, BorrowedFd};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_sys::file::WriteBack;
 use mortar_sys::{Loc, Result, at, file, xattr};
-use mortar_types::{Context, EntryName, Errno, Fd, Gfid};
+use mortar_types::{Context, Errno, Fd, Gfid};
 use parking_lot::MutexGuard;
 use rustix::fs::Stat;
 
 use crate::index::Index;
 use crate::intents::{CONTENTS_BYTES_MAX, Haste, Intents, Synced};
 use crate::store::upkeep::shared_sync::SharedSync;
+use crate::tree::Tree;
 use crate::tree::attributes::timespec;
 use crate::tree::fds::OpenFile;
-use crate::tree::open_files::OpenFiles;
-use crate::tree::resolve::Tree;
+use crate::tree::inode::Fresh;
 
 /// Up to this many files are synced one by one. Only heals and moves sync more, when no application is at work.
 const SYNCED_EACH_MAX: usize = 16;
 
-/// A file that was made by this process and only appended to since: the log can promise it as a whole.
-#[derive(Clone, Debug)]
-pub(crate) struct Fresh {
-    pub(crate) parent: Gfid,
-    pub(crate) name: EntryName,
-    /// The end of what was appended, bytes.
-    pub(crate) size: u64,
-    /// Of the last change of names before it was made ([`crate::intents::Intents::stamp`]).
-    pub(crate) stamp: u64,
-}
-
 /// Brings changes to the disk.
-pub(crate) struct Syncing {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) files: Arc<OpenFiles>,
-    pub(crate) index: Arc<Index>,
-    pub(crate) intents: Arc<Intents>,
-    pub(crate) shared_sync: SharedSync,
+pub(crate) struct Syncing<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) index: &'a Index,
+    pub(crate) intents: &'a Intents,
+    pub(crate) shared_sync: &'a SharedSync,
 }
 
-impl Syncing {
+impl Syncing<'_> {
     /// Brings a file to the disk, or into the log. The caller holds the inode's lock.
     pub(crate) fn sync_locked(&self, ctx: &Context, open: &OpenFile, serial: &MutexGuard<'_, ()>) -> Result<()> {
         if self.promise(ctx, open, serial) { Ok(()) } else { self.sync_file(open, false) }
@@ -97,7 +84,7 @@ impl Syncing {
         if !self.intents.holds(gfid) {
             return Ok(());
         }
-        self.before_rewrite(&*self.files.file(gfid, Fd::ANONYMOUS)?, &serial)
+        self.before_rewrite(&*self.tree.files().file(gfid, Fd::ANONYMOUS)?, &serial)
     }
 
     /// Brings a file's data to the disk. After a failure the kernel may have dropped dirty pages and would report success
@@ -114,7 +101,8 @@ impl Syncing {
     /// Brings several files to the disk. Many are brought by one sync of the file system, although that may have much
     /// else to write; afterwards each file is checked for a failure of its own.
     pub(crate) fn sync_together(&self, first: &OpenFile, others: &[Gfid]) -> Result<()> {
-        let others = others.iter().map(|gfid| self.files.file(*gfid, Fd::ANONYMOUS)).collect::<Result<Vec<_>>>()?;
+        let others =
+            others.iter().map(|gfid| self.tree.files().file(*gfid, Fd::ANONYMOUS)).collect::<Result<Vec<_>>>()?;
         let files: Vec<&OpenFile> = others.iter().map(|open| &**open).chain([first]).collect();
         if files.len() <= SYNCED_EACH_MAX {
             return self.sync_each(&files);

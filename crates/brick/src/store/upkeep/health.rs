@@ -16,21 +16,10 @@ use mortar_sys::at::{self, OpenFlags};
 use mortar_sys::{Loc, Result, file};
 use mortar_types::Errno;
 
-use crate::tree::options::StoreOptions;
+use crate::tree::options::{HealthFailure, StoreOptions};
 
 /// The file, below the brick.
 const PATH: &[u8] = b".glusterfs/health_check";
-
-/// Why a brick's disk is not trusted any more.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum HealthFailure {
-    #[error("cannot write .glusterfs/health_check: {0}")]
-    Io(Errno),
-    #[error(".glusterfs/health_check holds something else than was written")]
-    Different,
-    #[error("the disk has not answered for {0:?}")]
-    Hangs(Duration),
-}
 
 /// Ends the checking when dropped.
 pub(crate) struct HealthCheck {

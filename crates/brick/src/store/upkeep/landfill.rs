@@ -11,10 +11,9 @@ use mortar_sys::{Loc, Result, at, dirents};
 use mortar_types::{Errno, Gfid};
 
 use crate::intents::Intents;
-use crate::store::fops::former_contents;
-use crate::tree::handle_path::{HandlePath, hidden_path};
-use crate::tree::handles::Handles;
-use crate::tree::resolve::{Tree, gfid_of, is_dir};
+use crate::tree::Tree;
+use crate::tree::handle_path::{DISCARDED, HandlePath, hidden_path};
+use crate::tree::resolve::{gfid_of, is_dir};
 
 /// Ends the janitor when dropped.
 pub(crate) struct Janitor {
@@ -51,7 +50,6 @@ enum HandlesOf {
 /// Takes apart what RMDIR threw away.
 pub(crate) struct Landfill {
     pub(crate) tree: Arc<Tree>,
-    pub(crate) handles: Arc<Handles>,
     pub(crate) intents: Arc<Intents>,
 }
 
@@ -60,7 +58,7 @@ impl Landfill {
         let path = hidden_path("landfill", b"");
         let landfill = at::open_dir(self.tree.root_fd(), &path[..path.len() - 1])?;
         self.empty_below(&landfill, HandlesOf::Removed)?;
-        match at::open_dir(self.tree.root_fd(), former_contents::DISCARDED) {
+        match at::open_dir(self.tree.root_fd(), DISCARDED) {
             Ok(discarded) => self.empty_below(&discarded, HandlesOf::Others),
             Err(Errno::ENOENT) => Ok(()),
             Err(error) => Err(error),
@@ -117,7 +115,7 @@ impl Landfill {
                     // No client makes files in the landfill.
                     drop(removing);
                     if stat.st_nlink <= 2 {
-                        self.handles.retire(&inode)?;
+                        self.tree.handles().retire(&inode)?;
                     }
                 }
                 None => at::unlink(dir.as_fd(), &name)?,

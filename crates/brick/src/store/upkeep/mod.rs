@@ -6,12 +6,14 @@
 //! replay       at the start: restores the files that the intent log promises
 //! space        the reserve of free space, and STATFS
 //! spare_room   blocks that are kept for changes which a client has answered already
+//! hold         the thread that removes held files when their time has ended
 //! landfill     the thread that takes removed trees apart
 //! health       the thread that checks whether the disk still answers
 //! ```
 
 pub(crate) mod fsync;
 pub(crate) mod health;
+pub(crate) mod hold;
 pub(crate) mod landfill;
 pub(crate) mod replay;
 pub(crate) mod shared_sync;

@@ -4,7 +4,6 @@
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
 
 use mortar_sys::at::OpenFlags;
 use mortar_sys::xattr::{self, SetMode};
@@ -14,23 +13,22 @@ use rustix::fs::Timestamps;
 
 use crate::index::Index;
 use crate::intents::{Intents, Record, Synced, Unreadable};
+use crate::tree::Tree;
 use crate::tree::attributes::timespec;
 use crate::tree::handle_path::HandlePath;
-use crate::tree::handles::Handles;
-use crate::tree::resolve::{Tree, is_regular};
+use crate::tree::resolve::is_regular;
 
 /// The kernel removes it from a file whenever a process writes to the file.
 const CAPABILITY: &[u8] = b"security.capability";
 
 /// Replays the intent log.
-pub(crate) struct Replayer {
-    pub(crate) tree: Arc<Tree>,
-    pub(crate) handles: Arc<Handles>,
-    pub(crate) index: Arc<Index>,
-    pub(crate) intents: Arc<Intents>,
+pub(crate) struct Replayer<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) index: &'a Index,
+    pub(crate) intents: &'a Intents,
 }
 
-impl Replayer {
+impl Replayer<'_> {
     /// Restores every file that the log promises.
     pub(crate) fn replay(&self) -> std::result::Result<(), Unreadable> {
         let records = self.intents.promised()?;
@@ -97,7 +95,9 @@ impl Replayer {
         restore_contents(&opened, synced)?;
         self.restore_attributes(&opened, synced)?;
         let inode = self.tree.inodes.get(synced.gfid);
-        self.handles.make_new(&inode, |path| at::link_fd(opened.as_fd(), self.tree.root_fd(), path.as_bytes()))?;
+        self.tree
+            .handles()
+            .make_new(&inode, |path| at::link_fd(opened.as_fd(), self.tree.root_fd(), path.as_bytes()))?;
         self.restore_name(&opened, synced)?;
         Ok(true)
     }

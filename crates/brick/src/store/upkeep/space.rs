@@ -12,9 +12,8 @@ use parking_lot::Mutex;
 
 use crate::intents::Intents;
 use crate::store::upkeep::spare_room::{SetAside, is_answered};
+use crate::tree::Tree;
 use crate::tree::options::Reserve;
-use crate::tree::resolve::Tree;
-use crate::tree::settings::Settings;
 
 /// How long a measurement counts (GlusterFS looks every 5 s from a thread; here the first fop after that pays).
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,21 +21,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The room that is left on the brick's file system.
 pub(crate) struct Room {
     tree: Arc<Tree>,
-    settings: Arc<Settings>,
     intents: Arc<Intents>,
-    set_aside: Arc<SetAside>,
+    pub(crate) set_aside: SetAside,
     /// Whether the reserve is reached, and when that was measured.
     last: Mutex<Option<(Instant, bool)>>,
 }
 
 impl Room {
-    pub(crate) fn new(
-        tree: Arc<Tree>,
-        settings: Arc<Settings>,
-        intents: Arc<Intents>,
-        set_aside: Arc<SetAside>,
-    ) -> Self {
-        Self { tree, settings, intents, set_aside, last: Mutex::new(None) }
+    pub(crate) fn new(tree: Arc<Tree>, intents: Arc<Intents>) -> Self {
+        let set_aside = SetAside::new(Arc::clone(&tree.root));
+        Self { tree, intents, set_aside, last: Mutex::new(None) }
     }
 
     /// Makes the next fop measure again.
@@ -64,7 +58,7 @@ impl Room {
             _ => {
                 // An unreadable file system is not a full one; the fop itself will say what is wrong.
                 let full = file::statvfs(self.tree.root.as_fd())
-                    .is_ok_and(|figures| figures.bfree <= reserved_blocks(self.settings.get().reserve, &figures));
+                    .is_ok_and(|figures| figures.bfree <= reserved_blocks(self.tree.settings.get().reserve, &figures));
                 *last = Some((Instant::now(), full));
                 full
             }
@@ -75,12 +69,12 @@ impl Room {
         self.tree.node(request.gfid)?;
         let mut figures = file::statvfs(self.tree.root.as_fd())?;
         let log_blocks = self.intents.room_to_take() / figures.frsize.max(1);
-        let mut reserved = reserved_blocks(self.settings.get().reserve, &figures);
+        let mut reserved = reserved_blocks(self.tree.settings.get().reserve, &figures);
         if is_answered(request.xdata.as_ref()) && !self.set_aside.is_whole() {
             reserved = figures.blocks;
         }
         keep_free(&mut figures, reserved, log_blocks);
-        let share = self.settings.get().shared_brick_count.max(1);
+        let share = self.tree.settings.get().shared_brick_count.max(1);
         for figure in [
             &mut figures.blocks,
             &mut figures.bfree,

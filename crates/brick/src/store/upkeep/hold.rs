@@ -1,0 +1,69 @@
+//! Holds removed files for clients that may still open them, and removes them when their time has ended
+//! ([`crate::tree::held_files`]).
+
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use mortar_sys::{Loc, Result};
+use mortar_types::fop::{AckReply, Ipc};
+use mortar_types::{Errno, Gfid, keys};
+
+use crate::tree::Tree;
+use crate::tree::handle_path::unlinked_path;
+
+/// Nobody is waited for any longer: what such files hold is missing from the disk.
+const HELD_FOR_AT_MOST: Duration = Duration::from_secs(60);
+/// How often it is looked whose time has ended.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// [`keys::IPC_HOLD`].
+pub(crate) fn hold_all(tree: &Arc<Tree>, request: &Ipc) -> Result<AckReply> {
+    let xdata = request.xdata.as_ref().ok_or(Errno::EINVAL)?;
+    let gfids = xdata.get(keys::HELD).and_then(|gfids| gfids.as_bytes()).ok_or(Errno::EINVAL)?;
+    let time = Duration::from_millis(xdata.get_u64(keys::HELD_MS).ok_or(Errno::EINVAL)?);
+    let until = Instant::now() + time.min(HELD_FOR_AT_MOST);
+    for gfid in gfids.as_chunks().0 {
+        if let Some(given_up) = tree.held.hold(Gfid(*gfid), until) {
+            let_go(tree, given_up);
+        }
+    }
+    tree.held.ensure_thread(|| start(Arc::downgrade(tree)));
+    Ok(AckReply { xdata: None })
+}
+
+/// Starts the thread that lets go of files. Returns whether it runs.
+fn start(tree: Weak<Tree>) -> bool {
+    let started = std::thread::Builder::new().name("held".to_owned()).spawn(move || tend(&tree));
+    if let Err(error) = &started {
+        // The next one that is held tries again, and the next start of the brick removes them.
+        tracing::warn!(%error, "removed files stay on the disk");
+    }
+    started.is_ok()
+}
+
+/// Lets go of files until none is held.
+fn tend(tree: &Weak<Tree>) {
+    loop {
+        std::thread::sleep(LOOK_EVERY);
+        let Some(tree) = tree.upgrade() else { return };
+        loop {
+            match tree.held.next_ended() {
+                ControlFlow::Continue(Some(gfid)) => let_go(&tree, gfid),
+                ControlFlow::Continue(None) => break,
+                ControlFlow::Break(()) => return,
+            }
+        }
+    }
+}
+
+/// No client is expected to open the file any more.
+fn let_go(tree: &Tree, gfid: Gfid) {
+    let inode = tree.inodes.get(gfid);
+    {
+        let _serial = inode.serialise();
+        // The inode may have been forgotten since it was parked. A client may have the file open, and closes it later.
+        inode.memory().parked = Loc::At(tree.root_fd(), &unlinked_path(gfid)).stat().is_ok();
+    }
+    tree.handles().drop_unlinked(&inode);
+}
