@@ -1,5 +1,10 @@
 //! Patterns that match names.
 
+/// Whether the text has any character with a meaning of its own in a pattern.
+pub fn is_pattern(text: &str) -> bool {
+    text.bytes().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
+}
+
 /// Shell wildcards as fnmatch(3) without flags: `*`, `?` and `[...]` sets with ranges and `!`.
 pub fn wildcard(pattern: &[u8], text: &[u8]) -> bool {
     let (mut at, mut from) = (0, 0);
@@ -37,6 +42,8 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
             None => (byte == b'[').then_some(1),
         },
         [b'\\', literal, ..] => (*literal == byte).then_some(2),
+        // A pattern that ends in a lone backslash matches nothing.
+        [b'\\'] => None,
         [literal, ..] => (*literal == byte).then_some(1),
         [] => None,
     }
@@ -77,5 +84,37 @@ mod tests {
         assert!(check("10.[0-2].?", "10.1.5") && !check("10.[!0-2].?", "10.1.5"));
         assert!(check("[]x]", "]") && check("[", "[") && check("\\*", "*") && !check("\\*", "a"));
         assert!(check("", "") && !check("", "a") && check("**", "") && !check("*a", "ab"));
+    }
+
+    #[test]
+    fn patterns_match_as_fnmatch_does() {
+        for (pattern, name, expected) in [
+            ("trusted.afr.*", "trusted.afr.vol-client-0", true),
+            ("trusted.glusterfs.quota.*.contri", "trusted.glusterfs.quota.abc.contri", true),
+            ("trusted.glusterfs.quota.*.contri", "trusted.glusterfs.quota.contri", false),
+            ("a*b*c", "a123b456bc", true),
+            ("a?c", "abc", true),
+            ("a?c", "ac", false),
+            ("a[0-9x]c", "a7c", true),
+            ("a[!0-9]c", "a7c", false),
+            ("a[]]c", "a]c", true),
+            ("a[c", "a[c", true),
+            ("a\\*c", "a*c", true),
+            ("a\\*c", "abc", false),
+            ("a\\", "a\\", false),
+            ("a\\\\", "a\\", true),
+            ("", "", true),
+            ("*", "", true),
+            ("abc", "abcd", false),
+        ] {
+            assert_eq!(wildcard(pattern.as_bytes(), name.as_bytes()), expected, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn many_stars_do_not_take_for_ever() {
+        let pattern = "*a".repeat(100);
+        assert!(!wildcard(pattern.as_bytes(), &[b'a'; 99]));
+        assert!(wildcard(pattern.as_bytes(), &[b'a'; 100]));
     }
 }

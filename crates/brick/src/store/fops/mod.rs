@@ -24,7 +24,6 @@ pub(crate) mod extents;
 pub(crate) mod former_contents;
 pub(crate) mod lookup;
 pub(crate) mod new_entry;
-mod pattern;
 pub(crate) mod readdir;
 pub(crate) mod remove;
 pub(crate) mod rename;

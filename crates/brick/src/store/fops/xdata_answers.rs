@@ -2,6 +2,7 @@
 //!
 //! Source: GlusterFS `posix-helpers.c: _posix_xattr_get_set`.
 
+use mortar_logic::wildcard::{is_pattern, wildcard};
 use mortar_sys::{Loc, Result, file, xattr};
 use mortar_types::keys::{
     CONTENT, GET_SIZE, LINK_COUNT, LIST_XATTR, OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, XATTR_ACL_ACCESS,
@@ -11,7 +12,6 @@ use mortar_types::{Dict, Errno, Value, key};
 use rustix::fs::Stat;
 
 use crate::index::Index;
-use crate::store::fops::pattern;
 use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::Inode;
@@ -95,7 +95,7 @@ impl Answers<'_> {
     /// which are most.
     fn answer_xattrs(&self, subject: &Subject<'_>, wanted: &[&str], all: bool, reply: &mut Dict) -> Result<()> {
         if let ([key], false) = (wanted, all)
-            && !pattern::is_pattern(key)
+            && !is_pattern(key)
         {
             if is_answered(key.as_bytes())
                 && let Some(value) = read(subject.loc, key.as_bytes())?
@@ -113,7 +113,7 @@ impl Answers<'_> {
             Err(error) => return Err(error),
         };
         for name in names.iter() {
-            let named = || wanted.iter().any(|key| pattern::matches(key.as_bytes(), name));
+            let named = || wanted.iter().any(|key| wildcard(key.as_bytes(), name));
             if !is_answered(name) || !((all && is_listed(name)) || named()) {
                 continue;
             }
@@ -174,5 +174,5 @@ pub(crate) fn is_listed(name: &[u8]) -> bool {
     ];
     !OWN.contains(&name)
         && !name.starts_with(XATTR_GFID2PATH_PREFIX.as_bytes())
-        && !PATTERNS.iter().any(|pattern| pattern::matches(pattern, name))
+        && !PATTERNS.iter().any(|pattern| wildcard(pattern, name))
 }
