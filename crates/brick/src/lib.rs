@@ -15,8 +15,8 @@
 //! arbiter          the layer of a brick that keeps no contents
 //! store/           performs requests on the disk; done recognises a change that is sent again
 //! index/           the list of inodes and names that need a heal
-//! intents/         the log that syncs small new files
 //! tree/            the directory on disk: inodes, handles, names, times, permissions, open files
+//! intents/         the log that syncs small new files
 //! ```
 #![forbid(unsafe_code)]
 

@@ -61,6 +61,10 @@ pub(crate) enum NotLogged {
     Failed(Errno),
 }
 
+/// The number of a record. Numbers grow with each record, also from one start of the brick to the next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct RecordNumber(pub(super) u64);
+
 /// A record that waits to be written.
 pub(crate) struct Place {
     number: u64,
@@ -106,14 +110,14 @@ impl Log {
 
     /// Opens the file, and fills it where it is new: a write to blocks that were written before changes nothing but them. Numbers
     /// begin behind `last` and behind all that are in the file.
-    pub(super) fn make(folder: BorrowedFd<'_>, size: u64, last: u64) -> Result<Self> {
+    pub(super) fn make(folder: BorrowedFd<'_>, size: u64, last: RecordNumber) -> Result<Self> {
         let file = at::open(folder, NAME, OpenFlags::RDWR | OpenFlags::CREATE, 0o600)?;
         let header = read_header(file.as_fd())?;
         let is_whole = u64::try_from(at::stat(folder, NAME)?.st_size) == Ok(size);
         if header.is_none() || !is_whole {
             fill(file.as_fd(), size)?;
         }
-        let last = header.map_or(last, |mark| mark.number.max(last));
+        let last = header.map_or(last.0, |mark| mark.number.max(last.0));
         let next = Mark { number: last + NUMBERS_BETWEEN_STARTS, offset: START };
         let state = State {
             ring: Ring::new(START, size, next),
@@ -131,8 +135,8 @@ impl Log {
         Ok(log)
     }
 
-    pub(super) fn last_number(&self) -> u64 {
-        self.state.lock().ring.mark().number - 1
+    pub(super) fn last_number(&self) -> RecordNumber {
+        RecordNumber(self.state.lock().ring.mark().number - 1)
     }
 
     pub(super) fn holds(&self, gfid: Gfid) -> bool {
@@ -234,7 +238,7 @@ impl Log {
 pub(super) fn read(
     folder: BorrowedFd<'_>,
     root: BorrowedFd<'_>,
-) -> std::result::Result<Vec<(u64, Record)>, Unreadable> {
+) -> std::result::Result<Vec<(RecordNumber, Record)>, Unreadable> {
     let file = match at::open(folder, NAME, OpenFlags::RDONLY, 0) {
         Ok(file) => file,
         Err(Errno::ENOENT) => return Ok(Vec::new()),
@@ -250,7 +254,7 @@ pub(super) fn read(
         .find_map(|offset| read_record(file.as_fd(), offset, mark.number).transpose())
         .transpose()?
     {
-        records.push((mark.number, record));
+        records.push((RecordNumber(mark.number), record));
         mark = Mark { number: mark.number + 1, offset: end };
     }
     let newest = records.iter().filter_map(|(_, record)| match record {
@@ -365,7 +369,7 @@ mod tests {
     fn what_was_written_since_the_last_release_is_found() {
         let (_folder, fd) = folder();
         assert_eq!(found(&fd), []);
-        let log = Log::make(fd.as_fd(), SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), SIZE, RecordNumber(0)).expect("a log");
         let records = records(400);
         for (at, record) in records.iter().enumerate() {
             let mark = log.mark();
@@ -380,7 +384,7 @@ mod tests {
     #[test]
     fn a_file_is_still_promised_while_its_next_record_is_on_its_way() {
         let (_folder, fd) = folder();
-        let log = Log::make(fd.as_fd(), SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), SIZE, RecordNumber(0)).expect("a log");
         let is_promise = |record: &Record| matches!(record, Record::Synced(_));
         let record = records(50).into_iter().find(is_promise).expect("one of many");
         let Record::Synced(Synced { gfid, .. }) = &record else { unreachable!("it was looked for") };
@@ -393,11 +397,11 @@ mod tests {
     fn a_new_start_begins_behind_all_that_is_there() {
         let (_folder, fd) = folder();
         let records = records(6);
-        let log = Log::make(fd.as_fd(), SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), SIZE, RecordNumber(0)).expect("a log");
         records.iter().for_each(|record| add(&log, record));
         let last = log.last_number();
         drop(log);
-        let log = Log::make(fd.as_fd(), SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), SIZE, RecordNumber(0)).expect("a log");
         assert!(log.last_number() > last);
         assert_eq!(found(&fd), []);
         add(&log, &records[0]);
@@ -407,7 +411,7 @@ mod tests {
     #[test]
     fn the_log_of_a_newer_program_is_refused() {
         let (_folder, fd) = folder();
-        let log = Log::make(fd.as_fd(), SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), SIZE, RecordNumber(0)).expect("a log");
         add(&log, &records(1)[0]);
         let newer = (FORMAT + 1).to_be_bytes();
         write_all(log.file.as_fd(), HEADER_SUMMED_BYTES as u64, &newer).expect("it writes");
@@ -417,7 +421,7 @@ mod tests {
     #[test]
     fn a_damaged_record_ends_the_row() {
         let (folder, fd) = folder();
-        let log = Log::make(fd.as_fd(), SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), SIZE, RecordNumber(0)).expect("a log");
         let records = records(3);
         add(&log, &records[0]);
         let second = log.mark().offset;
@@ -431,7 +435,7 @@ mod tests {
     #[test]
     fn a_record_that_no_reader_would_take_does_not_hide_those_after_it() {
         let (_folder, fd) = folder();
-        let log = Log::make(fd.as_fd(), 4 * SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), 4 * SIZE, RecordNumber(0)).expect("a log");
         let mut records = records(20).into_iter().filter(|record| matches!(record, Record::Synced(_)));
         let (before, after) = (records.next().expect("many are"), records.next().expect("many are"));
         let Record::Synced(mut large) = records.next().expect("many are") else { unreachable!("filtered") };
@@ -445,7 +449,7 @@ mod tests {
     #[test]
     fn many_writers_share_their_writes_and_all_are_found() {
         let (_folder, fd) = folder();
-        let log = Log::make(fd.as_fd(), SIZE, 0).expect("a log");
+        let log = Log::make(fd.as_fd(), SIZE, RecordNumber(0)).expect("a log");
         let records = records(40);
         std::thread::scope(|scope| {
             for (part, haste) in records.chunks(10).zip([Haste::Now, Haste::WithOthers].into_iter().cycle()) {

@@ -48,7 +48,8 @@ use alarm::Alarm;
 use log::{Log, NotLogged};
 use recent::Recent;
 
-pub(crate) use log::{Haste, Unreadable};
+pub(crate) use log::{Haste, RecordNumber, Unreadable};
+pub(crate) use recent::Stamp;
 pub(crate) use record::{Record, Synced};
 
 /// The log's folder, below the brick, and its name there.
@@ -79,7 +80,7 @@ pub(crate) struct Intents {
     /// Held for reading while a name goes, for writing while a record gets its number and while a checkpoint begins.
     removals: RwLock<()>,
     /// What the witness says.
-    witnessed: Mutex<u64>,
+    witnessed: Mutex<RecordNumber>,
     /// One checkpoint at a time.
     checkpoint: Mutex<()>,
     alarm: Arc<Alarm>,
@@ -99,7 +100,7 @@ impl Intents {
             has_failed: AtomicBool::new(false),
             recent: Mutex::default(),
             removals: RwLock::default(),
-            witnessed: Mutex::new(witness),
+            witnessed: Mutex::new(RecordNumber(witness)),
             checkpoint: Mutex::default(),
             alarm: Arc::default(),
         })
@@ -114,12 +115,12 @@ impl Intents {
     }
 
     /// What the log of an earlier start promises, with the records' numbers.
-    pub(crate) fn promised(&self) -> std::result::Result<Vec<(u64, Record)>, Unreadable> {
+    pub(crate) fn promised(&self) -> std::result::Result<Vec<(RecordNumber, Record)>, Unreadable> {
         log::read(self.folder.as_fd(), self.root.as_fd())
     }
 
     /// Whether a name was removed after the record was written.
-    pub(crate) fn is_followed_by_removal(&self, number: u64) -> bool {
+    pub(crate) fn is_followed_by_removal(&self, number: RecordNumber) -> bool {
         *self.witnessed.lock() >= number
     }
 
@@ -137,12 +138,12 @@ impl Intents {
     }
 
     /// For [`Self::has_synced`], to be asked before a file is made.
-    pub(crate) fn stamp(&self) -> u64 {
+    pub(crate) fn stamp(&self) -> Stamp {
         self.recent.lock().stamp()
     }
 
     /// The file system has synced a file that was made after this stamp, and with it all changes before.
-    pub(crate) fn has_synced(&self, stamp: u64) {
+    pub(crate) fn has_synced(&self, stamp: Stamp) {
         self.recent.lock().settle(stamp);
     }
 
@@ -192,10 +193,10 @@ impl Intents {
         Ok(Removing { intents: self, _guard: guard })
     }
 
-    fn bear_witness(&self, last: u64) -> Result<()> {
+    fn bear_witness(&self, last: RecordNumber) -> Result<()> {
         let mut witnessed = self.witnessed.lock();
         if *witnessed < last {
-            xattr::set(Loc::Fd(self.folder.as_fd()), WITNESS, &last.to_be_bytes(), SetMode::Any)?;
+            xattr::set(Loc::Fd(self.folder.as_fd()), WITNESS, &last.0.to_be_bytes(), SetMode::Any)?;
             *witnessed = last;
         }
         Ok(())

@@ -11,29 +11,33 @@ use mortar_types::{EntryName, Gfid};
 /// With more changes, everything counts as changed.
 const REMEMBERED_MAX: usize = 65_536;
 
+/// The place of a change of names in the order of all such changes. It is never stored on disk.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Stamp(u64);
+
 /// The changes since the log began, which is a change of everything.
 pub(super) struct Recent {
     /// The last change's.
-    stamp: u64,
+    stamp: Stamp,
     /// All changes up to this one are on disk.
-    settled: u64,
+    settled: Stamp,
     /// The last change that may concern any file.
-    everything: u64,
+    everything: Stamp,
     /// Directories that are being moved: nothing below one can be relied on.
     moving: usize,
     /// Directories made.
-    directories: HashMap<Gfid, u64>,
+    directories: HashMap<Gfid, Stamp>,
     /// Hashes of names that were taken away.
-    freed: HashMap<u64, u64>,
+    freed: HashMap<u64, Stamp>,
     hasher: RandomState,
 }
 
 impl Default for Recent {
     fn default() -> Self {
         Self {
-            stamp: 1,
-            settled: 0,
-            everything: 1,
+            stamp: Stamp(1),
+            settled: Stamp(0),
+            everything: Stamp(1),
             moving: 0,
             directories: HashMap::new(),
             freed: HashMap::new(),
@@ -44,25 +48,25 @@ impl Default for Recent {
 
 impl Recent {
     /// Of the last change.
-    pub(super) const fn stamp(&self) -> u64 {
+    pub(super) const fn stamp(&self) -> Stamp {
         self.stamp
     }
 
     pub(super) fn note_directory(&mut self, gfid: Gfid) {
-        self.stamp += 1;
+        self.stamp.0 += 1;
         self.directories.insert(gfid, self.stamp);
         self.bound();
     }
 
     pub(super) fn note_freed(&mut self, parent: Gfid, name: &EntryName) {
-        self.stamp += 1;
+        self.stamp.0 += 1;
         let name = self.hash(parent, name);
         self.freed.insert(name, self.stamp);
         self.bound();
     }
 
     pub(super) fn note_everything(&mut self) {
-        self.stamp += 1;
+        self.stamp.0 += 1;
         self.everything = self.stamp;
         self.directories.clear();
         self.freed.clear();
@@ -78,13 +82,13 @@ impl Recent {
     }
 
     /// Changes up to this stamp are on disk.
-    pub(super) fn settle(&mut self, stamp: u64) {
+    pub(super) fn settle(&mut self, stamp: Stamp) {
         self.settled = self.settled.max(stamp);
     }
 
     /// Whether a new file of this name depends on nothing that may be lost.
     pub(super) fn is_settled(&self, parent: Gfid, name: &EntryName) -> bool {
-        let is_old = |stamp: Option<&u64>| stamp.is_none_or(|stamp| *stamp <= self.settled);
+        let is_old = |stamp: Option<&Stamp>| stamp.is_none_or(|stamp| *stamp <= self.settled);
         self.moving == 0
             && self.everything <= self.settled
             && is_old(self.directories.get(&parent))

@@ -4,12 +4,11 @@
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use mortar_sys::at::{self, OpenFlags};
+use mortar_sys::brick_file::HandlePath;
 use mortar_sys::file::{self, WriteBack};
 use mortar_sys::{Loc, Result};
 use mortar_types::{Errno, Gfid};
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW};
-
-use crate::tree::handle_path::HandlePath;
 
 /// Files open at once.
 const OPEN_MAX: usize = 128;

@@ -129,6 +129,20 @@ async fn admit(
         return Err(Refusal::new(Errno::EACCES, "Authentication failed"));
     };
     brick.refusals.forget(peer);
+    describe_brick(brick, reply);
+    let root = find_root(brick, client, subdir.as_deref()).await?;
+    Ok(Bound {
+        root,
+        trusted,
+        op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),
+        process_name: text("process-name").unwrap_or_else(|| "unknown".to_owned()),
+        process_uuid,
+        identity,
+    })
+}
+
+/// Tells an admitted client which process the brick is and what it can do.
+fn describe_brick(brick: &Brick, reply: &mut Dict) {
     reply.set("process-uuid", Value::str(brick.process_uuid.clone()));
     reply.set("clnt-lk-version", Value::Int(0));
     // A pointer in GlusterFS; clients only print it.
@@ -147,15 +161,6 @@ async fn admit(
     if let Some(place) = brick.place.get() {
         reply.set(PLACE, Value::str(place.to_string()));
     }
-    let root = find_root(brick, client, subdir.as_deref()).await?;
-    Ok(Bound {
-        root,
-        trusted,
-        op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),
-        process_name: text("process-name").unwrap_or_else(|| "unknown".to_owned()),
-        process_uuid,
-        identity,
-    })
 }
 
 fn check_volume_id(brick: &Brick, params: &Dict) -> Result<(), Refusal> {

@@ -296,9 +296,7 @@ impl ClientSession {
             return Err(Errno::EROFS.into());
         }
         let must_be_new = protection.must_be_new(&mut request);
-        // What the layers of a brick tell each other is not for clients.
-        if matches!(&request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_REVOKE | keys::IPC_HOLD | keys::IPC_LOCKERS))
-        {
+        if is_between_layers(&request) {
             return Err(Errno::EOPNOTSUPP.into());
         }
         if !bound.root.is_whole() {
@@ -310,9 +308,7 @@ impl ClientSession {
         if let Request::Getxattr(Getxattr { name: Some(name), .. }) = &request
             && name == keys::APPLICATION_IDLE
         {
-            let value = Value::str(self.brick.application_idle_ms().to_string());
-            let dict = Some(Dict::new().with(keys::APPLICATION_IDLE, value));
-            return Ok(DictReply { len: 1, dict, xdata: None }.into());
+            return Ok(self.application_idle());
         }
         let anonymous = match self.enter_fds(&mut request) {
             Ok(anonymous) => anonymous,
@@ -321,16 +317,7 @@ impl ClientSession {
         };
         check_gfids(&mut request)?;
         if request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
-            let xdata = request.xdata_mut().get_or_insert_default();
-            xdata.set(
-                keys::AUTHOR,
-                Value::str(connection_name::context(&bound.process_uuid).unwrap_or_default().to_owned()),
-            );
-            let mut reply = lead(self.brick.set.get().ok_or(Errno::EOPNOTSUPP)?, ctx, request).await?;
-            if !bound.root.is_whole() {
-                bound.root.leave(None, &mut reply);
-            }
-            return Ok(reply);
+            return self.lead_change(bound, ctx, request).await;
         }
         let opened = opened_gfid(&request);
         let is_dir = matches!(request, Request::Opendir(_));
@@ -362,6 +349,27 @@ impl ClientSession {
             Err(_) => {}
         }
         outcome
+    }
+
+    /// Answers [`keys::APPLICATION_IDLE`].
+    fn application_idle(&self) -> Reply {
+        let value = Value::str(self.brick.application_idle_ms().to_string());
+        let dict = Some(Dict::new().with(keys::APPLICATION_IDLE, value));
+        DictReply { len: 1, dict, xdata: None }.into()
+    }
+
+    /// Makes the client's change on all copies of the brick's replica set ([`keys::LEAD`]).
+    async fn lead_change(&self, bound: &Bound, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        let xdata = request.xdata_mut().get_or_insert_default();
+        xdata.set(
+            keys::AUTHOR,
+            Value::str(connection_name::context(&bound.process_uuid).unwrap_or_default().to_owned()),
+        );
+        let mut reply = lead(self.brick.set.get().ok_or(Errno::EOPNOTSUPP)?, ctx, request).await?;
+        if !bound.root.is_whole() {
+            bound.root.leave(None, &mut reply);
+        }
+        Ok(reply)
     }
 
     /// Replaces the client's fd numbers; whether one of them is the anonymous fd.
@@ -409,6 +417,11 @@ impl ClientSession {
         }
         Ok(())
     }
+}
+
+/// Whether it is a request that the layers of a brick send to each other. Clients may not send these.
+fn is_between_layers(request: &Request) -> bool {
+    matches!(request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_REVOKE | keys::IPC_HOLD | keys::IPC_LOCKERS))
 }
 
 /// An fd number that the client was not given.

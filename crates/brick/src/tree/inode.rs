@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use mortar_types::{EntryName, Gfid, Mdata};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use crate::intents::Stamp;
+
 /// Something read from disk once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cached<T> {
@@ -27,7 +29,7 @@ pub(crate) struct Fresh {
     /// The end of what was appended, bytes.
     pub(crate) size: u64,
     /// Of the last change of names before it was made ([`crate::intents::Intents::stamp`]).
-    pub(crate) stamp: u64,
+    pub(crate) stamp: Stamp,
 }
 
 /// What may be forgotten.

@@ -28,6 +28,10 @@ const SUSPICIOUS_AFTER: Duration = Duration::from_millis(100);
 /// And as long as it is waited for, its holder may fall silent.
 const SUSPICIOUS_EVERY: Duration = Duration::from_secs(1);
 
+/// Identifies a mount, with the same number on all of its connections.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct MountId(pub(super) u64);
+
 /// What clients change, and with which of them the brick has lost touch.
 #[derive(Default)]
 pub(super) struct Fences {
@@ -40,14 +44,14 @@ pub(super) struct Fences {
 struct State {
     changes: Overtaken,
     /// By mount: how many changes had been done when the brick was last in touch with it.
-    behind: HashMap<u64, u64>,
+    behind: HashMap<MountId, u64>,
 }
 
 /// A client's side of it.
 #[derive(Debug)]
 pub(super) struct Touch {
     /// The mount, the same for all of its connections.
-    mount: u64,
+    mount: MountId,
     /// It understands fences.
     is_fenceable: bool,
     /// The number of the last fence; 0: none.
@@ -58,7 +62,7 @@ pub(super) struct Touch {
 
 impl Fences {
     /// A client connects. With how many changes done the brick was last in touch with its mount.
-    pub(super) fn connect(&self, mount: u64, is_fenceable: bool) -> (Touch, u64) {
+    pub(super) fn connect(&self, mount: MountId, is_fenceable: bool) -> (Touch, u64) {
         let since = if is_fenceable { self.state.lock().lose_touch(mount, 0) } else { 0 };
         (Touch { mount, is_fenceable, fence: AtomicU64::new(0), is_behind: AtomicBool::new(is_fenceable) }, since)
     }
@@ -99,13 +103,13 @@ impl Fences {
 
     pub(super) fn note(&self, touch: &Touch, effects: &[Effect]) {
         let mut state = self.state.lock();
-        effects.iter().filter_map(part).for_each(|part| state.changes.note(part, touch.mount));
+        effects.iter().filter_map(part).for_each(|part| state.changes.note(part, touch.mount.0));
     }
 
     /// Whether another client has changed any of this after the first `since` changes.
     fn is_overtaken(&self, touch: &Touch, parts: &[Part<'_>], since: u64) -> bool {
         let state = self.state.lock();
-        parts.iter().any(|part| state.changes.is_overtaken(*part, touch.mount, since))
+        parts.iter().any(|part| state.changes.is_overtaken(*part, touch.mount.0, since))
     }
 }
 
@@ -117,7 +121,7 @@ impl Touch {
 
 impl State {
     /// The earliest loss counts until the mount is heard of again.
-    fn lose_touch(&mut self, mount: u64, done: u64) -> u64 {
+    fn lose_touch(&mut self, mount: MountId, done: u64) -> u64 {
         if self.behind.len() >= BEHIND_MAX && !self.behind.contains_key(&mount) {
             self.behind.clear();
         }
@@ -240,9 +244,9 @@ impl CacheInvalidation {
 }
 
 /// By what a mount is known whose connections say nothing in common.
-pub(super) fn unnamed(client: ClientId) -> u64 {
+pub(super) fn unnamed(client: ClientId) -> MountId {
     // Names become hashes, of which hardly any is as small.
-    client.0
+    MountId(client.0)
 }
 
 #[cfg(test)]
@@ -262,7 +266,7 @@ mod tests {
     #[test]
     fn a_fenced_client_changes_nothing_until_it_knows() {
         let fences = Fences::default();
-        let (touch, _) = fences.connect(1, true);
+        let (touch, _) = fences.connect(MountId(1), true);
         let old = Belief::default();
         assert_eq!(fences.admit(&touch, old, &write()), Ok(()));
         let fence = fences.fence(&touch).expect("it understands fences");
@@ -276,18 +280,18 @@ mod tests {
     #[test]
     fn a_mount_hears_since_when_it_was_away() {
         let (fences, contents) = (Fences::default(), [Effect::new(FILE, SIZE)]);
-        let (other, _) = fences.connect(2, true);
-        let (touch, since) = fences.connect(1, true);
+        let (other, _) = fences.connect(MountId(2), true);
+        let (touch, since) = fences.connect(MountId(1), true);
         assert_eq!(since, 0, "nobody knows since when");
         fences.note(&other, &contents);
         fences.admit(&touch, Belief::default(), &write()).expect("it is in touch");
         fences.disconnect(&touch);
         fences.note(&other, &contents);
         // The answer is lost, and it connects once more.
-        let (lost, first) = fences.connect(1, true);
+        let (lost, first) = fences.connect(MountId(1), true);
         fences.disconnect(&lost);
         fences.note(&other, &contents);
-        let (touch, since) = fences.connect(1, true);
+        let (touch, since) = fences.connect(MountId(1), true);
         assert_eq!((first, since), (1, 1));
         assert!(fences.is_overtaken(&touch, &[Part::Contents(FILE)], since));
         assert!(!fences.is_overtaken(&touch, &[Part::Contents(Gfid::ROOT)], since));

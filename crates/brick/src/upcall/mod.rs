@@ -57,10 +57,10 @@ use tokio::time::Instant;
 
 use claims::Claims;
 use effects::{Effect, Effects};
-use fences::{Fences, Touch};
+use fences::{Fences, MountId, Touch};
 use lockers::Lockers;
 use memory::{Interest, Memory};
-use recalls::Recalls;
+use recalls::{RecallId, Recalls};
 pub use sole::RulesChange;
 use sole::{Activity, Sole, counts};
 
@@ -205,7 +205,7 @@ impl CacheInvalidation {
         let promised = newcomer.believes.map(|believes| believes.min(BELIEVED_MAX) + TRAVEL);
         let activity = (!newcomer.is_background).then(Arc::default);
         let mount = newcomer.mount.as_ref().filter(|_| promised.is_some() && activity.is_some());
-        let name = mount.map_or_else(|| fences::unnamed(client), |mount| self.names.hash_one(mount));
+        let name = mount.map_or_else(|| fences::unnamed(client), |mount| MountId(self.names.hash_one(mount)));
         let (touch, since) = self.fences.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
         let process = newcomer.process.clone().filter(|_| drops_missing);
@@ -440,7 +440,7 @@ impl Fops for CacheInvalidation {
             Request::Ipc(ipc) if ipc.op == keys::IPC_RECALLED => {
                 let id = ipc.xdata.as_ref().and_then(|xdata| xdata.get_i64(keys::RECALLED));
                 if let Some(id) = id {
-                    self.recalls.answered(ctx.client, id.cast_unsigned());
+                    self.recalls.answered(ctx.client, RecallId(id.cast_unsigned()));
                 }
                 Ok(AckReply { xdata: None }.into())
             }

@@ -11,6 +11,10 @@ use tokio::time::Instant;
 /// How long a change waits for a client that says nothing. Then others go on without it, and it delays nobody else.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
+/// The number of a recall, which the client repeats in its answer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct RecallId(pub(super) u64);
+
 #[derive(Default)]
 pub(super) struct Recalls {
     inner: Mutex<Inner>,
@@ -19,13 +23,13 @@ pub(super) struct Recalls {
 #[derive(Default)]
 struct Inner {
     last: u64,
-    waiting: HashMap<(ClientId, u64), oneshot::Sender<()>>,
+    waiting: HashMap<(ClientId, RecallId), oneshot::Sender<()>>,
 }
 
 /// One recall, until it is answered.
 pub(super) struct Recall {
     pub(super) client: ClientId,
-    pub(super) id: u64,
+    pub(super) id: RecallId,
     /// Several silent clients are waited for at the same time, so a change waits no longer than for one.
     pub(super) told: Instant,
     answered: oneshot::Receiver<()>,
@@ -37,12 +41,12 @@ impl Recalls {
         let (answer, answered) = oneshot::channel();
         let mut inner = self.inner.lock();
         inner.last += 1;
-        let id = inner.last;
+        let id = RecallId(inner.last);
         inner.waiting.insert((client, id), answer);
         Recall { client, id, told: Instant::now(), answered }
     }
 
-    pub(super) fn answered(&self, client: ClientId, id: u64) {
+    pub(super) fn answered(&self, client: ClientId, id: RecallId) {
         if let Some(answer) = self.inner.lock().waiting.remove(&(client, id)) {
             // The change may have given up on it.
             let _ = answer.send(());

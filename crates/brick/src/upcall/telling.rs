@@ -88,7 +88,7 @@ impl CacheInvalidation {
             // What is noted within the same tick of the clock may be told after the recall.
             let before =
                 (self.started.elapsed() + promised.unwrap_or_default()).saturating_sub(Duration::from_nanos(1));
-            sink.upcall(Upcall::Recall { id: recall.id, what, release: RecallGuard::default() });
+            sink.upcall(Upcall::Recall { id: recall.id.0, what, release: RecallGuard::default() });
             let is_for_changes = changes.iter().any(|change| change.flags & Recalled::SOLE != 0);
             return Some(Sent { recall, forgotten, before, is_greeting: changes.is_empty(), is_for_changes });
         }

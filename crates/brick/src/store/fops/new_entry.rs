@@ -13,6 +13,7 @@ use mortar_types::keys::{
 use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, Mdata, Outcome, Value, key};
 use rustix::fs::Stat;
 
+use crate::intents::Stamp;
 use crate::store::upkeep::space::Room;
 use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
@@ -48,7 +49,7 @@ impl Creation<'_> {
     }
 
     /// The file was made and has no contents yet. `stamp`: from before it was made.
-    pub(crate) fn note_fresh(&self, stamp: u64) {
+    pub(crate) fn note_fresh(&self, stamp: Stamp) {
         let (parent, name) = (self.parent.gfid(), self.name.clone());
         self.inode.memory().fresh = Some(Fresh { parent, name, size: 0, stamp });
     }

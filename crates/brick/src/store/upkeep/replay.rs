@@ -12,7 +12,7 @@ use mortar_types::{Dict, Errno, Timespec, Value};
 use rustix::fs::Timestamps;
 
 use crate::index::Index;
-use crate::intents::{Intents, Record, Synced, Unreadable};
+use crate::intents::{Intents, Record, RecordNumber, Synced, Unreadable};
 use crate::tree::Tree;
 use crate::tree::attributes::timespec;
 use crate::tree::handle_path::HandlePath;
@@ -51,7 +51,7 @@ impl Replayer<'_> {
     }
 
     /// Returns whether something was missing.
-    fn restore(&self, number: u64, synced: &Synced) -> Result<bool> {
+    fn restore(&self, number: RecordNumber, synced: &Synced) -> Result<bool> {
         let is_followed_by_removal = self.intents.is_followed_by_removal(number);
         let handle = HandlePath::new(synced.gfid);
         match at::stat(self.tree.root_fd(), handle.as_bytes()) {
