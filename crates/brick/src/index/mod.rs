@@ -146,6 +146,8 @@ impl Index {
     }
 
     fn leave(&self, inode: &Inode, kind: usize) -> Result<()> {
+        // Without the lock, another xattrop could set a mark between the reading of zeroes and this removal.
+        debug_assert!(inode.is_serialised(), "an inode leaves the index only under its lock");
         if matches!(inode.memory().indexed[kind], Cached::Known(false)) {
             return Ok(());
         }

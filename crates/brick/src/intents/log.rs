@@ -156,6 +156,10 @@ impl Log {
         let number = state.ring.mark().number;
         let bytes = record.encode(number).ok_or(NotLogged::NoRoom)?;
         let slot = state.ring.reserve(bytes.len() as u64).ok_or(NotLogged::NoRoom)?;
+        debug_assert!(
+            slot.offset.is_multiple_of(BLOCK_BYTES as u64) && bytes.len().is_multiple_of(BLOCK_BYTES),
+            "a record fills whole blocks, so that a torn write damages no other record"
+        );
         state.waiting.push((slot.offset, bytes));
         match record {
             Record::Synced(Synced { gfid, .. }) => state.promised.insert(*gfid, number),
@@ -183,6 +187,11 @@ impl Log {
             state.is_writing = true;
             let batch = std::mem::take(&mut state.waiting);
             let until = state.ring.mark().number;
+            debug_assert_eq!(
+                state.written + batch.len() as u64,
+                until,
+                "records are written in the order of their numbers, without a gap"
+            );
             drop(state);
             let result = self.write_batch(&batch);
             state = self.state.lock();

@@ -77,12 +77,14 @@ impl Recent {
     }
 
     pub(super) fn end_move(&mut self) {
+        debug_assert!(self.moving > 0, "a move of a directory is counted until it ends");
         self.moving -= 1;
         self.note_everything();
     }
 
     /// Changes up to this stamp are on disk.
     pub(super) fn settle(&mut self, stamp: Stamp) {
+        debug_assert!(stamp <= self.stamp, "only changes that were made can be on disk");
         self.settled = self.settled.max(stamp);
     }
 

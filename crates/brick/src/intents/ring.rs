@@ -50,6 +50,11 @@ impl Ring {
             Some(oldest) => (self.start + bytes <= oldest).then_some(self.start)?,
             None => (self.start + bytes <= self.end).then_some(self.start)?,
         };
+        debug_assert!(self.start <= offset && offset + bytes <= self.end, "a record lies inside the ring");
+        debug_assert!(
+            self.live.front().is_none_or(|oldest| !(offset..offset + bytes).contains(&oldest.offset)),
+            "a new record does not overwrite the oldest one that is still needed"
+        );
         let slot = Slot { number, offset };
         self.next = Mark { number: number + 1, offset: offset + bytes };
         self.live.push_back(slot);
@@ -58,6 +63,7 @@ impl Ring {
 
     /// Records before the mark are of no more use.
     pub(super) fn release(&mut self, mark: Mark) {
+        debug_assert!(mark.number <= self.next.number, "a checkpoint releases only records that exist");
         while self.live.front().is_some_and(|oldest| oldest.number < mark.number) {
             self.live.pop_front();
         }

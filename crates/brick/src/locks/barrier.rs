@@ -60,7 +60,9 @@ struct Pass<'a>(&'a Gate);
 
 impl Drop for Pass<'_> {
     fn drop(&mut self) {
-        if self.0.running.fetch_sub(1, Ordering::SeqCst) == 1 {
+        let before = self.0.running.fetch_sub(1, Ordering::SeqCst);
+        debug_assert!(before > 0, "a removal without the barrier is counted until it ends");
+        if before == 1 {
             self.0.idle.notify_waiters();
         }
     }

@@ -179,7 +179,8 @@ impl Locks {
         }
         if let (Some(ticket), None) = (own, &answer) {
             let (sender, receiver) = oneshot::channel();
-            shard.waiting.insert(ticket, sender);
+            let earlier = shard.waiting.insert(ticket, sender);
+            debug_assert!(earlier.is_none(), "each waiting request has a ticket of its own");
             answer = Some(Err(receiver));
         }
         drop(shard);

@@ -27,6 +27,7 @@ impl FdTable {
     /// The number for a newly opened file; EMFILE when there are too many.
     pub(super) fn insert(&mut self, open: Open) -> Result<Fd, Errno> {
         if let Some(number) = self.free.pop_first() {
+            debug_assert!(self.slots[number].is_none(), "a free fd number stands for no open file");
             self.slots[number] = Some(open);
             return Ok(wire_fd(number));
         }
@@ -50,7 +51,8 @@ impl FdTable {
     pub(super) fn remove(&mut self, number: Fd) -> Option<Open> {
         let at = usize::try_from(number.0).ok()?;
         let open = self.slots.get_mut(at)?.take()?;
-        self.free.insert(at);
+        let was_in_use = self.free.insert(at);
+        debug_assert!(was_in_use, "the number of an open file is not among the free ones");
         Some(open)
     }
 

@@ -105,7 +105,8 @@ pub(crate) struct FdTable {
 impl FdTable {
     pub(crate) fn insert(&self, open: Open) -> Fd {
         let fd = Fd(self.next.fetch_add(1, Ordering::Relaxed));
-        self.open.write().insert(fd, open);
+        let earlier = self.open.write().insert(fd, open);
+        debug_assert!(earlier.is_none(), "the store gives each fd number once");
         fd
     }
 

@@ -175,6 +175,7 @@ impl Handles<'_> {
     /// Removes the handle of a file whose last name is gone, or parks it while the file is open or held. The caller has the
     /// inode's lock.
     pub(crate) fn retire(&self, inode: &Inode) -> Result<()> {
+        debug_assert!(inode.is_serialised(), "a handle is retired only under the lock of its inode");
         let path = HandlePath::new(inode.gfid);
         let root = self.tree.root.as_fd();
         inode.forget();

@@ -64,6 +64,7 @@ impl Files {
         }
         self.until.insert(gfid, until);
         self.order.insert((until, gfid));
+        debug_assert_eq!(self.order.len(), self.until.len(), "each held file has one time at which it ends");
         if self.until.len() > HELD_MAX { self.let_first_go() } else { None }
     }
 

@@ -113,6 +113,11 @@ impl Inode {
         self.serial.lock()
     }
 
+    /// Whether any thread holds the lock of [`Self::serialise`]. For assertions.
+    pub(crate) fn is_serialised(&self) -> bool {
+        self.serial.is_locked()
+    }
+
     pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
         self.memory.lock()
     }
@@ -202,6 +207,7 @@ impl InodeTable {
         let inode = Arc::new(Inode::new(gfid));
         shard.inodes.insert(gfid, Slot { inode: inode.clone(), used: false });
         shard.order.push_back(gfid);
+        debug_assert_eq!(shard.order.len(), shard.inodes.len(), "the order has each remembered inode once");
         inode
     }
 

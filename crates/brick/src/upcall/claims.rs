@@ -31,6 +31,10 @@ struct Given {
 
 impl Given {
     fn remove(&mut self, gfid: Gfid) {
+        debug_assert!(
+            self.inodes.get(&gfid).is_none_or(|client| self.counts.get(client).is_some_and(|count| *count > 0)),
+            "a claimed inode is counted for its client"
+        );
         if let Some(client) = self.inodes.remove(&gfid)
             && let Entry::Occupied(mut count) = self.counts.entry(client)
         {
@@ -73,6 +77,11 @@ impl Claims {
         if given.counts.remove(&client).is_some() {
             given.inodes.retain(|_, owner| *owner != client);
         }
+        debug_assert_eq!(
+            given.counts.values().sum::<usize>(),
+            given.inodes.len(),
+            "each claimed inode is counted once"
+        );
     }
 
     /// Whether anybody but this client has something.

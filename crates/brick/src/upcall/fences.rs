@@ -84,6 +84,10 @@ impl Fences {
         // Each fence has a number of its own, above those of all changes so far.
         state.changes.skip();
         let fence = state.changes.done();
+        debug_assert!(
+            fence > touch.fence.load(Ordering::SeqCst),
+            "a new fence has a higher number than the client's last one"
+        );
         state.lose_touch(touch.mount, fence);
         touch.is_behind.store(true, Ordering::SeqCst);
         touch.fence.store(fence, Ordering::SeqCst);

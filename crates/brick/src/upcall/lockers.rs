@@ -27,6 +27,10 @@ pub(super) struct Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut waiting = self.lockers.waiting.lock();
+        debug_assert!(
+            waiting.get(&self.gfid).is_some_and(|clients| clients.contains(&self.client)),
+            "a request for a lock is listed for as long as it waits"
+        );
         let Some(clients) = waiting.get_mut(&self.gfid) else { return };
         if let Some(at) = clients.iter().position(|client| *client == self.client) {
             clients.swap_remove(at);

@@ -87,6 +87,8 @@ impl Memory {
         self.inodes.insert(gfid, Viewers { clients: vec![viewer], used: false });
         self.order.push_back(gfid);
         self.clients.insert(client);
+        debug_assert_eq!(self.order.len(), self.inodes.len(), "the order has each remembered inode once");
+        debug_assert!(self.inodes.len() <= self.inodes_max, "the number of remembered inodes is bounded");
         forgotten
     }
 
@@ -199,6 +201,7 @@ impl Viewers {
             }
         }
         self.clients.push(viewer);
+        debug_assert!(self.clients.len() <= CLIENTS_PER_INODE_MAX, "the viewers of an inode are bounded");
     }
 }
 

@@ -42,7 +42,8 @@ impl Recalls {
         let mut inner = self.inner.lock();
         inner.last += 1;
         let id = RecallId(inner.last);
-        inner.waiting.insert((client, id), answer);
+        let earlier = inner.waiting.insert((client, id), answer);
+        debug_assert!(earlier.is_none(), "each recall has a number of its own");
         Recall { client, id, told: Instant::now(), answered }
     }
 

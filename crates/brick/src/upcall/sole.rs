@@ -182,7 +182,8 @@ pub(super) struct Working(Arc<Activity>);
 
 impl Drop for Working {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::SeqCst);
+        let before = self.0.under_way.fetch_sub(1, Ordering::SeqCst);
+        debug_assert!(before > 0, "a request counts as under way until it ends");
     }
 }
 

@@ -177,7 +177,6 @@ fn permit_setattr(ctx: &Context, loc: Loc<'_>, stat: &rustix::fs::Stat, wanted: 
         }
         permission::permit(ctx, loc, stat, Want::WRITE)?;
     }
-    debug_assert!(!is_dir(stat) || !is_symlink(stat));
     Ok(())
 }
 
