@@ -8,6 +8,10 @@
 //! reason, which heal removes, never a reason without an entry.
 //!
 //! Source: GlusterFS `xlators/features/index/src/index.c`.
+//!
+//! ```text
+//! folder  one folder of the index: its base file and the links to it
+//! ```
 
 mod folder;
 
@@ -19,25 +23,13 @@ use mortar_types::keys::{XATTROP_ENTRY_CREATE, XATTROP_ENTRY_DELETE, XATTROP_PUR
 use mortar_types::{Dict, EntryName, Errno, Gfid, InvalidName};
 use rustix::fs::Stat;
 
-use crate::store::handle::{gfid_text, parse_gfid};
-use crate::store::inode::{Cached, Inode};
+use crate::tree::fds::VirtualDir;
+use crate::tree::handle_path::{gfid_text, parse_gfid};
+use crate::tree::inode::{Cached, Inode};
 
 use folder::Folder;
 
-/// A directory of the index that clients can list.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum VirtualDir {
-    /// `indices/xattrop`.
-    Pending,
-    /// `indices/dirty`.
-    Dirty,
-    /// `indices/entry-changes`.
-    EntryChanges,
-    /// `indices/entry-changes/GFID`: changed names of that directory.
-    EntriesOf(Gfid),
-}
-
-/// The watched kinds, in the order of [`crate::store::inode::Memory::indexed`].
+/// The watched kinds, in the order of [`crate::tree::inode::Memory::indexed`].
 const PENDING: usize = 0;
 const DIRTY: usize = 1;
 
@@ -154,6 +146,8 @@ impl Index {
     }
 
     fn leave(&self, inode: &Inode, kind: usize) -> Result<()> {
+        // Without the lock, another xattrop could set a mark between the reading of zeroes and this removal.
+        debug_assert!(inode.is_serialised(), "an inode leaves the index only under its lock");
         if matches!(inode.memory().indexed[kind], Cached::Known(false)) {
             return Ok(());
         }

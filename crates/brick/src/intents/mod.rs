@@ -2,7 +2,7 @@
 //! system's journal, which costs several times as much.
 //!
 //! `.glusterfs/mortar/intents` holds what was promised lately: each record is a whole file, with its name, attributes and xattrs.
-//! When the brick starts, what a power cut took is made again from it ([`crate::store`], `replay`). A few seconds after a record
+//! When the brick starts, what a power cut took is made again from it (`store::upkeep::replay`). A few seconds after a record
 //! was written a *checkpoint* brings what it promised to its place on the disk, and the record is of no more use.
 //!
 //! Why a replay never undoes what came after a record (file systems bring changes of names and xattrs to disk in their order,
@@ -16,6 +16,15 @@
 //! * *The name was another file's before, or the directory is new, was moved or its parents were.* The record would lean on changes
 //!   that may be lost; until those are on disk such files are synced by the file system ([`recent`]).
 //! * *Somebody else worked on the brick meanwhile* (GlusterFS): its health checks are younger than the log, which is then dropped.
+//!
+//! ```text
+//! log     the file: headers, and writing records in their order
+//! record  a record's form on disk
+//! ring    where in the file the next record goes
+//! recent  changes of names that may not be on disk yet
+//! settle  what a checkpoint syncs
+//! alarm   when the next checkpoint is due
+//! ```
 
 mod alarm;
 mod log;
@@ -39,7 +48,8 @@ use alarm::Alarm;
 use log::{Log, NotLogged};
 use recent::Recent;
 
-pub(crate) use log::{Haste, Unreadable};
+pub(crate) use log::{Haste, RecordNumber, Unreadable};
+pub(crate) use recent::Stamp;
 pub(crate) use record::{Record, Synced};
 
 /// The log's folder, below the brick, and its name there.
@@ -70,7 +80,7 @@ pub(crate) struct Intents {
     /// Held for reading while a name goes, for writing while a record gets its number and while a checkpoint begins.
     removals: RwLock<()>,
     /// What the witness says.
-    witnessed: Mutex<u64>,
+    witnessed: Mutex<RecordNumber>,
     /// One checkpoint at a time.
     checkpoint: Mutex<()>,
     alarm: Arc<Alarm>,
@@ -90,7 +100,7 @@ impl Intents {
             has_failed: AtomicBool::new(false),
             recent: Mutex::default(),
             removals: RwLock::default(),
-            witnessed: Mutex::new(witness),
+            witnessed: Mutex::new(RecordNumber(witness)),
             checkpoint: Mutex::default(),
             alarm: Arc::default(),
         })
@@ -105,12 +115,12 @@ impl Intents {
     }
 
     /// What the log of an earlier start promises, with the records' numbers.
-    pub(crate) fn promised(&self) -> std::result::Result<Vec<(u64, Record)>, Unreadable> {
+    pub(crate) fn promised(&self) -> std::result::Result<Vec<(RecordNumber, Record)>, Unreadable> {
         log::read(self.folder.as_fd(), self.root.as_fd())
     }
 
     /// Whether a name was removed after the record was written.
-    pub(crate) fn is_followed_by_removal(&self, number: u64) -> bool {
+    pub(crate) fn is_followed_by_removal(&self, number: RecordNumber) -> bool {
         *self.witnessed.lock() >= number
     }
 
@@ -128,12 +138,12 @@ impl Intents {
     }
 
     /// For [`Self::has_synced`], to be asked before a file is made.
-    pub(crate) fn stamp(&self) -> u64 {
+    pub(crate) fn stamp(&self) -> Stamp {
         self.recent.lock().stamp()
     }
 
     /// The file system has synced a file that was made after this stamp, and with it all changes before.
-    pub(crate) fn has_synced(&self, stamp: u64) {
+    pub(crate) fn has_synced(&self, stamp: Stamp) {
         self.recent.lock().settle(stamp);
     }
 
@@ -183,10 +193,10 @@ impl Intents {
         Ok(Removing { intents: self, _guard: guard })
     }
 
-    fn bear_witness(&self, last: u64) -> Result<()> {
+    fn bear_witness(&self, last: RecordNumber) -> Result<()> {
         let mut witnessed = self.witnessed.lock();
         if *witnessed < last {
-            xattr::set(Loc::Fd(self.folder.as_fd()), WITNESS, &last.to_be_bytes(), SetMode::Any)?;
+            xattr::set(Loc::Fd(self.folder.as_fd()), WITNESS, &last.0.to_be_bytes(), SetMode::Any)?;
             *witnessed = last;
         }
         Ok(())
