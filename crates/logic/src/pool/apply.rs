@@ -36,14 +36,19 @@ fn carry_out(state: &mut State, command: Command) -> Result<Applied, Refusal> {
         Command::StopVolume { name, force } => stop_volume(state, &name, force),
         Command::DeleteVolume { name } => delete_volume(state, &name),
         Command::SetOptions { volume, options } => set_options(state, &volume, &options),
-        Command::ResetOptions { volume, key, force } => reset_options(state, &volume, key.as_deref(), force),
+        Command::ResetOptions { volume, key, force } => {
+            reset_options(state, &volume, key.as_deref(), force).inspect(|_| fence::follow_bricks(state, &volume))
+        }
         Command::SetHealOption { volume, key, value } => set_heal_option(state, &volume, &key, value),
         Command::AddBricks(request) => change::add(state, &request).map(|volume| enter(state, volume)),
         Command::StartRemoval(request) => change::start_removal(state, &request).map(|volume| enter(state, volume)),
         Command::StopRemoval { volume, bricks } => {
             change::stop_removal(state, &volume, &bricks).map(|volume| enter(state, volume))
         }
-        Command::RemoveBricks(request) => change::commit(state, &request).map(|volume| enter(state, volume)),
+        Command::RemoveBricks(request) => {
+            let applied = change::commit(state, &request).map(|volume| enter(state, volume));
+            applied.inspect(|_| fence::follow_bricks(state, &request.volume))
+        }
         Command::ReplaceBrick(request) => change::replace(state, &request).map(|volume| enter(state, volume)),
         Command::StartReset(request) => change::start_reset(state, &request).map(|volume| enter(state, volume)),
         Command::CommitReset { reset, to } => {

@@ -76,6 +76,21 @@ pub(super) fn forget(state: &mut State, volume: &Volume) {
     state.fences.retain(|key, _| !key.starts_with(&prefix));
 }
 
+/// Fences are stored by the position of their pair. After bricks were removed or options were reset, this moves each fence to the
+/// position that its brick has now, and drops the fences of bricks that are gone and of a volume without a witness.
+pub(super) fn follow_bricks(state: &mut State, name: &str) {
+    let Some(volume) = state.volumes.get(name).cloned() else { return };
+    let prefix = format!("{}/", volume.id);
+    let fences: Vec<Fence> =
+        state.fences.iter().filter(|(key, _)| key.starts_with(&prefix)).map(|(_, fence)| fence.clone()).collect();
+    forget(state, &volume);
+    for fence in fences {
+        if let Ok(pair) = pair_of(state, name, &fence.brick) {
+            state.fences.insert(pair.key, fence);
+        }
+    }
+}
+
 struct Pair {
     /// Its place among the pairs of the volume.
     number: usize,
@@ -130,6 +145,7 @@ pub fn fenced_for_good<'a>(state: &'a State, volume: &Volume) -> impl Iterator<I
 mod tests {
     use uuid::Uuid;
 
+    use super::super::change::Removal;
     use super::super::{Command, Layout, Member, NewBrick, NewVolume, apply};
     use super::*;
 
@@ -200,6 +216,41 @@ mod tests {
         lift(&mut state, "v", "v-client-0", 7, true).expect("ends");
         fence(&mut state, "v", "v-client-1").expect("none is");
         assert_eq!(now(&state), [Needed::First]);
+    }
+
+    #[test]
+    fn a_fence_stays_with_its_brick_when_an_earlier_pair_is_removed() {
+        let mut state = pool(3);
+        apply(&mut state, Command::DeleteVolume { name: "v".to_owned() }).expect("deletes");
+        let brick = |number, path: &str| NewBrick {
+            host: format!("gfs{number}"),
+            node: Some(Uuid::from_u128(number)),
+            path: path.to_owned(),
+        };
+        let bricks = vec![brick(1, "/a"), brick(2, "/a"), brick(1, "/b"), brick(2, "/b")];
+        let volume = NewVolume::for_test(Layout::Replicate { replica: 2, arbiter: 0 }, bricks.clone());
+        apply(&mut state, Command::CreateVolume(volume)).expect("creates");
+        set(&mut state, WITNESS).expect("three members");
+        fence(&mut state, "v", "v-client-0").expect("none is");
+        fence(&mut state, "v", "v-client-3").expect("none of this pair is");
+        let removal = Removal { volume: "v".to_owned(), bricks: bricks[..2].to_vec(), replica: None, force: true };
+        apply(&mut state, Command::RemoveBricks(removal)).expect("removes");
+        assert_eq!(fenced_now(&state), ["v-client-3"]);
+        assert_eq!(needed(&state, &state.volumes["v"]), [Needed::First]);
+        assert!(matches!(fence(&mut state, "v", "v-client-2"), Err(Refusal::OtherIsFenced { .. })));
+    }
+
+    #[test]
+    fn fences_end_when_the_option_is_reset_and_not_with_another_one() {
+        let mut state = pool(3);
+        set(&mut state, WITNESS).expect("three members");
+        fence(&mut state, "v", "v-client-0").expect("none is");
+        let reset =
+            |key: &str| Command::ResetOptions { volume: "v".to_owned(), key: Some(key.to_owned()), force: false };
+        apply(&mut state, reset("performance.write-behind")).expect("resets");
+        assert_eq!(fenced_now(&state), ["v-client-0"]);
+        apply(&mut state, reset(OPTION)).expect("resets");
+        assert!(fenced_now(&state).is_empty());
     }
 
     #[test]
