@@ -10,7 +10,6 @@
 //! number on the connection of the moment.
 #![forbid(unsafe_code)]
 
-mod answers;
 mod backoff;
 mod brick;
 mod connect;
@@ -19,10 +18,10 @@ pub mod fences;
 pub mod getspec;
 mod link;
 mod listing;
-mod locks;
 mod options;
 mod own_brick;
 pub mod path;
+mod recall_answers;
 pub mod role;
 pub mod section;
 pub mod sole;

@@ -15,12 +15,12 @@ use mortar_wire::programs;
 use mortar_wire::xdr::Writer;
 use tokio::sync::{Semaphore, watch};
 
-use crate::answers::Answers;
 use crate::brick::Shared;
 use crate::connect::Ready;
 use crate::fds::Generation;
 use crate::fences::{Fence, Losses};
 use crate::own_brick::OwnBrick;
+use crate::recall_answers::Answers;
 use crate::sole::Standing;
 
 /// A request without data takes less than this.

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mortar_brick::store::{Store, StoreOptions, initialise};
-use mortar_mount::mountpoint::Attachment;
+use mortar_mount::host::mountpoint::Attachment;
+use mortar_mount::options::source::Source;
 use mortar_mount::options::{Face, Options, TRANSFER_BYTES_MAX};
-use mortar_mount::running::Running;
-use mortar_mount::source::Source;
+use mortar_mount::process::running::Running;
 use mortar_types::{Fops, Gfid};
 use rustix::mount::MountFlags;
 

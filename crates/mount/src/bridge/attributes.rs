@@ -11,7 +11,7 @@ use super::pages::Pages;
 use super::response::{Response, Result};
 use super::set_id;
 use super::volume::Call;
-use crate::directories::Directories;
+use crate::caches::directories::Directories;
 use crate::kernel::abi::fattr;
 use crate::kernel::reply::Body;
 use crate::kernel::request;

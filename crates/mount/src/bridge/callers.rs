@@ -3,7 +3,7 @@
 use mortar_types::{Context, LkOwner, Pid, TraceId};
 
 use super::config::Config;
-use crate::groups::GroupCache;
+use crate::host::groups::GroupCache;
 use crate::kernel::request::{Header, Operation};
 
 /// What must be known of callers beside what their requests say.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mortar_types::PROMISED_FOR;
 
-use crate::attr::InodeNumbers;
+use super::kernel_attr::InodeNumbers;
 
 /// When the page cache is by-passed (option `direct-io-mode`).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -7,11 +7,11 @@ use mortar_logic::changes::{Changes, Watch};
 use mortar_types::fop::{Fsyncdir, Opendir, Releasedir};
 use mortar_types::{Context, Errno, Fd};
 
-use super::ahead::{Listing, Portion, Question};
+use super::handles::DirHandle;
 use super::inodes::Inode;
+use super::listing::{Listing, Portion, Question};
 use super::response::{Grant, Response, Result};
 use super::volume::{Call, Volume};
-use crate::handles::DirHandle;
 use crate::kernel::abi::fopen;
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::{NodeId, NodeTable};

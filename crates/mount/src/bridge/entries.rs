@@ -9,7 +9,7 @@ use mortar_types::{Dict, Errno, Gfid, Iatt, keys};
 use super::inodes::Inode;
 use super::response::{Response, Result};
 use super::volume::Call;
-use crate::directories::Directories;
+use crate::caches::directories::Directories;
 use crate::kernel::reply::{Answer, Entry, Validity};
 use crate::nodes::Place;
 

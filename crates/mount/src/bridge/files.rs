@@ -8,11 +8,11 @@ use mortar_types::open_flags::{O_APPEND, O_SYNC};
 use mortar_types::{Errno, Fd};
 
 use super::config::DirectIo;
+use super::handles::FileHandle;
 use super::pages::Pages;
 use super::response::{Response, Result};
 use super::set_id;
 use super::volume::Call;
-use crate::handles::FileHandle;
 use crate::kernel::abi::{self, O_DIRECT};
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::NodeTable;

@@ -10,11 +10,11 @@ use mortar_types::{Dict, Errno, Fd, Fops, Gfid, Iatt, Value, keys};
 use parking_lot::Mutex;
 
 use super::config::Config;
+use super::gfids::Gfids;
+use super::handles::{DirHandle, FileHandle, HandleTable};
+use super::kernel_attr::{InodeNumbers, attr};
 use super::response::{Response, Result};
 use super::timeouts::{Timeouts, Trust};
-use crate::attr::{InodeNumbers, attr};
-use crate::gfids::Gfids;
-use crate::handles::{DirHandle, FileHandle, HandleTable};
 use crate::kernel::reply::{Body, Entry};
 use crate::nodes::{NodeId, NodeTable, Place};
 

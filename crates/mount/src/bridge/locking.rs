@@ -11,13 +11,13 @@ use mortar_types::fop::{Flock, Flush, Lk, LkReply, LockCmd, LockType, Release};
 use mortar_types::{Context, Errno, Gfid, LkOwner, keys};
 use tokio::sync::oneshot;
 
+use super::handles::FileHandle;
 use super::response::{Response, Result};
 use super::volume::Volume;
-use crate::handles::FileHandle;
-use crate::kept_locks::{KeptLocks, Last, Settling, Way};
 use crate::kernel::reply::Body;
 use crate::kernel::request::Lock;
-use crate::locks::{END, LockBook, whole_file};
+use crate::locks::book::{END, LockBook, whole_file};
+use crate::locks::kept::{KeptLocks, Last, Settling, Way};
 
 /// Signals that the caller of a waiting request was interrupted.
 pub type Interrupted = oneshot::Receiver<()>;

@@ -14,9 +14,9 @@ use super::response::{Response, Result};
 use super::timeouts::Timeouts;
 use super::volume::Call;
 use super::walk::Walker;
+use crate::caches::shared_names::Sighting;
 use crate::kernel::reply::{Body, Entry, Validity};
 use crate::nodes::Place;
-use crate::shared_names::Sighting;
 
 /// `thread`: who asks, as the kernel says.
 pub(super) async fn lookup(

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use mortar_logic::changes::{Change, Changes};
 use mortar_types::Recalled;
 
-use crate::directories::Directories;
-use crate::late_names::LateNames;
-use crate::missing::Missing;
-use crate::shared_names::SharedNames;
-use crate::submounts::Submounts;
+use crate::caches::directories::Directories;
+use crate::caches::late_names::LateNames;
+use crate::caches::negative_names::Missing;
+use crate::caches::shared_names::SharedNames;
+use crate::host::submounts::Submounts;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {

@@ -16,16 +16,21 @@
 //!
 //! Nothing here waits except for the volume; no lock is held while it does.
 
-pub mod ahead;
 mod attributes;
 mod callers;
+mod changes;
 mod config;
+mod counters;
 mod directory;
 mod dispatch;
 mod entries;
 mod exported;
 mod files;
+pub mod gfids;
+pub mod handles;
 mod inodes;
+pub mod kernel_attr;
+pub mod listing;
 mod locking;
 mod lookup;
 mod memory;
@@ -35,7 +40,6 @@ mod response;
 mod set_id;
 mod settling;
 mod timeouts;
-mod touched;
 mod volume;
 mod walk;
 mod xattrs;
@@ -49,15 +53,15 @@ use mortar_observe::trace;
 use mortar_types::{Errno, Fops, Gfid, Pid, TraceId};
 
 use self::callers::Callers;
+use self::changes::{change_by, made_by};
+use self::counters::{Counters, label};
 use self::inodes::Inodes;
 use self::locking::Locks;
 use self::memory::Memory;
 use self::pages::Pages;
 use self::settling::Settling;
-use self::touched::{change_by, made_by};
 use self::volume::Volume;
 use self::walk::Walker;
-use crate::counters::{Counters, label};
 use crate::kernel::device::Device;
 use crate::kernel::request::{Header, Operation, Request};
 use crate::nodes::{NodeId, NodeTable};

@@ -11,6 +11,7 @@ use mortar_types::{Errno, Fd, Gfid, keys};
 
 use super::config::{Config, DirectIo};
 use super::entries::{Names, believed, checked, is_led};
+use super::handles::Created;
 use super::inodes::Inode;
 use super::locking::Locks;
 use super::pages::Pages;
@@ -18,7 +19,6 @@ use super::response::{Grant, Response, Result};
 use super::set_id;
 use super::volume::Call;
 use super::walk::Walker;
-use crate::handles::Created;
 use crate::kernel::abi::{self, fopen};
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::NodeId;

@@ -45,7 +45,7 @@ impl Pages {
         }
     }
 
-    /// Prepares the kernel for the answer to a GETATTR of `thread`, so that all bytes which `stat` speaks of can be read ([`crate::size`]). Whether the
+    /// Prepares the kernel for the answer to a GETATTR of `thread`, so that all bytes which `stat` speaks of can be read ([`crate::nodes::size`]). Whether the
     /// kernel may believe the answer. `is_written`: this mount is changing the file.
     pub(super) async fn prepare(
         &self,

@@ -7,7 +7,7 @@ use std::time::Instant;
 use mortar_types::Iatt;
 
 use super::{NodeId, NodeTable};
-use crate::size::Size;
+use crate::nodes::size::Size;
 
 impl NodeTable {
     /// The kernel is about to be told these attributes, asked for at `asked`. Whether it may take their size; see [`Size::tell`].

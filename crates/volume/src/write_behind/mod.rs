@@ -2,17 +2,18 @@
 //!
 //! That needs a client that is alone, with the volume or with the inodes concerned ([`Sole`], [`claims`]): a brick asks it for what is on its
 //! way before it serves anybody else there. So every client sees each change that an application anywhere was told of. What this client
-//! asks itself waits for the changes that it may depend on ([`uses`]).
+//! asks itself waits for the changes that it may depend on ([`dependencies`]).
 //!
-//! A change is answered here only if the answer is certain ([`known`]). A failure all the same, of a disk perhaps, is told by the next fsync
+//! A change is answered here only if the answer is certain ([`forecast`]). A failure all the same, of a disk perhaps, is told by the next fsync
 //! or close of the file ([`failures`]), and what builds on it is not done. A broken connection is no failure ([`repeat`]). What a client has
 //! answered and not sent is lost with it, as the page cache is with a host: some 400 ms at most ([`queue`]).
 
 mod claims;
+mod dependencies;
+mod early_fds;
 mod failures;
-mod files;
-mod known;
-mod looks;
+mod forecast;
+mod lookups;
 mod names;
 mod new_files;
 mod perform;
@@ -20,7 +21,6 @@ mod queue;
 mod repeat;
 #[cfg(test)]
 mod tests;
-mod uses;
 mod waits;
 
 use std::ops::ControlFlow;
@@ -43,11 +43,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::utime;
+use dependencies::{Thing, Wait};
+use early_fds::{Files, Writes};
 use failures::Failures;
-use files::{Files, Writes};
-use known::{Answer, Known, Lesson};
+use forecast::{Answer, Known, Lesson};
 use queue::{Job, Queue, Turn};
-use uses::{Thing, Wait};
 
 /// The layer.
 pub struct WriteBehind {

@@ -14,9 +14,9 @@ use mortar_wire::fop::encode_time;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::known::set_fields;
+use super::dependencies::Thing;
+use super::forecast::set_fields;
 use super::new_files::{NewFiles, Sent};
-use super::uses::Thing;
 
 /// With more than that to do, or an older change, the next one is waited for. Another client waits until all is done, and bricks
 /// give it a second.

@@ -10,8 +10,8 @@ use mortar_types::{Context, Errno, Gfid, Outcome, Request, Sole};
 use tokio::time::Instant;
 
 use super::Core;
+use super::dependencies::{Thing, Wait};
 use super::queue::Turn;
-use super::uses::{Thing, Wait};
 
 /// How often a change that waits for room looks whether it still has to.
 const ALONE_AGAIN: Duration = Duration::from_millis(50);

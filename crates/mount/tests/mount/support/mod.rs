@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mortar_mount::bridge::Config;
-use mortar_mount::mountpoint::{Attachment, Mounted};
+use mortar_mount::host::mountpoint::{Attachment, Mounted};
+use mortar_mount::options::source::Source;
 use mortar_mount::options::{Face, Options, TRANSFER_BYTES_MAX};
-use mortar_mount::running::Running;
-use mortar_mount::source::Source;
+use mortar_mount::process::running::Running;
 use mortar_types::{Fops, Gfid};
 use rustix::mount::MountFlags;
 use tokio::runtime::Runtime;

@@ -9,8 +9,8 @@ use mortar_logic::locks::Book;
 use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType, Release, Releasedir};
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
 
-use super::brick::Shared;
-use super::link::Link;
+use super::Shared;
+use crate::link::Link;
 
 /// The POSIX locks of this client on one brick.
 #[derive(Default)]

@@ -1,5 +1,7 @@
-//! What a mount was told: one set of options behind the three grammars ([`crate::helper`], [`crate::glusterfs_args`] and
+//! What a mount was told: one set of options behind the three grammars ([`crate::command::helper`], [`crate::command::glusterfs_args`] and
 //! `mortar mount`), named as mount.glusterfs names them.
+
+pub mod source;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,10 +10,10 @@ use mortar_observe::Level;
 use mortar_volume::graph::LayerOption;
 use rustix::mount::MountFlags;
 
-use crate::attr::InodeNumbers;
+use crate::bridge::kernel_attr::InodeNumbers;
 use crate::bridge::{Config, DirectIo};
 use crate::kernel::init::Wishes;
-use crate::source::{PORT, Source};
+use crate::options::source::{PORT, Source};
 
 /// Under which name the mount was asked for; decides the type that is shown and where the log goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -226,7 +228,7 @@ impl Options {
             "congestion-threshold" => self.congestion = parsed.number()?,
             "oom-score-adj" => self.oom_score_adj = Some(parsed.number()?),
             "backup-volfile-servers" => {
-                self.backups = crate::source::backup_servers(value).ok_or(OptionError::BackupServers)?;
+                self.backups = crate::options::source::backup_servers(value).ok_or(OptionError::BackupServers)?;
             }
             "backupvolfile-server" => self.backup = Some(value.to_owned()),
             "xlator-option" => {

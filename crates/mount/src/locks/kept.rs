@@ -16,7 +16,7 @@ use mortar_types::{Gfid, PROMISED_FOR};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::handles::FileHandle;
+use crate::bridge::handles::FileHandle;
 use crate::kernel::request::Lock;
 
 /// How long nothing is put off after a recall: clients that take turns would only wait for each other's answers.

@@ -20,8 +20,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::names::{Doubt, TAKEN_WITHIN, Way};
 use crate::bridge::Bridge;
+use crate::caches::late_names::Forgetting;
 use crate::kernel::device::Device;
-use crate::late_names::Forgetting;
 use crate::nodes::{NodeId, Place};
 
 /// `UP_*` of GlusterFS's `upcall-utils.h`.

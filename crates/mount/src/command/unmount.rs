@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount, unmount};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::helper::HelperError;
+use crate::command::helper::HelperError;
 
 /// What umount(8) wants.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

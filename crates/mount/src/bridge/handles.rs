@@ -9,7 +9,7 @@ use mortar_types::{Fd, Gfid, Iatt, Pid};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::OnceCell;
 
-use crate::bridge::ahead::Listing;
+use super::listing::Listing;
 use crate::nodes::NodeId;
 
 /// An open file.

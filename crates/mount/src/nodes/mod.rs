@@ -6,6 +6,7 @@
 
 mod contents;
 mod names;
+pub(crate) mod size;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use tokio::sync::Notify;
 
 use self::names::{Names, Repeating};
 use crate::kernel::abi::ROOT_ID;
-use crate::size::Size;
+use crate::nodes::size::Size;
 
 /// Nodes for which the table always has room.
 const KEPT_ROOM: usize = 4096;

@@ -8,11 +8,11 @@ use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::bridge::{Bridge, Config};
+use crate::host::mountpoint::{self, Attachment, Mounted, attach};
 use crate::invalidate::Invalidator;
 use crate::kernel::init::Wishes;
-use crate::mountpoint::{self, Attachment, Mounted, attach};
-use crate::session::{self, Session};
-use crate::surplus;
+use crate::process::node_limit;
+use crate::process::session::{self, Session};
 
 /// Why a mount did not come up or ended badly.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +50,7 @@ impl Running {
         })?;
         bridge.attach(Arc::clone(&device));
         volume.subscribe(Invalidator::new(Arc::clone(&device), &bridge, session.expires_names()));
-        let forgetting = AbortOnDropHandle::new(tokio::spawn(surplus::forget(device, Arc::clone(&bridge))));
+        let forgetting = AbortOnDropHandle::new(tokio::spawn(node_limit::forget(device, Arc::clone(&bridge))));
         let serving = tokio::spawn(session.serve());
         let (at, bytes) = (mounted.clone(), wishes.transfer_bytes_max);
         // Asks the mount itself for its device number, so not from a thread that has to answer.

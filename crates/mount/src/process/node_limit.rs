@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::bridge::Bridge;
+use crate::host::submounts::Names;
 use crate::kernel::device::Device;
 use crate::nodes::Place;
-use crate::submounts::Names;
 
 /// The kernel is told to forget files no more often than that.
 const FORGETS_EVERY: Duration = Duration::from_millis(100);

@@ -1,5 +1,6 @@
 //! One brick as a layer, and the task that keeps it connected.
 
+mod locks;
 mod own_reads;
 
 use std::future::Future;
@@ -23,16 +24,16 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
+use self::locks::{Locks, gfid_of};
 use crate::State;
-use crate::answers::Answers;
 use crate::backoff::Backoff;
 use crate::connect::{self, ConnectError, Ready};
 use crate::fds::{Fds, Generation, OpenFile, may_be_anonymous};
 use crate::fences::{Fence, Losses};
 use crate::link::{Link, LinkEvents, Touch};
 use crate::listing;
-use crate::locks::{Locks, gfid_of};
 use crate::options::Options;
+use crate::recall_answers::Answers;
 use crate::sole;
 
 /// A connection that lasted so long counts as a success: the next attempt after it is immediate.
@@ -208,7 +209,7 @@ pub(super) struct Shared {
     /// Set from SETVOLUME and the files' reopening to the end of the connection.
     pub(super) link: ArcSwapOption<Link>,
     pub(super) fds: Mutex<Fds>,
-    pub(super) locks: Mutex<Locks>,
+    locks: Mutex<Locks>,
     /// Held while an up or down is told, so that they are told in order.
     sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     state: watch::Sender<State>,

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
+use crate::options::source::{self, Source};
 use crate::options::{Face, OptionError, Options};
-use crate::source::{self, Source};
 use mortar_sys::mount_table::unescape;
 
 /// What a helper was asked.
@@ -114,7 +114,7 @@ pub fn mount(name: &str, options: &Options) -> Result<(), HelperError> {
     if options.dry_run {
         return Ok(());
     }
-    crate::run(options).map_err(|error| {
+    crate::process::run::run(options).map_err(|error| {
         let directory = options.directory.display();
         let last = match (options.remount, options.face) {
             (true, _) => format!("Remounting {directory} failed."),

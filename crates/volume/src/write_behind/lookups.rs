@@ -9,7 +9,7 @@ use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, Sole};
 use tokio::time::Instant;
 
 use super::Core;
-use super::uses::{Thing, Wait};
+use super::dependencies::{Thing, Wait};
 
 /// A name that leads to an inode which is changed all the time is told as it was the last time.
 const LOOKS_MAX: usize = 8;

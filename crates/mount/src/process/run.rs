@@ -21,12 +21,12 @@ use rustix::mount::{MountFlags, mount_remount};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::bridge::Ahead;
-use crate::control::Control;
-use crate::helper;
-use crate::mountpoint::Attachment;
+use crate::command::helper;
+use crate::host::mountpoint::Attachment;
+use crate::options::source::{PORT, Source};
 use crate::options::{Face, Options, TRANSFER_BYTES_MAX};
-use crate::running::{self, Running};
-use crate::source::{PORT, Source};
+use crate::process::control::Control;
+use crate::process::running::{self, Running};
 
 /// How long an unmount waits for the bricks to take back locks and marks.
 const QUIESCE_LIMIT: Duration = Duration::from_secs(5);
@@ -190,7 +190,7 @@ fn serve(options: &Options, ready: Ready) -> Result<(), Error> {
     if let Err(error) = mortar_sys::daemon::serve_file_system() {
         tracing::debug!(%error, "the kernel is not told that this process serves a file system");
     }
-    let runtime = crate::runtime::build(options.threads).map_err(system("start threads"))?;
+    let runtime = crate::process::runtime::build(options.threads).map_err(system("start threads"))?;
     let ended = runtime.block_on(serve_until_unmounted(options, ready));
     // A blocked lock of a volume that is gone must not keep an unmounted process.
     runtime.shutdown_timeout(Duration::from_secs(1));

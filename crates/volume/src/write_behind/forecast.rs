@@ -3,8 +3,8 @@
 //! Bricks may refuse a change, or do it in another way than asked: ACLs, squashed users and options of the volume see to that. So the
 //! first change of a kind in a directory is waited for, and the next ones like it are answered in the same way ([`rights`]).
 
-mod lessons;
-mod made;
+mod learning;
+mod own_files;
 mod rights;
 #[cfg(test)]
 mod tests;
@@ -25,11 +25,11 @@ use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Recalled, Reply, Request, Time
 use tokio::time::Instant;
 
 use super::claims::{Claims, Kind};
+use super::dependencies::Thing;
 use super::names::{Leads, Names};
-use super::uses::Thing;
 use crate::utime;
-pub(super) use lessons::Lesson;
-use made::Made;
+pub(super) use learning::Lesson;
+use own_files::Made;
 use rights::Rights;
 
 /// How long a kind of change is believed to be allowed: options of the volume may change.

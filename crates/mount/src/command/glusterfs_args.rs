@@ -5,9 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::helper::{Asked, HelperError};
+use crate::command::helper::{Asked, HelperError};
+use crate::options::source::Source;
 use crate::options::{Face, Options};
-use crate::source::Source;
 
 /// Short options and their long names; all of these have a value.
 const SHORT: [(&str, &str); 8] = [
