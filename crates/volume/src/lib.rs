@@ -1,4 +1,16 @@
 //! A volume as a client sees it: the layers of a volfile put together, caches above them, and the change to another volfile.
+//!
+//! ```text
+//!   write_behind        answers the changes of a client that is alone, and sends them later
+//!     switch            one graph at a time; changes over to another while files are open
+//!       quick_read      contents of small files come with the lookup; opens are put off
+//!         utime         stamps changes with the client's clock
+//!           mortar_distribute → mortar_replicate → mortar_client
+//!
+//!   graph               builds the layers below the switch from a volfile
+//!   read_only           a layer of the graph that refuses changes, where the volume asks for that
+//!   pace                how much of the bricks' time work in the background may take
+//! ```
 #![forbid(unsafe_code)]
 
 pub mod graph;

@@ -19,13 +19,25 @@ const CHANGES_MAX: usize = 4096;
 /// A change whose caller went away may reach a brick until the connection gives up on it (`network.frame-timeout`).
 const ABANDONED_FOR: Duration = Duration::from_secs(1800);
 
+/// Counts beginnings and ends of own changes of inodes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+struct ChangeCount(u64);
+
+/// Counts beginnings and ends of own removals of names.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+struct RemovalCount(u64);
+
+/// Counts how often entries were inserted or read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+struct UseCount(u64);
+
 /// When a request was sent, in time and in the order of own changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     at: Instant,
-    change: u64,
-    names: u64,
-    uses: u64,
+    change: ChangeCount,
+    names: RemovalCount,
+    uses: UseCount,
 }
 
 pub(super) struct Cache {
@@ -37,18 +49,17 @@ pub(super) struct Cache {
 struct Inner {
     entries: HashMap<Gfid, Entry>,
     /// By last use, oldest first.
-    order: BTreeMap<u64, Gfid>,
+    order: BTreeMap<UseCount, Gfid>,
     bytes: u64,
-    uses: u64,
-    /// Counts beginnings and ends of own changes.
-    change: u64,
+    uses: UseCount,
+    change: ChangeCount,
     /// Replies to requests sent before this change are not kept, whatever they are about.
-    floor: u64,
+    floor: ChangeCount,
     changes: HashMap<Gfid, Change>,
     /// When ended changes are forgotten next, if above [`CHANGES_MAX`].
     changes_limit: usize,
-    /// Counts beginnings and ends of own removals of names: they change link counts of inodes that are not known.
-    names: u64,
+    /// Own removals of names change link counts of inodes that are not known.
+    names: RemovalCount,
 }
 
 struct Entry {
@@ -56,16 +67,16 @@ struct Entry {
     data: Option<Bytes>,
     stat: Iatt,
     believed_from: Instant,
-    names: u64,
-    used: u64,
+    names: RemovalCount,
+    used: UseCount,
     /// [`Inner::uses`] when the reply came.
-    arrived: u64,
+    arrived: UseCount,
 }
 
 #[derive(Default)]
 struct Change {
     running: usize,
-    last: u64,
+    last: ChangeCount,
     abandoned_until: Option<Instant>,
 }
 
@@ -131,8 +142,9 @@ impl Cache {
         let inner = &mut *inner;
         let entry = inner.entries.get_mut(&gfid).filter(|entry| entry.is_believed(timeout, now))?;
         let data = entry.data.clone()?;
-        inner.order.remove(&entry.used);
-        inner.uses += 1;
+        let listed = inner.order.remove(&entry.used);
+        debug_assert_eq!(listed, Some(gfid), "an entry is listed under its last use");
+        inner.uses.0 += 1;
         entry.used = inner.uses;
         inner.order.insert(entry.used, gfid);
         Some((data, entry.stat))
@@ -155,7 +167,7 @@ impl Cache {
     pub(super) fn begin_change(&self, gfid: Gfid) {
         let mut inner = self.inner.lock();
         inner.remove(gfid);
-        inner.change += 1;
+        inner.change.0 += 1;
         let number = inner.change;
         let change = inner.changes.entry(gfid).or_default();
         change.running += 1;
@@ -165,8 +177,13 @@ impl Cache {
     /// The change was answered.
     pub(super) fn end_change(&self, gfid: Gfid, now: Instant) {
         let mut inner = self.inner.lock();
-        inner.change += 1;
+        inner.change.0 += 1;
         let number = inner.change;
+        debug_assert!(
+            inner.changes.get(&gfid).is_some_and(|change| change.running > 0),
+            "a change is remembered until it ends"
+        );
+        debug_assert!(!inner.entries.contains_key(&gfid), "nothing is kept of an inode while an own change of it runs");
         if let Some(change) = inner.changes.get_mut(&gfid) {
             change.running = change.running.saturating_sub(1);
             change.last = number;
@@ -184,7 +201,7 @@ impl Cache {
 
     /// A removal of a name begins or has ended.
     pub(super) fn names_changed(&self) {
-        self.inner.lock().names += 1;
+        self.inner.lock().names.0 += 1;
     }
 
     /// The inode was changed.
@@ -199,7 +216,7 @@ impl Cache {
         inner.entries.clear();
         inner.order.clear();
         inner.bytes = 0;
-        inner.change += 1;
+        inner.change.0 += 1;
         inner.floor = inner.change;
     }
 }
@@ -218,6 +235,7 @@ impl Inner {
     fn remove(&mut self, gfid: Gfid) {
         if let Some(entry) = self.entries.remove(&gfid) {
             self.order.remove(&entry.used);
+            debug_assert!(entry.cost() <= self.bytes, "the cost of every entry is counted");
             self.bytes -= entry.cost();
         }
     }
@@ -226,7 +244,7 @@ impl Inner {
     fn compare(&mut self, stat: &Iatt, sent: Sent) {
         if self.entries.get(&stat.gfid).is_some_and(|entry| entry.arrived > sent.uses && !is_same(&entry.stat, stat)) {
             self.remove(stat.gfid);
-            self.change += 1;
+            self.change.0 += 1;
             self.changes.entry(stat.gfid).or_default().last = self.change;
             self.bound_changes(sent.at);
         }
@@ -236,7 +254,7 @@ impl Inner {
     fn insert(&mut self, stat: &Iatt, data: Option<Bytes>, sent: Sent, bytes_max: u64) {
         let gfid = stat.gfid;
         self.remove(gfid);
-        self.uses += 1;
+        self.uses.0 += 1;
         let entry =
             Entry { data, stat: *stat, believed_from: sent.at, names: sent.names, used: self.uses, arrived: self.uses };
         let cost = entry.cost();
@@ -250,6 +268,8 @@ impl Inner {
         self.bytes += cost;
         self.order.insert(entry.used, gfid);
         self.entries.insert(gfid, entry);
+        debug_assert!(self.bytes <= bytes_max, "the cache stays within its size");
+        debug_assert_eq!(self.order.len(), self.entries.len(), "each entry is listed once by its last use");
     }
 
     /// Whether the reply to a request sent then tells of a time after all own changes of the inode.

@@ -96,6 +96,7 @@ impl File {
 
     /// From now on it is used there, unless somebody else was first; the one that counts.
     pub(super) fn rebind(&self, binding: Arc<Binding>) -> Arc<Binding> {
+        debug_assert_eq!(binding.gfid, self.gfid, "an open file is the same inode in every graph");
         let mut bound = self.bound.lock();
         if !bound.is_in(binding.top()) {
             *bound = binding;

@@ -40,8 +40,18 @@ impl Gate {
     }
 
     pub(super) fn close(&self) -> Closed<'_> {
+        debug_assert!(!self.is_closed(), "one change of the graph runs at a time");
         self.closed.store(true, Ordering::SeqCst);
         Closed(self)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
+    /// Whether an operation is inside, or is just trying to enter.
+    pub(super) fn is_entered(&self) -> bool {
+        self.inside.load(Ordering::SeqCst) > 0
     }
 }
 
@@ -65,7 +75,9 @@ impl Closed<'_> {
 
 impl Drop for Pass<'_> {
     fn drop(&mut self) {
-        if self.0.inside.fetch_sub(1, Ordering::SeqCst) == 1 && self.0.closed.load(Ordering::SeqCst) {
+        let inside = self.0.inside.fetch_sub(1, Ordering::SeqCst);
+        debug_assert!(inside > 0, "every pass is counted");
+        if inside == 1 && self.0.closed.load(Ordering::SeqCst) {
             self.0.empty.notify_waiters();
         }
     }

@@ -60,6 +60,10 @@ impl Core {
     }
 
     fn note(&self, lk: &Lk) {
+        debug_assert!(
+            self.gate.is_entered(),
+            "locks are recorded inside the gate, so that a change of the graph misses none"
+        );
         if matches!(lk.cmd, LockCmd::Set | LockCmd::SetWait) {
             let flock = mortar_types::fop::Flock { kind: lk.kind, ..lk.flock.clone() };
             self.locks.lock().set(lk.gfid, lk.fd, &flock);

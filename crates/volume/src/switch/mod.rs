@@ -176,6 +176,7 @@ impl Core {
 
     /// To be called inside the gate.
     async fn perform(self: &Arc<Self>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        debug_assert!(self.gate.is_entered(), "operations reach a graph only through the gate");
         let top = self.top();
         match request {
             Request::Open(ref r) => {

@@ -86,6 +86,7 @@ impl Switch {
 impl Core {
     /// Nobody is inside. The old graph gives back what it keeps, the new one is put together, and gets what is open.
     async fn change(self: &Arc<Self>, before: &Graph, plan: Plan, limit: Duration) -> Result<Graph, GraphError> {
+        debug_assert!(self.gate.is_closed(), "the graph changes only behind the closed gate");
         join_all(plan.replaced(before).map(|set| quiesce(set, limit))).await;
         let after = plan.finish(Some(before))?;
         if !is_same(&before.top, &after.top) {

@@ -75,6 +75,7 @@ impl Claims {
         if !self.is_wanting() {
             return None;
         }
+        debug_assert!(self.wanted.len() <= ASKED_MAX, "the wanted inodes fit in one message");
         self.asked = Some(TakenBack::default());
         let (inodes, kinds): (Vec<Gfid>, Vec<Kind>) = std::mem::take(&mut self.wanted).into_iter().unzip();
         Some((inodes.into(), kinds))
@@ -82,6 +83,8 @@ impl Claims {
 
     /// Takes the answer, and tells the directories that were given.
     pub(super) fn learn(&mut self, inodes: &[Gfid], kinds: &[Kind], given: &[bool], now: Instant) -> Vec<Gfid> {
+        debug_assert!(self.asked.is_some(), "recalls are recorded from a question until its answer");
+        debug_assert_eq!(inodes.len(), kinds.len(), "each inode that was asked for has a kind");
         let taken_back = self.asked.take().unwrap_or_default();
         let mut directories = Vec::new();
         for ((gfid, kind), given) in inodes.iter().zip(kinds).zip(given) {

@@ -58,6 +58,7 @@ impl Files {
     /// The bricks have made it, or have refused to.
     pub(super) fn made(&mut self, fd: Fd, outcome: Outcome<Fd>) {
         if let Some(own) = self.own.get_mut(&fd) {
+            debug_assert!(own.is_none(), "an early fd is opened on the bricks once");
             *own = Some(outcome);
         }
     }

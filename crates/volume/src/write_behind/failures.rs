@@ -9,23 +9,25 @@ use bytes::Bytes;
 use mortar_logic::changes::Change;
 use mortar_types::{Errno, Fd, Gfid};
 
+use super::numbers::{ChangeNumber, FailureNumber};
+
 /// Inodes remembered. With more, those go of which somebody has heard, and then the oldest; Linux forgets them with the inode.
 const INODES_MAX: usize = 16_384;
 
 #[derive(Default)]
 pub(super) struct Failures {
     /// The number of the last failure; the first one has 1.
-    last: u64,
+    last: FailureNumber,
     inodes: HashMap<Gfid, Failed>,
     /// Up to which failure somebody who has a file open counts as informed. Who is not here has it open since before the first one.
-    informed: HashMap<Fd, u64>,
+    informed: HashMap<Fd, FailureNumber>,
     /// Names that a failed change was to give or to take away.
     names: HashMap<(Gfid, Bytes), Unchanged>,
 }
 
 struct Failed {
     errno: Errno,
-    number: u64,
+    number: FailureNumber,
     is_heard: bool,
     /// The file does not have the contents that its writer was told of.
     lacks_contents: bool,
@@ -34,7 +36,7 @@ struct Failed {
 struct Unchanged {
     errno: Errno,
     /// The last change that was answered as if the name had changed.
-    until: u64,
+    until: ChangeNumber,
 }
 
 impl Failed {
@@ -65,7 +67,7 @@ impl Failures {
 
     /// An inode is open from now on.
     pub(super) fn opened(&mut self, gfid: Gfid, fd: Fd) {
-        if self.last > 0 && self.inodes.get(&gfid).is_none_or(|failed| failed.is_heard) {
+        if self.last > FailureNumber::NONE && self.inodes.get(&gfid).is_none_or(|failed| failed.is_heard) {
             self.informed.insert(fd, self.last);
         }
     }
@@ -75,8 +77,8 @@ impl Failures {
     }
 
     /// A change has failed. `until`: the last one that was answered in the belief that it would not.
-    pub(super) fn note(&mut self, change: &Change, what: What, errno: Errno, until: u64) {
-        self.last += 1;
+    pub(super) fn note(&mut self, change: &Change, what: What, errno: Errno, until: ChangeNumber) {
+        self.last = self.last.next();
         let of_file = change.inodes[0];
         for gfid in change.inodes.iter().flatten() {
             let lacked = self.inodes.get(gfid).is_some_and(Failed::hides);
@@ -84,17 +86,22 @@ impl Failures {
             self.inodes.insert(*gfid, Failed { errno, number: self.last, is_heard: false, lacks_contents });
         }
         for name in change.names.iter().flatten() {
-            self.names.insert(name.clone(), Unchanged { errno, until });
+            let before = self.names.insert(name.clone(), Unchanged { errno, until });
+            debug_assert!(
+                before.is_none_or(|before| before.until <= until),
+                "a later failure stops at least the same changes"
+            );
         }
         if self.inodes.len() > INODES_MAX {
             self.make_room();
         }
+        debug_assert!(self.inodes.len() <= INODES_MAX, "the failures that are remembered are bounded");
     }
 
     fn make_room(&mut self) {
         self.inodes.retain(|_, failed| !failed.is_heard);
         if self.inodes.len() > INODES_MAX / 2 {
-            let mut numbers: Vec<u64> = self.inodes.values().map(|failed| failed.number).collect();
+            let mut numbers: Vec<FailureNumber> = self.inodes.values().map(|failed| failed.number).collect();
             numbers.sort_unstable();
             let first = numbers[numbers.len() - INODES_MAX / 2];
             self.inodes.retain(|_, failed| failed.number >= first);
@@ -133,7 +140,7 @@ impl Failures {
 
     /// Why a change of names that was answered must not be done: one before it has failed, and whoever asked for this one did not know. It
     /// might replace the only copy of something that was to be moved away.
-    pub(super) fn of_names(&self, number: u64, change: &Change) -> Option<Errno> {
+    pub(super) fn of_names(&self, number: ChangeNumber, change: &Change) -> Option<Errno> {
         if self.names.is_empty() {
             return None;
         }
@@ -142,7 +149,7 @@ impl Failures {
     }
 
     /// All changes before this one are done.
-    pub(super) fn done_before(&mut self, first: u64) {
+    pub(super) fn done_before(&mut self, first: ChangeNumber) {
         if !self.names.is_empty() {
             self.names.retain(|_, unchanged| unchanged.until >= first);
         }
@@ -170,11 +177,11 @@ mod tests {
         let mut failures = Failures::default();
         failures.opened(FILE, Fd(1));
         failures.opened(FILE, Fd(2));
-        failures.note(&contents(), What::Contents, Errno::EFBIG, 0);
+        failures.note(&contents(), What::Contents, Errno::EFBIG, ChangeNumber(0));
         assert_eq!([1, 1, 2, 2].map(|fd| failures.hear(FILE, Fd(fd))), [Some(Errno::EFBIG), None].repeat(2)[..]);
         failures.opened(FILE, Fd(3));
         assert_eq!(failures.hear(FILE, Fd(3)), None, "others have heard of it");
-        failures.note(&contents(), What::Contents, Errno::EIO, 0);
+        failures.note(&contents(), What::Contents, Errno::EIO, ChangeNumber(0));
         assert_eq!([1, 3].map(|fd| failures.hear(FILE, Fd(fd))), [Some(Errno::EIO); 2]);
         assert_eq!(failures.hear(DIRECTORY, Fd(4)), None);
     }
@@ -182,7 +189,7 @@ mod tests {
     #[test]
     fn who_opens_a_file_next_hears_what_nobody_has_heard() {
         let mut failures = Failures::default();
-        failures.note(&name("a"), What::Contents, Errno::ENOSPC, 0);
+        failures.note(&name("a"), What::Contents, Errno::ENOSPC, ChangeNumber(0));
         failures.opened(FILE, Fd(1));
         failures.opened(FILE, Fd(2));
         assert_eq!([1, 2].map(|fd| failures.hear(FILE, Fd(fd))), [Some(Errno::ENOSPC); 2]);
@@ -197,28 +204,28 @@ mod tests {
     #[test]
     fn a_file_without_its_contents_gets_no_name_until_somebody_knows() {
         let mut failures = Failures::default();
-        failures.note(&contents(), What::Contents, Errno::EFBIG, 0);
-        failures.note(&contents(), What::Other, Errno::EPERM, 0);
+        failures.note(&contents(), What::Contents, Errno::EFBIG, ChangeNumber(0));
+        failures.note(&contents(), What::Other, Errno::EPERM, ChangeNumber(0));
         assert_eq!(failures.of_contents(FILE), Some(Errno::EPERM));
         assert_eq!(failures.hear(FILE, Fd(1)), Some(Errno::EPERM));
         assert_eq!(failures.of_contents(FILE), None);
-        failures.note(&contents(), What::Contents, Errno::EFBIG, 0);
+        failures.note(&contents(), What::Contents, Errno::EFBIG, ChangeNumber(0));
         failures.emptied(FILE);
         assert_eq!(failures.of_contents(FILE), None, "what is written now is another file's");
-        failures.note(&contents(), What::Other, Errno::EPERM, 0);
+        failures.note(&contents(), What::Other, Errno::EPERM, ChangeNumber(0));
         assert_eq!(failures.of_contents(FILE), None);
     }
 
     #[test]
     fn what_was_answered_after_a_failed_change_of_its_name_is_not_done() {
         let mut failures = Failures::default();
-        failures.note(&name("a"), What::Other, Errno::EDQUOT, 9);
-        assert_eq!(failures.of_names(9, &name("a")), Some(Errno::EDQUOT));
-        assert_eq!(failures.of_names(9, &name("b")), None);
-        assert_eq!(failures.of_names(10, &name("a")), None, "it was asked for by somebody who knew");
-        failures.done_before(9);
+        failures.note(&name("a"), What::Other, Errno::EDQUOT, ChangeNumber(9));
+        assert_eq!(failures.of_names(ChangeNumber(9), &name("a")), Some(Errno::EDQUOT));
+        assert_eq!(failures.of_names(ChangeNumber(9), &name("b")), None);
+        assert_eq!(failures.of_names(ChangeNumber(10), &name("a")), None, "it was asked for by somebody who knew");
+        failures.done_before(ChangeNumber(9));
         assert_eq!(failures.names.len(), 1);
-        failures.done_before(10);
+        failures.done_before(ChangeNumber(10));
         assert!(failures.names.is_empty());
     }
 
@@ -228,7 +235,7 @@ mod tests {
         let gfid = |number: usize| Gfid((number as u128 + 1).to_be_bytes());
         for number in 0..=INODES_MAX {
             let change = Change { inodes: [Some(gfid(number)), None, None], ..Change::default() };
-            failures.note(&change, What::Other, Errno::EIO, 0);
+            failures.note(&change, What::Other, Errno::EIO, ChangeNumber(0));
             if number == 0 {
                 failures.hear(gfid(0), Fd(1));
             }

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use super::claims::{Claims, Kind};
 use super::dependencies::Thing;
 use super::names::{Leads, Names};
+use super::numbers::Epoch;
 use crate::utime;
 pub(super) use learning::Lesson;
 use own_files::Made;
@@ -59,7 +60,7 @@ pub(super) struct Known {
     /// The same of files that this client has not made. Each is asked about, because the copies of one may be in a split-brain.
     writable: HashMap<Gfid, Instant>,
     /// Counts how often something was taken back: what was asked before is not learned after.
-    pub(super) epoch: u64,
+    pub(super) epoch: Epoch,
 }
 
 /// What an inode was made with.
@@ -87,7 +88,7 @@ impl Default for Known {
             names: Names::default(),
             written: None,
             writable: HashMap::new(),
-            epoch: 0,
+            epoch: Epoch::default(),
         }
     }
 }
@@ -445,7 +446,7 @@ impl Known {
 
     /// A brick recalls something that it has told.
     pub(super) fn recalled(&mut self, recalled: &Recalled) {
-        self.epoch += 1;
+        self.epoch = self.epoch.next();
         // After one name, bricks tell of no others in the directory.
         if recalled.is_forgotten() || recalled.name.is_some() {
             self.names.forget_directory(recalled.gfid);
@@ -456,7 +457,7 @@ impl Known {
 
     /// Others may have changed anything. What the bricks have given to this client stays.
     pub(super) fn forget_all(&mut self) {
-        *self = Self { epoch: self.epoch + 1, claims: std::mem::take(&mut self.claims), ..Self::default() };
+        *self = Self { epoch: self.epoch.next(), claims: std::mem::take(&mut self.claims), ..Self::default() };
     }
 }
 

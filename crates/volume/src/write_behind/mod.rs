@@ -7,15 +7,24 @@
 //! A change is answered here only if the answer is certain ([`forecast`]). A failure all the same, of a disk perhaps, is told by the next fsync
 //! or close of the file ([`failures`]), and what builds on it is not done. A broken connection is no failure ([`repeat`]). What a client has
 //! answered and not sent is lost with it, as the page cache is with a host: some 400 ms at most ([`queue`]).
+//!
+//! ```text
+//!   a change whose answer is certain    forecast → job → queue → perform → repeat → the layer below
+//!   a lookup or stat of what is known   lookups
+//!   every other request                 pass: dependencies → waits → the layer below → forecast::learning
+//! ```
 
 mod claims;
 mod dependencies;
 mod early_fds;
 mod failures;
 mod forecast;
+mod job;
 mod lookups;
 mod names;
 mod new_files;
+mod numbers;
+mod pass;
 mod perform;
 mod queue;
 mod repeat;
@@ -31,11 +40,10 @@ use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use mortar_logic::changes::{Change, Changes};
 use mortar_logic::turns::Use;
-use mortar_types::fop::{AckReply, ChangeReply, Flush, Ftruncate, Open, OpenReply, Release, Truncate};
+use mortar_types::fop::{AckReply, Flush, Open, OpenReply, Release};
 use mortar_types::open_flags::{O_ACCMODE, O_EXCL, O_TRUNC};
 use mortar_types::{
-    Context, Fd, Fops, Gfid, Iatt, Moment, Outcome, Recalled, Reply, Request, Sole, Timespec, Upcall, UpcallSink,
-    Value, keys,
+    Context, Fops, Moment, Outcome, Recalled, Reply, Request, Sole, Timespec, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -43,11 +51,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::utime;
-use dependencies::{Thing, Wait};
+use dependencies::Thing;
 use early_fds::{Files, Writes};
 use failures::Failures;
-use forecast::{Answer, Known, Lesson};
-use queue::{Job, Queue, Turn};
+use forecast::{Answer, Known};
+use job::{Job, JobKind};
+use queue::{Queue, Turn};
 
 /// The layer.
 pub struct WriteBehind {
@@ -194,10 +203,13 @@ impl Core {
         if bytes > 0 && writes == Some(Writes::Appended) {
             uses.iter_mut().for_each(|(_, usage)| *usage = Use::Alone);
         }
-        let mut creates = None;
+        let mut kind = match request {
+            Request::Write(_) => JobKind::Contents { bytes, sent_early: 0, appends: writes == Some(Writes::Appended) },
+            _ => JobKind::Other,
+        };
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &mut request) {
             reply.fd = state.files.answer(flags);
-            creates = Some(reply.fd);
+            kind = JobKind::NewFile { fd: reply.fd, first_write: None, fsyncs: Vec::new() };
             state.failures.opened(reply.stat.gfid, reply.fd);
             // If something has the name all the same, it is another file.
             create.flags |= O_EXCL;
@@ -206,8 +218,7 @@ impl Core {
         let ctx = Context { time: Some(time), time_flags, is_unhurried: true, answered, ..ctx.clone() };
         // What is on its way must not fail for want of room.
         request.xdata_mut().get_or_insert_default().set(keys::ANSWERED, Value::Int(1));
-        let appends = writes == Some(Writes::Appended);
-        self.take(state, Job { creates, bytes, appends, ..Job::new(ctx, request, change) }, &uses, now);
+        self.take(state, Job { ctx, request, change, kind }, &uses, now);
         ControlFlow::Break(reply)
     }
 
@@ -240,7 +251,8 @@ impl Core {
         // What is done with the file then waits until it is open.
         let uses = [(Thing::Inode(open.gfid), Use::Alone)];
         let ctx = Context { is_unhurried: true, ..ctx.clone() };
-        self.take(state, Job { creates: Some(fd), ..Job::new(ctx, open.into(), Change::default()) }, &uses, now);
+        let job = Job { ctx, request: open.into(), change: Change::default(), kind: JobKind::Open { fd } };
+        self.take(state, job, &uses, now);
         ControlFlow::Break(OpenReply { fd, xdata: None }.into())
     }
 
@@ -270,7 +282,7 @@ impl Core {
         }
         let uses = [(Thing::Inode(release.gfid), Use::Reads)];
         let ctx = Context { is_unhurried: true, ..ctx.clone() };
-        let job = Job::new(ctx, release.into(), Change::default());
+        let job = Job { ctx, request: release.into(), change: Change::default(), kind: JobKind::Other };
         self.take(&mut state, job, &uses, Instant::now());
         if state.queue.is_first() {
             // A new file waits for no more contents.
@@ -284,83 +296,6 @@ impl Core {
             self.runtime.spawn(Arc::clone(self).serve());
         }
         self.more.notify_one();
-    }
-
-    /// What is waited for, as without this layer.
-    async fn pass(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-        let overlaps = matches!(&request, Request::Write(write) if self.state.lock().queue.overlaps(write));
-        let synced = match &request {
-            Request::Fsync(fsync) => self.state.lock().queue.sync_along(fsync.gfid),
-            _ => None,
-        };
-        let waited = match Wait::of(&request) {
-            Wait::For(uses) if overlaps => self.wait(Wait::alone(uses)).await,
-            Wait::All => self.wait_apart(&request).await,
-            wait => self.wait(wait).await,
-        };
-        match waited {
-            // What a process gives back, the layers below have to know in any case.
-            Err(_) if matches!(request, Request::Flush(_) | Request::Release(_) | Request::Lk(_)) => {}
-            waited => waited?,
-        }
-        if let Some(errno) = self.would_publish(&request).await {
-            return Err(errno.into());
-        }
-        let (change, opens) = (Change::of(&request), Opens::of(&request));
-        let hears = matches!(request, Request::Fsync(_) | Request::Fsyncdir(_) | Request::Flush(_));
-        let lesson = if self.is_ever_alone() { Lesson::of(ctx, &request) } else { None };
-        let mut failure = None;
-        let epoch = {
-            let mut state = self.state.lock();
-            if let Some(change) = &change {
-                if let Request::Rename(rename) = &request {
-                    state.known.moves(rename.old_parent, &rename.old_name);
-                }
-                state.known.forget(change);
-            }
-            if hears && let (Some(gfid), Some(fd)) = (request.gfid(), request.fd()) {
-                failure = state.failures.hear(gfid, fd);
-            }
-            if let Request::Releasedir(release) = &request {
-                state.failures.closed(release.fd);
-            }
-            match state.files.translate(&mut request) {
-                // It never came to be open.
-                Err(_) if matches!(request, Request::Release(_)) => return Ok(AckReply { xdata: None }.into()),
-                translated => translated?,
-            }
-            state.known.epoch
-        };
-        // What it waited for has been done.
-        if let (Some(synced), None) = (synced, failure)
-            && synced.await == Ok(true)
-        {
-            return Ok(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into());
-        }
-        let outcome = match &request {
-            Request::Lookup(lookup) if !lookup.name.is_empty() => self.look(ctx, request).await,
-            Request::Readdirp(_) => self.look(ctx, request).await,
-            _ => self.child.call(ctx, request).await,
-        };
-        // What did arrive is on the disks all the same.
-        if let Some(errno) = failure {
-            return Err(errno.into());
-        }
-        let mut state = self.state.lock();
-        if let Some(change) = change {
-            state.known.forget(&change);
-            self.changes.note(change);
-        }
-        if let (Some(opens), Ok(reply)) = (opens, &outcome) {
-            state.opened(opens, reply);
-        }
-        if let Some(lesson) = lesson
-            && state.known.epoch == epoch
-            && self.child.sole() != Sole::Nowhere
-        {
-            state.known.learn(lesson, &outcome, Instant::now());
-        }
-        outcome
     }
 
     fn upcall(self: &Arc<Self>, upcall: Upcall) {
@@ -420,50 +355,6 @@ impl State {
             }
         }
         if is_all { self.queue.all() } else { self.queue.turn(&files) }
-    }
-
-    /// A request that was waited for has opened or emptied a file.
-    fn opened(&mut self, opens: Opens, reply: &Reply) {
-        let gfid = match reply {
-            Reply::CreateReply(reply) => Some(reply.stat.gfid),
-            _ => opens.gfid,
-        };
-        if let (Some(gfid), Some(fd)) = (gfid, opened_fd(reply)) {
-            self.files.opened(fd, opens.flags);
-            self.failures.opened(gfid, fd);
-        }
-        if let Some(gfid) = gfid.filter(|_| opens.flags & O_TRUNC != 0) {
-            self.failures.emptied(gfid);
-        }
-    }
-}
-
-/// What a request opens, or empties.
-struct Opens {
-    /// Not known of a new file.
-    gfid: Option<Gfid>,
-    /// Of open(2).
-    flags: u32,
-}
-
-impl Opens {
-    fn of(request: &Request) -> Option<Self> {
-        let flags = match request {
-            Request::Open(open) => open.flags,
-            Request::Create(create) => create.flags,
-            Request::Opendir(_) => 0,
-            Request::Truncate(Truncate { offset: 0, .. }) | Request::Ftruncate(Ftruncate { offset: 0, .. }) => O_TRUNC,
-            _ => return None,
-        };
-        Some(Self { gfid: request.gfid(), flags })
-    }
-}
-
-fn opened_fd(reply: &Reply) -> Option<Fd> {
-    match reply {
-        Reply::OpenReply(reply) => Some(reply.fd),
-        Reply::CreateReply(reply) => Some(reply.fd),
-        _ => None,
     }
 }
 

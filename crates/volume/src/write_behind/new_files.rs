@@ -7,6 +7,8 @@ use mortar_types::{Fd, Gfid};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::numbers::ChangeNumber;
+
 /// An application that has written nothing more for so long has paused.
 const PAUSE: Duration = Duration::from_millis(1);
 /// One that goes on and on is not waited for any longer: others may wait for what comes behind its file.
@@ -17,12 +19,12 @@ pub(super) struct NewFiles(HashMap<Gfid, NewFile>);
 
 struct NewFile {
     /// The number of the change that makes it, and when that came.
-    made: u64,
+    made: ChangeNumber,
     /// As what it was open then.
     fd: Fd,
     begun: Instant,
     /// The number of the one that writes its first contents, if that is the next change of the file.
-    write: Option<u64>,
+    write: Option<ChangeNumber>,
     changed: Instant,
     /// No more contents are waited for.
     is_complete: bool,
@@ -34,7 +36,7 @@ struct NewFile {
 /// What goes along with a CREATE.
 pub(super) struct Sent {
     /// The change that writes the first contents.
-    pub(super) write: Option<u64>,
+    pub(super) write: Option<ChangeNumber>,
     /// The application has closed the file, and nothing else is to be done with it.
     pub(super) is_closed: bool,
     /// Those who wait for the file to be on the disks.
@@ -42,7 +44,7 @@ pub(super) struct Sent {
 }
 
 impl NewFiles {
-    pub(super) fn made(&mut self, gfid: Gfid, fd: Fd, change: u64, now: Instant) {
+    pub(super) fn made(&mut self, gfid: Gfid, fd: Fd, change: ChangeNumber, now: Instant) {
         self.0.insert(
             gfid,
             NewFile {
@@ -67,8 +69,9 @@ impl NewFiles {
 
     /// They are a change of their own, from the beginning of the file. `before`: the last change of the file before that. Only what follows
     /// the making of the file at once may go along with it, or it would overtake what lies in between.
-    pub(super) fn begins(&mut self, gfid: Gfid, before: Option<u64>, change: u64) {
+    pub(super) fn begins(&mut self, gfid: Gfid, before: Option<ChangeNumber>, change: ChangeNumber) {
         if let Some(file) = self.0.get_mut(&gfid).filter(|file| before == Some(file.made)) {
+            debug_assert!(file.made < change, "the first contents follow the CREATE");
             file.write = Some(change);
         }
     }
@@ -81,7 +84,7 @@ impl NewFiles {
 
     /// An fsync comes, and `last` is the last change of the file: if its CREATE can take along all that was written, it can have that synced,
     /// too.
-    pub(super) fn sync(&mut self, gfid: Gfid, last: Option<u64>) -> Option<oneshot::Receiver<bool>> {
+    pub(super) fn sync(&mut self, gfid: Gfid, last: Option<ChangeNumber>) -> Option<oneshot::Receiver<bool>> {
         let file = self.0.get_mut(&gfid)?;
         file.is_complete = true;
         file.write.filter(|write| last == Some(*write))?;
@@ -98,7 +101,7 @@ impl NewFiles {
     }
 
     /// Its CREATE is sent now. `last`: the last change of the file.
-    pub(super) fn sent(&mut self, gfid: Gfid, last: Option<u64>) -> Option<Sent> {
+    pub(super) fn sent(&mut self, gfid: Gfid, last: Option<ChangeNumber>) -> Option<Sent> {
         let NewFile { made, write, is_closed, syncs, .. } = self.0.remove(&gfid)?;
         Some(Sent { write, is_closed: is_closed && last == write.or(Some(made)), syncs })
     }
@@ -114,7 +117,7 @@ mod tests {
     #[test]
     fn a_file_grows_until_it_is_closed_or_its_writer_pauses() {
         let (mut files, start) = (NewFiles::default(), Instant::now());
-        files.made(FILE, FD, 4, start);
+        files.made(FILE, FD, ChangeNumber(4), start);
         files.written(FILE, start + PAUSE / 2);
         assert!(files.is_growing(FILE, start + PAUSE) && !files.is_growing(FILE, start + 2 * PAUSE));
         files.written(FILE, start + 2 * PAUSE);
@@ -130,30 +133,36 @@ mod tests {
     #[test]
     fn the_write_that_follows_at_once_goes_along() {
         let (mut files, now) = (NewFiles::default(), Instant::now());
-        files.made(FILE, FD, 4, now);
-        files.begins(FILE, Some(4), 5);
-        files.begins(FILE, Some(5), 6);
-        assert!(files.sync(FILE, Some(6)).is_none(), "more has changed");
-        assert!(files.sync(FILE, Some(5)).is_some());
-        let sent = files.sent(FILE, Some(5)).map(|sent| (sent.write, sent.is_closed, sent.syncs.len()));
-        assert_eq!((sent, files.sent(FILE, Some(5)).is_none()), (Some((Some(5), false, 1)), true));
+        files.made(FILE, FD, ChangeNumber(4), now);
+        files.begins(FILE, Some(ChangeNumber(4)), ChangeNumber(5));
+        files.begins(FILE, Some(ChangeNumber(5)), ChangeNumber(6));
+        assert!(files.sync(FILE, Some(ChangeNumber(6))).is_none(), "more has changed");
+        assert!(files.sync(FILE, Some(ChangeNumber(5))).is_some());
+        let sent = files.sent(FILE, Some(ChangeNumber(5))).map(|sent| (sent.write, sent.is_closed, sent.syncs.len()));
+        assert_eq!(
+            (sent, files.sent(FILE, Some(ChangeNumber(5))).is_none()),
+            (Some((Some(ChangeNumber(5)), false, 1)), true)
+        );
         files.written(FILE, now);
         assert!(!files.is_growing(FILE, now), "the bricks have heard of it");
-        files.made(FILE, FD, 7, now);
-        files.begins(FILE, Some(8), 9);
-        assert!(files.sent(FILE, Some(9)).unwrap().write.is_none(), "another change came first");
+        files.made(FILE, FD, ChangeNumber(7), now);
+        files.begins(FILE, Some(ChangeNumber(8)), ChangeNumber(9));
+        assert!(files.sent(FILE, Some(ChangeNumber(9))).unwrap().write.is_none(), "another change came first");
     }
 
     #[test]
     fn a_file_that_is_closed_again_stays_so_unless_more_is_to_be_done() {
         let (mut files, now) = (NewFiles::default(), Instant::now());
-        let mut is_closed = |write: Option<u64>, last| {
-            files.made(FILE, FD, 4, now);
-            write.into_iter().for_each(|write| files.begins(FILE, Some(4), write));
+        let mut is_closed = |write: Option<ChangeNumber>, last| {
+            files.made(FILE, FD, ChangeNumber(4), now);
+            write.into_iter().for_each(|write| files.begins(FILE, Some(ChangeNumber(4)), write));
             files.closed(FILE, FD);
             files.sent(FILE, Some(last)).unwrap().is_closed
         };
-        assert_eq!([is_closed(None, 4), is_closed(None, 5)], [true, false]);
-        assert_eq!([is_closed(Some(5), 5), is_closed(Some(5), 6)], [true, false]);
+        assert_eq!([is_closed(None, ChangeNumber(4)), is_closed(None, ChangeNumber(5))], [true, false]);
+        assert_eq!(
+            [is_closed(Some(ChangeNumber(5)), ChangeNumber(5)), is_closed(Some(ChangeNumber(5)), ChangeNumber(6))],
+            [true, false]
+        );
     }
 }

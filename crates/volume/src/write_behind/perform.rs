@@ -12,9 +12,12 @@ use mortar_types::{Belief, Errno, Failure, Outcome, RecallGuard, Recalled, Reply
 use tokio::time::Instant;
 
 use super::failures::What;
-use super::queue::{Job, Next};
+use super::job::{Job, JobKind};
+use super::numbers::ChangeNumber;
+use super::pass::opened_fd;
+use super::queue::Next;
 use super::repeat::Sending;
-use super::{Core, State, opened_fd};
+use super::{Core, State};
 
 /// Changes on their way to the bricks at a time. What an application waits for comes behind them.
 const AT_ONCE: usize = 32;
@@ -25,7 +28,7 @@ const GATHERED_FOR: Duration = Duration::from_micros(100);
 
 /// Changes that were sent a moment ago, and when.
 #[derive(Default)]
-struct UnderWay(BTreeMap<u64, Instant>);
+struct UnderWay(BTreeMap<ChangeNumber, Instant>);
 
 impl UnderWay {
     fn has_room(&mut self) -> bool {
@@ -82,8 +85,9 @@ impl Core {
     }
 
     /// Does a change. Returns its number.
-    async fn perform(&self, number: u64, job: Box<Job>) -> u64 {
-        let Job { ctx, mut request, change, creates, bytes, appends, first_write, syncs, .. } = *job;
+    async fn perform(&self, number: ChangeNumber, job: Box<Job>) -> ChangeNumber {
+        let Job { ctx, mut request, change, kind } = *job;
+        let (bytes, appends) = (kind.bytes(), matches!(kind, JobKind::Contents { appends: true, .. }));
         let possible = self.state.lock().prepare(number, &mut request, &change);
         let length = if let Request::Write(write) = &request { write.data.len() } else { 0 };
         let (label, closes, what) = (request.kind().label(), matches!(request, Request::Release(_)), what(&request));
@@ -106,18 +110,7 @@ impl Core {
         self.changes.note(change.clone());
         {
             let mut state = self.state.lock();
-            let xdata = outcome.as_ref().ok().and_then(Reply::xdata);
-            let has_done = |key| xdata.is_some_and(|xdata| xdata.contains(key));
-            if let Some(write) = first_write {
-                state.queue.took_along(write, has_done(keys::FIRST_CONTENTS));
-            }
-            for sync in syncs {
-                // An fsync whose caller has gone.
-                let _ = sync.send(has_done(keys::FIRST_SYNC));
-            }
-            if let Some(fd) = creates {
-                state.files.made(fd, outcome.and_then(fd_of));
-            }
+            state.deliver(kind, outcome);
             if let Some(errno) = failed {
                 state.fail(&change, what, errno);
             }
@@ -147,7 +140,7 @@ impl Core {
 
 impl State {
     /// Makes a request that was answered one for the layer below, unless something that it builds on has failed.
-    fn prepare(&mut self, number: u64, request: &mut Request, change: &Change) -> Outcome<()> {
+    fn prepare(&mut self, number: ChangeNumber, request: &mut Request, change: &Change) -> Outcome<()> {
         self.files.translate(request)?;
         let contents = match (&request, change.inodes[0]) {
             (Request::Rename(_), Some(gfid)) => self.failures.of_contents(gfid),
@@ -156,6 +149,26 @@ impl State {
         match contents.or_else(|| self.failures.of_names(number, change)) {
             Some(errno) => Err(errno.into()),
             None => Ok(()),
+        }
+    }
+
+    /// Gives the outcome of a CREATE or OPEN to what depends on it: the early fd, the first WRITE and the fsync calls.
+    fn deliver(&mut self, kind: JobKind, outcome: Outcome<Reply>) {
+        match kind {
+            JobKind::NewFile { fd, first_write, fsyncs } => {
+                let xdata = outcome.as_ref().ok().and_then(Reply::xdata);
+                let has_done = |key| xdata.is_some_and(|xdata| xdata.contains(key));
+                if let Some(write) = first_write {
+                    self.queue.took_along(write, has_done(keys::FIRST_CONTENTS));
+                }
+                for fsync in fsyncs {
+                    // An error means that the caller of the fsync has gone.
+                    let _ = fsync.send(has_done(keys::FIRST_SYNC));
+                }
+                self.files.made(fd, outcome.and_then(fd_of));
+            }
+            JobKind::Open { fd } => self.files.made(fd, outcome.and_then(fd_of)),
+            JobKind::Contents { .. } | JobKind::Other => {}
         }
     }
 

@@ -9,14 +9,16 @@ use bytes::{Bytes, BytesMut};
 use mortar_logic::changes::Change;
 use mortar_logic::turns::{Turns, Use};
 use mortar_types::fop::{Write, setattr_valid};
-use mortar_types::{Context, Fd, Gfid, Iatt, Request, Value, keys};
+use mortar_types::{Context, Gfid, Iatt, Request, Value, keys};
 use mortar_wire::fop::encode_time;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::dependencies::Thing;
 use super::forecast::set_fields;
+use super::job::{Job, JobKind};
 use super::new_files::{NewFiles, Sent};
+use super::numbers::ChangeNumber;
 
 /// With more than that to do, or an older change, the next one is waited for. Another client waits until all is done, and bricks
 /// give it a second.
@@ -37,40 +39,9 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Writes that follow each other in a file become one up to this length.
 const WRITE_BYTES_MAX: usize = 128 << 10;
 
-/// A change that was answered.
-pub(super) struct Job {
-    pub(super) ctx: Context,
-    pub(super) request: Request,
-    pub(super) change: Change,
-    /// As what the file that it makes is open here.
-    pub(super) creates: Option<Fd>,
-    /// Of contents.
-    pub(super) bytes: usize,
-    /// A write that goes to the end of the file, wherever that is.
-    pub(super) appends: bool,
-    /// Of a CREATE: the change whose contents it takes along.
-    pub(super) first_write: Option<u64>,
-    /// And those who wait for the file to be on the disks.
-    pub(super) syncs: Vec<oneshot::Sender<bool>>,
-    /// Of that change: how many bytes these are.
-    pub(super) ahead: usize,
-}
-
-impl Job {
-    pub(super) fn new(ctx: Context, request: Request, change: Change) -> Self {
-        let (creates, first_write, syncs) = (None, None, Vec::new());
-        Self { ctx, request, change, creates, bytes: 0, appends: false, first_write, syncs, ahead: 0 }
-    }
-
-    /// The file that it makes, and as what that is open.
-    fn makes(&self) -> Option<(Gfid, Fd)> {
-        self.change.inodes[0].zip(self.creates)
-    }
-}
-
 /// What is to be done next.
 pub(super) enum Next {
-    Job(u64, Box<Job>),
+    Job(ChangeNumber, Box<Job>),
     /// Something, in a moment.
     Later,
     Nothing,
@@ -81,14 +52,14 @@ pub(super) struct Turn {
     /// Told, or dropped when it is so.
     pub(super) come: oneshot::Receiver<()>,
     /// By which it is known here.
-    number: u64,
+    number: ChangeNumber,
 }
 
 /// What a request waits for that stands in nobody's way.
 enum Before {
     /// All changes up to this one.
-    All(u64),
-    These(HashSet<u64>),
+    All(ChangeNumber),
+    These(HashSet<ChangeNumber>),
 }
 
 enum Waiting {
@@ -99,9 +70,9 @@ enum Waiting {
 #[derive(Default)]
 pub(super) struct Queue {
     turns: Turns<Thing>,
-    last: u64,
+    last: ChangeNumber,
     /// What was answered and is not done, and since when.
-    answered: BTreeMap<u64, Instant>,
+    answered: BTreeMap<ChangeNumber, Instant>,
     /// When the last change came.
     latest: Option<Instant>,
     /// How many have come since the application paused, or somebody waited for one.
@@ -110,24 +81,24 @@ pub(super) struct Queue {
     /// Of these, those of each file.
     bytes_of: HashMap<Gfid, usize>,
     /// Where changes write in each file.
-    ranges: HashMap<Gfid, Vec<(u64, Range<u64>)>>,
-    waiting: HashMap<u64, Waiting>,
+    ranges: HashMap<Gfid, Vec<(ChangeNumber, Range<u64>)>>,
+    waiting: HashMap<ChangeNumber, Waiting>,
     /// The last change of each inode.
-    latest_of: HashMap<Gfid, u64>,
+    latest_of: HashMap<Gfid, ChangeNumber>,
     new_files: NewFiles,
     /// Whose turn has come.
-    ready: VecDeque<(u64, Box<Job>)>,
+    ready: VecDeque<(ChangeNumber, Box<Job>)>,
     /// Requests that wait for changes, and hold up none that comes later.
-    behind: Vec<(u64, Before, oneshot::Sender<()>)>,
+    behind: Vec<(ChangeNumber, Before, oneshot::Sender<()>)>,
     /// Changes that could not reach the bricks, and since when.
-    cut_off: HashMap<u64, Instant>,
+    cut_off: HashMap<ChangeNumber, Instant>,
     is_served: bool,
     /// Those that have not been sent.
-    unsent: BTreeSet<u64>,
+    unsent: BTreeSet<ChangeNumber>,
     /// A request waits for the changes up to this one.
-    awaited: u64,
+    awaited: ChangeNumber,
     /// And for none of the contents that may follow up to this one.
-    hurried: u64,
+    hurried: ChangeNumber,
 }
 
 impl Queue {
@@ -149,7 +120,8 @@ impl Queue {
     }
 
     /// A change did not reach the bricks, and stays here until it can.
-    pub(super) fn note_cut_off(&mut self, number: u64, now: Instant) {
+    pub(super) fn note_cut_off(&mut self, number: ChangeNumber, now: Instant) {
+        debug_assert!(self.answered.contains_key(&number), "a change stays in the queue while it is repeated");
         self.cut_off.entry(number).or_insert(now);
     }
 
@@ -163,21 +135,21 @@ impl Queue {
         if !self.cut_off.values().any(is_old) {
             return false;
         }
-        let held_up = self.turns.held_up_by(|number| self.cut_off.get(&number).is_some_and(is_old));
+        let held_up = self.turns.held_up_by(|number| self.cut_off.get(&ChangeNumber(number)).is_some_and(is_old));
         match self.behind.iter().find(|(number, ..)| *number == turn.number) {
-            Some((_, Before::All(last), _)) => held_up.iter().any(|number| number <= last),
-            Some((_, Before::These(left), _)) => !held_up.is_disjoint(left),
-            None => held_up.contains(&turn.number),
+            Some((_, Before::All(last), _)) => held_up.iter().any(|number| ChangeNumber(*number) <= *last),
+            Some((_, Before::These(left), _)) => left.iter().any(|number| held_up.contains(&number.0)),
+            None => held_up.contains(&turn.number.0),
         }
     }
 
     /// The first change that is not done.
-    pub(super) fn first(&self) -> u64 {
-        self.answered.first_key_value().map_or(u64::MAX, |(first, _)| *first)
+    pub(super) fn first(&self) -> ChangeNumber {
+        self.answered.first_key_value().map_or(ChangeNumber::END, |(first, _)| *first)
     }
 
     /// The last change that was answered.
-    pub(super) const fn last(&self) -> u64 {
+    pub(super) const fn last(&self) -> ChangeNumber {
         self.last
     }
 
@@ -201,6 +173,10 @@ impl Queue {
 
     /// Takes a change. `true`: somebody must begin to serve the queue.
     pub(super) fn push(&mut self, job: Job, uses: &[(Thing, Use)], now: Instant) -> bool {
+        debug_assert!(
+            job.kind.bytes() == 0 || job.request.gfid() == job.change.inodes[0],
+            "bytes are added and subtracted under the same inode"
+        );
         match &job.request {
             Request::Write(write) => self.new_files.written(write.gfid, now),
             Request::Release(release) => self.new_files.closed(release.gfid, release.fd),
@@ -208,11 +184,11 @@ impl Queue {
         }
         let overlaps = matches!(&job.request, Request::Write(write) if self.overlaps(write));
         let Some(job) = (if overlaps { Some(job) } else { self.join(job) }) else { return false };
-        self.last += 1;
+        self.last = self.last.next();
         if let Request::Write(write) = &job.request {
             self.ranges.entry(write.gfid).or_default().push((self.last, range_of(write)));
         }
-        match (&job.request, job.makes()) {
+        match (&job.request, job.new_file()) {
             (Request::Write(write), _) if write.offset == 0 => {
                 let before = self.latest_of.get(&write.gfid).copied();
                 self.new_files.begins(write.gfid, before, self.last);
@@ -228,7 +204,7 @@ impl Queue {
         let has_paused = self.latest.is_none_or(|latest| now.saturating_duration_since(latest) >= PAUSE);
         self.in_a_row = if has_paused { 1 } else { self.in_a_row + 1 };
         self.latest = Some(now);
-        self.add_bytes(&job.request, job.bytes);
+        self.add_bytes(&job.request, job.kind.bytes());
         let alone: Vec<_>;
         let uses = if overlaps {
             alone = uses.iter().map(|(thing, _)| (thing.clone(), Use::Alone)).collect();
@@ -236,7 +212,7 @@ impl Queue {
         } else {
             uses
         };
-        if self.turns.begin(self.last, uses) {
+        if self.turns.begin(self.last.0, uses) {
             self.ready.push_back((self.last, Box::new(job)));
         } else {
             self.waiting.insert(self.last, Waiting::Job(Box::new(job)));
@@ -284,8 +260,10 @@ impl Queue {
             return Some(job);
         }
         before.ctx.time = job.ctx.time;
-        before.bytes += job.bytes;
-        self.add_bytes(&job.request, job.bytes);
+        if let JobKind::Contents { bytes, .. } = &mut before.kind {
+            *bytes += job.kind.bytes();
+        }
+        self.add_bytes(&job.request, job.kind.bytes());
         None
     }
 
@@ -308,13 +286,15 @@ impl Queue {
     /// bricks hear of changes in their order.
     pub(super) fn next(&mut self, now: Instant, is_idle: bool) -> Next {
         let Some((number, job)) = self.ready.front() else { return Next::Nothing };
-        let (makes, is_hurried) = (job.makes(), *number <= self.hurried);
+        let (makes, is_hurried) = (job.new_file(), *number <= self.hurried);
         let is_growing = || makes.is_some_and(|(gfid, _)| self.new_files.is_growing(gfid, now));
         if is_idle && !self.is_due(now) || !is_hurried && is_growing() {
             return Next::Later;
         }
         let Some((number, mut job)) = self.ready.pop_front() else { return Next::Nothing };
-        self.unsent.remove(&number);
+        let was_unsent = self.unsent.remove(&number);
+        debug_assert!(was_unsent, "a change leaves the queue once");
+        debug_assert!(self.is_served, "only the task that serves the queue takes changes from it");
         if let Some((gfid, _)) = makes
             && let Some(sent) = self.new_files.sent(gfid, self.latest_of.get(&gfid).copied())
         {
@@ -336,31 +316,34 @@ impl Queue {
         };
         if let Some(Waiting::Job(job)) = self.waiting.get_mut(&write)
             && let Request::Write(Write { data, .. }) = &job.request
+            && let JobKind::Contents { sent_early, .. } = &mut job.kind
+            && let JobKind::NewFile { first_write, fsyncs, .. } = &mut create.kind
             && data.len() <= WRITE_BYTES_MAX
             && let Some(time) = job.ctx.time
         {
             xdata.set(keys::FIRST_CONTENTS, Value::Ptr(data.clone()));
             xdata.set(keys::WRITTEN_AT, encode_time(time));
-            job.ahead = data.len();
+            *sent_early = data.len();
             if !syncs.is_empty() {
                 xdata.set(keys::FIRST_SYNC, Value::Int(1));
             }
             if is_closed {
                 xdata.set(keys::CLOSED, Value::Int(1));
             }
-            (create.first_write, create.syncs) = (Some(write), syncs);
+            (*first_write, *fsyncs) = (Some(write), syncs);
         }
     }
 
     /// A CREATE is done that was to take contents of `write` along; whether it did. To be called before [`Self::end`], which gives `write`
     /// its turn.
-    pub(super) fn took_along(&mut self, write: u64, did: bool) {
+    pub(super) fn took_along(&mut self, write: ChangeNumber, did: bool) {
         if let Some(Waiting::Job(job)) = self.waiting.get_mut(&write)
             && let Request::Write(write) = &mut job.request
+            && let JobKind::Contents { sent_early, .. } = job.kind
         {
-            let ahead = if did { job.ahead } else { 0 };
-            write.data = write.data.slice(ahead..);
-            write.offset += ahead as u64;
+            let written = if did { sent_early } else { 0 };
+            write.data = write.data.slice(written..);
+            write.offset += written as u64;
         }
     }
 
@@ -381,8 +364,8 @@ impl Queue {
             return None;
         }
         (self.awaited, self.hurried) = (self.last, self.last);
-        self.last += 1;
-        self.turns.begin(self.last, uses);
+        self.last = self.last.next();
+        self.turns.begin(self.last.0, uses);
         let (tell, come) = oneshot::channel();
         self.waiting.insert(self.last, Waiting::Request(tell));
         self.in_a_row = 0;
@@ -401,15 +384,15 @@ impl Queue {
     /// their first contents.
     pub(super) fn changes_of(&mut self, gfid: Gfid) -> Option<Turn> {
         let inode = Thing::Inode(gfid);
-        let changes = self.turns.users(&inode).filter(|number| self.answered.contains_key(number));
-        let changes: HashSet<u64> = changes.collect();
+        let changes = self.turns.users(&inode).map(ChangeNumber).filter(|number| self.answered.contains_key(number));
+        let changes: HashSet<ChangeNumber> = changes.collect();
         if changes.is_empty() { None } else { Some(self.stand_behind(Before::These(changes))) }
     }
 
     fn stand_behind(&mut self, before: Before) -> Turn {
         let (tell, come) = oneshot::channel();
         self.awaited = self.last;
-        self.last += 1;
+        self.last = self.last.next();
         self.behind.push((self.last, before, tell));
         self.in_a_row = 0;
         Turn { come, number: self.last }
@@ -421,8 +404,26 @@ impl Queue {
     }
 
     /// A change is done.
-    pub(super) fn end(&mut self, number: u64, change: &Change, bytes: usize) {
-        self.answered.remove(&number);
+    pub(super) fn end(&mut self, number: ChangeNumber, change: &Change, bytes: usize) {
+        let answered = self.answered.remove(&number);
+        debug_assert!(answered.is_some(), "a change ends once");
+        debug_assert!(!self.unsent.contains(&number), "a change ends only after it was sent");
+        self.forget(number, change, bytes);
+        self.pass_turn_on(number);
+        debug_assert!(!self.is_empty() || self.holds_nothing(), "an empty queue counts no bytes, ranges or changes");
+    }
+
+    /// Whether the tables about queued changes are all empty.
+    fn holds_nothing(&self) -> bool {
+        self.bytes == 0
+            && self.bytes_of.is_empty()
+            && self.ranges.is_empty()
+            && self.latest_of.is_empty()
+            && self.cut_off.is_empty()
+    }
+
+    /// Takes a change that is done out of the tables of inodes, ranges and bytes.
+    fn forget(&mut self, number: ChangeNumber, change: &Change, bytes: usize) {
         self.cut_off.remove(&number);
         for gfid in change.inodes.iter().flatten() {
             if self.latest_of.get(gfid) == Some(&number) {
@@ -440,15 +441,21 @@ impl Queue {
         if let Some(gfid) = change.inodes[0].filter(|_| bytes > 0)
             && let Entry::Occupied(mut of) = self.bytes_of.entry(gfid)
         {
+            debug_assert!(bytes <= *of.get() && *of.get() <= self.bytes, "only bytes that were counted are subtracted");
             self.bytes -= bytes;
             *of.get_mut() -= bytes;
             if *of.get() == 0 {
                 of.remove();
             }
         }
+    }
+
+    /// Lets the changes and requests go on that waited for a change that is done.
+    fn pass_turn_on(&mut self, number: ChangeNumber) {
         let mut ended = vec![number];
         while let Some(number) = ended.pop() {
-            for next in self.turns.end(number) {
+            for next in self.turns.end(number.0).into_iter().map(ChangeNumber) {
+                debug_assert!(self.waiting.contains_key(&next), "only a waiting change or request gets a turn");
                 match self.waiting.remove(&next) {
                     Some(Waiting::Job(job)) => self.ready.push_back((next, job)),
                     // What is not answered yet has no promised order: it holds up nobody.
@@ -491,6 +498,7 @@ fn join_attributes((stat, valid): (&mut Iatt, &mut i32), (next, next_valid): (&I
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use mortar_types::Fd;
 
     use super::*;
 
@@ -500,13 +508,14 @@ mod tests {
         let (fd, data) = (Fd(1), Bytes::from(vec![0; length]));
         let request = Write { gfid: FILE, fd, offset, flags: 0, data, xdata: None };
         let change = Change { inodes: [Some(FILE), None, None], ..Change::default() };
-        Job { bytes: length, ..Job::new(Context::default(), request.into(), change) }
+        let kind = JobKind::Contents { bytes: length, sent_early: 0, appends: false };
+        Job { ctx: Context::default(), request: request.into(), change, kind }
     }
 
     /// The numbers of the changes that may be sent now.
     fn sent(queue: &mut Queue) -> Vec<u64> {
         let mut next =
-            || if let Next::Job(number, _) = queue.next(Instant::now(), false) { Some(number) } else { None };
+            || if let Next::Job(number, _) = queue.next(Instant::now(), false) { Some(number.0) } else { None };
         std::iter::from_fn(&mut next).collect()
     }
 
@@ -518,13 +527,13 @@ mod tests {
         }
         assert_eq!(sent(&mut queue), [1, 2]);
         let change = write(0, 0).change;
-        queue.end(1, &change, 10);
+        queue.end(ChangeNumber(1), &change, 10);
         assert!(sent(&mut queue).is_empty());
-        queue.end(2, &change, 10);
+        queue.end(ChangeNumber(2), &change, 10);
         assert_eq!(sent(&mut queue), [3]);
-        queue.end(3, &change, 51);
+        queue.end(ChangeNumber(3), &change, 51);
         assert_eq!(sent(&mut queue), [4]);
-        queue.end(4, &change, 10);
+        queue.end(ChangeNumber(4), &change, 10);
         assert!(queue.ranges.is_empty() && queue.is_empty());
     }
 }

@@ -16,6 +16,7 @@ use mortar_types::{Context, Errno, Failure, Fd, Gfid, Outcome, Reply, Request};
 use tokio::time::Instant;
 
 use super::Core;
+use super::numbers::ChangeNumber;
 
 /// Between two attempts, unless a brick comes back before.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
@@ -28,7 +29,7 @@ const UNSETTLED_FOR: Duration = Duration::from_secs(10);
 /// A change on its way to the bricks.
 pub(super) struct Sending<'a> {
     /// Its number in the queue.
-    pub(super) number: u64,
+    pub(super) number: ChangeNumber,
     pub(super) ctx: &'a Context,
     pub(super) change: &'a Change,
     /// A write that goes to the end of the file, wherever that is.

@@ -14,7 +14,7 @@ use mortar_types::fop::{
     Create, Fsync, Fsyncdir, Lookup, Mkdir, Open, Read, Rename, Rmdir, Setattr, Stat, Unlink, Write, setattr_valid,
 };
 use mortar_types::open_flags::{O_CREAT, O_RDWR};
-use mortar_types::{Dict, Errno, FopKind, Pid, RecallGuard, Value, keys};
+use mortar_types::{Dict, Errno, Fd, FopKind, Gfid, Iatt, Pid, RecallGuard, Value, keys};
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use proptest::prelude::*;
 use tokio::sync::{Semaphore, oneshot};

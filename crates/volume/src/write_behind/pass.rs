@@ -1,0 +1,175 @@
+//! Requests that are not answered early. Each waits for the changes that it depends on, and then goes to the layer below.
+
+use mortar_logic::changes::Change;
+use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Truncate};
+use mortar_types::open_flags::O_TRUNC;
+use mortar_types::{Context, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, Sole};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::dependencies::Wait;
+use super::forecast::Lesson;
+use super::numbers::Epoch;
+use super::{Core, State};
+
+/// What has to be recorded when the reply to a request has come.
+struct Effects {
+    change: Option<Change>,
+    opens: Option<Opens>,
+    lesson: Option<Lesson>,
+}
+
+impl Core {
+    /// Has the layer below do a request, and waits for its reply.
+    pub(super) async fn pass(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        let synced_with_create = self.wait_for_dependencies(&request).await?;
+        if let Some(errno) = self.would_publish(&request).await {
+            return Err(errno.into());
+        }
+        let effects = self.effects_of(ctx, &request);
+        let (earlier_failure, epoch) = {
+            let mut state = self.state.lock();
+            state.forget_what_changes(&request, effects.change.as_ref());
+            let earlier_failure = state.take_failure(&request);
+            match state.files.translate(&mut request) {
+                // The bricks never opened the file, so there is nothing to close.
+                Err(_) if matches!(request, Request::Release(_)) => return Ok(AckReply { xdata: None }.into()),
+                translated => translated?,
+            }
+            (earlier_failure, state.known.epoch)
+        };
+        // The CREATE is done by now, because the fsync has waited for it.
+        if let (Some(synced), None) = (synced_with_create, earlier_failure)
+            && synced.await == Ok(true)
+        {
+            return Ok(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into());
+        }
+        let outcome = match &request {
+            Request::Lookup(lookup) if !lookup.name.is_empty() => self.look(ctx, request).await,
+            Request::Readdirp(_) => self.look(ctx, request).await,
+            _ => self.child.call(ctx, request).await,
+        };
+        // Reported only now, so that an fsync still puts on the disks what did arrive.
+        if let Some(errno) = earlier_failure {
+            return Err(errno.into());
+        }
+        self.record(effects, epoch, &outcome);
+        outcome
+    }
+
+    /// Waits for the queued changes that the request depends on. For an fsync that can travel with the CREATE of its file, returns a
+    /// channel that tells whether the bricks have synced the file.
+    async fn wait_for_dependencies(&self, request: &Request) -> Outcome<Option<oneshot::Receiver<bool>>> {
+        let overlaps = matches!(request, Request::Write(write) if self.state.lock().queue.overlaps(write));
+        let synced = match request {
+            Request::Fsync(fsync) => self.state.lock().queue.sync_along(fsync.gfid),
+            _ => None,
+        };
+        let waited = match Wait::of(request) {
+            Wait::For(uses) if overlaps => self.wait(Wait::alone(uses)).await,
+            Wait::All => self.wait_apart(request).await,
+            wait => self.wait(wait).await,
+        };
+        match waited {
+            // The layers below must hear in any case that a process gives back a file or a lock.
+            Err(_) if matches!(request, Request::Flush(_) | Request::Release(_) | Request::Lk(_)) => Ok(synced),
+            waited => waited.map(|()| synced),
+        }
+    }
+
+    fn effects_of(&self, ctx: &Context, request: &Request) -> Effects {
+        Effects {
+            change: Change::of(request),
+            opens: Opens::of(request),
+            lesson: if self.is_ever_alone() { Lesson::of(ctx, request) } else { None },
+        }
+    }
+
+    /// Records what a request has changed, opened and taught. `epoch` is that of the moment when it was sent.
+    fn record(&self, effects: Effects, epoch: Epoch, outcome: &Outcome<Reply>) {
+        let mut state = self.state.lock();
+        if let Some(change) = effects.change {
+            state.known.forget(&change);
+            self.changes.note(change);
+        }
+        if let (Some(opens), Ok(reply)) = (effects.opens, outcome) {
+            state.opened(opens, reply);
+        }
+        if let Some(lesson) = effects.lesson
+            && state.known.epoch == epoch
+            && self.child.sole() != Sole::Nowhere
+        {
+            state.known.learn(lesson, outcome, Instant::now());
+        }
+    }
+}
+
+impl State {
+    /// Drops from the forecast what a request is about to change.
+    fn forget_what_changes(&mut self, request: &Request, change: Option<&Change>) {
+        let Some(change) = change else { return };
+        if let Request::Rename(rename) = request {
+            self.known.moves(rename.old_parent, &rename.old_name);
+        }
+        self.known.forget(change);
+    }
+
+    /// The failure of an earlier change that this request has to report, if it is an fsync or a flush. A directory that is closed
+    /// hears of no more failures.
+    fn take_failure(&mut self, request: &Request) -> Option<Errno> {
+        match request {
+            Request::Fsync(_) | Request::Fsyncdir(_) | Request::Flush(_) => {
+                self.failures.hear(request.gfid()?, request.fd()?)
+            }
+            Request::Releasedir(release) => {
+                self.failures.closed(release.fd);
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// A request that was waited for has opened or emptied a file.
+    fn opened(&mut self, opens: Opens, reply: &Reply) {
+        let gfid = match reply {
+            Reply::CreateReply(reply) => Some(reply.stat.gfid),
+            _ => opens.gfid,
+        };
+        if let (Some(gfid), Some(fd)) = (gfid, opened_fd(reply)) {
+            self.files.opened(fd, opens.flags);
+            self.failures.opened(gfid, fd);
+        }
+        if let Some(gfid) = gfid.filter(|_| opens.flags & O_TRUNC != 0) {
+            self.failures.emptied(gfid);
+        }
+    }
+}
+
+/// What a request opens, or empties.
+struct Opens {
+    /// Not known of a new file.
+    gfid: Option<Gfid>,
+    /// Of open(2).
+    flags: u32,
+}
+
+impl Opens {
+    fn of(request: &Request) -> Option<Self> {
+        let flags = match request {
+            Request::Open(open) => open.flags,
+            Request::Create(create) => create.flags,
+            Request::Opendir(_) => 0,
+            Request::Truncate(Truncate { offset: 0, .. }) | Request::Ftruncate(Ftruncate { offset: 0, .. }) => O_TRUNC,
+            _ => return None,
+        };
+        Some(Self { gfid: request.gfid(), flags })
+    }
+}
+
+pub(super) fn opened_fd(reply: &Reply) -> Option<Fd> {
+    match reply {
+        Reply::OpenReply(reply) => Some(reply.fd),
+        Reply::CreateReply(reply) => Some(reply.fd),
+        _ => None,
+    }
+}
