@@ -98,6 +98,11 @@ impl Outbox {
 
     /// Writes until all is gone or the socket takes no more.
     pub(crate) fn flush(&mut self, socket: &WriteHalf) -> io::Result<Flush> {
+        debug_assert_eq!(
+            self.since.is_some(),
+            self.bytes() > 0,
+            "the outbox has an age exactly while it holds a record"
+        );
         while self.bytes() > 0 {
             match self.write_some(socket) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -134,6 +139,7 @@ impl Outbox {
             self.chunk_bytes -= chunk.len();
             self.chunks.pop_front();
         }
+        debug_assert_eq!(self.chunk_bytes, 0, "the count of bytes is the sum of the chunks");
         if written < self.tail.len() {
             self.tail.advance(written);
         } else if self.tail.capacity() > BUFFER_BYTES {

@@ -101,7 +101,8 @@ impl Calls {
 
     fn add(&mut self, waiter: Waiter, now: Instant) -> Result<u32, CallError> {
         let xid = self.next_xid()?;
-        self.waiting.insert(xid, Call { waiter, sent: now });
+        let replaced = self.waiting.insert(xid, Call { waiter, sent: now });
+        debug_assert!(replaced.is_none(), "no two calls under way have the same xid");
         Ok(xid)
     }
 
@@ -123,6 +124,7 @@ impl Calls {
     pub(super) fn take(&mut self, xid: u32) -> Option<Waiter> {
         let call = self.waiting.remove(&xid)?;
         self.callers -= usize::from(matches!(call.waiter, Waiter::Caller(_)));
+        debug_assert!(self.callers <= self.waiting.len(), "every counted caller has a call in the table");
         Some(call.waiter)
     }
 
@@ -138,6 +140,11 @@ impl Calls {
         if std::mem::replace(&mut self.closed, true) {
             return None;
         }
+        debug_assert_eq!(
+            self.callers,
+            self.waiting.values().filter(|call| matches!(call.waiter, Waiter::Caller(_))).count(),
+            "every call but a ping is counted as a caller"
+        );
         self.callers = 0;
         Some(self.waiting.drain().map(|(_, call)| call.waiter).collect())
     }

@@ -7,22 +7,26 @@
 //!            Connection ◄── Session               callbacks, close │ programs, handle
 //! ```
 //!
-//! A connection's task decodes calls and polls each handler once in place; one that is not ready waits in a set of the
+//! A connection's task ([`driver`]) decodes calls and polls each handler once in place; one that is not ready waits in a set of the
 //! connection, so replies come in any order. All replies that are ready in one wake-up leave in one write.
 //! Large calls for which nobody waits are performed on other threads ([`beside`]).
 
 mod beside;
 mod connection;
+mod driver;
 mod handoff;
 mod listener;
+mod options;
 mod pauses;
 mod pulse;
+mod replies;
 mod room;
 mod session;
 
 pub use connection::{Connection, Peer};
 pub(crate) use listener::bind_unix_socket;
-pub use listener::{Listener, Options, Server};
+pub use listener::{Listener, Server};
 pub use mortar_wire::programs::Program;
+pub use options::Options;
 pub use room::{Room, Taken};
 pub use session::{IncomingCall, Response, Service, Session};

@@ -1,0 +1,48 @@
+//! Limits of a server and its connections.
+
+use std::time::Duration;
+
+use mortar_wire::record::RECORD_BYTES_DEFAULT;
+
+use crate::socket::Keepalive;
+
+/// Limits of a server and its connections.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Options {
+    /// A connection that announces a larger record is closed.
+    pub record_bytes_max: usize,
+    /// Calls of one connection that run at a time; beyond, nothing is read from it (`rpc.outstanding-rpc-limit`).
+    pub outstanding_max: usize,
+    /// Calls of one connection that wait for other clients; beyond, they are refused with SYSTEM_ERR.
+    pub waiting_max: usize,
+    /// Beyond, new connections are closed at once.
+    pub connections_max: usize,
+    /// The same for the connections of one address, so that no host takes all. A host has one for each of its mounts, and for
+    /// a moment one for each brick of each.
+    pub connections_per_address_max: usize,
+    /// A connection that is not admitted by then is closed ([`Session::is_admitted`](super::Session::is_admitted)).
+    pub admission_timeout: Duration,
+    pub keepalive: Keepalive,
+    /// Data that stays unacknowledged for this long ends the connection (`transport.tcp-user-timeout`). Zero: the
+    /// kernel's rule.
+    pub user_timeout: Duration,
+    /// Calls may block their connection's thread while they wait for a disk. Clients that ask for it are sent signs of
+    /// life meanwhile ([`Connection::want_pulse`](super::Connection::want_pulse)).
+    pub pulse: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            record_bytes_max: RECORD_BYTES_DEFAULT,
+            outstanding_max: 64,
+            waiting_max: 16 << 10,
+            connections_max: 16 << 10,
+            connections_per_address_max: 4 << 10,
+            admission_timeout: Duration::from_secs(10),
+            keepalive: Keepalive::default(),
+            user_timeout: Duration::from_secs(42),
+            pulse: false,
+        }
+    }
+}
