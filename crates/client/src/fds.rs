@@ -79,6 +79,7 @@ impl Fds {
         if generation < self.generation {
             return Err(Stale);
         }
+        debug_assert_eq!(generation, self.generation, "a connection opens files only after it has begun");
         self.last += 1;
         let fd = Fd(self.last);
         self.slots.insert(fd, Slot { file, generation, wire: wire.into(), lost_lock: false });
@@ -129,12 +130,14 @@ impl Fds {
 
     /// A new connection begins: everything that must be opened again on it.
     pub(super) fn begin(&mut self, generation: Generation) -> Vec<(Fd, OpenFile)> {
+        debug_assert!(generation > self.generation, "connections begin in the order of their generations");
         self.generation = generation;
         self.slots.iter().map(|(fd, slot)| (*fd, slot.file)).collect()
     }
 
     /// Records that a file has been opened again; `false` when it was closed meanwhile.
     pub(super) fn reopened(&mut self, fd: Fd, generation: Generation, wire: Option<Fd>) -> bool {
+        debug_assert!(generation <= self.generation, "a connection opens files again only after it has begun");
         match self.slots.get_mut(&fd) {
             Some(slot) => {
                 slot.generation = generation;

@@ -8,6 +8,18 @@
 //!
 //! Fds handed out here are numbers of this layer; each keeps what it needs to be opened again (gfid, flags) and its
 //! number on the connection of the moment.
+//!
+//! ```text
+//!   brick                      the layer: requests, open files, locks, upcalls, and the task that connects again
+//!     link                     one connection after its handshake; recall_answers and listing work through it
+//!     connect, backoff         the handshake, and the pause before the next attempt
+//!     fds, held_locks          what is open and locked, to be restored on the next connection
+//!     fences, sole             what the brick has said about this client
+//!     own_brick                reads the files of a brick on this machine directly
+//!
+//!   for the layers above:      getspec (volfiles), section (their options), path (from a gfid to a path),
+//!                              role (the process of heald or rebalance), unbroken (work that outlives its caller)
+//! ```
 #![forbid(unsafe_code)]
 
 mod backoff;
@@ -16,6 +28,7 @@ mod connect;
 mod fds;
 pub mod fences;
 pub mod getspec;
+mod held_locks;
 mod link;
 mod listing;
 mod options;
@@ -25,6 +38,7 @@ mod recall_answers;
 pub mod role;
 pub mod section;
 pub mod sole;
+mod state;
 pub mod unbroken;
 
 #[cfg(test)]
@@ -33,13 +47,4 @@ mod tests;
 pub use brick::BrickClient;
 pub use connect::ConnectError;
 pub use options::{GLUSTERD_PORT, Identity, Options, OptionsError};
-
-/// How far the connection is.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum State {
-    /// The first attempt is under way.
-    Connecting,
-    Up,
-    /// Not connected, or the brick behind the connection does not serve; attempts go on.
-    Down(ConnectError),
-}
+pub use state::State;

@@ -1,27 +1,25 @@
-//! The connection of the moment and its events.
+//! The connection of the moment.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use mortar_observe::trace;
-use mortar_rpc::client::{CloseReason, Connection, Events};
+use mortar_rpc::client::Connection;
 use mortar_rpc::{AuthKind, Procedure};
 use mortar_types::fop::{Ipc, Read, ReadReply};
-use mortar_types::{Belief, Context, Dict, Errno, Fop, FopKind, Outcome, Reply, Request, Value, keys};
-use mortar_wire::callback::Callback;
+use mortar_types::{Belief, Context, Dict, Errno, Fop, FopKind, Outcome, Reply, Request, Sole, Value, keys};
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
 use mortar_wire::xdr::Writer;
-use tokio::sync::{Semaphore, watch};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
-use crate::brick::Shared;
 use crate::connect::Ready;
 use crate::fds::Generation;
 use crate::fences::{Fence, Losses};
 use crate::own_brick::OwnBrick;
-use crate::recall_answers::Answers;
-use crate::sole::Standing;
+use crate::sole::{self, Standing};
 
 /// A request without data takes less than this.
 const HEAD_BYTES: usize = 512;
@@ -116,6 +114,23 @@ impl Link {
         if ctx.trace.is_traced() { self.traced(ctx, request.clone()).await } else { self.send(ctx, request).await }
     }
 
+    /// What the brick has said last about where this client is alone. Asks it again when that is due.
+    pub(super) fn sole(self: &Arc<Self>) -> Sole {
+        if !self.promises {
+            return Sole::Nowhere;
+        }
+        let asked = tokio::time::Instant::now();
+        let (sole, ask) = self.standing.look(asked);
+        if let (Some(recalls), Ok(runtime)) = (ask, Handle::try_current()) {
+            let link = Arc::clone(self);
+            runtime.spawn(async move {
+                let outcome = link.call(&Context::default(), &sole::question()).await;
+                link.standing.learn(sole::answer(&outcome), asked, recalls);
+            });
+        }
+        sole
+    }
+
     /// To be called when the client hears of recalls by this connection, not before.
     pub(super) fn set_own_brick(&self, own: OwnBrick) {
         self.own_brick.get_or_init(|| Arc::new(own));
@@ -197,45 +212,6 @@ impl Link {
     /// [`Self::call`] with types: the reply has the shape that belongs to the request.
     pub(super) async fn fop<F: Fop>(&self, ctx: &Context, request: F) -> Outcome<F::Reply> {
         Ok(F::Reply::try_from(self.call(ctx, &request.into()).await?)?)
-    }
-}
-
-/// Events of the connection `generation` of one client.
-pub(super) struct LinkEvents {
-    pub(super) shared: Weak<Shared>,
-    pub(super) generation: Generation,
-    /// The connection's.
-    pub(super) fence: Arc<Fence>,
-    pub(super) answers: Arc<Answers>,
-    /// Told when the connection has ended, and why.
-    pub(super) ended: watch::Sender<Option<String>>,
-}
-
-impl Events for LinkEvents {
-    fn callback(&self, procedure: Procedure, body: Bytes) {
-        // The one that means nothing has done its work by coming.
-        if procedure.program != programs::CALLBACK.number || procedure.number == programs::callback::NULL {
-            return;
-        }
-        let Some(shared) = self.shared.upgrade() else { return };
-        match Callback::decode(procedure.number, body) {
-            Ok(callback) => shared.callback(self.generation, &self.fence, &self.answers, callback),
-            Err(error) => tracing::debug!(number = procedure.number, %error, "a callback cannot be read"),
-        }
-    }
-
-    fn silent(&self) {
-        if let Some(shared) = self.shared.upgrade() {
-            *shared.silent.lock() = Some(std::time::Instant::now());
-        }
-    }
-
-    fn closed(&self, reason: &CloseReason) {
-        let reason = reason.to_string();
-        if let Some(shared) = self.shared.upgrade() {
-            shared.link_closed(self.generation, &reason);
-        }
-        self.ended.send_replace(Some(reason));
     }
 }
 

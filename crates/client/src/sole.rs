@@ -2,16 +2,12 @@
 //!
 //! The brick is asked again and again while somebody wants to know, because it also says no when its disk is nearly full.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_types::fop::Ipc;
-use mortar_types::{Context, Dict, Gfid, Outcome, Reply, Request, Sole, Value, keys};
+use mortar_types::{Dict, Gfid, Outcome, Reply, Request, Sole, Value, keys};
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
-
-use crate::link::Link;
 
 const ASK_EVERY: Duration = Duration::from_millis(250);
 /// Longer than asking takes, and the time until the next question.
@@ -58,23 +54,6 @@ impl Standing {
             (said.sole, said.until) = (sole, Some(asked + BELIEVED_FOR));
         }
     }
-}
-
-/// What the brick of a connection has said last.
-pub(crate) fn sole(link: &Arc<Link>) -> Sole {
-    if !link.promises {
-        return Sole::Nowhere;
-    }
-    let asked = Instant::now();
-    let (sole, ask) = link.standing.look(asked);
-    if let (Some(recalls), Ok(runtime)) = (ask, Handle::try_current()) {
-        let link = Arc::clone(link);
-        runtime.spawn(async move {
-            let outcome = link.call(&Context::default(), &question()).await;
-            link.standing.learn(answer(&outcome), asked, recalls);
-        });
-    }
-    sole
 }
 
 /// What a brick is asked.

@@ -5,52 +5,12 @@
 //! A lock that is given back while there is no connection must not be taken again, or no process would hold it and nobody
 //! could ever get it. The next connection may have taken it by then: what is given back is told to it before it is used.
 
-use mortar_logic::locks::Book;
-use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType, Release, Releasedir};
+use mortar_types::fop::{Flock, Flush, Lk, LockCmd, LockType};
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
 
-use super::Shared;
+use super::shared::Shared;
+use crate::held_locks::unlocked_through;
 use crate::link::Link;
-
-/// The POSIX locks of this client on one brick.
-#[derive(Default)]
-pub(super) struct Locks {
-    /// What the brick has granted, to be taken again on the next connection.
-    pub(super) book: Book,
-    /// What was given back while no connection could be used. Each has taken something out of the book.
-    given_back: Vec<(Context, Request)>,
-}
-
-impl Locks {
-    /// Takes out of the book what `request`, an unlock or a FLUSH, gives back. Whether there was any of it.
-    fn forget(&mut self, ctx: &Context, request: &Request) -> (bool, Reply) {
-        match request {
-            Request::Lk(lk) => {
-                let flock = Flock { kind: lk.kind, ..lk.flock.clone() };
-                let had_some = self.book.has(lk.gfid, &flock);
-                self.book.set(lk.gfid, lk.fd, &flock);
-                (had_some, LkReply { flock, xdata: None }.into())
-            }
-            request => {
-                let (gfid, owner) = (gfid_of(request), ctx.lk_owner.clone());
-                let all = Flock { kind: LockType::Unlock, whence: 0, start: 0, len: 0, pid: 0, owner };
-                let had_some = self.book.has(gfid, &all);
-                self.book.flush(gfid, &ctx.lk_owner);
-                (had_some, AckReply { xdata: None }.into())
-            }
-        }
-    }
-
-    /// Whether the connection that comes into use knows of everything that was given back.
-    pub(super) const fn are_told(&self) -> bool {
-        self.given_back.is_empty()
-    }
-
-    /// A new connection takes what the book has from now on.
-    pub(super) fn begin(&mut self) {
-        self.given_back.clear();
-    }
-}
 
 impl Shared {
     /// An unlock or a FLUSH while no connection can be used: the brick has dropped the locks. `None`: anything else, or there
@@ -81,6 +41,7 @@ impl Shared {
 
     /// Tells a connection that is not in use yet what was given back since it began.
     pub(super) async fn tell_given_back(&self, link: &Link) {
+        debug_assert!(!self.is_current(link.generation), "a connection hears what was given back before it is used");
         let given_back = std::mem::take(&mut self.locks.lock().given_back);
         for (ctx, request) in given_back {
             self.give_back_on_wire(link, &ctx, request).await;
@@ -141,6 +102,7 @@ impl Shared {
 
     /// Takes again what was held through a file that has just been opened again. `wire`: its number there.
     pub(super) async fn lock_again(&self, link: &Link, gfid: Gfid, fd: Fd, wire: Option<Fd>) {
+        debug_assert!(!self.is_current(link.generation), "locks are taken again before the connection is used");
         let held = self.locks.lock().book.through(gfid, fd);
         for held in held {
             let ctx = Context::default().with_owner(held.flock.owner.clone());
@@ -168,26 +130,5 @@ impl Shared {
         let (_, reply) = self.locks.lock().forget(ctx, &request);
         self.use_again(gfid, fd);
         reply
-    }
-}
-
-/// The inode and file of a request that only gives locks back.
-const fn unlocked_through(request: &Request) -> Option<(Gfid, Fd)> {
-    match request {
-        Request::Lk(lk) if !matches!(lk.cmd, LockCmd::Get) && matches!(lk.kind, LockType::Unlock) => {
-            Some((lk.gfid, lk.fd))
-        }
-        Request::Flush(flush) => Some((flush.gfid, flush.fd)),
-        _ => None,
-    }
-}
-
-/// The inode of a request that closes.
-pub(super) const fn gfid_of(request: &Request) -> Gfid {
-    match request {
-        Request::Release(Release { gfid, .. })
-        | Request::Releasedir(Releasedir { gfid, .. })
-        | Request::Flush(Flush { gfid, .. }) => *gfid,
-        _ => Gfid::NULL,
     }
 }

@@ -7,7 +7,7 @@ use mortar_types::fop::Read;
 use mortar_types::open_flags::{O_ACCMODE, O_WRONLY};
 use mortar_types::{Context, Outcome, Reply, Request, Upcall};
 
-use super::Shared;
+use super::shared::Shared;
 use crate::fds::Generation;
 use crate::link::Link;
 use crate::own_brick::OwnBrick;

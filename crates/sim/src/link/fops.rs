@@ -30,7 +30,7 @@ impl Link {
         Ok(())
     }
 
-    /// Opens a file again that the brick did not have when the session began, as `client::brick` does: without an fd it would not append.
+    /// Opens a file again that the brick did not have when the session began, as `client::brick::files` does: without an fd it would not append.
     async fn open_for_appending(self: &Arc<Self>, fd: Fd) -> Outcome<()> {
         let file = self.state.lock().fds.get(&fd.0).copied();
         let appends = |file: &OpenFile| file.wire.is_none() && file.flags.is_some_and(|flags| flags & O_APPEND != 0);

@@ -1,0 +1,197 @@
+//! Opens and closes files on the brick, and opens them again on each new connection.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll};
+
+use futures::StreamExt as _;
+use mortar_types::fop::{AckReply, Create, Fd, Open, Opendir, Release, Releasedir};
+use mortar_types::{Context, Dict, Errno, Outcome, Reply, Request};
+use mortar_wire::fop::{send_first_contents, tell_first_contents};
+
+use super::shared::Shared;
+use crate::fds::{Fds, Generation, OpenFile, may_be_anonymous};
+use crate::link::Link;
+
+/// Files opened again at a time; below a brick's limit of outstanding calls.
+const REOPENS_AT_A_TIME: usize = 32;
+
+impl Shared {
+    /// Opens a file that is written at its end, if the brick did not have it when the connection began. By the gfid alone, the brick would write
+    /// where the caller believes the end to be.
+    pub(super) async fn open_for_appending(&self, link: &Link, fd: Fd) -> Outcome<()> {
+        let is_open = |fds: &Fds| fds.on_wire(fd, link.generation).is_some();
+        let file = {
+            let fds = self.fds.lock();
+            fds.file(fd).filter(|file| file.appends() && !is_open(&fds))
+        };
+        let Some(file) = file else { return Ok(()) };
+        let Reply::OpenReply(opened) = link.call(&Context::default(), &open_request(file)).await? else {
+            return Err(Errno::EPROTO.into());
+        };
+        let is_used = {
+            let mut fds = self.fds.lock();
+            // Another write may have been faster.
+            !is_open(&fds) && fds.reopened(fd, link.generation, Some(opened.fd))
+        };
+        if !is_used {
+            close_on_wire(link, file, opened.fd).await;
+        }
+        Ok(())
+    }
+
+    /// Puts the connection's fds in the place of ours, and says which inodes they are of as the brick will.
+    pub(super) fn translate(&self, request: &mut Request, generation: Generation) -> Outcome<()> {
+        let kind = request.kind();
+        for (fd, gfid) in request.fds_mut().into_iter().flatten().filter(|(fd, _)| !fd.is_anonymous()) {
+            let fds = self.fds.lock();
+            if let Some(file) = fds.file(*fd) {
+                *gfid = file.gfid;
+            }
+            *fd = match fds.on_wire(*fd, generation) {
+                _ if fds.has_lost_lock(*fd) => return Err(Errno::EBADFD.into()),
+                Some(wire) => wire,
+                None if may_be_anonymous(kind) => Fd::ANONYMOUS,
+                None => return Err(Errno::EBADFD.into()),
+            };
+        }
+        Ok(())
+    }
+
+    /// Opens and registers. When the caller goes away meanwhile, the answer is awaited all the same and the file closed
+    /// again: the brick would keep it open as long as the connection lasts.
+    pub(super) async fn open(self: &Arc<Self>, link: Arc<Link>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        let (shared, ctx) = (Arc::clone(self), ctx.clone());
+        let opening = async move {
+            let sent_along = send_first_contents(&mut request, link.compounds);
+            let mut reply = link.call(&ctx, &request).await?;
+            if let Some(sent) = sent_along {
+                tell_first_contents(&mut reply, sent);
+            }
+            let (file, fd) = match (&request, &mut reply) {
+                (Request::Open(Open { gfid, flags, .. }), Reply::OpenReply(reply)) => {
+                    (OpenFile::file(*gfid, *flags), &mut reply.fd)
+                }
+                (Request::Opendir(Opendir { gfid, .. }), Reply::OpenReply(reply)) => {
+                    (OpenFile::directory(*gfid), &mut reply.fd)
+                }
+                (Request::Create(Create { flags, .. }), Reply::CreateReply(reply)) => {
+                    (OpenFile::file(reply.stat.gfid, *flags), &mut reply.fd)
+                }
+                _ => return Err(Errno::EPROTO.into()),
+            };
+            let wire = Some(*fd).filter(|fd| !fd.is_anonymous());
+            *fd = shared.fds.lock().insert(file, link.generation, wire).map_err(|_| Errno::ENOTCONN)?;
+            Ok(reply)
+        };
+        FinishOnDrop { opening: Some(Box::pin(opening)), shared: Arc::clone(self) }.await
+    }
+
+    /// Forgets a file and closes it on the brick. There is no way to fail: the brick forgets it at the latest when the
+    /// connection ends.
+    pub(super) async fn release(&self, fd: Fd) -> Reply {
+        self.fds.lock().close(fd);
+        // After that: of this and the publishing of a connection one comes last, and closes it.
+        if let Some(link) = self.link.load_full() {
+            self.close_left(&link).await;
+        }
+        AckReply { xdata: None }.into()
+    }
+
+    /// Closes on the brick what was closed here.
+    pub(super) async fn close_left(&self, link: &Link) {
+        let left = self.fds.lock().take_left(link.generation);
+        for (file, wire) in left {
+            close_on_wire(link, file, wire).await;
+        }
+    }
+
+    /// Opens on a fresh connection what was open on the one before (`client-handshake.c: client_post_handshake`).
+    pub(super) async fn reopen(&self, link: &Link) {
+        self.locks.lock().begin();
+        let files = self.fds.lock().begin(link.generation);
+        futures::stream::iter(files)
+            .for_each_concurrent(REOPENS_AT_A_TIME, |(fd, file)| async move {
+                let wire = match link.call(&Context::default(), &open_request(file)).await {
+                    Ok(Reply::OpenReply(reply)) => Some(reply.fd),
+                    other => {
+                        tracing::warn!(brick = %self.name, gfid = %file.gfid, ?other, "a file was not opened again");
+                        None
+                    }
+                };
+                let kept = self.fds.lock().reopened(fd, link.generation, wire);
+                if kept {
+                    self.lock_again(link, file.gfid, fd, wire).await;
+                }
+                if let (false, Some(wire)) = (kept, wire) {
+                    close_on_wire(link, file, wire).await;
+                }
+            })
+            .await;
+    }
+}
+
+fn open_request(file: OpenFile) -> Request {
+    let (gfid, xdata) = (file.gfid, Some(Dict::new()));
+    match file.flags {
+        Some(flags) => Open { gfid, flags, xdata }.into(),
+        None => Opendir { gfid, xdata }.into(),
+    }
+}
+
+/// RELEASE in the name of no process, as GlusterFS sends it. Nothing can be done about a failure.
+async fn close_on_wire(link: &Link, file: OpenFile, fd: Fd) {
+    if let Some(own) = link.own_brick() {
+        own.released(file.gfid);
+    }
+    let (gfid, xdata) = (file.gfid, Some(Dict::new()));
+    let request: Request = match file.flags {
+        Some(_) => Release { gfid, fd, xdata }.into(),
+        None => Releasedir { gfid, fd, xdata }.into(),
+    };
+    if let Err(error) = link.call(&Context::default(), &request).await {
+        tracing::debug!(%gfid, %error, "release failed");
+    }
+}
+
+type Opening = Pin<Box<dyn Future<Output = Outcome<Reply>> + Send>>;
+
+/// Waits for an open; dropped before its end, it sees to it that the file is closed.
+struct FinishOnDrop {
+    opening: Option<Opening>,
+    shared: Arc<Shared>,
+}
+
+impl Future for FinishOnDrop {
+    type Output = Outcome<Reply>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Self::Output> {
+        let Some(opening) = self.opening.as_mut() else {
+            return Poll::Ready(Err(Errno::EIO.into()));
+        };
+        let polled = opening.as_mut().poll(cx);
+        if polled.is_ready() {
+            self.opening = None;
+        }
+        polled
+    }
+}
+
+impl Drop for FinishOnDrop {
+    fn drop(&mut self) {
+        let (Some(opening), Ok(runtime)) = (self.opening.take(), tokio::runtime::Handle::try_current()) else {
+            return;
+        };
+        let shared = Arc::clone(&self.shared);
+        runtime.spawn(async move {
+            let fd = match opening.await {
+                Ok(Reply::OpenReply(reply)) => reply.fd,
+                Ok(Reply::CreateReply(reply)) => reply.fd,
+                _ => return,
+            };
+            // Cannot fail.
+            shared.release(fd).await;
+        });
+    }
+}

@@ -1,0 +1,130 @@
+//! The task that keeps a brick connected, and puts each new connection into use.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use super::shared::Shared;
+use super::upcalls::LinkEvents;
+use crate::backoff::Backoff;
+use crate::connect::{self, ConnectError, Ready};
+use crate::fds::Generation;
+use crate::fences::Fence;
+use crate::link::{Link, Touch};
+use crate::recall_answers::Answers;
+
+/// A connection that lasted so long counts as a success: the next attempt after it is immediate.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+
+/// Connects, waits for the end, connects again, until the client is dropped.
+pub(super) async fn keep_connected(shared: Arc<Shared>) {
+    let mut backoff = Backoff::default();
+    let mut from_low_port = false;
+    loop {
+        let generation = Generation(shared.generations.fetch_add(1, Ordering::Relaxed) + 1);
+        let (ended_sender, mut ended) = watch::channel(None);
+        let mut options = shared.options.load_full();
+        let (fence, losses) = (Arc::<Fence>::default(), Arc::clone(&shared.losses));
+        let touch = Touch { fence: Arc::clone(&fence), losses, resends: !options.is_replicated };
+        let answers = Arc::<Answers>::default();
+        let events = LinkEvents {
+            shared: Arc::downgrade(&shared),
+            generation,
+            fence,
+            answers: Arc::clone(&answers),
+            ended: ended_sender,
+        };
+        if from_low_port && !options.low_port {
+            Arc::make_mut(&mut options).low_port = true;
+        }
+        let volume_id = *shared.volume_id.lock();
+        let wait = match connect::connect(&options, generation.0 - 1, volume_id, Arc::new(events)).await {
+            Ok(ready) => {
+                let since = Instant::now();
+                use_connection(&shared, ready, generation, touch, &answers, &mut ended).await;
+                if since.elapsed() >= STABLE_AFTER {
+                    backoff.succeeded();
+                }
+                backoff.next(None)
+            }
+            Err(error) if error.may_be_for_the_port() && !options.low_port => {
+                from_low_port = true;
+                continue;
+            }
+            Err(error) => {
+                let wait = backoff.next(Some(&error));
+                shared.attempt_failed(error);
+                wait
+            }
+        };
+        // An error: the time has passed.
+        let _ = tokio::time::timeout(wait, shared.hurry.notified()).await;
+    }
+}
+
+async fn use_connection(
+    shared: &Arc<Shared>,
+    ready: Ready,
+    generation: Generation,
+    touch: Touch,
+    answers: &Answers,
+    ended: &mut watch::Receiver<Option<String>>,
+) {
+    if let Some(id) = ready.volume_id {
+        shared.volume_id.lock().get_or_insert(id);
+    }
+    let (child_up, place) = (ready.child_up, ready.place.clone());
+    shared.disk_session.lock().clone_from(&ready.disk_session);
+    if let Some(since) = ready.since {
+        shared.losses.add(since);
+    }
+    let link = Arc::new(Link::new(ready, generation, shared.place(), touch));
+    answers.connect(&link);
+    shared.reopen(&link).await;
+    if shared.publish(Arc::clone(&link), child_up).await {
+        shared.close_left(&link).await;
+        if let Some(place) = place {
+            shared.find_own_brick(&link, place);
+        }
+        // The sender lives in the connection's task, which ends by telling why.
+        let _ = ended.wait_for(Option::is_some).await;
+    } else {
+        let reason = ended.borrow().clone().unwrap_or_default();
+        shared.attempt_failed(ConnectError::Broken { endpoint: link.endpoint.clone(), reason });
+    }
+}
+
+impl Shared {
+    /// The connection can be used: fops may go, and if the brick serves, the layer above hears of it. `false` when the
+    /// connection has ended already.
+    async fn publish(&self, link: Arc<Link>, child_up: bool) -> bool {
+        while !self.try_publish(&link, child_up) {
+            if link.connection.is_closed() {
+                return false;
+            }
+            self.tell_given_back(&link).await;
+        }
+        true
+    }
+
+    /// `false`: it has ended, or locks were given back of which it does not know.
+    fn try_publish(&self, link: &Arc<Link>, child_up: bool) -> bool {
+        let sink = self.sink.lock();
+        let locks = self.locks.lock();
+        if link.connection.is_closed() || !locks.are_told() {
+            return false;
+        }
+        // It may have changed while the connection was made.
+        link.connection.set_ping_timeout(self.options.load().ping_timeout);
+        self.link.store(Some(Arc::clone(link)));
+        drop(locks);
+        if child_up {
+            self.tell_up(sink.as_deref());
+        } else {
+            self.tell_down(sink.as_deref(), ConnectError::ChildDown);
+        }
+        true
+    }
+}

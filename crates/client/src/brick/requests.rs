@@ -1,0 +1,53 @@
+//! Sends each request its way: to the open files, to the locks, or straight to the connection.
+
+use std::sync::Arc;
+
+use mortar_types::fop::{Create, Open, Release, Releasedir};
+use mortar_types::open_flags::O_DIRECT;
+use mortar_types::{Context, Errno, Outcome, Reply, Request};
+
+use super::shared::Shared;
+use crate::held_locks::gfid_of;
+use crate::listing;
+
+impl Shared {
+    pub(super) async fn call(self: &Arc<Self>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        let link = self.link.load_full();
+        if let Request::Release(Release { fd, .. }) | Request::Releasedir(Releasedir { fd, .. }) = &request {
+            self.locks.lock().book.release(gfid_of(&request), *fd);
+            return Ok(self.release(*fd).await);
+        }
+        let link = match link {
+            Some(link) => link,
+            None => match self.give_back_offline(ctx, &request) {
+                Some(reply) => return Ok(reply),
+                None => self.link.load_full().ok_or(Errno::ENOTCONN)?,
+            },
+        };
+        match &request {
+            Request::Open(_) | Request::Opendir(_) | Request::Create(_) => {
+                if let Request::Open(Open { flags, .. }) | Request::Create(Create { flags, .. }) = &mut request {
+                    // It is for caches on the way; to a brick it would mean its own disk's alignment rules (GlusterFS's
+                    // `filter-O_DIRECT`, here always).
+                    *flags &= !O_DIRECT;
+                }
+                self.open(link, ctx, request).await
+            }
+            Request::Lk(_) | Request::Flush(_) => self.lock(&link, ctx, request).await,
+            _ => {
+                if let Request::Write(write) = &request {
+                    self.open_for_appending(&link, write.fd).await?;
+                }
+                let is_for_reading = self.is_for_reading(&request);
+                self.translate(&mut request, link.generation)?;
+                match request {
+                    Request::Read(read) if is_for_reading => self.read(&link, ctx, read).await,
+                    Request::Readdirp(request) if !link.compounds => {
+                        Ok(listing::list(&link, ctx, request).await?.into())
+                    }
+                    request => link.call(ctx, &request).await,
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! What the callers of a brick and the task that connects to it share.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Instant;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use mortar_types::UpcallSink;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use uuid::Uuid;
+
+use crate::fds::{Fds, Generation};
+use crate::fences::Losses;
+use crate::held_locks::Locks;
+use crate::link::Link;
+use crate::options::Options;
+use crate::state::State;
+
+pub(super) struct Shared {
+    pub(super) name: String,
+    pub(super) options: ArcSwap<Options>,
+    /// Set from SETVOLUME and the files' reopening to the end of the connection.
+    pub(super) link: ArcSwapOption<Link>,
+    pub(super) fds: Mutex<Fds>,
+    pub(super) locks: Mutex<Locks>,
+    /// Held while an up or down is told, so that they are told in order.
+    pub(super) sink: Mutex<Option<Arc<dyn UpcallSink>>>,
+    pub(super) state: watch::Sender<State>,
+    pub(super) volume_id: Mutex<Option<Uuid>>,
+    /// As the last connection's brick told.
+    pub(super) disk_session: Mutex<Option<Arc<str>>>,
+    /// When the brick was last silent, on whichever connection.
+    pub(super) silent: Mutex<Option<Instant>>,
+    pub(super) generations: AtomicU64,
+    /// Ends the wait before the next attempt.
+    pub(super) hurry: Notify,
+    pub(super) losses: Arc<Losses>,
+}
+
+impl Shared {
+    pub(super) fn new(options: Options) -> Self {
+        Self {
+            name: options.name.clone(),
+            options: ArcSwap::from_pointee(options),
+            link: ArcSwapOption::empty(),
+            fds: Mutex::new(Fds::default()),
+            locks: Mutex::default(),
+            sink: Mutex::new(None),
+            state: watch::Sender::new(State::Connecting),
+            volume_id: Mutex::new(None),
+            disk_session: Mutex::default(),
+            silent: Mutex::default(),
+            generations: AtomicU64::new(0),
+            hurry: Notify::new(),
+            losses: Arc::default(),
+        }
+    }
+
+    /// `HOST:PATH`.
+    pub(super) fn place(&self) -> String {
+        let options = self.options.load();
+        format!("{}:{}", options.host, options.subvolume)
+    }
+
+    /// Whether requests go to the connection `generation` now.
+    pub(super) fn is_current(&self, generation: Generation) -> bool {
+        self.link.load().as_ref().is_some_and(|link| link.generation == generation)
+    }
+}

@@ -1,0 +1,160 @@
+//! What the layer above hears of a brick: its callbacks, and that it is up or down.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use mortar_rpc::Procedure;
+use mortar_rpc::client::{CloseReason, Events};
+use mortar_types::{RecallGuard, Recalled, Upcall, UpcallSink};
+use mortar_wire::callback::Callback;
+use mortar_wire::programs;
+use tokio::sync::watch;
+
+use super::shared::Shared;
+use crate::connect::ConnectError;
+use crate::fds::Generation;
+use crate::fences::Fence;
+use crate::recall_answers::Answers;
+use crate::state::State;
+
+/// Events of the connection `generation` of one client.
+pub(super) struct LinkEvents {
+    pub(super) shared: Weak<Shared>,
+    pub(super) generation: Generation,
+    /// The connection's.
+    pub(super) fence: Arc<Fence>,
+    pub(super) answers: Arc<Answers>,
+    /// Told when the connection has ended, and why.
+    pub(super) ended: watch::Sender<Option<String>>,
+}
+
+impl Events for LinkEvents {
+    fn callback(&self, procedure: Procedure, body: Bytes) {
+        // The one that means nothing has done its work by coming.
+        if procedure.program != programs::CALLBACK.number || procedure.number == programs::callback::NULL {
+            return;
+        }
+        let Some(shared) = self.shared.upgrade() else { return };
+        match Callback::decode(procedure.number, body) {
+            Ok(callback) => shared.callback(self.generation, &self.fence, &self.answers, callback),
+            Err(error) => tracing::debug!(number = procedure.number, %error, "a callback cannot be read"),
+        }
+    }
+
+    fn silent(&self) {
+        if let Some(shared) = self.shared.upgrade() {
+            *shared.silent.lock() = Some(std::time::Instant::now());
+        }
+    }
+
+    fn closed(&self, reason: &CloseReason) {
+        let reason = reason.to_string();
+        if let Some(shared) = self.shared.upgrade() {
+            shared.link_closed(self.generation, &reason);
+        }
+        self.ended.send_replace(Some(reason));
+    }
+}
+
+impl Shared {
+    fn callback(&self, generation: Generation, fence: &Fence, answers: &Arc<Answers>, callback: Callback) {
+        let Some(upcall) = callback.into_upcall() else { return };
+        self.end_ways(generation, &upcall);
+        match upcall {
+            // The brick process is there, its brick comes and goes.
+            Upcall::Up => self.child_up(generation),
+            Upcall::Down => self.child_down(generation, ConnectError::ChildDown),
+            Upcall::Recall { id, what, .. } if what.iter().any(Recalled::is_fenced) => {
+                self.forget_standing(generation);
+                // Layers above must have dropped what they believed before anything tells the brick that this client has heard.
+                self.tell(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
+                self.losses.add(id);
+                fence.hear(id);
+            }
+            Upcall::Recall { id, what, .. } if id != 0 => {
+                if what.iter().any(|recalled| recalled.gfid.is_null()) {
+                    self.forget_standing(generation);
+                }
+                self.tell(Upcall::Recall { id, what, release: answers.guard(id) });
+            }
+            Upcall::Recall { .. } => {
+                self.forget_standing(generation);
+                self.tell(upcall);
+            }
+            other => self.tell(other),
+        }
+    }
+
+    fn forget_standing(&self, generation: Generation) {
+        if let Some(link) = self.link.load().as_ref().filter(|link| link.generation == generation) {
+            link.standing.recalled();
+        }
+    }
+
+    fn tell(&self, upcall: Upcall) {
+        let sink = self.sink.lock().clone();
+        if let Some(sink) = sink {
+            sink.upcall(upcall);
+        }
+    }
+
+    pub(super) fn tell_up(&self, sink: Option<&dyn UpcallSink>) {
+        if self.state.send_replace(State::Up) != State::Up {
+            tracing::info!(brick = %self.name, "brick is up");
+            if let Some(sink) = sink {
+                sink.upcall(Upcall::Up);
+            }
+        }
+    }
+
+    /// Also told when the first attempt fails: the layer above need not wait for this brick.
+    pub(super) fn tell_down(&self, sink: Option<&dyn UpcallSink>, error: ConnectError) {
+        let reason = error.to_string();
+        let before = self.state.send_replace(State::Down(error));
+        if !matches!(before, State::Down(_)) {
+            tracing::info!(brick = %self.name, %reason, "brick is down");
+            if let Some(sink) = sink {
+                sink.upcall(Upcall::Down);
+            }
+        }
+    }
+
+    fn child_up(&self, generation: Generation) {
+        let sink = self.sink.lock();
+        if self.is_current(generation) {
+            self.tell_up(sink.as_deref());
+        }
+    }
+
+    fn child_down(&self, generation: Generation, error: ConnectError) {
+        let sink = self.sink.lock();
+        if self.is_current(generation) {
+            self.tell_down(sink.as_deref(), error);
+        }
+    }
+
+    pub(super) fn link_closed(&self, generation: Generation, reason: &str) {
+        let sink = self.sink.lock();
+        if let Some(link) = self.link.load_full().filter(|link| link.generation == generation) {
+            self.link.store(None);
+            if let Some(own) = link.own_brick() {
+                own.end_all();
+            }
+            if link.promises
+                && let Some(sink) = &*sink
+            {
+                // The brick may forget its promises before it, or we, can be reached again.
+                let what = [Recalled::everything()].into();
+                sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
+            }
+            let broken = ConnectError::Broken { endpoint: link.endpoint.clone(), reason: reason.to_owned() };
+            self.tell_down(sink.as_deref(), broken);
+        }
+    }
+
+    pub(super) fn attempt_failed(&self, error: ConnectError) {
+        tracing::debug!(brick = %self.name, %error, "no connection");
+        let sink = self.sink.lock();
+        self.tell_down(sink.as_deref(), error);
+    }
+}

@@ -1,0 +1,13 @@
+//! The state of the connection to a brick, as its owner sees it.
+
+use crate::connect::ConnectError;
+
+/// How far the connection is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum State {
+    /// The first attempt is under way.
+    Connecting,
+    Up,
+    /// Not connected, or the brick behind the connection does not serve; attempts go on.
+    Down(ConnectError),
+}
