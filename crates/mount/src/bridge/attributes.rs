@@ -24,7 +24,7 @@ pub(super) async fn getattr(
     inode: Inode<'_>,
     directories: &Directories,
     pages: &Pages,
-    handle: Option<u64>,
+    handle: Option<request::HandleId>,
 ) -> Result<Response> {
     let Inode { node, gfid, known } = inode;
     // Where a file is open, the open file is asked, even for stat(2): a brick that missed the removal of the file's last name

@@ -68,6 +68,7 @@ const fn lock_owner(operation: &Operation) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kernel::request::HandleId;
 
     const HEADER: Header = Header { opcode: 0, unique: 1, node: 1, uid: 7, gid: 8, pid: 0 };
 
@@ -90,9 +91,9 @@ mod tests {
 
     #[test]
     fn a_read_carries_its_lock_owner_and_a_release_nobody() {
-        let read = |lock_owner| Operation::Read { fh: 1, offset: 0, size: 1, lock_owner, flags: 0 };
+        let read = |lock_owner| Operation::Read { fh: HandleId(1), offset: 0, size: 1, lock_owner, flags: 0 };
         assert_eq!(context(&Config::default(), &read(Some(5))).lk_owner, LkOwner::from_u64(5));
         assert_eq!(context(&Config::default(), &read(None)).lk_owner, LkOwner::default());
-        assert_eq!(context(&Config::default(), &Operation::Releasedir { fh: 1 }), Context::default());
+        assert_eq!(context(&Config::default(), &Operation::Releasedir { fh: HandleId(1) }), Context::default());
     }
 }

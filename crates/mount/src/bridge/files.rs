@@ -8,14 +8,13 @@ use mortar_types::open_flags::{O_APPEND, O_SYNC};
 use mortar_types::{Errno, Fd};
 
 use super::config::DirectIo;
-use super::handles::FileHandle;
 use super::pages::Pages;
 use super::response::{Response, Result};
 use super::set_id;
 use super::volume::Call;
 use crate::kernel::abi::{self, O_DIRECT};
 use crate::kernel::reply::{Answer, Body};
-use crate::nodes::NodeTable;
+use crate::nodes::{FileHandle, NodeTable};
 
 const FALLOC_FL_KEEP_SIZE: u32 = 0x01;
 const FALLOC_FL_PUNCH_HOLE: u32 = 0x02;

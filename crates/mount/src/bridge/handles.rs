@@ -3,40 +3,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
-use mortar_types::{Fd, Gfid, Iatt, Pid};
+use mortar_types::{Fd, Gfid};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::OnceCell;
 
 use super::listing::Listing;
-use crate::nodes::NodeId;
-
-/// An open file.
-#[derive(Debug)]
-pub struct FileHandle {
-    pub node: NodeId,
-    pub gfid: Gfid,
-    /// The volume's fd.
-    pub fd: Fd,
-    /// Opened for writing.
-    pub writes: bool,
-    /// The bricks write at the end of the file, whatever the offset.
-    pub is_at_end: bool,
-    /// Opened for appending, past the kernel's cache.
-    pub appends: bool,
-    /// Of a file that a lead has made, until the kernel has asked for it.
-    pub created: Mutex<Option<Box<Created>>>,
-}
-
-/// The attributes of a new file that no brick will recall, so that the kernel must not keep them. It asks for them again before open(2) returns
-/// (`may_open`), and within the same call they are still right.
-#[derive(Debug)]
-pub struct Created {
-    pub thread: Pid,
-    pub stat: Iatt,
-    pub at: Instant,
-}
+use crate::kernel::request::HandleId;
+use crate::nodes::FileHandle;
 
 /// An open directory.
 #[derive(Debug)]
@@ -61,15 +35,15 @@ enum Handle {
 #[derive(Debug, Default)]
 pub struct HandleTable {
     next: AtomicU64,
-    open: RwLock<HashMap<u64, Handle>>,
+    open: RwLock<HashMap<HandleId, Handle>>,
 }
 
 impl HandleTable {
-    pub fn insert_file(&self, handle: FileHandle) -> u64 {
+    pub fn insert_file(&self, handle: FileHandle) -> HandleId {
         self.insert(Handle::File(Arc::new(handle)))
     }
 
-    pub fn insert_dir(&self, gfid: Gfid, fd: Option<Fd>, recalls: u32) -> u64 {
+    pub fn insert_dir(&self, gfid: Gfid, fd: Option<Fd>, recalls: u32) -> HandleId {
         self.insert(Handle::Dir(Arc::new(DirHandle {
             gfid,
             fd: OnceCell::new_with(fd),
@@ -79,7 +53,7 @@ impl HandleTable {
     }
 
     /// The numbers of all open files, and of all open directories.
-    pub fn all(&self) -> (Vec<u64>, Vec<u64>) {
+    pub fn all(&self) -> (Vec<HandleId>, Vec<HandleId>) {
         let open = self.open.read();
         let numbers = |wanted: fn(&Handle) -> bool| {
             open.iter().filter(|(_, handle)| wanted(handle)).map(|(number, _)| *number).collect()
@@ -87,28 +61,28 @@ impl HandleTable {
         (numbers(|handle| matches!(handle, Handle::File(_))), numbers(|handle| matches!(handle, Handle::Dir(_))))
     }
 
-    pub fn file(&self, number: u64) -> Option<Arc<FileHandle>> {
+    pub fn file(&self, number: HandleId) -> Option<Arc<FileHandle>> {
         match self.open.read().get(&number) {
             Some(Handle::File(handle)) => Some(Arc::clone(handle)),
             _ => None,
         }
     }
 
-    pub fn dir(&self, number: u64) -> Option<Arc<DirHandle>> {
+    pub fn dir(&self, number: HandleId) -> Option<Arc<DirHandle>> {
         match self.open.read().get(&number) {
             Some(Handle::Dir(handle)) => Some(Arc::clone(handle)),
             _ => None,
         }
     }
 
-    pub fn remove_file(&self, number: u64) -> Option<Arc<FileHandle>> {
+    pub fn remove_file(&self, number: HandleId) -> Option<Arc<FileHandle>> {
         match self.open.write().remove(&number) {
             Some(Handle::File(handle)) => Some(handle),
             _ => None,
         }
     }
 
-    pub fn remove_dir(&self, number: u64) -> Option<Arc<DirHandle>> {
+    pub fn remove_dir(&self, number: HandleId) -> Option<Arc<DirHandle>> {
         match self.open.write().remove(&number) {
             Some(Handle::Dir(handle)) => Some(handle),
             _ => None,
@@ -123,9 +97,10 @@ impl HandleTable {
         self.open.read().is_empty()
     }
 
-    fn insert(&self, handle: Handle) -> u64 {
-        let number = self.next.fetch_add(1, Ordering::Relaxed) + 1;
-        self.open.write().insert(number, handle);
+    fn insert(&self, handle: Handle) -> HandleId {
+        let number = HandleId(self.next.fetch_add(1, Ordering::Relaxed) + 1);
+        let replaced = self.open.write().insert(number, handle);
+        debug_assert!(replaced.is_none(), "the number of a handle is never used again");
         number
     }
 }

@@ -11,12 +11,13 @@ use parking_lot::Mutex;
 
 use super::config::Config;
 use super::gfids::Gfids;
-use super::handles::{DirHandle, FileHandle, HandleTable};
+use super::handles::{DirHandle, HandleTable};
 use super::kernel_attr::{InodeNumbers, attr};
 use super::response::{Response, Result};
 use super::timeouts::{Timeouts, Trust};
 use crate::kernel::reply::{Body, Entry};
-use crate::nodes::{NodeId, NodeTable, Place};
+use crate::kernel::request::HandleId;
+use crate::nodes::{FileHandle, NodeId, NodeTable, Place};
 
 /// The inodes of a mount.
 pub(super) struct Inodes {
@@ -89,16 +90,16 @@ impl Inodes {
         })
     }
 
-    pub(super) fn file(&self, handle: u64) -> Result<Arc<FileHandle>> {
+    pub(super) fn file(&self, handle: HandleId) -> Result<Arc<FileHandle>> {
         self.handles.file(handle).ok_or(Errno::EBADF)
     }
 
-    pub(super) fn dir(&self, handle: u64) -> Result<Arc<DirHandle>> {
+    pub(super) fn dir(&self, handle: HandleId) -> Result<Arc<DirHandle>> {
         self.handles.dir(handle).ok_or(Errno::EBADF)
     }
 
     /// The handle of a file that the volume has opened. `flags`: open(2)'s.
-    pub(super) fn open(&self, node: NodeId, gfid: Gfid, fd: Fd, flags: u32) -> u64 {
+    pub(super) fn open(&self, node: NodeId, gfid: Gfid, fd: Fd, flags: u32) -> HandleId {
         let (writes, appends) = (flags & O_ACCMODE != 0, self.appends_directly(flags));
         let is_at_end = flags & O_APPEND != 0 && !self.writes_back;
         let handle = self.handles.insert_file(FileHandle {
@@ -133,7 +134,7 @@ impl Inodes {
     }
 
     /// Takes back [`Self::open`]; the volume still has the file open.
-    pub(super) fn close(&self, handle: u64) -> Option<Arc<FileHandle>> {
+    pub(super) fn close(&self, handle: HandleId) -> Option<Arc<FileHandle>> {
         let file = self.handles.remove_file(handle)?;
         self.nodes.released(file.node, handle);
         Some(file)

@@ -11,13 +11,13 @@ use mortar_types::fop::{Flock, Flush, Lk, LkReply, LockCmd, LockType, Release};
 use mortar_types::{Context, Errno, Gfid, LkOwner, keys};
 use tokio::sync::oneshot;
 
-use super::handles::FileHandle;
 use super::response::{Response, Result};
 use super::volume::Volume;
 use crate::kernel::reply::Body;
-use crate::kernel::request::Lock;
+use crate::kernel::request::{HandleId, Lock};
 use crate::locks::book::{END, LockBook, whole_file};
 use crate::locks::kept::{KeptLocks, Last, Settling, Way};
+use crate::nodes::FileHandle;
 
 /// Signals that the caller of a waiting request was interrupted.
 pub type Interrupted = oneshot::Receiver<()>;
@@ -114,7 +114,7 @@ impl Locks {
 
     /// Closes a file in the background, after the locks that were asked for through `handle`: the application's close(2) has returned
     /// already.
-    pub(super) fn close(self: &Arc<Self>, handle: u64, file: Arc<FileHandle>) {
+    pub(super) fn close(self: &Arc<Self>, handle: HandleId, file: Arc<FileHandle>) {
         let locks = Arc::clone(self);
         // Locks of open file descriptions end with the last close, and no flush tells of it.
         let owners = self.book.owners_through(handle);
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     fn lock(start: u64, end: u64, flock: bool) -> Lock {
-        Lock { fh: 1, owner: 9, start, end, kind: LockType::Write.raw(), pid: 0, flock }
+        Lock { fh: HandleId(1), owner: 9, start, end, kind: LockType::Write.raw(), pid: 0, flock }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use mortar_logic::changes::Watch;
 use mortar_types::fop::Lookup;
 use mortar_types::{Errno, Gfid, Iatt, Pid, Value, keys};
 
@@ -34,8 +35,7 @@ pub(super) async fn lookup(
         let names = if stat.is_dir() { 1 } else { stat.nlink };
         known.nodes.check_names(stat.gfid, &place, names, thread)
     };
-    let is_shared = || known.nodes.is_shared(node, Instant::now());
-    let was_shared = is_shared();
+    let was_shared = known.nodes.is_shared(node, Instant::now());
     let remembered = if was_shared { remembered(memory, gfid, &name, known.trust.now()) } else { None };
     if let Some((stat, left)) = remembered.or_else(|| walker.find(call.ctx, gfid, &name)) {
         return Ok(match check(&stat) {
@@ -75,18 +75,33 @@ pub(super) async fn lookup(
         }
         Err(Errno::ENOENT) => {
             known.nodes.ends_path(thread);
-            let timeout = known.trust.now().missing;
-            let may_stay = !timeout.is_zero() && !was_shared;
-            // In this order: a recall either finds the name there, or has shared the directory, or shows in the watch.
-            let is_believed = may_stay && memory.missing.tell(node, &name, Instant::now(), timeout);
-            if !is_believed || is_shared() || watch.look().is_stale(gfid, &name, &Iatt::default()) {
-                return Err(Errno::ENOENT);
-            }
-            let nothing = Entry { entry_valid: timeout.into(), ..Entry::default() };
-            Ok(Response::body(Body::entry(&nothing)))
+            answer_missing(parent, &name, was_shared, memory, &watch)
         }
         Err(errno) => Err(errno),
     }
+}
+
+/// The answer for a name that does not exist: an entry that the kernel may keep for a while, or a plain ENOENT.
+fn answer_missing(
+    parent: Inode<'_>,
+    name: &Bytes,
+    was_shared: bool,
+    memory: &Memory,
+    watch: &Watch,
+) -> Result<Response> {
+    let Inode { node, gfid, known } = parent;
+    let timeout = known.trust.now().missing;
+    let may_stay = !timeout.is_zero() && !was_shared;
+    // In this order: a recall either finds the name there, or has shared the directory, or shows in the watch.
+    let is_believed = may_stay && memory.missing.tell(node, name, Instant::now(), timeout);
+    if !is_believed
+        || known.nodes.is_shared(node, Instant::now())
+        || watch.look().is_stale(gfid, name, &Iatt::default())
+    {
+        return Err(Errno::ENOENT);
+    }
+    let nothing = Entry { entry_valid: timeout.into(), ..Entry::default() };
+    Ok(Response::body(Body::entry(&nothing)))
 }
 
 /// What a name in a shared directory leads to, if the bricks have promised to recall it, and how long the kernel may believe the attributes.

@@ -63,7 +63,7 @@ use self::settling::Settling;
 use self::volume::Volume;
 use self::walk::Walker;
 use crate::kernel::device::Device;
-use crate::kernel::request::{Header, Operation, Request};
+use crate::kernel::request::{HandleId, Header, Operation, Request};
 use crate::nodes::{NodeId, NodeTable};
 pub use config::{Config, DirectIo};
 pub use locking::Interrupted;
@@ -171,23 +171,12 @@ impl Bridge {
         interrupted: Option<Interrupted>,
         trace: TraceId,
     ) -> Response {
-        let (nodes, Memory { directories, shared_names, .. }) = (&self.inodes.nodes, &self.memory);
+        let (nodes, directories) = (&self.inodes.nodes, &self.memory.directories);
         let change = change_by(header.node, &operation, |node| nodes.gfid(NodeId(node)));
         let changing = change.as_ref().map(|change| directories.change(change.inodes, Instant::now()));
         let (node, place) = (NodeId(header.node), Inside::of(&operation));
         let thread = Pid(header.pid.cast_signed());
-        let found_again = match operation {
-            Operation::Lookup { .. } => None,
-            Operation::Getattr { .. } | Operation::Getxattr { .. } => {
-                nodes.asks_attributes(node, thread);
-                None
-            }
-            _ => nodes.ends_path(thread),
-        };
-        if matches!(operation, Operation::Open { .. })
-            && (found_again.is_none() || found_again != nodes.gfid(node))
-            && self.memory.late_names.is_late(node, thread)
-        {
+        if self.opens_by_late_name(&operation, node, thread) {
             nodes.repeats_path(node, thread);
             return Response::failed(Errno::ESTALE);
         }
@@ -198,28 +187,9 @@ impl Bridge {
             _ => None,
         };
         let _held = held.map(|gfid| directories.hold(gfid));
-        // Such operations reach a removed file through any open one, which its owner may close meanwhile.
-        let may_borrow = matches!(
-            operation,
-            Operation::Getattr { fh: None }
-                | Operation::Setattr(_)
-                | Operation::Getxattr { .. }
-                | Operation::Listxattr { .. }
-                | Operation::Setxattr { .. }
-                | Operation::Removexattr { .. }
-        );
-        // ENOSYS tells the kernel never to ask again. For these it then has a way of its own; an fsync would succeed without being done.
-        let may_be_unknown = matches!(
-            operation,
-            Operation::Lseek { .. } | Operation::CopyFileRange { .. } | Operation::Bmap | Operation::Unknown
-        );
-        let made = made_by(node, &operation);
-        let outcome = self.perform(&header, operation, interrupted, trace).await;
-        let outcome = outcome.map_err(|errno| match errno {
-            Errno::EBADF if may_borrow => Errno::ESTALE,
-            Errno::ENOSYS if !may_be_unknown => Errno::EOPNOTSUPP,
-            _ => errno,
-        });
+        let (made, errors) = (made_by(node, &operation), ErrorRules::of(&operation));
+        let outcome =
+            self.perform(&header, operation, interrupted, trace).await.map_err(|errno| errors.translate(errno));
         drop(changing);
         if let (Some(made), Ok(_)) = (made, &outcome) {
             self.memory.missing.made(&made);
@@ -228,21 +198,43 @@ impl Bridge {
         if let Some(change) = change {
             self.memory.changed(&change);
         }
-        let is_gone = matches!((&outcome, place), (Err(Errno::ESTALE), _) | (Err(Errno::ENOENT), Inside::Nothing));
+        outcome.unwrap_or_else(|errno| self.fail(errno, node, place, thread))
+    }
+
+    /// Notes how the thread goes on along its path. Returns true if it opens a file by a name that another host has taken away, so that
+    /// it has to look the path up again.
+    fn opens_by_late_name(&self, operation: &Operation, node: NodeId, thread: Pid) -> bool {
+        let nodes = &self.inodes.nodes;
+        let found_again = match operation {
+            Operation::Lookup { .. } => None,
+            Operation::Getattr { .. } | Operation::Getxattr { .. } => {
+                nodes.asks_attributes(node, thread);
+                None
+            }
+            _ => nodes.ends_path(thread),
+        };
+        matches!(operation, Operation::Open { .. })
+            && (found_again.is_none() || found_again != nodes.gfid(node))
+            && self.memory.late_names.is_late(node, thread)
+    }
+
+    /// The answer to an operation that has failed. If its node is gone, prepares for the kernel's next lookup.
+    fn fail(&self, errno: Errno, node: NodeId, place: Inside, thread: Pid) -> Response {
+        let nodes = &self.inodes.nodes;
+        let is_gone = matches!((errno, place), (Errno::ESTALE, _) | (Errno::ENOENT, Inside::Nothing));
         if is_gone && let Some(gfid) = nodes.gfid(node) {
             // The kernel looks the name up once more, perhaps before the recall is here.
-            shared_names.forget(gfid);
+            self.memory.shared_names.forget(gfid);
             if place == Inside::Nothing {
                 nodes.repeats_path(node, thread);
             }
         }
-        match outcome {
-            Ok(response) => response,
-            Err(Errno::ESTALE) => Response::failed(place.gone(|| nodes.tell_stale(node))),
+        Response::failed(match errno {
+            Errno::ESTALE => place.gone(|| nodes.tell_stale(node)),
             // Another file may have its name by now.
-            Err(Errno::ENOENT) if place == Inside::Nothing => Response::failed(Errno::ESTALE),
-            Err(errno) => Response::failed(errno),
-        }
+            Errno::ENOENT if place == Inside::Nothing => Errno::ESTALE,
+            errno => errno,
+        })
     }
 
     /// FORGET and BATCH_FORGET: the only requests that neither need the volume nor have a reply.
@@ -282,13 +274,13 @@ impl Bridge {
         self.volume.finish().await;
     }
 
-    fn release(&self, handle: u64) {
+    fn release(&self, handle: HandleId) {
         if let Some(file) = self.inodes.close(handle) {
             self.locks.close(handle, file);
         }
     }
 
-    fn releasedir(&self, handle: u64) {
+    fn releasedir(&self, handle: HandleId) {
         if let Some(dir) = self.inodes.handles.remove_dir(handle) {
             directory::release(&self.volume, dir);
         }
@@ -305,6 +297,42 @@ fn described(nodes: &NodeTable, header: &Header, operation: &Operation) -> Strin
         path.push_str(&String::from_utf8_lossy(name));
     }
     path
+}
+
+/// Which errors of an operation would mislead the kernel.
+#[derive(Clone, Copy)]
+struct ErrorRules {
+    /// The operation reaches a removed file through any open one, which its owner may close meanwhile.
+    may_borrow: bool,
+    /// ENOSYS tells the kernel never to ask again. For this operation it then has a way of its own; an fsync would succeed without being done.
+    may_be_unknown: bool,
+}
+
+impl ErrorRules {
+    const fn of(operation: &Operation) -> Self {
+        let may_borrow = matches!(
+            operation,
+            Operation::Getattr { fh: None }
+                | Operation::Setattr(_)
+                | Operation::Getxattr { .. }
+                | Operation::Listxattr { .. }
+                | Operation::Setxattr { .. }
+                | Operation::Removexattr { .. }
+        );
+        let may_be_unknown = matches!(
+            operation,
+            Operation::Lseek { .. } | Operation::CopyFileRange { .. } | Operation::Bmap | Operation::Unknown
+        );
+        Self { may_borrow, may_be_unknown }
+    }
+
+    const fn translate(self, errno: Errno) -> Errno {
+        match errno {
+            Errno::EBADF if self.may_borrow => Errno::ESTALE,
+            Errno::ENOSYS if !self.may_be_unknown => Errno::EOPNOTSUPP,
+            _ => errno,
+        }
+    }
 }
 
 /// What an operation does inside the directory that it names.

@@ -11,7 +11,6 @@ use mortar_types::{Errno, Fd, Gfid, keys};
 
 use super::config::{Config, DirectIo};
 use super::entries::{Names, believed, checked, is_led};
-use super::handles::Created;
 use super::inodes::Inode;
 use super::locking::Locks;
 use super::pages::Pages;
@@ -21,7 +20,7 @@ use super::volume::Call;
 use super::walk::Walker;
 use crate::kernel::abi::{self, fopen};
 use crate::kernel::reply::{Answer, Body};
-use crate::nodes::NodeId;
+use crate::nodes::{Created, NodeId};
 
 /// What is told, or asked, when a file is opened.
 pub(super) struct Opening<'a> {

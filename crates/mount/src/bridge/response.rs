@@ -3,6 +3,7 @@
 use mortar_types::Errno;
 
 use crate::kernel::reply::{Answer, Body, Entry};
+use crate::kernel::request::HandleId;
 use crate::nodes::NodeId;
 
 /// What an operation comes to.
@@ -15,9 +16,9 @@ pub enum Grant {
     /// A lookup of each of these nodes.
     Lookups(Vec<NodeId>),
     Lookup(NodeId),
-    File(u64),
-    Dir(u64),
-    Created(NodeId, u64),
+    File(HandleId),
+    Dir(HandleId),
+    Created(NodeId, HandleId),
 }
 
 /// An answer and what it grants.

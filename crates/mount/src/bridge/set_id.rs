@@ -5,10 +5,10 @@ use mortar_types::fop::{Fsetattr, Setattr, Stat, setattr_valid};
 use mortar_types::{Context, Fd, Gfid, Iatt};
 
 use super::attributes::set_fields;
-use super::handles::FileHandle;
 use super::inodes::Inode;
 use super::response::{Response, Result};
 use super::volume::Call;
+use crate::nodes::FileHandle;
 
 const S_ISUID: u32 = 0o4000;
 const S_ISGID: u32 = 0o2000;

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
+use crate::host::mount_table::{is_own_mount, mounted_source};
 use crate::options::source::{self, Source};
 use crate::options::{Face, OptionError, Options};
-use mortar_sys::mount_table::unescape;
 
 /// What a helper was asked.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -198,37 +198,6 @@ pub fn check_directory(name: &str, directory: &Path) -> Result<(), HelperError> 
     Ok(())
 }
 
-/// Whether a volume is mounted on the directory.
-pub fn is_own_mount(directory: &Path) -> bool {
-    mounted_source(directory).is_some()
-}
-
-/// The source of the volume that is mounted on the directory.
-pub fn mounted_source(directory: &Path) -> Option<String> {
-    let table = std::fs::read_to_string("/proc/self/mounts").ok()?;
-    mount_in(&table, directory)
-}
-
-/// Whether a file system of this type, as mount tables name it, is a volume.
-pub(crate) fn is_own_kind(kind: &str) -> bool {
-    matches!(kind, "fuse.glusterfs" | "fuse.mortar")
-}
-
-fn mount_in(table: &str, directory: &Path) -> Option<String> {
-    table
-        .lines()
-        .filter_map(|line| {
-            let mut fields = line.split(' ');
-            let (source, target, kind) = (fields.next()?, fields.next()?, fields.next()?);
-            (is_own_kind(kind) && Path::new(&unescaped(target)) == directory).then(|| unescaped(source))
-        })
-        .next_back()
-}
-
-fn unescaped(field: &str) -> String {
-    String::from_utf8_lossy(&unescape(field.as_bytes())).into_owned()
-}
-
 fn usage(name: &str) -> String {
     format!(
         "Usage: {name} <server>:<volume/subdir> <mountpoint> -o<options>\nOptions:\nman 8 {name}\n\
@@ -311,13 +280,6 @@ mod tests {
     fn a_remount_takes_what_the_kernel_shows() {
         let line = "gfs1:/v /mnt -o rw,relatime,user_id=0,group_id=0,default_permissions,allow_other,remount";
         assert!(mount(line).remount);
-    }
-
-    #[test]
-    fn a_mount_is_found_under_its_escaped_name() {
-        let table = "gfs1:/v /mnt/my\\040data fuse.glusterfs rw 0 0\n/dev/sda / ext4 rw 0 0\n";
-        assert_eq!(mount_in(table, Path::new("/mnt/my data")).as_deref(), Some("gfs1:/v"));
-        assert_eq!(mount_in(table, Path::new("/")), None);
     }
 
     #[test]

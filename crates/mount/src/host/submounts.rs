@@ -10,7 +10,7 @@ use std::time::Instant;
 use mortar_sys::mount_table::unescape;
 use parking_lot::Mutex;
 
-use crate::command::helper::is_own_kind;
+use crate::host::mount_table::is_own_kind;
 
 /// The tables are read again after so many times as long as the last reading took, which is long on a host with hundreds of containers.
 const REST_FACTOR: u32 = 20;

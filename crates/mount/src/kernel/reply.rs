@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortar_types::{Errno, Statvfs};
 
 use crate::kernel::abi;
-use crate::kernel::request::Lock;
+use crate::kernel::request::{HandleId, Lock};
 
 /// `fuse_attr`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -125,8 +125,8 @@ impl Body {
         self.u32(entry.entry_valid.nsec).u32(attr_valid.nsec).attr(&entry.attr)
     }
 
-    fn open_out(&mut self, fh: u64, open_flags: u32) -> &mut Self {
-        self.u64(fh).u32(open_flags).u32(0)
+    fn open_out(&mut self, fh: HandleId, open_flags: u32) -> &mut Self {
+        self.u64(fh.0).u32(open_flags).u32(0)
     }
 
     /// `fuse_entry_out`.
@@ -144,14 +144,14 @@ impl Body {
     }
 
     /// `fuse_open_out`.
-    pub fn opened(fh: u64, open_flags: u32) -> Self {
+    pub fn opened(fh: HandleId, open_flags: u32) -> Self {
         let mut body = Self::with_capacity(16);
         body.open_out(fh, open_flags);
         body
     }
 
     /// `fuse_entry_out` and `fuse_open_out`: the answer to CREATE.
-    pub fn created(entry: &Entry, fh: u64, open_flags: u32) -> Self {
+    pub fn created(entry: &Entry, fh: HandleId, open_flags: u32) -> Self {
         let mut body = Self::with_capacity(ENTRY_BYTES + 16);
         body.entry_out(entry).open_out(fh, open_flags);
         body
@@ -268,7 +268,7 @@ mod tests {
     fn structures_have_the_sizes_of_fuse_h() {
         assert_eq!(Body::entry(&Entry::default()).0.len(), 128);
         assert_eq!(Body::attributes(Validity::default(), &Attr::default()).0.len(), 104);
-        assert_eq!(Body::created(&Entry::default(), 1, 0).0.len(), 144);
+        assert_eq!(Body::created(&Entry::default(), HandleId(1), 0).0.len(), 144);
         assert_eq!(Body::statfs(&Statvfs::default()).0.len(), 80);
     }
 

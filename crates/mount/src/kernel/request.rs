@@ -21,10 +21,14 @@ pub struct Header {
     pub pid: u32,
 }
 
+/// The number by which the kernel names an open file or directory (`fh`). The mount chooses it, beginning with 1.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+pub struct HandleId(pub u64);
+
 /// Byte range lock as the kernel says it: `end` is inclusive, `i64::MAX` for "to the end".
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lock {
-    pub fh: u64,
+    pub fh: HandleId,
     pub owner: u64,
     pub start: u64,
     pub end: u64,
@@ -39,7 +43,7 @@ pub struct Lock {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Setattr {
     pub valid: u32,
-    pub fh: u64,
+    pub fh: HandleId,
     pub size: u64,
     pub lock_owner: u64,
     pub atime: (i64, u32),
@@ -63,7 +67,7 @@ pub enum Operation {
         nodes: Vec<(u64, u64)>,
     },
     Getattr {
-        fh: Option<u64>,
+        fh: Option<HandleId>,
     },
     Setattr(Setattr),
     Readlink,
@@ -110,7 +114,7 @@ pub enum Operation {
         name: Bytes,
     },
     Read {
-        fh: u64,
+        fh: HandleId,
         offset: u64,
         size: u32,
         lock_owner: Option<u64>,
@@ -118,7 +122,7 @@ pub enum Operation {
         flags: u32,
     },
     Write {
-        fh: u64,
+        fh: HandleId,
         offset: u64,
         write_flags: u32,
         /// The file's, as of open(2).
@@ -128,30 +132,30 @@ pub enum Operation {
     },
     Statfs,
     Release {
-        fh: u64,
+        fh: HandleId,
         release_flags: u32,
         lock_owner: u64,
     },
     Flush {
-        fh: u64,
+        fh: HandleId,
         lock_owner: u64,
     },
     Fsync {
-        fh: u64,
+        fh: HandleId,
         datasync: bool,
     },
     Opendir,
     Readdir {
-        fh: u64,
+        fh: HandleId,
         offset: u64,
         size: u32,
         plus: bool,
     },
     Releasedir {
-        fh: u64,
+        fh: HandleId,
     },
     Fsyncdir {
-        fh: u64,
+        fh: HandleId,
         datasync: bool,
     },
     Setxattr {
@@ -182,21 +186,21 @@ pub enum Operation {
         unique: u64,
     },
     Fallocate {
-        fh: u64,
+        fh: HandleId,
         offset: u64,
         length: u64,
         mode: u32,
     },
     Lseek {
-        fh: u64,
+        fh: HandleId,
         offset: u64,
         whence: u32,
     },
     CopyFileRange {
-        fh_in: u64,
+        fh_in: HandleId,
         offset_in: u64,
         node_out: u64,
-        fh_out: u64,
+        fh_out: HandleId,
         offset_out: u64,
         length: u64,
         flags: u64,
@@ -327,7 +331,7 @@ fn operation(code: u32, cursor: &mut Cursor<'_>) -> Option<Operation> {
         opcode::GETATTR => {
             let flags = cursor.u32()?;
             cursor.skip(4)?;
-            let fh = cursor.u64()?;
+            let fh = HandleId(cursor.u64()?);
             Operation::Getattr { fh: (flags & abi::GETATTR_FH != 0).then_some(fh) }
         }
         opcode::SETATTR => Operation::Setattr(setattr(cursor)?),
@@ -362,26 +366,28 @@ fn operation(code: u32, cursor: &mut Cursor<'_>) -> Option<Operation> {
         opcode::WRITE => write(cursor)?,
         opcode::STATFS => Operation::Statfs,
         opcode::RELEASE => {
-            let fh = cursor.u64()?;
+            let fh = HandleId(cursor.u64()?);
             cursor.skip(4)?;
             Operation::Release { fh, release_flags: cursor.u32()?, lock_owner: cursor.u64()? }
         }
         opcode::FLUSH => {
-            let fh = cursor.u64()?;
+            let fh = HandleId(cursor.u64()?);
             cursor.skip(8)?;
             Operation::Flush { fh, lock_owner: cursor.u64()? }
         }
-        opcode::FSYNC => Operation::Fsync { fh: cursor.u64()?, datasync: cursor.u32()? & abi::FSYNC_FDATASYNC != 0 },
+        opcode::FSYNC => {
+            Operation::Fsync { fh: HandleId(cursor.u64()?), datasync: cursor.u32()? & abi::FSYNC_FDATASYNC != 0 }
+        }
         opcode::OPENDIR => Operation::Opendir,
         opcode::READDIR | opcode::READDIRPLUS => Operation::Readdir {
-            fh: cursor.u64()?,
+            fh: HandleId(cursor.u64()?),
             offset: cursor.u64()?,
             size: cursor.u32()?,
             plus: code == opcode::READDIRPLUS,
         },
-        opcode::RELEASEDIR => Operation::Releasedir { fh: cursor.u64()? },
+        opcode::RELEASEDIR => Operation::Releasedir { fh: HandleId(cursor.u64()?) },
         opcode::FSYNCDIR => {
-            Operation::Fsyncdir { fh: cursor.u64()?, datasync: cursor.u32()? & abi::FSYNC_FDATASYNC != 0 }
+            Operation::Fsyncdir { fh: HandleId(cursor.u64()?), datasync: cursor.u32()? & abi::FSYNC_FDATASYNC != 0 }
         }
         opcode::SETXATTR => {
             let (size, flags) = (cursor.u32()?, cursor.u32()?);
@@ -403,17 +409,17 @@ fn operation(code: u32, cursor: &mut Cursor<'_>) -> Option<Operation> {
         opcode::SETLKW => Operation::Setlk { lock: lock(cursor)?, wait: true },
         opcode::INTERRUPT => Operation::Interrupt { unique: cursor.u64()? },
         opcode::FALLOCATE => Operation::Fallocate {
-            fh: cursor.u64()?,
+            fh: HandleId(cursor.u64()?),
             offset: cursor.u64()?,
             length: cursor.u64()?,
             mode: cursor.u32()?,
         },
-        opcode::LSEEK => Operation::Lseek { fh: cursor.u64()?, offset: cursor.u64()?, whence: cursor.u32()? },
+        opcode::LSEEK => Operation::Lseek { fh: HandleId(cursor.u64()?), offset: cursor.u64()?, whence: cursor.u32()? },
         opcode::COPY_FILE_RANGE => Operation::CopyFileRange {
-            fh_in: cursor.u64()?,
+            fh_in: HandleId(cursor.u64()?),
             offset_in: cursor.u64()?,
             node_out: cursor.u64()?,
-            fh_out: cursor.u64()?,
+            fh_out: HandleId(cursor.u64()?),
             offset_out: cursor.u64()?,
             length: cursor.u64()?,
             flags: cursor.u64()?,
@@ -444,7 +450,7 @@ fn batch_forget(cursor: &mut Cursor<'_>) -> Option<Operation> {
 fn setattr(cursor: &mut Cursor<'_>) -> Option<Setattr> {
     let valid = cursor.u32()?;
     cursor.skip(4)?;
-    let (fh, size, lock_owner) = (cursor.u64()?, cursor.u64()?, cursor.u64()?);
+    let (fh, size, lock_owner) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u64()?);
     let seconds = [cursor.u64()?, cursor.u64()?, cursor.u64()?].map(u64::cast_signed);
     let nanos = [cursor.u32()?, cursor.u32()?, cursor.u32()?];
     let mode = cursor.u32()?;
@@ -464,14 +470,14 @@ fn setattr(cursor: &mut Cursor<'_>) -> Option<Setattr> {
 }
 
 fn read(cursor: &mut Cursor<'_>) -> Option<Operation> {
-    let (fh, offset, size, read_flags) = (cursor.u64()?, cursor.u64()?, cursor.u32()?, cursor.u32()?);
+    let (fh, offset, size, read_flags) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u32()?, cursor.u32()?);
     let (owner, flags) = (cursor.u64()?, cursor.u32()?);
     let lock_owner = (read_flags & abi::READ_LOCKOWNER != 0).then_some(owner);
     Some(Operation::Read { fh, offset, size, lock_owner, flags })
 }
 
 fn write(cursor: &mut Cursor<'_>) -> Option<Operation> {
-    let (fh, offset, size, write_flags) = (cursor.u64()?, cursor.u64()?, cursor.u32()?, cursor.u32()?);
+    let (fh, offset, size, write_flags) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u32()?, cursor.u32()?);
     let (owner, flags) = (cursor.u64()?, cursor.u32()?);
     cursor.skip(4)?;
     let data = cursor.bytes(size as usize)?;
@@ -481,7 +487,7 @@ fn write(cursor: &mut Cursor<'_>) -> Option<Operation> {
 
 fn lock(cursor: &mut Cursor<'_>) -> Option<Lock> {
     Some(Lock {
-        fh: cursor.u64()?,
+        fh: HandleId(cursor.u64()?),
         owner: cursor.u64()?,
         start: cursor.u64()?,
         end: cursor.u64()?,
@@ -533,7 +539,7 @@ mod tests {
         let Operation::Write { fh, offset, lock_owner, data, .. } = Request::parse(&message).unwrap().operation else {
             panic!("not a write");
         };
-        assert_eq!((fh, offset, lock_owner, &data[..]), (9, 4096, Some(77), &b"data"[..]));
+        assert_eq!((fh, offset, lock_owner, &data[..]), (HandleId(9), 4096, Some(77), &b"data"[..]));
         assert_eq!(data.as_ptr(), message[message.len() - 4..].as_ptr());
     }
 

@@ -11,7 +11,7 @@ use mortar_types::fop::LockType;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::kernel::request::Lock;
+use crate::kernel::request::{HandleId, Lock};
 
 /// A range with an inclusive end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +24,7 @@ pub struct Range {
 #[derive(Debug, Default)]
 struct Owned {
     /// The handles that locks were asked through.
-    handles: Vec<u64>,
+    handles: Vec<HandleId>,
     /// What the bricks granted, without order or overlap.
     held: Vec<Range>,
 }
@@ -43,7 +43,7 @@ pub const END: u64 = i64::MAX as u64;
 
 /// A request on everything of a file.
 pub const fn whole_file(kind: LockType, owner: u64) -> Lock {
-    Lock { fh: 0, owner, start: 0, end: END, kind: kind.raw(), pid: 0, flock: false }
+    Lock { fh: HandleId(0), owner, start: 0, end: END, kind: kind.raw(), pid: 0, flock: false }
 }
 
 impl LockBook {
@@ -79,7 +79,7 @@ impl LockBook {
     }
 
     /// Forgets the owners that locked through a handle which is being closed for good.
-    pub fn owners_through(&self, handle: u64) -> Vec<u64> {
+    pub fn owners_through(&self, handle: HandleId) -> Vec<u64> {
         let mut owners = self.owners.lock();
         let mut found = Vec::new();
         owners.retain(|(_, owner), owned| {
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     fn lock(kind: LockType, start: u64, end: u64) -> Lock {
-        Lock { fh: 1, owner: 9, start, end, kind: kind.raw(), pid: 0, flock: false }
+        Lock { fh: HandleId(1), owner: 9, start, end, kind: kind.raw(), pid: 0, flock: false }
     }
 
     #[test]
@@ -175,8 +175,8 @@ mod tests {
     fn the_last_close_finds_the_owners_that_locked_through_the_handle() {
         let book = LockBook::default();
         book.asked(Gfid::ROOT, &lock(LockType::Write, 0, 9));
-        assert!(book.owners_through(2).is_empty());
-        assert_eq!(book.owners_through(1), [9]);
+        assert!(book.owners_through(HandleId(2)).is_empty());
+        assert_eq!(book.owners_through(HandleId(1)), [9]);
     }
 
     #[test]

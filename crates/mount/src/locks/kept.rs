@@ -16,8 +16,8 @@ use mortar_types::{Gfid, PROMISED_FOR};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::bridge::handles::FileHandle;
 use crate::kernel::request::Lock;
+use crate::nodes::FileHandle;
 
 /// How long nothing is put off after a recall: clients that take turns would only wait for each other's answers.
 const REST: Duration = Duration::from_secs(1);
@@ -77,6 +77,7 @@ pub struct Settling<'a> {
 impl Drop for Settling<'_> {
     fn drop(&mut self) {
         if let Some(inode) = self.locks.inodes.lock().get_mut(&self.last.file.gfid) {
+            debug_assert!(inode.is_settling, "requests for locks wait until the bricks know of the unlock");
             inode.is_settling = false;
         }
         self.locks.settled.notify_waiters();
@@ -94,6 +95,7 @@ pub struct Asking<'a> {
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
         if let Some(inode) = self.locks.inodes.lock().get_mut(&self.gfid) {
+            debug_assert!(inode.asking > 0, "a request to the bricks is counted until it ends");
             inode.asking -= 1;
         }
     }
@@ -107,7 +109,7 @@ pub struct KeptLocks {
     settled: Notify,
 }
 
-const fn is_same(a: &Lock, b: &Lock) -> bool {
+fn is_same(a: &Lock, b: &Lock) -> bool {
     a.fh == b.fh && a.owner == b.owner && a.start == b.start && a.end == b.end && a.flock == b.flock
 }
 
@@ -136,6 +138,7 @@ impl KeptLocks {
 
     /// The bricks have granted it, and allow that it stays.
     pub fn granted(&self, asking: &Asking<'_>, lock: &Lock, file: &Arc<FileHandle>) {
+        debug_assert_eq!(file.gfid, asking.gfid, "a lock is kept under the inode of its file");
         let mut inodes = self.inodes.lock();
         let Some(inode) = inodes.get_mut(&asking.gfid) else { return };
         // A recall that was sent after the permission may have been faster.
@@ -196,6 +199,10 @@ impl KeptLocks {
             let is_unused = |last: &Last| last.given_back.is_some_and(|at| now >= at + UNUSED_FOR);
             if all || inode.last.as_ref().is_some_and(|last| last.until <= now || is_unused(last)) {
                 let last = inode.settle();
+                debug_assert!(
+                    last.is_none() || !inode.is_settling,
+                    "the bricks have at most one lock more than the processes"
+                );
                 inode.is_settling |= last.is_some();
                 due.extend(last.map(|last| Settling { locks: self, last }));
             }
@@ -212,6 +219,7 @@ mod tests {
     use mortar_types::Fd;
 
     use super::*;
+    use crate::kernel::request::HandleId;
     use crate::nodes::NodeId;
 
     const GFID: Gfid = Gfid([7; 16]);
@@ -229,7 +237,7 @@ mod tests {
     }
 
     fn lock(kind: LockType, owner: u64) -> Lock {
-        Lock { fh: 1, owner, start: 0, end: 9, kind: kind.raw(), pid: 0, flock: false }
+        Lock { fh: HandleId(1), owner, start: 0, end: 9, kind: kind.raw(), pid: 0, flock: false }
     }
 
     /// Locks and unlocks through the bricks' permission.

@@ -130,6 +130,7 @@ impl Table {
             self.names.leads.remove(&self.names.key(oldest.parent, &oldest.name));
         }
         node.places.push(place);
+        debug_assert!(node.places.len() <= PLACES_MAX, "the names of a node are bounded");
     }
 
     /// The kernel does not believe any more that the name leads anywhere. Until when it did.

@@ -21,7 +21,7 @@ use rustix::mount::{MountFlags, mount_remount};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::bridge::Ahead;
-use crate::command::helper;
+use crate::host::mount_table;
 use crate::host::mountpoint::Attachment;
 use crate::options::source::{PORT, Source};
 use crate::options::{Face, Options, TRANSFER_BYTES_MAX};
@@ -411,7 +411,7 @@ async fn wait_up(graph: &Graph, options: &Options, begun: Instant) -> Result<(),
 /// follows changes anyway: who remounts after a change of the volume can rely on it from then on.
 fn remount(options: &Options) -> Result<(), Error> {
     let directory = options.directory.canonicalize().unwrap_or_else(|_| options.directory.clone());
-    let found = helper::mounted_source(&directory).ok_or_else(|| Error::NotMounted(directory.clone()))?;
+    let found = mount_table::mounted_source(&directory).ok_or_else(|| Error::NotMounted(directory.clone()))?;
     let same = |left: &str, right: &str| Source::parse(left).ok() == Source::parse(right).ok();
     if found != options.source_text && !same(&found, &options.source_text) {
         return Err(Error::OtherMounted { directory, found, asked: options.source_text.clone() });
