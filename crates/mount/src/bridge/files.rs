@@ -12,10 +12,9 @@ use super::pages::Pages;
 use super::response::{Response, Result};
 use super::set_id;
 use super::volume::Call;
-use crate::handles::FileHandle;
 use crate::kernel::abi::{self, O_DIRECT};
 use crate::kernel::reply::{Answer, Body};
-use crate::nodes::NodeTable;
+use crate::nodes::{FileHandle, NodeTable};
 
 const FALLOC_FL_KEEP_SIZE: u32 = 0x01;
 const FALLOC_FL_PUNCH_HOLE: u32 = 0x02;

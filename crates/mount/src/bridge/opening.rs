@@ -18,10 +18,9 @@ use super::response::{Grant, Response, Result};
 use super::set_id;
 use super::volume::Call;
 use super::walk::Walker;
-use crate::handles::Created;
 use crate::kernel::abi::{self, fopen};
 use crate::kernel::reply::{Answer, Body};
-use crate::nodes::NodeId;
+use crate::nodes::{Created, NodeId};
 
 /// What is told, or asked, when a file is opened.
 pub(super) struct Opening<'a> {

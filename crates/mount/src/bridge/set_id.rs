@@ -8,7 +8,7 @@ use super::attributes::set_fields;
 use super::inodes::Inode;
 use super::response::{Response, Result};
 use super::volume::Call;
-use crate::handles::FileHandle;
+use crate::nodes::FileHandle;
 
 const S_ISUID: u32 = 0o4000;
 const S_ISGID: u32 = 0o2000;

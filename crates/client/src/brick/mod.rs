@@ -1,0 +1,171 @@
+//! One brick as a layer. The modules below add one job each to [`Shared`].
+
+mod files;
+mod locks;
+mod own_reads;
+mod reconnect;
+mod requests;
+mod shared;
+mod upcalls;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use mortar_types::{Context, Fops, Gfid, Outcome, Reply, Request, Sole, Upcall, UpcallSink};
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use self::reconnect::keep_connected;
+use self::shared::Shared;
+use crate::connect::ConnectError;
+use crate::options::Options;
+use crate::sole;
+use crate::state::State;
+
+/// One brick. Connects by itself from the moment it is made; dropping it ends the connection.
+pub struct BrickClient {
+    shared: Arc<Shared>,
+    task: tokio::task::JoinHandle<()>,
+}
+
+impl std::fmt::Debug for BrickClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BrickClient").field("name", &self.shared.name).finish_non_exhaustive()
+    }
+}
+
+impl BrickClient {
+    /// Must be called within a tokio runtime.
+    pub fn new(options: Options) -> Arc<Self> {
+        let shared = Arc::new(Shared::new(options));
+        let task = tokio::spawn(keep_connected(Arc::clone(&shared)));
+        Arc::new(Self { shared, task })
+    }
+
+    /// `HOST:PATH`.
+    pub fn place(&self) -> String {
+        self.shared.place()
+    }
+
+    /// How far the connection is, and every change of it.
+    pub fn state(&self) -> watch::Receiver<State> {
+        self.shared.state.subscribe()
+    }
+
+    /// Why it is not up; `None` when it is, or before the first attempt has ended.
+    pub fn last_error(&self) -> Option<ConnectError> {
+        match &*self.shared.state.borrow() {
+            State::Down(error) => Some(error.clone()),
+            State::Connecting | State::Up => None,
+        }
+    }
+
+    /// The volume that the brick belongs to, once it has told.
+    pub fn volume_id(&self) -> Option<Uuid> {
+        *self.shared.volume_id.lock()
+    }
+
+    /// Whether `options` describe the brick that this is the connection to, as the same client.
+    pub fn leads_to(&self, options: &Options) -> bool {
+        let own = self.shared.options.load();
+        (&own.host, &own.subvolume, &own.subdir) == (&options.host, &options.subvolume, &options.subdir)
+    }
+
+    /// Takes new options. They count from the next connection on, how silence is judged at once; when they lead to another
+    /// brick, the connection is made anew.
+    pub fn reconfigure(&self, options: Options) {
+        let old = self.shared.options.swap(Arc::new(options));
+        let new = self.shared.options.load();
+        let way = |options: &Options| {
+            let Options { host, subvolume, port, glusterd_port, .. } = options;
+            (host.clone(), subvolume.clone(), *port, *glusterd_port)
+        };
+        if way(&old) != way(&new) {
+            self.reconnect();
+        } else if old.ping_timeout != new.ping_timeout
+            && let Some(link) = self.shared.link.load_full()
+        {
+            link.connection.set_ping_timeout(new.ping_timeout);
+        }
+        self.shared.hurry.notify_one();
+    }
+
+    /// Ends the connection, if there is one, and makes it anew. It is down when this returns.
+    pub fn reconnect(&self) {
+        if let Some(link) = self.shared.link.load_full() {
+            link.connection.close();
+            self.shared.link_closed(link.generation, "closed here");
+        }
+    }
+
+    /// Tries to connect now instead of waiting for the next attempt's time.
+    pub fn hurry(&self) {
+        self.shared.hurry.notify_one();
+    }
+}
+
+impl Drop for BrickClient {
+    fn drop(&mut self) {
+        self.task.abort();
+        if let Some(link) = self.shared.link.load_full() {
+            link.connection.close();
+        }
+    }
+}
+
+#[async_trait]
+impl Fops for BrickClient {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        self.shared.call(ctx, request).await
+    }
+
+    /// Tells the new sink at once what is known.
+    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
+        let mut slot = self.shared.sink.lock();
+        let state = self.shared.state.borrow().clone();
+        match state {
+            State::Up => sink.upcall(Upcall::Up),
+            State::Down(_) => sink.upcall(Upcall::Down),
+            State::Connecting => {}
+        }
+        *slot = Some(sink);
+    }
+
+    fn is_up(&self) -> bool {
+        *self.shared.state.borrow() == State::Up
+    }
+
+    fn compounds(&self) -> bool {
+        self.shared.link.load().as_ref().is_some_and(|link| link.compounds)
+    }
+
+    fn leads(&self) -> bool {
+        self.shared.link.load().as_ref().is_some_and(|link| link.leads)
+    }
+
+    fn promises(&self) -> bool {
+        self.shared.link.load().as_ref().is_some_and(|link| link.promises)
+    }
+
+    fn sole(&self) -> Sole {
+        self.shared.link.load_full().map_or(Sole::Nowhere, |link| link.sole())
+    }
+
+    async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {
+        let Some(link) = self.shared.link.load_full() else { return vec![false; inodes.len()] };
+        sole::given(inodes.len(), &link.call(&Context::default(), &sole::claim(&inodes)).await)
+    }
+
+    fn disk_session(&self) -> Option<Arc<str>> {
+        self.shared.disk_session.lock().clone()
+    }
+
+    fn silent_ago(&self) -> Option<Duration> {
+        self.shared.silent.lock().map(|at| at.elapsed())
+    }
+
+    fn name(&self) -> &str {
+        &self.shared.name
+    }
+}

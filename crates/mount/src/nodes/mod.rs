@@ -1,0 +1,251 @@
+//! The node table: which gfid the kernel means by a node id, and how often it has looked it up.
+//!
+//! A node's id comes from its gfid, so an inode has the same one whenever the kernel asks: NFS servers give it to their clients
+//! as a part of file handles, which outlive the kernel's cache and the mount (see `bridge::exported`). A node lives while the kernel
+//! holds lookups of it; the root always does.
+
+mod contents;
+mod directories;
+mod names;
+mod open_files;
+mod paths;
+pub(crate) mod size;
+mod surplus;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::time::Instant;
+
+use bytes::Bytes;
+use mortar_types::{FileType, Gfid, Pid};
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tokio::sync::Notify;
+
+use self::names::{Names, Repeating};
+use crate::kernel::abi::ROOT_ID;
+use crate::kernel::request::HandleId;
+use crate::nodes::size::Size;
+pub use open_files::{Created, FileHandle};
+
+/// Nodes for which the table always has room.
+const KEPT_ROOM: usize = 4096;
+
+/// The kernel's number of a node. The root is 1.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
+pub struct NodeId(pub u64);
+
+impl NodeId {
+    pub const ROOT: Self = Self(ROOT_ID);
+
+    /// 0 means no node, and 1 is the root.
+    const fn of(gfid: Gfid) -> Self {
+        let number = gfid.number();
+        if number > ROOT_ID { Self(number) } else { Self(u64::MAX - number) }
+    }
+}
+
+/// A name in a directory: what to invalidate when the volume says that it changed.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Place {
+    pub parent: NodeId,
+    pub name: Bytes,
+}
+
+#[derive(Debug)]
+struct Node {
+    gfid: Gfid,
+    /// Lookups that the kernel has not forgotten.
+    lookups: u64,
+    /// Where the kernel has found it, the last one last.
+    places: SmallVec<[Place; 1]>,
+    /// Permission bits as last reported: whether a write must clear set-user-id bits is decided by them.
+    mode: u32,
+    /// Of a regular file.
+    size: Option<Size>,
+    /// Of a directory: when a listing was begun that the kernel keeps.
+    listed: Option<Instant>,
+    /// Of a directory: the user and group for whom the volume opened it last.
+    opened_for: Option<(u32, u32)>,
+    /// How often the volume said that the directory had changed.
+    recalls: u32,
+    /// Of a directory: when another client changed names in it for the last time.
+    shared: Option<Instant>,
+    /// Handles of open files on this node, for operations that come without one after the last name is gone.
+    open: Vec<HandleId>,
+    /// The kernel has been told that the volume does not know it any more.
+    told_stale: bool,
+    /// The kernel has read pages since it was last ordered to drop them.
+    cached: bool,
+    /// It has ever read any.
+    was_read: bool,
+}
+
+impl Node {
+    fn new(gfid: Gfid, mode: u32) -> Self {
+        Self {
+            gfid,
+            lookups: 1,
+            places: SmallVec::new(),
+            mode,
+            size: None,
+            listed: None,
+            opened_for: None,
+            recalls: 0,
+            shared: None,
+            open: Vec::new(),
+            told_stale: false,
+            cached: false,
+            was_read: false,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    nodes: HashMap<NodeId, Node>,
+    /// The root, and inodes whose own id another one has.
+    odd: HashMap<Gfid, NodeId>,
+    names: Names,
+    /// Threads that look all names of a path up again.
+    repeating: HashMap<Pid, Repeating>,
+    /// All that are no directories, the longest known first. Some may be gone, or be in it twice.
+    files: VecDeque<NodeId>,
+}
+
+/// All nodes that the kernel knows.
+#[derive(Debug)]
+pub struct NodeTable {
+    table: Mutex<Table>,
+    /// With more, the kernel is to forget some. 0: no limit.
+    limit: usize,
+    /// It knows more.
+    surplus: Notify,
+}
+
+impl NodeTable {
+    /// A table with nothing but the root, which is the inode `root` (another directory's gfid for a sub-directory mount
+    /// that the client resolves itself).
+    pub fn new(root: Gfid, limit: usize) -> Self {
+        let nodes = HashMap::from([(NodeId::ROOT, Node::new(root, 0))]);
+        let odd = HashMap::from([(root, NodeId::ROOT)]);
+        let table = Table { nodes, odd, names: Names::default(), repeating: HashMap::new(), files: VecDeque::new() };
+        Self { table: Mutex::new(table), limit, surplus: Notify::new() }
+    }
+
+    /// The node of a gfid that the kernel is about to be told, with one lookup more. `until`: when it stops believing that the node is in this
+    /// place.
+    pub fn looked_up(&self, gfid: Gfid, mode: u32, place: Option<Place>, until: Instant) -> NodeId {
+        let mut table = self.table.lock();
+        let id = table.looked_up(gfid, mode);
+        if let Some(place) = place {
+            // A copy: what came with a listing would keep all of it.
+            let place = Place { name: Bytes::copy_from_slice(&place.name), ..place };
+            table.tell_name(id, place, until);
+        }
+        if self.limit > 0 && table.nodes.len() > self.limit {
+            self.surplus.notify_one();
+        }
+        id
+    }
+
+    /// Takes `lookups` back; the last one frees the node.
+    pub fn forget(&self, id: NodeId, lookups: u64) {
+        self.table.lock().forget(id, lookups);
+    }
+
+    pub fn gfid(&self, id: NodeId) -> Option<Gfid> {
+        self.table.lock().node(id).map(|node| node.gfid)
+    }
+
+    /// The node's mode as last reported; 0 for a node that the kernel does not know.
+    pub fn mode(&self, id: NodeId) -> u32 {
+        self.table.lock().node(id).map_or(0, |node| node.mode)
+    }
+
+    /// Notes that the kernel is told of a node that the volume does not know any more; whether it was told before, and has not
+    /// looked the node up since.
+    pub fn tell_stale(&self, id: NodeId) -> bool {
+        self.table.lock().node(id).is_some_and(|node| std::mem::replace(&mut node.told_stale, true))
+    }
+
+    /// The node of a gfid, when the kernel knows it.
+    pub fn find(&self, gfid: Gfid) -> Option<NodeId> {
+        self.table.lock().find(gfid)
+    }
+
+    /// Every gfid that the kernel knows.
+    pub fn gfids(&self) -> Vec<Gfid> {
+        self.table.lock().nodes.values().map(|node| node.gfid).collect()
+    }
+
+    /// How many nodes the kernel knows, the root included.
+    pub fn count(&self) -> usize {
+        self.table.lock().nodes.len()
+    }
+}
+
+impl Table {
+    fn node(&mut self, id: NodeId) -> Option<&mut Node> {
+        self.nodes.get_mut(&id)
+    }
+
+    fn id_of(&self, gfid: Gfid) -> NodeId {
+        self.odd.get(&gfid).copied().unwrap_or_else(|| NodeId::of(gfid))
+    }
+
+    fn find(&mut self, gfid: Gfid) -> Option<NodeId> {
+        let id = self.id_of(gfid);
+        self.node(id).filter(|node| node.gfid == gfid).map(|_| id)
+    }
+
+    fn looked_up(&mut self, gfid: Gfid, mode: u32) -> NodeId {
+        let mut id = self.id_of(gfid);
+        if let Some(node) = self.node(id) {
+            if node.gfid == gfid {
+                node.lookups += 1;
+                node.mode = mode;
+                node.told_stale = false;
+                return id;
+            }
+            while id.0 <= ROOT_ID || self.nodes.contains_key(&id) {
+                id.0 = id.0.wrapping_add(1);
+            }
+            self.odd.insert(gfid, id);
+        }
+        let replaced = self.nodes.insert(id, Node::new(gfid, mode));
+        debug_assert!(replaced.is_none(), "no two inodes share a node id");
+        debug_assert_eq!(self.id_of(gfid), id, "a new node is found by its gfid");
+        if FileType::from_mode(mode) != Some(FileType::Directory) {
+            self.files.push_back(id);
+            if self.files.len() > 2 * self.nodes.len() + KEPT_ROOM {
+                let mut seen = HashSet::new();
+                self.files.retain(|id| self.nodes.contains_key(id) && seen.insert(*id));
+            }
+        }
+        id
+    }
+
+    fn forget(&mut self, id: NodeId, lookups: u64) {
+        if id == NodeId::ROOT {
+            return;
+        }
+        let Some(node) = self.node(id) else { return };
+        debug_assert!(node.lookups > 0, "a node lives only while the kernel holds lookups of it");
+        node.lookups = node.lookups.saturating_sub(lookups);
+        if node.lookups > 0 {
+            return;
+        }
+        let (gfid, places) = (node.gfid, std::mem::take(&mut node.places));
+        debug_assert_eq!(self.id_of(gfid), id, "an inode keeps its node id until it is forgotten");
+        self.forget_names_of(id, &places);
+        self.nodes.remove(&id);
+        self.odd.remove(&gfid);
+        // A mount that has seen a large tree gives the room back.
+        if self.nodes.capacity() > 4 * self.nodes.len() + KEPT_ROOM {
+            self.nodes.shrink_to(2 * self.nodes.len());
+            self.names.shrink_to(2 * self.nodes.len());
+        }
+    }
+}
