@@ -9,13 +9,15 @@ use mortar_logic::distribute::space::Usage;
 use mortar_types::fop::{AckReply, Ipc, Lookup, Setxattr, Statfs, StatfsReply};
 use mortar_types::{Context, Dict, Errno, Fops, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value};
 
-use crate::dir::{Directories, View, XATTR_COMMIT_HASH, nameless};
-use crate::heal::{internal_xdata, layout_locks};
-use crate::known::Memories;
-use crate::lock::Locker;
-use crate::members::Members;
-use crate::subvols::{errnos, worst};
-use crate::{Distribute, heal, look};
+use crate::Distribute;
+use crate::namespace::directory::{Directories, View, XATTR_COMMIT_HASH, nameless};
+use crate::namespace::heal;
+use crate::namespace::heal::{internal_xdata, layout_locks};
+use crate::state::members::Members;
+use crate::state::memory::Memories;
+use crate::state::subvols::{errnos, worst};
+use crate::steps::ask::look_everywhere;
+use crate::steps::lock::Locker;
 
 /// Where a name belongs and where its data is.
 #[derive(Clone)]
@@ -72,9 +74,9 @@ impl Distribute {
     /// The layout that [`Self::fix_layout`] would leave; nothing is changed.
     pub async fn planned_layout(&self, ctx: &Context, dir: Gfid) -> Outcome<Layout> {
         let (set, root) = (self.members.set(), crate::internal(ctx));
-        let replies = crate::look::look_everywhere(&root, &set, &nameless(dir), None).await;
+        let replies = look_everywhere(&root, &set, &nameless(dir), None).await;
         let Some(view) = View::new(replies, None) else { return Err(Errno::ESTALE.into()) };
-        let members = crate::heal::members(&set).await;
+        let members = heal::members(&set).await;
         let terms = self.directories.layouts.terms(&set, dir, COMMIT_INVALID);
         if !needs_fix(&view.layout, &members, &terms) {
             return Ok(view.layout);
@@ -139,7 +141,7 @@ impl Admin {
             return Ok(false);
         }
         let held = self.locker.lock(layout_locks(&set, gfid)).await?;
-        let replies = look::look_everywhere(&root, &set, &nameless(gfid), None).await;
+        let replies = look_everywhere(&root, &set, &nameless(gfid), None).await;
         // The last holder of the lock may have changed what has just been read.
         self.memories.inodes.remove(&gfid);
         let Some(view) = View::new(replies, None) else { return Err(Errno::ESTALE.into()) };
@@ -160,7 +162,7 @@ impl Admin {
         let root = crate::internal(ctx);
         let set = self.members.set();
         let held = self.locker.lock(layout_locks(&set, gfid)).await?;
-        let replies = look::look_everywhere(&root, &set, &nameless(gfid), None).await;
+        let replies = look_everywhere(&root, &set, &nameless(gfid), None).await;
         let Some(view) = View::new(replies, None) else { return Err(Errno::ESTALE.into()) };
         if !view.layout.anomalies().none() {
             return Err(Errno::EBUSY.into());

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use mortar_types::{Context, Errno, Outcome, Reply, Request};
 
 use crate::admin::Admin;
-use crate::attributes::Attributes;
-use crate::create::NewFiles;
-use crate::dir::Directories;
-use crate::directories::DirectoryChanges;
-use crate::empty::Empties;
-use crate::fds::Fds;
-use crate::file::Files;
-use crate::list::Listings;
-use crate::lookup::Lookups;
-use crate::moving::Moves;
-use crate::remove::Removals;
-use crate::rename::Renames;
-use crate::replaced::Replacements;
+use crate::fops::attributes::Attributes;
+use crate::fops::create::NewFiles;
+use crate::fops::directory_changes::DirectoryChanges;
+use crate::fops::empty::Empties;
+use crate::fops::file::Files;
+use crate::fops::list::Listings;
+use crate::fops::migrating::Moves;
+use crate::fops::remove::Removals;
+use crate::fops::rename::Renames;
+use crate::fops::replaced_files::Replacements;
+use crate::namespace::directory::Directories;
+use crate::namespace::lookup::Lookups;
+use crate::state::fds::Fds;
 
 /// The parts that serve requests.
 pub(crate) struct Dispatch {

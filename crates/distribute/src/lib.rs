@@ -2,7 +2,7 @@
 //!
 //! A name belongs to the subvolume whose range of its directory's layout holds the name's hash. Directories are on all
 //! subvolumes. A file is on one, and when that is not where its name belongs, a link file there says which one it is.
-//! [`mortar_logic::distribute`] makes the decisions. What is remembered ([`known`]) may be out of date; the operation
+//! [`mortar_logic::distribute`] makes the decisions. What is remembered ([`state::memory`]) may be out of date; the operation
 //! that uses it notices that and asks again. With one subvolume, requests are handed through as they are.
 //!
 //! Invariants: a file's data is removed or replaced only under its own name, after looking at what has that name; a name
@@ -13,60 +13,45 @@
 //! ([`dispatch::Dispatch::new`] connects them):
 //!
 //! ```text
-//!   dispatch ─▶ create, remove, rename, directories (empty), attributes, list, file (moving)
-//!                                   │
-//!                                   ▼
-//!                                lookup ─▶ dir (heal)
-//!                                            │
-//!                                            ▼
-//!                       members, known, fds, lock; links and look: single steps on a subvolume
+//!   dispatch     which part serves a request; single: one subvolume; admin: what rebalance and the command line ask
+//!      ▼
+//!   fops/        create, remove, rename (replaced_files), directory_changes (empty), attributes, list, file (migrating)
+//!      ▼
+//!   namespace/   lookup: what a name leads to; directory: read on all subvolumes; heal: of layouts and attributes
+//!      ▼
+//!   steps/       ask: lookups on subvolumes; links: link files; lock
+//!      ▼
+//!   state/       subvols and members: the subvolumes; memory: where inodes are; fds: open files
 //! ```
 #![forbid(unsafe_code)]
 
 mod admin;
-mod attempts;
-mod attributes;
-mod create;
-mod dir;
-mod directories;
 mod dispatch;
-mod empty;
-mod fds;
-mod file;
-mod heal;
-mod known;
-mod links;
-mod list;
-mod lock;
-mod look;
-mod lookup;
-mod members;
-mod moving;
+mod fops;
+mod namespace;
 mod options;
-mod remove;
-mod rename;
-mod replaced;
 mod single;
-mod subvols;
+mod state;
+mod steps;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use known::Memories;
 use mortar_client::unbroken::Unbroken;
 use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink, keys};
-use subvols::{Subvol, Subvols};
 
-use crate::dir::Directories;
 use crate::dispatch::Dispatch;
-use crate::heal::Layouts;
-use crate::lock::Locker;
-use crate::members::{Events, Members, Upwards};
+use crate::namespace::directory::Directories;
+use crate::namespace::heal::Layouts;
+use crate::state::members::{Events, Members, Upwards};
+use crate::state::memory::Memories;
+use crate::state::subvols::{Subvol, Subvols};
+use crate::steps::lock::Locker;
 
 pub use admin::Located;
-pub use fds::FDS_END;
 pub use options::{Options, OptionsError};
+pub use state::fds::FDS_END;
 
 /// The distribute layer.
 pub struct Distribute {

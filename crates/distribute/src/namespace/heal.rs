@@ -11,11 +11,11 @@ use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part};
 use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
 use mortar_types::{Context, Dict, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
 
-use crate::dir::{View, nameless};
-use crate::known::{Known, Memories};
-use crate::lock::Ask;
-use crate::look;
-use crate::subvols::Subvols;
+use crate::namespace::directory::{View, nameless};
+use crate::state::memory::{Known, Memories};
+use crate::state::subvols::Subvols;
+use crate::steps::ask::look_everywhere;
+use crate::steps::lock::Ask;
 
 /// How deep a remembered path may be; deeper directories start their layout by gfid.
 const DEPTH_MAX: usize = 256;
@@ -47,14 +47,14 @@ impl Layouts {
         }
     }
 
-    pub(super) fn terms(&self, set: &Subvols, gfid: Gfid, commit_hash: u32) -> Terms {
+    pub(crate) fn terms(&self, set: &Subvols, gfid: Gfid, commit_hash: u32) -> Terms {
         let seed = self.seed(set, gfid, None);
         Terms { weighted: set.options.weighted, spread: set.options.spread, seed, commit_hash }
     }
 
     /// Where a directory's layout starts on the hash ring: by its path if that is remembered, else by its gfid. Clients
     /// need not choose the same start, because all of them read the layout that was written.
-    pub(super) fn seed(&self, set: &Subvols, gfid: Gfid, place: Option<(Gfid, &Bytes)>) -> u32 {
+    pub(crate) fn seed(&self, set: &Subvols, gfid: Gfid, place: Option<(Gfid, &Bytes)>) -> u32 {
         let path = if set.options.by_gfid { None } else { self.path(gfid, place) };
         path.map_or_else(|| davies_meyer(gfid.to_string().as_bytes()), |path| davies_meyer(&path))
     }
@@ -88,7 +88,7 @@ impl Layouts {
 }
 
 pub(crate) async fn look_again(root: &Context, set: &Arc<Subvols>, view: View) -> View {
-    let replies = look::look_everywhere(root, set, &nameless(view.gfid), None).await;
+    let replies = look_everywhere(root, set, &nameless(view.gfid), None).await;
     View::new(replies, None).unwrap_or(view)
 }
 
@@ -157,7 +157,7 @@ pub(crate) async fn copy_xattrs(
 
 /// Stores the layout's parts on the subvolumes that `wanted` selects. Fails when one fails; the layout is then torn, and
 /// healed later.
-pub(super) async fn write_parts(
+pub(crate) async fn write_parts(
     root: &Context,
     set: &Subvols,
     gfid: Gfid,
@@ -184,7 +184,7 @@ pub(super) async fn write_parts(
 }
 
 /// The subvolumes as candidates for parts.
-pub(super) async fn members(set: &Subvols) -> SubvolMap<Member> {
+pub(crate) async fn members(set: &Subvols) -> SubvolMap<Member> {
     let usages = set.each(|_| true, |_, subvol| async move { subvol.usage().await }).await;
     usages.map(|id, usage| {
         let (subvol, usage) = (set.get(id), usage.flatten());
@@ -198,7 +198,7 @@ pub(super) async fn members(set: &Subvols) -> SubvolMap<Member> {
 }
 
 /// Write locks on a directory's layout at every subvolume.
-pub(super) fn layout_locks(set: &Subvols, gfid: Gfid) -> impl Iterator<Item = Ask> {
+pub(crate) fn layout_locks(set: &Subvols, gfid: Gfid) -> impl Iterator<Item = Ask> {
     set.iter().map(move |(_, subvol)| Ask::layout(Arc::clone(subvol), gfid))
 }
 
@@ -208,16 +208,16 @@ pub(crate) fn view_commit(layout: &Layout) -> u32 {
 }
 
 /// For changes that are not the user's: they neither count for quotas nor are refused for want of space.
-pub(super) fn internal_xdata() -> Option<Dict> {
+pub(crate) fn internal_xdata() -> Option<Dict> {
     Some(Dict::new().with(keys::INTERNAL_FOP, Value::str("yes")))
 }
 
-pub(super) fn new_directory_xdata(gfid: Gfid) -> Dict {
+pub(crate) fn new_directory_xdata(gfid: Gfid) -> Dict {
     Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)).with(keys::INTERNAL_FOP, Value::str("yes"))
 }
 
 /// Which xattrs of a directory the mds keeps for all (`dht-common.c` mds_xattr_keys).
-pub(super) fn is_kept_by_mds(key: &str) -> bool {
+pub(crate) fn is_kept_by_mds(key: &str) -> bool {
     key.starts_with("user.")
         || key == keys::XATTR_ACL_ACCESS
         || key == keys::XATTR_ACL_DEFAULT

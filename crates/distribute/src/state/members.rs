@@ -7,8 +7,8 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use mortar_types::{Request, Upcall, UpcallSink};
 use parking_lot::Mutex;
 
-use crate::fds::is_own;
-use crate::subvols::{Subvol, Subvols};
+use crate::state::fds::is_own;
+use crate::state::subvols::{Subvol, Subvols};
 
 /// The subvolumes of the layer, which a change of the volume replaces while it is mounted.
 pub(crate) struct Members {

@@ -9,10 +9,11 @@ use mortar_types::fop::{Lookup, LookupReply, Mkdir, Rename, Rmdir};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Value, keys};
 
 use super::{Directories, Heals, View, directory_in, name_apart, nameless, place_on};
-use crate::heal::{internal_xdata, layout_locks, new_directory_xdata, view_commit};
-use crate::lock::Ask;
-use crate::subvols::{Replies, Subvols};
-use crate::{heal, look};
+use crate::namespace::heal;
+use crate::namespace::heal::{internal_xdata, layout_locks, new_directory_xdata, view_commit};
+use crate::state::subvols::{Replies, Subvols};
+use crate::steps::ask::look_everywhere;
+use crate::steps::lock::Ask;
 
 /// How deep a tree may be that is missing on a subvolume.
 const DEPTH_MAX: usize = 1024;
@@ -51,7 +52,7 @@ impl Directories {
                 Ok(Some(healed)) => view = healed,
                 // Its name is gone, perhaps with the directory.
                 Ok(None) => {
-                    let replies = look::look_everywhere(&root, set, &nameless(gfid), None).await;
+                    let replies = look_everywhere(&root, set, &nameless(gfid), None).await;
                     view = View::new(replies, None).ok_or(Errno::ESTALE)?;
                 }
                 Err(failure) => tracing::debug!(%gfid, errno = %failure.errno, "a directory was not made everywhere"),
@@ -94,7 +95,7 @@ impl Directories {
         }
         let Ok(held) = self.locker.lock(Ask::namespace(set.get(home), parent, name)).await else { return replies };
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
-        let rivals = rivals(&look::look_everywhere(root, set, &lookup, None).await);
+        let rivals = rivals(&look_everywhere(root, set, &lookup, None).await);
         let rmdir = Rmdir { parent, flags: 0, name: name.clone(), xdata: internal_xdata() };
         let removed = set.broadcast(root, |id| rivals[id].is_some(), &rmdir).await;
         drop(held);
@@ -103,7 +104,7 @@ impl Directories {
                 self.find_room(root, set, home, (id, *gfid), (parent, name)).await;
             }
         }
-        look::look_everywhere(root, set, &lookup, None).await
+        look_everywhere(root, set, &lookup, None).await
     }
 
     /// Gives a directory with contents, which has another one's name on a subvolume, the place that it has at the name's home. If it has
@@ -169,7 +170,7 @@ impl Directories {
         let hashed = dir.home_of(name)?;
         let held = self.locker.lock(Ask::namespace(dir.set.get(hashed), parent, name)).await?;
         let lookup = mortar_types::fop::Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
-        let replies = look::look_everywhere(root, set, &lookup, None).await;
+        let replies = look_everywhere(root, set, &lookup, None).await;
         // The name is gone or leads to another directory, so there is nothing to make.
         let Some(view) = View::new(replies, Some(hashed)).filter(|view| view.gfid == gfid) else { return Ok(None) };
         let missing = |id: SubvolId| matches!(view.layout.slots()[id], Slot::Missing);
@@ -210,7 +211,7 @@ impl Directories {
         drop(held);
         heal::copy_attributes(timeless, set, &stat, missing).await;
         heal::copy_xattrs(timeless, set, gfid, keeper, missing).await;
-        let replies = look::look_everywhere(root, set, &nameless(gfid), None).await;
+        let replies = look_everywhere(root, set, &nameless(gfid), None).await;
         Ok(View::new(replies, None))
     }
 
@@ -218,7 +219,7 @@ impl Directories {
     /// directory is gone.
     async fn heal_layout(&self, root: &Context, set: &Arc<Subvols>, gfid: Gfid) -> Outcome<Option<View>> {
         let _held = self.locker.lock(layout_locks(set, gfid)).await?;
-        let replies = look::look_everywhere(root, set, &nameless(gfid), None).await;
+        let replies = look_everywhere(root, set, &nameless(gfid), None).await;
         let Some(mut view) = View::new(replies, None) else { return Ok(None) };
         let found = view.layout.anomalies();
         if !found.is_certain() {

@@ -7,14 +7,15 @@ use mortar_logic::distribute::merge;
 use mortar_types::fop::{ChangeReply, Lookup, LookupReply, Unlink};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Value, keys};
 
-use crate::attempts::Attempts;
-use crate::dir::{Directories, nameless};
-use crate::known::{Dir, Hint, Memories, Name};
-use crate::lock::{Ask, Locker};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::subvols::Subvol;
-use crate::{dir, links, look};
+use crate::fops::attempts::Attempts;
+use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::lookup::Lookups;
+use crate::state::members::Members;
+use crate::state::memory::{Dir, Hint, Memories, Name};
+use crate::state::subvols::Subvol;
+use crate::steps::ask::look_everywhere;
+use crate::steps::links;
+use crate::steps::lock::{Ask, Locker};
 
 /// What an unlink at one subvolume removed.
 enum Removed {
@@ -42,7 +43,7 @@ pub(crate) struct Removals {
 }
 
 impl Removals {
-    pub(super) async fn unlink(&self, ctx: &Context, request: Unlink) -> Outcome<Reply> {
+    pub(crate) async fn unlink(&self, ctx: &Context, request: Unlink) -> Outcome<Reply> {
         let name = (request.parent, request.name.clone());
         let mut last = Failure::from(Errno::ENOENT);
         let mut moved_to: Option<Hint> = None;
@@ -91,7 +92,7 @@ impl Removals {
         let root = crate::internal(ctx);
         let asks = [Ask::migrate(Arc::clone(cached), gfid)].into_iter().chain(Ask::namespace(hashed, parent, name));
         let _held = self.locker.lock(asks).await?;
-        let lookup = Lookup { parent, name: name.clone(), xdata: dir::ask(None), ..nameless(Gfid::NULL) };
+        let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         let looks = futures::future::join(cached.fop(&root, lookup.clone()), hashed.fop(&root, lookup));
         let (data, pointer) = looks.await;
         if data?.stat.gfid != gfid {
@@ -143,7 +144,7 @@ impl Removals {
     /// Where the file is that was perhaps only pointed to.
     async fn elsewhere(&self, ctx: &Context, gfid: Gfid) -> Option<Arc<Subvol>> {
         let set = self.members.set();
-        let replies = look::look_everywhere(&crate::internal(ctx), &set, &nameless(gfid), None).await;
+        let replies = look_everywhere(&crate::internal(ctx), &set, &nameless(gfid), None).await;
         let is_data = |reply: &LookupReply| linkto::target(&reply.stat, reply.xdata.as_ref()).is_none();
         let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
         found.map(|(id, _)| Arc::clone(set.get(id)))
@@ -155,9 +156,9 @@ impl Removals {
 ///
 /// # Errors
 /// It was on its way, and a subvolume that may have the other end does not answer: the name may come back.
-pub(super) async fn remove_copies(root: &Context, dir: &Dir, name: &Name, was: &Iatt) -> Outcome<()> {
+pub(crate) async fn remove_copies(root: &Context, dir: &Dir, name: &Name, was: &Iatt) -> Outcome<()> {
     let lookup = Lookup { parent: name.0, name: name.1.clone(), ..nameless(Gfid::NULL) };
-    let replies = look::look_everywhere(root, &dir.set, &lookup, None).await;
+    let replies = look_everywhere(root, &dir.set, &lookup, None).await;
     let mut all = Ok(());
     for (at, reply) in replies.iter() {
         let removed = match reply {

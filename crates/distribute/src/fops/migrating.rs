@@ -9,14 +9,15 @@ use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
 use mortar_types::fop::{Lookup, LookupReply, Setattr, setattr_valid};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
 
-use crate::dir::{ask, nameless};
-use crate::fds::OpenFd;
-use crate::file::{is_marked, stat_of};
-use crate::known::{Known, Memories};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::subvols::{Replies, Subvol, Subvols};
-use crate::{links, look};
+use crate::fops::file::{is_marked, stat_of};
+use crate::namespace::directory::{ask, nameless};
+use crate::namespace::lookup::Lookups;
+use crate::state::fds::OpenFd;
+use crate::state::members::Members;
+use crate::state::memory::{Known, Memories};
+use crate::state::subvols::{Replies, Subvol, Subvols};
+use crate::steps::ask::look_at;
+use crate::steps::links;
 
 /// Finds files that move between subvolumes.
 pub(crate) struct Moves {
@@ -28,14 +29,14 @@ pub(crate) struct Moves {
 impl Moves {
     /// Whether the inode that answered has lost its last name on its subvolume, as the source of a move does. The file
     /// may exist on another subvolume, or on this one as another inode.
-    pub(super) fn is_left_behind(&self, reply: &Reply, open: Option<&OpenFd>) -> bool {
+    pub(crate) fn is_left_behind(&self, reply: &Reply, open: Option<&OpenFd>) -> bool {
         self.members.set().len() > 1
             && stat_of(reply).is_some_and(|stat| stat.is_regular() && stat.nlink == 0)
             && !open.is_some_and(|open| open.is_nameless.load(Ordering::Relaxed))
     }
 
     /// Where the file has a name now; `None` when it has none.
-    pub(super) async fn lives_at(&self, ctx: &Context, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
+    pub(crate) async fn lives_at(&self, ctx: &Context, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
         let known = self.memories.inodes.get(&gfid);
         self.memories.inodes.remove(&gfid);
         let now = self.find_file(ctx, gfid).await;
@@ -46,13 +47,13 @@ impl Moves {
     }
 
     /// The subvolume that a file's link xattr names there; `None` when it has none, so is what it seems.
-    pub(super) async fn link_target(
+    pub(crate) async fn link_target(
         &self,
         ctx: &Context,
         gfid: Gfid,
         at: &Arc<Subvol>,
     ) -> Outcome<Option<Arc<Subvol>>> {
-        match look::look_at(&crate::internal(ctx), at, gfid).await {
+        match look_at(&crate::internal(ctx), at, gfid).await {
             Ok(reply) => {
                 let set = self.members.set();
                 let named = reply.xdata.as_ref().and_then(linkto::named).and_then(|name| set.by_name(name));
@@ -66,7 +67,7 @@ impl Moves {
     }
 
     /// Where a file is that is not at `at` any more; `None` when it is nowhere else.
-    pub(super) async fn moved_away(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>) -> Outcome<Option<Arc<Subvol>>> {
+    pub(crate) async fn moved_away(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>) -> Outcome<Option<Arc<Subvol>>> {
         if self.members.set().len() <= 1 {
             return Ok(None);
         }
@@ -85,13 +86,13 @@ impl Moves {
     }
 
     /// Restores the marks of a move in a file's mode. A SETATTR that was sent before the move began has removed them.
-    pub(super) async fn keep_marks(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>, pre: &Iatt, request: &Request) {
+    pub(crate) async fn keep_marks(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>, pre: &Iatt, request: &Request) {
         let Some(mode) = mode_set_by(request) else { return };
         if linkto::phase(pre) != Phase::Copying || mode & COPYING_MARKS == COPYING_MARKS {
             return;
         }
         let root = crate::internal(ctx);
-        if !look::look_at(&root, at, gfid).await.is_ok_and(|reply| is_marked(&reply)) {
+        if !look_at(&root, at, gfid).await.is_ok_and(|reply| is_marked(&reply)) {
             // Its own bits.
             return;
         }
@@ -99,7 +100,7 @@ impl Moves {
             tracing::warn!(%gfid, errno = %failure.errno, "a file being moved lost its mark");
         }
         // The mover may have given up in that moment.
-        if look::look_at(&root, at, gfid).await.is_ok_and(|reply| !is_marked(&reply))
+        if look_at(&root, at, gfid).await.is_ok_and(|reply| !is_marked(&reply))
             && let Err(failure) = links::set_mode(&root, at, gfid, mode).await
         {
             tracing::warn!(%gfid, errno = %failure.errno, "a file that stays has the marks of a move");
@@ -108,15 +109,15 @@ impl Moves {
 
     /// Repeats at the target of a move what was set at `at`, if the target is the file already: a mover that resumes the
     /// move of one that died takes the target's attributes.
-    pub(super) async fn set_at_copy(&self, root: &Context, at: &Arc<Subvol>, change: Setattr) -> Outcome<()> {
-        let Ok(here) = look::look_at(root, at, change.gfid).await else { return Ok(()) };
+    pub(crate) async fn set_at_copy(&self, root: &Context, at: &Arc<Subvol>, change: Setattr) -> Outcome<()> {
+        let Ok(here) = look_at(root, at, change.gfid).await else { return Ok(()) };
         let set = self.members.set();
         let Some(target) = has_come_to(root, &set, &here.stat, here.xdata.as_ref()).await else { return Ok(()) };
         set.get(target).fop(root, change).await.map(drop)
     }
 
     /// The same for everything that a request has set except the mode, which contains the marks.
-    pub(super) async fn set_owner_at_copy(
+    pub(crate) async fn set_owner_at_copy(
         &self,
         ctx: &Context,
         at: &Arc<Subvol>,
@@ -136,7 +137,7 @@ impl Moves {
     }
 
     /// A mode that was meant for the file has gone to the link file that it had just become: that must not look like a file.
-    pub(super) async fn keep_link(
+    pub(crate) async fn keep_link(
         &self,
         ctx: &Context,
         gfid: Gfid,
@@ -154,7 +155,7 @@ impl Moves {
 }
 
 /// Where the file is now, if a mover has died after it moved it: at the source the file is still marked as being copied.
-pub(super) async fn has_come_to(root: &Context, set: &Subvols, stat: &Iatt, xdata: Option<&Dict>) -> Option<SubvolId> {
+pub(crate) async fn has_come_to(root: &Context, set: &Subvols, stat: &Iatt, xdata: Option<&Dict>) -> Option<SubvolId> {
     let target = linkto::copied_to(stat, xdata).and_then(|name| set.by_name(name))?;
     let copy = set.get(target).fop(root, Lookup { xdata: ask(None), ..nameless(stat.gfid) }).await.ok()?;
     let xdata = copy.xdata.as_ref();
@@ -163,7 +164,7 @@ pub(super) async fn has_come_to(root: &Context, set: &Subvols, stat: &Iatt, xdat
 }
 
 /// Whether a mover that died left this name, `at`, while the file is elsewhere: there a client may have renamed it since.
-pub(super) async fn is_former_name(
+pub(crate) async fn is_former_name(
     ctx: &Context,
     set: &Subvols,
     at: (Gfid, &Bytes),
@@ -186,7 +187,7 @@ pub(super) async fn is_former_name(
 }
 
 /// A name that was left behind counts only if the copy has it too.
-pub(super) async fn without_former_names(
+pub(crate) async fn without_former_names(
     ctx: &Context,
     set: &Subvols,
     at: (Gfid, &Bytes),

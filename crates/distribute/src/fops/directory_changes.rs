@@ -10,17 +10,18 @@ use mortar_types::fop::{ChangeReply, EntryReply, Lookup, LookupReply, Mkdir, Ren
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
-use crate::attempts::Attempts;
-use crate::create::{guard, outdated, require_gfid};
-use crate::dir::{Directories, nameless};
-use crate::empty::Empties;
-use crate::heal::internal_xdata;
-use crate::known::{Dir, Hint, Known, Memories};
-use crate::lock::{Ask, Locker};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::subvols::{Subvol, Subvols};
-use crate::{heal, look};
+use crate::fops::attempts::Attempts;
+use crate::fops::create::{guard, outdated, require_gfid};
+use crate::fops::empty::Empties;
+use crate::namespace::directory::{Directories, nameless};
+use crate::namespace::heal;
+use crate::namespace::heal::internal_xdata;
+use crate::namespace::lookup::Lookups;
+use crate::state::members::Members;
+use crate::state::memory::{Dir, Hint, Known, Memories};
+use crate::state::subvols::{Subvol, Subvols};
+use crate::steps::ask::look_at;
+use crate::steps::lock::{Ask, Locker};
 
 const ATTEMPTS_MAX: usize = 3;
 
@@ -39,7 +40,7 @@ pub(crate) struct DirectoryChanges {
 }
 
 impl DirectoryChanges {
-    pub(super) async fn mkdir(&self, ctx: &Context, mut request: Mkdir) -> Outcome<Reply> {
+    pub(crate) async fn mkdir(&self, ctx: &Context, mut request: Mkdir) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name) = (request.parent, request.name.clone());
         let root = crate::internal(ctx);
@@ -123,7 +124,7 @@ impl DirectoryChanges {
         self.directories.current_commit(root).await.unwrap_or(COMMIT_INVALID)
     }
 
-    pub(super) async fn rmdir(&self, ctx: &Context, request: Rmdir) -> Outcome<Reply> {
+    pub(crate) async fn rmdir(&self, ctx: &Context, request: Rmdir) -> Outcome<Reply> {
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
             match self.rmdir_once(ctx, request.clone()).await {
@@ -237,7 +238,7 @@ impl DirectoryChanges {
     ///
     /// # Errors
     /// ESTALE: it is elsewhere on some subvolume, or missing there. After a lookup, which mends that, it can be tried again.
-    pub(super) async fn rename(
+    pub(crate) async fn rename(
         &self,
         ctx: &Context,
         request: Rename,
@@ -331,8 +332,7 @@ impl DirectoryChanges {
 /// may have it.
 async fn may_have_directory(set: &Subvols, lack: impl Fn(SubvolId) -> bool, gfid: Gfid) -> bool {
     let root = &Context::internal(Context::default().pid);
-    let errnos =
-        set.each(lack, |_, subvol| async move { Some(look::look_at(root, &subvol, gfid).await.err()?.errno) }).await;
+    let errnos = set.each(lack, |_, subvol| async move { Some(look_at(root, &subvol, gfid).await.err()?.errno) }).await;
     errnos.iter().any(|(_, errno)| matches!(errno, Some(None | Some(Errno::ENOTCONN))))
 }
 

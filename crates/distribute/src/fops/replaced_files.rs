@@ -12,21 +12,21 @@ use mortar_logic::distribute::linkto;
 use mortar_types::fop::Lookup;
 use mortar_types::{Context, Errno, Gfid, Outcome};
 
-use crate::dir::{Directories, ask, nameless};
-use crate::links;
-use crate::lock::{Ask, Locker};
-use crate::lookup::Lookups;
-use crate::subvols::Subvol;
+use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::lookup::Lookups;
+use crate::state::subvols::Subvol;
+use crate::steps::links;
+use crate::steps::lock::{Ask, Locker};
 
 /// How often a subvolume is looked for that was away.
 const EVERY: Duration = Duration::from_millis(200);
 
 /// A replaced file, and where it still has the name.
-pub(super) struct Replaced {
-    pub(super) parent: Gfid,
-    pub(super) name: Bytes,
-    pub(super) gfid: Gfid,
-    pub(super) at: Arc<Subvol>,
+pub(crate) struct Replaced {
+    pub(crate) parent: Gfid,
+    pub(crate) name: Bytes,
+    pub(crate) gfid: Gfid,
+    pub(crate) at: Arc<Subvol>,
 }
 
 /// Removes replaced files when their subvolume is back.
@@ -39,7 +39,7 @@ pub(crate) struct Replacements {
 
 impl Replacements {
     /// There are never many: a rename begins with a lock there, which fails while the subvolume is away.
-    pub(super) fn remove_later(self: &Arc<Self>, root: &Context, replaced: Replaced) {
+    pub(crate) fn remove_later(self: &Arc<Self>, root: &Context, replaced: Replaced) {
         let (replacements, root) = (Arc::downgrade(self), root.clone());
         self.runtime.spawn(async move {
             loop {

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use mortar_types::fop::{Lookup, LookupReply};
 use mortar_types::{Context, Gfid, Outcome, SubvolId};
 
-use crate::dir;
-use crate::dir::{ask, nameless};
-use crate::subvols::{Replies, Subvol, Subvols};
+use crate::namespace::directory::{ask, nameless};
+use crate::state::subvols::{Replies, Subvol, Subvols};
 
 /// A nameless look at one subvolume.
-pub(super) async fn look_at(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<mortar_types::fop::LookupReply> {
-    at.fop(root, Lookup { xdata: dir::ask(None), ..nameless(gfid) }).await
+pub(crate) async fn look_at(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<mortar_types::fop::LookupReply> {
+    at.fop(root, Lookup { xdata: ask(None), ..nameless(gfid) }).await
 }
 
 /// A lookup at every subvolume of which `known` has no reply yet.
-pub(super) async fn look_everywhere(
+pub(crate) async fn look_everywhere(
     ctx: &Context,
     set: &Subvols,
     lookup: &Lookup,

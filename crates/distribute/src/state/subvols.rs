@@ -18,39 +18,39 @@ use crate::options::Options;
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A subvolume. Survives changes of the set that it is in.
-pub(super) struct Subvol {
-    pub(super) fops: Arc<dyn Fops>,
-    pub(super) name: String,
+pub(crate) struct Subvol {
+    pub(crate) fops: Arc<dyn Fops>,
+    pub(crate) name: String,
     up: AtomicBool,
     /// What it said last about its space, and when.
     space: Mutex<Option<(Instant, Statvfs)>>,
 }
 
 impl Subvol {
-    pub(super) fn new(fops: Arc<dyn Fops>) -> Arc<Self> {
+    pub(crate) fn new(fops: Arc<dyn Fops>) -> Arc<Self> {
         let up = AtomicBool::new(fops.is_up());
         Arc::new(Self { name: fops.name().to_owned(), up, space: Mutex::new(None), fops })
     }
 
-    pub(super) fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.up.load(Ordering::Acquire)
     }
 
     /// Whether it changed anything.
-    pub(super) fn set_up(&self, up: bool) -> bool {
+    pub(crate) fn set_up(&self, up: bool) -> bool {
         self.up.swap(up, Ordering::AcqRel) != up
     }
 
-    pub(super) async fn fop<F: Fop>(&self, ctx: &Context, request: F) -> Outcome<F::Reply> {
+    pub(crate) async fn fop<F: Fop>(&self, ctx: &Context, request: F) -> Outcome<F::Reply> {
         self.fops.fop(ctx, request).await
     }
 
-    pub(super) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    pub(crate) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         self.fops.call(ctx, request).await
     }
 
     /// What it has left; asked now when what is known is older than a second. `None`: it does not say.
-    pub(super) async fn usage(&self) -> Option<Usage> {
+    pub(crate) async fn usage(&self) -> Option<Usage> {
         let known = *self.space.lock();
         if let Some((at, statfs)) = known
             && at.elapsed() < USAGE_AGE_MAX
@@ -64,13 +64,13 @@ impl Subvol {
         }
     }
 
-    pub(super) fn note_space(&self, statfs: Statvfs) -> Statvfs {
+    pub(crate) fn note_space(&self, statfs: Statvfs) -> Statvfs {
         *self.space.lock() = Some((Instant::now(), statfs));
         statfs
     }
 
     /// It has just refused a new file for want of space.
-    pub(super) fn note_full(&self) {
+    pub(crate) fn note_full(&self) {
         if let Some((at, statfs)) = &mut *self.space.lock() {
             *at = Instant::now();
             (statfs.bfree, statfs.bavail) = (0, 0);
@@ -78,67 +78,67 @@ impl Subvol {
     }
 
     /// Its space while it does not answer: as large as it was, with no room for anything.
-    pub(super) fn space_while_away(&self) -> Option<Statvfs> {
+    pub(crate) fn space_while_away(&self) -> Option<Statvfs> {
         let (_, statfs) = (*self.space.lock())?;
         Some(Statvfs { bfree: 0, bavail: 0, ffree: 0, favail: 0, ..statfs })
     }
 }
 
 /// The layer's subvolumes and options from one change of its graph to the next.
-pub(super) struct Subvols {
+pub(crate) struct Subvols {
     all: SubvolMap<Arc<Subvol>>,
-    pub(super) options: Options,
+    pub(crate) options: Options,
 }
 
-pub(super) type Replies<T> = SubvolMap<Option<Outcome<T>>>;
+pub(crate) type Replies<T> = SubvolMap<Option<Outcome<T>>>;
 
 impl Subvols {
-    pub(super) fn new(all: Vec<Arc<Subvol>>, options: Options) -> Self {
+    pub(crate) fn new(all: Vec<Arc<Subvol>>, options: Options) -> Self {
         Self { all: all.into(), options }
     }
 
-    pub(super) const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.all.len()
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = SubvolId> + use<> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = SubvolId> + use<> {
         (0..self.all.len()).map(SubvolId)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (SubvolId, &Arc<Subvol>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (SubvolId, &Arc<Subvol>)> {
         self.all.iter()
     }
 
-    pub(super) fn get(&self, id: SubvolId) -> &Arc<Subvol> {
+    pub(crate) fn get(&self, id: SubvolId) -> &Arc<Subvol> {
         &self.all[id]
     }
 
-    pub(super) fn by_name(&self, name: &str) -> Option<SubvolId> {
+    pub(crate) fn by_name(&self, name: &str) -> Option<SubvolId> {
         self.all.iter().find(|(_, subvol)| subvol.name == name).map(|(id, _)| id)
     }
 
-    pub(super) fn id_of(&self, subvol: &Arc<Subvol>) -> Option<SubvolId> {
+    pub(crate) fn id_of(&self, subvol: &Arc<Subvol>) -> Option<SubvolId> {
         self.all.iter().find(|(_, known)| Arc::ptr_eq(known, subvol)).map(|(id, _)| id)
     }
 
-    pub(super) fn is_decommissioned(&self, id: SubvolId) -> bool {
+    pub(crate) fn is_decommissioned(&self, id: SubvolId) -> bool {
         self.options.decommissioned.contains(&self.all[id].name)
     }
 
-    pub(super) fn any_up(&self) -> bool {
+    pub(crate) fn any_up(&self) -> bool {
         self.all.iter().any(|(_, subvol)| subvol.is_up())
     }
 
-    pub(super) fn all_up(&self) -> bool {
+    pub(crate) fn all_up(&self) -> bool {
         self.all.iter().all(|(_, subvol)| subvol.is_up())
     }
 
-    pub(super) fn first_up(&self) -> Option<SubvolId> {
+    pub(crate) fn first_up(&self) -> Option<SubvolId> {
         self.all.iter().find(|(_, subvol)| subvol.is_up()).map(|(id, _)| id)
     }
 
     /// Asks all subvolumes that `wanted` selects at once.
-    pub(super) async fn each<T, F>(
+    pub(crate) async fn each<T, F>(
         &self,
         wanted: impl Fn(SubvolId) -> bool,
         mut ask: impl FnMut(SubvolId, Arc<Subvol>) -> F,
@@ -152,7 +152,7 @@ impl Subvols {
     }
 
     /// Sends the same request to all subvolumes that `wanted` selects.
-    pub(super) async fn broadcast<F: Fop + Clone>(
+    pub(crate) async fn broadcast<F: Fop + Clone>(
         &self,
         ctx: &Context,
         wanted: impl Fn(SubvolId) -> bool,
@@ -168,7 +168,7 @@ impl Subvols {
 
 /// The most telling errno: "not there" counts for more than "no connection", and any other errno for more than both.
 /// ENOTCONN if no subvolume was asked.
-pub(super) fn worst<'a>(errnos: impl IntoIterator<Item = &'a Errno>) -> Errno {
+pub(crate) fn worst<'a>(errnos: impl IntoIterator<Item = &'a Errno>) -> Errno {
     let rank = |errno: &Errno| match *errno {
         Errno::ENOENT | Errno::ESTALE => 1,
         Errno::ENOTCONN => 2,
@@ -178,7 +178,7 @@ pub(super) fn worst<'a>(errnos: impl IntoIterator<Item = &'a Errno>) -> Errno {
 }
 
 /// The errnos among replies.
-pub(super) fn errnos<T>(replies: &Replies<T>) -> Vec<Errno> {
+pub(crate) fn errnos<T>(replies: &Replies<T>) -> Vec<Errno> {
     let errno = |reply: &Option<Outcome<T>>| match reply {
         Some(Err(failure)) => Some(failure.errno),
         _ => None,

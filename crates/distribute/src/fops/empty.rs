@@ -7,13 +7,14 @@ use mortar_logic::distribute::linkto;
 use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Releasedir, Rmdir};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Outcome, Value, keys};
 
-use crate::attempts::Attempts;
-use crate::dir::{Directories, nameless};
-use crate::heal::internal_xdata;
-use crate::lock::Ask;
-use crate::lookup::Lookups;
-use crate::subvols::{Subvol, Subvols};
-use crate::{dir, links, look};
+use crate::fops::attempts::Attempts;
+use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::heal::internal_xdata;
+use crate::namespace::lookup::Lookups;
+use crate::state::subvols::{Subvol, Subvols};
+use crate::steps::ask::look_at;
+use crate::steps::links;
+use crate::steps::lock::Ask;
 
 /// What one READDIRP of an emptiness check asks, bytes.
 const LIST_BYTES: u32 = 64 * 1024;
@@ -29,7 +30,7 @@ impl Empties {
     /// a client was cut off while it removed or moved them. Those with files are made there, and listed from then on. Returns
     /// whether any has gone, also by another client that removes `parent` at the same time. Ends at the first entry that listings show,
     /// since `parent` stays then.
-    pub(super) async fn remove_unlisted(&self, ctx: &Context, parent: Gfid) -> Outcome<bool> {
+    pub(crate) async fn remove_unlisted(&self, ctx: &Context, parent: Gfid) -> Outcome<bool> {
         self.remove_directories(&crate::internal(ctx), parent, true).await
     }
 
@@ -59,7 +60,7 @@ impl Empties {
                 if !entry.stat.is_dir() {
                     return Ok(false);
                 }
-                let lookup = Lookup { parent, name: name.clone(), xdata: dir::ask(None), ..nameless(Gfid::NULL) };
+                let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
                 // Where `parent` itself is missing, so is what was in it.
                 let is_found = match dir.hashed(&name) {
                     Some(home) => home == at || !is_missing(&dir.set.get(home).fop(root, lookup.clone()).await),
@@ -88,7 +89,7 @@ impl Empties {
 
     /// Fails with ENOTEMPTY when any subvolume has more than link files in the directory. Link files that lead nowhere are
     /// removed (dht_rmdir_is_subvol_empty).
-    pub(super) async fn check(&self, ctx: &Context, set: &Arc<Subvols>, gfid: Gfid) -> Outcome<()> {
+    pub(crate) async fn check(&self, ctx: &Context, set: &Arc<Subvols>, gfid: Gfid) -> Outcome<()> {
         let root = crate::internal(ctx);
         let emptied = set.each(|_| true, |_, subvol| self.clean_links(&root, set, subvol, gfid)).await;
         for (_, outcome) in emptied.iter() {
@@ -117,7 +118,7 @@ impl Empties {
             Err(failure) if failure.errno != Errno::ENOTEMPTY => {
                 // The errno depends on the moment at which another client removed the directory; a lookup gives the right
                 // one.
-                look::look_at(root, &at, gfid).await?;
+                look_at(root, &at, gfid).await?;
                 Err(failure)
             }
             outcome => outcome,
@@ -161,7 +162,7 @@ struct Pointer {
 impl Pointer {
     async fn leads_to_file(&self, root: &Context, set: &Subvols, parent: Gfid) -> Outcome<bool> {
         let Some(target) = set.by_name(&self.target) else { return Ok(false) };
-        let lookup = Lookup { parent, name: self.name.clone(), xdata: dir::ask(None), ..nameless(Gfid::NULL) };
+        let lookup = Lookup { parent, name: self.name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         match set.get(target).fop(root, lookup).await {
             Ok(reply) => {
                 Ok(reply.stat.gfid == self.gfid && linkto::target(&reply.stat, reply.xdata.as_ref()).is_none())
@@ -173,7 +174,7 @@ impl Pointer {
 }
 
 /// Whether any subvolume has a file below a directory.
-pub(super) async fn has_files(root: &Context, set: &Subvols, dir: Gfid) -> bool {
+pub(crate) async fn has_files(root: &Context, set: &Subvols, dir: Gfid) -> bool {
     for (_, subvol) in set.iter() {
         for entry in first_page(root, subvol, dir).await.unwrap_or_default() {
             let Ok(Some(entry)) = complete(root, subvol, dir, entry).await else { continue };
@@ -209,7 +210,7 @@ async fn complete(root: &Context, at: &Arc<Subvol>, parent: Gfid, entry: DirentP
     if !entry.stat.gfid.is_null() {
         return Ok(Some(entry));
     }
-    let lookup = Lookup { parent, name: entry.entry.name.clone(), xdata: dir::ask(None), ..nameless(Gfid::NULL) };
+    let lookup = Lookup { parent, name: entry.entry.name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
     match at.fop(root, lookup).await {
         Ok(reply) => Ok(Some(DirentPlus { stat: reply.stat, xdata: reply.xdata, ..entry })),
         Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),

@@ -9,9 +9,9 @@ use mortar_types::open_flags::{O_APPEND, O_CREAT, O_EXCL, O_RDWR, O_SYNC, O_TRUN
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Request};
 use parking_lot::Mutex;
 
-use crate::list::Listing;
-use crate::members::Members;
-use crate::subvols::{Subvol, Subvols};
+use crate::fops::list::Listing;
+use crate::state::members::Members;
+use crate::state::subvols::{Subvol, Subvols};
 
 /// Marks the layer's own numbers. Numbers without it come from the only subvolume: while there was one, its fds were
 /// handed through.
@@ -21,23 +21,23 @@ const OWN: i64 = 1 << 61;
 pub const FDS_END: i64 = 1 << 62;
 
 /// An open file or directory. The subvolumes close it when its last user is gone: the table or a request under way.
-pub(super) struct OpenFd {
-    pub(super) gfid: Gfid,
+pub(crate) struct OpenFd {
+    pub(crate) gfid: Gfid,
     is_dir: bool,
     flags: u32,
     opener: Context,
     /// The set when it was opened: offsets of a listing are about this one.
-    pub(super) set: Arc<Subvols>,
+    pub(crate) set: Arc<Subvols>,
     at: Mutex<Vec<(Arc<Subvol>, Fd)>>,
-    pub(super) listing: Mutex<Listing>,
+    pub(crate) listing: Mutex<Listing>,
     /// The file has no name any more, on any subvolume.
-    pub(super) is_nameless: AtomicBool,
+    pub(crate) is_nameless: AtomicBool,
     runtime: tokio::runtime::Handle,
 }
 
 impl OpenFd {
     /// The fd at a subvolume; opened there now if it is not.
-    pub(super) async fn at(&self, subvol: &Arc<Subvol>) -> Outcome<Fd> {
+    pub(crate) async fn at(&self, subvol: &Arc<Subvol>) -> Outcome<Fd> {
         if let Some(fd) = self.peek(subvol) {
             return Ok(fd);
         }
@@ -59,27 +59,27 @@ impl OpenFd {
         Ok(reply.fd)
     }
 
-    pub(super) const fn appends(&self) -> bool {
+    pub(crate) const fn appends(&self) -> bool {
         self.flags & O_APPEND != 0
     }
 
     /// The flags that make each write wait for the disk.
-    pub(super) const fn sync_flags(&self) -> u32 {
+    pub(crate) const fn sync_flags(&self) -> u32 {
         self.flags & O_SYNC
     }
 
-    pub(super) fn peek(&self, subvol: &Arc<Subvol>) -> Option<Fd> {
+    pub(crate) fn peek(&self, subvol: &Arc<Subvol>) -> Option<Fd> {
         self.at.lock().iter().find(|(known, _)| Arc::ptr_eq(known, subvol)).map(|(_, fd)| *fd)
     }
 
     /// Where it was opened last.
-    pub(super) fn home(&self) -> Option<Arc<Subvol>> {
+    pub(crate) fn home(&self) -> Option<Arc<Subvol>> {
         self.at.lock().last().map(|(subvol, _)| Arc::clone(subvol))
     }
 
     /// The file was found by its gfid at a subvolume where what is open here has no name any more. Whether it has come back there as another
     /// inode, which is open from now on. Otherwise what is open stays so: nothing else may lead to it.
-    pub(super) async fn renew(&self, subvol: &Arc<Subvol>) -> bool {
+    pub(crate) async fn renew(&self, subvol: &Arc<Subvol>) -> bool {
         let (gfid, ctx) = (self.gfid, Context::internal(self.opener.pid));
         let flags = self.flags & !(O_CREAT | O_EXCL | O_TRUNC);
         let Ok(OpenReply { fd, .. }) = subvol.fop(&ctx, Open { gfid, flags, xdata: None }).await else { return false };
@@ -94,7 +94,7 @@ impl OpenFd {
     }
 
     /// The file has left the subvolume: should it come back, it is another inode there.
-    pub(super) fn leave(&self, subvol: &Arc<Subvol>) {
+    pub(crate) fn leave(&self, subvol: &Arc<Subvol>) {
         let mut at = self.at.lock();
         if let Some(place) = at.iter().position(|(known, _)| Arc::ptr_eq(known, subvol)) {
             let (subvol, fd) = at.remove(place);
@@ -102,7 +102,7 @@ impl OpenFd {
         }
     }
 
-    pub(super) fn everywhere(&self) -> Vec<(Arc<Subvol>, Fd)> {
+    pub(crate) fn everywhere(&self) -> Vec<(Arc<Subvol>, Fd)> {
         self.at.lock().clone()
     }
 
@@ -130,7 +130,7 @@ impl Drop for OpenFd {
 }
 
 /// The table of open files and directories.
-pub(super) struct Fds {
+pub(crate) struct Fds {
     members: Arc<Members>,
     next: AtomicI64,
     table: Mutex<HashMap<Fd, Arc<OpenFd>>>,
@@ -138,17 +138,17 @@ pub(super) struct Fds {
 }
 
 /// Whether the layer gave it out itself.
-pub(super) const fn is_own(fd: Fd) -> bool {
+pub(crate) const fn is_own(fd: Fd) -> bool {
     fd.0 > 0 && fd.0 & OWN != 0
 }
 
 /// What an fd is opened for.
-pub(super) struct Opened<'a> {
-    pub(super) ctx: &'a Context,
-    pub(super) gfid: Gfid,
-    pub(super) flags: u32,
-    pub(super) is_dir: bool,
-    pub(super) at: Vec<(Arc<Subvol>, Fd)>,
+pub(crate) struct Opened<'a> {
+    pub(crate) ctx: &'a Context,
+    pub(crate) gfid: Gfid,
+    pub(crate) flags: u32,
+    pub(crate) is_dir: bool,
+    pub(crate) at: Vec<(Arc<Subvol>, Fd)>,
 }
 
 impl Fds {
@@ -156,7 +156,7 @@ impl Fds {
         Self { members, next: AtomicI64::new(0), table: Mutex::default(), runtime }
     }
 
-    pub(super) fn register(&self, set: &Arc<Subvols>, opened: Opened<'_>) -> Fd {
+    pub(crate) fn register(&self, set: &Arc<Subvols>, opened: Opened<'_>) -> Fd {
         let fd = Fd(OWN | self.next.fetch_add(1, Ordering::Relaxed));
         let open = self.open_file(set, opened, Listing::default());
         self.table.lock().insert(fd, Arc::new(open));
@@ -180,7 +180,7 @@ impl Fds {
 
     /// `None` for the anonymous fd, EBADF for one that is not open. One from the time of the only subvolume is taken into
     /// the table: `dir` says what it is.
-    pub(super) fn get(&self, ctx: &Context, gfid: Gfid, fd: Fd, is_dir: bool) -> Outcome<Option<Arc<OpenFd>>> {
+    pub(crate) fn get(&self, ctx: &Context, gfid: Gfid, fd: Fd, is_dir: bool) -> Outcome<Option<Arc<OpenFd>>> {
         if fd.is_anonymous() {
             return Ok(None);
         }
@@ -198,7 +198,7 @@ impl Fds {
 
     /// Closes a file or directory, without waiting for the bricks, as GlusterFS does. Returns whether the fd was in the
     /// table.
-    pub(super) fn release(&self, fd: Fd) -> bool {
+    pub(crate) fn release(&self, fd: Fd) -> bool {
         let closed = self.table.lock().remove(&fd);
         closed.is_some()
     }

@@ -13,9 +13,9 @@ use mortar_types::{Errno, Gfid, Outcome, SubvolId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::dir::VolumeCommit;
-use crate::lookup::Entry;
-use crate::subvols::{Subvol, Subvols};
+use crate::namespace::directory::VolumeCommit;
+use crate::namespace::lookup::Entry;
+use crate::state::subvols::{Subvol, Subvols};
 
 /// Inodes and names remembered, each; at most twice as many for a moment. About 200 bytes each.
 const REMEMBERED_MAX: usize = 32_768;
@@ -25,28 +25,28 @@ const UNCERTAIN_FOR: Duration = Duration::from_millis(500);
 
 /// Where an inode is.
 #[derive(Clone)]
-pub(super) enum Known {
+pub(crate) enum Known {
     File(Arc<Subvol>),
     Dir(Arc<Dir>),
 }
 
 /// A directory as its last lookup on all subvolumes found it.
-pub(super) struct Dir {
-    pub(super) gfid: Gfid,
-    pub(super) layout: Layout,
+pub(crate) struct Dir {
+    pub(crate) gfid: Gfid,
+    pub(crate) layout: Layout,
     /// The set that the layout is about.
-    pub(super) set: Arc<Subvols>,
-    pub(super) generation: u64,
-    pub(super) read_at: Instant,
+    pub(crate) set: Arc<Subvols>,
+    pub(crate) generation: u64,
+    pub(crate) read_at: Instant,
     /// Keeps the directory's owner, mode and user xattrs.
-    pub(super) mds: Option<SubvolId>,
+    pub(crate) mds: Option<SubvolId>,
     /// Parent and name, when it was looked up by them.
-    pub(super) place: Option<(Gfid, Bytes)>,
+    pub(crate) place: Option<(Gfid, Bytes)>,
 }
 
 impl Dir {
     /// The part of the layout that a name belongs to.
-    pub(super) fn part_of(&self, name: &[u8]) -> Option<Part> {
+    pub(crate) fn part_of(&self, name: &[u8]) -> Option<Part> {
         self.hashed(name).and_then(|id| self.layout.part(id)).copied()
     }
 
@@ -55,7 +55,7 @@ impl Dir {
     /// # Errors
     /// ENOTCONN: perhaps on a subvolume that does not answer. ESTALE: the directory is not everywhere, as one that is just being
     /// removed. EIO: nowhere, the layout has a hole.
-    pub(super) fn home_of(&self, name: &[u8]) -> Outcome<SubvolId> {
+    pub(crate) fn home_of(&self, name: &[u8]) -> Outcome<SubvolId> {
         self.hashed(name).ok_or_else(|| {
             let found = self.layout.anomalies();
             let why_not = match found.is_certain() {
@@ -69,35 +69,35 @@ impl Dir {
 
     /// Whether some subvolume may say by now what it did not say when it was asked. Replicas that are up and too few for a quorum answer
     /// nothing, and nobody is told when they are enough. A layout with a hole may have been read while another client wrote it.
-    pub(super) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         let found = self.layout.anomalies();
         if found.is_certain() { found.is_torn() } else { self.read_at.elapsed() > UNCERTAIN_FOR }
     }
 
     /// Where a name belongs, as far as is known.
-    pub(super) fn hashed(&self, name: &[u8]) -> Option<SubvolId> {
+    pub(crate) fn hashed(&self, name: &[u8]) -> Option<SubvolId> {
         self.layout.search(self.set.options.names.of(name))
     }
 }
 
 /// What a name was.
 #[derive(Clone)]
-pub(super) struct Hint {
-    pub(super) gfid: Gfid,
+pub(crate) struct Hint {
+    pub(crate) gfid: Gfid,
     /// `None`: a directory.
-    pub(super) cached: Option<Arc<Subvol>>,
+    pub(crate) cached: Option<Arc<Subvol>>,
 }
 
 /// A name was nowhere.
 #[derive(Clone)]
-pub(super) struct Absence {
+pub(crate) struct Absence {
     /// What its hashed subvolume had of the layout.
-    pub(super) part: Part,
-    pub(super) seen_at: Instant,
+    pub(crate) part: Part,
+    pub(crate) seen_at: Instant,
 }
 
 /// A bounded map. When the young half is full it becomes the old one, and entries that were not used since are dropped.
-pub(super) struct Memory<K, V> {
+pub(crate) struct Memory<K, V> {
     halves: Mutex<(HashMap<K, V>, HashMap<K, V>)>,
 }
 
@@ -108,7 +108,7 @@ impl<K, V> Default for Memory<K, V> {
 }
 
 impl<K: Hash + Eq, V: Clone> Memory<K, V> {
-    pub(super) fn get(&self, key: &K) -> Option<V> {
+    pub(crate) fn get(&self, key: &K) -> Option<V> {
         let mut halves = self.halves.lock();
         if let Some(value) = halves.0.get(key) {
             return Some(value.clone());
@@ -118,7 +118,7 @@ impl<K: Hash + Eq, V: Clone> Memory<K, V> {
         Some(value)
     }
 
-    pub(super) fn insert(&self, key: K, value: V) {
+    pub(crate) fn insert(&self, key: K, value: V) {
         let mut halves = self.halves.lock();
         halves.0.insert(key, value);
         if halves.0.len() >= REMEMBERED_MAX {
@@ -126,26 +126,26 @@ impl<K: Hash + Eq, V: Clone> Memory<K, V> {
         }
     }
 
-    pub(super) fn remove(&self, key: &K) {
+    pub(crate) fn remove(&self, key: &K) {
         let mut halves = self.halves.lock();
         halves.0.remove(key);
         halves.1.remove(key);
     }
 }
 
-pub(super) type Name = (Gfid, Bytes);
+pub(crate) type Name = (Gfid, Bytes);
 
 /// What the layer remembers.
 #[derive(Default)]
-pub(super) struct Memories {
-    pub(super) inodes: Memory<Gfid, Known>,
-    pub(super) names: Memory<Name, Hint>,
-    pub(super) absent: Memory<Name, Absence>,
-    pub(super) volume_commit: Mutex<Option<VolumeCommit>>,
+pub(crate) struct Memories {
+    pub(crate) inodes: Memory<Gfid, Known>,
+    pub(crate) names: Memory<Name, Hint>,
+    pub(crate) absent: Memory<Name, Absence>,
+    pub(crate) volume_commit: Mutex<Option<VolumeCommit>>,
 }
 
 impl Memories {
-    pub(super) fn note_file(&self, parent: Gfid, name: &Bytes, gfid: Gfid, at: &Arc<Subvol>) {
+    pub(crate) fn note_file(&self, parent: Gfid, name: &Bytes, gfid: Gfid, at: &Arc<Subvol>) {
         self.inodes.insert(gfid, Known::File(Arc::clone(at)));
         self.names.insert((parent, name.clone()), Hint { gfid, cached: Some(Arc::clone(at)) });
         self.absent.remove(&(parent, name.clone()));

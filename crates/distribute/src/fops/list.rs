@@ -22,14 +22,15 @@ use mortar_types::fop::{
 };
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use crate::dir::{Directories, ask, nameless};
-use crate::empty::has_files;
-use crate::fds::{Fds, OpenFd, Opened};
-use crate::known::Dir;
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::subvols::{Subvols, errnos, worst};
-use crate::{fds, moving};
+use crate::fops::empty::has_files;
+use crate::fops::migrating;
+use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::lookup::Lookups;
+use crate::state::fds;
+use crate::state::fds::{Fds, OpenFd, Opened};
+use crate::state::members::Members;
+use crate::state::memory::Dir;
+use crate::state::subvols::{Subvols, errnos, worst};
 
 /// Names remembered per open directory, 16 bytes each; beyond, one that moves may be listed twice.
 const SEEN_MAX: usize = 500_000;
@@ -39,7 +40,7 @@ const AWAITED_MAX: usize = 65_536;
 
 /// Where an open directory's listing stands.
 #[derive(Default)]
-pub(super) struct Listing {
+pub(crate) struct Listing {
     /// The layout when the listing began: a directory's name must not change its place half-way.
     dir: Option<Arc<Dir>>,
     /// Which leg gave a name, by the name's hash.
@@ -57,7 +58,7 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    pub(super) fn of_only_subvolume() -> Self {
+    pub(crate) fn of_only_subvolume() -> Self {
         Self { is_raw: true, ..Self::default() }
     }
 
@@ -112,7 +113,7 @@ pub(crate) struct Listings {
 }
 
 impl Listings {
-    pub(super) async fn opendir(&self, ctx: &Context, request: &Opendir) -> Outcome<Reply> {
+    pub(crate) async fn opendir(&self, ctx: &Context, request: &Opendir) -> Outcome<Reply> {
         let set = self.members.set();
         let replies = set.broadcast(ctx, |_| true, request).await;
         let opened: Vec<_> = replies
@@ -129,13 +130,13 @@ impl Listings {
         Ok(OpenReply { fd, xdata: None }.into())
     }
 
-    pub(super) async fn readdirp(&self, ctx: &Context, request: Readdirp) -> Outcome<Reply> {
+    pub(crate) async fn readdirp(&self, ctx: &Context, request: Readdirp) -> Outcome<Reply> {
         let (entries, eof) = self.list(ctx, request).await?;
         Ok(ReaddirpReply { entries, eof, xdata: None }.into())
     }
 
     /// Asks for attributes, too, because only they show which entries are link files.
-    pub(super) async fn readdir(&self, ctx: &Context, request: Readdir) -> Outcome<Reply> {
+    pub(crate) async fn readdir(&self, ctx: &Context, request: Readdir) -> Outcome<Reply> {
         let Readdir { gfid, fd, offset, size, xdata } = request;
         let (entries, eof) = self.list(ctx, Readdirp { gfid, fd, offset, size, xdata }).await?;
         let entries = entries.into_iter().map(|entry| entry.entry).collect();
@@ -266,7 +267,7 @@ impl Listings {
         Ok(dir)
     }
 
-    pub(super) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
+    pub(crate) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
         let open = self.fds.get(ctx, request.gfid, request.fd, true)?.ok_or(Errno::EBADF)?;
         let synced = open.everywhere().into_iter().map(|(subvol, fd)| {
             let request = Fsyncdir { fd, ..request.clone() };
@@ -280,7 +281,7 @@ impl Listings {
     }
 
     /// RELEASE and RELEASEDIR, also of fds from the time of the only subvolume.
-    pub(super) async fn release(&self, ctx: &Context, fd: Fd, request: Request) -> Outcome<Reply> {
+    pub(crate) async fn release(&self, ctx: &Context, fd: Fd, request: Request) -> Outcome<Reply> {
         if !self.fds.release(fd)
             && !fds::is_own(fd)
             && let Some(only) = self.members.only.get()
@@ -313,7 +314,7 @@ async fn without_former_names_in(ctx: &Context, set: &Subvols, parent: Gfid, pag
     }
     let judged = page.into_iter().map(|entry| async move {
         let at = (parent, &entry.entry.name);
-        let left = moving::is_former_name(ctx, set, at, &entry.stat, entry.xdata.as_ref()).await;
+        let left = migrating::is_former_name(ctx, set, at, &entry.stat, entry.xdata.as_ref()).await;
         (!left).then_some(entry)
     });
     futures::future::join_all(judged).await.into_iter().flatten().collect()

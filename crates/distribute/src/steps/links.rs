@@ -7,9 +7,9 @@ use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{ChangeReply, Mknod, Setattr, Setxattr, Unlink, setattr_valid};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Value, keys};
 
-use crate::heal;
-use crate::heal::new_directory_xdata;
-use crate::subvols::Subvol;
+use crate::namespace::heal;
+use crate::namespace::heal::new_directory_xdata;
+use crate::state::subvols::Subvol;
 
 /// Guards of an unlink on the brick (`dht-common.h`).
 const UNLINK_ONLY_IF_LINKTO: &str = "unlink-only-if-dht-linkto-file";
@@ -17,7 +17,7 @@ const DONT_UNLINK_FOR_OPEN_FD: &str = "dont-unlink-for-open-fd";
 const FILE_TYPE_REGULAR: u32 = 0o100_000;
 
 /// A link file under `name` at `at` for the file of `stat` at `target` (`dht-linkfile.c` dht_linkfile_create).
-pub(super) async fn make_link(
+pub(crate) async fn make_link(
     root: &Context,
     at: &Arc<Subvol>,
     (parent, name): (Gfid, &Bytes),
@@ -56,12 +56,12 @@ async fn redirect(root: &Context, at: &Arc<Subvol>, made: &Iatt, target: &Arc<Su
 }
 
 /// Clients recognise a link file by its mode.
-pub(super) async fn make_mode_of_link(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<()> {
+pub(crate) async fn make_mode_of_link(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<()> {
     set_mode(root, at, gfid, linkto::MODE).await
 }
 
 /// Sets a mode on our own account, with the marks and all.
-pub(super) async fn set_mode(root: &Context, at: &Arc<Subvol>, gfid: Gfid, mode: u32) -> Outcome<()> {
+pub(crate) async fn set_mode(root: &Context, at: &Arc<Subvol>, gfid: Gfid, mode: u32) -> Outcome<()> {
     let stat = Iatt { mode, ..Iatt::default() };
     let setattr = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: heal::internal_xdata() };
     at.fop(root, setattr).await.map(drop)
@@ -69,7 +69,7 @@ pub(super) async fn set_mode(root: &Context, at: &Arc<Subvol>, gfid: Gfid, mode:
 
 /// As [`make_link`], but replaces a link file that has the name. The caller must hold the name's lock and know that what
 /// is there leads to nothing.
-pub(super) async fn force_link(
+pub(crate) async fn force_link(
     root: &Context,
     at: &Arc<Subvol>,
     name: (Gfid, &Bytes),
@@ -86,7 +86,7 @@ pub(super) async fn force_link(
 }
 
 /// Removes a link file, and nothing else. `closed`: only if no client has it open.
-pub(super) async fn unlink_link(
+pub(crate) async fn unlink_link(
     root: &Context,
     at: &Arc<Subvol>,
     parent: Gfid,
@@ -106,14 +106,14 @@ pub(super) async fn unlink_link(
 
 /// Removes the link file of a name that could not be made. It stays where that is not certain, because a subvolume did not say what
 /// became of the change: a link file that leads nowhere is tidied up, a file without one is not found.
-pub(super) async fn take_back(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes, refusal: &Failure) {
+pub(crate) async fn take_back(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes, refusal: &Failure) {
     if !matches!(refusal.errno, Errno::ENOTCONN | Errno::EIO | Errno::ETIMEDOUT) {
         drop(unlink_link(root, at, parent, name, false).await);
     }
 }
 
 /// Removes a data name as part of a rename.
-pub(super) async fn unlink_part(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> Outcome<ChangeReply> {
+pub(crate) async fn unlink_part(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> Outcome<ChangeReply> {
     let xdata =
         Dict::new().with(keys::INTERNAL_FOP, Value::str("yes")).with("glusters.marker.dont-account", Value::str("yes"));
     at.fop(root, Unlink { parent, name: name.clone(), flags: 0, xdata: Some(xdata) }).await

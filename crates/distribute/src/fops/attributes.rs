@@ -12,15 +12,17 @@ use mortar_types::fop::{
 };
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use crate::dir::Directories;
-use crate::file::{Files, is_marked, pathinfo_key};
-use crate::heal::{internal_xdata, is_kept_by_mds};
-use crate::known::{Dir, Known, Memories};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::moving::Moves;
-use crate::subvols::{Replies, Subvol, errnos, worst};
-use crate::{links, look, single};
+use crate::fops::file::{Files, is_marked, pathinfo_key};
+use crate::fops::migrating::Moves;
+use crate::namespace::directory::Directories;
+use crate::namespace::heal::{internal_xdata, is_kept_by_mds};
+use crate::namespace::lookup::Lookups;
+use crate::single;
+use crate::state::members::Members;
+use crate::state::memory::{Dir, Known, Memories};
+use crate::state::subvols::{Replies, Subvol, errnos, worst};
+use crate::steps::ask::look_at;
+use crate::steps::links;
 
 /// The virtual xattr by which Samba finds a name in another case; the name follows.
 const REAL_FILENAME: &[u8] = b"glusterfs.get_real_filename:";
@@ -37,7 +39,7 @@ pub(crate) struct Attributes {
 }
 
 impl Attributes {
-    pub(super) async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
+    pub(crate) async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
         let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.files.call(ctx, request.into()).await;
         };
@@ -60,14 +62,14 @@ impl Attributes {
     }
 
     /// For a directory the same as [`Self::stat`], so that both report the same times.
-    pub(super) async fn fstat(&self, ctx: &Context, request: Fstat) -> Outcome<Reply> {
+    pub(crate) async fn fstat(&self, ctx: &Context, request: Fstat) -> Outcome<Reply> {
         match self.memories.inodes.get(&request.gfid) {
             Some(Known::Dir(_)) => self.stat(ctx, Stat { gfid: request.gfid, xdata: request.xdata }).await,
             _ => self.files.call(ctx, request.into()).await,
         }
     }
 
-    pub(super) async fn setattr(&self, ctx: &Context, request: Setattr) -> Outcome<Reply> {
+    pub(crate) async fn setattr(&self, ctx: &Context, request: Setattr) -> Outcome<Reply> {
         let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.set_file(ctx, request.gfid, request.valid, request.into()).await;
         };
@@ -80,7 +82,7 @@ impl Attributes {
         Ok(merged(first, &replies).into())
     }
 
-    pub(super) async fn fsetattr(&self, ctx: &Context, request: Fsetattr) -> Outcome<Reply> {
+    pub(crate) async fn fsetattr(&self, ctx: &Context, request: Fsetattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await {
             Ok(Known::Dir(_)) => {
                 let Fsetattr { gfid, stat, valid, xdata, .. } = request;
@@ -114,7 +116,7 @@ impl Attributes {
         let Known::File(at) = self.lookups.whereabouts(ctx, gfid).await? else { return Ok(reply) };
         // The move may have ended in that moment, and the marks with it.
         let has_ended =
-            !Arc::ptr_eq(&at, &source) || look::look_at(&root, &at, gfid).await.is_ok_and(|reply| !is_marked(&reply));
+            !Arc::ptr_eq(&at, &source) || look_at(&root, &at, gfid).await.is_ok_and(|reply| !is_marked(&reply));
         if has_ended {
             links::set_mode(&root, &at, gfid, wanted).await?;
         } else {
@@ -128,7 +130,7 @@ impl Attributes {
     /// left at `at` must keep its mode, which informs clients that have the file open, and all clients once it is a link
     /// file again.
     async fn source_of_copy(&self, root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
-        let has_moved = match look::look_at(root, at, gfid).await {
+        let has_moved = match look_at(root, at, gfid).await {
             Ok(reply) if linkto::phase(&reply.stat) == Phase::Copying && is_marked(&reply) => {
                 return Ok(Some(Arc::clone(at)));
             }
@@ -141,7 +143,7 @@ impl Attributes {
         Ok(None)
     }
 
-    pub(super) async fn setxattr(&self, ctx: &Context, request: Setxattr) -> Outcome<Reply> {
+    pub(crate) async fn setxattr(&self, ctx: &Context, request: Setxattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await? {
             Known::File(_) => self.files.call(ctx, request.into()).await,
             Known::Dir(dir) => {
@@ -151,7 +153,7 @@ impl Attributes {
         }
     }
 
-    pub(super) async fn removexattr(&self, ctx: &Context, request: Removexattr) -> Outcome<Reply> {
+    pub(crate) async fn removexattr(&self, ctx: &Context, request: Removexattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await? {
             Known::File(_) => self.files.call(ctx, request.into()).await,
             Known::Dir(dir) => {
@@ -161,7 +163,7 @@ impl Attributes {
         }
     }
 
-    pub(super) async fn getxattr(&self, ctx: &Context, request: Getxattr) -> Outcome<Reply> {
+    pub(crate) async fn getxattr(&self, ctx: &Context, request: Getxattr) -> Outcome<Reply> {
         if !ctx.pid.is_internal()
             && request.name.as_ref().is_some_and(|name| name.starts_with(keys::XATTR_DHT.as_bytes()))
         {

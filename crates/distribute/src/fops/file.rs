@@ -11,15 +11,16 @@ use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{CopyFileRange, LookupReply, Write};
 use mortar_types::{Context, Dict, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
-use crate::attributes::keeper;
-use crate::dir::Directories;
-use crate::fds::{Fds, OpenFd, Opened};
-use crate::known::{Known, Memories};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::moving::Moves;
-use crate::subvols::Subvol;
-use crate::{look, single};
+use crate::fops::attributes::keeper;
+use crate::fops::migrating::Moves;
+use crate::namespace::directory::Directories;
+use crate::namespace::lookup::Lookups;
+use crate::single;
+use crate::state::fds::{Fds, OpenFd, Opened};
+use crate::state::members::Members;
+use crate::state::memory::{Known, Memories};
+use crate::state::subvols::Subvol;
+use crate::steps::ask::look_at;
 
 /// How often a file is followed in one request.
 const HOPS_MAX: usize = 4;
@@ -39,7 +40,7 @@ pub(crate) struct Files {
 
 impl Files {
     /// A fop that names one file.
-    pub(super) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    pub(crate) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let gfid = request.gfid().ok_or(Errno::ENOSYS)?;
         let open = match request.fd() {
             Some(fd) => self.fds.get(ctx, gfid, fd, false)?,
@@ -215,7 +216,7 @@ impl Files {
     }
 
     /// Between two files of one subvolume; otherwise callers copy themselves.
-    pub(super) async fn copy_file_range(&self, ctx: &Context, request: CopyFileRange) -> Outcome<Reply> {
+    pub(crate) async fn copy_file_range(&self, ctx: &Context, request: CopyFileRange) -> Outcome<Reply> {
         let (Known::File(source), Known::File(target)) = (
             self.lookups.whereabouts(ctx, request.gfid_in).await?,
             self.lookups.whereabouts(ctx, request.gfid_out).await?,
@@ -228,7 +229,7 @@ impl Files {
             return Err(Errno::EXDEV.into());
         }
         for gfid in [request.gfid_in, request.gfid_out] {
-            let stat = look::look_at(&crate::internal(ctx), &source, gfid).await?.stat;
+            let stat = look_at(&crate::internal(ctx), &source, gfid).await?.stat;
             // Moves are not followed here.
             if linkto::phase(&stat) != Phase::Resting {
                 return Err(Errno::EXDEV.into());
@@ -245,7 +246,7 @@ impl Files {
     }
 
     /// A fop on a file where it is, on a directory at its keeper.
-    pub(super) async fn on_any(&self, ctx: &Context, gfid: Gfid, request: Request) -> Outcome<Reply> {
+    pub(crate) async fn on_any(&self, ctx: &Context, gfid: Gfid, request: Request) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, gfid).await? {
             Known::File(_) => self.call(ctx, request).await,
             Known::Dir(_) => self.on_directory_as_file(ctx, gfid, request).await,
@@ -253,7 +254,7 @@ impl Files {
     }
 
     /// What is not about contents works on a directory too, at its keeper.
-    pub(super) async fn on_directory_as_file(&self, ctx: &Context, gfid: Gfid, mut request: Request) -> Outcome<Reply> {
+    pub(crate) async fn on_directory_as_file(&self, ctx: &Context, gfid: Gfid, mut request: Request) -> Outcome<Reply> {
         let dir = self.directories.get(ctx, gfid).await?;
         let at = dir.set.get(keeper(&dir)?);
         if let Some(fd) = request.fd()
@@ -271,7 +272,7 @@ impl Files {
 }
 
 /// Whether a move has marked the file, wherever it stands: a link xattr beside a mode that may be the file's own.
-pub(super) fn is_marked(reply: &LookupReply) -> bool {
+pub(crate) fn is_marked(reply: &LookupReply) -> bool {
     reply.xdata.as_ref().is_some_and(|xdata| linkto::named(xdata).is_some())
 }
 
@@ -316,7 +317,7 @@ const fn asks_for_stat(request: &Request) -> bool {
 }
 
 /// The attributes that show a file's phase at the time of the request, which may have changed the mode.
-pub(super) fn stat_of(reply: &Reply) -> Option<&Iatt> {
+pub(crate) fn stat_of(reply: &Reply) -> Option<&Iatt> {
     match reply {
         Reply::StatReply(r) => Some(&r.stat),
         Reply::ReadReply(r) => Some(&r.stat),
@@ -339,7 +340,7 @@ fn stats_of(reply: &mut Reply) -> Vec<&mut Iatt> {
 }
 
 /// Whether an xattr list of a request touches the keys that other layers answer with text of their own.
-pub(super) const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
+pub(crate) const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
     match name {
         b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
         b"glusterfs.pathinfo" => Some("glusterfs.pathinfo"),

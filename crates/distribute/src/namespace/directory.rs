@@ -14,39 +14,39 @@ use mortar_types::fop::{Lookup, LookupReply, Rename};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, SubvolId, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
-use crate::heal::{Layouts, internal_xdata};
-use crate::known::{Absence, Dir, Known, Memories};
-use crate::lock::Locker;
-use crate::look;
-use crate::members::Members;
-use crate::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::namespace::heal::{Layouts, internal_xdata};
+use crate::state::members::Members;
+use crate::state::memory::{Absence, Dir, Known, Memories};
+use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::steps::ask::{look_at, look_everywhere};
+use crate::steps::lock::Locker;
 
 /// On the root: the volume's commit hash as decimal text (`dht-common.h` conf->commithash_xattr_name).
-pub(super) const XATTR_COMMIT_HASH: &str = "trusted.glusterfs.dht.commithash";
+pub(crate) const XATTR_COMMIT_HASH: &str = "trusted.glusterfs.dht.commithash";
 /// A layout read longer ago does not prove that a name is missing: another client or a rebalance may have changed it.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The volume's commit hash, and when it was read.
 #[derive(Clone, Copy)]
-pub(super) struct VolumeCommit {
+pub(crate) struct VolumeCommit {
     hash: Option<u32>,
     read_at: Instant,
 }
 
 /// What all subvolumes say about one directory.
-pub(super) struct View {
-    pub(super) gfid: Gfid,
-    pub(super) replies: Replies<LookupReply>,
-    pub(super) layout: Layout,
+pub(crate) struct View {
+    pub(crate) gfid: Gfid,
+    pub(crate) replies: Replies<LookupReply>,
+    pub(crate) layout: Layout,
     /// The subvolume that keeps the metadata.
-    pub(super) mds: Option<SubvolId>,
+    pub(crate) mds: Option<SubvolId>,
     /// The mds says that others missed a change of user xattrs.
-    pub(super) is_stale: bool,
+    pub(crate) is_stale: bool,
 }
 
 impl View {
     /// `None` when no subvolume has a directory. `home`: where the name that was asked for belongs.
-    pub(super) fn new(replies: Replies<LookupReply>, home: Option<SubvolId>) -> Option<Self> {
+    pub(crate) fn new(replies: Replies<LookupReply>, home: Option<SubvolId>) -> Option<Self> {
         let at_home = home.and_then(|home| directory_in(&replies[home]));
         let gfid = at_home.or_else(|| replies.iter().find_map(|(_, reply)| directory_in(reply)))?;
         for (id, reply) in replies.iter() {
@@ -68,19 +68,19 @@ impl View {
         Some(Self { gfid, layout, mds: mds.map(|(id, _)| id), is_stale, replies })
     }
 
-    pub(super) fn reply(&self, id: SubvolId) -> Option<&LookupReply> {
+    pub(crate) fn reply(&self, id: SubvolId) -> Option<&LookupReply> {
         match &self.replies[id] {
             Some(Ok(reply)) if reply.stat.gfid == self.gfid => Some(reply),
             _ => None,
         }
     }
 
-    pub(super) fn has(&self) -> impl Iterator<Item = (SubvolId, &LookupReply)> {
+    pub(crate) fn has(&self) -> impl Iterator<Item = (SubvolId, &LookupReply)> {
         self.replies.ids().filter_map(|id| self.reply(id).map(|reply| (id, reply)))
     }
 
     /// The subvolume whose owner and mode count, with the attributes there.
-    pub(super) fn keeper(&self) -> Option<(SubvolId, Iatt)> {
+    pub(crate) fn keeper(&self) -> Option<(SubvolId, Iatt)> {
         let mds = self.mds.and_then(|id| self.reply(id).map(|reply| (id, reply.stat)));
         if mds.is_some() && !self.gfid.is_root() {
             return mds;
@@ -93,7 +93,7 @@ impl View {
     }
 
     /// The one answer.
-    pub(super) fn answer(&self) -> Outcome<LookupReply> {
+    pub(crate) fn answer(&self) -> Outcome<LookupReply> {
         let mut stat = Iatt::default();
         let mut postparent = Iatt::default();
         let mut xdata = None;
@@ -116,12 +116,12 @@ impl View {
 }
 
 /// The name beside `name` of what shares it with something else.
-pub(super) fn own_name(name: &Bytes, gfid: Gfid) -> Bytes {
+pub(crate) fn own_name(name: &Bytes, gfid: Gfid) -> Bytes {
     Bytes::from([&name[..], b".", gfid.to_string().as_bytes()].concat())
 }
 
 /// Gives what has another one's name on a subvolume its [`own_name`], so that people find it. `None`: it still has the old one.
-pub(super) async fn name_apart(
+pub(crate) async fn name_apart(
     root: &Context,
     at: &Arc<Subvol>,
     (parent, name): (Gfid, &Bytes),
@@ -138,7 +138,7 @@ pub(super) async fn name_apart(
 
 /// Where a subvolume has a directory, if it has it.
 async fn place_on(root: &Context, subvol: &Arc<Subvol>, gfid: Gfid) -> Option<(Gfid, Bytes)> {
-    look::look_at(root, subvol, gfid).await.ok()?;
+    look_at(root, subvol, gfid).await.ok()?;
     let path = path::path(root, &*subvol.fops, gfid).await?;
     path::steps(root, &*subvol.fops, gfid, &path).await.ok()??.pop()
 }
@@ -169,7 +169,7 @@ fn slot(reply: Option<&Outcome<LookupReply>>, gfid: Gfid) -> Slot {
 
 /// Puts the layer's questions into a lookup's xdata. The gfid for a nameless object stays out: giving it is a heal's
 /// business.
-pub(super) fn ask(xdata: Option<Dict>) -> Option<Dict> {
+pub(crate) fn ask(xdata: Option<Dict>) -> Option<Dict> {
     let mut xdata = xdata.unwrap_or_default();
     xdata.remove(keys::GFID_REQ);
     xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
@@ -181,13 +181,13 @@ pub(super) fn ask(xdata: Option<Dict>) -> Option<Dict> {
     Some(xdata)
 }
 
-pub(super) fn nameless(gfid: Gfid) -> Lookup {
+pub(crate) fn nameless(gfid: Gfid) -> Lookup {
     Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None }
 }
 
 /// What reading a directory mends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Heals {
+pub(crate) enum Heals {
     Nothing,
     /// The directory, if its parent is wherever it is missing.
     Itself,
@@ -205,7 +205,7 @@ pub(crate) struct Directories {
 
 impl Directories {
     /// The directory, from memory while nothing makes that worthless.
-    pub(super) async fn get(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn get(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         match self.memories.inodes.get(&gfid) {
             Some(Known::Dir(dir)) if dir.generation == self.members.generation() && !dir.is_overdue() => Ok(dir),
             _ => self.read(ctx, gfid).await,
@@ -213,12 +213,12 @@ impl Directories {
     }
 
     /// The directory as it is now, healed if it needs that.
-    pub(super) async fn read(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn read(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         self.read_and(ctx, gfid, Heals::WithParents).await
     }
 
     /// Reads the directory without healing it, for callers that hold a lock on which a heal would wait.
-    pub(super) async fn read_locked(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn read_locked(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         self.read_and(ctx, gfid, Heals::Nothing).await
     }
 
@@ -233,7 +233,7 @@ impl Directories {
         if gfid.is_root() {
             lookup.xdata = Some(Dict::new().with(XATTR_COMMIT_HASH, Value::Uint(32)));
         }
-        let replies = look::look_everywhere(&crate::internal(ctx), &set, &lookup, None).await;
+        let replies = look_everywhere(&crate::internal(ctx), &set, &lookup, None).await;
         if gfid.is_root() {
             *self.memories.volume_commit.lock() = Some(VolumeCommit { hash: volume_commit(&replies), read_at: begun });
         }
@@ -249,7 +249,7 @@ impl Directories {
         Ok(self.remember(set, generation, begun, place, &view))
     }
 
-    pub(super) fn remember(
+    pub(crate) fn remember(
         &self,
         set: Arc<Subvols>,
         generation: u64,
@@ -265,7 +265,7 @@ impl Directories {
 
     /// Whether a name that is not at its hashed subvolume may be elsewhere. This may read `dir` again, and returns the
     /// directory that counts from then on.
-    pub(super) async fn may_be_elsewhere(&self, ctx: &Context, dir: Arc<Dir>) -> Outcome<(bool, Arc<Dir>)> {
+    pub(crate) async fn may_be_elsewhere(&self, ctx: &Context, dir: Arc<Dir>) -> Outcome<(bool, Arc<Dir>)> {
         if dir.set.len() <= 1 || !dir.set.options.lookup_optimize {
             let trust = trust(&dir, None);
             return Ok((asks_everywhere(&trust), dir));
@@ -290,9 +290,9 @@ impl Directories {
 
     /// Whether the name still belongs where the remembered layout says. To be called with the lock held that keeps
     /// layouts as they are, when this one was read before. If it has changed, it is forgotten.
-    pub(super) async fn stays_in_place(&self, root: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
+    pub(crate) async fn stays_in_place(&self, root: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
         let hashed = dir.home_of(name)?;
-        let reply = look::look_at(root, dir.set.get(hashed), dir.gfid).await?;
+        let reply = look_at(root, dir.set.get(hashed), dir.gfid).await?;
         let part = reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::XATTR_DHT));
         let stays = part.and_then(|bytes| Part::decode(bytes)) == dir.part_of(name);
         if !stays {
@@ -303,24 +303,24 @@ impl Directories {
 
     /// Whether a file may be elsewhere than its name says, when the caller ensures by other means that the layout is
     /// still this one.
-    pub(super) fn may_be_misplaced(&self, dir: &Dir) -> bool {
+    pub(crate) fn may_be_misplaced(&self, dir: &Dir) -> bool {
         asks_everywhere(&trust(dir, *self.memories.volume_commit.lock()))
     }
 
-    pub(super) fn remember_absence(&self, dir: &Dir, name: &Bytes, seen_at: Instant) {
+    pub(crate) fn remember_absence(&self, dir: &Dir, name: &Bytes, seen_at: Instant) {
         if let Some(part) = dir.part_of(name) {
             self.memories.absent.insert((dir.gfid, name.clone()), Absence { part, seen_at });
         }
     }
 
     /// Whether the name was nowhere a moment ago, with the same layout.
-    pub(super) fn was_absent(&self, dir: &Dir, name: &Bytes) -> bool {
+    pub(crate) fn was_absent(&self, dir: &Dir, name: &Bytes) -> bool {
         let absence = self.memories.absent.get(&(dir.gfid, name.clone()));
         absence.is_some_and(|seen| Some(seen.part) == dir.part_of(name) && seen.seen_at.elapsed() <= PROOF_AGE_MAX)
     }
 
     /// The volume's commit hash, read when it is not known or old; 0 while there is none.
-    pub(super) async fn current_commit(&self, root: &Context) -> Outcome<u32> {
+    pub(crate) async fn current_commit(&self, root: &Context) -> Outcome<u32> {
         let known = *self.memories.volume_commit.lock();
         if known.is_none_or(|known| known.read_at.elapsed() > PROOF_AGE_MAX) {
             self.read(root, Gfid::ROOT).await?;
@@ -330,7 +330,7 @@ impl Directories {
     }
 
     /// Whether files of the directory may be on their way: a rebalance has run since it was settled.
-    pub(super) fn may_be_moving(&self, dir: &Dir) -> bool {
+    pub(crate) fn may_be_moving(&self, dir: &Dir) -> bool {
         let commit = *self.memories.volume_commit.lock();
         let rebalanced = commit.is_none_or(|commit| commit.hash.is_some());
         let trust = Trust { optimize: true, ..trust(dir, commit) };
@@ -338,7 +338,7 @@ impl Directories {
     }
 
     /// The directory of a change: read again after an attempt that failed because what is remembered of it was wrong.
-    pub(super) async fn get_fresh(&self, ctx: &Context, parent: Gfid, attempt: usize) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn get_fresh(&self, ctx: &Context, parent: Gfid, attempt: usize) -> Outcome<Arc<Dir>> {
         if attempt > 0 { self.read(ctx, parent).await } else { self.get(ctx, parent).await }
     }
 }

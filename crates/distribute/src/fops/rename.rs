@@ -11,16 +11,18 @@ use mortar_logic::distribute::{linkto, merge};
 use mortar_types::fop::{ChangeReply, EntryReply, Link, Lookup, LookupReply, Rename, RenameReply};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, Reply, Value, keys};
 
-use crate::attempts::Attempts;
-use crate::create::outdated;
-use crate::dir::{Directories, nameless};
-use crate::directories::DirectoryChanges;
-use crate::known::{Dir, Memories};
-use crate::lock::{Ask, Locker};
-use crate::lookup::{Entry, Lookups};
-use crate::replaced::{Replaced, Replacements};
-use crate::subvols::{Subvol, Subvols};
-use crate::{dir, links, look, remove};
+use crate::fops::attempts::Attempts;
+use crate::fops::create::outdated;
+use crate::fops::directory_changes::DirectoryChanges;
+use crate::fops::remove;
+use crate::fops::replaced_files::{Replaced, Replacements};
+use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::lookup::{Entry, Lookups};
+use crate::state::memory::{Dir, Memories};
+use crate::state::subvols::{Subvol, Subvols};
+use crate::steps::ask::look_at;
+use crate::steps::links;
+use crate::steps::lock::{Ask, Locker};
 
 /// Both names of a rename, resolved.
 struct Pair {
@@ -49,7 +51,7 @@ pub(crate) struct Renames {
 }
 
 impl Renames {
-    pub(super) async fn rename(&self, ctx: &Context, request: Rename) -> Outcome<Reply> {
+    pub(crate) async fn rename(&self, ctx: &Context, request: Rename) -> Outcome<Reply> {
         let mut last = Failure::from(Errno::EIO);
         let mut attempts = Attempts::default();
         while let Some(attempt) = attempts.next().await {
@@ -269,7 +271,7 @@ impl Renames {
             }
         }
         let at = set.get(places.source_cached);
-        let stat = look::look_at(&root, at, sides.source.stat.gfid).await.map_or(sides.source.stat, |reply| reply.stat);
+        let stat = look_at(&root, at, sides.source.stat.gfid).await.map_or(sides.source.stat, |reply| reply.stat);
         let parents = match (renamed, linked, unlinked) {
             (Some(reply), ..) => reply,
             (None, Some(linked), Some(unlinked)) => as_renamed(&linked, &unlinked),
@@ -287,7 +289,7 @@ async fn look_at_sides(
     target: Option<&(Gfid, Option<Arc<Subvol>>)>,
 ) -> Outcome<Option<Sides>> {
     let look = |name: &(Gfid, Bytes), at: &Arc<Subvol>| {
-        let lookup = Lookup { parent: name.0, name: name.1.clone(), xdata: dir::ask(None), ..nameless(Gfid::NULL) };
+        let lookup = Lookup { parent: name.0, name: name.1.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         let at = Arc::clone(at);
         async move {
             match at.fop(root, lookup).await {
@@ -331,7 +333,7 @@ async fn look_at_sides(
 async fn leads_to_data(root: &Context, set: &Subvols, name: &(Gfid, Bytes), at: &str) -> Outcome<bool> {
     let Some(at) = set.by_name(at) else { return Ok(false) };
     let (parent, name) = name.clone();
-    let lookup = Lookup { parent, name, xdata: dir::ask(None), ..nameless(Gfid::NULL) };
+    let lookup = Lookup { parent, name, xdata: ask(None), ..nameless(Gfid::NULL) };
     match set.get(at).fop(root, lookup).await {
         Ok(reply) => Ok(linkto::target(&reply.stat, reply.xdata.as_ref()).is_none()),
         Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(false),
@@ -340,7 +342,7 @@ async fn leads_to_data(root: &Context, set: &Subvols, name: &(Gfid, Bytes), at: 
 }
 
 async fn same_file(root: &Context, pair: &Pair, sides: &Sides) -> Outcome<RenameReply> {
-    let parent = |gfid| look::look_at(root, &sides.source_cached, gfid);
+    let parent = |gfid| look_at(root, &sides.source_cached, gfid);
     let (old, new) = (parent(pair.old.0).await?.stat, parent(pair.new.0).await?.stat);
     Ok(RenameReply {
         stat: sides.source.stat,

@@ -7,14 +7,16 @@ use mortar_logic::distribute::{linkto, merge, space};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, Open};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use crate::dir::{Directories, nameless};
-use crate::fds::{Fds, Opened};
-use crate::file::Files;
-use crate::known::{Dir, Known, Memories};
-use crate::lock::{Ask, Held, Locker};
-use crate::lookup::Lookups;
-use crate::subvols::Subvol;
-use crate::{links, look, moving};
+use crate::fops::file::Files;
+use crate::fops::migrating;
+use crate::namespace::directory::{Directories, nameless};
+use crate::namespace::lookup::Lookups;
+use crate::state::fds::{Fds, Opened};
+use crate::state::memory::{Dir, Known, Memories};
+use crate::state::subvols::Subvol;
+use crate::steps::ask::look_at;
+use crate::steps::links;
+use crate::steps::lock::{Ask, Held, Locker};
 
 const O_CREAT: u32 = 0o100;
 const O_EXCL: u32 = 0o200;
@@ -51,7 +53,7 @@ pub(crate) struct NewFiles {
 }
 
 impl NewFiles {
-    pub(super) async fn create(&self, ctx: &Context, mut request: Create) -> Outcome<Reply> {
+    pub(crate) async fn create(&self, ctx: &Context, mut request: Create) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name, flags) = (request.parent, request.name.clone(), request.flags);
         let mut last = Failure::from(Errno::EIO);
@@ -171,7 +173,7 @@ impl NewFiles {
     }
 
     /// MKNOD and SYMLINK.
-    pub(super) async fn make(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    pub(crate) async fn make(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let gfid = require_gfid(request.xdata_mut());
         let (parent, name) = match &request {
             Request::Mknod(r) => (r.parent, r.name.clone()),
@@ -218,7 +220,7 @@ impl NewFiles {
     }
 
     /// LINK: the new name's pointer first, then the name beside the data.
-    pub(super) async fn link(&self, ctx: &Context, request: Link) -> Outcome<Reply> {
+    pub(crate) async fn link(&self, ctx: &Context, request: Link) -> Outcome<Reply> {
         let (gfid, parent, name) = (request.gfid, request.new_parent, request.new_name.clone());
         let root = crate::internal(ctx);
         let mut last = Failure::from(Errno::EIO);
@@ -245,7 +247,7 @@ impl NewFiles {
                 held => held?,
             };
             let (now, stays) =
-                tokio::join!(look::look_at(&root, &cached, gfid), self.directories.stays_in_place(&root, &dir, &name));
+                tokio::join!(look_at(&root, &cached, gfid), self.directories.stays_in_place(&root, &dir, &name));
             if !stays? {
                 continue;
             }
@@ -253,7 +255,7 @@ impl NewFiles {
                 Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
                     // While this lock is held, no mover is at work on the file. But one that died may have left it here,
                     // and the name would lead to what is left instead of the file.
-                    if let Some(now) = moving::has_come_to(&root, set, &reply.stat, reply.xdata.as_ref()).await {
+                    if let Some(now) = migrating::has_come_to(&root, set, &reply.stat, reply.xdata.as_ref()).await {
                         self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
                         continue;
                     }
@@ -322,7 +324,7 @@ async fn point(ctx: &Context, spot: &Spot, parent: Gfid, name: &Bytes, gfid: Gfi
 }
 
 /// Makes sure that every subvolume gives the new inode the same gfid.
-pub(super) fn require_gfid(xdata: &mut Option<Dict>) -> Gfid {
+pub(crate) fn require_gfid(xdata: &mut Option<Dict>) -> Gfid {
     let dict = xdata.get_or_insert_default();
     match dict.get_gfid(keys::GFID_REQ).filter(|gfid| !gfid.is_null()) {
         Some(gfid) => gfid,
@@ -335,7 +337,7 @@ pub(super) fn require_gfid(xdata: &mut Option<Dict>) -> Gfid {
 }
 
 /// The brick refuses when the parent's layout there is not this one (`dht_set_parent_layout_in_dict`).
-pub(super) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
+pub(crate) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
     if let Some(part) = dir.layout.part(at) {
         let xdata = xdata.get_or_insert_default();
         xdata.set(keys::PREOP_PARENT_KEY, Value::str(keys::XATTR_DHT));
@@ -344,7 +346,7 @@ pub(super) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
 }
 
 /// Whether a change failed because the directory is not what it was thought to be.
-pub(super) fn outdated(failure: &Failure) -> bool {
+pub(crate) fn outdated(failure: &Failure) -> bool {
     let guarded = failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED));
     matches!(failure.errno, Errno::ESTALE | Errno::ENODATA | Errno::ENOENT) || (failure.errno == Errno::EIO && guarded)
 }

@@ -11,19 +11,21 @@ use mortar_types::fop::{Lookup, LookupReply, Rmdir};
 use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
-use crate::dir::{Directories, Heals, View, ask, name_apart, nameless, own_name};
-use crate::heal::internal_xdata;
-use crate::known::{Dir, Hint, Known, Memories};
-use crate::lock::{Ask, Locker};
-use crate::members::Members;
-use crate::subvols::{Replies, Subvol, Subvols, errnos, worst};
-use crate::{known, links, look, moving};
+use crate::fops::migrating;
+use crate::namespace::directory::{Directories, Heals, View, ask, name_apart, nameless, own_name};
+use crate::namespace::heal::internal_xdata;
+use crate::state::members::Members;
+use crate::state::memory::{Dir, Hint, Known, Memories, Name};
+use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::steps::ask::look_everywhere;
+use crate::steps::links;
+use crate::steps::lock::{Ask, Locker};
 
 /// A name that was found.
-pub(super) struct Entry {
-    pub(super) reply: LookupReply,
+pub(crate) struct Entry {
+    pub(crate) reply: LookupReply,
     /// Where the data is; `None` for a directory.
-    pub(super) cached: Option<Arc<Subvol>>,
+    pub(crate) cached: Option<Arc<Subvol>>,
 }
 
 /// Finds names and inodes.
@@ -35,7 +37,7 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    pub(super) async fn call(&self, ctx: &Context, request: Lookup) -> Outcome<Reply> {
+    pub(crate) async fn call(&self, ctx: &Context, request: Lookup) -> Outcome<Reply> {
         let entry = if request.name.is_empty() {
             self.discover(ctx, &request).await?
         } else {
@@ -50,9 +52,9 @@ impl Lookups {
     }
 
     /// What a name is, asked now.
-    pub(super) async fn find(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
+    pub(crate) async fn find(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
         let dir = self.directories.get(ctx, request.parent).await?;
-        let name: known::Name = (request.parent, request.name.clone());
+        let name: Name = (request.parent, request.name.clone());
         let outcome = match self.find_in(ctx, request, &dir).await {
             // The directory is missing on the name's subvolume, or was replaced by another one.
             Err(failure) if failure.errno == Errno::ESTALE => {
@@ -88,7 +90,9 @@ impl Lookups {
                     // A mover that died may have left both the file and its copy, and the copy may be the current one.
                     Some(target) => match self.follow_link(ctx, request, &set, &reply, &target).await? {
                         Some(copy) => Ok(copy),
-                        None if moving::is_former_name(ctx, &set, place, &reply.stat, reply.xdata.as_ref()).await => {
+                        None if migrating::is_former_name(ctx, &set, place, &reply.stat, reply.xdata.as_ref())
+                            .await =>
+                        {
                             let nothing = Err(Errno::ENOENT.into());
                             self.find_everywhere(ctx, request, dir, Some((at, nothing))).await
                         }
@@ -142,7 +146,7 @@ impl Lookups {
     }
 
     /// Asks all subvolumes and judges their replies. `known`: a reply that has arrived already.
-    pub(super) async fn find_everywhere(
+    pub(crate) async fn find_everywhere(
         &self,
         ctx: &Context,
         request: &Lookup,
@@ -152,9 +156,9 @@ impl Lookups {
         let set = Arc::clone(&dir.set);
         let hashed = dir.hashed(&request.name);
         let (begun, generation) = (Instant::now(), self.members.generation());
-        let replies = look::look_everywhere(ctx, &set, request, known).await;
+        let replies = look_everywhere(ctx, &set, request, known).await;
         let replies = self.adopt(ctx, request, dir, replies).await;
-        let replies = moving::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
+        let replies = migrating::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {
             Found::Directory => {
@@ -199,7 +203,7 @@ impl Lookups {
         // Another client would choose another one.
         let lock = Ask::namespace(set.get(home), request.parent, &request.name);
         let Ok(_held) = self.locker.lock(lock).await else { return replies };
-        let mut replies = look::look_everywhere(ctx, set, request, None).await;
+        let mut replies = look_everywhere(ctx, set, request, None).await;
         let found = replies.iter().find_map(|(_, reply)| Some(reply.as_ref()?.as_ref().ok()?.stat));
         let gfid = match found {
             None => fresh,
@@ -227,8 +231,8 @@ impl Lookups {
         if held.is_some() && !self.directories.stays_in_place(&root, dir, name).await.unwrap_or(false) {
             held = None;
         }
-        let replies = look::look_everywhere(ctx, set, request, None).await;
-        let mut replies = moving::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
+        let replies = look_everywhere(ctx, set, request, None).await;
+        let mut replies = migrating::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
         if held.is_some() && findings.found == Found::FileAndDirectory {
             let moved = part(&root, dir, name, &replies).await;
@@ -236,7 +240,7 @@ impl Lookups {
             for (gfid, name) in moved {
                 self.directories.complete(&root, set, (parent, &name), gfid).await;
             }
-            replies = look::look_everywhere(ctx, set, request, None).await;
+            replies = look_everywhere(ctx, set, request, None).await;
             findings = everywhere(&answers(set, &replies), Some(hashed));
         }
         if held.is_some() {
@@ -301,7 +305,7 @@ impl Lookups {
     }
 
     /// By gfid alone: where it is known to be, else everywhere.
-    pub(super) async fn discover(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
+    pub(crate) async fn discover(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
         let gfid = request.gfid;
         let set = self.members.set();
         if let Some(Known::File(at)) = self.memories.inodes.get(&gfid) {
@@ -317,7 +321,7 @@ impl Lookups {
             _ => None,
         };
         let (begun, generation) = (Instant::now(), self.members.generation());
-        let replies = look::look_everywhere(ctx, &set, request, None).await;
+        let replies = look_everywhere(ctx, &set, request, None).await;
         match everywhere(&answers(&set, &replies), None).found {
             Found::Directory => self.found_directory(ctx, (set, None), generation, begun, place, replies).await,
             Found::File { at } => take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at))),
@@ -332,14 +336,13 @@ impl Lookups {
 
     /// Where an inode is, asked when it is not known. Also a file that has lost its last name and that bricks still keep: whoever has found it by that
     /// name uses it to the end.
-    pub(super) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
+    pub(crate) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
         let failure = match self.whereabouts_of_named(ctx, gfid).await {
             Err(failure) if failure.errno == Errno::ESTALE => failure,
             found => return found,
         };
         let (set, xdata) = (self.members.set(), Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Int(1))));
-        let replies =
-            look::look_everywhere(&crate::internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
+        let replies = look_everywhere(&crate::internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
         let is_data =
             |reply: &LookupReply| reply.stat.is_regular() && reply.xdata.as_ref().and_then(linkto::named).is_none();
         let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
@@ -347,7 +350,7 @@ impl Lookups {
     }
 
     /// The same, without looking for removed files.
-    pub(super) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
+    pub(crate) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
         let generation = self.members.generation();
         match self.memories.inodes.get(&gfid) {
             Some(Known::Dir(dir)) if dir.generation != generation => {}
@@ -366,7 +369,7 @@ impl Lookups {
     /// second one: a rebalance has not brought the file to its place yet. No subvolume is asked where the layout excludes
     /// such files, or when a lookup has just found the name nowhere. Callers guard what they make by the layout: while
     /// that stays, every client makes the name at the same subvolume.
-    pub(super) async fn is_elsewhere(&self, ctx: &Context, dir: &Arc<Dir>, name: &Bytes) -> Outcome<bool> {
+    pub(crate) async fn is_elsewhere(&self, ctx: &Context, dir: &Arc<Dir>, name: &Bytes) -> Outcome<bool> {
         if !self.directories.may_be_misplaced(dir) || self.directories.was_absent(dir, name) {
             return Ok(false);
         }
@@ -379,7 +382,7 @@ impl Lookups {
     }
 
     /// What a name leads to, on whichever subvolume it is: the gfid and, unless it is a directory, where the data is.
-    pub(super) async fn find_anywhere(
+    pub(crate) async fn find_anywhere(
         &self,
         ctx: &Context,
         name: &(Gfid, Bytes),
@@ -432,7 +435,7 @@ async fn part(root: &Context, dir: &Dir, name: &Bytes, replies: &Replies<LookupR
 }
 
 /// The replies in the terms of the decision.
-pub(super) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_types::SubvolMap<Answer> {
+pub(crate) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_types::SubvolMap<Answer> {
     replies.map(|_, reply| match reply {
         Some(Ok(reply)) if reply.stat.is_dir() => Answer::Directory { gfid: reply.stat.gfid },
         Some(Ok(reply)) => match linkto::target(&reply.stat, reply.xdata.as_ref()) {

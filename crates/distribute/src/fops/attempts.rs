@@ -12,11 +12,11 @@ const PATIENCE: Duration = Duration::from_millis(1);
 
 /// The attempts of an operation that others may overtake.
 #[derive(Default)]
-pub(super) struct Attempts(u32);
+pub(crate) struct Attempts(u32);
 
 impl Attempts {
     /// The number of the attempt that begins now, from 0; `None` when it is time to give up.
-    pub(super) async fn next(&mut self) -> Option<u32> {
+    pub(crate) async fn next(&mut self) -> Option<u32> {
         let attempt = self.0;
         if attempt == ATTEMPTS_MAX {
             return None;

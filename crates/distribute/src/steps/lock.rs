@@ -21,7 +21,7 @@ use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Flock, Inodelk, LockCm
 use mortar_types::{Context, Errno, Failure, Gfid, LkOwner, Outcome, Pid, Request};
 use rand::RngExt;
 
-use crate::subvols::Subvol;
+use crate::state::subvols::Subvol;
 
 /// Taken to read or write a directory's layout.
 const LAYOUT_HEAL: &[u8] = b"dht.layout.heal";
@@ -58,28 +58,28 @@ enum What {
 
 /// One lock on one subvolume.
 #[derive(Clone)]
-pub(super) struct Ask {
+pub(crate) struct Ask {
     subvol: Arc<Subvol>,
     what: What,
 }
 
 impl Ask {
-    pub(super) const fn layout(subvol: Arc<Subvol>, gfid: Gfid) -> Self {
+    pub(crate) const fn layout(subvol: Arc<Subvol>, gfid: Gfid) -> Self {
         Self { subvol, what: What::Layout { gfid, write: true } }
     }
 
-    pub(super) const fn migrate(subvol: Arc<Subvol>, gfid: Gfid) -> Self {
+    pub(crate) const fn migrate(subvol: Arc<Subvol>, gfid: Gfid) -> Self {
         Self { subvol, what: What::File { gfid } }
     }
 
     /// `first`: the volume's first subvolume.
-    pub(super) const fn directory_move(first: Arc<Subvol>) -> Self {
+    pub(crate) const fn directory_move(first: Arc<Subvol>) -> Self {
         Self { subvol: first, what: What::DirectoryMove }
     }
 
     /// Keeps a name and the layout that places it as they are: both at the name's hashed subvolume
     /// (dht_protect_namespace).
-    pub(super) fn namespace(subvol: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> [Self; 2] {
+    pub(crate) fn namespace(subvol: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> [Self; 2] {
         let layout = What::Layout { gfid: parent, write: false };
         [
             Self { subvol: Arc::clone(subvol), what: layout },
@@ -139,7 +139,7 @@ enum Step {
 }
 
 /// Locks held until dropped.
-pub(super) struct Held {
+pub(crate) struct Held {
     ctx: Context,
     asks: Vec<Ask>,
     runtime: tokio::runtime::Handle,
@@ -171,20 +171,20 @@ impl Drop for Held {
 }
 
 /// Takes locks with owners of its own.
-pub(super) struct Locker {
+pub(crate) struct Locker {
     next_owner: AtomicU64,
     runtime: tokio::runtime::Handle,
 }
 
 impl Locker {
-    pub(super) fn new(runtime: tokio::runtime::Handle) -> Self {
+    pub(crate) fn new(runtime: tokio::runtime::Handle) -> Self {
         // Owners start at random, so that they differ from those of other clients.
         Self { next_owner: AtomicU64::new(rand::rng().random::<u64>() | 1 << 63), runtime }
     }
 
     /// Takes all of `asks`. The caller has no other lock of distribute. If it gives up half-way, the locks are taken all the same
     /// and then given back: an unlock that overtook its lock would leave that to nobody.
-    pub(super) async fn lock(&self, asks: impl IntoIterator<Item = Ask>) -> Outcome<Held> {
+    pub(crate) async fn lock(&self, asks: impl IntoIterator<Item = Ask>) -> Outcome<Held> {
         let mut distinct: Vec<Ask> = asks.into_iter().collect();
         distinct.sort_by(|a, b| a.place().cmp(&b.place()));
         distinct.dedup_by(|a, b| a.is(b));

@@ -1,0 +1,5 @@
+//! One tree of names from all subvolumes: what a name leads to, and how a directory is read and healed.
+
+pub(crate) mod directory;
+pub(crate) mod heal;
+pub(crate) mod lookup;

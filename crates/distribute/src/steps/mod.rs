@@ -1,0 +1,5 @@
+//! Single steps on subvolumes, from which the operations are made. They change nothing that the layer remembers.
+
+pub(crate) mod ask;
+pub(crate) mod links;
+pub(crate) mod lock;
