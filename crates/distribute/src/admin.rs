@@ -10,14 +10,16 @@ use mortar_types::fop::{AckReply, Ipc, Lookup, Setxattr, Statfs, StatfsReply};
 use mortar_types::{Context, Dict, Errno, Fops, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value};
 
 use crate::Distribute;
-use crate::namespace::directory::{Directories, View, XATTR_COMMIT_HASH, nameless};
+use crate::namespace::directory::{Directories, XATTR_COMMIT_HASH};
 use crate::namespace::heal;
-use crate::namespace::heal::{internal_xdata, layout_locks};
+use crate::namespace::heal::layout_locks;
+use crate::namespace::view::View;
 use crate::state::members::Members;
 use crate::state::memory::Memories;
 use crate::state::subvols::{errnos, worst};
-use crate::steps::ask::look_everywhere;
+use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::lock::Locker;
+use crate::steps::own_requests::{internal, internal_xdata};
 
 /// Where a name belongs and where its data is.
 #[derive(Clone)]
@@ -73,7 +75,7 @@ impl Distribute {
 
     /// The layout that [`Self::fix_layout`] would leave; nothing is changed.
     pub async fn planned_layout(&self, ctx: &Context, dir: Gfid) -> Outcome<Layout> {
-        let (set, root) = (self.members.set(), crate::internal(ctx));
+        let (set, root) = (self.members.set(), internal(ctx));
         let replies = look_everywhere(&root, &set, &nameless(dir), None).await;
         let Some(view) = View::new(replies, None) else { return Err(Errno::ESTALE.into()) };
         let members = heal::members(&set).await;
@@ -104,7 +106,7 @@ impl Distribute {
         let dict = Some(Dict::new().with(XATTR_COMMIT_HASH, value));
         let set = self.members.set();
         let setxattr = Setxattr { gfid: Gfid::ROOT, flags: 0, dict, xdata: internal_xdata() };
-        let replies = set.broadcast(&crate::internal(ctx), |_| true, &setxattr).await;
+        let replies = set.broadcast(&internal(ctx), |_| true, &setxattr).await;
         *self.memories.volume_commit.lock() = None;
         replies
             .iter()
@@ -126,7 +128,7 @@ pub(crate) struct Admin {
 
 impl Admin {
     async fn fix_layout(&self, ctx: &Context, gfid: Gfid) -> Outcome<bool> {
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         // Makes it where it is missing.
         let dir = self.directories.read(&root, gfid).await?;
         let set = Arc::clone(&dir.set);
@@ -159,7 +161,7 @@ impl Admin {
     }
 
     async fn settle(&self, ctx: &Context, gfid: Gfid, commit_hash: u32) -> Outcome<()> {
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let set = self.members.set();
         let held = self.locker.lock(layout_locks(&set, gfid)).await?;
         let replies = look_everywhere(&root, &set, &nameless(gfid), None).await;

@@ -17,11 +17,11 @@
 //!      ▼
 //!   fops/        create, remove, rename (replaced_files), directory_changes (empty), attributes, list, file (migrating)
 //!      ▼
-//!   namespace/   lookup: what a name leads to; directory: read on all subvolumes; heal: of layouts and attributes
+//!   namespace/   lookup: what a name leads to; directory (view): read on all subvolumes; heal: layouts and attributes
 //!      ▼
-//!   steps/       ask: lookups on subvolumes; links: link files; lock
+//!   steps/       ask: lookups on subvolumes; links: link files; lock; former_names; own_requests
 //!      ▼
-//!   state/       subvols and members: the subvolumes; memory: where inodes are; fds: open files
+//!   state/       subvols and members: the subvolumes; memory: where inodes are; fds (listing): open files
 //! ```
 #![forbid(unsafe_code)]
 
@@ -39,7 +39,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
-use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink, keys};
+use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink};
 
 use crate::dispatch::Dispatch;
 use crate::namespace::directory::Directories;
@@ -133,8 +133,7 @@ impl Fops for Distribute {
         if !ctx.pid.is_internal() && single::changes_layout(&request) {
             return Err(Errno::EPERM.into());
         }
-        if changes_names(&request) {
-            // Several steps: they are finished even when the caller is gone.
+        if must_finish(&request) {
             let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
             return Unbroken::new(&self.runtime, async move { dispatch.perform(&ctx, request).await }).await;
         }
@@ -169,7 +168,8 @@ impl Fops for Distribute {
     }
 }
 
-const fn changes_names(request: &Request) -> bool {
+/// Whether a request changes several subvolumes in steps, which must be finished even when the caller is gone.
+const fn must_finish(request: &Request) -> bool {
     matches!(
         request,
         Request::Create(_)
@@ -184,20 +184,4 @@ const fn changes_names(request: &Request) -> bool {
             | Request::Setxattr(_)
             | Request::Removexattr(_)
     )
-}
-
-/// The context of the layer's own work, which is done as root whatever user caused it.
-fn internal(ctx: &Context) -> Context {
-    Context { time: ctx.time, time_flags: ctx.time_flags, ..Context::internal(ctx.pid) }
-}
-
-/// Whether an xattr is the layer's own.
-pub(crate) fn is_own_key(key: &str) -> bool {
-    key.starts_with(keys::XATTR_DHT)
-}
-
-fn strip_own_keys(xdata: &mut Option<mortar_types::Dict>) {
-    if let Some(xdata) = xdata {
-        xdata.retain(|key, _| !is_own_key(key));
-    }
 }

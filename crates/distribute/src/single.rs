@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_types::{Context, Dict, Errno, Outcome, Reply, Request, Value, keys};
 
-use crate::is_own_key;
 use crate::state::subvols::Subvol;
+use crate::steps::own_requests::is_own_key;
 
 /// The whole hash ring: commit hash 0, type 0, from 0 to the last (`dht-layout.c`, observed on 10.3).
 const WHOLE_RING: [u8; 16] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];

@@ -12,17 +12,18 @@ use mortar_types::fop::{
 };
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use crate::fops::file::{Files, is_marked, pathinfo_key};
-use crate::fops::migrating::Moves;
+use crate::fops::file::Files;
+use crate::fops::migrating::{Moves, is_marked};
 use crate::namespace::directory::Directories;
-use crate::namespace::heal::{internal_xdata, is_kept_by_mds};
+use crate::namespace::heal::is_kept_by_mds;
 use crate::namespace::lookup::Lookups;
 use crate::single;
 use crate::state::members::Members;
-use crate::state::memory::{Dir, Known, Memories};
+use crate::state::memory::{Dir, Known, Memories, keeper};
 use crate::state::subvols::{Replies, Subvol, errnos, worst};
 use crate::steps::ask::look_at;
 use crate::steps::links;
+use crate::steps::own_requests::{internal, internal_xdata};
 
 /// The virtual xattr by which Samba finds a name in another case; the name follows.
 const REAL_FILENAME: &[u8] = b"glusterfs.get_real_filename:";
@@ -96,7 +97,7 @@ impl Attributes {
     }
 
     async fn set_file(&self, ctx: &Context, gfid: Gfid, valid: i32, mut request: Request) -> Outcome<Reply> {
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let source = match self.lookups.whereabouts(ctx, gfid).await? {
             Known::File(at) if valid & setattr_valid::MODE != 0 && self.members.set().len() > 1 => {
                 self.source_of_copy(&root, &at, gfid).await?
@@ -259,7 +260,7 @@ impl Attributes {
 async fn change_dir_xattrs(ctx: &Context, dir: &Dir, kept: bool, request: Request) -> Outcome<Reply> {
     let set = &dir.set;
     let keeper = if kept { keeper_of_changes(dir)? } else { keeper(dir)? };
-    let root = crate::internal(ctx);
+    let root = internal(ctx);
     let marked = kept && dir.mds == Some(keeper) && !dir.gfid.is_root();
     if marked {
         mark_mds(&root, set.get(keeper), dir.gfid, -1).await?;
@@ -305,11 +306,13 @@ fn found_anywhere(mut replies: Replies<DictReply>) -> Outcome<Reply> {
     found.map(Reply::from).ok_or_else(|| failed.unwrap_or(Errno::ENODATA).into())
 }
 
-/// The subvolume to ask about a directory: its mds, else the first one that is up and has the directory.
-pub(crate) fn keeper(dir: &Dir) -> Outcome<SubvolId> {
-    let mds = dir.mds.filter(|id| dir.set.get(*id).is_up());
-    let has = |id: &SubvolId| dir.set.get(*id).is_up() && dir.layout.part(*id).is_some();
-    mds.or_else(|| dir.set.ids().find(has)).or_else(|| dir.set.first_up()).ok_or_else(|| Errno::ENOTCONN.into())
+/// Whether an xattr list of a request touches the keys that other layers answer with text of their own.
+const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
+    match name {
+        b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
+        b"glusterfs.pathinfo" => Some("glusterfs.pathinfo"),
+        _ => None,
+    }
 }
 
 /// Where a change of what the mds keeps is made first. It counts there alone: when the mds misses it, it is lost.

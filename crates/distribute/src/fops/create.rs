@@ -5,18 +5,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_logic::distribute::{linkto, merge, space};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, Open};
-use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
+use mortar_types::{Context, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
 
 use crate::fops::file::Files;
-use crate::fops::migrating;
-use crate::namespace::directory::{Directories, nameless};
+use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::{Fds, Opened};
 use crate::state::memory::{Dir, Known, Memories};
 use crate::state::subvols::Subvol;
-use crate::steps::ask::look_at;
-use crate::steps::links;
+use crate::steps::ask::{look_at, nameless};
 use crate::steps::lock::{Ask, Held, Locker};
+use crate::steps::own_requests::{guard, internal, outdated, require_gfid};
+use crate::steps::{former_names, links};
 
 const O_CREAT: u32 = 0o100;
 const O_EXCL: u32 = 0o200;
@@ -106,7 +106,7 @@ impl NewFiles {
         if let Err(failure) = &outcome
             && spot.at != spot.hashed
         {
-            links::take_back(&crate::internal(ctx), set.get(spot.hashed), parent, &name, failure).await;
+            links::take_back(&internal(ctx), set.get(spot.hashed), parent, &name, failure).await;
         }
         let mut reply = outcome?;
         let opened = vec![(Arc::clone(at), reply.fd)];
@@ -204,7 +204,7 @@ impl NewFiles {
                 }
                 Err(failure) => {
                     if spot.at != spot.hashed {
-                        let root = crate::internal(ctx);
+                        let root = internal(ctx);
                         links::take_back(&root, set.get(spot.hashed), parent, &name, &failure).await;
                     }
                     match failure.errno {
@@ -222,7 +222,7 @@ impl NewFiles {
     /// LINK: the new name's pointer first, then the name beside the data.
     pub(crate) async fn link(&self, ctx: &Context, request: Link) -> Outcome<Reply> {
         let (gfid, parent, name) = (request.gfid, request.new_parent, request.new_name.clone());
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let mut last = Failure::from(Errno::EIO);
         for attempt in 0..ATTEMPTS_MAX {
             let Known::File(cached) = self.lookups.whereabouts_of_named(ctx, gfid).await? else {
@@ -255,7 +255,7 @@ impl NewFiles {
                 Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
                     // While this lock is held, no mover is at work on the file. But one that died may have left it here,
                     // and the name would lead to what is left instead of the file.
-                    if let Some(now) = migrating::has_come_to(&root, set, &reply.stat, reply.xdata.as_ref()).await {
+                    if let Some(now) = former_names::has_come_to(&root, set, &reply.stat, reply.xdata.as_ref()).await {
                         self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
                         continue;
                     }
@@ -320,35 +320,7 @@ async fn roomiest(dir: &Dir, hashed: SubvolId) -> SubvolId {
 async fn point(ctx: &Context, spot: &Spot, parent: Gfid, name: &Bytes, gfid: Gfid) -> Outcome<()> {
     let set = &spot.dir.set;
     let stat = Iatt { gfid, uid: ctx.uid, gid: ctx.gid, ..Iatt::default() };
-    links::make_link(&crate::internal(ctx), set.get(spot.hashed), (parent, name), &stat, set.get(spot.at)).await
-}
-
-/// Makes sure that every subvolume gives the new inode the same gfid.
-pub(crate) fn require_gfid(xdata: &mut Option<Dict>) -> Gfid {
-    let dict = xdata.get_or_insert_default();
-    match dict.get_gfid(keys::GFID_REQ).filter(|gfid| !gfid.is_null()) {
-        Some(gfid) => gfid,
-        None => {
-            let gfid = Gfid::random();
-            dict.set(keys::GFID_REQ, Value::Gfid(gfid));
-            gfid
-        }
-    }
-}
-
-/// The brick refuses when the parent's layout there is not this one (`dht_set_parent_layout_in_dict`).
-pub(crate) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
-    if let Some(part) = dir.layout.part(at) {
-        let xdata = xdata.get_or_insert_default();
-        xdata.set(keys::PREOP_PARENT_KEY, Value::str(keys::XATTR_DHT));
-        xdata.set(keys::XATTR_DHT, Value::ptr(part.encode().to_vec()));
-    }
-}
-
-/// Whether a change failed because the directory is not what it was thought to be.
-pub(crate) fn outdated(failure: &Failure) -> bool {
-    let guarded = failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED));
-    matches!(failure.errno, Errno::ESTALE | Errno::ENODATA | Errno::ENOENT) || (failure.errno == Errno::EIO && guarded)
+    links::make_link(&internal(ctx), set.get(spot.hashed), (parent, name), &stat, set.get(spot.at)).await
 }
 
 fn final_failure(failure: Failure) -> Failure {

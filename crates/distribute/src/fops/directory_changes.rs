@@ -11,17 +11,16 @@ use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Su
 use tokio::time::Instant;
 
 use crate::fops::attempts::Attempts;
-use crate::fops::create::{guard, outdated, require_gfid};
 use crate::fops::empty::Empties;
-use crate::namespace::directory::{Directories, nameless};
+use crate::namespace::directory::Directories;
 use crate::namespace::heal;
-use crate::namespace::heal::internal_xdata;
 use crate::namespace::lookup::Lookups;
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Hint, Known, Memories};
 use crate::state::subvols::{Subvol, Subvols};
-use crate::steps::ask::look_at;
+use crate::steps::ask::{look_at, nameless};
 use crate::steps::lock::{Ask, Locker};
+use crate::steps::own_requests::{guard, internal, internal_xdata, outdated, require_gfid};
 
 const ATTEMPTS_MAX: usize = 3;
 
@@ -43,7 +42,7 @@ impl DirectoryChanges {
     pub(crate) async fn mkdir(&self, ctx: &Context, mut request: Mkdir) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name) = (request.parent, request.name.clone());
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let mut last = Failure::from(Errno::EIO);
         for attempt in 0..ATTEMPTS_MAX {
             // An attempt that failed may have made the directory on some copies.
@@ -186,7 +185,7 @@ impl DirectoryChanges {
 
     /// Whether the name belongs elsewhere by now than `dir` says, so that other clients lock it there. The caller holds the name's lock.
     async fn has_left_home(&self, ctx: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
-        match self.directories.stays_in_place(&crate::internal(ctx), dir, name).await {
+        match self.directories.stays_in_place(&internal(ctx), dir, name).await {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
                 self.memories.inodes.remove(&dir.gfid);
                 Ok(true)
@@ -227,7 +226,7 @@ impl DirectoryChanges {
     /// A directory that was removed on some subvolumes only is made again there, once the name is free.
     fn restore_later(&self, ctx: &Context, parent: Gfid, name: Bytes, gfid: Gfid) {
         self.memories.inodes.remove(&gfid);
-        let (lookups, root) = (Arc::clone(&self.lookups), crate::internal(ctx));
+        let (lookups, root) = (Arc::clone(&self.lookups), internal(ctx));
         self.runtime.spawn(async move {
             let lookup = Lookup { parent, name, ..nameless(Gfid::NULL) };
             drop(lookups.find(&root, &lookup).await);
@@ -257,7 +256,7 @@ impl DirectoryChanges {
             Some((other, None)) if *other != gfid => self.empties.check(ctx, &set, *other).await?,
             _ => {}
         }
-        let root = &crate::internal(ctx);
+        let root = &internal(ctx);
         let old_hashed = old_dir.home_of(&old.1)?;
         let new_hashed = new_dir.home_of(&new.1)?;
         let names = [(set.get(old_hashed), &old), (set.get(new_hashed), &new)];
@@ -346,7 +345,7 @@ async fn mkdir_rest(
     gfid: Gfid,
     parts: &SubvolMap<Part>,
 ) -> SubvolMap<bool> {
-    let root = crate::internal(ctx);
+    let root = internal(ctx);
     let made = set
         .each(
             |_| true,

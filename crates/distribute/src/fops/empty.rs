@@ -8,13 +8,13 @@ use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Rele
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Outcome, Value, keys};
 
 use crate::fops::attempts::Attempts;
-use crate::namespace::directory::{Directories, ask, nameless};
-use crate::namespace::heal::internal_xdata;
+use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::subvols::{Subvol, Subvols};
-use crate::steps::ask::look_at;
+use crate::steps::ask::{ask, look_at, nameless};
 use crate::steps::links;
 use crate::steps::lock::Ask;
+use crate::steps::own_requests::{internal, internal_xdata};
 
 /// What one READDIRP of an emptiness check asks, bytes.
 const LIST_BYTES: u32 = 64 * 1024;
@@ -31,7 +31,7 @@ impl Empties {
     /// whether any has gone, also by another client that removes `parent` at the same time. Ends at the first entry that listings show,
     /// since `parent` stays then.
     pub(crate) async fn remove_unlisted(&self, ctx: &Context, parent: Gfid) -> Outcome<bool> {
-        self.remove_directories(&crate::internal(ctx), parent, true).await
+        self.remove_directories(&internal(ctx), parent, true).await
     }
 
     /// `is_listed`: `parent` itself is, so that what is listed in it can be found.
@@ -90,7 +90,7 @@ impl Empties {
     /// Fails with ENOTEMPTY when any subvolume has more than link files in the directory. Link files that lead nowhere are
     /// removed (dht_rmdir_is_subvol_empty).
     pub(crate) async fn check(&self, ctx: &Context, set: &Arc<Subvols>, gfid: Gfid) -> Outcome<()> {
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let emptied = set.each(|_| true, |_, subvol| self.clean_links(&root, set, subvol, gfid)).await;
         for (_, outcome) in emptied.iter() {
             match outcome {

@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::{CopyFileRange, LookupReply, Write};
+use mortar_types::fop::{CopyFileRange, Write};
 use mortar_types::{Context, Dict, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
-use crate::fops::attributes::keeper;
-use crate::fops::migrating::Moves;
+use crate::fops::migrating::{Moves, stat_of};
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::single;
 use crate::state::fds::{Fds, OpenFd, Opened};
 use crate::state::members::Members;
-use crate::state::memory::{Known, Memories};
+use crate::state::memory::{Known, Memories, keeper};
 use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
+use crate::steps::own_requests::internal;
 
 /// How often a file is followed in one request.
 const HOPS_MAX: usize = 4;
@@ -208,7 +208,7 @@ impl Files {
         }
         // As root: the copy has the mode of a link file, which the caller could not change. The change of the file itself
         // was permitted.
-        match self.send(&crate::internal(ctx), &target, open, request).await {
+        match self.send(&internal(ctx), &target, open, request).await {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(()),
             Err(failure) => Err(failure),
             Ok(_) => Ok(()),
@@ -229,7 +229,7 @@ impl Files {
             return Err(Errno::EXDEV.into());
         }
         for gfid in [request.gfid_in, request.gfid_out] {
-            let stat = look_at(&crate::internal(ctx), &source, gfid).await?.stat;
+            let stat = look_at(&internal(ctx), &source, gfid).await?.stat;
             // Moves are not followed here.
             if linkto::phase(&stat) != Phase::Resting {
                 return Err(Errno::EXDEV.into());
@@ -269,11 +269,6 @@ impl Files {
         single::hide_own_keys(ctx, &mut reply);
         Ok(reply)
     }
-}
-
-/// Whether a move has marked the file, wherever it stands: a link xattr beside a mode that may be the file's own.
-pub(crate) fn is_marked(reply: &LookupReply) -> bool {
-    reply.xdata.as_ref().is_some_and(|xdata| linkto::named(xdata).is_some())
 }
 
 /// Whether a change must be made at both ends of a copy.
@@ -316,18 +311,6 @@ const fn asks_for_stat(request: &Request) -> bool {
     matches!(request, Request::Setxattr(_) | Request::Fsetxattr(_) | Request::Removexattr(_) | Request::Fremovexattr(_))
 }
 
-/// The attributes that show a file's phase at the time of the request, which may have changed the mode.
-pub(crate) fn stat_of(reply: &Reply) -> Option<&Iatt> {
-    match reply {
-        Reply::StatReply(r) => Some(&r.stat),
-        Reply::ReadReply(r) => Some(&r.stat),
-        Reply::WriteReply(r) => Some(&r.post),
-        Reply::ChangeReply(r) => Some(&r.pre),
-        Reply::AckReply(r) => r.xdata.as_ref()?.get(keys::IATT_IN_XATTR)?.as_iatt(),
-        _ => None,
-    }
-}
-
 fn stats_of(reply: &mut Reply) -> Vec<&mut Iatt> {
     match reply {
         Reply::StatReply(r) => vec![&mut r.stat],
@@ -336,14 +319,5 @@ fn stats_of(reply: &mut Reply) -> Vec<&mut Iatt> {
         Reply::ChangeReply(r) => vec![&mut r.pre, &mut r.post],
         Reply::ReadlinkReply(r) => vec![&mut r.stat],
         _ => Vec::new(),
-    }
-}
-
-/// Whether an xattr list of a request touches the keys that other layers answer with text of their own.
-pub(crate) const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
-    match name {
-        b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
-        b"glusterfs.pathinfo" => Some("glusterfs.pathinfo"),
-        _ => None,
     }
 }

@@ -11,8 +11,6 @@
 //! A power cut may take a directory from the subvolume where it belongs and leave it on others, with files that were synced there. Then it
 //! is made anew where it belongs before the listing ends. Without files it is the rest of a removal, and stays hidden.
 
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,86 +21,15 @@ use mortar_types::fop::{
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
 use crate::fops::empty::has_files;
-use crate::fops::migrating;
-use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
-use crate::state::fds;
 use crate::state::fds::{Fds, OpenFd, Opened};
-use crate::state::members::Members;
+use crate::state::members::{Members, is_own};
 use crate::state::memory::Dir;
 use crate::state::subvols::{Subvols, errnos, worst};
-
-/// Names remembered per open directory, 16 bytes each; beyond, one that moves may be listed twice.
-const SEEN_MAX: usize = 500_000;
-
-/// Names of directories remembered until the subvolumes where they belong have been listed.
-const AWAITED_MAX: usize = 65_536;
-
-/// Where an open directory's listing stands.
-#[derive(Default)]
-pub(crate) struct Listing {
-    /// The layout when the listing began: a directory's name must not change its place half-way.
-    dir: Option<Arc<Dir>>,
-    /// Which leg gave a name, by the name's hash.
-    seen: HashMap<u64, usize>,
-    /// Directories that were seen where they do not belong, and not yet where they do.
-    awaited: HashMap<u64, Bytes>,
-    /// After this offset the next leg begins.
-    ended: Option<(u64, usize)>,
-    /// There is a second round for all subvolumes: files may be moving.
-    again: bool,
-    /// Subvolumes that did not answer, so that some of their names are not listed yet.
-    unlisted: BTreeSet<SubvolId>,
-    /// Begun while there was one subvolume only: offsets are that one's own until the listing starts again.
-    is_raw: bool,
-}
-
-impl Listing {
-    pub(crate) fn of_only_subvolume() -> Self {
-        Self { is_raw: true, ..Self::default() }
-    }
-
-    fn restart(&mut self) {
-        *self = Self::default();
-    }
-
-    /// A directory is listed where it belongs.
-    fn awaits(&mut self, name: &Bytes) {
-        let hash = hash_of(name);
-        if !self.seen.contains_key(&hash) && self.awaited.len() < AWAITED_MAX {
-            self.awaited.insert(hash, name.clone());
-        }
-    }
-
-    /// Directories that were not listed although some subvolume has them.
-    fn take_missing(&mut self) -> Vec<Bytes> {
-        let awaited = std::mem::take(&mut self.awaited);
-        if self.seen.len() >= SEEN_MAX {
-            return Vec::new();
-        }
-        awaited.into_iter().filter(|(hash, _)| !self.seen.contains_key(hash)).map(|(_, name)| name).collect()
-    }
-
-    /// Whether no other leg has given the name.
-    fn is_new(&mut self, leg: usize, name: &[u8]) -> bool {
-        let hash = hash_of(name);
-        match self.seen.get(&hash) {
-            Some(first) => *first == leg,
-            None => {
-                if self.seen.len() < SEEN_MAX {
-                    self.seen.insert(hash, leg);
-                }
-                true
-            }
-        }
-    }
-}
-
-fn hash_of(name: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    name.hash(&mut hasher);
-    hasher.finish()
-}
+use crate::steps::ask::{ask, nameless};
+use crate::steps::former_names;
+use crate::steps::own_requests::strip_own_keys;
 
 /// Lists directories.
 pub(crate) struct Listings {
@@ -283,7 +210,7 @@ impl Listings {
     /// RELEASE and RELEASEDIR, also of fds from the time of the only subvolume.
     pub(crate) async fn release(&self, ctx: &Context, fd: Fd, request: Request) -> Outcome<Reply> {
         if !self.fds.release(fd)
-            && !fds::is_own(fd)
+            && !is_own(fd)
             && let Some(only) = self.members.only.get()
         {
             return only.call(ctx, request).await;
@@ -314,7 +241,7 @@ async fn without_former_names_in(ctx: &Context, set: &Subvols, parent: Gfid, pag
     }
     let judged = page.into_iter().map(|entry| async move {
         let at = (parent, &entry.entry.name);
-        let left = migrating::is_former_name(ctx, set, at, &entry.stat, entry.xdata.as_ref()).await;
+        let left = former_names::is_former_name(ctx, set, at, &entry.stat, entry.xdata.as_ref()).await;
         (!left).then_some(entry)
     });
     futures::future::join_all(judged).await.into_iter().flatten().collect()
@@ -360,7 +287,7 @@ fn shown(
             // times in a listing take the directory for changed (tar).
             entry.stat = Iatt { gfid: entry.stat.gfid, ..Iatt::default() };
         }
-        crate::strip_own_keys(&mut entry.xdata);
+        strip_own_keys(&mut entry.xdata);
         shown.push(entry);
     }
     shown

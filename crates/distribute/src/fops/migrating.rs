@@ -4,20 +4,19 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
-use mortar_types::fop::{Lookup, LookupReply, Setattr, setattr_valid};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
+use mortar_types::fop::{LookupReply, Setattr, setattr_valid};
+use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, keys};
 
-use crate::fops::file::{is_marked, stat_of};
-use crate::namespace::directory::{ask, nameless};
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::OpenFd;
 use crate::state::members::Members;
 use crate::state::memory::{Known, Memories};
-use crate::state::subvols::{Replies, Subvol, Subvols};
+use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
+use crate::steps::former_names::has_come_to;
 use crate::steps::links;
+use crate::steps::own_requests::internal;
 
 /// Finds files that move between subvolumes.
 pub(crate) struct Moves {
@@ -53,7 +52,7 @@ impl Moves {
         gfid: Gfid,
         at: &Arc<Subvol>,
     ) -> Outcome<Option<Arc<Subvol>>> {
-        match look_at(&crate::internal(ctx), at, gfid).await {
+        match look_at(&internal(ctx), at, gfid).await {
             Ok(reply) => {
                 let set = self.members.set();
                 let named = reply.xdata.as_ref().and_then(linkto::named).and_then(|name| set.by_name(name));
@@ -91,7 +90,7 @@ impl Moves {
         if linkto::phase(pre) != Phase::Copying || mode & COPYING_MARKS == COPYING_MARKS {
             return;
         }
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         if !look_at(&root, at, gfid).await.is_ok_and(|reply| is_marked(&reply)) {
             // Its own bits.
             return;
@@ -133,7 +132,7 @@ impl Moves {
         if valid == 0 || linkto::phase(pre) != Phase::Copying {
             return Ok(());
         }
-        self.set_at_copy(&crate::internal(ctx), at, Setattr { gfid, stat, valid, xdata: None }).await
+        self.set_at_copy(&internal(ctx), at, Setattr { gfid, stat, valid, xdata: None }).await
     }
 
     /// A mode that was meant for the file has gone to the link file that it had just become: that must not look like a file.
@@ -148,63 +147,27 @@ impl Moves {
         if mode_set_by(request).is_none() || !stat_of(reply).is_some_and(linkto::may_be_link) {
             return;
         }
-        if let Err(failure) = links::make_mode_of_link(&crate::internal(ctx), at, gfid).await {
+        if let Err(failure) = links::make_mode_of_link(&internal(ctx), at, gfid).await {
             tracing::warn!(%gfid, errno = %failure.errno, "cannot restore the mode of a link file");
         }
     }
 }
 
-/// Where the file is now, if a mover has died after it moved it: at the source the file is still marked as being copied.
-pub(crate) async fn has_come_to(root: &Context, set: &Subvols, stat: &Iatt, xdata: Option<&Dict>) -> Option<SubvolId> {
-    let target = linkto::copied_to(stat, xdata).and_then(|name| set.by_name(name))?;
-    let copy = set.get(target).fop(root, Lookup { xdata: ask(None), ..nameless(stat.gfid) }).await.ok()?;
-    let xdata = copy.xdata.as_ref();
-    let is_on_its_way = linkto::target(&copy.stat, xdata).is_some() || linkto::copied_to(&copy.stat, xdata).is_some();
-    (copy.stat.is_regular() && !is_on_its_way).then_some(target)
+/// Whether a move has marked the file, wherever it stands: a link xattr beside a mode that may be the file's own.
+pub(crate) fn is_marked(reply: &LookupReply) -> bool {
+    reply.xdata.as_ref().is_some_and(|xdata| linkto::named(xdata).is_some())
 }
 
-/// Whether a mover that died left this name, `at`, while the file is elsewhere: there a client may have renamed it since.
-pub(crate) async fn is_former_name(
-    ctx: &Context,
-    set: &Subvols,
-    at: (Gfid, &Bytes),
-    stat: &Iatt,
-    xdata: Option<&Dict>,
-) -> bool {
-    if stat.nlink > 1 {
-        // Its names may go one after the other.
-        return false;
+/// The attributes that show a file's phase at the time of the request, which may have changed the mode.
+pub(crate) fn stat_of(reply: &Reply) -> Option<&Iatt> {
+    match reply {
+        Reply::StatReply(r) => Some(&r.stat),
+        Reply::ReadReply(r) => Some(&r.stat),
+        Reply::WriteReply(r) => Some(&r.post),
+        Reply::ChangeReply(r) => Some(&r.pre),
+        Reply::AckReply(r) => r.xdata.as_ref()?.get(keys::IATT_IN_XATTR)?.as_iatt(),
+        _ => None,
     }
-    let root = crate::internal(ctx);
-    let Some(target) = has_come_to(&root, set, stat, xdata).await else { return false };
-    // The mover may still be at work, and the caller may have looked at the target before the file arrived there.
-    let (parent, name) = (at.0, at.1.clone());
-    let asked = Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata: None };
-    match set.get(target).fop(&root, asked).await {
-        Ok(named) => named.stat.gfid != stat.gfid,
-        Err(failure) => failure.errno == Errno::ENOENT,
-    }
-}
-
-/// A name that was left behind counts only if the copy has it too.
-pub(crate) async fn without_former_names(
-    ctx: &Context,
-    set: &Subvols,
-    at: (Gfid, &Bytes),
-    mut replies: Replies<LookupReply>,
-) -> Replies<LookupReply> {
-    let is_file = |reply: &Option<Outcome<LookupReply>>| matches!(reply, Some(Ok(reply)) if !reply.stat.is_dir());
-    if replies.iter().filter(|(_, reply)| is_file(reply)).count() != 1 {
-        return replies;
-    }
-    for (_, reply) in replies.iter_mut() {
-        if let Some(Ok(found)) = reply
-            && is_former_name(ctx, set, at, &found.stat, found.xdata.as_ref()).await
-        {
-            *reply = Some(Err(Errno::ENOENT.into()));
-        }
-    }
-    replies
 }
 
 const fn mode_set_by(request: &Request) -> Option<u32> {

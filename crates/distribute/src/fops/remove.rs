@@ -8,14 +8,15 @@ use mortar_types::fop::{ChangeReply, Lookup, LookupReply, Unlink};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Value, keys};
 
 use crate::fops::attempts::Attempts;
-use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Hint, Memories, Name};
 use crate::state::subvols::Subvol;
-use crate::steps::ask::look_everywhere;
+use crate::steps::ask::{ask, look_everywhere, nameless};
 use crate::steps::links;
 use crate::steps::lock::{Ask, Locker};
+use crate::steps::own_requests::internal;
 
 /// What an unlink at one subvolume removed.
 enum Removed {
@@ -89,7 +90,7 @@ impl Removals {
         let dir = self.directories.get(ctx, parent).await?;
         let hashed = dir.hashed(name).map(|id| dir.set.get(id)).filter(|hashed| !Arc::ptr_eq(hashed, cached));
         let Some(hashed) = hashed else { return self.unlink_at(ctx, cached, request).await };
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let asks = [Ask::migrate(Arc::clone(cached), gfid)].into_iter().chain(Ask::namespace(hashed, parent, name));
         let _held = self.locker.lock(asks).await?;
         let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
@@ -138,13 +139,13 @@ impl Removals {
         if linkto::phase(victim) != Phase::Copying && !self.directories.may_be_moving(&dir) {
             return Ok(());
         }
-        remove_copies(&crate::internal(ctx), &dir, name, victim).await
+        remove_copies(&internal(ctx), &dir, name, victim).await
     }
 
     /// Where the file is that was perhaps only pointed to.
     async fn elsewhere(&self, ctx: &Context, gfid: Gfid) -> Option<Arc<Subvol>> {
         let set = self.members.set();
-        let replies = look_everywhere(&crate::internal(ctx), &set, &nameless(gfid), None).await;
+        let replies = look_everywhere(&internal(ctx), &set, &nameless(gfid), None).await;
         let is_data = |reply: &LookupReply| linkto::target(&reply.stat, reply.xdata.as_ref()).is_none();
         let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
         found.map(|(id, _)| Arc::clone(set.get(id)))

@@ -12,17 +12,17 @@ use mortar_types::fop::{ChangeReply, EntryReply, Link, Lookup, LookupReply, Rena
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, Reply, Value, keys};
 
 use crate::fops::attempts::Attempts;
-use crate::fops::create::outdated;
 use crate::fops::directory_changes::DirectoryChanges;
 use crate::fops::remove;
 use crate::fops::replaced_files::{Replaced, Replacements};
-use crate::namespace::directory::{Directories, ask, nameless};
-use crate::namespace::lookup::{Entry, Lookups};
-use crate::state::memory::{Dir, Memories};
+use crate::namespace::directory::Directories;
+use crate::namespace::lookup::Lookups;
+use crate::state::memory::{Dir, Entry, Memories};
 use crate::state::subvols::{Subvol, Subvols};
-use crate::steps::ask::look_at;
+use crate::steps::ask::{ask, look_at, nameless};
 use crate::steps::links;
 use crate::steps::lock::{Ask, Locker};
+use crate::steps::own_requests::{internal, outdated};
 
 /// Both names of a rename, resolved.
 struct Pair {
@@ -112,7 +112,7 @@ impl Renames {
             return Ok(Some((hint.gfid, hint.cached)));
         }
         let lookup = Lookup { parent: name.0, name: name.1.clone(), ..nameless(Gfid::NULL) };
-        match self.lookups.find(&crate::internal(ctx), &lookup).await {
+        match self.lookups.find(&internal(ctx), &lookup).await {
             Ok(Entry { reply, cached }) => Ok(Some((reply.stat.gfid, cached))),
             Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
             Err(failure) => Err(failure),
@@ -128,7 +128,7 @@ impl Renames {
         source: (Gfid, Arc<Subvol>),
         target: Option<(Gfid, Option<Arc<Subvol>>)>,
     ) -> Outcome<Option<RenameReply>> {
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let set = &pair.old_dir.set;
         let old_hashed = pair.old_dir.home_of(&pair.old.1)?;
         let new_hashed = pair.new_dir.home_of(&pair.new.1)?;
@@ -206,7 +206,7 @@ impl Renames {
         places: &Places,
     ) -> Outcome<Option<RenameReply>> {
         let set = &pair.old_dir.set;
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let name = |name: Name| if name == Name::Old { &pair.old } else { &pair.new };
         let (mut renamed, mut linked, mut unlinked) = (None, None, None);
         let mut done: Vec<Step> = Vec::new();
@@ -363,7 +363,7 @@ async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Si
         return renamed;
     }
     let old = (request.old_parent, &request.old_name);
-    links::make_link(&crate::internal(ctx), at, old, &sides.source.stat, &sides.source_cached).await?;
+    links::make_link(&internal(ctx), at, old, &sides.source.stat, &sides.source_cached).await?;
     at.fop(ctx, request.clone()).await
 }
 

@@ -12,9 +12,10 @@ use mortar_logic::distribute::linkto;
 use mortar_types::fop::Lookup;
 use mortar_types::{Context, Errno, Gfid, Outcome};
 
-use crate::namespace::directory::{Directories, ask, nameless};
+use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::subvols::Subvol;
+use crate::steps::ask::{ask, nameless};
 use crate::steps::links;
 use crate::steps::lock::{Ask, Locker};
 

@@ -7,113 +7,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_client::path;
-use mortar_logic::distribute::layout::{Layout, Part, Slot};
+use mortar_logic::distribute::layout::Part;
 use mortar_logic::distribute::lookup::{Trust, asks_everywhere};
-use mortar_logic::distribute::merge;
-use mortar_types::fop::{Lookup, LookupReply, Rename};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, SubvolId, SubvolMap, Value, keys};
+use mortar_types::fop::{LookupReply, Rename};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
-use crate::namespace::heal::{Layouts, internal_xdata};
+use crate::namespace::heal::Layouts;
+use crate::namespace::view::View;
 use crate::state::members::Members;
-use crate::state::memory::{Absence, Dir, Known, Memories};
+use crate::state::memory::{Absence, Dir, Known, Memories, VolumeCommit};
 use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
-use crate::steps::ask::{look_at, look_everywhere};
+use crate::steps::ask::{look_at, look_everywhere, nameless};
 use crate::steps::lock::Locker;
+use crate::steps::own_requests::{internal, internal_xdata};
 
 /// On the root: the volume's commit hash as decimal text (`dht-common.h` conf->commithash_xattr_name).
 pub(crate) const XATTR_COMMIT_HASH: &str = "trusted.glusterfs.dht.commithash";
 /// A layout read longer ago does not prove that a name is missing: another client or a rebalance may have changed it.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(1);
-
-/// The volume's commit hash, and when it was read.
-#[derive(Clone, Copy)]
-pub(crate) struct VolumeCommit {
-    hash: Option<u32>,
-    read_at: Instant,
-}
-
-/// What all subvolumes say about one directory.
-pub(crate) struct View {
-    pub(crate) gfid: Gfid,
-    pub(crate) replies: Replies<LookupReply>,
-    pub(crate) layout: Layout,
-    /// The subvolume that keeps the metadata.
-    pub(crate) mds: Option<SubvolId>,
-    /// The mds says that others missed a change of user xattrs.
-    pub(crate) is_stale: bool,
-}
-
-impl View {
-    /// `None` when no subvolume has a directory. `home`: where the name that was asked for belongs.
-    pub(crate) fn new(replies: Replies<LookupReply>, home: Option<SubvolId>) -> Option<Self> {
-        let at_home = home.and_then(|home| directory_in(&replies[home]));
-        let gfid = at_home.or_else(|| replies.iter().find_map(|(_, reply)| directory_in(reply)))?;
-        for (id, reply) in replies.iter() {
-            if let Some(other) = directory_in(reply).filter(|other| *other != gfid) {
-                // What is in the other one is not served until a lookup of the name has parted them.
-                tracing::warn!(%gfid, %other, subvol = id.0, "two directories of one name have different gfids");
-            }
-        }
-        let layout = Layout::new(replies.map(|_, reply| slot(reply.as_ref(), gfid)));
-        let mds_value = |reply: &Option<Outcome<LookupReply>>| match reply {
-            Some(Ok(reply)) => {
-                let value: [u8; 4] = reply.xdata.as_ref()?.get_bytes(keys::XATTR_DHT_MDS)?[..].try_into().ok()?;
-                Some(i32::from_be_bytes(value))
-            }
-            _ => None,
-        };
-        let mds = replies.iter().find_map(|(id, reply)| mds_value(reply).map(|value| (id, value)));
-        let is_stale = mds.is_some_and(|(_, value)| value < 0);
-        Some(Self { gfid, layout, mds: mds.map(|(id, _)| id), is_stale, replies })
-    }
-
-    pub(crate) fn reply(&self, id: SubvolId) -> Option<&LookupReply> {
-        match &self.replies[id] {
-            Some(Ok(reply)) if reply.stat.gfid == self.gfid => Some(reply),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn has(&self) -> impl Iterator<Item = (SubvolId, &LookupReply)> {
-        self.replies.ids().filter_map(|id| self.reply(id).map(|reply| (id, reply)))
-    }
-
-    /// The subvolume whose owner and mode count, with the attributes there.
-    pub(crate) fn keeper(&self) -> Option<(SubvolId, Iatt)> {
-        let mds = self.mds.and_then(|id| self.reply(id).map(|reply| (id, reply.stat)));
-        if mds.is_some() && !self.gfid.is_root() {
-            return mds;
-        }
-        // The root of a subvolume that was just added has the latest ctime, but none of the attributes that count. It has
-        // no layout yet.
-        let laid = |id: SubvolId| self.layout.part(id).is_some();
-        let rank = |(id, reply): &(SubvolId, &LookupReply)| (laid(*id), reply.stat.ctime, std::cmp::Reverse(*id));
-        self.has().max_by_key(rank).map(|(id, reply)| (id, reply.stat))
-    }
-
-    /// The one answer.
-    pub(crate) fn answer(&self) -> Outcome<LookupReply> {
-        let mut stat = Iatt::default();
-        let mut postparent = Iatt::default();
-        let mut xdata = None;
-        for (id, reply) in self.has() {
-            merge::directory(&mut stat, &reply.stat);
-            merge::directory(&mut postparent, &reply.postparent);
-            if xdata.is_none() || self.mds == Some(id) {
-                xdata = reply.xdata.clone();
-            }
-        }
-        if stat.is_empty() {
-            return Err(worst(&errnos(&self.replies)).into());
-        }
-        if let Some((_, keeper)) = self.keeper() {
-            merge::owner(&mut stat, &keeper);
-        }
-        crate::strip_own_keys(&mut xdata);
-        Ok(LookupReply { stat, postparent, xdata })
-    }
-}
 
 /// The name beside `name` of what shares it with something else.
 pub(crate) fn own_name(name: &Bytes, gfid: Gfid) -> Bytes {
@@ -141,48 +53,6 @@ async fn place_on(root: &Context, subvol: &Arc<Subvol>, gfid: Gfid) -> Option<(G
     look_at(root, subvol, gfid).await.ok()?;
     let path = path::path(root, &*subvol.fops, gfid).await?;
     path::steps(root, &*subvol.fops, gfid, &path).await.ok()??.pop()
-}
-
-/// The directory that a subvolume has found.
-fn directory_in(reply: &Option<Outcome<LookupReply>>) -> Option<Gfid> {
-    match reply {
-        Some(Ok(reply)) if reply.stat.is_dir() => Some(reply.stat.gfid),
-        _ => None,
-    }
-}
-
-fn slot(reply: Option<&Outcome<LookupReply>>, gfid: Gfid) -> Slot {
-    match reply {
-        Some(Ok(reply)) if reply.stat.is_dir() && reply.stat.gfid == gfid => {
-            let part = reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::XATTR_DHT));
-            part.and_then(|bytes| Part::decode(bytes)).map_or(Slot::NoLayout, Slot::Part)
-        }
-        Some(Ok(_)) => Slot::Odd,
-        Some(Err(failure)) => match failure.errno {
-            Errno::ENOENT | Errno::ESTALE => Slot::Missing,
-            Errno::ENOTCONN => Slot::Down,
-            _ => Slot::Odd,
-        },
-        None => Slot::Down,
-    }
-}
-
-/// Puts the layer's questions into a lookup's xdata. The gfid for a nameless object stays out: giving it is a heal's
-/// business.
-pub(crate) fn ask(xdata: Option<Dict>) -> Option<Dict> {
-    let mut xdata = xdata.unwrap_or_default();
-    xdata.remove(keys::GFID_REQ);
-    xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
-    xdata.set(keys::XATTR_DHT, Value::Uint(16));
-    xdata.set(keys::XATTR_DHT_MDS, Value::Uint(4));
-    xdata.set(keys::OPEN_FD_COUNT, Value::Uint(4));
-    xdata.set(keys::XATTR_ACL_ACCESS, Value::Uint(4096));
-    xdata.set(keys::XATTR_ACL_DEFAULT, Value::Uint(4096));
-    Some(xdata)
-}
-
-pub(crate) fn nameless(gfid: Gfid) -> Lookup {
-    Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None }
 }
 
 /// What reading a directory mends.
@@ -233,7 +103,7 @@ impl Directories {
         if gfid.is_root() {
             lookup.xdata = Some(Dict::new().with(XATTR_COMMIT_HASH, Value::Uint(32)));
         }
-        let replies = look_everywhere(&crate::internal(ctx), &set, &lookup, None).await;
+        let replies = look_everywhere(&internal(ctx), &set, &lookup, None).await;
         if gfid.is_root() {
             *self.memories.volume_commit.lock() = Some(VolumeCommit { hash: volume_commit(&replies), read_at: begun });
         }

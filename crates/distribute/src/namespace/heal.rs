@@ -11,11 +11,12 @@ use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part};
 use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
 use mortar_types::{Context, Dict, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
 
-use crate::namespace::directory::{View, nameless};
+use crate::namespace::view::View;
 use crate::state::memory::{Known, Memories};
 use crate::state::subvols::Subvols;
-use crate::steps::ask::look_everywhere;
+use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::lock::Ask;
+use crate::steps::own_requests::internal_xdata;
 
 /// How deep a remembered path may be; deeper directories start their layout by gfid.
 const DEPTH_MAX: usize = 256;
@@ -205,15 +206,6 @@ pub(crate) fn layout_locks(set: &Subvols, gfid: Gfid) -> impl Iterator<Item = As
 /// The commit hash of the first subvolume that has a part.
 pub(crate) fn view_commit(layout: &Layout) -> u32 {
     layout.slots().iter().find_map(|(_, slot)| slot.part().map(|part| part.commit_hash)).unwrap_or(COMMIT_INVALID)
-}
-
-/// For changes that are not the user's: they neither count for quotas nor are refused for want of space.
-pub(crate) fn internal_xdata() -> Option<Dict> {
-    Some(Dict::new().with(keys::INTERNAL_FOP, Value::str("yes")))
-}
-
-pub(crate) fn new_directory_xdata(gfid: Gfid) -> Dict {
-    Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)).with(keys::INTERNAL_FOP, Value::str("yes"))
 }
 
 /// Which xattrs of a directory the mds keeps for all (`dht-common.c` mds_xattr_keys).

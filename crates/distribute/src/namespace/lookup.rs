@@ -11,22 +11,15 @@ use mortar_types::fop::{Lookup, LookupReply, Rmdir};
 use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
-use crate::fops::migrating;
-use crate::namespace::directory::{Directories, Heals, View, ask, name_apart, nameless, own_name};
-use crate::namespace::heal::internal_xdata;
+use crate::namespace::directory::{Directories, Heals, name_apart, own_name};
+use crate::namespace::view::View;
 use crate::state::members::Members;
-use crate::state::memory::{Dir, Hint, Known, Memories, Name};
+use crate::state::memory::{Dir, Entry, Hint, Known, Memories, Name};
 use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
-use crate::steps::ask::look_everywhere;
-use crate::steps::links;
+use crate::steps::ask::{ask, look_everywhere, nameless};
 use crate::steps::lock::{Ask, Locker};
-
-/// A name that was found.
-pub(crate) struct Entry {
-    pub(crate) reply: LookupReply,
-    /// Where the data is; `None` for a directory.
-    pub(crate) cached: Option<Arc<Subvol>>,
-}
+use crate::steps::own_requests::{internal, internal_xdata, strip_own_keys};
+use crate::steps::{former_names, links};
 
 /// Finds names and inodes.
 pub(crate) struct Lookups {
@@ -47,7 +40,7 @@ impl Lookups {
         linkto::strip(&mut reply.stat);
         merge::shown(&mut reply.stat);
         merge::shown(&mut reply.postparent);
-        crate::strip_own_keys(&mut reply.xdata);
+        strip_own_keys(&mut reply.xdata);
         Ok(reply.into())
     }
 
@@ -90,7 +83,7 @@ impl Lookups {
                     // A mover that died may have left both the file and its copy, and the copy may be the current one.
                     Some(target) => match self.follow_link(ctx, request, &set, &reply, &target).await? {
                         Some(copy) => Ok(copy),
-                        None if migrating::is_former_name(ctx, &set, place, &reply.stat, reply.xdata.as_ref())
+                        None if former_names::is_former_name(ctx, &set, place, &reply.stat, reply.xdata.as_ref())
                             .await =>
                         {
                             let nothing = Err(Errno::ENOENT.into());
@@ -158,14 +151,14 @@ impl Lookups {
         let (begun, generation) = (Instant::now(), self.members.generation());
         let replies = look_everywhere(ctx, &set, request, known).await;
         let replies = self.adopt(ctx, request, dir, replies).await;
-        let replies = migrating::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
+        let replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {
             Found::Directory => {
                 let place = (request.parent, request.name.clone());
                 let replies = match hashed {
                     Some(home) => {
-                        let root = crate::internal(ctx);
+                        let root = internal(ctx);
                         self.directories.without_rivals(&root, &set, home, (place.0, &place.1), replies).await
                     }
                     None => replies,
@@ -198,7 +191,7 @@ impl Lookups {
         let is_nameless = |reply: &Option<Outcome<LookupReply>>| matches!(reply, Some(Err(failure)) if failure.errno == Errno::ENODATA);
         let fresh = request.xdata.as_ref().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ));
         let (Some(fresh), true) = (fresh, replies.iter().any(|(_, reply)| is_nameless(reply))) else { return replies };
-        let (set, root) = (&dir.set, crate::internal(ctx));
+        let (set, root) = (&dir.set, internal(ctx));
         let Ok(home) = dir.home_of(&request.name) else { return replies };
         // Another client would choose another one.
         let lock = Ask::namespace(set.get(home), request.parent, &request.name);
@@ -224,7 +217,7 @@ impl Lookups {
     async fn tidy(&self, ctx: &Context, request: &Lookup, dir: &Arc<Dir>) -> Outcome<Entry> {
         let (set, parent, name) = (&dir.set, request.parent, &request.name);
         let hashed = dir.home_of(name)?;
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         // Without the lock nothing is repaired, but what is found is still served.
         let mut held = self.locker.lock(Ask::namespace(set.get(hashed), parent, name)).await.ok();
         // By another layout these link files may be right.
@@ -232,7 +225,7 @@ impl Lookups {
             held = None;
         }
         let replies = look_everywhere(ctx, set, request, None).await;
-        let mut replies = migrating::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
+        let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
         if held.is_some() && findings.found == Found::FileAndDirectory {
             let moved = part(&root, dir, name, &replies).await;
@@ -342,7 +335,7 @@ impl Lookups {
             found => return found,
         };
         let (set, xdata) = (self.members.set(), Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Int(1))));
-        let replies = look_everywhere(&crate::internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
+        let replies = look_everywhere(&internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
         let is_data =
             |reply: &LookupReply| reply.stat.is_regular() && reply.xdata.as_ref().and_then(linkto::named).is_none();
         let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
@@ -357,11 +350,10 @@ impl Lookups {
             Some(known) => return Ok(known),
             None => {}
         }
-        let entry =
-            self.discover(&crate::internal(ctx), &nameless(gfid)).await.map_err(|failure| match failure.errno {
-                Errno::ENOENT => Errno::ESTALE.into(),
-                _ => failure,
-            })?;
+        let entry = self.discover(&internal(ctx), &nameless(gfid)).await.map_err(|failure| match failure.errno {
+            Errno::ENOENT => Errno::ESTALE.into(),
+            _ => failure,
+        })?;
         entry.cached.map(Known::File).or_else(|| self.memories.inodes.get(&gfid)).ok_or_else(|| Errno::ESTALE.into())
     }
 
@@ -374,7 +366,7 @@ impl Lookups {
             return Ok(false);
         }
         let lookup = Lookup { parent: dir.gfid, name: name.clone(), ..nameless(Gfid::NULL) };
-        match self.find_everywhere(&crate::internal(ctx), &lookup, dir, None).await {
+        match self.find_everywhere(&internal(ctx), &lookup, dir, None).await {
             Ok(_) => Ok(true),
             Err(failure) if failure.errno == Errno::ENOENT => Ok(false),
             Err(failure) => Err(failure),
@@ -389,7 +381,7 @@ impl Lookups {
     ) -> Outcome<Option<(Gfid, Option<Arc<Subvol>>)>> {
         let dir = self.directories.read(ctx, name.0).await?;
         let lookup = Lookup { parent: name.0, name: name.1.clone(), ..nameless(Gfid::NULL) };
-        match self.find_everywhere(&crate::internal(ctx), &lookup, &dir, None).await {
+        match self.find_everywhere(&internal(ctx), &lookup, &dir, None).await {
             Ok(Entry { reply, cached }) => Ok(Some((reply.stat.gfid, cached))),
             Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
             Err(failure) => Err(failure),

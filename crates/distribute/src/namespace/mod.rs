@@ -3,3 +3,4 @@
 pub(crate) mod directory;
 pub(crate) mod heal;
 pub(crate) mod lookup;
+pub(crate) mod view;

@@ -9,13 +9,9 @@ use mortar_types::open_flags::{O_APPEND, O_CREAT, O_EXCL, O_RDWR, O_SYNC, O_TRUN
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Request};
 use parking_lot::Mutex;
 
-use crate::fops::list::Listing;
-use crate::state::members::Members;
+use crate::state::listing::Listing;
+use crate::state::members::{Members, OWN, is_own};
 use crate::state::subvols::{Subvol, Subvols};
-
-/// Marks the layer's own numbers. Numbers without it come from the only subvolume: while there was one, its fds were
-/// handed through.
-const OWN: i64 = 1 << 61;
 
 /// Layers above may give out fds of their own from this number on, and take them out of what they pass down.
 pub const FDS_END: i64 = 1 << 62;
@@ -135,11 +131,6 @@ pub(crate) struct Fds {
     next: AtomicI64,
     table: Mutex<HashMap<Fd, Arc<OpenFd>>>,
     runtime: tokio::runtime::Handle,
-}
-
-/// Whether the layer gave it out itself.
-pub(crate) const fn is_own(fd: Fd) -> bool {
-    fd.0 > 0 && fd.0 & OWN != 0
 }
 
 /// What an fd is opened for.

@@ -4,11 +4,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use mortar_types::{Request, Upcall, UpcallSink};
+use mortar_types::{Fd, Request, Upcall, UpcallSink};
 use parking_lot::Mutex;
 
-use crate::state::fds::is_own;
 use crate::state::subvols::{Subvol, Subvols};
+
+/// Marks the layer's own fds. Numbers without it come from the only subvolume: while there was one, its fds were
+/// handed through.
+pub(crate) const OWN: i64 = 1 << 61;
+
+/// Whether the layer gave the fd out itself.
+pub(crate) const fn is_own(fd: Fd) -> bool {
+    fd.0 > 0 && fd.0 & OWN != 0
+}
 
 /// The subvolumes of the layer, which a change of the volume replaces while it is mounted.
 pub(crate) struct Members {

@@ -13,8 +13,6 @@ use mortar_types::{Errno, Gfid, Outcome, SubvolId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::namespace::directory::VolumeCommit;
-use crate::namespace::lookup::Entry;
 use crate::state::subvols::{Subvol, Subvols};
 
 /// Inodes and names remembered, each; at most twice as many for a moment. About 200 bytes each.
@@ -80,12 +78,33 @@ impl Dir {
     }
 }
 
+/// The subvolume to ask about a directory: its mds, else the first one that is up and has the directory.
+pub(crate) fn keeper(dir: &Dir) -> Outcome<SubvolId> {
+    let mds = dir.mds.filter(|id| dir.set.get(*id).is_up());
+    let has = |id: &SubvolId| dir.set.get(*id).is_up() && dir.layout.part(*id).is_some();
+    mds.or_else(|| dir.set.ids().find(has)).or_else(|| dir.set.first_up()).ok_or_else(|| Errno::ENOTCONN.into())
+}
+
+/// A name that was found.
+pub(crate) struct Entry {
+    pub(crate) reply: LookupReply,
+    /// Where the data is; `None` for a directory.
+    pub(crate) cached: Option<Arc<Subvol>>,
+}
+
 /// What a name was.
 #[derive(Clone)]
 pub(crate) struct Hint {
     pub(crate) gfid: Gfid,
     /// `None`: a directory.
     pub(crate) cached: Option<Arc<Subvol>>,
+}
+
+/// The volume's commit hash, and when it was read.
+#[derive(Clone, Copy)]
+pub(crate) struct VolumeCommit {
+    pub(crate) hash: Option<u32>,
+    pub(crate) read_at: Instant,
 }
 
 /// A name was nowhere.

@@ -2,11 +2,29 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mortar_types::fop::{Lookup, LookupReply};
-use mortar_types::{Context, Gfid, Outcome, SubvolId};
+use mortar_types::{Context, Dict, Gfid, Outcome, SubvolId, Value, keys};
 
-use crate::namespace::directory::{ask, nameless};
 use crate::state::subvols::{Replies, Subvol, Subvols};
+
+/// Puts the layer's questions into a lookup's xdata. The gfid for a nameless object stays out: giving it is a heal's
+/// business.
+pub(crate) fn ask(xdata: Option<Dict>) -> Option<Dict> {
+    let mut xdata = xdata.unwrap_or_default();
+    xdata.remove(keys::GFID_REQ);
+    xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
+    xdata.set(keys::XATTR_DHT, Value::Uint(16));
+    xdata.set(keys::XATTR_DHT_MDS, Value::Uint(4));
+    xdata.set(keys::OPEN_FD_COUNT, Value::Uint(4));
+    xdata.set(keys::XATTR_ACL_ACCESS, Value::Uint(4096));
+    xdata.set(keys::XATTR_ACL_DEFAULT, Value::Uint(4096));
+    Some(xdata)
+}
+
+pub(crate) fn nameless(gfid: Gfid) -> Lookup {
+    Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None }
+}
 
 /// A nameless look at one subvolume.
 pub(crate) async fn look_at(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<mortar_types::fop::LookupReply> {

@@ -7,9 +7,8 @@ use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::{ChangeReply, Mknod, Setattr, Setxattr, Unlink, setattr_valid};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Value, keys};
 
-use crate::namespace::heal;
-use crate::namespace::heal::new_directory_xdata;
 use crate::state::subvols::Subvol;
+use crate::steps::own_requests::{internal_xdata, new_directory_xdata};
 
 /// Guards of an unlink on the brick (`dht-common.h`).
 const UNLINK_ONLY_IF_LINKTO: &str = "unlink-only-if-dht-linkto-file";
@@ -31,7 +30,7 @@ pub(crate) async fn make_link(
     redirect(root, at, &made, target).await?;
     if (stat.uid, stat.gid) != (0, 0) {
         let valid = setattr_valid::UID | setattr_valid::GID;
-        let xdata = heal::internal_xdata();
+        let xdata = internal_xdata();
         // Only quotas look at a link file's owner.
         drop(at.fop(root, Setattr { gfid: stat.gfid, stat: *stat, valid, xdata }).await);
     }
@@ -49,7 +48,7 @@ async fn redirect(root: &Context, at: &Arc<Subvol>, made: &Iatt, target: &Arc<Su
     }
     if made.nlink > 1 || made.size > 0 || !is_link {
         let dict = Some(Dict::new().with(keys::XATTR_DHT_LINKTO, linkto::value(&target.name)));
-        let setxattr = Setxattr { gfid, flags: 0, dict, xdata: heal::internal_xdata() };
+        let setxattr = Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() };
         at.fop(root, setxattr).await?;
     }
     Ok(())
@@ -63,7 +62,7 @@ pub(crate) async fn make_mode_of_link(root: &Context, at: &Arc<Subvol>, gfid: Gf
 /// Sets a mode on our own account, with the marks and all.
 pub(crate) async fn set_mode(root: &Context, at: &Arc<Subvol>, gfid: Gfid, mode: u32) -> Outcome<()> {
     let stat = Iatt { mode, ..Iatt::default() };
-    let setattr = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: heal::internal_xdata() };
+    let setattr = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: internal_xdata() };
     at.fop(root, setattr).await.map(drop)
 }
 

@@ -8,12 +8,14 @@ use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part, Slot};
 use mortar_types::fop::{Lookup, LookupReply, Mkdir, Rename, Rmdir};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Value, keys};
 
-use super::{Directories, Heals, View, directory_in, name_apart, nameless, place_on};
+use super::{Directories, Heals, name_apart, place_on};
 use crate::namespace::heal;
-use crate::namespace::heal::{internal_xdata, layout_locks, new_directory_xdata, view_commit};
+use crate::namespace::heal::{layout_locks, view_commit};
+use crate::namespace::view::{View, directory_in};
 use crate::state::subvols::{Replies, Subvols};
-use crate::steps::ask::look_everywhere;
+use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::lock::Ask;
+use crate::steps::own_requests::{internal, internal_xdata, new_directory_xdata};
 
 /// How deep a tree may be that is missing on a subvolume.
 const DEPTH_MAX: usize = 1024;
@@ -40,7 +42,7 @@ impl Directories {
             let xdata = Some(Dict::new().with(keys::OUTDATED, Value::Int(1)));
             return Err(Failure { errno: Errno::ESTALE, xdata });
         }
-        let (gfid, root) = (view.gfid, crate::internal(ctx));
+        let (gfid, root) = (view.gfid, internal(ctx));
         let mut view = view;
         if found.missing > 0
             && let Some((parent, name)) = place

@@ -1,0 +1,115 @@
+//! One directory as all subvolumes report it: its layout, the subvolume that keeps its metadata, and the merged answer.
+
+use mortar_logic::distribute::layout::{Layout, Part, Slot};
+use mortar_logic::distribute::merge;
+use mortar_types::fop::LookupReply;
+use mortar_types::{Errno, Gfid, Iatt, Outcome, SubvolId, keys};
+
+use crate::state::subvols::{Replies, errnos, worst};
+use crate::steps::own_requests::strip_own_keys;
+
+/// What all subvolumes say about one directory.
+pub(crate) struct View {
+    pub(crate) gfid: Gfid,
+    pub(crate) replies: Replies<LookupReply>,
+    pub(crate) layout: Layout,
+    /// The subvolume that keeps the metadata.
+    pub(crate) mds: Option<SubvolId>,
+    /// The mds says that others missed a change of user xattrs.
+    pub(crate) is_stale: bool,
+}
+
+impl View {
+    /// `None` when no subvolume has a directory. `home`: where the name that was asked for belongs.
+    pub(crate) fn new(replies: Replies<LookupReply>, home: Option<SubvolId>) -> Option<Self> {
+        let at_home = home.and_then(|home| directory_in(&replies[home]));
+        let gfid = at_home.or_else(|| replies.iter().find_map(|(_, reply)| directory_in(reply)))?;
+        for (id, reply) in replies.iter() {
+            if let Some(other) = directory_in(reply).filter(|other| *other != gfid) {
+                // What is in the other one is not served until a lookup of the name has parted them.
+                tracing::warn!(%gfid, %other, subvol = id.0, "two directories of one name have different gfids");
+            }
+        }
+        let layout = Layout::new(replies.map(|_, reply| slot(reply.as_ref(), gfid)));
+        let mds_value = |reply: &Option<Outcome<LookupReply>>| match reply {
+            Some(Ok(reply)) => {
+                let value: [u8; 4] = reply.xdata.as_ref()?.get_bytes(keys::XATTR_DHT_MDS)?[..].try_into().ok()?;
+                Some(i32::from_be_bytes(value))
+            }
+            _ => None,
+        };
+        let mds = replies.iter().find_map(|(id, reply)| mds_value(reply).map(|value| (id, value)));
+        let is_stale = mds.is_some_and(|(_, value)| value < 0);
+        Some(Self { gfid, layout, mds: mds.map(|(id, _)| id), is_stale, replies })
+    }
+
+    pub(crate) fn reply(&self, id: SubvolId) -> Option<&LookupReply> {
+        match &self.replies[id] {
+            Some(Ok(reply)) if reply.stat.gfid == self.gfid => Some(reply),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn has(&self) -> impl Iterator<Item = (SubvolId, &LookupReply)> {
+        self.replies.ids().filter_map(|id| self.reply(id).map(|reply| (id, reply)))
+    }
+
+    /// The subvolume whose owner and mode count, with the attributes there.
+    pub(crate) fn keeper(&self) -> Option<(SubvolId, Iatt)> {
+        let mds = self.mds.and_then(|id| self.reply(id).map(|reply| (id, reply.stat)));
+        if mds.is_some() && !self.gfid.is_root() {
+            return mds;
+        }
+        // The root of a subvolume that was just added has the latest ctime, but none of the attributes that count. It has
+        // no layout yet.
+        let laid = |id: SubvolId| self.layout.part(id).is_some();
+        let rank = |(id, reply): &(SubvolId, &LookupReply)| (laid(*id), reply.stat.ctime, std::cmp::Reverse(*id));
+        self.has().max_by_key(rank).map(|(id, reply)| (id, reply.stat))
+    }
+
+    /// The one answer.
+    pub(crate) fn answer(&self) -> Outcome<LookupReply> {
+        let mut stat = Iatt::default();
+        let mut postparent = Iatt::default();
+        let mut xdata = None;
+        for (id, reply) in self.has() {
+            merge::directory(&mut stat, &reply.stat);
+            merge::directory(&mut postparent, &reply.postparent);
+            if xdata.is_none() || self.mds == Some(id) {
+                xdata = reply.xdata.clone();
+            }
+        }
+        if stat.is_empty() {
+            return Err(worst(&errnos(&self.replies)).into());
+        }
+        if let Some((_, keeper)) = self.keeper() {
+            merge::owner(&mut stat, &keeper);
+        }
+        strip_own_keys(&mut xdata);
+        Ok(LookupReply { stat, postparent, xdata })
+    }
+}
+
+/// The directory that a subvolume has found.
+pub(crate) fn directory_in(reply: &Option<Outcome<LookupReply>>) -> Option<Gfid> {
+    match reply {
+        Some(Ok(reply)) if reply.stat.is_dir() => Some(reply.stat.gfid),
+        _ => None,
+    }
+}
+
+fn slot(reply: Option<&Outcome<LookupReply>>, gfid: Gfid) -> Slot {
+    match reply {
+        Some(Ok(reply)) if reply.stat.is_dir() && reply.stat.gfid == gfid => {
+            let part = reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::XATTR_DHT));
+            part.and_then(|bytes| Part::decode(bytes)).map_or(Slot::NoLayout, Slot::Part)
+        }
+        Some(Ok(_)) => Slot::Odd,
+        Some(Err(failure)) => match failure.errno {
+            Errno::ENOENT | Errno::ESTALE => Slot::Missing,
+            Errno::ENOTCONN => Slot::Down,
+            _ => Slot::Odd,
+        },
+        None => Slot::Down,
+    }
+}

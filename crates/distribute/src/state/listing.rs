@@ -1,0 +1,82 @@
+//! How far the listing of an open directory has come, and which names it has given.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mortar_types::SubvolId;
+
+use crate::state::memory::Dir;
+
+/// Names remembered per open directory, 16 bytes each; beyond, one that moves may be listed twice.
+const SEEN_MAX: usize = 500_000;
+
+/// Names of directories remembered until the subvolumes where they belong have been listed.
+const AWAITED_MAX: usize = 65_536;
+
+/// Where an open directory's listing stands.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// The layout when the listing began: a directory's name must not change its place half-way.
+    pub(crate) dir: Option<Arc<Dir>>,
+    /// Which leg gave a name, by the name's hash.
+    seen: HashMap<u64, usize>,
+    /// Directories that were seen where they do not belong, and not yet where they do.
+    awaited: HashMap<u64, Bytes>,
+    /// After this offset the next leg begins.
+    pub(crate) ended: Option<(u64, usize)>,
+    /// There is a second round for all subvolumes: files may be moving.
+    pub(crate) again: bool,
+    /// Subvolumes that did not answer, so that some of their names are not listed yet.
+    pub(crate) unlisted: BTreeSet<SubvolId>,
+    /// Begun while there was one subvolume only: offsets are that one's own until the listing starts again.
+    pub(crate) is_raw: bool,
+}
+
+impl Listing {
+    pub(crate) fn of_only_subvolume() -> Self {
+        Self { is_raw: true, ..Self::default() }
+    }
+
+    pub(crate) fn restart(&mut self) {
+        *self = Self::default();
+    }
+
+    /// A directory is listed where it belongs.
+    pub(crate) fn awaits(&mut self, name: &Bytes) {
+        let hash = hash_of(name);
+        if !self.seen.contains_key(&hash) && self.awaited.len() < AWAITED_MAX {
+            self.awaited.insert(hash, name.clone());
+        }
+    }
+
+    /// Directories that were not listed although some subvolume has them.
+    pub(crate) fn take_missing(&mut self) -> Vec<Bytes> {
+        let awaited = std::mem::take(&mut self.awaited);
+        if self.seen.len() >= SEEN_MAX {
+            return Vec::new();
+        }
+        awaited.into_iter().filter(|(hash, _)| !self.seen.contains_key(hash)).map(|(_, name)| name).collect()
+    }
+
+    /// Whether no other leg has given the name.
+    pub(crate) fn is_new(&mut self, leg: usize, name: &[u8]) -> bool {
+        let hash = hash_of(name);
+        match self.seen.get(&hash) {
+            Some(first) => *first == leg,
+            None => {
+                if self.seen.len() < SEEN_MAX {
+                    self.seen.insert(hash, leg);
+                }
+                true
+            }
+        }
+    }
+}
+
+fn hash_of(name: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    name.hash(&mut hasher);
+    hasher.finish()
+}
