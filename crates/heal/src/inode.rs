@@ -5,23 +5,13 @@ use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::{ChildSet, Errno, FileType, Gfid};
 
+pub use crate::State;
 use crate::entry::{self, Scope};
 use crate::error::SplitBrain;
 use crate::look::Looks;
 use crate::progress::Job;
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, Healed, data, metadata, small};
-
-/// How an inode is after a heal was tried.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum State {
-    /// Something was done for it; unless [`Healed::left`] says otherwise all copies are good now.
-    Healed(Healed),
-    /// All copies were good.
-    Clean,
-    /// It exists on no brick any more.
-    Gone,
-}
 
 /// Heals an inode that an index names. Most are small files, so that way is tried first.
 pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> Result<State, Error> {

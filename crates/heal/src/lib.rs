@@ -44,6 +44,17 @@ pub use set::{ReplicaSet, Session};
 
 use mortar_types::Gfid;
 
+/// How an inode is after a heal was tried.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum State {
+    /// Something was done for it; unless [`Healed::left`] says otherwise all copies are good now.
+    Healed(Healed),
+    /// All copies were good.
+    Clean,
+    /// It exists on no brick any more.
+    Gone,
+}
+
 /// What a heal did.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Healed {

@@ -8,8 +8,7 @@ use mortar_types::{ChildSet, Gfid, SubvolId};
 use mortar_volume::pace::Slot;
 use parking_lot::Mutex;
 
-use crate::Error;
-use crate::inode::State;
+use crate::{Error, State};
 
 /// Between two readings of the meters; a rate is over the last twenty.
 const READ_EVERY_MS: u64 = 250;

@@ -14,6 +14,7 @@ mod lock;
 mod look;
 pub mod migrate;
 mod orders;
+mod own_requests;
 mod owners;
 pub mod process;
 mod quick;
@@ -24,6 +25,7 @@ mod visit;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
@@ -121,6 +123,25 @@ pub struct File {
     pub parent: Gfid,
     pub name: Bytes,
     pub gfid: Gfid,
+}
+
+/// What is to move where.
+#[derive(Clone, Copy)]
+pub struct Migration<'a> {
+    pub subvolumes: &'a SubvolMap<Subvolume>,
+    /// The places of the file's other names, which move with it. `None`: no lookup depends on their places.
+    pub layer: Option<&'a Distribute>,
+    pub file: &'a File,
+    pub source: SubvolId,
+    /// Where the file goes: the hashed subvolume, or another one when that is full. The source itself: the file stays, and an
+    /// earlier move of it is finished or undone.
+    pub target: SubvolId,
+    /// Where lookups look for the name first.
+    pub hashed: SubvolId,
+    /// A file with several names moves with all of them; else it stays.
+    pub with_links: bool,
+    /// How long the file stays at the source after it has come to the target.
+    pub overlap: Duration,
 }
 
 /// What became of a file.

@@ -60,7 +60,7 @@ async fn find(mover: &Mover, path: &[u8], at: &Subvolume) -> Result<Option<File>
 
 /// Gives the file of `name`'s gfid that name at `at`. One that is there already is as good.
 pub(super) async fn link(mover: &Mover, name: &File, at: &Subvolume) -> Result<(), Error> {
-    let xdata = Some(super::migrate::internal());
+    let xdata = Some(super::own_requests::internal());
     let request = Link { gfid: name.gfid, new_parent: name.parent, new_name: name.name.clone(), xdata };
     match mover.must(at, request).await {
         Err(error) if error.errno() == Some(Errno::EEXIST) => match mover.look(name, at, false).await? {

@@ -26,47 +26,25 @@
 mod leftover;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
-use mortar_distribute::Distribute;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
 use mortar_types::fop::{Create, Fsync, Release, Removexattr, Setattr, Setxattr, Truncate, setattr_valid};
-use mortar_types::{Dict, Errno, Fd, FopKind, Iatt, SubvolId, SubvolMap, Value, key, keys};
+use mortar_types::{Dict, Errno, Fd, FopKind, Iatt, Value, key, keys};
 use tokio::time::Instant;
 
+pub use super::Migration;
 use super::copy::Copies;
-use super::look::{Look, XATTR_MODE, is_acl};
+use super::look::{Look, is_acl};
+use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{Error, File, Moved, Mover, Subvolume, links, quick};
-
-/// Guards the removal of a link file: refused when it has become a file.
-pub(super) const ONLY_IF_LINK: &str = "unlink-only-if-dht-linkto-file";
 
 /// A file that clients keep writing is given up after this many copies.
 const PASSES_MAX: u32 = 4;
 
 /// Up to this many bytes are compared while writers are stopped, so that even a busy file can move.
 const MEND_BYTES_MAX: u64 = 64 * 1024 * 1024;
-
-/// What is to move where.
-#[derive(Clone, Copy)]
-pub struct Migration<'a> {
-    pub subvolumes: &'a SubvolMap<Subvolume>,
-    /// The places of the file's other names, which move with it. `None`: no lookup depends on their places.
-    pub layer: Option<&'a Distribute>,
-    pub file: &'a File,
-    pub source: SubvolId,
-    /// Where the file goes: the hashed subvolume, or another one when that is full. The source itself: the file stays, and an
-    /// earlier move of it is finished or undone.
-    pub target: SubvolId,
-    /// Where lookups look for the name first.
-    pub hashed: SubvolId,
-    /// A file with several names moves with all of them; else it stays.
-    pub with_links: bool,
-    /// How long the file stays at the source after it has come to the target.
-    pub overlap: Duration,
-}
 
 /// Moves the file. Must run to its end: a dropped future leaves what a crash leaves.
 pub async fn migrate_file(migration: Migration<'_>) -> Result<Moved, Error> {
@@ -561,28 +539,4 @@ impl<'a> Move<'a> {
         }
         self.unlink_link(at).await
     }
-}
-
-/// What the source says of a file that goes to `target` and has this mode.
-pub(super) fn pointer(target: &Subvolume, mode: u32) -> Dict {
-    Dict::new()
-        .with(keys::XATTR_DHT_LINKTO, linkto::value(target.name()))
-        .with(XATTR_MODE, Value::ptr(Bytes::copy_from_slice(&mode.to_be_bytes())))
-}
-
-/// The bits that do not concern the mode.
-pub(super) fn plain_xattrs(xattrs: &BTreeMap<String, Bytes>) -> Dict {
-    let mut dict = Dict::new();
-    for (key, value) in xattrs.iter().filter(|(key, _)| !is_acl(key)) {
-        dict.set(key.clone(), Value::Ptr(value.clone()));
-    }
-    dict
-}
-
-pub(super) fn only_if_link() -> Dict {
-    internal().with(ONLY_IF_LINK, Value::Uint(1))
-}
-
-pub(super) fn internal() -> Dict {
-    Dict::new().with(keys::INTERNAL_FOP, Value::str("yes"))
 }

@@ -24,8 +24,8 @@ use mortar_wire::fop::Sequence;
 
 use super::lock::{Step, name_unlock};
 use super::look::{Look, is_acl};
-use super::migrate::{Migration, internal, only_if_link, plain_xattrs, pointer};
-use super::{File, Moved, Mover, Subvolume, WriterLock};
+use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
+use super::{File, Migration, Moved, Mover, Subvolume, WriterLock};
 
 struct Quick<'a> {
     mover: Mover,

@@ -6,7 +6,7 @@ use mortar_types::fop::{Mknod, Readlink, Setattr, Setxattr, Symlink, setattr_val
 use mortar_types::{Dict, Errno, FileType, Iatt, Value, keys};
 
 use super::look::Look;
-use super::migrate::{ONLY_IF_LINK, internal};
+use super::own_requests::{ONLY_IF_LINK, internal};
 use super::{Error, File, Moved, Mover, Subvolume, unlink};
 
 /// Moves it. Can be repeated after a crash at any point.

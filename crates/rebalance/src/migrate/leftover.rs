@@ -4,8 +4,9 @@ use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::fop::Truncate;
 use mortar_types::{Errno, SubvolId, keys};
 
-use super::{Move, Moved, lock_error, only_if_link};
+use super::{Move, Moved, lock_error};
 use crate::look::{Look, XATTR_MODE};
+use crate::own_requests::only_if_link;
 use crate::{Error, by_name, is_absent, links, unlink};
 
 impl Move<'_> {

@@ -1,0 +1,37 @@
+//! The xdata and xattrs that the mover sends, whichever way it moves a file.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mortar_logic::distribute::linkto;
+use mortar_types::{Dict, Value, keys};
+
+use super::Subvolume;
+use super::look::{XATTR_MODE, is_acl};
+
+/// Guards the removal of a link file: refused when it has become a file.
+pub(super) const ONLY_IF_LINK: &str = "unlink-only-if-dht-linkto-file";
+
+/// What the source says of a file that goes to `target` and has this mode.
+pub(super) fn pointer(target: &Subvolume, mode: u32) -> Dict {
+    Dict::new()
+        .with(keys::XATTR_DHT_LINKTO, linkto::value(target.name()))
+        .with(XATTR_MODE, Value::ptr(Bytes::copy_from_slice(&mode.to_be_bytes())))
+}
+
+/// The bits that do not concern the mode.
+pub(super) fn plain_xattrs(xattrs: &BTreeMap<String, Bytes>) -> Dict {
+    let mut dict = Dict::new();
+    for (key, value) in xattrs.iter().filter(|(key, _)| !is_acl(key)) {
+        dict.set(key.clone(), Value::Ptr(value.clone()));
+    }
+    dict
+}
+
+pub(super) fn only_if_link() -> Dict {
+    internal().with(ONLY_IF_LINK, Value::Uint(1))
+}
+
+pub(super) fn internal() -> Dict {
+    Dict::new().with(keys::INTERNAL_FOP, Value::str("yes"))
+}
