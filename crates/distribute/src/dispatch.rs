@@ -8,13 +8,10 @@ use crate::admin::Admin;
 use crate::fops::attributes::Attributes;
 use crate::fops::create::NewFiles;
 use crate::fops::directory_changes::DirectoryChanges;
-use crate::fops::empty::Empties;
 use crate::fops::file::Files;
 use crate::fops::list::Listings;
-use crate::fops::migrating::Moves;
 use crate::fops::remove::Removals;
 use crate::fops::rename::Renames;
-use crate::fops::replaced_files::Replacements;
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::Fds;
@@ -43,73 +40,14 @@ impl Dispatch {
             locker: Arc::clone(&locker),
             directories: Arc::clone(&directories),
         });
-        let moves = Arc::new(Moves {
-            members: Arc::clone(&members),
-            memories: Arc::clone(&memories),
-            lookups: Arc::clone(&lookups),
-        });
-        let files = Arc::new(Files {
-            members: Arc::clone(&members),
-            memories: Arc::clone(&memories),
-            fds: Arc::clone(&fds),
-            lookups: Arc::clone(&lookups),
-            moves: Arc::clone(&moves),
-            directories: Arc::clone(&directories),
-        });
-        let directory_changes = Arc::new(DirectoryChanges {
-            members: Arc::clone(&members),
-            memories: Arc::clone(&memories),
-            locker: Arc::clone(&locker),
-            lookups: Arc::clone(&lookups),
-            directories: Arc::clone(&directories),
-            empties: Empties { lookups: Arc::clone(&lookups), directories: Arc::clone(&directories) },
-            runtime: runtime.clone(),
-        });
-        let replacements = Arc::new(Replacements {
-            locker: Arc::clone(&locker),
-            lookups: Arc::clone(&lookups),
-            directories: Arc::clone(&directories),
-            runtime: runtime.clone(),
-        });
+        let files = Arc::new(Files::new(&lookups, &fds));
+        let directory_changes = Arc::new(DirectoryChanges::new(&lookups, runtime));
         Self {
-            attributes: Attributes {
-                name: name.to_owned(),
-                members: Arc::clone(&members),
-                memories: Arc::clone(&memories),
-                files: Arc::clone(&files),
-                lookups: Arc::clone(&lookups),
-                moves,
-                directories: Arc::clone(&directories),
-            },
-            new_files: NewFiles {
-                memories: Arc::clone(&memories),
-                fds: Arc::clone(&fds),
-                locker: Arc::clone(&locker),
-                lookups: Arc::clone(&lookups),
-                directories: Arc::clone(&directories),
-                files: Arc::clone(&files),
-            },
-            removals: Removals {
-                members: Arc::clone(&members),
-                memories: Arc::clone(&memories),
-                locker: Arc::clone(&locker),
-                lookups: Arc::clone(&lookups),
-                directories: Arc::clone(&directories),
-            },
-            renames: Renames {
-                memories: Arc::clone(&memories),
-                locker: Arc::clone(&locker),
-                lookups: Arc::clone(&lookups),
-                directories: Arc::clone(&directories),
-                directory_changes: Arc::clone(&directory_changes),
-                replacements,
-            },
-            listings: Listings {
-                lookups: Arc::clone(&lookups),
-                members: Arc::clone(&members),
-                fds,
-                directories: Arc::clone(&directories),
-            },
+            attributes: Attributes::new(name, &lookups, &files),
+            new_files: NewFiles::new(&lookups, &files),
+            removals: Removals::new(&lookups),
+            renames: Renames::new(&lookups, &directory_changes, runtime),
+            listings: Listings::new(&lookups, &fds),
             admin: Admin { members, memories, locker, directories },
             lookups,
             files,

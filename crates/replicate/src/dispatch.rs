@@ -9,14 +9,21 @@ use mortar_types::{Context, Dict, Errno, Fd, Outcome, Reply, Request, keys};
 use crate::all_children::pathinfo_key;
 use crate::change::attributes::AttributeChanges;
 use crate::change::data::DataChanges;
+use crate::change::led::Leads;
 use crate::change::names::NameChanges;
 use crate::change::open::Opens;
+use crate::change::unsynced::Unsynced;
 use crate::changelogs::strip_counters;
 use crate::children::Children;
+use crate::events::Upwards;
 use crate::fds::Fds;
+use crate::locks::kept::KeptLocks;
 use crate::locks::passed::pass_lock;
 use crate::locks::posix::PosixLocks;
+use crate::options::Options;
 use crate::read::Reader;
+use crate::read::hints::Hints;
+use crate::read::known_names::KnownNames;
 use crate::read::list::Listings;
 use crate::read::lookup::Lookups;
 use crate::read::split_brain::SplitBrains;
@@ -55,6 +62,70 @@ pub(crate) const fn is_change(request: &Request) -> bool {
 }
 
 impl Dispatch {
+    pub(crate) fn new(
+        options: &Options,
+        reader: &Arc<Reader>,
+        locks: &Arc<KeptLocks>,
+        unsynced: &Arc<Unsynced>,
+        upwards: &Arc<Upwards>,
+    ) -> Self {
+        let (children, fds) = (|| Arc::clone(&reader.children), || Arc::clone(&reader.fds));
+        let (copies, inodes) = (|| Arc::clone(&reader.copies), || Arc::clone(&reader.copies.inodes));
+        let changelogs = || Arc::clone(&reader.copies.changelogs);
+        let hints = Arc::new(Hints::default());
+        let leads = Arc::new(Leads::new(children(), options.asks_leads));
+        let data = Arc::new(DataChanges {
+            children: children(),
+            fds: fds(),
+            inodes: inodes(),
+            changelogs: changelogs(),
+            locks: Arc::clone(locks),
+            unsynced: Arc::clone(unsynced),
+            leads: Arc::clone(&leads),
+        });
+        Self {
+            children: children(),
+            fds: fds(),
+            reader: Arc::clone(reader),
+            lookups: Lookups {
+                children: children(),
+                copies: copies(),
+                reader: Arc::clone(reader),
+                locks: Arc::clone(locks),
+                known_names: KnownNames { reader: Arc::clone(reader), locks: Arc::clone(locks) },
+                hints: Arc::clone(&hints),
+            },
+            listings: Listings { children: children(), fds: fds(), copies: copies(), reader: Arc::clone(reader) },
+            opens: Opens {
+                children: children(),
+                fds: fds(),
+                inodes: inodes(),
+                copies: copies(),
+                locks: Arc::clone(locks),
+                data: Arc::clone(&data),
+                unsynced: Arc::clone(unsynced),
+            },
+            data,
+            attributes: AttributeChanges {
+                children: children(),
+                fds: fds(),
+                copies: copies(),
+                changelogs: changelogs(),
+                locks: Arc::clone(locks),
+                unsynced: Arc::clone(unsynced),
+                is_optimistic: options.optimistic_change_log,
+            },
+            names: NameChanges::new(reader, locks, &hints, unsynced, &leads, options),
+            posix_locks: Arc::new(PosixLocks::new(children(), fds(), inodes())),
+            split_brains: SplitBrains::new(
+                children(),
+                inodes(),
+                Arc::clone(&reader.copies.healer),
+                Arc::clone(upwards),
+            ),
+        }
+    }
+
     /// Requests that change nothing on the bricks.
     pub(crate) async fn observe(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         match request {

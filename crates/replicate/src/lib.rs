@@ -54,11 +54,6 @@ use mortar_types::{Belief, Context, Errno, Fops, Gfid, Outcome, Reply, Request, 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use change::attributes::AttributeChanges;
-use change::data::DataChanges;
-use change::led::Leads;
-use change::names::NameChanges;
-use change::open::Opens;
 use change::unsynced::Unsynced;
 use changelogs::Changelogs;
 use children::Children;
@@ -71,14 +66,8 @@ use inode::Inodes;
 use locks::Locker;
 use locks::data_marks::DataMarks;
 use locks::kept::{KeptLocks, LockKind, Times};
-use locks::posix::PosixLocks;
 use read::copies::Copies;
-use read::hints::Hints;
-use read::known_names::KnownNames;
-use read::list::Listings;
-use read::lookup::Lookups;
 use read::pending::Pending;
-use read::split_brain::SplitBrains;
 use read::{Preference, Reader};
 use settled::Settled;
 
@@ -120,95 +109,19 @@ impl Replicate {
         assert_eq!(options.keys.pending.len(), subvolumes.len(), "one pending key per subvolume");
         let runtime = tokio::runtime::Handle::current();
         let children = Arc::new(Children::new(&options, subvolumes));
-        let fds = Fds::new(Arc::clone(&children), runtime.clone());
-        let (inodes, hints, healer) =
-            (Arc::new(Inodes::default()), Arc::new(Hints::default()), Arc::new(Healer::default()));
         let upwards = Arc::new(Upwards::new(children.any_up()));
         let fences = Arc::new(Fences::new(Arc::clone(&children)));
-        let changelogs = Arc::new(Changelogs {
-            children: Arc::clone(&children),
-            fences: Arc::clone(&fences),
-            keys: options.keys.clone(),
-        });
+        let reader = reader(&options, &children, &fences, &runtime);
+        let (inodes, healer) = (Arc::clone(&reader.copies.inodes), Arc::clone(&reader.copies.healer));
+        let (fds, changelogs) = (Arc::clone(&reader.fds), Arc::clone(&reader.copies.changelogs));
         let locks = kept_locks(&options, &changelogs, &runtime);
-        let copies = Arc::new(Copies {
-            children: Arc::clone(&children),
-            fds: Arc::clone(&fds),
-            inodes: Arc::clone(&inodes),
-            changelogs: Arc::clone(&changelogs),
-            healer: Arc::clone(&healer),
-            pending: Pending::default(),
-        });
-        let preference = Preference {
-            configured: options.read_subvolume,
-            local: std::sync::OnceLock::new(),
-            mode: options.read_hash_mode,
-        };
-        let reader = Arc::new(Reader { children: Arc::clone(&children), fds: Arc::clone(&fds), copies, preference });
-        let (is_optimistic, indexed) = (options.optimistic_change_log, options.granular_entry_heal);
-        let unsynced = Unsynced::new(Arc::clone(&children), Arc::clone(&fds), Arc::clone(&changelogs), indexed);
-        let posix_locks = Arc::new(PosixLocks::new(Arc::clone(&children), Arc::clone(&fds), Arc::clone(&inodes)));
-        let leads = Arc::new(Leads::new(Arc::clone(&children), options.asks_leads));
-        let data = Arc::new(DataChanges {
-            children: Arc::clone(&children),
-            fds: Arc::clone(&fds),
-            inodes: Arc::clone(&inodes),
-            changelogs: Arc::clone(&changelogs),
-            locks: Arc::clone(&locks),
-            unsynced: Arc::clone(&unsynced),
-            leads: Arc::clone(&leads),
-        });
-        let dispatch = Dispatch {
-            children: Arc::clone(&children),
-            fds: Arc::clone(&fds),
-            reader: Arc::clone(&reader),
-            lookups: Lookups {
-                children: Arc::clone(&children),
-                copies: Arc::clone(&reader.copies),
-                reader: Arc::clone(&reader),
-                locks: Arc::clone(&locks),
-                known_names: KnownNames { reader: Arc::clone(&reader), locks: Arc::clone(&locks) },
-                hints: Arc::clone(&hints),
-            },
-            listings: Listings {
-                children: Arc::clone(&children),
-                fds: Arc::clone(&fds),
-                copies: Arc::clone(&reader.copies),
-                reader: Arc::clone(&reader),
-            },
-            opens: Opens {
-                children: Arc::clone(&children),
-                fds: Arc::clone(&fds),
-                inodes: Arc::clone(&inodes),
-                copies: Arc::clone(&reader.copies),
-                locks: Arc::clone(&locks),
-                data: Arc::clone(&data),
-                unsynced: Arc::clone(&unsynced),
-            },
-            data,
-            attributes: AttributeChanges {
-                children: Arc::clone(&children),
-                fds: Arc::clone(&fds),
-                copies: Arc::clone(&reader.copies),
-                changelogs,
-                locks: Arc::clone(&locks),
-                unsynced: Arc::clone(&unsynced),
-                is_optimistic,
-            },
-            names: NameChanges::new(&reader, &locks, &hints, &unsynced, &leads, &options),
-            posix_locks: Arc::clone(&posix_locks),
-            split_brains: SplitBrains::new(
-                Arc::clone(&children),
-                Arc::clone(&inodes),
-                Arc::clone(&healer),
-                Arc::clone(&upwards),
-            ),
-        };
+        let unsynced = Unsynced::new(Arc::clone(&children), fds, changelogs, options.granular_entry_heal);
+        let dispatch = Dispatch::new(&options, &reader, &locks, &unsynced, &upwards);
         let connections = Arc::new(Connections {
             children: Arc::clone(&children),
             reader,
             unsynced,
-            posix_locks,
+            posix_locks: Arc::clone(&dispatch.posix_locks),
             upwards: Arc::clone(&upwards),
             settled: Settled::new(children.all_heard_of()),
             outage: Mutex::new(Outage::new(children.len(), children.up(), options.quorum, options.witness)),
@@ -267,6 +180,32 @@ impl Replicate {
         }
         Ok(changed)
     }
+}
+
+/// The reader, with the parts that all others use as well: open files, inodes, changelogs and what is known of the copies.
+fn reader(
+    options: &Options,
+    children: &Arc<Children>,
+    fences: &Arc<Fences>,
+    runtime: &tokio::runtime::Handle,
+) -> Arc<Reader> {
+    let fds = Fds::new(Arc::clone(children), runtime.clone());
+    let changelogs =
+        Changelogs { children: Arc::clone(children), fences: Arc::clone(fences), keys: options.keys.clone() };
+    let copies = Arc::new(Copies {
+        children: Arc::clone(children),
+        fds: Arc::clone(&fds),
+        inodes: Arc::new(Inodes::default()),
+        changelogs: Arc::new(changelogs),
+        healer: Arc::new(Healer::default()),
+        pending: Pending::default(),
+    });
+    let preference = Preference {
+        configured: options.read_subvolume,
+        local: std::sync::OnceLock::new(),
+        mode: options.read_hash_mode,
+    };
+    Arc::new(Reader { children: Arc::clone(children), fds, copies, preference })
 }
 
 fn kept_locks(options: &Options, changelogs: &Arc<Changelogs>, runtime: &tokio::runtime::Handle) -> Arc<KeptLocks> {

@@ -40,6 +40,18 @@ pub(crate) struct Attributes {
 }
 
 impl Attributes {
+    pub(crate) fn new(name: &str, lookups: &Arc<Lookups>, files: &Arc<Files>) -> Self {
+        Self {
+            name: name.to_owned(),
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            files: Arc::clone(files),
+            lookups: Arc::clone(lookups),
+            moves: Arc::clone(&files.moves),
+            directories: Arc::clone(&lookups.directories),
+        }
+    }
+
     pub(crate) async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
         let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.files.call(ctx, request.into()).await;

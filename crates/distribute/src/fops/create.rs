@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::{linkto, merge, space};
-use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, Open};
+use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, LookupReply, Open};
 use mortar_types::{Context, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
 
 use crate::fops::file::Files;
@@ -12,7 +12,7 @@ use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::{Fds, Opened};
 use crate::state::memory::{Dir, Known, Memories};
-use crate::state::subvols::Subvol;
+use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::ask::{look_at, nameless};
 use crate::steps::lock::{Ask, Held, Locker};
 use crate::steps::own_requests::{guard, internal, outdated, require_gfid};
@@ -53,6 +53,17 @@ pub(crate) struct NewFiles {
 }
 
 impl NewFiles {
+    pub(crate) fn new(lookups: &Arc<Lookups>, files: &Arc<Files>) -> Self {
+        Self {
+            memories: Arc::clone(&lookups.memories),
+            fds: Arc::clone(&files.fds),
+            locker: Arc::clone(&lookups.locker),
+            lookups: Arc::clone(lookups),
+            directories: Arc::clone(&lookups.directories),
+            files: Arc::clone(files),
+        }
+    }
+
     pub(crate) async fn create(&self, ctx: &Context, mut request: Create) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name, flags) = (request.parent, request.name.clone(), request.flags);
@@ -251,25 +262,9 @@ impl NewFiles {
             if !stays? {
                 continue;
             }
-            match now {
-                Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
-                    // While this lock is held, no mover is at work on the file. But one that died may have left it here,
-                    // and the name would lead to what is left instead of the file.
-                    if let Some(now) = former_names::has_come_to(&root, set, &reply.stat, reply.xdata.as_ref()).await {
-                        self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
-                        continue;
-                    }
-                    if pointed {
-                        let stat = reply.stat;
-                        links::make_link(&root, hashed, (parent, &name), &stat, &cached).await?;
-                    }
-                }
-                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
-                _ => {
-                    // It has moved.
-                    self.memories.inodes.remove(&gfid);
-                    continue;
-                }
+            let Some(stat) = self.if_not_moved(&root, set, gfid, now).await? else { continue };
+            if pointed {
+                links::make_link(&root, hashed, (parent, &name), &stat, &cached).await?;
             }
             let outcome = cached.fop(ctx, request.clone()).await;
             if let Err(failure) = &outcome
@@ -285,6 +280,32 @@ impl NewFiles {
             return Ok(reply.into());
         }
         Err(final_failure(last))
+    }
+
+    /// The file's attributes from `looked`, a lookup under the lock that keeps movers away. `None`: the file has moved, and what is
+    /// remembered of it is corrected.
+    async fn if_not_moved(
+        &self,
+        root: &Context,
+        set: &Subvols,
+        gfid: Gfid,
+        looked: Outcome<LookupReply>,
+    ) -> Outcome<Option<Iatt>> {
+        match looked {
+            Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
+                // A mover that died may have left it here, and a new name would lead to what is left instead of the file.
+                if let Some(now) = former_names::has_come_to(root, set, &reply.stat, reply.xdata.as_ref()).await {
+                    self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
+                    return Ok(None);
+                }
+                Ok(Some(reply.stat))
+            }
+            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            _ => {
+                self.memories.inodes.remove(&gfid);
+                Ok(None)
+            }
+        }
     }
 
     /// Where a new name goes. `None`: the layout is not `dir`'s any more.

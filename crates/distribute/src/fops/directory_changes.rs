@@ -17,7 +17,7 @@ use crate::namespace::heal;
 use crate::namespace::lookup::Lookups;
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Hint, Known, Memories};
-use crate::state::subvols::{Subvol, Subvols};
+use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::ask::{look_at, nameless};
 use crate::steps::lock::{Ask, Locker};
 use crate::steps::own_requests::{guard, internal, internal_xdata, outdated, require_gfid};
@@ -39,6 +39,18 @@ pub(crate) struct DirectoryChanges {
 }
 
 impl DirectoryChanges {
+    pub(crate) fn new(lookups: &Arc<Lookups>, runtime: &tokio::runtime::Handle) -> Self {
+        Self {
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            locker: Arc::clone(&lookups.locker),
+            lookups: Arc::clone(lookups),
+            directories: Arc::clone(&lookups.directories),
+            empties: Empties { lookups: Arc::clone(lookups), directories: Arc::clone(&lookups.directories) },
+            runtime: runtime.clone(),
+        }
+    }
+
     pub(crate) async fn mkdir(&self, ctx: &Context, mut request: Mkdir) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name) = (request.parent, request.name.clone());
@@ -256,7 +268,6 @@ impl DirectoryChanges {
             Some((other, None)) if *other != gfid => self.empties.check(ctx, &set, *other).await?,
             _ => {}
         }
-        let root = &internal(ctx);
         let old_hashed = old_dir.home_of(&old.1)?;
         let new_hashed = new_dir.home_of(&new.1)?;
         let names = [(set.get(old_hashed), &old), (set.get(new_hashed), &new)];
@@ -268,63 +279,84 @@ impl DirectoryChanges {
         if old_left? || new_left? {
             return Err(Errno::ESTALE.into());
         }
-        let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
-        let first = set.get(new_hashed).fop(ctx, request.clone()).await.map_err(|failure| match failure.errno {
-            errno if gone(errno) => Errno::ESTALE.into(),
-            _ => failure,
-        })?;
-        let replies = set.broadcast(ctx, |id| id != new_hashed, &request).await;
-        let failed = replies.iter().find_map(|(_, reply)| match reply {
-            Some(Err(failure)) if !gone(failure.errno) => Some(failure.clone()),
-            _ => None,
-        });
-        // A subvolume that does not have it yet gets it by the next lookup, under the new name. One that has it, but not its parents,
-        // must get those first: its files would stay behind.
-        let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
-        let stays_behind = may_have_directory(&set, lacks, gfid).await;
-        let failed = failed.or_else(|| stays_behind.then(|| Errno::ESTALE.into()));
-        if let Some(failure) = failed {
-            let back = Rename {
-                old_parent: new.0,
-                old_name: new.1.clone(),
-                new_parent: old.0,
-                new_name: old.1.clone(),
-                xdata: None,
-            };
-            let done = |id| id == new_hashed || matches!(replies[id], Some(Ok(_)));
-            set.broadcast(root, done, &back).await;
-            return Err(failure);
-        }
-        if target.as_ref().is_some_and(|(other, _)| *other != gfid) {
-            // A subvolume that does not have the moved directory yet still has the one that it replaces.
-            let (parent, name) = new.clone();
-            set.broadcast(root, lacks, &Rmdir { parent, flags: 0, name, xdata: internal_xdata() }).await;
-        }
+        let replaced = target.map(|(other, _)| other).filter(|other| *other != gfid);
+        let answer = rename_everywhere(ctx, &set, new_hashed, &request, gfid, replaced.is_some()).await?;
         drop(held);
         self.memories.names.remove(&old);
         self.memories.names.insert(new, Hint { gfid, cached: None });
         // It knows its place by its old name.
         self.memories.inodes.remove(&gfid);
-        if let Some((other, _)) = target.filter(|(other, _)| *other != gfid) {
+        if let Some(other) = replaced {
             self.memories.inodes.remove(&other);
-        }
-        let mut answer = first;
-        for (_, reply) in replies.iter() {
-            if let Some(Ok(reply)) = reply {
-                fold(&mut answer, reply);
-            }
-        }
-        for parent in [
-            &mut answer.stat,
-            &mut answer.preoldparent,
-            &mut answer.postoldparent,
-            &mut answer.prenewparent,
-            &mut answer.postnewparent,
-        ] {
-            merge::shown(parent);
         }
         Ok(answer.into())
     }
+}
+
+/// Renames the directory `gfid` on all subvolumes, first where the new name belongs. When a subvolume fails, the others get the old
+/// name back. `replaces`: another directory has the new name. The caller holds the locks of both names.
+async fn rename_everywhere(
+    ctx: &Context,
+    set: &Subvols,
+    new_hashed: SubvolId,
+    request: &Rename,
+    gfid: Gfid,
+    replaces: bool,
+) -> Outcome<RenameReply> {
+    let root = &internal(ctx);
+    let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
+    let first = set.get(new_hashed).fop(ctx, request.clone()).await.map_err(|failure| match failure.errno {
+        errno if gone(errno) => Errno::ESTALE.into(),
+        _ => failure,
+    })?;
+    let replies = set.broadcast(ctx, |id| id != new_hashed, request).await;
+    let failed = replies.iter().find_map(|(_, reply)| match reply {
+        Some(Err(failure)) if !gone(failure.errno) => Some(failure.clone()),
+        _ => None,
+    });
+    // A subvolume that does not have it yet gets it by the next lookup, under the new name. One that has it, but not its parents,
+    // must get those first: its files would stay behind.
+    let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
+    let stays_behind = may_have_directory(set, lacks, gfid).await;
+    let failed = failed.or_else(|| stays_behind.then(|| Errno::ESTALE.into()));
+    if let Some(failure) = failed {
+        let back = Rename {
+            old_parent: request.new_parent,
+            old_name: request.new_name.clone(),
+            new_parent: request.old_parent,
+            new_name: request.old_name.clone(),
+            xdata: None,
+        };
+        let done = |id| id == new_hashed || matches!(replies[id], Some(Ok(_)));
+        set.broadcast(root, done, &back).await;
+        return Err(failure);
+    }
+    if replaces {
+        // A subvolume that does not have the moved directory yet still has the one that it replaces.
+        let (parent, name) = (request.new_parent, request.new_name.clone());
+        set.broadcast(root, lacks, &Rmdir { parent, flags: 0, name, xdata: internal_xdata() }).await;
+    }
+    Ok(merged_rename(first, &replies))
+}
+
+/// One answer from the replies of all subvolumes that have renamed a directory.
+fn merged_rename(first: RenameReply, replies: &Replies<RenameReply>) -> RenameReply {
+    let mut answer = first;
+    for (_, reply) in replies.iter() {
+        if let Some(Ok(reply)) = reply {
+            fold(&mut answer, reply);
+        }
+    }
+    for parent in [
+        &mut answer.stat,
+        &mut answer.preoldparent,
+        &mut answer.postoldparent,
+        &mut answer.prenewparent,
+        &mut answer.postnewparent,
+    ] {
+        merge::shown(parent);
+    }
+    answer
 }
 
 /// Whether one of the subvolumes that `lack` a directory's name has the directory all the same, under another one. One that does not answer

@@ -39,6 +39,17 @@ pub(crate) struct Files {
 }
 
 impl Files {
+    pub(crate) fn new(lookups: &Arc<Lookups>, fds: &Arc<Fds>) -> Self {
+        Self {
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            fds: Arc::clone(fds),
+            lookups: Arc::clone(lookups),
+            moves: Arc::new(Moves::new(lookups)),
+            directories: Arc::clone(&lookups.directories),
+        }
+    }
+
     /// A fop that names one file.
     pub(crate) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let gfid = request.gfid().ok_or(Errno::ENOSYS)?;
@@ -85,43 +96,9 @@ impl Files {
                         return self.finish(ctx, gfid, &at, &request, outcome);
                     }
                     self.moves.keep_link(ctx, gfid, &at, reply, &request).await;
-                    match (&open, &now) {
-                        (Some(open), Ok(None)) => open.is_nameless.store(true, Ordering::Relaxed),
-                        (Some(open), Ok(Some(_))) => open.leave(&at),
-                        _ => {}
-                    }
-                    match now {
-                        Ok(now) => now,
-                        // The file is on a subvolume that does not answer.
-                        Err(failure) if stat_of(reply).is_some_and(linkto::may_be_link) => return Err(failure),
-                        Err(_) => None,
-                    }
+                    leave_nameless_inode(&at, open.as_deref(), reply, now)?
                 }
-                Ok(reply) => match stat_of(reply).map(linkto::phase) {
-                    Some(Phase::Copying) if is_repeated(&request) => {
-                        let appended = append_in_place(&request, open.as_deref(), reply);
-                        let (open, change) = match &appended {
-                            Some(write) => (None, write),
-                            None => (open.as_deref(), &request),
-                        };
-                        self.repeat_at_target(ctx, gfid, &at, open, change).await?;
-                        None
-                    }
-                    Some(Phase::Moved) => {
-                        let target = self.moves.link_target(ctx, gfid, &at).await?;
-                        if target.is_some() {
-                            self.moves.keep_link(ctx, gfid, &at, reply, &request).await;
-                        }
-                        target
-                    }
-                    _ => {
-                        if let Some(pre) = stat_of(reply) {
-                            self.moves.keep_marks(ctx, gfid, &at, pre, &request).await;
-                            self.moves.set_owner_at_copy(ctx, &at, pre, &request).await?;
-                        }
-                        None
-                    }
-                },
+                Ok(reply) => self.heed_phase(ctx, gfid, &at, open.as_deref(), &request, reply).await?,
                 Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::EBADF) => {
                     self.moves.moved_away(ctx, gfid, &at).await?
                 }
@@ -140,6 +117,44 @@ impl Files {
             }
         }
         Err(last)
+    }
+
+    /// Does what a move of the file requires after a request has succeeded at `at`. Returns the subvolume where the request must be
+    /// repeated, because `at` has only a link file now.
+    async fn heed_phase(
+        &self,
+        ctx: &Context,
+        gfid: Gfid,
+        at: &Arc<Subvol>,
+        open: Option<&OpenFd>,
+        request: &Request,
+        reply: &Reply,
+    ) -> Outcome<Option<Arc<Subvol>>> {
+        match stat_of(reply).map(linkto::phase) {
+            Some(Phase::Copying) if is_repeated(request) => {
+                let appended = append_in_place(request, open, reply);
+                let (open, change) = match &appended {
+                    Some(write) => (None, write),
+                    None => (open, request),
+                };
+                self.repeat_at_target(ctx, gfid, at, open, change).await?;
+                Ok(None)
+            }
+            Some(Phase::Moved) => {
+                let target = self.moves.link_target(ctx, gfid, at).await?;
+                if target.is_some() {
+                    self.moves.keep_link(ctx, gfid, at, reply, request).await;
+                }
+                Ok(target)
+            }
+            _ => {
+                if let Some(pre) = stat_of(reply) {
+                    self.moves.keep_marks(ctx, gfid, at, pre, request).await;
+                    self.moves.set_owner_at_copy(ctx, at, pre, request).await?;
+                }
+                Ok(None)
+            }
+        }
     }
 
     async fn send(
@@ -268,6 +283,27 @@ impl Files {
         let mut reply = at.call(ctx, request).await?;
         single::hide_own_keys(ctx, &mut reply);
         Ok(reply)
+    }
+}
+
+/// The inode that gave `reply` has no name at `at` any more, and `now` says where the file has one. Notes that in the open file, and
+/// returns the subvolume where the request must be repeated.
+fn leave_nameless_inode(
+    at: &Arc<Subvol>,
+    open: Option<&OpenFd>,
+    reply: &Reply,
+    now: Outcome<Option<Arc<Subvol>>>,
+) -> Outcome<Option<Arc<Subvol>>> {
+    match (open, &now) {
+        (Some(open), Ok(None)) => open.is_nameless.store(true, Ordering::Relaxed),
+        (Some(open), Ok(Some(_))) => open.leave(at),
+        _ => {}
+    }
+    match now {
+        Ok(now) => Ok(now),
+        // The file is on a subvolume that does not answer.
+        Err(failure) if stat_of(reply).is_some_and(linkto::may_be_link) => Err(failure),
+        Err(_) => Ok(None),
     }
 }
 

@@ -40,6 +40,15 @@ pub(crate) struct Listings {
 }
 
 impl Listings {
+    pub(crate) fn new(lookups: &Arc<Lookups>, fds: &Arc<Fds>) -> Self {
+        Self {
+            lookups: Arc::clone(lookups),
+            members: Arc::clone(&lookups.members),
+            fds: Arc::clone(fds),
+            directories: Arc::clone(&lookups.directories),
+        }
+    }
+
     pub(crate) async fn opendir(&self, ctx: &Context, request: &Opendir) -> Outcome<Reply> {
         let set = self.members.set();
         let replies = set.broadcast(ctx, |_| true, request).await;
@@ -72,18 +81,7 @@ impl Listings {
 
     pub(crate) async fn list(&self, ctx: &Context, request: Readdirp) -> Outcome<(Vec<DirentPlus>, bool)> {
         let Readdirp { gfid, fd, size, .. } = request;
-        let open = match self.fds.get(ctx, gfid, request.fd, true)? {
-            Some(open) => open,
-            // The caller has not opened the directory, so it is opened for this call.
-            None => {
-                let Reply::OpenReply(opened) = self.opendir(ctx, &Opendir { gfid, xdata: None }).await? else {
-                    return Err(Errno::EPROTO.into());
-                };
-                let open = self.fds.get(ctx, gfid, opened.fd, true)?;
-                self.fds.release(opened.fd);
-                open.ok_or(Errno::EBADF)?
-            }
-        };
+        let open = self.open_directory(ctx, gfid, fd).await?;
         if open.listing.lock().is_raw && request.offset != 0 {
             return list_raw(ctx, &open, request).await;
         }
@@ -94,14 +92,7 @@ impl Listings {
         let set = &open.set;
         // Two rounds: legs 0..n, then n..2n.
         let legs = 2 * set.len();
-        let (leg, place) = offset::decode(request.offset, legs);
-        let (mut leg, mut place) = (leg.0, place);
-        let ended = open.listing.lock().ended;
-        if let Some((after, next)) = ended.filter(|_| request.offset != 0)
-            && after == request.offset
-        {
-            (leg, place) = (next, 0);
-        }
+        let (mut leg, mut place) = resume_at(&open, request.offset, legs);
         let mut xdata = request.xdata.unwrap_or_default();
         xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
         while leg < legs {
@@ -116,10 +107,6 @@ impl Listings {
             }
             let page = match page(ctx, &open, id, place, size, &xdata).await {
                 Ok(page) => page,
-                // The directory is not there yet, or not any more.
-                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
-                    ReaddirpReply { entries: Vec::new(), eof: true, xdata: None }
-                }
                 // Only an open directory can remember until the second round what is missing.
                 Err(failure)
                     if failure.errno == Errno::ENOTCONN && !is_second_round && !fd.is_anonymous() && set.any_up() =>
@@ -150,6 +137,19 @@ impl Listings {
             }
         }
         Ok((Vec::new(), true))
+    }
+
+    /// The open directory behind `fd`. If the caller has not opened the directory, it is opened for this call.
+    async fn open_directory(&self, ctx: &Context, gfid: Gfid, fd: Fd) -> Outcome<Arc<OpenFd>> {
+        if let Some(open) = self.fds.get(ctx, gfid, fd, true)? {
+            return Ok(open);
+        }
+        let Reply::OpenReply(opened) = self.opendir(ctx, &Opendir { gfid, xdata: None }).await? else {
+            return Err(Errno::EPROTO.into());
+        };
+        let open = self.fds.get(ctx, gfid, opened.fd, true)?;
+        self.fds.release(opened.fd);
+        Ok(open.ok_or(Errno::EBADF)?)
     }
 
     /// Has directories with files made where they belong that were found on other subvolumes only. The second round lists them.
@@ -219,6 +219,18 @@ impl Listings {
     }
 }
 
+/// The leg with which a listing goes on after the caller's offset, and the place in that leg.
+fn resume_at(open: &OpenFd, after: u64, legs: usize) -> (usize, u64) {
+    match open.listing.lock().ended {
+        Some((last, next)) if after != 0 && after == last => (next, 0),
+        _ => {
+            let (leg, place) = offset::decode(after, legs);
+            (leg.0, place)
+        }
+    }
+}
+
+/// One page of a subvolume's listing. It is empty if the directory is not there yet, or not any more.
 async fn page(
     ctx: &Context,
     open: &OpenFd,
@@ -228,8 +240,16 @@ async fn page(
     xdata: &Dict,
 ) -> Outcome<ReaddirpReply> {
     let subvol = open.set.get(id);
-    let fd = open.at(subvol).await?;
-    subvol.fop(ctx, Readdirp { gfid: open.gfid, fd, offset, size, xdata: Some(xdata.clone()) }).await
+    let listed = match open.at(subvol).await {
+        Ok(fd) => subvol.fop(ctx, Readdirp { gfid: open.gfid, fd, offset, size, xdata: Some(xdata.clone()) }).await,
+        Err(failure) => Err(failure),
+    };
+    match listed {
+        Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
+            Ok(ReaddirpReply { entries: Vec::new(), eof: true, xdata: None })
+        }
+        listed => listed,
+    }
 }
 
 /// Removes names that a mover left behind when it died. The subvolume that has the file now lists them, if they still

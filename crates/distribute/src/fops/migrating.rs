@@ -26,6 +26,14 @@ pub(crate) struct Moves {
 }
 
 impl Moves {
+    pub(crate) fn new(lookups: &Arc<Lookups>) -> Self {
+        Self {
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            lookups: Arc::clone(lookups),
+        }
+    }
+
     /// Whether the inode that answered has lost its last name on its subvolume, as the source of a move does. The file
     /// may exist on another subvolume, or on this one as another inode.
     pub(crate) fn is_left_behind(&self, reply: &Reply, open: Option<&OpenFd>) -> bool {

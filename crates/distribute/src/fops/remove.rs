@@ -44,6 +44,16 @@ pub(crate) struct Removals {
 }
 
 impl Removals {
+    pub(crate) fn new(lookups: &Arc<Lookups>) -> Self {
+        Self {
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            locker: Arc::clone(&lookups.locker),
+            lookups: Arc::clone(lookups),
+            directories: Arc::clone(&lookups.directories),
+        }
+    }
+
     pub(crate) async fn unlink(&self, ctx: &Context, request: Unlink) -> Outcome<Reply> {
         let name = (request.parent, request.name.clone());
         let mut last = Failure::from(Errno::ENOENT);

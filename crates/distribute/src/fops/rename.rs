@@ -51,6 +51,21 @@ pub(crate) struct Renames {
 }
 
 impl Renames {
+    pub(crate) fn new(
+        lookups: &Arc<Lookups>,
+        directory_changes: &Arc<DirectoryChanges>,
+        runtime: &tokio::runtime::Handle,
+    ) -> Self {
+        Self {
+            memories: Arc::clone(&lookups.memories),
+            locker: Arc::clone(&lookups.locker),
+            lookups: Arc::clone(lookups),
+            directories: Arc::clone(&lookups.directories),
+            directory_changes: Arc::clone(directory_changes),
+            replacements: Arc::new(Replacements::new(lookups, runtime)),
+        }
+    }
+
     pub(crate) async fn rename(&self, ctx: &Context, request: Rename) -> Outcome<Reply> {
         let mut last = Failure::from(Errno::EIO);
         let mut attempts = Attempts::default();
@@ -205,49 +220,14 @@ impl Renames {
         sides: &Sides,
         places: &Places,
     ) -> Outcome<Option<RenameReply>> {
-        let set = &pair.old_dir.set;
         let root = internal(ctx);
-        let name = |name: Name| if name == Name::Old { &pair.old } else { &pair.new };
-        let (mut renamed, mut linked, mut unlinked) = (None, None, None);
+        let mut run =
+            Run { ctx, root: &root, request, pair, sides, places, renamed: None, linked: None, unlinked: None };
         let mut done: Vec<Step> = Vec::new();
         for step in steps(places) {
-            let is_old_data = step == Step::Unlink { name: Name::Old, at: places.source_cached };
-            let replaced = sides.target.as_ref().filter(
-                |(_, at)| matches!(step, Step::Unlink { name: Name::New, at: from } if Arc::ptr_eq(at, set.get(from))),
-            );
-            let outcome = match step {
-                Step::Unlink { name: which, at } => {
-                    let (parent, name) = name(which);
-                    if is_old_data {
-                        links::unlink_part(&root, set.get(at), *parent, name).await.map(|reply| unlinked = Some(reply))
-                    } else if replaced.is_some() {
-                        links::unlink_part(&root, set.get(at), *parent, name).await.map(drop)
-                    } else {
-                        links::unlink_link(&root, set.get(at), *parent, name, false).await
-                    }
-                }
-                Step::MakeLink { name: which, at } => {
-                    let (parent, name) = name(which);
-                    links::force_link(&root, set.get(at), (*parent, name), &sides.source.stat, &sides.source_cached)
-                        .await
-                }
-                Step::HardLink { at } => {
-                    let xdata = Dict::new()
-                        .with(keys::FORCE_REPLACE, Value::str("yes"))
-                        .with(keys::INTERNAL_FOP, Value::str("yes"))
-                        .with("glusters.marker.dont-account", Value::str("yes"));
-                    let (new_parent, new_name) = pair.new.clone();
-                    let link = Link { gfid: sides.source.stat.gfid, new_parent, new_name, xdata: Some(xdata) };
-                    set.get(at).fop(ctx, link).await.map(|reply| linked = Some(reply))
-                }
-                Step::Rename { at } => {
-                    // Where the data is comes first.
-                    rename_at(ctx, set.get(at), request, sides)
-                        .await
-                        .map(|reply| renamed = renamed.take().or(Some(reply)))
-                }
-            };
-            let fatal = renamed.is_none() && !matches!(step, Step::Unlink { .. });
+            let outcome = run.perform(step).await;
+            let is_old_data = run.removes_old_data(step);
+            let fatal = run.renamed.is_none() && !matches!(step, Step::Unlink { .. });
             match outcome {
                 Ok(()) => done.push(step),
                 // Both names may exist now, so the caller must not be told that the old one is gone.
@@ -262,7 +242,7 @@ impl Renames {
                 }
                 Err(failure) => {
                     tracing::debug!(?step, errno = %failure.errno, "a step of a rename is left to a later lookup");
-                    if let Some((file, at)) = replaced {
+                    if let Some((file, at)) = run.replaced_by(step) {
                         let (parent, name) = pair.new.clone();
                         let (gfid, at) = (file.stat.gfid, Arc::clone(at));
                         self.replacements.remove_later(&root, Replaced { parent, name, gfid, at });
@@ -270,14 +250,83 @@ impl Renames {
                 }
             }
         }
-        let at = set.get(places.source_cached);
-        let stat = look_at(&root, at, sides.source.stat.gfid).await.map_or(sides.source.stat, |reply| reply.stat);
-        let parents = match (renamed, linked, unlinked) {
+        run.answer().await.map(Some)
+    }
+}
+
+/// The steps of one rename while they are carried out, with the replies that make its answer.
+struct Run<'a> {
+    ctx: &'a Context,
+    root: &'a Context,
+    request: &'a Rename,
+    pair: &'a Pair,
+    sides: &'a Sides,
+    places: &'a Places,
+    renamed: Option<RenameReply>,
+    linked: Option<EntryReply>,
+    unlinked: Option<ChangeReply>,
+}
+
+impl Run<'_> {
+    /// Whether the step removes the old name where the file's data is.
+    fn removes_old_data(&self, step: Step) -> bool {
+        step == Step::Unlink { name: Name::Old, at: self.places.source_cached }
+    }
+
+    /// The file that had the new name, if the step removes it.
+    fn replaced_by(&self, step: Step) -> Option<&(LookupReply, Arc<Subvol>)> {
+        let Step::Unlink { name: Name::New, at: from } = step else { return None };
+        self.sides.target.as_ref().filter(|(_, at)| Arc::ptr_eq(at, self.pair.old_dir.set.get(from)))
+    }
+
+    async fn perform(&mut self, step: Step) -> Outcome<()> {
+        let Self { ctx, root, request, pair, sides, .. } = *self;
+        let set = &pair.old_dir.set;
+        let name = |name: Name| if name == Name::Old { &pair.old } else { &pair.new };
+        match step {
+            Step::Unlink { name: which, at } => {
+                let (parent, name) = name(which);
+                if self.removes_old_data(step) {
+                    self.unlinked = Some(links::unlink_part(root, set.get(at), *parent, name).await?);
+                } else if self.replaced_by(step).is_some() {
+                    links::unlink_part(root, set.get(at), *parent, name).await?;
+                } else {
+                    links::unlink_link(root, set.get(at), *parent, name, false).await?;
+                }
+            }
+            Step::MakeLink { name: which, at } => {
+                let (parent, name) = name(which);
+                links::force_link(root, set.get(at), (*parent, name), &sides.source.stat, &sides.source_cached).await?;
+            }
+            Step::HardLink { at } => {
+                let xdata = Dict::new()
+                    .with(keys::FORCE_REPLACE, Value::str("yes"))
+                    .with(keys::INTERNAL_FOP, Value::str("yes"))
+                    .with("glusters.marker.dont-account", Value::str("yes"));
+                let (new_parent, new_name) = pair.new.clone();
+                let link = Link { gfid: sides.source.stat.gfid, new_parent, new_name, xdata: Some(xdata) };
+                self.linked = Some(set.get(at).fop(ctx, link).await?);
+            }
+            Step::Rename { at } => {
+                let reply = rename_at(ctx, set.get(at), request, sides).await?;
+                // The first reply counts: it comes from where the data is.
+                self.renamed.get_or_insert(reply);
+            }
+        }
+        Ok(())
+    }
+
+    /// The file's attributes as they are now, with those of the directories from the steps.
+    async fn answer(&mut self) -> Outcome<RenameReply> {
+        let Self { root, pair, sides, places, .. } = *self;
+        let at = pair.old_dir.set.get(places.source_cached);
+        let stat = look_at(root, at, sides.source.stat.gfid).await.map_or(sides.source.stat, |reply| reply.stat);
+        let parents = match (self.renamed.take(), &self.linked, &self.unlinked) {
             (Some(reply), ..) => reply,
-            (None, Some(linked), Some(unlinked)) => as_renamed(&linked, &unlinked),
-            _ => same_file(&root, pair, sides).await?,
+            (None, Some(linked), Some(unlinked)) => as_renamed(linked, unlinked),
+            _ => same_file(root, pair, sides).await?,
         };
-        Ok(Some(RenameReply { stat, ..parents }))
+        Ok(RenameReply { stat, ..parents })
     }
 }
 

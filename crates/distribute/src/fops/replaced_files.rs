@@ -39,6 +39,15 @@ pub(crate) struct Replacements {
 }
 
 impl Replacements {
+    pub(crate) fn new(lookups: &Arc<Lookups>, runtime: &tokio::runtime::Handle) -> Self {
+        Self {
+            locker: Arc::clone(&lookups.locker),
+            lookups: Arc::clone(lookups),
+            directories: Arc::clone(&lookups.directories),
+            runtime: runtime.clone(),
+        }
+    }
+
     /// There are never many: a rename begins with a lock there, which fails while the subvolume is away.
     pub(crate) fn remove_later(self: &Arc<Self>, root: &Context, replaced: Replaced) {
         let (replacements, root) = (Arc::downgrade(self), root.clone());

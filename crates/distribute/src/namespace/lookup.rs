@@ -8,7 +8,7 @@ use mortar_logic::distribute::linkto;
 use mortar_logic::distribute::lookup::{Answer, Found, Pointer, everywhere};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{Lookup, LookupReply, Rmdir};
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
 use crate::namespace::directory::{Directories, Heals, name_apart, own_name};
@@ -245,16 +245,8 @@ impl Lookups {
             Found::File { at } => {
                 let reply = take(replies, at)?;
                 if held.is_some() {
-                    if findings.pointer == Pointer::Replace {
-                        drop(links::unlink_link(&root, set.get(hashed), parent, name, true).await);
-                    }
-                    if findings.pointer != Pointer::Right {
-                        let made =
-                            links::make_link(&root, set.get(hashed), (parent, name), &reply.stat, set.get(at)).await;
-                        if let Err(failure) = made {
-                            tracing::debug!(gfid = %reply.stat.gfid, errno = %failure.errno, "no link file was made");
-                        }
-                    }
+                    mend_pointer(&root, set.get(hashed), (parent, name), findings.pointer, &reply.stat, set.get(at))
+                        .await;
                 }
                 Ok(self.memories.found_file(reply, set.get(at)))
             }
@@ -466,4 +458,23 @@ fn failure_of(mut replies: Replies<LookupReply>, errno: Errno) -> mortar_types::
             _ => None,
         })
         .unwrap_or_else(|| errno.into())
+}
+
+/// Makes or replaces the link file at `hashed`, so that it leads to the file at `target`. The caller holds the name's lock.
+async fn mend_pointer(
+    root: &Context,
+    hashed: &Arc<Subvol>,
+    (parent, name): (Gfid, &Bytes),
+    pointer: Pointer,
+    stat: &Iatt,
+    target: &Arc<Subvol>,
+) {
+    if pointer == Pointer::Replace {
+        drop(links::unlink_link(root, hashed, parent, name, true).await);
+    }
+    if pointer != Pointer::Right
+        && let Err(failure) = links::make_link(root, hashed, (parent, name), stat, target).await
+    {
+        tracing::debug!(gfid = %stat.gfid, errno = %failure.errno, "no link file was made");
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mortar_logic::replicate::burst::{Kind, Targets};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::unsynced::What;
-use mortar_logic::replicate::verdict::{self, Mark, Terms};
+use mortar_logic::replicate::verdict::{self, Mark, Terms, Verdict};
 use mortar_types::fop::Fsync;
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
@@ -156,21 +156,7 @@ impl DataChanges {
         {
             self.unsynced.note_grown(inode.gfid, from, sent_to, &sessions);
         }
-        match &verdict.mark {
-            Mark::Clean => {}
-            Mark::StayDirty => {
-                if verdict.done.is_empty() {
-                    self.unsynced.doubt(inode.gfid, What::Contents);
-                }
-                hold.grant.burst.lock().leave_to_heal();
-                inode.forget();
-                hold.give_back();
-            }
-            Mark::Accuse(by) => {
-                let missed = Missed { by: *by, targets: targets.all, done: verdict.done, gone: gone(&replies) };
-                self.accuse(&inode, &hold, kind, missed).await?;
-            }
-        }
+        self.record(&inode, &hold, kind, targets, &verdict, &replies).await?;
         match kind {
             _ if has_failed => {}
             Kind::Flush => self.unsynced.note_synced(inode.gfid, verdict.done).await,
@@ -214,6 +200,34 @@ impl DataChanges {
         }
         inode.forget();
         whole
+    }
+
+    /// Records what the verdict demands before the caller is answered: nothing, a dirty mark that stays, or accusations.
+    async fn record(
+        &self,
+        inode: &Arc<Inode>,
+        hold: &Hold,
+        kind: Kind,
+        targets: Targets,
+        verdict: &Verdict,
+        replies: &Replies,
+    ) -> Outcome<()> {
+        match &verdict.mark {
+            Mark::Clean => {}
+            Mark::StayDirty => {
+                if verdict.done.is_empty() {
+                    self.unsynced.doubt(inode.gfid, What::Contents);
+                }
+                hold.grant.burst.lock().leave_to_heal();
+                inode.forget();
+                hold.give_back();
+            }
+            Mark::Accuse(by) => {
+                let missed = Missed { by: *by, targets: targets.all, done: verdict.done, gone: gone(replies) };
+                self.accuse(inode, hold, kind, missed).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Records which copies missed a change, before the caller hears of success.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortar_logic::locks::{Book, Held};
 use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, SubvolId, keys};
+use mortar_types::{ChildSet, Context, Errno, Failure, Outcome, Reply, SubvolId, keys};
 use parking_lot::Mutex;
 
 use crate::all_children::first_success;
@@ -26,6 +26,18 @@ pub(crate) struct PosixLocks {
     /// Unlocks share it; taking a lock again on a child that has come up holds it alone. So no lock is taken again that was just
     /// given back.
     order: tokio::sync::RwLock<()>,
+}
+
+/// What the children have said to a request that went to one after the other.
+struct InTurn {
+    /// The children where it succeeded.
+    taken: ChildSet,
+    /// The first reply; for F_GETLK the one that shows a conflict, if there is one.
+    answer: Option<LkReply>,
+    /// All of `taken` have answered with [`keys::LOCK_MAY_STAY`].
+    may_stay: bool,
+    /// The last failure of a child.
+    last: Failure,
 }
 
 impl PosixLocks {
@@ -69,30 +81,8 @@ impl PosixLocks {
             self.book.lock().set(request.gfid, request.fd, &as_held(&request));
             return Ok(reply);
         }
-        let mut taken = ChildSet::NONE;
-        let (mut answer, mut may_stay) = (None::<LkReply>, true);
-        let mut last = Errno::ENOTCONN.into();
-        for id in up.iter() {
-            match self.fds.send_one(ctx, request.clone().into(), id, fd.as_ref(), None).await {
-                Ok(Reply::LkReply(reply)) => {
-                    taken.insert(id);
-                    may_stay &= reply.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::LOCK_MAY_STAY));
-                    let conflict = !sets && reply.flock.kind != LockType::Unlock;
-                    if answer.is_none() || conflict {
-                        answer = Some(*reply);
-                    }
-                    if conflict || abandoned.load(Ordering::Acquire) {
-                        break;
-                    }
-                }
-                Ok(_) => last = Errno::EPROTO.into(),
-                Err(failure) if sets && matches!(failure.errno, Errno::EAGAIN | Errno::EINTR) => {
-                    self.unlk(ctx, request, taken, fd.as_ref()).await;
-                    return Err(failure);
-                }
-                Err(failure) => last = failure,
-            }
-        }
+        let InTurn { taken, answer, may_stay, last } =
+            self.ask_in_turn(ctx, &request, up, fd.as_ref(), abandoned).await?;
         let failed = if abandoned.load(Ordering::Acquire) {
             Some(Errno::EINTR.into())
         } else if !self.children.is_quorum(taken) && sets {
@@ -118,6 +108,43 @@ impl PosixLocks {
             xdata.remove(keys::LOCK_MAY_STAY);
         }
         Ok(answer.into())
+    }
+
+    /// Sends the request to one child of `up` after the other. If one refuses a lock, the others give it back, and this fails.
+    async fn ask_in_turn(
+        &self,
+        ctx: &Context,
+        request: &Lk,
+        up: ChildSet,
+        fd: Option<&Arc<OpenFd>>,
+        abandoned: &AtomicBool,
+    ) -> Outcome<InTurn> {
+        let sets = matches!(request.cmd, LockCmd::Set | LockCmd::SetWait);
+        let mut taken = ChildSet::NONE;
+        let (mut answer, mut may_stay) = (None::<LkReply>, true);
+        let mut last = Errno::ENOTCONN.into();
+        for id in up.iter() {
+            match self.fds.send_one(ctx, request.clone().into(), id, fd, None).await {
+                Ok(Reply::LkReply(reply)) => {
+                    taken.insert(id);
+                    may_stay &= reply.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::LOCK_MAY_STAY));
+                    let conflict = !sets && reply.flock.kind != LockType::Unlock;
+                    if answer.is_none() || conflict {
+                        answer = Some(*reply);
+                    }
+                    if conflict || abandoned.load(Ordering::Acquire) {
+                        break;
+                    }
+                }
+                Ok(_) => last = Errno::EPROTO.into(),
+                Err(failure) if sets && matches!(failure.errno, Errno::EAGAIN | Errno::EINTR) => {
+                    self.unlk(ctx, request.clone(), taken, fd).await;
+                    return Err(failure);
+                }
+                Err(failure) => last = failure,
+            }
+        }
+        Ok(InTurn { taken, answer, may_stay, last })
     }
 
     async fn unlk(&self, ctx: &Context, mut request: Lk, taken: ChildSet, fd: Option<&Arc<OpenFd>>) {

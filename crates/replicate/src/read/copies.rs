@@ -97,28 +97,15 @@ impl Copies {
         let replies = self.children.broadcast(ctx, up, &lookup.into()).await;
         let mut replies: Replies = typed(replies);
         self.pending.learn(generation, asked, up, &replies);
-        let gone = |reply: &Option<Outcome<LookupReply>>| matches!(reply, Some(Err(failure)) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE));
         if let Some(open) = fd
-            && replies.iter().any(|(_, reply)| gone(reply))
+            && replies.iter().any(|(_, reply)| is_missing(reply.as_ref()))
         {
-            // Unlinked while open: only the open file still leads to it.
             let fstat = Fstat { gfid, fd: mortar_types::Fd::ANONYMOUS, xdata: Some(xdata) };
-            let stats = self.fds.send(ctx, &fstat.into(), open.open_at().and(up), fd, None).await;
-            for (id, stat) in stats.iter() {
-                if let Some(Ok(Reply::StatReply(stat))) = stat {
-                    let postparent = Iatt::default();
-                    replies[id] = Some(Ok(LookupReply { stat: stat.stat, postparent, xdata: stat.xdata.clone() }));
-                }
-            }
-            // Such a copy ends with its brick, and its accusations against the others with it: too few may all be stale.
-            let left = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
-            if !left.is_empty() && !self.children.is_quorum(left) {
-                return Err(Errno::EIO.into());
-            }
+            self.ask_through_open_file(ctx, fstat, open, up, &mut replies).await?;
         }
         let reports = replies.map(|_, reply| report(reply.as_ref()));
         let among = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
-        let has_lost = replies.select(|_, reply| gone(reply));
+        let has_lost = replies.select(|_, reply| is_missing(reply.as_ref()));
         let has_answered = among.or(has_lost);
         if !among.is_empty() && !self.children.is_quorum(has_answered) {
             // The copies that did not answer may accuse those that did.
@@ -155,6 +142,31 @@ impl Copies {
             inode.learn(known.clone());
         }
         Ok(known)
+    }
+
+    /// For a file that was unlinked while it is open, so that only the open file leads to it. The answers to `fstat` replace those in
+    /// `replies`.
+    async fn ask_through_open_file(
+        &self,
+        ctx: &Context,
+        fstat: Fstat,
+        open: &Arc<OpenFd>,
+        up: ChildSet,
+        replies: &mut Replies,
+    ) -> Outcome<()> {
+        let stats = self.fds.send(ctx, &fstat.into(), open.open_at().and(up), Some(open), None).await;
+        for (id, stat) in stats.iter() {
+            if let Some(Ok(Reply::StatReply(stat))) = stat {
+                let postparent = Iatt::default();
+                replies[id] = Some(Ok(LookupReply { stat: stat.stat, postparent, xdata: stat.xdata.clone() }));
+            }
+        }
+        // Such a copy ends with its brick, and its accusations against the others with it: too few may all be stale.
+        let left = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+        if !left.is_empty() && !self.children.is_quorum(left) {
+            return Err(Errno::EIO.into());
+        }
+        Ok(())
     }
 
     pub(crate) fn interpret(
@@ -223,4 +235,9 @@ impl Copies {
     pub(crate) fn chosen(&self, gfid: Gfid) -> ChildSet {
         self.inodes.peek(gfid).and_then(|inode| inode.chosen_copy()).into_iter().collect()
     }
+}
+
+/// Whether a child says that it does not have the inode.
+fn is_missing(reply: Option<&Outcome<LookupReply>>) -> bool {
+    matches!(reply, Some(Err(failure)) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE))
 }

@@ -24,6 +24,20 @@ pub(crate) const ANONYMOUS_INODE_PREFIX: &[u8] = b".glusterfs-anonymous-inode-";
 
 pub(crate) type Replies = all_children::Replies<LookupReply>;
 
+/// What the children have said to one lookup.
+struct Survey {
+    /// The children that are asked, and those of them that are asked for the contents.
+    up: ChildSet,
+    bearers: ChildSet,
+    generation: u64,
+    /// When they were asked first.
+    asked: Instant,
+    replies: Replies,
+    reports: SubvolMap<rules::Report>,
+    /// The copies whose word on the name counts. `None`: that is not known.
+    parent_readable: Option<ChildSet>,
+}
+
 pub(crate) struct Lookups {
     pub(crate) children: Arc<Children>,
     pub(crate) copies: Arc<Copies>,
@@ -85,59 +99,20 @@ impl Lookups {
         {
             return Err(Errno::ENOENT.into());
         }
-        let generation = self.children.generation();
-        self.copies.ask(request.xdata.get_or_insert_default(), named);
-        let bearers = self.content_bearers(ctx, request, up, generation);
-        let asked = Instant::now();
-        let mut replies = self.ask_all(ctx, up, request, bearers).await;
-        self.copies.pending.learn(generation, asked, up, &replies);
-        let mut reports = replies.map(|_, reply| report(reply.as_ref()));
-        let mut parent_readable =
-            parent.as_ref().and_then(|parent| parent.known(generation)).map(|known| known.readable.informed);
-        if let Some(parent) = &parent
-            && rules::is_contradictory(&reports)
-        {
-            // Perhaps just a change on its way: look again when none of ours, and where one of another client's shows
-            // or the name leads to two inodes, none at all is under way.
-            let _order = parent.names.enter(Name::One(request.name.clone())).await;
-            loop {
-                let locked = rules::is_gfid_mismatch(&reports) || is_any_entry_locked(&replies);
-                let name = Some(request.name.clone());
-                let _lock = if locked {
-                    self.locks.hold_name(parent, name, &self.locks.locker.new_owner(), None).await.ok()
-                } else {
-                    None
-                };
-                // First learn which copies to believe, then ask them again. In the other order, a copy that is healed in
-                // between would be believed for what it said before its heal, and bring back what was removed.
-                parent_readable = Some(self.copies.refresh(ctx, parent, None).await?.readable.informed);
-                replies = self.ask_all(ctx, up, request, bearers).await;
-                reports = replies.map(|_, reply| report(reply.as_ref()));
-                // Without the lock, the second look may have met the next change.
-                if locked || !rules::is_gfid_mismatch(&reports) {
-                    break;
-                }
-            }
-        } else if let (Some(parent), Some(trusted)) = (&parent, &parent_readable)
-            && rules::only_doubted_answer(&reports, *trusted)
-            && let Ok(known) = self.copies.refresh(ctx, parent, None).await
-        {
-            parent_readable = Some(known.readable.informed);
-        } else if !named && rules::is_contradictory(&reports) {
-            // The copies that lack the inode may have seen it go, and one that was away has it still.
-            let said = self.copies.changelogs.reports(&replies);
-            let informed = self.copies.changelogs.find_informed(request.gfid, &said).await;
-            parent_readable = Some(informed).filter(|informed| !informed.is_empty());
-        }
+        let mut survey = self.ask_copies(ctx, request, parent.as_ref(), up).await;
+        self.clear_up_doubts(ctx, request, parent.as_ref(), &mut survey).await?;
         // A kept lock of our own is no change under way.
-        let entry_locked = parent.as_ref().is_none_or(|parent| parent.entry.is_free()) && is_any_entry_locked(&replies);
-        let judged = rules::judge(&reports, parent_readable, self.children.quorum, entry_locked);
+        let entry_locked =
+            parent.as_ref().is_none_or(|parent| parent.entry.is_free()) && is_any_entry_locked(&survey.replies);
+        let judged = rules::judge(&survey.reports, survey.parent_readable, self.children.quorum, entry_locked);
         // An inode that nobody knows by a gfid gets one first: no heal can do anything with it.
         if judged.suspect && judged.decision != Decision::Fail(Errno::ENODATA) {
             self.copies.healer.suspect(request.gfid, request.parent, &request.name);
         }
-        let among = match judged.decision {
-            Decision::Found { among } => among,
+        match judged.decision {
+            Decision::Found { among } => {
+                self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect).await
+            }
             Decision::Fail(errno) => {
                 if let Some(parent) = &parent {
                     self.hints.forget(request.parent, &request.name);
@@ -145,19 +120,105 @@ impl Lookups {
                         self.known_names.missed(parent);
                     }
                 }
-                return Err(failure_with(replies, errno));
+                Err(failure_with(survey.replies, errno))
             }
-        };
-        let Some((gfid, kind)) = identity(&reports, among) else { return Err(Errno::EIO.into()) };
-        let known = self.copies.interpret(
-            &replies,
-            among,
-            generation,
-            (gfid, kind),
-            Place { parent: request.parent, name: &request.name },
-        );
+        }
+    }
+
+    /// Sends the lookup, with this layer's questions, to all children in `up`. `parent` is `None` for a lookup by gfid.
+    async fn ask_copies(
+        &self,
+        ctx: &Context,
+        request: &mut Lookup,
+        parent: Option<&Arc<Inode>>,
+        up: ChildSet,
+    ) -> Survey {
+        let generation = self.children.generation();
+        self.copies.ask(request.xdata.get_or_insert_default(), parent.is_some());
+        let bearers = self.content_bearers(ctx, request, up, generation);
+        let asked = Instant::now();
+        let replies = self.ask_all(ctx, up, request, bearers).await;
+        self.copies.pending.learn(generation, asked, up, &replies);
+        let reports = replies.map(|_, reply| report(reply.as_ref()));
+        let parent_readable = parent.and_then(|parent| parent.known(generation)).map(|known| known.readable.informed);
+        Survey { up, bearers, generation, asked, replies, reports, parent_readable }
+    }
+
+    /// Finds out which copies to believe, if they contradict each other or only doubted ones have answered.
+    async fn clear_up_doubts(
+        &self,
+        ctx: &Context,
+        request: &Lookup,
+        parent: Option<&Arc<Inode>>,
+        survey: &mut Survey,
+    ) -> Outcome<()> {
+        let is_contradictory = rules::is_contradictory(&survey.reports);
+        match parent {
+            Some(parent) if is_contradictory => self.ask_between_changes(ctx, request, parent, survey).await?,
+            Some(parent) => {
+                if survey.parent_readable.is_some_and(|trusted| rules::only_doubted_answer(&survey.reports, trusted))
+                    && let Ok(known) = self.copies.refresh(ctx, parent, None).await
+                {
+                    survey.parent_readable = Some(known.readable.informed);
+                }
+            }
+            None if is_contradictory => {
+                // The copies that lack the inode may have seen it go, and one that was away has it still.
+                let said = self.copies.changelogs.reports(&survey.replies);
+                let informed = self.copies.changelogs.find_informed(request.gfid, &said).await;
+                survey.parent_readable = Some(informed).filter(|informed| !informed.is_empty());
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// A contradiction may be just a change on its way, so this asks again while this client does not change the name. If another
+    /// client's change shows, or the name leads to two inodes, it takes the name's lock, so that no client changes it.
+    async fn ask_between_changes(
+        &self,
+        ctx: &Context,
+        request: &Lookup,
+        parent: &Arc<Inode>,
+        survey: &mut Survey,
+    ) -> Outcome<()> {
+        let _order = parent.names.enter(Name::One(request.name.clone())).await;
+        loop {
+            let locked = rules::is_gfid_mismatch(&survey.reports) || is_any_entry_locked(&survey.replies);
+            let name = Some(request.name.clone());
+            let _lock = if locked {
+                self.locks.hold_name(parent, name, &self.locks.locker.new_owner(), None).await.ok()
+            } else {
+                None
+            };
+            // First learn which copies to believe, then ask them again. In the other order, a copy that is healed in
+            // between would be believed for what it said before its heal, and bring back what was removed.
+            survey.parent_readable = Some(self.copies.refresh(ctx, parent, None).await?.readable.informed);
+            survey.replies = self.ask_all(ctx, survey.up, request, survey.bearers).await;
+            survey.reports = survey.replies.map(|_, reply| report(reply.as_ref()));
+            // Without the lock, the second look may have met the next change.
+            if locked || !rules::is_gfid_mismatch(&survey.reports) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The reply of a good copy `among` those that have the inode. Remembers which copies are good, unless the replies are
+    /// `suspect`: they disagree, if only for a moment.
+    async fn answer_from_good_copy(
+        &self,
+        ctx: &Context,
+        request: &Lookup,
+        survey: &mut Survey,
+        among: ChildSet,
+        suspect: bool,
+    ) -> Outcome<Reply> {
+        let Survey { bearers, generation, asked, parent_readable, ref mut replies, ref reports, .. } = *survey;
+        let Some((gfid, kind)) = identity(reports, among) else { return Err(Errno::EIO.into()) };
+        let place = Place { parent: request.parent, name: &request.name };
+        let known = self.copies.interpret(replies, among, generation, (gfid, kind), place);
         let mut known = Known { learnt: asked, ..known };
-        self.copies.settle_names(gfid, &replies, &mut known).await;
+        self.copies.settle_names(gfid, replies, &mut known).await;
         let mut good = known.readable.both().and(among);
         if good.is_empty() {
             good = self.copies.chosen(gfid).and(among);
@@ -174,13 +235,13 @@ impl Lookups {
         let from = bearer.or_else(|| self.reader.choose_latest(good, gfid, ctx, &known));
         // A split-brain can still be looked at: from the first copy there is.
         let from = from.or_else(|| among.first()).ok_or(Errno::EIO)?;
-        if named {
+        if !request.name.is_empty() {
             self.hints.note(request.parent, &request.name, Hint { gfid, kind });
         }
         // Layers above cache the contents, so they must be those of all copies. Here the copies disagree, if only for a
         // moment.
-        let contents_doubtful = good.is_empty() || judged.suspect;
-        if judged.suspect {
+        let contents_doubtful = good.is_empty() || suspect;
+        if suspect {
             // Perhaps only until another client's change has reached all: not to be remembered.
             inode.forget();
         } else {

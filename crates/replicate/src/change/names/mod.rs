@@ -19,7 +19,7 @@ use bytes::Bytes;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_logic::replicate::name_change::{Start, Step};
 use mortar_logic::replicate::readable::Readable;
-use mortar_logic::replicate::refusal;
+use mortar_logic::replicate::refusal::{self, Refusal};
 use mortar_logic::replicate::unsynced::What;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Terms, Verdict};
 use mortar_types::fop::{Lookup, Release};
@@ -37,6 +37,7 @@ use crate::all_children::{Replies, answer, outcomes};
 use crate::children::Children;
 use crate::fds::Fds;
 use crate::inode::{Inodes, Known};
+use crate::locks::at_create::Bundle;
 use crate::locks::gate::Name;
 use crate::locks::kept::{KeptLocks, NameLock};
 use crate::read::Reader;
@@ -278,12 +279,7 @@ impl NameChanges {
         let can_undo = matches!(request.made_and_removed(), (Some(_), None));
         let refusal = refusal::find(&outcomes(&replies), informed, self.children.quorum);
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_certain || can_undo) {
-            if refusal.is_certain {
-                self.marks.accuse_strayed(plan, &refusal, !begun.marked.is_empty()).await?;
-            } else {
-                self.marks.doubt_refused(plan, &refusal, &begun.marked, &replies).await?;
-            }
-            self.undo.take_back_refused(ctx, &request, &replies, refusal.strayed).await;
+            self.record_refusal(ctx, &request, plan, begun, &refusal, &replies).await?;
             return answer(replies, Answer::Error(refusal.errno));
         }
         let terms = Terms { slot: Slot::Entry, quorum: self.children.quorum, good, refused: begun.refused };
@@ -301,12 +297,7 @@ impl NameChanges {
             self.note_unsynced(&request, plan, &verdict, &replies, &sessions).await;
         }
         self.note_names(&request, &verdict, &replies);
-        if let ((_, Some((parent, name))), Answer::From(child)) = (request.made_and_removed(), &verdict.answer)
-            && verdict.done == self.children.everybody()
-            && replies[*child].as_ref().is_some_and(|reply| took_old_name(&request, reply))
-        {
-            begun.names_of(parent).for_each(|names| names.is_gone(name));
-        }
+        self.note_removed_name(&request, begun, &verdict, &replies);
         let mut reply = answer(replies, verdict.answer)?;
         if let Some(mut sent) = sent_along {
             // With a copy away, an fsync of its own takes the notes of that to the disks.
@@ -317,15 +308,58 @@ impl NameChanges {
             tell_first_contents(&mut reply, sent);
         }
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &request) {
-            let fds = opened.take(reply.stat.gfid);
-            reply.fd = self.fds.register(ctx, self.inodes.get(reply.stat.gfid), create.flags, false, &fds);
-            if let Some(bundle) = bundle
-                && verdict.mark != Mark::StayDirty
-            {
-                bundle.install(reply.stat.gfid, verdict.done, self.fds.get(reply.fd)?);
-            }
+            reply.fd = self.hand_over_file(ctx, create.flags, reply.stat.gfid, &verdict, &mut opened, bundle)?;
         }
         Ok(reply)
+    }
+
+    /// Informed copies have refused the change. Records which other copies have made it, and takes it back there.
+    async fn record_refusal(
+        &self,
+        ctx: &Context,
+        request: &Request,
+        plan: &Plan,
+        begun: &Begun,
+        refusal: &Refusal,
+        replies: &Replies,
+    ) -> Outcome<()> {
+        if refusal.is_certain {
+            self.marks.accuse_strayed(plan, refusal, !begun.marked.is_empty()).await?;
+        } else {
+            self.marks.doubt_refused(plan, refusal, &begun.marked, replies).await?;
+        }
+        self.undo.take_back_refused(ctx, request, replies, refusal.strayed).await;
+        Ok(())
+    }
+
+    /// Notes under the kept lock that a name is gone, if all copies have removed it.
+    fn note_removed_name(&self, request: &Request, begun: &Begun, verdict: &Verdict, replies: &Replies) {
+        if let ((_, Some((parent, name))), Answer::From(child)) = (request.made_and_removed(), &verdict.answer)
+            && verdict.done == self.children.everybody()
+            && replies[*child].as_ref().is_some_and(|reply| took_old_name(request, reply))
+        {
+            begun.names_of(parent).for_each(|names| names.is_gone(name));
+        }
+    }
+
+    /// The caller's fd for the file that a CREATE has made. Keeps the data lock that came with the CREATE.
+    fn hand_over_file(
+        &self,
+        ctx: &Context,
+        flags: u32,
+        gfid: Gfid,
+        verdict: &Verdict,
+        opened: &mut OpenedByCreate,
+        bundle: Option<Bundle>,
+    ) -> Outcome<Fd> {
+        let fds = opened.take(gfid);
+        let fd = self.fds.register(ctx, self.inodes.get(gfid), flags, false, &fds);
+        if let Some(bundle) = bundle
+            && verdict.mark != Mark::StayDirty
+        {
+            bundle.install(gfid, verdict.done, self.fds.get(fd)?);
+        }
+        Ok(fd)
     }
 
     /// Remembers what the bricks have changed and may not have on disk yet.
