@@ -7,6 +7,7 @@
 //! Nor do the locks of distribute, unlike in GlusterFS. Their holders change names on replica sets below, and a removal has
 //! locked those names already when it comes to the barrier: both would wait for each other for ever.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use mortar_types::{ClientId, Errno, Gfid};
 
 use super::posix::PosixLocks;
 use super::queue::{Attempt, Claim, Granted, Queue, Waiting};
+use super::waiters::{Waiter, take_waiters};
 use super::{Action, Caller, Config, Contention, Delay, Holder, Mode, OnConflict, Range, Ticket};
 
 /// An inodelk: the range, and the flock as it came for notices.
@@ -61,12 +63,18 @@ struct Removal {
     ticket: Ticket,
 }
 
+impl Waiter for Removal {
+    fn ticket(&self) -> Ticket {
+        self.ticket
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Inode {
     pub(super) inodelks: Vec<(Bytes, Queue<InodeClaim>)>,
     pub(super) entrylks: Vec<(Bytes, Queue<EntryClaim>)>,
     pub(super) posix: PosixLocks,
-    removals_waiting: Vec<Removal>,
+    removals_waiting: VecDeque<Removal>,
     removals_running: usize,
 }
 
@@ -168,7 +176,7 @@ impl Inode {
         if self.removals_waiting.len() >= scope.config.waiting_per_inode_max {
             scope.actions.push(Action::Deny(ticket, Errno::ENOLCK));
         } else {
-            self.removals_waiting.push(Removal { client, ticket });
+            self.removals_waiting.push_back(Removal { client, ticket });
             self.hurry_holders(scope);
         }
     }
@@ -200,7 +208,7 @@ impl Inode {
     pub(super) fn forget_client(&mut self, scope: &mut Scope<'_>, client: ClientId, errno: Errno) {
         let mut waiters = self.take_client_locks(client);
         waiters.extend(self.posix.forget_client(client));
-        waiters.extend(take_removals(&mut self.removals_waiting, |removal| removal.client == client));
+        waiters.extend(take_waiters(&mut self.removals_waiting, |removal| removal.client == client));
         scope.actions.extend(waiters.into_iter().map(|ticket| Action::Deny(ticket, errno)));
         self.settle_all(scope);
     }
@@ -222,13 +230,13 @@ impl Inode {
     /// Takes one waiter out without an answer.
     pub(super) fn cancel(&mut self, scope: &mut Scope<'_>, ticket: Ticket) {
         for (_, queue) in &mut self.inodelks {
-            queue.take_waiting(|waiter| waiter.ticket == ticket);
+            take_waiters(&mut queue.waiting, |waiter| waiter.ticket == ticket);
         }
         for (_, queue) in &mut self.entrylks {
-            queue.take_waiting(|waiter| waiter.ticket == ticket);
+            take_waiters(&mut queue.waiting, |waiter| waiter.ticket == ticket);
         }
-        self.posix.take_waiting_by(|waiter| waiter.ticket == ticket);
-        take_removals(&mut self.removals_waiting, |removal| removal.ticket == ticket);
+        take_waiters(&mut self.posix.waiting, |waiter| waiter.ticket == ticket);
+        take_waiters(&mut self.removals_waiting, |removal| removal.ticket == ticket);
         self.settle_all(scope);
     }
 
@@ -300,7 +308,7 @@ impl Inode {
 
     fn wake_removals(&mut self, scope: &mut Scope<'_>) {
         let inodelks = &self.inodelks;
-        let woken = take_removals(&mut self.removals_waiting, |removal| {
+        let woken = take_waiters(&mut self.removals_waiting, |removal| {
             !inodelk_callers(inodelks).any(|caller| holds_up(caller, removal.client))
         });
         self.removals_running += woken.len();
@@ -400,10 +408,6 @@ fn is_of_distribute(domain: &[u8]) -> bool {
 
 fn holds_up(holder: &Caller, remover: ClientId) -> bool {
     holder.holder.client != remover && !holder.pid.is_internal()
-}
-
-fn take_removals(removals: &mut Vec<Removal>, chosen: impl Fn(&Removal) -> bool) -> Vec<Ticket> {
-    removals.extract_if(.., |removal| chosen(removal)).map(|removal| removal.ticket).collect()
 }
 
 fn domain_mut<C>(domains: &mut Vec<(Bytes, Queue<C>)>, domain: Bytes) -> &mut Queue<C>

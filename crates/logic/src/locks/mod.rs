@@ -15,6 +15,7 @@ mod posix;
 mod queue;
 mod range;
 mod table;
+mod waiters;
 
 #[cfg(test)]
 mod oracle_tests;

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use mortar_types::fop::{Flock, LockType};
 use mortar_types::{ClientId, Fd, Pid};
 
+use super::waiters::{Waiter, take_waiters};
 use super::{Caller, Holder, Mode, Range, Ticket};
 
 #[derive(Clone)]
@@ -45,6 +46,12 @@ impl PosixLock {
 pub(super) struct PosixWaiter {
     pub(super) lock: PosixLock,
     pub(super) ticket: Ticket,
+}
+
+impl Waiter for PosixWaiter {
+    fn ticket(&self) -> Ticket {
+        self.ticket
+    }
 }
 
 #[derive(Default)]
@@ -122,24 +129,7 @@ impl PosixLocks {
 
     pub(super) fn forget_client(&mut self, client: ClientId) -> Vec<Ticket> {
         self.granted.retain(|lock| lock.caller.holder.client != client);
-        self.take_waiting(|lock| lock.caller.holder.client == client)
-    }
-
-    /// Takes the chosen waiters out, oldest first.
-    pub(super) fn take_waiting(&mut self, chosen: impl Fn(&PosixLock) -> bool) -> Vec<Ticket> {
-        self.take_waiting_by(|waiter| chosen(&waiter.lock))
-    }
-
-    pub(super) fn take_waiting_by(&mut self, chosen: impl Fn(&PosixWaiter) -> bool) -> Vec<Ticket> {
-        let mut taken = Vec::new();
-        self.waiting.retain(|waiter| {
-            let take = chosen(waiter);
-            if take {
-                taken.push(waiter.ticket);
-            }
-            !take
-        });
-        taken
+        take_waiters(&mut self.waiting, |waiter| waiter.lock.caller.holder.client == client)
     }
 
     pub(super) fn mentions(&self, client: ClientId) -> bool {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use mortar_types::ClientId;
 
+use super::waiters::{Waiter, take_waiters};
 use super::{Caller, Config, Holder, Ticket};
 
 /// What a lock covers.
@@ -42,6 +43,12 @@ pub(super) struct Waiting<C> {
     pub(super) caller: Caller,
     pub(super) claim: C,
     pub(super) ticket: Ticket,
+}
+
+impl<C> Waiter for Waiting<C> {
+    fn ticket(&self) -> Ticket {
+        self.ticket
+    }
 }
 
 /// What became of an attempt.
@@ -137,20 +144,7 @@ impl<C: Claim> Queue<C> {
     /// Drops all that belongs to the client; the tickets of its waiters.
     pub(super) fn forget_client(&mut self, client: ClientId) -> Vec<Ticket> {
         self.granted.retain(|lock| lock.caller.holder.client != client);
-        self.take_waiting(|waiter| waiter.caller.holder.client == client)
-    }
-
-    /// Takes the chosen waiters out, oldest first.
-    pub(super) fn take_waiting(&mut self, chosen: impl Fn(&Waiting<C>) -> bool) -> Vec<Ticket> {
-        let mut taken = Vec::new();
-        self.waiting.retain(|waiter| {
-            let take = chosen(waiter);
-            if take {
-                taken.push(waiter.ticket);
-            }
-            !take
-        });
-        taken
+        take_waiters(&mut self.waiting, |waiter| waiter.caller.holder.client == client)
     }
 
     /// The client of each holder and waiter.

@@ -11,6 +11,7 @@ use super::clear::{ClearCommand, ClearFilter, ClearType, Cleared};
 use super::inode::{EntryClaim, Inode, InodeClaim, Scope};
 use super::posix::{PosixLock, PosixWaiter, is_interrupted};
 use super::queue::{Claim, Queue, Waiting};
+use super::waiters::take_waiters;
 use super::{
     Action, Caller, Config, Delay, Entrylk, Inodelk, Mode, OP_VERSION_OWNER_REQUIRED, OnConflict, Posixlk, Range,
     Ticket, is_null_owner,
@@ -386,7 +387,7 @@ fn clear_domains<C: Claim>(
     let mut cleared = Cleared::default();
     for (_, queue) in domains {
         if command.kind.blocked() {
-            let taken = queue.take_waiting(|waiter| is_named(&waiter.claim, &command.filter));
+            let taken = take_waiters(&mut queue.waiting, |waiter| is_named(&waiter.claim, &command.filter));
             cleared.blocked += taken.len() as u64;
             scope.actions.extend(taken.into_iter().map(|ticket| Action::Deny(ticket, Errno::EAGAIN)));
         }
@@ -410,7 +411,7 @@ fn clear_posix(inode: &mut Inode, command: &ClearCommand, scope: &mut Scope<'_>)
     };
     let mut cleared = Cleared::default();
     if command.kind.blocked() {
-        let taken = inode.posix.take_waiting(is_named);
+        let taken = take_waiters(&mut inode.posix.waiting, |waiter| is_named(&waiter.lock));
         cleared.blocked = taken.len() as u64;
         scope.actions.extend(taken.into_iter().map(|ticket| Action::Deny(ticket, Errno::EINTR)));
     }
