@@ -137,6 +137,7 @@ impl<'a> Heal<'a> {
         let size = size_of(self.plan.source);
         let unfit = self.full_sinks().filter(|child| size_of(child) != size);
         self.mark(accuse_short(&self.read, self.session.there, unfit.filter(|child| size_of(child) < size))).await?;
+        debug_assert!(unfit.and(self.plan.sources).is_empty(), "a heal never changes the size of a good copy");
         let request = |_| Truncate { gfid: self.gfid, offset: size, xdata: None };
         let failed = self.session.failures(unfit, request).await;
         self.lose(failed)
@@ -265,6 +266,10 @@ impl<'a> Heal<'a> {
             self.lose(failed)?;
         }
         let failed: ChildSet = self.failed.iter().map(|(child, _)| *child).collect();
+        debug_assert!(
+            self.sinks.and(failed).is_empty() && self.plan.sinks.minus(failed) == self.sinks,
+            "every sink is either healed or stays accused"
+        );
         let corrections = self.session.undo(&self.read, self.plan.sources.or(self.sinks), failed);
         self.session.correct(self.gfid, FileType::Regular, &[(Slot::Data, corrections)], None).await?;
         match self.failed.into_iter().next() {

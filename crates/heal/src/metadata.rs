@@ -54,6 +54,10 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
         marked.complete()?;
         read = marked.matrix(Slot::Metadata);
     }
+    debug_assert!(
+        plan.sinks.minus(session.there).is_empty() && plan.sinks.and(plan.sources).is_empty(),
+        "a heal overwrites only copies that take part and are no sources"
+    );
     let mut failed = copy(session, gfid, &plan, &looks).await;
     let healed = plan.sinks.filter(|sink| !failed.iter().any(|(child, _)| *child == sink));
     failed.extend(session.sync(gfid, kind, healed).await);

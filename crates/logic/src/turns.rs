@@ -117,17 +117,23 @@ impl<T: Clone + Eq + Hash> Turns<T> {
             }
             things.push((thing.clone(), *usage));
         }
-        self.operations.insert(operation, Operation { things, busy });
+        let earlier = self.operations.insert(operation, Operation { things, busy });
+        debug_assert!(earlier.is_none(), "no two operations under way have the same number");
         busy == 0
     }
 
     /// An operation that had its turn has ended. Those whose turn has come, in the order in which they came.
     pub fn end(&mut self, operation: u64) -> Vec<u64> {
-        let Some(Operation { things, .. }) = self.operations.remove(&operation) else { return Vec::new() };
+        let Some(Operation { things, busy }) = self.operations.remove(&operation) else { return Vec::new() };
+        debug_assert!(busy == 0, "only an operation that has had its turn ends");
         let mut next = Vec::new();
-        for (thing, _) in things {
+        for (thing, usage) in things {
             let Some(line) = self.lines.get_mut(&thing) else { continue };
             if let Some(group) = line.front_mut() {
+                debug_assert!(
+                    group.members > 0 && group.usage == usage,
+                    "an operation that ends is a member of the first group"
+                );
                 group.members -= 1;
                 if group.members > 0 {
                     continue;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_logic::distribute::assign::{Member, Terms};
 use mortar_logic::distribute::hash::davies_meyer;
-use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part};
+use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part, Slot};
 use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
 use mortar_types::{Context, Dict, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
 
@@ -165,6 +165,12 @@ pub(crate) async fn write_parts(
     parts: &SubvolMap<Option<Part>>,
     wanted: impl Fn(SubvolId) -> bool,
 ) -> Outcome<()> {
+    debug_assert!(parts.len() == set.len(), "a layout is written to the subvolumes that it was made for");
+    debug_assert!(
+        parts.iter().any(|(_, part)| part.is_none())
+            || !Layout::new(parts.map(|_, part| part.map_or(Slot::NoLayout, Slot::Part))).anomalies().is_torn(),
+        "a layout that is written as a whole covers the ring once"
+    );
     let replies = set
         .each(
             |id| wanted(id) && parts[id].is_some(),

@@ -150,7 +150,8 @@ impl Fds {
     pub(crate) fn register(&self, set: &Arc<Subvols>, opened: Opened<'_>) -> Fd {
         let fd = Fd(OWN | self.next.fetch_add(1, Ordering::Relaxed));
         let open = self.open_file(set, opened, Listing::default());
-        self.table.lock().insert(fd, Arc::new(open));
+        let earlier = self.table.lock().insert(fd, Arc::new(open));
+        debug_assert!(earlier.is_none(), "an fd is given out once");
         fd
     }
 

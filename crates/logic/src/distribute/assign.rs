@@ -36,7 +36,9 @@ pub struct Terms {
 /// The parts of a directory that has none yet. If no subvolume is usable, all take part: a directory without owners could
 /// not be used at all.
 pub fn new_directory(members: &SubvolMap<Member>, terms: &Terms) -> SubvolMap<Part> {
-    deal(members, &turn(members, terms), terms)
+    let parts = deal(members, &turn(members, terms), terms);
+    debug_assert!(covers_ring(&parts), "the parts of a new directory cover the ring once");
+    parts
 }
 
 /// New parts for a directory that has some: the sizes that a new directory's would have, placed so that few names move.
@@ -48,7 +50,18 @@ pub fn fix(old: &Layout, members: &SubvolMap<Member>, terms: &Terms) -> SubvolMa
     }
     // GlusterFS stops here; keeping the old order around the ring helps where parts differ in size.
     let kept = deal(members, &old_order(old, members, &usual, terms), terms);
-    if overlap(old, &kept) > overlap(old, &best) { kept } else { best }
+    let parts = if overlap(old, &kept) > overlap(old, &best) { kept } else { best };
+    debug_assert!(covers_ring(&parts), "the parts of a fixed layout cover the ring once");
+    debug_assert!(
+        parts.iter().all(|(id, part)| part.is_empty() || usual.contains(&id)),
+        "only the subvolumes that take part get names"
+    );
+    parts
+}
+
+/// Whether every hash has exactly one owner, provided that there are subvolumes.
+fn covers_ring(parts: &SubvolMap<Part>) -> bool {
+    parts.is_empty() || !layout(parts).anomalies().is_torn()
 }
 
 /// Whether a directory's layout should be replaced by [`fix`]'s (`dht_layout_index_from_conf`, `dht_should_fix_layout`).

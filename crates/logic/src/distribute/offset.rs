@@ -17,6 +17,7 @@ pub fn encode(place: u64, subvol: SubvolId, count: usize) -> u64 {
     if count <= 1 || place == u64::MAX {
         return place;
     }
+    debug_assert!(subvol.0 < count, "the subvolume fits into the bits that the number has for it");
     let bits = bits(count);
     let (id, n) = (subvol.0 as u64, count as u64);
     if place & MASK_63 == place && place >> (63 - bits - 1) == 0 {

@@ -39,6 +39,18 @@ pub enum Step {
 /// in one step too: another client finds the new name at any time. Only where that is on another subvolume than the data, the data has
 /// both names for a moment.
 pub fn steps(places: &Places) -> Vec<Step> {
+    let steps = choose_steps(places);
+    debug_assert!(
+        matches!(
+            steps.iter().find(|step| matches!(step, Step::Rename { .. } | Step::Unlink { .. })),
+            Some(Step::Rename { .. })
+        ),
+        "no name is removed before a rename has given the file its new name"
+    );
+    steps
+}
+
+fn choose_steps(places: &Places) -> Vec<Step> {
     let Places { source_hashed: sh, source_cached: sc, target_hashed: dh, target_cached: dc } = *places;
     let mut steps = Vec::new();
     if dc.is_none() && sc != dh {

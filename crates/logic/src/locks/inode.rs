@@ -19,6 +19,9 @@ use super::queue::{Attempt, Claim, Granted, Queue, Waiting};
 use super::waiters::{Waiter, take_waiters};
 use super::{Action, Caller, Config, Contention, Delay, Holder, Mode, OnConflict, Range, Ticket};
 
+/// Invariants are asserted on inodes with at most this many locks and waiters, because the check compares all pairs.
+const ASSERTED_MAX: usize = 32;
+
 /// An inodelk: the range, and the flock as it came for notices.
 #[derive(Clone, Debug)]
 pub(super) struct InodeClaim {
@@ -293,6 +296,27 @@ impl Inode {
         self.lockers().any(|locker| locker == client)
             || self.posix.mentions(client)
             || self.removals_waiting.iter().any(|removal| removal.client == client)
+    }
+
+    /// Asserts what holds after every event: no granted locks conflict, and no request waits that could be granted.
+    pub(super) fn assert_invariants(&self) {
+        let inodelks: usize = self.inodelks.iter().map(|(_, queue)| queue.len()).sum();
+        let entrylks: usize = self.entrylks.iter().map(|(_, queue)| queue.len()).sum();
+        if inodelks + entrylks + self.posix.len() + self.removals_waiting.len() > ASSERTED_MAX {
+            return;
+        }
+        let has_removals = self.removals_running > 0 || !self.removals_waiting.is_empty();
+        for (domain, queue) in &self.inodelks {
+            queue.assert_invariants(has_removals && !is_of_distribute(domain));
+        }
+        for (_, queue) in &self.entrylks {
+            queue.assert_invariants(false);
+        }
+        self.posix.assert_invariants();
+        debug_assert!(
+            self.removals_waiting.iter().all(|removal| self.holds_up_removal_by(removal.client)),
+            "a removal waits only while another client holds an inodelk"
+        );
     }
 
     /// Drops empty domains; whether nothing is left.

@@ -132,6 +132,24 @@ impl PosixLocks {
         take_waiters(&mut self.waiting, |waiter| waiter.lock.caller.holder.client == client)
     }
 
+    /// Asserts what holds after every event of a lock table. Compares all pairs.
+    pub(super) fn assert_invariants(&self) {
+        for (at, lock) in self.granted.iter().enumerate() {
+            debug_assert!(self.conflict(lock).is_none(), "no two granted POSIX locks conflict");
+            let mut own = self.granted[..at].iter().filter(|other| other.caller.holder == lock.caller.holder);
+            debug_assert!(
+                own.all(|other| !other.range.overlaps(&lock.range)),
+                "a holder has one POSIX lock on a byte at most"
+            );
+        }
+        for waiter in &self.waiting {
+            debug_assert!(
+                self.conflict(&waiter.lock).is_some(),
+                "a POSIX lock waits only while a granted one conflicts"
+            );
+        }
+    }
+
     pub(super) fn mentions(&self, client: ClientId) -> bool {
         self.granted.iter().any(|lock| lock.caller.holder.client == client)
             || self.waiting.iter().any(|waiter| waiter.lock.caller.holder.client == client)

@@ -162,6 +162,23 @@ impl<C: Claim> Queue<C> {
         self.len() == 0
     }
 
+    /// Asserts what holds after every event. `is_barred`: a removal may keep waiters from being granted. Compares all pairs.
+    pub(super) fn assert_invariants(&self, is_barred: bool) {
+        let meets_holder = |caller: &Caller, claim: &C| {
+            self.granted.iter().any(|lock| lock.caller.holder != caller.holder && lock.claim.conflicts(claim))
+        };
+        for lock in &self.granted {
+            debug_assert!(!meets_holder(&lock.caller, &lock.claim), "no two granted locks conflict");
+        }
+        for (at, waiter) in self.waiting.iter().enumerate() {
+            let is_behind = self.waiting.iter().take(at).any(|earlier| earlier.claim.conflicts(&waiter.claim));
+            debug_assert!(
+                is_barred || is_behind || meets_holder(&waiter.caller, &waiter.claim),
+                "a lock waits only for a holder, an earlier waiter or a removal"
+            );
+        }
+    }
+
     fn is_known(&self, holder: &Holder) -> bool {
         self.granted.iter().any(|lock| lock.caller.holder == *holder)
             || self.waiting.iter().any(|waiter| waiter.caller.holder == *holder)

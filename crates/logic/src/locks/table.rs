@@ -288,6 +288,9 @@ impl LockTable {
     ) {
         let inode = self.inodes.entry(gfid).or_default();
         event(inode, &mut Scope { config: &self.config, now, gfid, actions });
+        if cfg!(debug_assertions) {
+            inode.assert_invariants();
+        }
         if inode.tidy() {
             self.inodes.remove(&gfid);
         }

@@ -108,6 +108,7 @@ impl Burst {
     /// (`afr/afr-inode-write.c`). `is_complete`: no copy failed it. `unstable_before`: what [`Self::unstable`] was when the
     /// change was sent.
     pub fn count(&mut self, kind: Kind, is_append: bool, is_complete: bool, unstable_before: u64) {
+        debug_assert!(unstable_before <= self.unstable, "a flush covers only changes that this burst has counted");
         match kind {
             Kind::Write { durable: true } | Kind::Alone { flush: false } => {}
             Kind::Write { durable: false } if is_append => {}
@@ -170,6 +171,10 @@ pub struct Release {
 impl Release {
     /// Only the copies in `flushed` have the changes on their disks.
     pub fn set_flushed(&mut self, flushed: ChildSet) {
+        debug_assert!(
+            flushed.minus(self.clear).is_empty(),
+            "the mark is never cleared on a copy that has failed or is lost"
+        );
         self.lost = self.lost.or(self.clear.minus(flushed));
         self.clear = flushed;
     }

@@ -53,6 +53,7 @@ impl Changes {
             What::Name(name) if self.names.len() < NAMES_MAX => self.names.push((name.clone(), by)),
             What::Name(_) => self.more_names = by_any(self.more_names.take(), Some(by)),
         }
+        debug_assert!(self.names.len() <= NAMES_MAX, "the names that are remembered of a directory are bounded");
     }
 
     /// Adds older changes. Where both have one of the same kind, the newer one counts.
@@ -91,6 +92,10 @@ impl Changes {
             same
         });
         names.retain(|(_, lost)| !lost.by.is_empty());
+        debug_assert!(
+            names.iter().all(|(_, lost)| lost.by.and(lost.kept).is_empty()),
+            "a copy that has kept the last change of a name is not accused of it"
+        );
         Forgotten {
             contents,
             attributes: lost(self.attributes.as_ref()),

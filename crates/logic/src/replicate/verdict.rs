@@ -56,6 +56,19 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    /// Whether the mark covers every one of `children` that differs from the answer. After a success, all copies without the change are
+    /// accused. After a failure, the dirty mark stays unless no copy has made the change.
+    pub fn accounts_for_all(&self, children: usize) -> bool {
+        let without = ChildSet::all(children).minus(self.done);
+        match (self.answer, self.mark) {
+            (Answer::From(from), Mark::Clean) => self.done.contains(from) && without.is_empty(),
+            (Answer::From(from), Mark::Accuse(missed)) => !missed.contains(from) && without.minus(missed).is_empty(),
+            (Answer::Error(_), Mark::Clean) => self.done.is_empty(),
+            (Answer::Error(_), Mark::StayDirty) => true,
+            (Answer::From(_), Mark::StayDirty) | (Answer::Error(_), Mark::Accuse(_)) => false,
+        }
+    }
+
     /// The same when `stale` copies have made the change on old contents. They count for the quorum and are accused; one of `good` answers.
     #[must_use]
     pub fn with_stale(self, stale: ChildSet, good: ChildSet) -> Self {
@@ -65,6 +78,7 @@ impl Verdict {
             Mark::Clean => stale,
             Mark::Accuse(missed) => missed.or(stale),
         };
+        debug_assert!(stale.minus(self.done).is_empty(), "stale copies are among those that made the change");
         let from = good.and(self.done).minus(stale).first().expect("a copy is stale only beside a good one");
         Self { answer: Answer::From(from), mark: Mark::Accuse(missed), ..self }
     }

@@ -60,12 +60,20 @@ impl AttributeChanges {
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
+        debug_assert!(
+            marked || targets == self.children.everybody(),
+            "a change that leaves a copy out has a dirty mark"
+        );
         let sessions = self.children.disk_sessions();
         let replies = self.fds.send(ctx, &request, targets, fd.as_ref(), None).await;
         // Who may open the file may have changed.
         self.fds.drop_spare(inode.gfid);
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
         let verdict = verdict::judge(&outcomes(&replies), &terms);
+        debug_assert!(
+            verdict.accounts_for_all(replies.len()),
+            "every copy without the change is accused, or the dirty mark stays"
+        );
         let lower = if marked { Changelog::in_slot(Slot::Metadata, 1).negated() } else { Changelog::CLEAN };
         match &verdict.mark {
             Mark::Clean if !marked => {}

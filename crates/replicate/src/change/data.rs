@@ -212,6 +212,14 @@ impl DataChanges {
         verdict: &Verdict,
         replies: &Replies,
     ) -> Outcome<()> {
+        debug_assert!(
+            verdict.accounts_for_all(replies.len()),
+            "every copy without the change is accused, or the dirty mark stays"
+        );
+        debug_assert!(
+            verdict.done.minus(targets.all).is_empty(),
+            "contents change only on copies that have the lock and the dirty mark"
+        );
         match &verdict.mark {
             Mark::Clean => {}
             Mark::StayDirty => {
@@ -256,6 +264,10 @@ impl DataChanges {
             }
             grant.burst.lock().set_accused(kind, by);
         }
+        debug_assert!(
+            grant.burst.lock().targets(by.and(targets), None).all.is_empty(),
+            "a copy that has failed a change gets no further ones under this lock"
+        );
         if !by.and(targets).is_empty() {
             hold.give_back();
         }

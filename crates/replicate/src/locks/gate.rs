@@ -71,6 +71,10 @@ struct Queue<C: Claim> {
 
 impl<C: Claim> Queue<C> {
     fn admit(&mut self, id: u64, claim: C) {
+        debug_assert!(
+            self.inside.iter().all(|(_, other)| !other.overlaps(&claim)),
+            "operations that run together do not overlap"
+        );
         self.admitted += 1;
         self.inside.push((id, claim));
     }
@@ -117,6 +121,10 @@ impl<C: Claim> Gate<C> {
         // Passes of callers that gave up waiting: dropping one leaves again, so it must happen after unlocking.
         let mut given_up = Vec::new();
         let mut queue = self.queue.lock();
+        debug_assert!(
+            queue.inside.iter().any(|(inside, _)| *inside == id),
+            "an operation leaves the gate once, after it was admitted"
+        );
         queue.inside.retain(|(inside, _)| *inside != id);
         let mut still_waiting: VecDeque<(u64, C, oneshot::Sender<Pass<C>>)> = VecDeque::new();
         while let Some((id, claim, wake)) = queue.waiting.pop_front() {

@@ -277,6 +277,10 @@ impl KeptLocks {
         }
         let taken = self.take(inode, kind, fd).await;
         let mut state = kept.state.lock();
+        debug_assert!(
+            matches!(state.phase, Phase::Taking) && state.users == 0,
+            "one operation takes a lock, and none uses it meanwhile"
+        );
         state.last_used = Instant::now();
         let outcome = match taken {
             Ok(Some(grant)) => {
@@ -344,6 +348,10 @@ impl KeptLocks {
     /// Ends a reservation, with a lock that no operation uses yet or without one.
     pub(crate) fn settle_reserved(self: &Arc<Self>, inode: &Arc<Inode>, grant: Option<Grant>) {
         let mut state = inode.data.state.lock();
+        debug_assert!(
+            matches!(state.phase, Phase::Taking) && state.users == 0,
+            "a reserved lock stays reserved and unused until it is settled"
+        );
         state.last_used = Instant::now();
         match grant {
             Some(grant) => {
@@ -426,9 +434,14 @@ impl KeptLocks {
 
     async fn release(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, grant: &Grant) {
         self.unlock(inode, kind, grant).await;
-        self.count.fetch_sub(1, Ordering::Relaxed);
+        let counted = self.count.fetch_sub(1, Ordering::Relaxed);
+        debug_assert!(counted > 0, "a lock that is given back was counted as kept");
         let kept = inode.kept(kind);
-        kept.state.lock().phase = Phase::Free;
+        let before = std::mem::replace(&mut kept.state.lock().phase, Phase::Free);
+        debug_assert!(
+            matches!(before, Phase::Releasing),
+            "a lock is not taken again before the bricks have released it"
+        );
         kept.changed.notify_waiters();
     }
 
@@ -521,6 +534,10 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         let mut state = self.inode.kept(self.kind).state.lock();
+        debug_assert!(
+            state.users > 0 && matches!(&state.phase, Phase::Held(grant) if Arc::ptr_eq(grant, &self.grant)),
+            "a lock is held until its last user is gone"
+        );
         state.users -= 1;
         state.last_used = Instant::now();
         if state.users == 0 {

@@ -219,6 +219,10 @@ impl NameChanges {
             }
         }
         if self.children.is_quorum(targets) {
+            debug_assert!(
+                marked.len() == plan.places.len() || targets == self.children.everybody(),
+                "a change that leaves a copy out has a dirty mark for each of its names"
+            );
             let informed = informed.into_iter().reduce(ChildSet::and);
             return Ok(Begun { locks, targets, refused, marked, informed });
         }
@@ -230,6 +234,7 @@ impl NameChanges {
     }
 
     async fn lock(&self, gates: &[(Gfid, Name)]) -> Outcome<Vec<(Gfid, NameLock)>> {
+        debug_assert!(gates.is_sorted(), "names are locked in one order, so that clients do not wait in a circle");
         let mut locks = Vec::with_capacity(gates.len());
         // Both names of a rename are locked by one owner. The bricks let a lock holder overtake a client that waits for the whole
         // directory; otherwise that client would wait for the first name while the second name waits behind that client.
@@ -284,6 +289,10 @@ impl NameChanges {
         }
         let terms = Terms { slot: Slot::Entry, quorum: self.children.quorum, good, refused: begun.refused };
         let mut verdict = verdict::judge(&outcomes(&replies), &terms);
+        debug_assert!(
+            verdict.accounts_for_all(replies.len()),
+            "every copy without the change is accused, or the dirty mark stays"
+        );
         if matches!(request, Request::Unlink(_) | Request::Rmdir(_))
             && let Mark::Accuse(missed) = verdict.mark
             && self.informed.have_missed_nothing(plan, missed).await
