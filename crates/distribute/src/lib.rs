@@ -2,7 +2,7 @@
 //!
 //! A name belongs to the subvolume whose range of its directory's layout holds the name's hash. Directories are on all
 //! subvolumes. A file is on one, and when that is not where its name belongs, a link file there says which one it is.
-//! [`mortar_logic::distribute`] makes the decisions. What is remembered ([`known`]) may be out of date; the operation
+//! [`mortar_logic::distribute`] makes the decisions. What is remembered ([`state::memory`]) may be out of date; the operation
 //! that uses it notices that and asks again. With one subvolume, requests are handed through as they are.
 //!
 //! Invariants: a file's data is removed or replaced only under its own name, after looking at what has that name; a name
@@ -13,60 +13,45 @@
 //! ([`dispatch::Dispatch::new`] connects them):
 //!
 //! ```text
-//!   dispatch ─▶ create, remove, rename, directories (empty), attributes, list, file (moving)
-//!                                   │
-//!                                   ▼
-//!                                lookup ─▶ dir (heal)
-//!                                            │
-//!                                            ▼
-//!                       members, known, fds, lock; links and look: single steps on a subvolume
+//!   dispatch     which part serves a request; single: one subvolume; admin: what rebalance and the command line ask
+//!      ▼
+//!   fops/        create, remove, rename (replaced_files), directory_changes (empty), attributes, list, file (migrating)
+//!      ▼
+//!   namespace/   lookup: what a name leads to; directory (view): read on all subvolumes; heal: layouts and attributes
+//!      ▼
+//!   steps/       ask: lookups on subvolumes; links: link files; lock; former_names; own_requests
+//!      ▼
+//!   state/       subvols and members: the subvolumes; memory: where inodes are; fds (listing): open files
 //! ```
 #![forbid(unsafe_code)]
 
 mod admin;
-mod attempts;
-mod attributes;
-mod create;
-mod dir;
-mod directories;
 mod dispatch;
-mod empty;
-mod fds;
-mod file;
-mod heal;
-mod known;
-mod links;
-mod list;
-mod lock;
-mod look;
-mod lookup;
-mod members;
-mod moving;
+mod fops;
+mod namespace;
 mod options;
-mod remove;
-mod rename;
-mod replaced;
 mod single;
-mod subvols;
+mod state;
+mod steps;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use known::Memories;
 use mortar_client::unbroken::Unbroken;
-use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink, keys};
-use subvols::{Subvol, Subvols};
+use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink};
 
-use crate::dir::Directories;
 use crate::dispatch::Dispatch;
-use crate::heal::Layouts;
-use crate::lock::Locker;
-use crate::members::{Events, Members, Upwards};
+use crate::namespace::directory::Directories;
+use crate::namespace::heal::Layouts;
+use crate::state::members::{Events, Members, Upwards};
+use crate::state::memory::Memories;
+use crate::state::subvols::{Subvol, Subvols};
+use crate::steps::lock::Locker;
 
 pub use admin::Located;
-pub use fds::FDS_END;
 pub use options::{Options, OptionsError};
+pub use state::fds::FDS_END;
 
 /// The distribute layer.
 pub struct Distribute {
@@ -148,8 +133,7 @@ impl Fops for Distribute {
         if !ctx.pid.is_internal() && single::changes_layout(&request) {
             return Err(Errno::EPERM.into());
         }
-        if changes_names(&request) {
-            // Several steps: they are finished even when the caller is gone.
+        if must_finish(&request) {
             let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
             return Unbroken::new(&self.runtime, async move { dispatch.perform(&ctx, request).await }).await;
         }
@@ -184,7 +168,8 @@ impl Fops for Distribute {
     }
 }
 
-const fn changes_names(request: &Request) -> bool {
+/// Whether a request changes several subvolumes in steps, which must be finished even when the caller is gone.
+const fn must_finish(request: &Request) -> bool {
     matches!(
         request,
         Request::Create(_)
@@ -199,20 +184,4 @@ const fn changes_names(request: &Request) -> bool {
             | Request::Setxattr(_)
             | Request::Removexattr(_)
     )
-}
-
-/// The context of the layer's own work, which is done as root whatever user caused it.
-fn internal(ctx: &Context) -> Context {
-    Context { time: ctx.time, time_flags: ctx.time_flags, ..Context::internal(ctx.pid) }
-}
-
-/// Whether an xattr is the layer's own.
-pub(crate) fn is_own_key(key: &str) -> bool {
-    key.starts_with(keys::XATTR_DHT)
-}
-
-fn strip_own_keys(xdata: &mut Option<mortar_types::Dict>) {
-    if let Some(xdata) = xdata {
-        xdata.retain(|key, _| !is_own_key(key));
-    }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mortar_logic::replicate::burst::{Kind, Targets};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::unsynced::What;
-use mortar_logic::replicate::verdict::{self, Mark, Terms};
+use mortar_logic::replicate::verdict::{self, Mark, Terms, Verdict};
 use mortar_types::fop::Fsync;
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
@@ -156,21 +156,7 @@ impl DataChanges {
         {
             self.unsynced.note_grown(inode.gfid, from, sent_to, &sessions);
         }
-        match &verdict.mark {
-            Mark::Clean => {}
-            Mark::StayDirty => {
-                if verdict.done.is_empty() {
-                    self.unsynced.doubt(inode.gfid, What::Contents);
-                }
-                hold.grant.burst.lock().leave_to_heal();
-                inode.forget();
-                hold.give_back();
-            }
-            Mark::Accuse(by) => {
-                let missed = Missed { by: *by, targets: targets.all, done: verdict.done, gone: gone(&replies) };
-                self.accuse(&inode, &hold, kind, missed).await?;
-            }
-        }
+        self.record(&inode, &hold, kind, targets, &verdict, &replies).await?;
         match kind {
             _ if has_failed => {}
             Kind::Flush => self.unsynced.note_synced(inode.gfid, verdict.done).await,
@@ -216,6 +202,42 @@ impl DataChanges {
         whole
     }
 
+    /// Records what the verdict demands before the caller is answered: nothing, a dirty mark that stays, or accusations.
+    async fn record(
+        &self,
+        inode: &Arc<Inode>,
+        hold: &Hold,
+        kind: Kind,
+        targets: Targets,
+        verdict: &Verdict,
+        replies: &Replies,
+    ) -> Outcome<()> {
+        debug_assert!(
+            verdict.accounts_for_all(replies.len()),
+            "every copy without the change is accused, or the dirty mark stays"
+        );
+        debug_assert!(
+            verdict.done.minus(targets.all).is_empty(),
+            "contents change only on copies that have the lock and the dirty mark"
+        );
+        match &verdict.mark {
+            Mark::Clean => {}
+            Mark::StayDirty => {
+                if verdict.done.is_empty() {
+                    self.unsynced.doubt(inode.gfid, What::Contents);
+                }
+                hold.grant.burst.lock().leave_to_heal();
+                inode.forget();
+                hold.give_back();
+            }
+            Mark::Accuse(by) => {
+                let missed = Missed { by: *by, targets: targets.all, done: verdict.done, gone: gone(replies) };
+                self.accuse(inode, hold, kind, missed).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Records which copies missed a change, before the caller hears of success.
     async fn accuse(&self, inode: &Arc<Inode>, hold: &Hold, kind: Kind, missed: Missed) -> Outcome<()> {
         let Missed { by, targets, done, gone } = missed;
@@ -242,6 +264,10 @@ impl DataChanges {
             }
             grant.burst.lock().set_accused(kind, by);
         }
+        debug_assert!(
+            grant.burst.lock().targets(by.and(targets), None).all.is_empty(),
+            "a copy that has failed a change gets no further ones under this lock"
+        );
         if !by.and(targets).is_empty() {
             hold.give_back();
         }

@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::{linkto, merge, space};
-use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, Open};
-use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
+use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, LookupReply, Open};
+use mortar_types::{Context, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
 
-use crate::dir::{Directories, nameless};
-use crate::fds::{Fds, Opened};
-use crate::file::Files;
-use crate::known::{Dir, Known, Memories};
-use crate::lock::{Ask, Held, Locker};
-use crate::lookup::Lookups;
-use crate::subvols::Subvol;
-use crate::{links, look, moving};
+use crate::fops::file::Files;
+use crate::namespace::directory::Directories;
+use crate::namespace::lookup::Lookups;
+use crate::state::fds::{Fds, Opened};
+use crate::state::memory::{Dir, Known, Memories};
+use crate::state::subvols::{Subvol, Subvols};
+use crate::steps::ask::{look_at, nameless};
+use crate::steps::lock::{Ask, Held, Locker};
+use crate::steps::own_requests::{guard, internal, outdated, require_gfid};
+use crate::steps::{former_names, links};
 
 const O_CREAT: u32 = 0o100;
 const O_EXCL: u32 = 0o200;
@@ -51,7 +53,18 @@ pub(crate) struct NewFiles {
 }
 
 impl NewFiles {
-    pub(super) async fn create(&self, ctx: &Context, mut request: Create) -> Outcome<Reply> {
+    pub(crate) fn new(lookups: &Arc<Lookups>, files: &Arc<Files>) -> Self {
+        Self {
+            memories: Arc::clone(&lookups.memories),
+            fds: Arc::clone(&files.fds),
+            locker: Arc::clone(&lookups.locker),
+            lookups: Arc::clone(lookups),
+            directories: Arc::clone(&lookups.directories),
+            files: Arc::clone(files),
+        }
+    }
+
+    pub(crate) async fn create(&self, ctx: &Context, mut request: Create) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name, flags) = (request.parent, request.name.clone(), request.flags);
         let mut last = Failure::from(Errno::EIO);
@@ -104,7 +117,7 @@ impl NewFiles {
         if let Err(failure) = &outcome
             && spot.at != spot.hashed
         {
-            links::take_back(&crate::internal(ctx), set.get(spot.hashed), parent, &name, failure).await;
+            links::take_back(&internal(ctx), set.get(spot.hashed), parent, &name, failure).await;
         }
         let mut reply = outcome?;
         let opened = vec![(Arc::clone(at), reply.fd)];
@@ -171,7 +184,7 @@ impl NewFiles {
     }
 
     /// MKNOD and SYMLINK.
-    pub(super) async fn make(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    pub(crate) async fn make(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let gfid = require_gfid(request.xdata_mut());
         let (parent, name) = match &request {
             Request::Mknod(r) => (r.parent, r.name.clone()),
@@ -202,7 +215,7 @@ impl NewFiles {
                 }
                 Err(failure) => {
                     if spot.at != spot.hashed {
-                        let root = crate::internal(ctx);
+                        let root = internal(ctx);
                         links::take_back(&root, set.get(spot.hashed), parent, &name, &failure).await;
                     }
                     match failure.errno {
@@ -218,9 +231,9 @@ impl NewFiles {
     }
 
     /// LINK: the new name's pointer first, then the name beside the data.
-    pub(super) async fn link(&self, ctx: &Context, request: Link) -> Outcome<Reply> {
+    pub(crate) async fn link(&self, ctx: &Context, request: Link) -> Outcome<Reply> {
         let (gfid, parent, name) = (request.gfid, request.new_parent, request.new_name.clone());
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let mut last = Failure::from(Errno::EIO);
         for attempt in 0..ATTEMPTS_MAX {
             let Known::File(cached) = self.lookups.whereabouts_of_named(ctx, gfid).await? else {
@@ -245,29 +258,13 @@ impl NewFiles {
                 held => held?,
             };
             let (now, stays) =
-                tokio::join!(look::look_at(&root, &cached, gfid), self.directories.stays_in_place(&root, &dir, &name));
+                tokio::join!(look_at(&root, &cached, gfid), self.directories.stays_in_place(&root, &dir, &name));
             if !stays? {
                 continue;
             }
-            match now {
-                Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
-                    // While this lock is held, no mover is at work on the file. But one that died may have left it here,
-                    // and the name would lead to what is left instead of the file.
-                    if let Some(now) = moving::has_come_to(&root, set, &reply.stat, reply.xdata.as_ref()).await {
-                        self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
-                        continue;
-                    }
-                    if pointed {
-                        let stat = reply.stat;
-                        links::make_link(&root, hashed, (parent, &name), &stat, &cached).await?;
-                    }
-                }
-                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
-                _ => {
-                    // It has moved.
-                    self.memories.inodes.remove(&gfid);
-                    continue;
-                }
+            let Some(stat) = self.if_not_moved(&root, set, gfid, now).await? else { continue };
+            if pointed {
+                links::make_link(&root, hashed, (parent, &name), &stat, &cached).await?;
             }
             let outcome = cached.fop(ctx, request.clone()).await;
             if let Err(failure) = &outcome
@@ -283,6 +280,32 @@ impl NewFiles {
             return Ok(reply.into());
         }
         Err(final_failure(last))
+    }
+
+    /// The file's attributes from `looked`, a lookup under the lock that keeps movers away. `None`: the file has moved, and what is
+    /// remembered of it is corrected.
+    async fn if_not_moved(
+        &self,
+        root: &Context,
+        set: &Subvols,
+        gfid: Gfid,
+        looked: Outcome<LookupReply>,
+    ) -> Outcome<Option<Iatt>> {
+        match looked {
+            Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
+                // A mover that died may have left it here, and a new name would lead to what is left instead of the file.
+                if let Some(now) = former_names::has_come_to(root, set, &reply.stat, reply.xdata.as_ref()).await {
+                    self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
+                    return Ok(None);
+                }
+                Ok(Some(reply.stat))
+            }
+            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            _ => {
+                self.memories.inodes.remove(&gfid);
+                Ok(None)
+            }
+        }
     }
 
     /// Where a new name goes. `None`: the layout is not `dir`'s any more.
@@ -318,35 +341,7 @@ async fn roomiest(dir: &Dir, hashed: SubvolId) -> SubvolId {
 async fn point(ctx: &Context, spot: &Spot, parent: Gfid, name: &Bytes, gfid: Gfid) -> Outcome<()> {
     let set = &spot.dir.set;
     let stat = Iatt { gfid, uid: ctx.uid, gid: ctx.gid, ..Iatt::default() };
-    links::make_link(&crate::internal(ctx), set.get(spot.hashed), (parent, name), &stat, set.get(spot.at)).await
-}
-
-/// Makes sure that every subvolume gives the new inode the same gfid.
-pub(super) fn require_gfid(xdata: &mut Option<Dict>) -> Gfid {
-    let dict = xdata.get_or_insert_default();
-    match dict.get_gfid(keys::GFID_REQ).filter(|gfid| !gfid.is_null()) {
-        Some(gfid) => gfid,
-        None => {
-            let gfid = Gfid::random();
-            dict.set(keys::GFID_REQ, Value::Gfid(gfid));
-            gfid
-        }
-    }
-}
-
-/// The brick refuses when the parent's layout there is not this one (`dht_set_parent_layout_in_dict`).
-pub(super) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
-    if let Some(part) = dir.layout.part(at) {
-        let xdata = xdata.get_or_insert_default();
-        xdata.set(keys::PREOP_PARENT_KEY, Value::str(keys::XATTR_DHT));
-        xdata.set(keys::XATTR_DHT, Value::ptr(part.encode().to_vec()));
-    }
-}
-
-/// Whether a change failed because the directory is not what it was thought to be.
-pub(super) fn outdated(failure: &Failure) -> bool {
-    let guarded = failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED));
-    matches!(failure.errno, Errno::ESTALE | Errno::ENODATA | Errno::ENOENT) || (failure.errno == Errno::EIO && guarded)
+    links::make_link(&internal(ctx), set.get(spot.hashed), (parent, name), &stat, set.get(spot.at)).await
 }
 
 fn final_failure(failure: Failure) -> Failure {

@@ -7,121 +7,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_client::path;
-use mortar_logic::distribute::layout::{Layout, Part, Slot};
+use mortar_logic::distribute::layout::Part;
 use mortar_logic::distribute::lookup::{Trust, asks_everywhere};
-use mortar_logic::distribute::merge;
-use mortar_types::fop::{Lookup, LookupReply, Rename};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, SubvolId, SubvolMap, Value, keys};
+use mortar_types::fop::{LookupReply, Rename};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
-use crate::heal::{Layouts, internal_xdata};
-use crate::known::{Absence, Dir, Known, Memories};
-use crate::lock::Locker;
-use crate::look;
-use crate::members::Members;
-use crate::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::namespace::heal::Layouts;
+use crate::namespace::view::View;
+use crate::state::members::Members;
+use crate::state::memory::{Absence, Dir, Known, Memories, VolumeCommit};
+use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::steps::ask::{look_at, look_everywhere, nameless};
+use crate::steps::lock::Locker;
+use crate::steps::own_requests::{internal, internal_xdata};
 
 /// On the root: the volume's commit hash as decimal text (`dht-common.h` conf->commithash_xattr_name).
-pub(super) const XATTR_COMMIT_HASH: &str = "trusted.glusterfs.dht.commithash";
+pub(crate) const XATTR_COMMIT_HASH: &str = "trusted.glusterfs.dht.commithash";
 /// A layout read longer ago does not prove that a name is missing: another client or a rebalance may have changed it.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The volume's commit hash, and when it was read.
-#[derive(Clone, Copy)]
-pub(super) struct VolumeCommit {
-    hash: Option<u32>,
-    read_at: Instant,
-}
-
-/// What all subvolumes say about one directory.
-pub(super) struct View {
-    pub(super) gfid: Gfid,
-    pub(super) replies: Replies<LookupReply>,
-    pub(super) layout: Layout,
-    /// The subvolume that keeps the metadata.
-    pub(super) mds: Option<SubvolId>,
-    /// The mds says that others missed a change of user xattrs.
-    pub(super) is_stale: bool,
-}
-
-impl View {
-    /// `None` when no subvolume has a directory. `home`: where the name that was asked for belongs.
-    pub(super) fn new(replies: Replies<LookupReply>, home: Option<SubvolId>) -> Option<Self> {
-        let at_home = home.and_then(|home| directory_in(&replies[home]));
-        let gfid = at_home.or_else(|| replies.iter().find_map(|(_, reply)| directory_in(reply)))?;
-        for (id, reply) in replies.iter() {
-            if let Some(other) = directory_in(reply).filter(|other| *other != gfid) {
-                // What is in the other one is not served until a lookup of the name has parted them.
-                tracing::warn!(%gfid, %other, subvol = id.0, "two directories of one name have different gfids");
-            }
-        }
-        let layout = Layout::new(replies.map(|_, reply| slot(reply.as_ref(), gfid)));
-        let mds_value = |reply: &Option<Outcome<LookupReply>>| match reply {
-            Some(Ok(reply)) => {
-                let value: [u8; 4] = reply.xdata.as_ref()?.get_bytes(keys::XATTR_DHT_MDS)?[..].try_into().ok()?;
-                Some(i32::from_be_bytes(value))
-            }
-            _ => None,
-        };
-        let mds = replies.iter().find_map(|(id, reply)| mds_value(reply).map(|value| (id, value)));
-        let is_stale = mds.is_some_and(|(_, value)| value < 0);
-        Some(Self { gfid, layout, mds: mds.map(|(id, _)| id), is_stale, replies })
-    }
-
-    pub(super) fn reply(&self, id: SubvolId) -> Option<&LookupReply> {
-        match &self.replies[id] {
-            Some(Ok(reply)) if reply.stat.gfid == self.gfid => Some(reply),
-            _ => None,
-        }
-    }
-
-    pub(super) fn has(&self) -> impl Iterator<Item = (SubvolId, &LookupReply)> {
-        self.replies.ids().filter_map(|id| self.reply(id).map(|reply| (id, reply)))
-    }
-
-    /// The subvolume whose owner and mode count, with the attributes there.
-    pub(super) fn keeper(&self) -> Option<(SubvolId, Iatt)> {
-        let mds = self.mds.and_then(|id| self.reply(id).map(|reply| (id, reply.stat)));
-        if mds.is_some() && !self.gfid.is_root() {
-            return mds;
-        }
-        // The root of a subvolume that was just added has the latest ctime, but none of the attributes that count. It has
-        // no layout yet.
-        let laid = |id: SubvolId| self.layout.part(id).is_some();
-        let rank = |(id, reply): &(SubvolId, &LookupReply)| (laid(*id), reply.stat.ctime, std::cmp::Reverse(*id));
-        self.has().max_by_key(rank).map(|(id, reply)| (id, reply.stat))
-    }
-
-    /// The one answer.
-    pub(super) fn answer(&self) -> Outcome<LookupReply> {
-        let mut stat = Iatt::default();
-        let mut postparent = Iatt::default();
-        let mut xdata = None;
-        for (id, reply) in self.has() {
-            merge::directory(&mut stat, &reply.stat);
-            merge::directory(&mut postparent, &reply.postparent);
-            if xdata.is_none() || self.mds == Some(id) {
-                xdata = reply.xdata.clone();
-            }
-        }
-        if stat.is_empty() {
-            return Err(worst(&errnos(&self.replies)).into());
-        }
-        if let Some((_, keeper)) = self.keeper() {
-            merge::owner(&mut stat, &keeper);
-        }
-        crate::strip_own_keys(&mut xdata);
-        Ok(LookupReply { stat, postparent, xdata })
-    }
-}
-
 /// The name beside `name` of what shares it with something else.
-pub(super) fn own_name(name: &Bytes, gfid: Gfid) -> Bytes {
+pub(crate) fn own_name(name: &Bytes, gfid: Gfid) -> Bytes {
     Bytes::from([&name[..], b".", gfid.to_string().as_bytes()].concat())
 }
 
 /// Gives what has another one's name on a subvolume its [`own_name`], so that people find it. `None`: it still has the old one.
-pub(super) async fn name_apart(
+pub(crate) async fn name_apart(
     root: &Context,
     at: &Arc<Subvol>,
     (parent, name): (Gfid, &Bytes),
@@ -138,56 +50,14 @@ pub(super) async fn name_apart(
 
 /// Where a subvolume has a directory, if it has it.
 async fn place_on(root: &Context, subvol: &Arc<Subvol>, gfid: Gfid) -> Option<(Gfid, Bytes)> {
-    look::look_at(root, subvol, gfid).await.ok()?;
+    look_at(root, subvol, gfid).await.ok()?;
     let path = path::path(root, &*subvol.fops, gfid).await?;
     path::steps(root, &*subvol.fops, gfid, &path).await.ok()??.pop()
 }
 
-/// The directory that a subvolume has found.
-fn directory_in(reply: &Option<Outcome<LookupReply>>) -> Option<Gfid> {
-    match reply {
-        Some(Ok(reply)) if reply.stat.is_dir() => Some(reply.stat.gfid),
-        _ => None,
-    }
-}
-
-fn slot(reply: Option<&Outcome<LookupReply>>, gfid: Gfid) -> Slot {
-    match reply {
-        Some(Ok(reply)) if reply.stat.is_dir() && reply.stat.gfid == gfid => {
-            let part = reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::XATTR_DHT));
-            part.and_then(|bytes| Part::decode(bytes)).map_or(Slot::NoLayout, Slot::Part)
-        }
-        Some(Ok(_)) => Slot::Odd,
-        Some(Err(failure)) => match failure.errno {
-            Errno::ENOENT | Errno::ESTALE => Slot::Missing,
-            Errno::ENOTCONN => Slot::Down,
-            _ => Slot::Odd,
-        },
-        None => Slot::Down,
-    }
-}
-
-/// Puts the layer's questions into a lookup's xdata. The gfid for a nameless object stays out: giving it is a heal's
-/// business.
-pub(super) fn ask(xdata: Option<Dict>) -> Option<Dict> {
-    let mut xdata = xdata.unwrap_or_default();
-    xdata.remove(keys::GFID_REQ);
-    xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
-    xdata.set(keys::XATTR_DHT, Value::Uint(16));
-    xdata.set(keys::XATTR_DHT_MDS, Value::Uint(4));
-    xdata.set(keys::OPEN_FD_COUNT, Value::Uint(4));
-    xdata.set(keys::XATTR_ACL_ACCESS, Value::Uint(4096));
-    xdata.set(keys::XATTR_ACL_DEFAULT, Value::Uint(4096));
-    Some(xdata)
-}
-
-pub(super) fn nameless(gfid: Gfid) -> Lookup {
-    Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None }
-}
-
 /// What reading a directory mends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Heals {
+pub(crate) enum Heals {
     Nothing,
     /// The directory, if its parent is wherever it is missing.
     Itself,
@@ -205,7 +75,7 @@ pub(crate) struct Directories {
 
 impl Directories {
     /// The directory, from memory while nothing makes that worthless.
-    pub(super) async fn get(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn get(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         match self.memories.inodes.get(&gfid) {
             Some(Known::Dir(dir)) if dir.generation == self.members.generation() && !dir.is_overdue() => Ok(dir),
             _ => self.read(ctx, gfid).await,
@@ -213,12 +83,12 @@ impl Directories {
     }
 
     /// The directory as it is now, healed if it needs that.
-    pub(super) async fn read(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn read(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         self.read_and(ctx, gfid, Heals::WithParents).await
     }
 
     /// Reads the directory without healing it, for callers that hold a lock on which a heal would wait.
-    pub(super) async fn read_locked(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn read_locked(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         self.read_and(ctx, gfid, Heals::Nothing).await
     }
 
@@ -233,7 +103,7 @@ impl Directories {
         if gfid.is_root() {
             lookup.xdata = Some(Dict::new().with(XATTR_COMMIT_HASH, Value::Uint(32)));
         }
-        let replies = look::look_everywhere(&crate::internal(ctx), &set, &lookup, None).await;
+        let replies = look_everywhere(&internal(ctx), &set, &lookup, None).await;
         if gfid.is_root() {
             *self.memories.volume_commit.lock() = Some(VolumeCommit { hash: volume_commit(&replies), read_at: begun });
         }
@@ -249,7 +119,7 @@ impl Directories {
         Ok(self.remember(set, generation, begun, place, &view))
     }
 
-    pub(super) fn remember(
+    pub(crate) fn remember(
         &self,
         set: Arc<Subvols>,
         generation: u64,
@@ -265,7 +135,7 @@ impl Directories {
 
     /// Whether a name that is not at its hashed subvolume may be elsewhere. This may read `dir` again, and returns the
     /// directory that counts from then on.
-    pub(super) async fn may_be_elsewhere(&self, ctx: &Context, dir: Arc<Dir>) -> Outcome<(bool, Arc<Dir>)> {
+    pub(crate) async fn may_be_elsewhere(&self, ctx: &Context, dir: Arc<Dir>) -> Outcome<(bool, Arc<Dir>)> {
         if dir.set.len() <= 1 || !dir.set.options.lookup_optimize {
             let trust = trust(&dir, None);
             return Ok((asks_everywhere(&trust), dir));
@@ -290,9 +160,9 @@ impl Directories {
 
     /// Whether the name still belongs where the remembered layout says. To be called with the lock held that keeps
     /// layouts as they are, when this one was read before. If it has changed, it is forgotten.
-    pub(super) async fn stays_in_place(&self, root: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
+    pub(crate) async fn stays_in_place(&self, root: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
         let hashed = dir.home_of(name)?;
-        let reply = look::look_at(root, dir.set.get(hashed), dir.gfid).await?;
+        let reply = look_at(root, dir.set.get(hashed), dir.gfid).await?;
         let part = reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::XATTR_DHT));
         let stays = part.and_then(|bytes| Part::decode(bytes)) == dir.part_of(name);
         if !stays {
@@ -303,24 +173,24 @@ impl Directories {
 
     /// Whether a file may be elsewhere than its name says, when the caller ensures by other means that the layout is
     /// still this one.
-    pub(super) fn may_be_misplaced(&self, dir: &Dir) -> bool {
+    pub(crate) fn may_be_misplaced(&self, dir: &Dir) -> bool {
         asks_everywhere(&trust(dir, *self.memories.volume_commit.lock()))
     }
 
-    pub(super) fn remember_absence(&self, dir: &Dir, name: &Bytes, seen_at: Instant) {
+    pub(crate) fn remember_absence(&self, dir: &Dir, name: &Bytes, seen_at: Instant) {
         if let Some(part) = dir.part_of(name) {
             self.memories.absent.insert((dir.gfid, name.clone()), Absence { part, seen_at });
         }
     }
 
     /// Whether the name was nowhere a moment ago, with the same layout.
-    pub(super) fn was_absent(&self, dir: &Dir, name: &Bytes) -> bool {
+    pub(crate) fn was_absent(&self, dir: &Dir, name: &Bytes) -> bool {
         let absence = self.memories.absent.get(&(dir.gfid, name.clone()));
         absence.is_some_and(|seen| Some(seen.part) == dir.part_of(name) && seen.seen_at.elapsed() <= PROOF_AGE_MAX)
     }
 
     /// The volume's commit hash, read when it is not known or old; 0 while there is none.
-    pub(super) async fn current_commit(&self, root: &Context) -> Outcome<u32> {
+    pub(crate) async fn current_commit(&self, root: &Context) -> Outcome<u32> {
         let known = *self.memories.volume_commit.lock();
         if known.is_none_or(|known| known.read_at.elapsed() > PROOF_AGE_MAX) {
             self.read(root, Gfid::ROOT).await?;
@@ -330,7 +200,7 @@ impl Directories {
     }
 
     /// Whether files of the directory may be on their way: a rebalance has run since it was settled.
-    pub(super) fn may_be_moving(&self, dir: &Dir) -> bool {
+    pub(crate) fn may_be_moving(&self, dir: &Dir) -> bool {
         let commit = *self.memories.volume_commit.lock();
         let rebalanced = commit.is_none_or(|commit| commit.hash.is_some());
         let trust = Trust { optimize: true, ..trust(dir, commit) };
@@ -338,7 +208,7 @@ impl Directories {
     }
 
     /// The directory of a change: read again after an attempt that failed because what is remembered of it was wrong.
-    pub(super) async fn get_fresh(&self, ctx: &Context, parent: Gfid, attempt: usize) -> Outcome<Arc<Dir>> {
+    pub(crate) async fn get_fresh(&self, ctx: &Context, parent: Gfid, attempt: usize) -> Outcome<Arc<Dir>> {
         if attempt > 0 { self.read(ctx, parent).await } else { self.get(ctx, parent).await }
     }
 }

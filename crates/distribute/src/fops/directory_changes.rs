@@ -10,17 +10,17 @@ use mortar_types::fop::{ChangeReply, EntryReply, Lookup, LookupReply, Mkdir, Ren
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
-use crate::attempts::Attempts;
-use crate::create::{guard, outdated, require_gfid};
-use crate::dir::{Directories, nameless};
-use crate::empty::Empties;
-use crate::heal::internal_xdata;
-use crate::known::{Dir, Hint, Known, Memories};
-use crate::lock::{Ask, Locker};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::subvols::{Subvol, Subvols};
-use crate::{heal, look};
+use crate::fops::attempts::Attempts;
+use crate::fops::empty::Empties;
+use crate::namespace::directory::Directories;
+use crate::namespace::heal;
+use crate::namespace::lookup::Lookups;
+use crate::state::members::Members;
+use crate::state::memory::{Dir, Hint, Known, Memories};
+use crate::state::subvols::{Replies, Subvol, Subvols};
+use crate::steps::ask::{look_at, nameless};
+use crate::steps::lock::{Ask, Locker};
+use crate::steps::own_requests::{guard, internal, internal_xdata, outdated, require_gfid};
 
 const ATTEMPTS_MAX: usize = 3;
 
@@ -39,10 +39,22 @@ pub(crate) struct DirectoryChanges {
 }
 
 impl DirectoryChanges {
-    pub(super) async fn mkdir(&self, ctx: &Context, mut request: Mkdir) -> Outcome<Reply> {
+    pub(crate) fn new(lookups: &Arc<Lookups>, runtime: &tokio::runtime::Handle) -> Self {
+        Self {
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            locker: Arc::clone(&lookups.locker),
+            lookups: Arc::clone(lookups),
+            directories: Arc::clone(&lookups.directories),
+            empties: Empties { lookups: Arc::clone(lookups), directories: Arc::clone(&lookups.directories) },
+            runtime: runtime.clone(),
+        }
+    }
+
+    pub(crate) async fn mkdir(&self, ctx: &Context, mut request: Mkdir) -> Outcome<Reply> {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name) = (request.parent, request.name.clone());
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let mut last = Failure::from(Errno::EIO);
         for attempt in 0..ATTEMPTS_MAX {
             // An attempt that failed may have made the directory on some copies.
@@ -123,7 +135,7 @@ impl DirectoryChanges {
         self.directories.current_commit(root).await.unwrap_or(COMMIT_INVALID)
     }
 
-    pub(super) async fn rmdir(&self, ctx: &Context, request: Rmdir) -> Outcome<Reply> {
+    pub(crate) async fn rmdir(&self, ctx: &Context, request: Rmdir) -> Outcome<Reply> {
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
             match self.rmdir_once(ctx, request.clone()).await {
@@ -185,7 +197,7 @@ impl DirectoryChanges {
 
     /// Whether the name belongs elsewhere by now than `dir` says, so that other clients lock it there. The caller holds the name's lock.
     async fn has_left_home(&self, ctx: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
-        match self.directories.stays_in_place(&crate::internal(ctx), dir, name).await {
+        match self.directories.stays_in_place(&internal(ctx), dir, name).await {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
                 self.memories.inodes.remove(&dir.gfid);
                 Ok(true)
@@ -226,7 +238,7 @@ impl DirectoryChanges {
     /// A directory that was removed on some subvolumes only is made again there, once the name is free.
     fn restore_later(&self, ctx: &Context, parent: Gfid, name: Bytes, gfid: Gfid) {
         self.memories.inodes.remove(&gfid);
-        let (lookups, root) = (Arc::clone(&self.lookups), crate::internal(ctx));
+        let (lookups, root) = (Arc::clone(&self.lookups), internal(ctx));
         self.runtime.spawn(async move {
             let lookup = Lookup { parent, name, ..nameless(Gfid::NULL) };
             drop(lookups.find(&root, &lookup).await);
@@ -237,7 +249,7 @@ impl DirectoryChanges {
     ///
     /// # Errors
     /// ESTALE: it is elsewhere on some subvolume, or missing there. After a lookup, which mends that, it can be tried again.
-    pub(super) async fn rename(
+    pub(crate) async fn rename(
         &self,
         ctx: &Context,
         request: Rename,
@@ -256,7 +268,6 @@ impl DirectoryChanges {
             Some((other, None)) if *other != gfid => self.empties.check(ctx, &set, *other).await?,
             _ => {}
         }
-        let root = &crate::internal(ctx);
         let old_hashed = old_dir.home_of(&old.1)?;
         let new_hashed = new_dir.home_of(&new.1)?;
         let names = [(set.get(old_hashed), &old), (set.get(new_hashed), &new)];
@@ -268,71 +279,91 @@ impl DirectoryChanges {
         if old_left? || new_left? {
             return Err(Errno::ESTALE.into());
         }
-        let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
-        let first = set.get(new_hashed).fop(ctx, request.clone()).await.map_err(|failure| match failure.errno {
-            errno if gone(errno) => Errno::ESTALE.into(),
-            _ => failure,
-        })?;
-        let replies = set.broadcast(ctx, |id| id != new_hashed, &request).await;
-        let failed = replies.iter().find_map(|(_, reply)| match reply {
-            Some(Err(failure)) if !gone(failure.errno) => Some(failure.clone()),
-            _ => None,
-        });
-        // A subvolume that does not have it yet gets it by the next lookup, under the new name. One that has it, but not its parents,
-        // must get those first: its files would stay behind.
-        let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
-        let stays_behind = may_have_directory(&set, lacks, gfid).await;
-        let failed = failed.or_else(|| stays_behind.then(|| Errno::ESTALE.into()));
-        if let Some(failure) = failed {
-            let back = Rename {
-                old_parent: new.0,
-                old_name: new.1.clone(),
-                new_parent: old.0,
-                new_name: old.1.clone(),
-                xdata: None,
-            };
-            let done = |id| id == new_hashed || matches!(replies[id], Some(Ok(_)));
-            set.broadcast(root, done, &back).await;
-            return Err(failure);
-        }
-        if target.as_ref().is_some_and(|(other, _)| *other != gfid) {
-            // A subvolume that does not have the moved directory yet still has the one that it replaces.
-            let (parent, name) = new.clone();
-            set.broadcast(root, lacks, &Rmdir { parent, flags: 0, name, xdata: internal_xdata() }).await;
-        }
+        let replaced = target.map(|(other, _)| other).filter(|other| *other != gfid);
+        let answer = rename_everywhere(ctx, &set, new_hashed, &request, gfid, replaced.is_some()).await?;
         drop(held);
         self.memories.names.remove(&old);
         self.memories.names.insert(new, Hint { gfid, cached: None });
         // It knows its place by its old name.
         self.memories.inodes.remove(&gfid);
-        if let Some((other, _)) = target.filter(|(other, _)| *other != gfid) {
+        if let Some(other) = replaced {
             self.memories.inodes.remove(&other);
-        }
-        let mut answer = first;
-        for (_, reply) in replies.iter() {
-            if let Some(Ok(reply)) = reply {
-                fold(&mut answer, reply);
-            }
-        }
-        for parent in [
-            &mut answer.stat,
-            &mut answer.preoldparent,
-            &mut answer.postoldparent,
-            &mut answer.prenewparent,
-            &mut answer.postnewparent,
-        ] {
-            merge::shown(parent);
         }
         Ok(answer.into())
     }
+}
+
+/// Renames the directory `gfid` on all subvolumes, first where the new name belongs. When a subvolume fails, the others get the old
+/// name back. `replaces`: another directory has the new name. The caller holds the locks of both names.
+async fn rename_everywhere(
+    ctx: &Context,
+    set: &Subvols,
+    new_hashed: SubvolId,
+    request: &Rename,
+    gfid: Gfid,
+    replaces: bool,
+) -> Outcome<RenameReply> {
+    let root = &internal(ctx);
+    let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
+    let first = set.get(new_hashed).fop(ctx, request.clone()).await.map_err(|failure| match failure.errno {
+        errno if gone(errno) => Errno::ESTALE.into(),
+        _ => failure,
+    })?;
+    let replies = set.broadcast(ctx, |id| id != new_hashed, request).await;
+    let failed = replies.iter().find_map(|(_, reply)| match reply {
+        Some(Err(failure)) if !gone(failure.errno) => Some(failure.clone()),
+        _ => None,
+    });
+    // A subvolume that does not have it yet gets it by the next lookup, under the new name. One that has it, but not its parents,
+    // must get those first: its files would stay behind.
+    let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
+    let stays_behind = may_have_directory(set, lacks, gfid).await;
+    let failed = failed.or_else(|| stays_behind.then(|| Errno::ESTALE.into()));
+    if let Some(failure) = failed {
+        let back = Rename {
+            old_parent: request.new_parent,
+            old_name: request.new_name.clone(),
+            new_parent: request.old_parent,
+            new_name: request.old_name.clone(),
+            xdata: None,
+        };
+        let done = |id| id == new_hashed || matches!(replies[id], Some(Ok(_)));
+        set.broadcast(root, done, &back).await;
+        return Err(failure);
+    }
+    if replaces {
+        // A subvolume that does not have the moved directory yet still has the one that it replaces.
+        let (parent, name) = (request.new_parent, request.new_name.clone());
+        set.broadcast(root, lacks, &Rmdir { parent, flags: 0, name, xdata: internal_xdata() }).await;
+    }
+    Ok(merged_rename(first, &replies))
+}
+
+/// One answer from the replies of all subvolumes that have renamed a directory.
+fn merged_rename(first: RenameReply, replies: &Replies<RenameReply>) -> RenameReply {
+    let mut answer = first;
+    for (_, reply) in replies.iter() {
+        if let Some(Ok(reply)) = reply {
+            fold(&mut answer, reply);
+        }
+    }
+    for parent in [
+        &mut answer.stat,
+        &mut answer.preoldparent,
+        &mut answer.postoldparent,
+        &mut answer.prenewparent,
+        &mut answer.postnewparent,
+    ] {
+        merge::shown(parent);
+    }
+    answer
 }
 
 /// Whether one of the subvolumes that `lack` a directory's name has the directory all the same, under another one. One that does not answer
 /// may have it.
 async fn may_have_directory(set: &Subvols, lack: impl Fn(SubvolId) -> bool, gfid: Gfid) -> bool {
     let root = &Context::internal(Context::default().pid);
-    let errnos =
-        set.each(lack, |_, subvol| async move { Some(look::look_at(root, &subvol, gfid).await.err()?.errno) }).await;
+    let errnos = set.each(lack, |_, subvol| async move { Some(look_at(root, &subvol, gfid).await.err()?.errno) }).await;
     errnos.iter().any(|(_, errno)| matches!(errno, Some(None | Some(Errno::ENOTCONN))))
 }
 
@@ -346,7 +377,7 @@ async fn mkdir_rest(
     gfid: Gfid,
     parts: &SubvolMap<Part>,
 ) -> SubvolMap<bool> {
-    let root = crate::internal(ctx);
+    let root = internal(ctx);
     let made = set
         .each(
             |_| true,

@@ -8,23 +8,18 @@ use mortar_logic::distribute::linkto;
 use mortar_logic::distribute::lookup::{Answer, Found, Pointer, everywhere};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{Lookup, LookupReply, Rmdir};
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
-use crate::dir::{Directories, Heals, View, ask, name_apart, nameless, own_name};
-use crate::heal::internal_xdata;
-use crate::known::{Dir, Hint, Known, Memories};
-use crate::lock::{Ask, Locker};
-use crate::members::Members;
-use crate::subvols::{Replies, Subvol, Subvols, errnos, worst};
-use crate::{known, links, look, moving};
-
-/// A name that was found.
-pub(super) struct Entry {
-    pub(super) reply: LookupReply,
-    /// Where the data is; `None` for a directory.
-    pub(super) cached: Option<Arc<Subvol>>,
-}
+use crate::namespace::directory::{Directories, Heals, name_apart, own_name};
+use crate::namespace::view::View;
+use crate::state::members::Members;
+use crate::state::memory::{Dir, Entry, Hint, Known, Memories, Name};
+use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::steps::ask::{ask, look_everywhere, nameless};
+use crate::steps::lock::{Ask, Locker};
+use crate::steps::own_requests::{internal, internal_xdata, strip_own_keys};
+use crate::steps::{former_names, links};
 
 /// Finds names and inodes.
 pub(crate) struct Lookups {
@@ -35,7 +30,7 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    pub(super) async fn call(&self, ctx: &Context, request: Lookup) -> Outcome<Reply> {
+    pub(crate) async fn call(&self, ctx: &Context, request: Lookup) -> Outcome<Reply> {
         let entry = if request.name.is_empty() {
             self.discover(ctx, &request).await?
         } else {
@@ -45,14 +40,14 @@ impl Lookups {
         linkto::strip(&mut reply.stat);
         merge::shown(&mut reply.stat);
         merge::shown(&mut reply.postparent);
-        crate::strip_own_keys(&mut reply.xdata);
+        strip_own_keys(&mut reply.xdata);
         Ok(reply.into())
     }
 
     /// What a name is, asked now.
-    pub(super) async fn find(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
+    pub(crate) async fn find(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
         let dir = self.directories.get(ctx, request.parent).await?;
-        let name: known::Name = (request.parent, request.name.clone());
+        let name: Name = (request.parent, request.name.clone());
         let outcome = match self.find_in(ctx, request, &dir).await {
             // The directory is missing on the name's subvolume, or was replaced by another one.
             Err(failure) if failure.errno == Errno::ESTALE => {
@@ -88,7 +83,9 @@ impl Lookups {
                     // A mover that died may have left both the file and its copy, and the copy may be the current one.
                     Some(target) => match self.follow_link(ctx, request, &set, &reply, &target).await? {
                         Some(copy) => Ok(copy),
-                        None if moving::is_former_name(ctx, &set, place, &reply.stat, reply.xdata.as_ref()).await => {
+                        None if former_names::is_former_name(ctx, &set, place, &reply.stat, reply.xdata.as_ref())
+                            .await =>
+                        {
                             let nothing = Err(Errno::ENOENT.into());
                             self.find_everywhere(ctx, request, dir, Some((at, nothing))).await
                         }
@@ -142,7 +139,7 @@ impl Lookups {
     }
 
     /// Asks all subvolumes and judges their replies. `known`: a reply that has arrived already.
-    pub(super) async fn find_everywhere(
+    pub(crate) async fn find_everywhere(
         &self,
         ctx: &Context,
         request: &Lookup,
@@ -152,16 +149,16 @@ impl Lookups {
         let set = Arc::clone(&dir.set);
         let hashed = dir.hashed(&request.name);
         let (begun, generation) = (Instant::now(), self.members.generation());
-        let replies = look::look_everywhere(ctx, &set, request, known).await;
+        let replies = look_everywhere(ctx, &set, request, known).await;
         let replies = self.adopt(ctx, request, dir, replies).await;
-        let replies = moving::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
+        let replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {
             Found::Directory => {
                 let place = (request.parent, request.name.clone());
                 let replies = match hashed {
                     Some(home) => {
-                        let root = crate::internal(ctx);
+                        let root = internal(ctx);
                         self.directories.without_rivals(&root, &set, home, (place.0, &place.1), replies).await
                     }
                     None => replies,
@@ -194,12 +191,12 @@ impl Lookups {
         let is_nameless = |reply: &Option<Outcome<LookupReply>>| matches!(reply, Some(Err(failure)) if failure.errno == Errno::ENODATA);
         let fresh = request.xdata.as_ref().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ));
         let (Some(fresh), true) = (fresh, replies.iter().any(|(_, reply)| is_nameless(reply))) else { return replies };
-        let (set, root) = (&dir.set, crate::internal(ctx));
+        let (set, root) = (&dir.set, internal(ctx));
         let Ok(home) = dir.home_of(&request.name) else { return replies };
         // Another client would choose another one.
         let lock = Ask::namespace(set.get(home), request.parent, &request.name);
         let Ok(_held) = self.locker.lock(lock).await else { return replies };
-        let mut replies = look::look_everywhere(ctx, set, request, None).await;
+        let mut replies = look_everywhere(ctx, set, request, None).await;
         let found = replies.iter().find_map(|(_, reply)| Some(reply.as_ref()?.as_ref().ok()?.stat));
         let gfid = match found {
             None => fresh,
@@ -220,15 +217,15 @@ impl Lookups {
     async fn tidy(&self, ctx: &Context, request: &Lookup, dir: &Arc<Dir>) -> Outcome<Entry> {
         let (set, parent, name) = (&dir.set, request.parent, &request.name);
         let hashed = dir.home_of(name)?;
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         // Without the lock nothing is repaired, but what is found is still served.
         let mut held = self.locker.lock(Ask::namespace(set.get(hashed), parent, name)).await.ok();
         // By another layout these link files may be right.
         if held.is_some() && !self.directories.stays_in_place(&root, dir, name).await.unwrap_or(false) {
             held = None;
         }
-        let replies = look::look_everywhere(ctx, set, request, None).await;
-        let mut replies = moving::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
+        let replies = look_everywhere(ctx, set, request, None).await;
+        let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
         if held.is_some() && findings.found == Found::FileAndDirectory {
             let moved = part(&root, dir, name, &replies).await;
@@ -236,7 +233,7 @@ impl Lookups {
             for (gfid, name) in moved {
                 self.directories.complete(&root, set, (parent, &name), gfid).await;
             }
-            replies = look::look_everywhere(ctx, set, request, None).await;
+            replies = look_everywhere(ctx, set, request, None).await;
             findings = everywhere(&answers(set, &replies), Some(hashed));
         }
         if held.is_some() {
@@ -248,16 +245,8 @@ impl Lookups {
             Found::File { at } => {
                 let reply = take(replies, at)?;
                 if held.is_some() {
-                    if findings.pointer == Pointer::Replace {
-                        drop(links::unlink_link(&root, set.get(hashed), parent, name, true).await);
-                    }
-                    if findings.pointer != Pointer::Right {
-                        let made =
-                            links::make_link(&root, set.get(hashed), (parent, name), &reply.stat, set.get(at)).await;
-                        if let Err(failure) = made {
-                            tracing::debug!(gfid = %reply.stat.gfid, errno = %failure.errno, "no link file was made");
-                        }
-                    }
+                    mend_pointer(&root, set.get(hashed), (parent, name), findings.pointer, &reply.stat, set.get(at))
+                        .await;
                 }
                 Ok(self.memories.found_file(reply, set.get(at)))
             }
@@ -301,7 +290,7 @@ impl Lookups {
     }
 
     /// By gfid alone: where it is known to be, else everywhere.
-    pub(super) async fn discover(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
+    pub(crate) async fn discover(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
         let gfid = request.gfid;
         let set = self.members.set();
         if let Some(Known::File(at)) = self.memories.inodes.get(&gfid) {
@@ -317,7 +306,7 @@ impl Lookups {
             _ => None,
         };
         let (begun, generation) = (Instant::now(), self.members.generation());
-        let replies = look::look_everywhere(ctx, &set, request, None).await;
+        let replies = look_everywhere(ctx, &set, request, None).await;
         match everywhere(&answers(&set, &replies), None).found {
             Found::Directory => self.found_directory(ctx, (set, None), generation, begun, place, replies).await,
             Found::File { at } => take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at))),
@@ -332,14 +321,13 @@ impl Lookups {
 
     /// Where an inode is, asked when it is not known. Also a file that has lost its last name and that bricks still keep: whoever has found it by that
     /// name uses it to the end.
-    pub(super) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
+    pub(crate) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
         let failure = match self.whereabouts_of_named(ctx, gfid).await {
             Err(failure) if failure.errno == Errno::ESTALE => failure,
             found => return found,
         };
         let (set, xdata) = (self.members.set(), Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Int(1))));
-        let replies =
-            look::look_everywhere(&crate::internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
+        let replies = look_everywhere(&internal(ctx), &set, &Lookup { xdata, ..nameless(gfid) }, None).await;
         let is_data =
             |reply: &LookupReply| reply.stat.is_regular() && reply.xdata.as_ref().and_then(linkto::named).is_none();
         let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
@@ -347,18 +335,17 @@ impl Lookups {
     }
 
     /// The same, without looking for removed files.
-    pub(super) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
+    pub(crate) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
         let generation = self.members.generation();
         match self.memories.inodes.get(&gfid) {
             Some(Known::Dir(dir)) if dir.generation != generation => {}
             Some(known) => return Ok(known),
             None => {}
         }
-        let entry =
-            self.discover(&crate::internal(ctx), &nameless(gfid)).await.map_err(|failure| match failure.errno {
-                Errno::ENOENT => Errno::ESTALE.into(),
-                _ => failure,
-            })?;
+        let entry = self.discover(&internal(ctx), &nameless(gfid)).await.map_err(|failure| match failure.errno {
+            Errno::ENOENT => Errno::ESTALE.into(),
+            _ => failure,
+        })?;
         entry.cached.map(Known::File).or_else(|| self.memories.inodes.get(&gfid)).ok_or_else(|| Errno::ESTALE.into())
     }
 
@@ -366,12 +353,12 @@ impl Lookups {
     /// second one: a rebalance has not brought the file to its place yet. No subvolume is asked where the layout excludes
     /// such files, or when a lookup has just found the name nowhere. Callers guard what they make by the layout: while
     /// that stays, every client makes the name at the same subvolume.
-    pub(super) async fn is_elsewhere(&self, ctx: &Context, dir: &Arc<Dir>, name: &Bytes) -> Outcome<bool> {
+    pub(crate) async fn is_elsewhere(&self, ctx: &Context, dir: &Arc<Dir>, name: &Bytes) -> Outcome<bool> {
         if !self.directories.may_be_misplaced(dir) || self.directories.was_absent(dir, name) {
             return Ok(false);
         }
         let lookup = Lookup { parent: dir.gfid, name: name.clone(), ..nameless(Gfid::NULL) };
-        match self.find_everywhere(&crate::internal(ctx), &lookup, dir, None).await {
+        match self.find_everywhere(&internal(ctx), &lookup, dir, None).await {
             Ok(_) => Ok(true),
             Err(failure) if failure.errno == Errno::ENOENT => Ok(false),
             Err(failure) => Err(failure),
@@ -379,14 +366,14 @@ impl Lookups {
     }
 
     /// What a name leads to, on whichever subvolume it is: the gfid and, unless it is a directory, where the data is.
-    pub(super) async fn find_anywhere(
+    pub(crate) async fn find_anywhere(
         &self,
         ctx: &Context,
         name: &(Gfid, Bytes),
     ) -> Outcome<Option<(Gfid, Option<Arc<Subvol>>)>> {
         let dir = self.directories.read(ctx, name.0).await?;
         let lookup = Lookup { parent: name.0, name: name.1.clone(), ..nameless(Gfid::NULL) };
-        match self.find_everywhere(&crate::internal(ctx), &lookup, &dir, None).await {
+        match self.find_everywhere(&internal(ctx), &lookup, &dir, None).await {
             Ok(Entry { reply, cached }) => Ok(Some((reply.stat.gfid, cached))),
             Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
             Err(failure) => Err(failure),
@@ -432,7 +419,7 @@ async fn part(root: &Context, dir: &Dir, name: &Bytes, replies: &Replies<LookupR
 }
 
 /// The replies in the terms of the decision.
-pub(super) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_types::SubvolMap<Answer> {
+pub(crate) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_types::SubvolMap<Answer> {
     replies.map(|_, reply| match reply {
         Some(Ok(reply)) if reply.stat.is_dir() => Answer::Directory { gfid: reply.stat.gfid },
         Some(Ok(reply)) => match linkto::target(&reply.stat, reply.xdata.as_ref()) {
@@ -471,4 +458,23 @@ fn failure_of(mut replies: Replies<LookupReply>, errno: Errno) -> mortar_types::
             _ => None,
         })
         .unwrap_or_else(|| errno.into())
+}
+
+/// Makes or replaces the link file at `hashed`, so that it leads to the file at `target`. The caller holds the name's lock.
+async fn mend_pointer(
+    root: &Context,
+    hashed: &Arc<Subvol>,
+    (parent, name): (Gfid, &Bytes),
+    pointer: Pointer,
+    stat: &Iatt,
+    target: &Arc<Subvol>,
+) {
+    if pointer == Pointer::Replace {
+        drop(links::unlink_link(root, hashed, parent, name, true).await);
+    }
+    if pointer != Pointer::Right
+        && let Err(failure) = links::make_link(root, hashed, (parent, name), stat, target).await
+    {
+        tracing::debug!(gfid = %stat.gfid, errno = %failure.errno, "no link file was made");
+    }
 }

@@ -12,15 +12,18 @@ use mortar_types::fop::{
 };
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use crate::dir::Directories;
-use crate::file::{Files, is_marked, pathinfo_key};
-use crate::heal::{internal_xdata, is_kept_by_mds};
-use crate::known::{Dir, Known, Memories};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::moving::Moves;
-use crate::subvols::{Replies, Subvol, errnos, worst};
-use crate::{links, look, single};
+use crate::fops::file::Files;
+use crate::fops::migrating::{Moves, is_marked};
+use crate::namespace::directory::Directories;
+use crate::namespace::heal::is_kept_by_mds;
+use crate::namespace::lookup::Lookups;
+use crate::single;
+use crate::state::members::Members;
+use crate::state::memory::{Dir, Known, Memories, keeper};
+use crate::state::subvols::{Replies, Subvol, errnos, worst};
+use crate::steps::ask::look_at;
+use crate::steps::links;
+use crate::steps::own_requests::{internal, internal_xdata};
 
 /// The virtual xattr by which Samba finds a name in another case; the name follows.
 const REAL_FILENAME: &[u8] = b"glusterfs.get_real_filename:";
@@ -37,7 +40,19 @@ pub(crate) struct Attributes {
 }
 
 impl Attributes {
-    pub(super) async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
+    pub(crate) fn new(name: &str, lookups: &Arc<Lookups>, files: &Arc<Files>) -> Self {
+        Self {
+            name: name.to_owned(),
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            files: Arc::clone(files),
+            lookups: Arc::clone(lookups),
+            moves: Arc::clone(&files.moves),
+            directories: Arc::clone(&lookups.directories),
+        }
+    }
+
+    pub(crate) async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
         let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.files.call(ctx, request.into()).await;
         };
@@ -60,14 +75,14 @@ impl Attributes {
     }
 
     /// For a directory the same as [`Self::stat`], so that both report the same times.
-    pub(super) async fn fstat(&self, ctx: &Context, request: Fstat) -> Outcome<Reply> {
+    pub(crate) async fn fstat(&self, ctx: &Context, request: Fstat) -> Outcome<Reply> {
         match self.memories.inodes.get(&request.gfid) {
             Some(Known::Dir(_)) => self.stat(ctx, Stat { gfid: request.gfid, xdata: request.xdata }).await,
             _ => self.files.call(ctx, request.into()).await,
         }
     }
 
-    pub(super) async fn setattr(&self, ctx: &Context, request: Setattr) -> Outcome<Reply> {
+    pub(crate) async fn setattr(&self, ctx: &Context, request: Setattr) -> Outcome<Reply> {
         let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.set_file(ctx, request.gfid, request.valid, request.into()).await;
         };
@@ -80,7 +95,7 @@ impl Attributes {
         Ok(merged(first, &replies).into())
     }
 
-    pub(super) async fn fsetattr(&self, ctx: &Context, request: Fsetattr) -> Outcome<Reply> {
+    pub(crate) async fn fsetattr(&self, ctx: &Context, request: Fsetattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await {
             Ok(Known::Dir(_)) => {
                 let Fsetattr { gfid, stat, valid, xdata, .. } = request;
@@ -94,7 +109,7 @@ impl Attributes {
     }
 
     async fn set_file(&self, ctx: &Context, gfid: Gfid, valid: i32, mut request: Request) -> Outcome<Reply> {
-        let root = crate::internal(ctx);
+        let root = internal(ctx);
         let source = match self.lookups.whereabouts(ctx, gfid).await? {
             Known::File(at) if valid & setattr_valid::MODE != 0 && self.members.set().len() > 1 => {
                 self.source_of_copy(&root, &at, gfid).await?
@@ -114,7 +129,7 @@ impl Attributes {
         let Known::File(at) = self.lookups.whereabouts(ctx, gfid).await? else { return Ok(reply) };
         // The move may have ended in that moment, and the marks with it.
         let has_ended =
-            !Arc::ptr_eq(&at, &source) || look::look_at(&root, &at, gfid).await.is_ok_and(|reply| !is_marked(&reply));
+            !Arc::ptr_eq(&at, &source) || look_at(&root, &at, gfid).await.is_ok_and(|reply| !is_marked(&reply));
         if has_ended {
             links::set_mode(&root, &at, gfid, wanted).await?;
         } else {
@@ -128,7 +143,7 @@ impl Attributes {
     /// left at `at` must keep its mode, which informs clients that have the file open, and all clients once it is a link
     /// file again.
     async fn source_of_copy(&self, root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
-        let has_moved = match look::look_at(root, at, gfid).await {
+        let has_moved = match look_at(root, at, gfid).await {
             Ok(reply) if linkto::phase(&reply.stat) == Phase::Copying && is_marked(&reply) => {
                 return Ok(Some(Arc::clone(at)));
             }
@@ -141,7 +156,7 @@ impl Attributes {
         Ok(None)
     }
 
-    pub(super) async fn setxattr(&self, ctx: &Context, request: Setxattr) -> Outcome<Reply> {
+    pub(crate) async fn setxattr(&self, ctx: &Context, request: Setxattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await? {
             Known::File(_) => self.files.call(ctx, request.into()).await,
             Known::Dir(dir) => {
@@ -151,7 +166,7 @@ impl Attributes {
         }
     }
 
-    pub(super) async fn removexattr(&self, ctx: &Context, request: Removexattr) -> Outcome<Reply> {
+    pub(crate) async fn removexattr(&self, ctx: &Context, request: Removexattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await? {
             Known::File(_) => self.files.call(ctx, request.into()).await,
             Known::Dir(dir) => {
@@ -161,7 +176,7 @@ impl Attributes {
         }
     }
 
-    pub(super) async fn getxattr(&self, ctx: &Context, request: Getxattr) -> Outcome<Reply> {
+    pub(crate) async fn getxattr(&self, ctx: &Context, request: Getxattr) -> Outcome<Reply> {
         if !ctx.pid.is_internal()
             && request.name.as_ref().is_some_and(|name| name.starts_with(keys::XATTR_DHT.as_bytes()))
         {
@@ -257,7 +272,7 @@ impl Attributes {
 async fn change_dir_xattrs(ctx: &Context, dir: &Dir, kept: bool, request: Request) -> Outcome<Reply> {
     let set = &dir.set;
     let keeper = if kept { keeper_of_changes(dir)? } else { keeper(dir)? };
-    let root = crate::internal(ctx);
+    let root = internal(ctx);
     let marked = kept && dir.mds == Some(keeper) && !dir.gfid.is_root();
     if marked {
         mark_mds(&root, set.get(keeper), dir.gfid, -1).await?;
@@ -303,11 +318,13 @@ fn found_anywhere(mut replies: Replies<DictReply>) -> Outcome<Reply> {
     found.map(Reply::from).ok_or_else(|| failed.unwrap_or(Errno::ENODATA).into())
 }
 
-/// The subvolume to ask about a directory: its mds, else the first one that is up and has the directory.
-pub(crate) fn keeper(dir: &Dir) -> Outcome<SubvolId> {
-    let mds = dir.mds.filter(|id| dir.set.get(*id).is_up());
-    let has = |id: &SubvolId| dir.set.get(*id).is_up() && dir.layout.part(*id).is_some();
-    mds.or_else(|| dir.set.ids().find(has)).or_else(|| dir.set.first_up()).ok_or_else(|| Errno::ENOTCONN.into())
+/// Whether an xattr list of a request touches the keys that other layers answer with text of their own.
+const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
+    match name {
+        b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
+        b"glusterfs.pathinfo" => Some("glusterfs.pathinfo"),
+        _ => None,
+    }
 }
 
 /// Where a change of what the mds keeps is made first. It counts there alone: when the mds misses it, it is lost.

@@ -11,8 +11,6 @@
 //! A power cut may take a directory from the subvolume where it belongs and leave it on others, with files that were synced there. Then it
 //! is made anew where it belongs before the listing ends. Without files it is the rest of a removal, and stays hidden.
 
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,86 +20,16 @@ use mortar_types::fop::{
 };
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use crate::dir::{Directories, ask, nameless};
-use crate::empty::has_files;
-use crate::fds::{Fds, OpenFd, Opened};
-use crate::known::Dir;
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::subvols::{Subvols, errnos, worst};
-use crate::{fds, moving};
-
-/// Names remembered per open directory, 16 bytes each; beyond, one that moves may be listed twice.
-const SEEN_MAX: usize = 500_000;
-
-/// Names of directories remembered until the subvolumes where they belong have been listed.
-const AWAITED_MAX: usize = 65_536;
-
-/// Where an open directory's listing stands.
-#[derive(Default)]
-pub(super) struct Listing {
-    /// The layout when the listing began: a directory's name must not change its place half-way.
-    dir: Option<Arc<Dir>>,
-    /// Which leg gave a name, by the name's hash.
-    seen: HashMap<u64, usize>,
-    /// Directories that were seen where they do not belong, and not yet where they do.
-    awaited: HashMap<u64, Bytes>,
-    /// After this offset the next leg begins.
-    ended: Option<(u64, usize)>,
-    /// There is a second round for all subvolumes: files may be moving.
-    again: bool,
-    /// Subvolumes that did not answer, so that some of their names are not listed yet.
-    unlisted: BTreeSet<SubvolId>,
-    /// Begun while there was one subvolume only: offsets are that one's own until the listing starts again.
-    is_raw: bool,
-}
-
-impl Listing {
-    pub(super) fn of_only_subvolume() -> Self {
-        Self { is_raw: true, ..Self::default() }
-    }
-
-    fn restart(&mut self) {
-        *self = Self::default();
-    }
-
-    /// A directory is listed where it belongs.
-    fn awaits(&mut self, name: &Bytes) {
-        let hash = hash_of(name);
-        if !self.seen.contains_key(&hash) && self.awaited.len() < AWAITED_MAX {
-            self.awaited.insert(hash, name.clone());
-        }
-    }
-
-    /// Directories that were not listed although some subvolume has them.
-    fn take_missing(&mut self) -> Vec<Bytes> {
-        let awaited = std::mem::take(&mut self.awaited);
-        if self.seen.len() >= SEEN_MAX {
-            return Vec::new();
-        }
-        awaited.into_iter().filter(|(hash, _)| !self.seen.contains_key(hash)).map(|(_, name)| name).collect()
-    }
-
-    /// Whether no other leg has given the name.
-    fn is_new(&mut self, leg: usize, name: &[u8]) -> bool {
-        let hash = hash_of(name);
-        match self.seen.get(&hash) {
-            Some(first) => *first == leg,
-            None => {
-                if self.seen.len() < SEEN_MAX {
-                    self.seen.insert(hash, leg);
-                }
-                true
-            }
-        }
-    }
-}
-
-fn hash_of(name: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    name.hash(&mut hasher);
-    hasher.finish()
-}
+use crate::fops::empty::has_files;
+use crate::namespace::directory::Directories;
+use crate::namespace::lookup::Lookups;
+use crate::state::fds::{Fds, OpenFd, Opened};
+use crate::state::members::{Members, is_own};
+use crate::state::memory::Dir;
+use crate::state::subvols::{Subvols, errnos, worst};
+use crate::steps::ask::{ask, nameless};
+use crate::steps::former_names;
+use crate::steps::own_requests::strip_own_keys;
 
 /// Lists directories.
 pub(crate) struct Listings {
@@ -112,7 +40,16 @@ pub(crate) struct Listings {
 }
 
 impl Listings {
-    pub(super) async fn opendir(&self, ctx: &Context, request: &Opendir) -> Outcome<Reply> {
+    pub(crate) fn new(lookups: &Arc<Lookups>, fds: &Arc<Fds>) -> Self {
+        Self {
+            lookups: Arc::clone(lookups),
+            members: Arc::clone(&lookups.members),
+            fds: Arc::clone(fds),
+            directories: Arc::clone(&lookups.directories),
+        }
+    }
+
+    pub(crate) async fn opendir(&self, ctx: &Context, request: &Opendir) -> Outcome<Reply> {
         let set = self.members.set();
         let replies = set.broadcast(ctx, |_| true, request).await;
         let opened: Vec<_> = replies
@@ -129,13 +66,13 @@ impl Listings {
         Ok(OpenReply { fd, xdata: None }.into())
     }
 
-    pub(super) async fn readdirp(&self, ctx: &Context, request: Readdirp) -> Outcome<Reply> {
+    pub(crate) async fn readdirp(&self, ctx: &Context, request: Readdirp) -> Outcome<Reply> {
         let (entries, eof) = self.list(ctx, request).await?;
         Ok(ReaddirpReply { entries, eof, xdata: None }.into())
     }
 
     /// Asks for attributes, too, because only they show which entries are link files.
-    pub(super) async fn readdir(&self, ctx: &Context, request: Readdir) -> Outcome<Reply> {
+    pub(crate) async fn readdir(&self, ctx: &Context, request: Readdir) -> Outcome<Reply> {
         let Readdir { gfid, fd, offset, size, xdata } = request;
         let (entries, eof) = self.list(ctx, Readdirp { gfid, fd, offset, size, xdata }).await?;
         let entries = entries.into_iter().map(|entry| entry.entry).collect();
@@ -144,18 +81,7 @@ impl Listings {
 
     pub(crate) async fn list(&self, ctx: &Context, request: Readdirp) -> Outcome<(Vec<DirentPlus>, bool)> {
         let Readdirp { gfid, fd, size, .. } = request;
-        let open = match self.fds.get(ctx, gfid, request.fd, true)? {
-            Some(open) => open,
-            // The caller has not opened the directory, so it is opened for this call.
-            None => {
-                let Reply::OpenReply(opened) = self.opendir(ctx, &Opendir { gfid, xdata: None }).await? else {
-                    return Err(Errno::EPROTO.into());
-                };
-                let open = self.fds.get(ctx, gfid, opened.fd, true)?;
-                self.fds.release(opened.fd);
-                open.ok_or(Errno::EBADF)?
-            }
-        };
+        let open = self.open_directory(ctx, gfid, fd).await?;
         if open.listing.lock().is_raw && request.offset != 0 {
             return list_raw(ctx, &open, request).await;
         }
@@ -166,14 +92,7 @@ impl Listings {
         let set = &open.set;
         // Two rounds: legs 0..n, then n..2n.
         let legs = 2 * set.len();
-        let (leg, place) = offset::decode(request.offset, legs);
-        let (mut leg, mut place) = (leg.0, place);
-        let ended = open.listing.lock().ended;
-        if let Some((after, next)) = ended.filter(|_| request.offset != 0)
-            && after == request.offset
-        {
-            (leg, place) = (next, 0);
-        }
+        let (mut leg, mut place) = resume_at(&open, request.offset, legs);
         let mut xdata = request.xdata.unwrap_or_default();
         xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
         while leg < legs {
@@ -188,10 +107,6 @@ impl Listings {
             }
             let page = match page(ctx, &open, id, place, size, &xdata).await {
                 Ok(page) => page,
-                // The directory is not there yet, or not any more.
-                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
-                    ReaddirpReply { entries: Vec::new(), eof: true, xdata: None }
-                }
                 // Only an open directory can remember until the second round what is missing.
                 Err(failure)
                     if failure.errno == Errno::ENOTCONN && !is_second_round && !fd.is_anonymous() && set.any_up() =>
@@ -222,6 +137,19 @@ impl Listings {
             }
         }
         Ok((Vec::new(), true))
+    }
+
+    /// The open directory behind `fd`. If the caller has not opened the directory, it is opened for this call.
+    async fn open_directory(&self, ctx: &Context, gfid: Gfid, fd: Fd) -> Outcome<Arc<OpenFd>> {
+        if let Some(open) = self.fds.get(ctx, gfid, fd, true)? {
+            return Ok(open);
+        }
+        let Reply::OpenReply(opened) = self.opendir(ctx, &Opendir { gfid, xdata: None }).await? else {
+            return Err(Errno::EPROTO.into());
+        };
+        let open = self.fds.get(ctx, gfid, opened.fd, true)?;
+        self.fds.release(opened.fd);
+        Ok(open.ok_or(Errno::EBADF)?)
     }
 
     /// Has directories with files made where they belong that were found on other subvolumes only. The second round lists them.
@@ -266,7 +194,7 @@ impl Listings {
         Ok(dir)
     }
 
-    pub(super) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
+    pub(crate) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
         let open = self.fds.get(ctx, request.gfid, request.fd, true)?.ok_or(Errno::EBADF)?;
         let synced = open.everywhere().into_iter().map(|(subvol, fd)| {
             let request = Fsyncdir { fd, ..request.clone() };
@@ -280,9 +208,9 @@ impl Listings {
     }
 
     /// RELEASE and RELEASEDIR, also of fds from the time of the only subvolume.
-    pub(super) async fn release(&self, ctx: &Context, fd: Fd, request: Request) -> Outcome<Reply> {
+    pub(crate) async fn release(&self, ctx: &Context, fd: Fd, request: Request) -> Outcome<Reply> {
         if !self.fds.release(fd)
-            && !fds::is_own(fd)
+            && !is_own(fd)
             && let Some(only) = self.members.only.get()
         {
             return only.call(ctx, request).await;
@@ -291,6 +219,18 @@ impl Listings {
     }
 }
 
+/// The leg with which a listing goes on after the caller's offset, and the place in that leg.
+fn resume_at(open: &OpenFd, after: u64, legs: usize) -> (usize, u64) {
+    match open.listing.lock().ended {
+        Some((last, next)) if after != 0 && after == last => (next, 0),
+        _ => {
+            let (leg, place) = offset::decode(after, legs);
+            (leg.0, place)
+        }
+    }
+}
+
+/// One page of a subvolume's listing. It is empty if the directory is not there yet, or not any more.
 async fn page(
     ctx: &Context,
     open: &OpenFd,
@@ -300,8 +240,16 @@ async fn page(
     xdata: &Dict,
 ) -> Outcome<ReaddirpReply> {
     let subvol = open.set.get(id);
-    let fd = open.at(subvol).await?;
-    subvol.fop(ctx, Readdirp { gfid: open.gfid, fd, offset, size, xdata: Some(xdata.clone()) }).await
+    let listed = match open.at(subvol).await {
+        Ok(fd) => subvol.fop(ctx, Readdirp { gfid: open.gfid, fd, offset, size, xdata: Some(xdata.clone()) }).await,
+        Err(failure) => Err(failure),
+    };
+    match listed {
+        Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
+            Ok(ReaddirpReply { entries: Vec::new(), eof: true, xdata: None })
+        }
+        listed => listed,
+    }
 }
 
 /// Removes names that a mover left behind when it died. The subvolume that has the file now lists them, if they still
@@ -313,7 +261,7 @@ async fn without_former_names_in(ctx: &Context, set: &Subvols, parent: Gfid, pag
     }
     let judged = page.into_iter().map(|entry| async move {
         let at = (parent, &entry.entry.name);
-        let left = moving::is_former_name(ctx, set, at, &entry.stat, entry.xdata.as_ref()).await;
+        let left = former_names::is_former_name(ctx, set, at, &entry.stat, entry.xdata.as_ref()).await;
         (!left).then_some(entry)
     });
     futures::future::join_all(judged).await.into_iter().flatten().collect()
@@ -359,7 +307,7 @@ fn shown(
             // times in a listing take the directory for changed (tar).
             entry.stat = Iatt { gfid: entry.stat.gfid, ..Iatt::default() };
         }
-        crate::strip_own_keys(&mut entry.xdata);
+        strip_own_keys(&mut entry.xdata);
         shown.push(entry);
     }
     shown

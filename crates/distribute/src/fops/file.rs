@@ -8,18 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::{CopyFileRange, LookupReply, Write};
+use mortar_types::fop::{CopyFileRange, Write};
 use mortar_types::{Context, Dict, Effect, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
-use crate::attributes::keeper;
-use crate::dir::Directories;
-use crate::fds::{Fds, OpenFd, Opened};
-use crate::known::{Known, Memories};
-use crate::lookup::Lookups;
-use crate::members::Members;
-use crate::moving::Moves;
-use crate::subvols::Subvol;
-use crate::{look, single};
+use crate::fops::migrating::{Moves, stat_of};
+use crate::namespace::directory::Directories;
+use crate::namespace::lookup::Lookups;
+use crate::single;
+use crate::state::fds::{Fds, OpenFd, Opened};
+use crate::state::members::Members;
+use crate::state::memory::{Known, Memories, keeper};
+use crate::state::subvols::Subvol;
+use crate::steps::ask::look_at;
+use crate::steps::own_requests::internal;
 
 /// How often a file is followed in one request.
 const HOPS_MAX: usize = 4;
@@ -38,8 +39,19 @@ pub(crate) struct Files {
 }
 
 impl Files {
+    pub(crate) fn new(lookups: &Arc<Lookups>, fds: &Arc<Fds>) -> Self {
+        Self {
+            members: Arc::clone(&lookups.members),
+            memories: Arc::clone(&lookups.memories),
+            fds: Arc::clone(fds),
+            lookups: Arc::clone(lookups),
+            moves: Arc::new(Moves::new(lookups)),
+            directories: Arc::clone(&lookups.directories),
+        }
+    }
+
     /// A fop that names one file.
-    pub(super) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    pub(crate) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let gfid = request.gfid().ok_or(Errno::ENOSYS)?;
         let open = match request.fd() {
             Some(fd) => self.fds.get(ctx, gfid, fd, false)?,
@@ -84,43 +96,9 @@ impl Files {
                         return self.finish(ctx, gfid, &at, &request, outcome);
                     }
                     self.moves.keep_link(ctx, gfid, &at, reply, &request).await;
-                    match (&open, &now) {
-                        (Some(open), Ok(None)) => open.is_nameless.store(true, Ordering::Relaxed),
-                        (Some(open), Ok(Some(_))) => open.leave(&at),
-                        _ => {}
-                    }
-                    match now {
-                        Ok(now) => now,
-                        // The file is on a subvolume that does not answer.
-                        Err(failure) if stat_of(reply).is_some_and(linkto::may_be_link) => return Err(failure),
-                        Err(_) => None,
-                    }
+                    leave_nameless_inode(&at, open.as_deref(), reply, now)?
                 }
-                Ok(reply) => match stat_of(reply).map(linkto::phase) {
-                    Some(Phase::Copying) if is_repeated(&request) => {
-                        let appended = append_in_place(&request, open.as_deref(), reply);
-                        let (open, change) = match &appended {
-                            Some(write) => (None, write),
-                            None => (open.as_deref(), &request),
-                        };
-                        self.repeat_at_target(ctx, gfid, &at, open, change).await?;
-                        None
-                    }
-                    Some(Phase::Moved) => {
-                        let target = self.moves.link_target(ctx, gfid, &at).await?;
-                        if target.is_some() {
-                            self.moves.keep_link(ctx, gfid, &at, reply, &request).await;
-                        }
-                        target
-                    }
-                    _ => {
-                        if let Some(pre) = stat_of(reply) {
-                            self.moves.keep_marks(ctx, gfid, &at, pre, &request).await;
-                            self.moves.set_owner_at_copy(ctx, &at, pre, &request).await?;
-                        }
-                        None
-                    }
-                },
+                Ok(reply) => self.heed_phase(ctx, gfid, &at, open.as_deref(), &request, reply).await?,
                 Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::EBADF) => {
                     self.moves.moved_away(ctx, gfid, &at).await?
                 }
@@ -139,6 +117,44 @@ impl Files {
             }
         }
         Err(last)
+    }
+
+    /// Does what a move of the file requires after a request has succeeded at `at`. Returns the subvolume where the request must be
+    /// repeated, because `at` has only a link file now.
+    async fn heed_phase(
+        &self,
+        ctx: &Context,
+        gfid: Gfid,
+        at: &Arc<Subvol>,
+        open: Option<&OpenFd>,
+        request: &Request,
+        reply: &Reply,
+    ) -> Outcome<Option<Arc<Subvol>>> {
+        match stat_of(reply).map(linkto::phase) {
+            Some(Phase::Copying) if is_repeated(request) => {
+                let appended = append_in_place(request, open, reply);
+                let (open, change) = match &appended {
+                    Some(write) => (None, write),
+                    None => (open, request),
+                };
+                self.repeat_at_target(ctx, gfid, at, open, change).await?;
+                Ok(None)
+            }
+            Some(Phase::Moved) => {
+                let target = self.moves.link_target(ctx, gfid, at).await?;
+                if target.is_some() {
+                    self.moves.keep_link(ctx, gfid, at, reply, request).await;
+                }
+                Ok(target)
+            }
+            _ => {
+                if let Some(pre) = stat_of(reply) {
+                    self.moves.keep_marks(ctx, gfid, at, pre, request).await;
+                    self.moves.set_owner_at_copy(ctx, at, pre, request).await?;
+                }
+                Ok(None)
+            }
+        }
     }
 
     async fn send(
@@ -207,7 +223,7 @@ impl Files {
         }
         // As root: the copy has the mode of a link file, which the caller could not change. The change of the file itself
         // was permitted.
-        match self.send(&crate::internal(ctx), &target, open, request).await {
+        match self.send(&internal(ctx), &target, open, request).await {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(()),
             Err(failure) => Err(failure),
             Ok(_) => Ok(()),
@@ -215,7 +231,7 @@ impl Files {
     }
 
     /// Between two files of one subvolume; otherwise callers copy themselves.
-    pub(super) async fn copy_file_range(&self, ctx: &Context, request: CopyFileRange) -> Outcome<Reply> {
+    pub(crate) async fn copy_file_range(&self, ctx: &Context, request: CopyFileRange) -> Outcome<Reply> {
         let (Known::File(source), Known::File(target)) = (
             self.lookups.whereabouts(ctx, request.gfid_in).await?,
             self.lookups.whereabouts(ctx, request.gfid_out).await?,
@@ -228,7 +244,7 @@ impl Files {
             return Err(Errno::EXDEV.into());
         }
         for gfid in [request.gfid_in, request.gfid_out] {
-            let stat = look::look_at(&crate::internal(ctx), &source, gfid).await?.stat;
+            let stat = look_at(&internal(ctx), &source, gfid).await?.stat;
             // Moves are not followed here.
             if linkto::phase(&stat) != Phase::Resting {
                 return Err(Errno::EXDEV.into());
@@ -245,7 +261,7 @@ impl Files {
     }
 
     /// A fop on a file where it is, on a directory at its keeper.
-    pub(super) async fn on_any(&self, ctx: &Context, gfid: Gfid, request: Request) -> Outcome<Reply> {
+    pub(crate) async fn on_any(&self, ctx: &Context, gfid: Gfid, request: Request) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, gfid).await? {
             Known::File(_) => self.call(ctx, request).await,
             Known::Dir(_) => self.on_directory_as_file(ctx, gfid, request).await,
@@ -253,7 +269,7 @@ impl Files {
     }
 
     /// What is not about contents works on a directory too, at its keeper.
-    pub(super) async fn on_directory_as_file(&self, ctx: &Context, gfid: Gfid, mut request: Request) -> Outcome<Reply> {
+    pub(crate) async fn on_directory_as_file(&self, ctx: &Context, gfid: Gfid, mut request: Request) -> Outcome<Reply> {
         let dir = self.directories.get(ctx, gfid).await?;
         let at = dir.set.get(keeper(&dir)?);
         if let Some(fd) = request.fd()
@@ -270,9 +286,25 @@ impl Files {
     }
 }
 
-/// Whether a move has marked the file, wherever it stands: a link xattr beside a mode that may be the file's own.
-pub(super) fn is_marked(reply: &LookupReply) -> bool {
-    reply.xdata.as_ref().is_some_and(|xdata| linkto::named(xdata).is_some())
+/// The inode that gave `reply` has no name at `at` any more, and `now` says where the file has one. Notes that in the open file, and
+/// returns the subvolume where the request must be repeated.
+fn leave_nameless_inode(
+    at: &Arc<Subvol>,
+    open: Option<&OpenFd>,
+    reply: &Reply,
+    now: Outcome<Option<Arc<Subvol>>>,
+) -> Outcome<Option<Arc<Subvol>>> {
+    match (open, &now) {
+        (Some(open), Ok(None)) => open.is_nameless.store(true, Ordering::Relaxed),
+        (Some(open), Ok(Some(_))) => open.leave(at),
+        _ => {}
+    }
+    match now {
+        Ok(now) => Ok(now),
+        // The file is on a subvolume that does not answer.
+        Err(failure) if stat_of(reply).is_some_and(linkto::may_be_link) => Err(failure),
+        Err(_) => Ok(None),
+    }
 }
 
 /// Whether a change must be made at both ends of a copy.
@@ -300,18 +332,6 @@ const fn asks_for_stat(request: &Request) -> bool {
     matches!(request.effect(), Effect::Xattrs)
 }
 
-/// The attributes that show a file's phase at the time of the request, which may have changed the mode.
-pub(super) fn stat_of(reply: &Reply) -> Option<&Iatt> {
-    match reply {
-        Reply::StatReply(r) => Some(&r.stat),
-        Reply::ReadReply(r) => Some(&r.stat),
-        Reply::WriteReply(r) => Some(&r.post),
-        Reply::ChangeReply(r) => Some(&r.pre),
-        Reply::AckReply(r) => r.xdata.as_ref()?.get(keys::IATT_IN_XATTR)?.as_iatt(),
-        _ => None,
-    }
-}
-
 fn stats_of(reply: &mut Reply) -> Vec<&mut Iatt> {
     match reply {
         Reply::StatReply(r) => vec![&mut r.stat],
@@ -320,14 +340,5 @@ fn stats_of(reply: &mut Reply) -> Vec<&mut Iatt> {
         Reply::ChangeReply(r) => vec![&mut r.pre, &mut r.post],
         Reply::ReadlinkReply(r) => vec![&mut r.stat],
         _ => Vec::new(),
-    }
-}
-
-/// Whether an xattr list of a request touches the keys that other layers answer with text of their own.
-pub(super) const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
-    match name {
-        b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
-        b"glusterfs.pathinfo" => Some("glusterfs.pathinfo"),
-        _ => None,
     }
 }

@@ -12,9 +12,7 @@ use mortar_types::{Errno, Gfid, Outcome, SubvolId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::dir::VolumeCommit;
-use crate::lookup::Entry;
-use crate::subvols::{Subvol, Subvols};
+use crate::state::subvols::{Subvol, Subvols};
 
 /// Inodes and names remembered, each; at most twice as many for a moment. About 200 bytes each.
 const REMEMBERED_MAX: usize = 32_768;
@@ -24,28 +22,28 @@ const UNCERTAIN_FOR: Duration = Duration::from_millis(500);
 
 /// Where an inode is.
 #[derive(Clone)]
-pub(super) enum Known {
+pub(crate) enum Known {
     File(Arc<Subvol>),
     Dir(Arc<Dir>),
 }
 
 /// A directory as its last lookup on all subvolumes found it.
-pub(super) struct Dir {
-    pub(super) gfid: Gfid,
-    pub(super) layout: Layout,
+pub(crate) struct Dir {
+    pub(crate) gfid: Gfid,
+    pub(crate) layout: Layout,
     /// The set that the layout is about.
-    pub(super) set: Arc<Subvols>,
-    pub(super) generation: u64,
-    pub(super) read_at: Instant,
+    pub(crate) set: Arc<Subvols>,
+    pub(crate) generation: u64,
+    pub(crate) read_at: Instant,
     /// Keeps the directory's owner, mode and user xattrs.
-    pub(super) mds: Option<SubvolId>,
+    pub(crate) mds: Option<SubvolId>,
     /// Parent and name, when it was looked up by them.
-    pub(super) place: Option<(Gfid, Bytes)>,
+    pub(crate) place: Option<(Gfid, Bytes)>,
 }
 
 impl Dir {
     /// The part of the layout that a name belongs to.
-    pub(super) fn part_of(&self, name: &[u8]) -> Option<Part> {
+    pub(crate) fn part_of(&self, name: &[u8]) -> Option<Part> {
         self.hashed(name).and_then(|id| self.layout.part(id)).copied()
     }
 
@@ -54,7 +52,7 @@ impl Dir {
     /// # Errors
     /// ENOTCONN: perhaps on a subvolume that does not answer. ESTALE: the directory is not everywhere, as one that is just being
     /// removed. EIO: nowhere, the layout has a hole.
-    pub(super) fn home_of(&self, name: &[u8]) -> Outcome<SubvolId> {
+    pub(crate) fn home_of(&self, name: &[u8]) -> Outcome<SubvolId> {
         self.hashed(name).ok_or_else(|| {
             let found = self.layout.anomalies();
             let why_not = match found.is_certain() {
@@ -68,48 +66,69 @@ impl Dir {
 
     /// Whether some subvolume may say by now what it did not say when it was asked. Replicas that are up and too few for a quorum answer
     /// nothing, and nobody is told when they are enough. A layout with a hole may have been read while another client wrote it.
-    pub(super) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         let found = self.layout.anomalies();
         if found.is_certain() { found.is_torn() } else { self.read_at.elapsed() > UNCERTAIN_FOR }
     }
 
     /// Where a name belongs, as far as is known.
-    pub(super) fn hashed(&self, name: &[u8]) -> Option<SubvolId> {
+    pub(crate) fn hashed(&self, name: &[u8]) -> Option<SubvolId> {
         self.layout.search(self.set.options.names.of(name))
     }
 }
 
+/// The subvolume to ask about a directory: its mds, else the first one that is up and has the directory.
+pub(crate) fn keeper(dir: &Dir) -> Outcome<SubvolId> {
+    let mds = dir.mds.filter(|id| dir.set.get(*id).is_up());
+    let has = |id: &SubvolId| dir.set.get(*id).is_up() && dir.layout.part(*id).is_some();
+    mds.or_else(|| dir.set.ids().find(has)).or_else(|| dir.set.first_up()).ok_or_else(|| Errno::ENOTCONN.into())
+}
+
+/// A name that was found.
+pub(crate) struct Entry {
+    pub(crate) reply: LookupReply,
+    /// Where the data is; `None` for a directory.
+    pub(crate) cached: Option<Arc<Subvol>>,
+}
+
 /// What a name was.
 #[derive(Clone)]
-pub(super) struct Hint {
-    pub(super) gfid: Gfid,
+pub(crate) struct Hint {
+    pub(crate) gfid: Gfid,
     /// `None`: a directory.
-    pub(super) cached: Option<Arc<Subvol>>,
+    pub(crate) cached: Option<Arc<Subvol>>,
+}
+
+/// The volume's commit hash, and when it was read.
+#[derive(Clone, Copy)]
+pub(crate) struct VolumeCommit {
+    pub(crate) hash: Option<u32>,
+    pub(crate) read_at: Instant,
 }
 
 /// A name was nowhere.
 #[derive(Clone)]
-pub(super) struct Absence {
+pub(crate) struct Absence {
     /// What its hashed subvolume had of the layout.
-    pub(super) part: Part,
-    pub(super) seen_at: Instant,
+    pub(crate) part: Part,
+    pub(crate) seen_at: Instant,
 }
 
-pub(super) type Memory<K, V> = RecentMap<K, V, REMEMBERED_MAX>;
+pub(crate) type Memory<K, V> = RecentMap<K, V, REMEMBERED_MAX>;
 
-pub(super) type Name = (Gfid, Bytes);
+pub(crate) type Name = (Gfid, Bytes);
 
 /// What the layer remembers.
 #[derive(Default)]
-pub(super) struct Memories {
-    pub(super) inodes: Memory<Gfid, Known>,
-    pub(super) names: Memory<Name, Hint>,
-    pub(super) absent: Memory<Name, Absence>,
-    pub(super) volume_commit: Mutex<Option<VolumeCommit>>,
+pub(crate) struct Memories {
+    pub(crate) inodes: Memory<Gfid, Known>,
+    pub(crate) names: Memory<Name, Hint>,
+    pub(crate) absent: Memory<Name, Absence>,
+    pub(crate) volume_commit: Mutex<Option<VolumeCommit>>,
 }
 
 impl Memories {
-    pub(super) fn note_file(&self, parent: Gfid, name: &Bytes, gfid: Gfid, at: &Arc<Subvol>) {
+    pub(crate) fn note_file(&self, parent: Gfid, name: &Bytes, gfid: Gfid, at: &Arc<Subvol>) {
         self.inodes.insert(gfid, Known::File(Arc::clone(at)));
         self.names.insert((parent, name.clone()), Hint { gfid, cached: Some(Arc::clone(at)) });
         self.absent.remove(&(parent, name.clone()));
