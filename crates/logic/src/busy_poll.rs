@@ -1,26 +1,26 @@
-//! How long a thread that has run out of work looks for more before it sleeps.
+//! How long a thread that has run out of work polls for more before it sleeps.
 //!
-//! To wake a thread whose processor has gone idle costs tens of microseconds, more than most requests take to serve. A
-//! thread whose next work comes within that time does better to stay awake. Whether it does is learnt from the waits
-//! before, as KVM does for halted guests (Linux `Documentation/virt/kvm/halt-polling.rst`): the window grows when looking a
-//! little longer would have spared a sleep, and shrinks when it would not.
+//! Waking a thread whose processor has gone idle costs tens of microseconds, more than most requests take to serve. If
+//! the next work arrives within that time, polling is cheaper. The polling window adapts to earlier waits, as KVM's
+//! does for halted guests (Linux `Documentation/virt/kvm/halt-polling.rst`): it grows when polling a little longer
+//! would have avoided a sleep, and shrinks otherwise.
 //!
-//! A thread that looks lets every other run that can. Where others always can, that costs it the processor for whole time
-//! slices, and its standing with the scheduler besides: then it had better sleep and be woken. Pure: times are arguments.
+//! A polling thread yields to every runnable thread. On a busy processor that costs it whole time slices and its
+//! priority with the scheduler, so there it sleeps instead. Pure: times are arguments.
 
 use std::time::Duration;
 
-/// The shortest window but none.
+/// The shortest window above zero.
 const SHORTEST: Duration = Duration::from_micros(25);
-/// The longest window: the most processor time that one wait costs in vain.
+/// The longest window: the most processor time that one wait can waste.
 const LONGEST: Duration = Duration::from_micros(200);
-/// A thread that keeps the processor for longer than this after a yield has work of its own. It may be one that the
-/// request needs, such as a brick's on the same host, and is done sooner if this one sleeps.
+/// If a yield gives the processor to another thread for longer than this, that thread has real work. The request may
+/// depend on it (a brick on the same host), and it finishes sooner if the polling thread sleeps.
 const TURN_MAX: Duration = Duration::from_millis(1);
-/// How long a thread does not look where others want the processor.
+/// How long a thread stops polling after other threads have competed for the processor.
 const CLOSED_FOR: Duration = Duration::from_millis(100);
 
-/// The time to look for work before sleeping; zero: sleep at once.
+/// How long to poll for work before sleeping. Zero: sleep immediately.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Window {
     length: Duration,
@@ -33,8 +33,8 @@ impl Window {
         self.length
     }
 
-    /// The next window after a wait. `turn`: the longest time for which another thread had the processor meanwhile,
-    /// because it was offered.
+    /// The next window after a wait. `turn`: the longest time for which another thread ran after a yield during the
+    /// wait.
     #[must_use]
     pub fn after(self, waited: Duration, turn: Duration) -> Self {
         let Self { length, closed } = self;

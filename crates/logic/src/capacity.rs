@@ -1,4 +1,4 @@
-//! What a volume of given bricks would hold, and what may fail: the HOWTO's last question, before any disk is bought.
+//! Capacity planning: how much a volume of given bricks would hold, and how many nodes may fail.
 //!
 //! A replica set holds what its smallest data brick holds; distribute adds the sets up and fills each in proportion to its
 //! size. Whether a set serves when nodes are down is asked of the same [`Quorum`] that decides in the client.
@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use crate::replicate::quorum::Quorum;
 
-/// Up to how many nodes that share sets all combinations of failures are tried: 2^16 of them take some milliseconds.
+/// The most nodes with shared sets for which all combinations of failures are tried: 2^16 take some milliseconds.
 pub const NODES_TRIED_MAX: usize = 16;
 
 /// The largest replica count that is planned; combinations within a set are tried as well.
 pub const REPLICA_MAX: usize = 16;
 
-/// A brick to be.
+/// A planned brick.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Brick {
     /// The host that holds it.
@@ -30,7 +30,7 @@ pub struct Copies {
     pub arbiter: bool,
 }
 
-/// Why bricks make no volume.
+/// Why the bricks cannot form a volume.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
     #[error("no bricks are given")]
@@ -51,35 +51,35 @@ pub struct Set {
     pub bricks: Vec<Brick>,
     /// What its smallest data brick holds.
     pub usable_bytes: u64,
-    /// What larger data bricks have in vain.
+    /// The space of larger data bricks that cannot be used.
     pub unused_bytes: u64,
-    /// How many of its nodes may be down, whichever they are, while it reads and writes.
+    /// How many of the set's nodes may be down, in the worst case, while the set still serves reads and writes.
     pub may_fail: usize,
-    /// Two of its bricks are on one node, which takes both along.
+    /// Two bricks of the set are on one node, so they fail together.
     pub shares_node: bool,
 }
 
-/// How many nodes may fail at once, out of all.
+/// How many nodes of the volume may fail at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failures {
-    /// Whichever they are.
+    /// In the worst case.
     pub any: usize,
-    /// If they are the right ones. `None`: more nodes share sets than combinations are tried.
+    /// In the best case. `None`: more than [`NODES_TRIED_MAX`] nodes share sets.
     pub best: Option<usize>,
 }
 
-/// The answer.
+/// The result of [`plan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capacity {
     pub sets: Vec<Set>,
-    /// What `df` on the volume shows as its size, but for what the file systems keep for themselves.
+    /// The size that `df` shows for the volume, before the overhead of the file systems.
     pub usable_bytes: u64,
     /// All data bricks together.
     pub raw_bytes: u64,
     pub nodes: usize,
-    /// While all files are read and written.
+    /// The failures under which all files can still be read and written.
     pub serving: Failures,
-    /// For good, without a file being lost.
+    /// The permanent failures under which no file is lost.
     pub keeping: Failures,
 }
 
@@ -140,7 +140,7 @@ fn set_of(copies: Copies, bricks: &[Brick]) -> Set {
     }
 }
 
-/// Whether a set reads and writes with these nodes down, its bricks in sync before.
+/// Whether a set whose bricks were in sync serves reads and writes while these nodes are down.
 fn serves(set: &[Brick], down: &BTreeSet<&str>) -> bool {
     let up: Vec<bool> = set.iter().map(|brick| !down.contains(brick.node.as_str())).collect();
     if up.len() == 1 {
@@ -157,7 +157,7 @@ fn failures(sets: &[Set], holds: Holds<'_>) -> Failures {
     Failures { any, best }
 }
 
-/// How many nodes of one set may be down whichever they are.
+/// How many nodes of one set may be down in the worst case.
 fn any_of(set: &[Brick], holds: Holds<'_>) -> usize {
     let nodes: Vec<&str> = nodes_of(set).into_iter().collect();
     let breaking = combinations(&nodes).filter(|down| !holds(set, down)).map(|down| down.len()).min();
@@ -175,13 +175,13 @@ fn best_of(sets: &[&Set], holds: Holds<'_>) -> Option<usize> {
     combinations(&nodes).filter(held).map(|down| down.len()).max()
 }
 
-/// Every set of nodes; callers bound their number.
+/// Every subset of `nodes`. Callers limit the number of nodes.
 fn combinations<'a>(nodes: &'a [&'a str]) -> impl Iterator<Item = BTreeSet<&'a str>> {
     (0_u32..1 << nodes.len())
         .map(|mask| nodes.iter().enumerate().filter(|(at, _)| mask >> at & 1 == 1).map(|(_, node)| *node).collect())
 }
 
-/// Sets parted so that no node is in two parts.
+/// Partitions the sets so that no node is in two groups.
 fn groups(sets: &[Set]) -> Vec<Vec<&Set>> {
     let mut groups: Vec<(BTreeSet<&str>, Vec<&Set>)> = Vec::new();
     for set in sets {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     proptest! {
-        /// What is neither usable nor unused is the further copies.
+        /// Raw space is the usable space times the number of copies, plus the unused space.
         #[test]
         fn space_adds_up((copies, bricks) in any_volume()) {
             let found = plan(copies, &bricks).unwrap();

@@ -1,10 +1,10 @@
-//! What changed while an answer was on its way, so that it must not be cached any more.
+//! Tracks what changed while a request was in flight, so that a stale reply is not cached.
 //!
-//! An answer holds names and attributes as they were at some time between question and answer. A cache begins a [`Watch`]
-//! before it asks, and every change is noted after it was made and before any client hears that it is done. Data for
-//! which the watch recorded no change is therefore at least as current as the question.
+//! A reply holds names and attributes as they were at some time between request and reply. A cache starts a [`Watch`]
+//! before it sends the request. Every change is noted after it was made and before any client hears that it is done.
+//! Data for which the watch recorded no change is therefore at least as recent as the request.
 //!
-//! Nothing is noted while there is no watch, so changes without lookups beside them pay one atomic load.
+//! Nothing is noted while there is no watch, so a change without concurrent lookups costs one atomic load.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use bytes::Bytes;
 use mortar_types::{Gfid, Iatt, Request};
 use parking_lot::{Mutex, MutexGuard};
 
-/// Changes remembered one by one; beyond them everything counts as changed, which costs a lookup an entry.
+/// Limits the changes that are remembered individually. Beyond it everything counts as changed, which costs one lookup
+/// per entry.
 const NOTES_MAX: usize = 4096;
 
 /// What a request changes.
@@ -22,14 +23,15 @@ const NOTES_MAX: usize = 4096;
 pub struct Change {
     /// Inodes whose attributes it changes.
     pub inodes: [Option<Gfid>; 3],
-    /// Names, in their directories, that lead elsewhere or nowhere after it.
+    /// The names, with their directories, that the request makes, replaces or removes.
     pub names: [Option<(Gfid, Bytes)>; 2],
-    /// Some inode's count of names changes, and only its name is known.
+    /// The link count of an inode may change, and the request identifies that inode by name only.
     pub links: bool,
 }
 
 impl Change {
-    /// What a request changes. A file that loses a name, or one that CREATE meets and truncates, may have others.
+    /// What a request changes; `None` if nothing. A file that loses a name, or that CREATE truncates, may have other
+    /// hard links.
     pub fn of(request: &Request) -> Option<Self> {
         if !request.effect().is_change() {
             return None;
@@ -47,10 +49,10 @@ struct Notes {
     /// Counts changes; the time of this module.
     clock: u64,
     inodes: HashMap<Gfid, u64>,
-    /// By directory, so that looking up needs no key of its own.
+    /// When each name last changed. Nested by directory, so that a lookup need not allocate a key.
     names: HashMap<Gfid, HashMap<Bytes, u64>>,
     names_len: usize,
-    /// The last change of a count of names.
+    /// When a link count last changed.
     links: u64,
     /// The last time that notes were forgotten.
     forgotten: u64,
@@ -64,10 +66,10 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Watches from now on: to be called before the volume is asked.
+    /// Starts a watch. Call this before sending the request.
     pub fn watch(self: &Arc<Self>) -> Watch {
         let notes = self.notes.lock();
-        // Under the lock, so that the last watch that goes does not clear what this one has begun to collect.
+        // Under the lock, so that dropping the last other watch cannot clear notes that the new watch needs.
         self.watches.fetch_add(1, Ordering::SeqCst);
         Watch { changes: Arc::clone(self), since: notes.clock }
     }
@@ -107,7 +109,7 @@ impl Notes {
         }
     }
 
-    /// From here on, everything counts as changed for every watch.
+    /// Drops all notes. Everything then counts as changed for every existing watch.
     fn forget(&mut self) {
         self.inodes.clear();
         self.names.clear();
@@ -124,7 +126,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// The changes up to now. Holds a lock: to be dropped before anything waits.
+    /// The changes up to now. The result holds a lock: drop it before waiting for anything.
     pub fn look(&self) -> Look<'_> {
         Look { notes: self.changes.notes.lock(), since: self.since }
     }
@@ -147,12 +149,12 @@ pub struct Look<'a> {
 }
 
 impl Look<'_> {
-    /// Whether nothing at all changed: spares asking entry by entry.
+    /// Whether nothing at all changed, so that the caller need not check each entry.
     pub fn is_quiet(&self) -> bool {
         self.notes.clock == self.since
     }
 
-    /// Whether this entry of the directory, as it was when the watch began, may be another one now.
+    /// Whether this directory entry may have changed since the watch began.
     pub fn is_stale(&self, dir: Gfid, name: &[u8], stat: &Iatt) -> bool {
         let notes = &self.notes;
         let noted = |at: Option<&u64>| at.is_some_and(|at| *at > self.since);

@@ -1,19 +1,19 @@
 //! Several fops in one message, between our own ends only: the values of [`mortar_types::keys::LOCK_DATA`] and
 //! [`mortar_types::keys::UNLOCK_DATA`].
 //!
-//! A brick says at SETVOLUME that it takes them ([`mortar_types::keys::COMPOUNDS`]); no other brick ever sees the keys.
-//! The value is a list of fields, each a big-endian 16-bit length and as many bytes: the lock's domain, its owner, and on
-//! CREATE pairs of an xattr's name and what is added to it.
+//! A brick announces support in its SETVOLUME reply ([`mortar_types::keys::COMPOUNDS`]); other bricks never get the
+//! keys. The value is a list of fields, each a big-endian 16-bit length followed by that many bytes: the lock's domain,
+//! its owner, and on CREATE pairs of an xattr's name and the value to add to it.
 
 use bytes::Bytes;
 use mortar_types::{Dict, LkOwner, Value};
 
-/// Domains are layers' names; no volfile has longer ones.
+/// Limits the length of a domain. Domains are names of layers, and no volfile has longer ones.
 const DOMAIN_BYTES_MAX: usize = 1024;
-/// Counters moved by one CREATE at most: one per replica and the dirty mark, generously.
+/// Limits the counters that one CREATE changes. Ample for one per replica and the dirty mark.
 const ADDITIONS_MAX: usize = 64;
 
-/// A lock on all contents of a file, and what is to be counted under it.
+/// A lock on all contents of a file, and the changelog counters to change under it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DataLock {
     pub domain: Bytes,
@@ -28,7 +28,7 @@ impl DataLock {
         Self { domain, owner, additions: Dict::new() }
     }
 
-    /// `None` when something is too long to be a lock's.
+    /// The wire value. `None` if a field is too long, or an addition is not bytes.
     pub fn encode(&self) -> Option<Value> {
         let mut out = Vec::with_capacity(192);
         put(&mut out, &self.domain)?;

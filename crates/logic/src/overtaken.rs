@@ -1,7 +1,8 @@
-//! What clients have changed on a brick lately: whether a change that comes late was overtaken by another client's.
+//! The recent changes on a brick, to detect that a late change was overtaken by another client's.
 //!
-//! A client answers changes before the brick has them. The brick asks it for these before it serves anybody else, but cannot do so while the
-//! client is silent or not connected. When such a client sends its changes after all, newer ones of others must stay.
+//! A sole client answers changes before the brick has them. The brick recalls those changes before it serves another
+//! client, but cannot while the sole client is silent or disconnected. If that client sends its changes later, they
+//! must not overwrite newer changes of other clients.
 //!
 //! The memory is bounded. What was forgotten counts as changed.
 
@@ -10,7 +11,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use mortar_types::Gfid;
 
-/// Changes remembered, in some 12 MB.
+/// Limits the remembered changes, to about 12 MB.
 const NOTED_MAX: usize = 131_072;
 
 /// Something that a change replaces as a whole.
@@ -22,12 +23,12 @@ pub enum Part<'a> {
     Name(Gfid, &'a [u8]),
 }
 
-/// The last changes of one part: by number.
+/// The last change of one part: its client and its number.
 #[derive(Clone, Copy)]
 struct Last {
     by: u64,
     number: u64,
-    /// The last one by any other client.
+    /// The number of the last change by any other client.
     by_others: u64,
 }
 
@@ -60,12 +61,12 @@ impl Overtaken {
         self.done
     }
 
-    /// Counts a change of nothing, so that [`Self::done`] is a number that was never told before.
+    /// Skips a number, so that [`Self::done`] returns a value that it has never returned before.
     pub const fn skip(&mut self) {
         self.done += 1;
     }
 
-    /// The client `by` has changed this.
+    /// Records that the client `by` has changed `part`.
     pub fn note(&mut self, part: Part<'_>, by: u64) {
         self.done += 1;
         let (key, number) = (self.hasher.hash_one(part), self.done);
@@ -86,7 +87,7 @@ impl Overtaken {
         debug_assert!(self.last.len() <= self.order.len(), "each part is remembered by a change in the order");
     }
 
-    /// Whether another client than `by` may have changed this after the first `since` changes.
+    /// Whether a client other than `by` may have changed `part` after the first `since` changes.
     pub fn is_overtaken(&self, part: Part<'_>, by: u64, since: u64) -> bool {
         match self.last.get(&self.hasher.hash_one(part)) {
             Some(last) if last.by == by => last.by_others > since,
@@ -121,7 +122,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a list of all changes: never too few are overtaken, and none too many while everything is remembered.
+        /// Compares with a list of all changes: no overtaking is missed, and none is invented while all is remembered.
         #[test]
         fn no_overtaking_is_missed(
             changes in proptest::collection::vec((0..4_u8, 1..4_u64), 0..60), since in 0..60_u64, noted_max in 1..80_usize,

@@ -6,7 +6,7 @@ use mortar_types::fop::XattropOp;
 use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_CREAT, O_EXCL, O_TRUNC};
 use mortar_types::{Dict, Request};
 
-/// How a volume is protected. Internal callers (heal, rebalance) are above it.
+/// How a volume is protected. Internal callers (heal, rebalance) are exempt.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Protection {
     #[default]
@@ -26,8 +26,8 @@ impl Protection {
         }
     }
 
-    /// Makes a CREATE that would open an existing file for writing fail with EEXIST instead. Returns whether it did so: that
-    /// EEXIST means EROFS.
+    /// Makes a CREATE that would open an existing file for writing fail with EEXIST instead. Returns true if it changed
+    /// the request; the caller then reports EEXIST as EROFS.
     pub fn must_be_new(self, request: &mut Request) -> bool {
         match request {
             Request::Create(create) if self == Self::Worm && create.flags & O_EXCL == 0 && writes(create.flags) => {
@@ -42,7 +42,7 @@ impl Protection {
 fn changes(request: &Request) -> bool {
     match request {
         Request::Open(open) => writes(open.flags),
-        // Replication asks for its change log by adding nothing to it.
+        // Replication reads its changelog by adding zeros to it.
         Request::Xattrop(request) => !adds_nothing(request.op, request.dict.as_ref()),
         Request::Fxattrop(request) => !adds_nothing(request.op, request.dict.as_ref()),
         other => other.kind().is_change(),
@@ -64,7 +64,7 @@ fn changes_what_is_there(request: &Request) -> bool {
     }
 }
 
-/// Whether a file opened so can be changed, or is changed by opening it.
+/// Whether these open flags allow changes of the file, or change it.
 const fn writes(flags: u32) -> bool {
     flags & (O_ACCMODE | O_APPEND | O_TRUNC) != 0
 }

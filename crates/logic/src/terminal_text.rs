@@ -1,5 +1,4 @@
-//! Names that users chose, where people and shells read them: a terminal must not obey them, nor a pasted command mean
-//! something else.
+//! Escapes names that users chose, so that they can neither control a terminal nor change a pasted shell command.
 
 use std::borrow::Cow;
 
@@ -25,7 +24,7 @@ fn is_hidden(character: char) -> bool {
         || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// One word for a shell, whatever is in it.
+/// Quotes any text so that a shell reads it as one word.
 pub fn shell_word(word: &str) -> Cow<'_, str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:,@%+=".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {

@@ -7,16 +7,17 @@ use mortar_api::metrics::{BrickCall, SlowOperation};
 pub struct Way {
     /// Before, between and after the calls to bricks.
     pub mount: u64,
-    /// On the way to a brick and back, waits in both hosts' queues among it.
+    /// Between the mount and a brick, including waits in both hosts' queues.
     pub network: u64,
     /// In the brick's process: waits for locks and for other calls.
     pub brick: u64,
     pub disk: u64,
-    /// In calls to bricks that do not tell how long they had them.
+    /// In calls to bricks that do not report their own time.
     pub unknown: u64,
 }
 
-/// Goes back from the end: at each moment the operation waited for the call that ended last. Answers those calls, too.
+/// Splits the operation's time, and returns the calls that it waited for. Works backwards from the end: at each moment
+/// the operation waited for the call that ended last.
 pub fn way(operation: &SlowOperation) -> (Way, Vec<&BrickCall>) {
     let end = |call: &&BrickCall| call.after_us + call.took_us;
     let (mut way, mut waited_for, mut at) = (Way::default(), Vec::new(), operation.took_us);
@@ -24,7 +25,7 @@ pub fn way(operation: &SlowOperation) -> (Way, Vec<&BrickCall>) {
         way.mount += at - end(&call);
         match (call.brick_us, call.disk_us) {
             (Some(brick), Some(disk)) => {
-                // Clocks of two hosts: what the brick says may be a little more than what we saw.
+                // Two hosts have two clocks, so the brick may report a little more than the mount measured.
                 let brick = brick.min(call.took_us);
                 let disk = disk.min(brick);
                 way.network += call.took_us - brick;

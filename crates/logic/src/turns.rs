@@ -1,13 +1,13 @@
-//! Turns of operations that use the same things: those that do not go together follow each other in the order in which they came.
+//! Orders operations that use the same things: conflicting operations run in the order of their arrival.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 
-/// How an operation uses a thing. Two go together if both use it in the same way, unless that is [`Use::Alone`].
+/// How an operation uses a thing. Two uses are compatible if they are equal and not [`Use::Alone`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Use {
     Alone,
-    /// Looks at it.
+    /// Reads the thing.
     Reads,
     /// Writes contents of the file.
     Writes,
@@ -24,25 +24,25 @@ impl Use {
 /// What operations use, and whose turn it is. Operations are numbered by their caller.
 #[derive(Debug)]
 pub struct Turns<T> {
-    /// Of each thing that is used: those whose turn it is, and behind them those that wait.
+    /// For each thing in use: the group whose turn it is, followed by the waiting groups.
     lines: HashMap<T, VecDeque<Group>>,
     operations: HashMap<u64, Operation<T>>,
 }
 
-/// Operations that go together.
+/// Operations with compatible uses of one thing.
 #[derive(Debug)]
 struct Group {
     usage: Use,
-    /// Those that have not ended.
+    /// How many operations of the group have not ended.
     members: usize,
-    /// Of these, those that wait for the group before.
+    /// The operations that wait for the group before this one.
     waiting: Vec<u64>,
 }
 
 #[derive(Debug)]
 struct Operation<T> {
     things: Vec<(T, Use)>,
-    /// How many of them are used by somebody before it.
+    /// How many of the things an earlier operation still blocks.
     busy: usize,
 }
 
@@ -53,7 +53,7 @@ impl<T> Default for Turns<T> {
 }
 
 impl<T: Clone + Eq + Hash> Turns<T> {
-    /// Whether an operation would have its turn at once.
+    /// Whether an operation with these uses could run immediately.
     pub fn are_free(&self, uses: &[(T, Use)]) -> bool {
         uses.iter().all(|(thing, usage)| {
             let line = self.lines.get(thing);
@@ -66,13 +66,13 @@ impl<T: Clone + Eq + Hash> Turns<T> {
         self.lines.contains_key(thing)
     }
 
-    /// The operations that use a thing and have not ended. Goes through all that there are.
+    /// The operations that use a thing and have not ended. Scans all operations.
     pub fn users(&self, thing: &T) -> impl Iterator<Item = u64> {
         let uses = move |operation: &Operation<T>| operation.things.iter().any(|(used, _)| used == thing);
         self.operations.iter().filter(move |(_, operation)| uses(operation)).map(|(number, _)| *number)
     }
 
-    /// All operations that cannot go on before one of `stuck` has ended, and these themselves. Goes through all that there are.
+    /// The `stuck` operations, and all that cannot run before one of them has ended. Scans all operations.
     pub fn held_up_by(&self, stuck: impl Fn(u64) -> bool) -> HashSet<u64> {
         let mut operations: Vec<_> = self.operations.iter().collect();
         operations.sort_unstable_by_key(|(number, _)| **number);
@@ -95,7 +95,7 @@ impl<T: Clone + Eq + Hash> Turns<T> {
         held_up
     }
 
-    /// An operation comes; whether it is its turn. Of a thing that is named twice, the first use counts.
+    /// Registers an operation. Returns true if it can run now. If a thing is named twice, the first use counts.
     pub fn begin(&mut self, operation: u64, uses: &[(T, Use)]) -> bool {
         let mut things: Vec<(T, Use)> = Vec::with_capacity(uses.len());
         let mut busy = 0;
@@ -122,7 +122,7 @@ impl<T: Clone + Eq + Hash> Turns<T> {
         busy == 0
     }
 
-    /// An operation that had its turn has ended. Those whose turn has come, in the order in which they came.
+    /// Ends an operation that had its turn. Returns the operations that can run now, in the order of their arrival.
     pub fn end(&mut self, operation: u64) -> Vec<u64> {
         let Some(Operation { things, busy }) = self.operations.remove(&operation) else { return Vec::new() };
         debug_assert!(busy == 0, "only an operation that has had its turn ends");
@@ -204,7 +204,7 @@ mod tests {
             let mut ends = ends.into_iter();
             let mut coming = (1..).zip(operations).peekable();
             while coming.peek().is_some() || !running.is_empty() {
-                // One ends for each two that come.
+                // One operation ends for every two that arrive.
                 for (number, uses) in coming.by_ref().take(2) {
                     let uses: Vec<(u8, Use)> = uses.into_iter().collect();
                     plain.0.insert(number, uses.clone());

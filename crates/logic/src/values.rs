@@ -1,6 +1,6 @@
-//! What the values of options mean: GlusterFS's words for truth and its sizes, wherever options are read or checked.
+//! Parsers for the values of options, as GlusterFS reads them: booleans, sizes, numbers and times.
 
-/// GlusterFS's words for truth, in any case (`common-utils.c: gf_string2boolean`); `None`: the value is neither.
+/// Parses GlusterFS's boolean words, ignoring case (`common-utils.c: gf_string2boolean`). `None` for any other value.
 pub fn boolean(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "1" | "on" | "yes" | "true" | "enable" => Some(true),

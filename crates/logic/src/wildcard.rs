@@ -32,13 +32,13 @@ pub fn wildcard(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// How many pattern bytes the byte uses up, `None` when it does not fit.
+/// How many bytes at the start of `pattern` match `byte`. `None`: no match.
 fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'[', rest @ ..] => match set(rest, byte) {
             Some((fits, used)) => fits.then_some(used + 1),
-            // An unclosed set is a bracket.
+            // A `[` that is never closed matches itself.
             None => (byte == b'[').then_some(1),
         },
         [b'\\', literal, ..] => (*literal == byte).then_some(2),

@@ -5,7 +5,7 @@ use mortar_types::{SubvolId, SubvolMap};
 
 use super::layout::{Layout, Part, Slot};
 
-/// The narrowest part there is: equal ends would mean none.
+/// The width of the narrowest part. A part with equal ends would count as empty.
 const WIDTH_MIN: u64 = 2;
 
 /// A subvolume as a candidate for a part.
@@ -17,11 +17,11 @@ pub struct Member {
     pub size_mib: u64,
     /// Can take part: up, and not being decommissioned.
     pub usable: bool,
-    /// Over its limit of space or inodes: takes part only when all usable subvolumes are.
+    /// Over its limit of space or inodes. It gets a part only if all usable subvolumes are full.
     pub full: bool,
 }
 
-/// How to divide.
+/// The parameters for dividing the ring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Terms {
     /// Parts in proportion to sizes (`cluster.weighted-rebalance`).
@@ -84,7 +84,7 @@ pub fn needs_fix(old: &Layout, members: &SubvolMap<Member>, terms: &Terms) -> bo
     !spans || !has_style(old, members, &chosen, terms)
 }
 
-/// Whether parts are as unequal as they should be, within rounding.
+/// Whether the parts are equal (within rounding) exactly if the weights are.
 fn has_style(old: &Layout, members: &SubvolMap<Member>, chosen: &[SubvolId], terms: &Terms) -> bool {
     let widths: Vec<u64> =
         old.slots().iter().filter_map(|(_, slot)| slot.part()).map(Part::width).filter(|width| *width > 0).collect();
@@ -93,7 +93,7 @@ fn has_style(old: &Layout, members: &SubvolMap<Member>, chosen: &[SubvolId], ter
     is_equal == has_equal_parts(members, chosen, terms)
 }
 
-/// How many of the ring's places stay with their owner.
+/// How many hashes keep their owner.
 pub fn overlap(old: &Layout, new: &SubvolMap<Part>) -> u64 {
     new.iter().filter_map(|(id, part)| old.part(id).map(|was| was.overlap(part))).sum()
 }
@@ -122,7 +122,7 @@ fn turn(members: &SubvolMap<Member>, terms: &Terms) -> Vec<SubvolId> {
 
 fn weights(members: &SubvolMap<Member>, turn: &[SubvolId], terms: &Terms) -> Vec<u64> {
     let sizes: Vec<u64> = turn.iter().map(|id| members[*id].size_mib).collect();
-    // A size that is not known makes the others' meaningless.
+    // If one size is unknown, all subvolumes get the same weight.
     if terms.weighted && sizes.iter().all(|size| *size > 0) { sizes } else { vec![1; turn.len()] }
 }
 
@@ -131,12 +131,12 @@ fn has_equal_parts(members: &SubvolMap<Member>, turn: &[SubvolId], terms: &Terms
     weights.iter().all(|weight| Some(weight) == weights.first())
 }
 
-/// Parts for `turn`, one after the other; nothing for others.
+/// Gives consecutive parts to the subvolumes in `turn`, and empty parts to the others.
 fn deal(members: &SubvolMap<Member>, turn: &[SubvolId], terms: &Terms) -> SubvolMap<Part> {
     let weights = weights(members, turn, terms);
     let mut parts = SubvolMap::filled(members.len(), Part::empty(terms.commit_hash));
     let total: f64 = weights.iter().map(|weight| *weight as f64).sum();
-    // Equal parts are counted in whole places, weighted ones in fractions, as GlusterFS does: both come to its numbers.
+    // Integer division for equal parts and floating point for weighted ones, to get the same ranges as GlusterFS.
     let equal = weights.iter().all(|weight| *weight == 1);
     let unit = if equal { f64::from(u32::MAX / (turn.len().max(1) as u32)) } else { f64::from(u32::MAX) / total };
     let mut start = 0_u64;
@@ -150,7 +150,7 @@ fn deal(members: &SubvolMap<Member>, turn: &[SubvolId], terms: &Terms) -> Subvol
         last = Some(*id);
         start += width;
     }
-    // Rounding leaves a few places over; everything when all sizes round to nothing.
+    // The last part takes the hashes that rounding left over: the whole ring if all widths round to zero.
     if let Some(last) = last.or_else(|| turn.first().copied()) {
         parts[last] = Part::new(terms.commit_hash, parts[last].start, u32::MAX);
     }
@@ -181,7 +181,7 @@ fn swap_for_overlap(old: &Layout, parts: &mut SubvolMap<Part>, turn: &[SubvolId]
     }
 }
 
-/// The order of the old layout, newcomers put where they cost least, one after the other.
+/// The order of the old layout, with each new subvolume inserted where the fewest names move.
 fn old_order(old: &Layout, members: &SubvolMap<Member>, usual: &[SubvolId], terms: &Terms) -> Vec<SubvolId> {
     let start = |id: &SubvolId| old.part(*id).filter(|part| !part.is_empty()).map(|part| part.start);
     let mut order: Vec<SubvolId> = usual.iter().copied().filter(|id| start(id).is_some()).collect();
@@ -198,7 +198,7 @@ fn old_order(old: &Layout, members: &SubvolMap<Member>, usual: &[SubvolId], term
     order
 }
 
-/// A layout of parts that all are known.
+/// The layout in which every subvolume has its part from `parts`.
 pub fn layout(parts: &SubvolMap<Part>) -> Layout {
     Layout::new(parts.map(|_, part| Slot::Part(*part)))
 }
@@ -325,7 +325,8 @@ mod tests {
             let ring = (1_u64 << 32) as f64;
             let moved = 1.0 - overlap(&old, &new) as f64 / ring;
             let share = 1.0 / (count as f64 + 1.0);
-            // One range per subvolume cannot reach the share itself from three subvolumes on: inner ranges shift.
+            // With one range per subvolume and three or more subvolumes, inner ranges shift, so more than the share
+            // moves.
             prop_assert!(moved >= share - 1e-6 && moved <= share + 0.2, "{} of {}: {:?}", moved, share, ranges(&new));
         }
 
@@ -343,7 +344,7 @@ mod tests {
             let old = layout(&new_directory(&members, &Terms { seed, ..TERMS }));
             let new = fix(&old, &members, &Terms { seed: again, ..TERMS });
             let moved = (1_u64 << 32) - overlap(&old, &new);
-            // Which part is last takes the rounding's rest.
+            // The last part takes the remainder of the rounding, and another part may be last now.
             prop_assert!(moved <= 2 * sizes.len() as u64 * sizes.len() as u64, "{}", moved);
         }
     }

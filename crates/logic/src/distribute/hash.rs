@@ -119,7 +119,7 @@ impl NameHash {
     }
 }
 
-/// Bytes, not characters: GlusterFS matches in the C locale.
+/// Compiles the pattern to match bytes, not characters: GlusterFS matches in the C locale.
 fn compile(pattern: &str) -> Result<Regex, BadPattern> {
     RegexBuilder::new(pattern)
         .unicode(false)

@@ -50,7 +50,7 @@ impl Part {
         Self { commit_hash, kind: Kind::DaviesMeyer, start, stop }
     }
 
-    /// No names.
+    /// A part that owns no hashes.
     pub const fn empty(commit_hash: u32) -> Self {
         Self::new(commit_hash, 0, 0)
     }
@@ -63,12 +63,12 @@ impl Part {
         !self.is_empty() && self.start <= hash && hash <= self.stop
     }
 
-    /// How many places of the ring.
+    /// How many hashes the part owns.
     pub const fn width(&self) -> u64 {
         if self.is_empty() { 0 } else { (self.stop as u64).saturating_sub(self.start as u64) + 1 }
     }
 
-    /// How many places both have.
+    /// How many hashes both parts own.
     pub fn overlap(&self, other: &Self) -> u64 {
         if self.is_empty() || other.is_empty() {
             return 0;
@@ -87,7 +87,7 @@ impl Part {
         bytes
     }
 
-    /// `None` for anything but 16 bytes with ends in order: another subvolume's damage must not move names.
+    /// `None` unless there are exactly 16 bytes and `start <= stop`: a damaged xattr must not move names.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (words, rest) = bytes.as_chunks::<4>();
         let [commit_hash, kind, start, stop] = *<&[[u8; 4]; 4]>::try_from(words).ok()?;
@@ -112,7 +112,7 @@ pub enum Slot {
     Missing,
     /// The subvolume did not answer.
     Down,
-    /// It answered with something else.
+    /// The subvolume gave an unexpected reply.
     Odd,
 }
 
@@ -139,7 +139,7 @@ pub struct Anomalies {
 }
 
 impl Anomalies {
-    /// Names would have no home, or two.
+    /// Whether some hashes have no owner, or more than one.
     pub const fn is_torn(&self) -> bool {
         self.holes + self.overlaps > 0
     }
@@ -192,7 +192,7 @@ impl Layout {
         common.unwrap_or(COMMIT_INVALID)
     }
 
-    /// Whether a person made it.
+    /// Whether the layout must not be recomputed: a person set it, or its kind is unknown.
     pub fn is_fixed(&self) -> bool {
         self.slots.iter().any(|(_, slot)| slot.part().is_some_and(|part| part.kind != Kind::DaviesMeyer))
     }
@@ -211,7 +211,7 @@ impl Layout {
         let mut parts: Vec<&Part> =
             self.slots.iter().filter_map(|(_, slot)| slot.part()).filter(|part| !part.is_empty()).collect();
         parts.sort_by_key(|part| (part.start, part.stop));
-        // The first place not covered yet; beyond the ring when all is.
+        // The first hash that is not covered yet; beyond the ring when all are covered.
         let mut next = 0_u64;
         for part in parts {
             let (start, stop) = (u64::from(part.start), u64::from(part.stop));

@@ -9,17 +9,17 @@ const STICKY: u32 = 0o1000;
 /// The mode of a link file, permissions only.
 pub const MODE: u32 = STICKY;
 
-/// What a file's own mode has in addition while it is being copied.
+/// The extra mode bits of a file while it is being copied.
 pub const COPYING_MARKS: u32 = SETGID | STICKY;
 
 /// Where the move of a file stands, by the mode of the copy that was looked at.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// Not on its way.
+    /// Not being moved.
     Resting,
     /// Being copied: changes must be made to the target too (`IS_DHT_MIGRATION_PHASE1`).
     Copying,
-    /// Copied: what was looked at has become a link file, the target is the file (`IS_DHT_MIGRATION_PHASE2`).
+    /// Copied: this copy has become a link file, and the target holds the data (`IS_DHT_MIGRATION_PHASE2`).
     Moved,
 }
 
@@ -37,7 +37,7 @@ pub const fn phase(stat: &Iatt) -> Phase {
     }
 }
 
-/// Takes the marks of a move away, for callers.
+/// Removes the marks of a move from the mode, so that callers do not see them.
 pub const fn strip(stat: &mut Iatt) {
     if matches!(phase(stat), Phase::Copying) {
         stat.mode &= !COPYING_MARKS;
@@ -57,7 +57,7 @@ pub fn target<'d>(stat: &Iatt, xdata: Option<&'d Dict>) -> Option<&'d str> {
     named(xdata?)
 }
 
-/// Where a file is being copied to, from a lookup's answer: the name of a subvolume. `None`: it is not.
+/// The name of the subvolume that a file is being copied to, from a lookup's reply. `None`: it is not being copied.
 pub fn copied_to<'d>(stat: &Iatt, xdata: Option<&'d Dict>) -> Option<&'d str> {
     if matches!(phase(stat), Phase::Copying) { named(xdata?) } else { None }
 }

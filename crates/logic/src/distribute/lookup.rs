@@ -11,7 +11,7 @@ pub enum Answer {
     /// Data, or anything else that is not a directory.
     File {
         gfid: Gfid,
-        /// Marked as being copied elsewhere: where there is another one, that is the file by now.
+        /// Marked as being copied elsewhere. If another subvolume has the file too, that copy counts.
         is_leaving: bool,
     },
     /// A link file; `target` as its xattr says, `None` when no such subvolume is known.
@@ -57,7 +57,7 @@ pub struct Findings {
     pub stale: Vec<SubvolId>,
 }
 
-/// Judges. `hashed` is where the name should be; `None` in a layout's hole.
+/// Decides what the name is and what to repair. `hashed` is where the name should be; `None` in a layout's hole.
 pub fn everywhere(answers: &SubvolMap<Answer>, hashed: Option<SubvolId>) -> Findings {
     let nothing_to_do = |found| Findings { found, pointer: Pointer::Right, stale: Vec::new() };
     let directories = answers.iter().filter(|(_, answer)| matches!(answer, Answer::Directory { .. })).count();
@@ -122,7 +122,7 @@ pub struct Trust {
     pub spans: bool,
 }
 
-/// Whether others must be asked (`dht_should_lookup_everywhere`).
+/// Whether the other subvolumes must be asked too (`dht_should_lookup_everywhere`).
 pub const fn asks_everywhere(trust: &Trust) -> bool {
     if trust.subvolumes <= 1 {
         return false;

@@ -6,7 +6,8 @@ use mortar_types::{Iatt, Statvfs};
 const DIRECTORY_BYTES: u64 = 4096;
 const DIRECTORY_BLOCKS: u64 = 8;
 
-/// Adds another subvolume's view of a directory: the latest times, the larger owner, the last word on the rest.
+/// Merges another subvolume's attributes of a directory: the maximum of the times, uid, gid and link count, and the
+/// other fields from `other`.
 pub fn directory(into: &mut Iatt, other: &Iatt) {
     if into.is_empty() {
         *into = *other;
@@ -38,7 +39,7 @@ pub const fn owner(into: &mut Iatt, keeper: &Iatt) {
     into.mode = keeper.mode;
 }
 
-/// The space of a volume: the sum, in the smallest block size.
+/// The space of a volume: the sum, in the smallest block size. `None` if no part has a block size.
 pub fn statfs(parts: impl IntoIterator<Item = Statvfs>) -> Option<Statvfs> {
     let parts: Vec<Statvfs> = parts.into_iter().collect();
     let unit = parts.iter().map(block).filter(|unit| *unit > 0).min()?;

@@ -21,15 +21,15 @@ pub struct File {
 pub struct Order {
     /// `start force`: also where the target has less room than the source.
     pub force: bool,
-    /// The file's place is being taken away (`remove-brick start`).
+    /// The file's subvolume is being removed (`remove-brick start`).
     pub leaves: bool,
     pub limits: Limits,
 }
 
-/// Why a file stays although it is not where its name lies.
+/// Why a file stays although it is not on its hashed subvolume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Skip {
-    /// Its other names would lose it.
+    /// The file has other hard links, which would lose the data.
     HardLinks,
     Locked,
     /// The target would be fuller than the source.
@@ -40,7 +40,7 @@ pub enum Skip {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// It is where its name lies.
+    /// The file is on its hashed subvolume.
     Stay,
     Move {
         to: SubvolId,
@@ -52,7 +52,7 @@ pub enum Decision {
 /// Otherwise a rebalance would leave its last files behind, only because the other half of the files came first.
 const EVEN_PERCENT: f64 = 1.0;
 
-/// Decides about one file; `None` for a usage that is not known, which stops nothing.
+/// Decides whether one file moves. An unknown usage (`None`) never prevents a move.
 pub fn decide(file: &File, order: &Order, source: Option<Usage>, target: Option<Usage>) -> Decision {
     if file.hashed == file.cached {
         return Decision::Stay;

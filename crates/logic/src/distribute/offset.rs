@@ -12,7 +12,8 @@ const fn bits(count: usize) -> u32 {
     usize::BITS - count.saturating_sub(1).leading_zeros()
 }
 
-/// The number for a place. A large one loses its low bits: file systems with such places take a slightly smaller one.
+/// Encodes a directory offset with its subvolume. A large offset loses its low bits: file systems with such offsets
+/// accept a slightly smaller one.
 pub fn encode(place: u64, subvol: SubvolId, count: usize) -> u64 {
     if count <= 1 || place == u64::MAX {
         return place;
@@ -26,7 +27,7 @@ pub fn encode(place: u64, subvol: SubvolId, count: usize) -> u64 {
     HUGE | (((place & MASK_63) >> 1) & !low(bits)) | id
 }
 
-/// The subvolume and the place there. A subvolume that cannot be comes back as the last one.
+/// The subvolume and the offset there. A subvolume number that is out of range yields the last subvolume.
 pub fn decode(number: u64, count: usize) -> (SubvolId, u64) {
     if count <= 1 || number == u64::MAX {
         return (SubvolId(0), number);

@@ -1,5 +1,5 @@
-//! The steps of a file's rename (`dht-rename.c` dht_rename_create_links and what follows): four places, none of them
-//! alike. At every step the file is found under one of its names.
+//! The steps of a file's rename (`dht-rename.c` dht_rename_create_links and what follows), which can involve four
+//! different subvolumes. After every step a lookup finds the file under one of its names.
 
 use mortar_types::SubvolId;
 
@@ -10,7 +10,7 @@ pub struct Places {
     pub source_hashed: SubvolId,
     pub source_cached: SubvolId,
     pub target_hashed: SubvolId,
-    /// `None`: nothing has the new name.
+    /// The subvolume with the data of the file that is replaced. `None`: the new name does not exist.
     pub target_cached: Option<SubvolId>,
 }
 
@@ -33,11 +33,11 @@ pub enum Step {
     Rename { at: SubvolId },
 }
 
-/// All steps in order. The old name goes in one step, so that a removal by another client either comes first and the rename
-/// fails, or finds no file. Where nothing has the new name, its link file is made before: whoever dies on the way leaves the
-/// file under one name that is found. (GlusterFS makes a second name and removes the first.) What has the new name is replaced
-/// in one step too: another client finds the new name at any time. Only where that is on another subvolume than the data, the data has
-/// both names for a moment.
+/// All steps in order. The old name is removed in one step, so a removal by another client either comes first and the
+/// rename fails, or finds no file. If the new name does not exist, its link file is made first: a client that crashes
+/// half-way leaves the file reachable under one name. (GlusterFS makes a second name and removes the first.) An
+/// existing target is replaced in one step too, so other clients find the new name at any time. Only if the target is
+/// on another subvolume than the data does the data have both names for a moment.
 pub fn steps(places: &Places) -> Vec<Step> {
     let steps = choose_steps(places);
     debug_assert!(
@@ -62,7 +62,7 @@ fn choose_steps(places: &Places) -> Vec<Step> {
         return steps;
     }
     if dc == Some(sc) && sc != dh {
-        // The pointer to what is replaced leads to the file from the first step on, and is replaced by the file's own.
+        // After the first rename the target's link file leads to the renamed file. The second rename replaces it.
         if dh != sh {
             steps.push(Step::MakeLink { name: Name::Old, at: dh });
         }

@@ -50,8 +50,8 @@ pub const fn step(algorithm: Algorithm, offset: u64, sink_size: u64) -> Step {
 /// Bytes of the blocks in which a file's use of its disk is counted.
 const SECTOR_BYTES: u64 = 512;
 
-/// Whether a file takes less room than its size, so that its copies may have holes too. Of any other one all is written: somebody may
-/// have reserved the room.
+/// Whether a file takes less space than its size, so that its copies may have holes too. Any other file is written in
+/// full, because an application may have preallocated the space.
 pub const fn is_sparse(size: u64, sectors: u64) -> bool {
     sectors.saturating_mul(SECTOR_BYTES) < size
 }
@@ -60,7 +60,7 @@ pub fn is_zeros(data: &[u8]) -> bool {
     data.iter().all(|byte| *byte == 0)
 }
 
-/// What holes are looked for in: a hole smaller than this is written out rather than paid for with one more call.
+/// The granularity of hole detection. Writing a smaller run of zeros is cheaper than one more call.
 pub const HOLE_BYTES: usize = 64 << 10;
 
 /// The parts of a block that must be written where the sink has a hole: everything but runs of zeros.

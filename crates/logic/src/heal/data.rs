@@ -4,7 +4,7 @@ use mortar_types::{ChildSet, SubvolId, SubvolMap, Timespec};
 
 use crate::heal::{Direction, Resolve};
 
-/// What a copy looks like from outside.
+/// The attributes of one copy that the decision depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Copy {
     pub size: u64,
@@ -44,7 +44,7 @@ pub fn decide(direction: &Direction, locked: ChildSet, copies: &SubvolMap<Option
     let copy = |child: SubvolId| copies[child].unwrap_or_default();
     let accused = direction.sinks.and(locked);
     let mut sources = direction.sources.and(locked);
-    // A copy that does not answer may have contents of which those that do have only missed everything.
+    // A copy that does not answer may have contents that all answering copies have missed.
     let is_empty_everywhere = copies.iter().all(|(_, copy)| copy.is_some_and(|copy| copy.size == 0));
     if sources.is_empty() || accused == locked {
         return settle(locked, is_empty_everywhere, &copy, resolve);
@@ -56,7 +56,7 @@ pub fn decide(direction: &Direction, locked: ChildSet, copies: &SubvolMap<Option
         sources = sources.or(with_content);
     }
     let Some(first) = with_content.first() else {
-        // Empty files need no content: the arbiter's word is enough.
+        // Empty files need no contents, so the arbiter can be the source.
         return match sources.first() {
             Some(source) if is_empty_everywhere => plan(source, sources, locked, false),
             _ => Decision::OnlyArbiterIsGood,
@@ -64,7 +64,7 @@ pub fn decide(direction: &Direction, locked: ChildSet, copies: &SubvolMap<Option
     };
     let same_size = with_content.iter().all(|child| copy(child).size == copy(first).size);
     if !same_size || direction.has_witness() {
-        // The fields in the order of their weight: content that exists, operations seen, the younger change.
+        // Choose by size first, then by the number of operations seen, then by the newest ctime.
         let largest = with_content.with_max(|child| copy(child).size);
         let best_informed = largest.with_max(|child| direction.witness[child]);
         let newest = best_informed.with_max(|child| copy(child).ctime);

@@ -16,7 +16,7 @@ pub struct Direction {
     pub witness: SubvolMap<u64>,
     /// Some child accuses some child; otherwise only dirty marks can be standing.
     pub pending: bool,
-    /// Locked children that have missed no acknowledged change, whatever copies accuse them. Unknown without a quorum.
+    /// Locked children that have missed no acknowledged change, even if some copy accuses them. Empty without a quorum.
     pub acknowledged: ChildSet,
 }
 

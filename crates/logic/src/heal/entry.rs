@@ -8,14 +8,14 @@ use crate::heal::{Direction, Matrix};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision {
     Clean,
-    /// The sources' names are right: what they lack goes, what they have comes.
+    /// The sources' names are right: sinks delete the names that the sources lack, and create those that they have.
     Follow {
         source: SubvolId,
         sources: ChildSet,
         sinks: ChildSet,
     },
-    /// Conservative merge: no copy can be trusted to have seen every deletion, so nothing is deleted and every name that
-    /// exists anywhere comes to all.
+    /// Conservative merge: no copy can be trusted to have seen every deletion, so nothing is deleted, and every name
+    /// that exists on one copy is created on all.
     Merge {
         children: ChildSet,
         /// Copies that have every acknowledged change. Where they contradict each other, a change was left half-way and
@@ -25,8 +25,8 @@ pub enum Decision {
 }
 
 impl Decision {
-    /// Whether all of `children` are there and none has missed an acknowledged change, so that only a power cut of all, or a change that was
-    /// left half-way, can have made them differ.
+    /// Whether all of `children` take part and none has missed an acknowledged change. Then they can differ only after
+    /// a power cut of all, or after a change that was left half-way.
     pub fn is_among_equals(&self, children: ChildSet) -> bool {
         *self == Self::Merge { children, right: children }
     }
@@ -39,9 +39,9 @@ pub fn decide(direction: &Direction, locked: ChildSet) -> Decision {
         return Decision::Merge { children: locked, right: direction.acknowledged };
     }
     if direction.has_witness() {
-        // Every unaccused copy has every acknowledged change, and an accused one may hold names that were removed. A
-        // merge, which AFR makes here all the same, would bring those back. What is unknown about the sources may go
-        // either way, so one of them, the least doubtful, decides for all.
+        // Every unaccused copy has every acknowledged change, and an accused one may hold names that were removed. AFR
+        // merges here, which brings those names back. A change with unknown outcome may be kept or dropped, so the
+        // source with the fewest such changes decides for all.
         let least = sources.iter().min_by_key(|source| direction.witness[*source]);
         return match least.filter(|_| direction.pending && !accused.is_empty()) {
             Some(source) => {

@@ -43,7 +43,7 @@ impl Attributes {
         (self.uid, self.gid, self.mode) == (other.uid, other.gid, other.mode) && self.xattrs == other.xattrs
     }
 
-    /// Without what distribution keeps on a directory.
+    /// The attributes without distribute's xattrs of a directory.
     fn without_layout(&self) -> Self {
         let mut rest = self.clone();
         rest.xattrs.retain(|(name, _)| name != keys::XATTR_DHT && name != keys::XATTR_DHT_MDS);
@@ -51,9 +51,10 @@ impl Attributes {
     }
 }
 
-/// Whether an xattr is user-visible state that all replicas must share (`afr_is_xattr_ignorable`). What a brick keeps for
-/// itself (changelogs, identity, times, quota's sums) never is; keys without a namespace of Linux are answers of
-/// the brick, not xattrs. A client's SELinux label is kept as `trusted.glusterfs.selinux`; `security.selinux` is the brick's host's.
+/// Whether an xattr is user-visible state that all replicas must share (`afr_is_xattr_ignorable`). A brick's own xattrs
+/// (changelogs, identity, times, quota's sums) are not. Keys without a Linux namespace are replies of the brick, not
+/// xattrs. A client's SELinux label is stored as `trusted.glusterfs.selinux`; `security.selinux` belongs to the brick's
+/// host.
 pub fn is_healed_xattr(name: &str) -> bool {
     const NAMESPACES: [&str; 4] = ["user.", "trusted.", "security.", "system.posix_acl_"];
     const OWN: [&str; 9] = [
@@ -149,7 +150,7 @@ fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Res
         // Nothing but times can differ: the newest are right for a directory, and for a file any will do.
         (true, true) => locked.with_max(|child| as_copy(child).mtime).first(),
         (true, false) => locked.first(),
-        // Any layout serves, and clients mend one that is torn or missing.
+        // Any layout will do: clients repair one that is torn or missing.
         (false, true) if differ_in_layout_only => locked.with_max(|child| as_copy(child).ctime).first(),
         (false, _) => match resolve {
             // The size says nothing about owner and mode.

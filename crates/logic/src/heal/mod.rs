@@ -26,7 +26,7 @@ pub use verdict::{Inspection, Locks, Verdict, verdict};
 /// (`cluster.favorite-child-policy`) or by a person's command.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Resolve {
-    /// Leave it alone and say so.
+    /// Leave the split-brain alone and report it.
     #[default]
     Leave,
     /// The largest file wins (`bigger-file`, policy `size`); a tie settles nothing.

@@ -15,7 +15,7 @@ pub enum Seen {
         gfid: Gfid,
         kind: FileType,
     },
-    /// It did not say: nothing can be concluded about this child.
+    /// The child gave no usable reply, so nothing can be concluded about it.
     Unknown(Errno),
 }
 
@@ -26,12 +26,12 @@ pub struct Plan {
     pub delete: ChildSet,
     /// Make the name here, as it is on `from`.
     pub create: ChildSet,
-    /// Give the nameless inode (no gfid) found here the gfid that it has on `from`.
+    /// Give the inode found here, which has no gfid, the gfid that it has on `from`.
     pub assign: ChildSet,
     /// The copy to follow; `None` exactly when nothing is created or assigned.
     pub from: Option<SubvolId>,
-    /// The deletions end a conflict although no copy of the directory is known to be right. A directory that would have to be removed with
-    /// names in it gets a name of its own.
+    /// The deletions end a conflict although no copy of the parent is known to be right. A non-empty directory that
+    /// would have to be deleted gets another name instead.
     pub settles: bool,
 }
 
@@ -137,8 +137,8 @@ fn follow_majority(children: ChildSet, right: ChildSet, seen: &SubvolMap<Seen>) 
     Some(Plan { delete, create, from: (!create.is_empty()).then_some(model), ..Plan::default() })
 }
 
-/// A name that leads to different inodes where some copies have missed changes, and all others agree. `None`: they do not, or
-/// do not have it.
+/// Settles a name that leads to different inodes by following the copies in `right`, which have missed no change.
+/// `None`: those copies disagree or lack the name, or no copy has missed changes.
 fn follow_right(children: ChildSet, right: ChildSet, seen: &SubvolMap<Seen>) -> Option<Plan> {
     let source = right.first()?;
     let is_plain = matches!(seen[source], Seen::Present { gfid, .. } if !gfid.is_null());
@@ -154,9 +154,9 @@ pub fn settle(seen: &SubvolMap<Seen>, copies: &SubvolMap<Option<Copy>>, resolve:
     choose(seen, copies, resolve).filter(|plan| !plan.delete.iter().any(is_directory))
 }
 
-/// Settles a name that leads to different inodes although no copy of the directory has missed a change: a power cut of all copies has
-/// undone more on one than on others, or a change was left half-way. What was changed last had the name last. `None`: some copy has
-/// missed changes, or not all are there.
+/// Settles a name that leads to different inodes although no copy of the directory has missed a change: a power cut of
+/// all copies has undone more on one than on others, or a change was left half-way. The inode with the newest ctime had
+/// the name last, and wins. `None`: some copy has missed changes or is absent.
 pub fn settle_undone(direction: &Direction, seen: &SubvolMap<Seen>, copies: &SubvolMap<Option<Copy>>) -> Option<Plan> {
     if !direction.is_among_equals(ChildSet::all(seen.len())) {
         return None;

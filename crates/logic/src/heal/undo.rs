@@ -46,8 +46,8 @@ pub fn undo(read: &Matrix, good: ChildSet, failed: ChildSet) -> SubvolMap<Option
 /// As [`undo`], for a heal among `there`. Accusations of absent copies stay, and all good copies get them. Otherwise a
 /// healed copy would look as stale as the absent one when only these two are left.
 ///
-/// A dirty mark tells of a change that some copies may have and others not. Those that are there are equal now, and the absent ones are
-/// accused, or nothing would say that they may differ.
+/// A dirty mark stands for a change that only some copies may have. The heal has made the present copies equal. The
+/// absent ones are accused, because nothing else would record that they may differ.
 pub fn undo_among(read: &Matrix, there: ChildSet, good: ChildSet, failed: ChildSet) -> SubvolMap<Option<Correction>> {
     let away = read.children().minus(there);
     let is_doubtful = there.iter().any(|child| read.dirty(child) != 0);
@@ -55,8 +55,9 @@ pub fn undo_among(read: &Matrix, there: ChildSet, good: ChildSet, failed: ChildS
     undo(read, good.and(there), failed.or(accused))
 }
 
-/// The corrections that accuse `short` copies before a heal makes them as long as the source. Where no mark tells of what they lack, only their size
-/// does, and readers would take the zeros for contents. All of `witnesses` accuse them, so that any quorum knows.
+/// The corrections that accuse `short` copies before a heal extends them to the source's size. Without a mark only
+/// their size shows that they lack data, and after the extension readers would take the zeros for contents. All of
+/// `witnesses` accuse them, so that every quorum sees the accusation.
 pub fn accuse_short(read: &Matrix, witnesses: ChildSet, short: ChildSet) -> SubvolMap<Option<Correction>> {
     let unmarked = short.filter(|child| read.accusers(child) == 0);
     let pending = SubvolMap::from_fn(read.len(), |against| i32::from(unmarked[against]));

@@ -33,7 +33,7 @@ impl Verdict {
     }
 }
 
-/// One kind's result of a look without locks.
+/// The result of inspecting one kind (data, metadata or entries) without locks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Inspection {
     pub needs_heal: bool,

@@ -21,7 +21,7 @@ fn sets(volume: &Volume) -> impl Iterator<Item = &[Brick]> {
 fn of_volume(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     let mut findings = Vec::new();
     for set in sets(volume) {
-        // What is unknown is told of its node.
+        // A brick of unknown state counts as serving here: the finding about its node covers it.
         let may_serve = |brick| matches!(snapshot.standing(volume, brick), Standing::Serves | Standing::Unknown);
         let there: Vec<bool> = set.iter().map(may_serve).collect();
         let effect = effect(snapshot, volume, set, &there);
@@ -33,8 +33,8 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     findings
 }
 
-/// The started volumes that have bricks on a node: those that work with the bricks that are seen to serve, and those of which a
-/// part does not.
+/// The started volumes with bricks on `node`, in two lists: the volumes that work with the bricks known to serve, and
+/// the volumes of which a part does not work.
 pub(super) fn volumes_on<'a>(snapshot: &'a Snapshot<'_>, node: Uuid) -> (Vec<&'a str>, Vec<&'a str>) {
     let is_on_node = |bricks: &[Brick]| bricks.iter().any(|brick| brick.node == node);
     let (mut working, mut stopped) = (Vec::new(), Vec::new());
@@ -50,7 +50,7 @@ pub(super) fn volumes_on<'a>(snapshot: &'a Snapshot<'_>, node: Uuid) -> (Vec<&'a
     (working, stopped)
 }
 
-/// A brick whose node answers and says that it does not serve, unless its disk is the reason.
+/// The finding for a brick that its node reports as not serving. `None` if it runs, or if its disk is the reason.
 fn down(snapshot: &Snapshot<'_>, volume: &Volume, brick: &Brick, effect: &str) -> Option<Finding> {
     let report = snapshot.brick_report(volume, brick).filter(|_| !brick.reset)?;
     if report.disk.as_ref().is_some_and(disks::explains) {
@@ -113,7 +113,7 @@ fn effect(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool
     format!("Applications go on with {left} of {copies} copies; what changes meanwhile is healed when it returns")
 }
 
-/// The replica set cannot be used, or has nothing left.
+/// The finding for a replica set that has lost its quorum or all its copies. `None` if the set is usable.
 fn lost(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> Option<Finding> {
     let away: Vec<&Brick> = set.iter().zip(there).filter(|(_, there)| !**there).map(|(brick, _)| brick).collect();
     if away.is_empty() || is_usable(snapshot, volume, set, there) {
@@ -122,7 +122,7 @@ fn lost(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool])
     let bricks = listed(&away.iter().map(|brick| at(brick).to_string()).collect::<Vec<_>>());
     let verb = if away.len() == 1 { "is" } else { "are" };
     let (fault, what) = if copies_there(set, there) == 0 {
-        // A volume without copies loses a brick and its files at once: the brick's own finding tells that, if its node answers.
+        // In a volume without copies, the brick's own finding reports the loss of its files, if its node answers.
         if matches!(set, [only] if snapshot.report(only.node).is_some()) {
             return None;
         }
@@ -144,7 +144,7 @@ fn lost(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool])
     })
 }
 
-/// What clients of the volume go by.
+/// The quorum that clients of the volume use.
 fn quorum(volume: &Volume) -> Quorum {
     let bricks = volume.layout.group() as usize;
     let count = volume.option("cluster.quorum-count").and_then(|count| count.parse().ok());

@@ -1,4 +1,4 @@
-//! Clients that are refused or reach only some bricks, and volumes that everybody may use.
+//! Clients that are refused or reach only some bricks, and volumes that any host may use.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,9 @@ use mortar_api::status::{BrickProcess, Client, Finding, Severity};
 use super::{Snapshot, at, faults, finding, listed, remedy, remedy_on};
 use crate::pool::{Brick, Volume};
 
-/// Who still wants to come in asks again within seconds.
+/// Only refusals within this time are reported: a client that still wants to connect retries within seconds.
 const ASKS_MS: u64 = 20_000;
-/// Clients try a brick that has come up every 3 s at least.
+/// How long a client and a brick must be up before a missing connection is reported. Clients retry at least every 3 s.
 const SETTLED_MS: u64 = 8000;
 
 pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
@@ -60,7 +60,7 @@ fn refused(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     told.collect()
 }
 
-/// Clients that are with some bricks, and for long enough not with others that have been up as long.
+/// Findings for clients that are connected to some bricks and not to others, although both have been up long enough.
 fn cut_off(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     let mut by_client: BTreeMap<&str, (&Client, Vec<&Brick>)> = BTreeMap::new();
     let mut settled = Vec::new();

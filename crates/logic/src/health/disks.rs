@@ -8,11 +8,12 @@ use super::faults::{self, Fault};
 use super::{Snapshot, at, finding, remedy, remedy_on};
 use crate::pool::{Brick, Volume};
 
-/// Warned of below this share; GlusterFS's `cluster.min-free-disk` by default.
+/// A disk with a smaller share of free space gets a warning. This is GlusterFS's default of `cluster.min-free-disk`.
 const FEW_BYTES: f64 = 0.10;
 const FEW_INODES: f64 = 0.05;
 const NO_INODES: f64 = 0.001;
-/// A disk with a queue of its own takes tens of milliseconds, one that is busy healing perhaps a hundred.
+/// The request time from which a disk counts as slow. A disk with a queue takes tens of milliseconds, and perhaps a
+/// hundred during a heal.
 const SLOW_MS: u64 = 300;
 
 /// A disk with one of the bricks on it.
@@ -30,7 +31,7 @@ pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
             let Some(disk) = snapshot.brick_report(volume, brick).and_then(|report| report.disk.as_ref()) else {
                 continue;
             };
-            // Several bricks may share a disk, which is told once.
+            // Several bricks may share a disk. Report the disk once.
             if looked_at.insert((brick.node, &*disk.mounted_at)) {
                 findings.extend(Below { volume, brick, host: &brick.host, disk }.find());
             }
@@ -45,7 +46,7 @@ pub(super) fn explains(disk: &Disk) -> bool {
 }
 
 impl Below<'_> {
-    /// What is gravest: a disk that fails need not be called slow as well.
+    /// The most severe finding for the disk, if any: a failing disk is not also reported as slow.
     fn find(&self) -> Option<Finding> {
         let disk = self.disk;
         if disk.read_only {

@@ -1,4 +1,4 @@
-//! The table of faults: for each its code, how grave it is, and what `mortar explain` says without asking anybody.
+//! The table of faults: for each its code, its severity, and the text that `mortar explain` prints offline.
 //!
 //! Codes are for programs, alerts and search engines: they are never renamed, and none is used again for something else.
 
@@ -8,9 +8,9 @@ use mortar_api::status::Severity;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fault {
     pub code: &'static str,
-    /// The usual one; a finding may be less grave while there is time left.
+    /// The usual severity. A finding may be less severe while there is time left.
     pub severity: Severity,
-    /// A sentence without the names of this case.
+    /// A one-sentence summary that names no particular host, brick or volume.
     pub title: &'static str,
     /// What causes it, what Mortar does about it, what the admin does.
     pub about: &'static str,
@@ -26,7 +26,7 @@ impl Fault {
         format!("Mortar{}", words.collect::<String>())
     }
 
-    /// The fault with this code, however its letters are written.
+    /// The fault with this code, ignoring case. `None` for an unknown code.
     pub fn by_code(code: &str) -> Option<&'static Self> {
         ALL.into_iter().find(|fault| fault.code.eq_ignore_ascii_case(code.trim()))
     }

@@ -110,7 +110,7 @@ impl Pool {
         self.nodes.get_mut(&Uuid::from_u128(node)).expect("is a member")
     }
 
-    /// Not everybody may use the volume, and two replicas have a witness: nothing is left to note.
+    /// Restricts `auth.allow` and gives two replicas a witness, so that the pool has no findings.
     pub(super) fn guarded(self) -> Self {
         let pool = self.option("auth.allow", "10.0.0.*");
         let is_pair = pool.state.members.len() == 2;
@@ -122,13 +122,13 @@ impl Pool {
         self
     }
 
-    /// Changes what a node tells.
+    /// Changes a node's report.
     pub(super) fn told(mut self, node: u128, change: impl FnOnce(&mut NodeReport)) -> Self {
         change(self.seen(node).report.as_mut().expect("has a report"));
         self
     }
 
-    /// Nobody reaches the node.
+    /// Makes the node unreachable for all members.
     pub(super) fn without(mut self, node: u128, trouble: Trouble) -> Self {
         *self.seen(node) = Seen::default();
         for seen in self.nodes.values_mut() {
@@ -139,7 +139,7 @@ impl Pool {
         self
     }
 
-    /// The node reaches all others, as it says itself.
+    /// Makes the node report that it reaches all others.
     pub(super) fn reported(self, node: u128) -> Self {
         self.told(node, |report| report.unreached.clear())
     }

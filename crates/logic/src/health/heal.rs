@@ -1,4 +1,4 @@
-//! Split-brain, and heals that do not get on.
+//! Split-brain, and heals that make no progress.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,10 @@ use super::{Snapshot, Standing, faults, finding, remedy};
 use crate::pool::{Member, Volume};
 use crate::values::is_on;
 
-/// Heal daemons look at the indexes every 5 s and try again after 1 s: nothing healed for longer is no pause between tries.
+/// A heal without progress for this long counts as stalled. Heal daemons read the indexes every 5 s and retry after 1
+/// s.
 const STALLED_MS: u64 = 8000;
-/// Files in split-brain that get a command each.
+/// How many files in split-brain get a remedy command of their own.
 const FILES_SHOWN: usize = 3;
 
 pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
@@ -25,7 +26,7 @@ fn reports<'a>(snapshot: &'a Snapshot<'_>, volume: &'a Volume) -> impl Iterator<
 }
 
 fn split_brain(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
-    // Each brick of a set knows of the same files, so that members tell of the same ones.
+    // Every brick of a set reports the same files, so take the maximum and not the sum.
     let count =
         reports(snapshot, volume).map(|(_, report)| report.heal.split_brain).max().filter(|count| *count > 0)?;
     let files: BTreeSet<&str> =
@@ -57,7 +58,7 @@ fn split_brain(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
 }
 
 fn stalled(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
-    // What a brick that is away has missed waits for its return: that is told of the brick.
+    // Heals wait for an absent brick to return. The finding about the brick covers that.
     if volume.bricks.iter().any(|brick| snapshot.standing(volume, brick) != Standing::Serves) {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Rebalances and removals of bricks that do not go on.
+//! Rebalances and removals of bricks that make no progress.
 
 use mortar_api::status::Finding;
 

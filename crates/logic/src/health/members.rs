@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::{Snapshot, bricks, faults, finding, listed, remedy, remedy_on};
 use crate::pool::Member;
 
-/// Clocks that follow a time server are much closer; file times are compared in seconds.
+/// The largest tolerated clock difference. Synchronised clocks are much closer, and file times are compared in seconds.
 const CLOCKS_APART_MS: i64 = 1000;
 
 pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
@@ -28,7 +28,7 @@ pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Members that who looks does not reach.
+/// The members that the local node does not reach.
 fn away<'a>(snapshot: &Snapshot<'a>) -> Vec<&'a Member> {
     let state = snapshot.state;
     let is_away = |member: &&Member| {
@@ -38,7 +38,7 @@ fn away<'a>(snapshot: &Snapshot<'a>) -> Vec<&'a Member> {
     state.members.values().filter(is_away).collect()
 }
 
-/// Of several others none answers: more likely the fault is here.
+/// Whether all other members, at least two, are silent. Then the fault is more likely on the local node.
 fn is_cut_off(snapshot: &Snapshot<'_>, away: &[&Member]) -> bool {
     let silent = |member: &&Member| matches!(snapshot.trouble_with(member.uuid), Some(Trouble::Silent));
     away.len() > 1 && away.len() + 1 == snapshot.state.members.len() && away.iter().all(silent)
@@ -56,7 +56,7 @@ fn cut_off(snapshot: &Snapshot<'_>, away: &[&Member]) -> Finding {
     }
 }
 
-/// A member that is not reached from here; others may reach it. `only`: no second one is away.
+/// The finding for a member that the local node does not reach; others may. `only`: no other member is away.
 fn unreached(snapshot: &Snapshot<'_>, member: &Member, only: bool) -> Finding {
     let (name, own) = (&*member.hostname, snapshot.name_of(snapshot.local));
     let reaches =
@@ -107,7 +107,7 @@ fn volumes_without(working: &[&str], stopped: &[&str]) -> Option<String> {
     parts.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
 }
 
-/// Bricks outlive their daemon, and nobody can tell from here whether they have.
+/// The finding for a member whose daemon is down. Its bricks may still run, but the local node cannot tell.
 fn without_daemon(snapshot: &Snapshot<'_>, member: &Member) -> Finding {
     let name = &*member.hostname;
     let (working, stopped) = bricks::volumes_on(snapshot, member.uuid);
@@ -137,7 +137,7 @@ fn silent(snapshot: &Snapshot<'_>, member: &Member, what: String) -> Finding {
     }
 }
 
-/// The name or the certificate of a member is not what `observer` expects.
+/// The finding for a member whose name or certificate is not what `observer` expects.
 fn misled(observer: &str, name: &str, trouble: &Trouble) -> Finding {
     let address = |what: String| Finding {
         effect: Some(format!("{observer} takes {name} for absent and heals nothing with it")),
@@ -234,7 +234,7 @@ fn clocks(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     };
     let clocks: Vec<(&Member, i64)> =
         snapshot.state.members.values().filter_map(|member| Some((member, ahead(member)?))).collect();
-    // What most have is taken for right; of two, the clock here.
+    // The median clock counts as right. With only two clocks, the local one does.
     let mut sorted: Vec<i64> = clocks.iter().map(|(_, ahead)| *ahead).collect();
     sorted.sort_unstable();
     let right = if sorted.len() < 3 { 0 } else { sorted[sorted.len() / 2] };

@@ -1,7 +1,7 @@
-//! What is wrong with a pool, found in what its members tell: a [`Snapshot`] goes in, findings come out.
+//! What is wrong with a pool, derived from its members' reports: a [`Snapshot`] goes in, findings come out.
 //!
-//! [`faults`] is the table of all that can be found; each of the other files looks at one subject. One cause makes one finding:
-//! a brick on a host that is away is not told a second time, but in the effect of the first.
+//! [`faults`] is the table of all faults; each of the other files checks one subject. One cause makes one finding: a
+//! brick on an unreachable host is mentioned in the effect of the host's finding, and gets none of its own.
 
 mod bricks;
 mod clients;
@@ -30,25 +30,25 @@ use faults::Fault;
 #[derive(Debug, Clone)]
 pub struct Snapshot<'a> {
     pub state: &'a State,
-    /// Who looks.
+    /// The local member, which took the snapshot.
     pub local: Uuid,
-    /// The clock of who looks: milliseconds since 1970.
+    /// The local clock, in milliseconds since 1970.
     pub now_ms: u64,
     /// The pool has a leader that a majority follows.
     pub has_quorum: bool,
     pub nodes: BTreeMap<Uuid, Seen>,
 }
 
-/// A member as who looks sees it.
+/// A member as the local node sees it.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
-    /// What it told; `None`: it did not answer.
+    /// The member's report. `None`: it did not answer.
     pub report: Option<NodeReport>,
-    /// Its heartbeat answers. Without a report it is then older than the question.
+    /// The member answers heartbeats. If it sends no report nevertheless, its program is too old to know the request.
     pub connected: bool,
-    /// How far its clock is ahead.
+    /// How far the member's clock is ahead of the local one.
     pub clock_ahead_ms: Option<i64>,
-    /// Its name leads to an address of the internet.
+    /// The member's name resolves to a public address.
     pub is_public: bool,
 }
 
@@ -71,14 +71,14 @@ pub fn look(snapshot: &Snapshot<'_>) -> PoolStatus {
     }
 }
 
-/// How a brick is, as far as anybody can tell.
+/// The state of a brick, as far as the reports show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
     Serves,
     /// It does not serve, or its host is away.
     Away,
-    /// Its host answers, and its daemon is gone, too old to tell, or has yet to look. Bricks outlive a daemon, unless they
-    /// ended with it.
+    /// The host answers, but its daemon is down, too old to report, or has not checked the brick yet. Bricks can
+    /// outlive their daemon.
     Unknown,
     /// Taken out of service by the admin.
     Reset,
@@ -106,7 +106,7 @@ impl Snapshot<'_> {
         bricks.iter().find(|report| report.volume == volume.name && report.path == brick.path)
     }
 
-    /// Why the member that looks does not reach another one.
+    /// Why the local member does not reach `node`. `None`: no trouble is known.
     fn trouble_with(&self, node: Uuid) -> Option<&Trouble> {
         self.report(self.local)?.unreached.get(&node)
     }
@@ -129,7 +129,7 @@ impl Snapshot<'_> {
     }
 }
 
-/// Starts a finding; the rest is filled in by its maker.
+/// A finding with only the required fields. The caller fills in the rest.
 fn finding(fault: &Fault, subject: impl Into<String>, what: impl Into<String>) -> Finding {
     Finding {
         code: fault.code.to_owned(),

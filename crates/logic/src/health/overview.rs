@@ -53,7 +53,7 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Volume {
     let copies = volume.bricks.iter().take(group).filter(|brick| !brick.arbiter).count();
     let clients = volume.bricks.iter().filter_map(|brick| snapshot.brick_report(volume, brick));
     let mut clients: Vec<Client> = clients.flat_map(|report| report.clients.iter().cloned()).collect();
-    // One that has connected to several bricks is one, for as long as it has been with the first.
+    // A client of several bricks is listed once, with the age of its oldest connection.
     clients.sort_by(|one, other| (&one.process, other.connected_ms).cmp(&(&other.process, one.connected_ms)));
     clients.dedup_by(|again, first| {
         let is_same = again.process == first.process;
@@ -81,7 +81,8 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Volume {
     }
 }
 
-/// Of each replica set the smallest disk counts, and of a disk that holds several bricks of the volume each has a share.
+/// The volume's space: each replica set counts with its smallest disk, and bricks on one disk share it equally. `None`
+/// if no disk of some set is known.
 fn room(bricks: &[Brick]) -> Option<Room> {
     let sharing = |brick: &Brick, mounted: &str| {
         let same = |other: &&Brick| {
@@ -107,7 +108,7 @@ fn room(bricks: &[Brick]) -> Option<Room> {
     })
 }
 
-/// As clients see it: they read from one copy and write to all.
+/// The volume's rates as clients see them: they read from one copy and write to all.
 fn rates(bricks: &[Brick]) -> Rates {
     let sets: BTreeSet<usize> = bricks.iter().map(|brick| brick.set).collect();
     let most = |set: usize, of: fn(&Rates) -> f64| {

@@ -1,4 +1,4 @@
-//! Pairs of replicas for which nobody decides when they lose each other.
+//! Pairs of replicas that have neither a quorum nor a witness, and so can end in split-brain.
 
 use mortar_api::status::Finding;
 

@@ -1,15 +1,15 @@
-//! How long answers take, and from when on one is late: the estimate of TCP's retransmission timer (RFC 6298, 2.2-2.3).
+//! Estimates reply times and when a reply is late, as TCP's retransmission timer does (RFC 6298, 2.2-2.3).
 
 use std::time::Duration;
 
-/// An answer is not late before this: what a scheduler or a disk takes now and then.
+/// A reply is never late before this time, which a scheduler or a disk takes now and then.
 const LATE_MIN: Duration = Duration::from_millis(20);
-/// One that takes longer is late, whatever was usual.
+/// A reply is always late after this time, whatever the mean is.
 const LATE_MAX: Duration = Duration::from_millis(250);
-/// Before anything is known.
+/// When a reply is late while there are no measurements.
 const LATE_AT_FIRST: Duration = Duration::from_millis(100);
 
-/// Microseconds throughout.
+/// The smoothed reply time and its deviation, in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Latency {
     mean: Option<u32>,
@@ -34,7 +34,7 @@ impl Latency {
         self.mean.unwrap_or_default()
     }
 
-    /// From when on an answer is late.
+    /// The time after which a reply is late.
     pub fn late_after(&self) -> Duration {
         let Some(mean) = self.mean else { return LATE_AT_FIRST };
         let late = u64::from(mean) + 4 * u64::from(self.deviation);

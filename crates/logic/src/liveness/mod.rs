@@ -14,7 +14,7 @@ pub use latency::Latency;
 
 /// How often the peer is checked within the time that it may be silent.
 const TICKS_PER_SILENCE: u32 = 8;
-/// A tick that comes later than this many periods after the one before shows that this process did not run.
+/// A gap of more than this many periods between two ticks shows that this process did not run.
 const LATE_TICKS: u32 = 3;
 
 /// What a tick asks for.
@@ -23,19 +23,19 @@ pub enum Verdict {
     Alive,
     /// Send a ping; [`Liveness::pinged`] follows.
     Ping,
-    /// It is silent: end the connection.
+    /// The peer is silent: close the connection.
     Dead,
 }
 
 #[derive(Clone, Debug)]
 pub struct Liveness {
-    /// How long it may be silent; zero: for ever.
+    /// How long the peer may be silent. Zero: for ever.
     silence: Duration,
-    /// When something was heard last.
+    /// When the peer last sent anything.
     heard: Duration,
-    /// Since when it owes an answer.
+    /// Since when the peer has owed a reply.
     owing: Option<Duration>,
-    /// When the ping was sent that is not answered.
+    /// When the unanswered ping was sent.
     pinged: Option<Duration>,
     ticked: Duration,
 }
@@ -50,7 +50,7 @@ impl Liveness {
         (!self.silence.is_zero()).then(|| (self.silence / TICKS_PER_SILENCE).max(Duration::from_millis(1)))
     }
 
-    /// Bytes came.
+    /// Records that bytes arrived from the peer.
     pub fn heard(&mut self, now: Duration) {
         self.heard = self.heard.max(now);
     }
@@ -65,13 +65,13 @@ impl Liveness {
         self.pinged = None;
     }
 
-    /// `owes`: calls wait for its answers.
+    /// Checks the peer. `owes`: calls are waiting for its replies.
     pub fn tick(&mut self, now: Duration, owes: bool) -> Verdict {
         let Some(period) = self.period() else { return Verdict::Alive };
         let gap = now.saturating_sub(self.ticked);
         self.ticked = now;
         if gap > period * LATE_TICKS {
-            // What it may have sent meanwhile has not been read yet.
+            // This process did not run, so anything that the peer sent meanwhile has not been read yet.
             self.forgive(gap - period, now);
         }
         if !owes {
@@ -81,19 +81,19 @@ impl Liveness {
         }
         let Some(quiet) = self.quiet() else { return Verdict::Alive };
         match self.pinged {
-            // At least half of the time for the answer, whenever the ping was sent.
+            // A ping gets at least half of the timeout for its reply, whenever it was sent.
             Some(sent) if quiet >= self.silence && now.saturating_sub(sent) >= self.silence / 2 => Verdict::Dead,
             None if quiet >= self.silence / 4 => Verdict::Ping,
             _ => Verdict::Alive,
         }
     }
 
-    /// Whether it had been quiet for half of the time that it may be, at the last tick.
+    /// Whether the peer had been quiet for half of the timeout at the last tick.
     pub fn is_silent(&self) -> bool {
         !self.silence.is_zero() && self.quiet().is_some_and(|quiet| quiet >= self.silence / 2)
     }
 
-    /// For how long it has owed an answer and sent nothing, at the last tick.
+    /// How long the peer had owed a reply and sent nothing at the last tick. `None`: it owes nothing.
     fn quiet(&self) -> Option<Duration> {
         Some(self.ticked.saturating_sub(self.heard.max(self.owing.or(self.pinged)?)))
     }
@@ -117,7 +117,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Ticks from `from` to `to` and answers when and what the first thing was that is not [`Verdict::Alive`].
+    /// Ticks from `from` to `to`. Returns the first verdict other than [`Verdict::Alive`], with its time.
     fn run(liveness: &mut Liveness, from: u64, to: u64, owes: bool) -> Option<(u64, Verdict)> {
         (from..=to).step_by(125).find_map(|at| match liveness.tick(ms(at), owes) {
             Verdict::Alive => None,
@@ -207,7 +207,7 @@ mod tests {
                     Verdict::Ping => liveness.pinged(ms(now)),
                     Verdict::Alive => {}
                 }
-                // A ping that was answered without a byte heard (there is no such) starts anew.
+                // This test can answer a ping without sending a byte, which a real peer cannot. That restarts the wait.
                 if event != 1 && silent_for > 2500 {
                     prop_assert_eq!(liveness.tick(ms(now), true), Verdict::Dead);
                 }

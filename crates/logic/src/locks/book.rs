@@ -1,5 +1,5 @@
-//! A client's own book of the POSIX locks that it holds, to take them again where they are lost or not known yet: on a new
-//! connection, on a brick that has joined. By the bricks' rules of merging and splitting, so that both agree.
+//! A client's record of the POSIX locks that it holds, so that it can take them again on a new connection or on a brick
+//! that has joined. Ranges are merged and split by the bricks' rules, so that both sides agree.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ pub struct Held {
     pub gfid: Gfid,
     /// The open file through which it was asked for last.
     pub fd: Fd,
-    /// With the owner in it.
+    /// The lock, including its owner.
     pub flock: Flock,
 }
 
@@ -25,7 +25,7 @@ pub struct Book {
 }
 
 impl Book {
-    /// The bricks granted this lock, or with [`LockType::Unlock`] took it back. What they would have refused is left out.
+    /// Records a lock or an unlock that the bricks granted. A request that they would have refused is ignored.
     pub fn set(&mut self, gfid: Gfid, fd: Fd, flock: &Flock) {
         let Ok(range) = Range::of_posix(flock.start, flock.len) else { return };
         let holder = holder(&flock.owner);

@@ -100,7 +100,7 @@ impl ClearCommand {
         Some(Self::parse_words(words, interrupt.then_some((client, pid))))
     }
 
-    /// Whether it concerns nothing but the requests of the process that gave it.
+    /// Whether the command is an interrupt, which concerns only the locks of the process that sent it.
     pub const fn is_interrupt(&self) -> bool {
         self.only.is_some()
     }

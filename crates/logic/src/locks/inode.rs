@@ -4,8 +4,8 @@
 //! client holds an inodelk, and while it waits or runs no new inodelk is granted, except to clients that hold one
 //! already. Locks of internal callers (pid below zero) neither hold a removal up nor are held up by one.
 //!
-//! Nor do the locks of distribute, unlike in GlusterFS. Their holders change names on replica sets below, and a removal has
-//! locked those names already when it comes to the barrier: both would wait for each other for ever.
+//! Distribute's locks are exempt too, unlike in GlusterFS. Their holders change names on the replica sets below, and a
+//! removal has already locked those names when it reaches the barrier, so the two would deadlock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub(super) struct Inode {
     removals_running: usize,
 }
 
-/// What every event needs: limits, the clock, the inode's name, and where actions go.
+/// What every event needs: limits, the clock, the inode's gfid, and the list that collects actions.
 pub(super) struct Scope<'a> {
     pub(super) config: &'a Config,
     pub(super) now: Duration,
@@ -169,7 +169,7 @@ impl Inode {
         self.regrant_entrylks(scope);
     }
 
-    /// Lets the removal run unless another client holds inodelks, whose holders are told.
+    /// Lets the removal run, unless another client holds inodelks. Then it waits, and the holders get a notice.
     pub(super) fn removal_begin(&mut self, scope: &mut Scope<'_>, client: ClientId, ticket: Ticket) {
         if !self.holds_up_removal_by(client) {
             self.removals_running += 1;
@@ -184,7 +184,8 @@ impl Inode {
         }
     }
 
-    /// Tells holders that a removal waits for them, also those that got their lock while it did: they would keep it for later.
+    /// Notifies the holders that a removal waits for. This includes locks granted during the wait, which their clients
+    /// would otherwise keep.
     fn hurry_holders(&mut self, scope: &mut Scope<'_>) {
         let Scope { config, now, gfid, actions } = scope;
         let removals = &self.removals_waiting;
@@ -216,14 +217,14 @@ impl Inode {
         self.settle_all(scope);
     }
 
-    /// Drops what the client itself has locked, not its applications.
+    /// Drops the client's inodelks and entrylks, and denies the waiting ones with `errno`. POSIX locks stay.
     pub(super) fn revoke(&mut self, scope: &mut Scope<'_>, client: ClientId, errno: Errno) {
         let waiters = self.take_client_locks(client);
         scope.actions.extend(waiters.into_iter().map(|ticket| Action::Deny(ticket, errno)));
         self.settle_all(scope);
     }
 
-    /// The client's requests that waited.
+    /// Drops the client's inodelks and entrylks. Returns the tickets of the waiting ones.
     fn take_client_locks(&mut self, client: ClientId) -> Vec<Ticket> {
         let of_inode = self.inodelks.iter_mut().flat_map(|(_, queue)| queue.forget_client(client));
         let of_names = self.entrylks.iter_mut().flat_map(|(_, queue)| queue.forget_client(client));
@@ -319,7 +320,7 @@ impl Inode {
         );
     }
 
-    /// Drops empty domains; whether nothing is left.
+    /// Drops empty domains. Returns true if the inode has no locks, waiters or removals left.
     pub(super) fn tidy(&mut self) -> bool {
         self.inodelks.retain(|(_, queue)| !queue.is_empty());
         self.entrylks.retain(|(_, queue)| !queue.is_empty());
@@ -396,7 +397,7 @@ pub(super) struct Fullness {
     pub(super) waiting: bool,
 }
 
-/// Turns an attempt into its answer, queueing what may wait. A full inode takes back what it granted.
+/// Turns an attempt into its action; `None` if the request was queued. A grant beyond the inode's limit is undone.
 fn settle<C: Claim>(
     queue: &mut Queue<C>,
     refused: Option<Waiting<C>>,
@@ -419,13 +420,13 @@ fn settle<C: Claim>(
     }
 }
 
-/// Holders that the barrier knows.
+/// The holders of the inodelks that count for the removal barrier.
 fn inodelk_callers(inodelks: &[(Bytes, Queue<InodeClaim>)]) -> impl Iterator<Item = &Caller> {
     let counted = inodelks.iter().filter(|(domain, _)| !is_of_distribute(domain));
     counted.flat_map(|(_, queue)| queue.granted.iter().map(|lock| &lock.caller))
 }
 
-/// `dht.layout.heal`, `dht.file.migrate` (`dht-common.h`).
+/// Whether the domain is one of distribute's: `dht.layout.heal`, `dht.file.migrate` (`dht-common.h`).
 fn is_of_distribute(domain: &[u8]) -> bool {
     domain.starts_with(b"dht.")
 }

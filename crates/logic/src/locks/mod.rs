@@ -79,7 +79,7 @@ pub struct Inodelk {
     pub gfid: Gfid,
     pub caller: Caller,
     pub domain: Bytes,
-    /// As it came; `whence` is ignored as GlusterFS does.
+    /// The range and type as the client sent them. `whence` is ignored, as in GlusterFS.
     pub flock: Flock,
 }
 
@@ -125,10 +125,10 @@ pub enum Contention {
 /// Why a request has to wait.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Delay {
-    /// Of the lock; `removal` for a removal that waits for inode locks.
+    /// The domain of the lock; `removal` for a removal that waits for inode locks.
     pub domain: Bytes,
     pub waiter: ClientId,
-    /// The holders of what it waits for, and the earlier waiters. Empty while a removal bars new locks.
+    /// The clients of the conflicting holders and earlier waiters. Empty if only a removal bars the lock.
     pub in_way: Vec<ClientId>,
 }
 
@@ -139,7 +139,7 @@ pub enum Action {
     Grant(Ticket),
     /// The request failed.
     Deny(Ticket, Errno),
-    /// Tell the holder.
+    /// Send the holder a contention notice.
     Notify { client: ClientId, contention: Contention },
 }
 

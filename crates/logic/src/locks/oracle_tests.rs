@@ -58,7 +58,7 @@ enum Asked {
     Unlock,
 }
 
-/// Byte by byte, who holds what kind of POSIX lock.
+/// For each holder and byte with a POSIX lock: whether it is a write lock.
 type PosixMap = HashMap<(Holder, u64), bool>;
 
 struct Model {
@@ -109,7 +109,7 @@ impl Model {
                 if self.inodelks.is_empty() {
                     return;
                 }
-                // The newest equal lock goes, as in the table: which one does not matter to conflicts of one owner.
+                // Remove the newest equal lock, as the table does. Which one is removed does not matter for conflicts.
                 let held = self.inodelks[nth % self.inodelks.len()].clone();
                 let at = self.inodelks.iter().rposition(|lock| same_place(lock, &held)).unwrap();
                 self.inodelks.remove(at);

@@ -54,7 +54,7 @@ impl<C> Waiter for Waiting<C> {
 /// What became of an attempt.
 pub(super) enum Attempt<C> {
     Granted,
-    /// Not now; the request is given back.
+    /// Not granted. Holds the request, so that the caller can queue it.
     Conflict(Waiting<C>),
 }
 
@@ -96,7 +96,7 @@ impl<C: Claim> Queue<C> {
         Attempt::Granted
     }
 
-    /// Takes the lock that the unlock names; of several equal ones the newest. `false` when the caller holds none.
+    /// Removes the lock that the unlock names; of several equal ones the newest. `false` when the caller holds none.
     pub(super) fn release(&mut self, holder: &Holder, asked: &C) -> bool {
         let found =
             self.granted.iter().rposition(|lock| lock.caller.holder == *holder && lock.claim.is_unlocked_by(asked));
@@ -141,7 +141,7 @@ impl<C: Claim> Queue<C> {
         Some((&waiter.caller, in_way.map(|(caller, _)| caller).collect()))
     }
 
-    /// Drops all that belongs to the client; the tickets of its waiters.
+    /// Drops the client's locks and waiters. Returns the tickets of the waiters.
     pub(super) fn forget_client(&mut self, client: ClientId) -> Vec<Ticket> {
         self.granted.retain(|lock| lock.caller.holder.client != client);
         take_waiters(&mut self.waiting, |waiter| waiter.caller.holder.client == client)

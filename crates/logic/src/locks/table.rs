@@ -52,13 +52,13 @@ impl LockTable {
         self.for_each_of(client, now, |inode, scope| inode.forget_client(scope, client, Errno::EAGAIN))
     }
 
-    /// Gives what the client has locked on inodes and names to others; its waiting requests for such locks are denied with `errno`. Locks of
-    /// its applications stay.
+    /// Drops the client's inodelks and entrylks, and denies its waiting requests for such locks with `errno`. The POSIX
+    /// locks of its applications stay.
     pub fn revoke(&mut self, client: ClientId, errno: Errno, now: Duration) -> Vec<Action> {
         self.for_each_of(client, now, |inode, scope| inode.revoke(scope, client, errno))
     }
 
-    /// Every inode on which the client has locks or waits for some, always in the same order.
+    /// Applies `change` to every inode on which the client holds or awaits locks, in the order of gfids.
     fn for_each_of(
         &mut self,
         client: ClientId,
@@ -246,7 +246,7 @@ impl LockTable {
         self.inodes.get(&gfid).into_iter().flat_map(Inode::lockers)
     }
 
-    /// The same for all inodes.
+    /// The inode and client of each inode lock and entry lock that is held or awaited in the table.
     pub fn all_lockers(&self) -> impl Iterator<Item = (Gfid, ClientId)> {
         self.inodes.iter().flat_map(|(gfid, inode)| inode.lockers().map(|client| (*gfid, client)))
     }

@@ -1,4 +1,4 @@
-//! How hard work in the background may be, beside the applications that it must not disturb: heals and rebalances.
+//! Pacing of background work (heals and rebalances), so that it does not disturb applications.
 
 pub mod presence;
 pub mod throttle;

@@ -1,15 +1,16 @@
-//! Whether applications are at work on the volume, by what bricks say of when they were last asked by one.
+//! Whether applications are using the volume, judged by the idle times that bricks report.
 
-/// After its last request an application counts as being at work for this long, so that one that rarely asks is also
-/// answered quickly each time.
+/// An application counts as active for this long after its last request, so that one with rare requests also gets quick
+/// replies.
 const LINGERS_MS: u64 = 10_000;
-/// The same for one that has asked for nothing since the work in the background began: most likely it has gone.
+/// Replaces [`LINGERS_MS`] if the last request came before the background work began: the application has most likely
+/// ended.
 const GONE_MS: u64 = 250;
 
-/// Feed it what bricks say.
+/// The idle times that the bricks have reported through [`Self::hear`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Presence {
-    /// By brick, for how long no application had asked for anything, and when it said so.
+    /// For each brick: how long it had had no request from an application, and when it reported that.
     idle: Vec<Option<Idle>>,
 }
 
@@ -24,8 +25,8 @@ impl Presence {
         Self { idle: vec![None; bricks] }
     }
 
-    /// A brick says at `now_ms` for how long no application has asked it for anything; `None`: it does not say, which is no
-    /// sign of silence.
+    /// Records a brick's report at `now_ms` that no application has sent a request for `idle_ms`. `None`: the brick
+    /// does not report it, and does not count as idle.
     pub fn hear(&mut self, now_ms: u64, brick: usize, idle_ms: Option<u64>) {
         if let Some(idle) = self.idle.get_mut(brick) {
             *idle = idle_ms.map(|for_ms| Idle { said_ms: now_ms, for_ms });

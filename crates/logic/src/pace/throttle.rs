@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 /// What the admin wants: `cluster.rebal-throttle` for a rebalance, `cluster.shd-max-threads` for heals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Level {
-    /// One file at a time, and none while others wait.
+    /// One file at a time, and none while applications are slowed down.
     Lazy,
     #[default]
     Normal,
-    /// As many as may be, whatever others feel.
+    /// As many files as possible, whatever the effect on applications.
     Aggressive,
-    /// So many, GlusterFS's number of threads.
+    /// This many files concurrently: GlusterFS's number of threads.
     Fixed(u32),
 }
 
@@ -38,35 +38,36 @@ impl Level {
 /// How a kind of work behaves at the normal level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Files at once while no application is at work.
+    /// How many files are worked on concurrently while no application is active.
     alone: u32,
-    /// Rests beside applications, in times of the work before them: at first, and at most.
+    /// The first and the longest rest while applications are active, as multiples of the work before the rest.
     rest_first: u32,
     rest_max: u32,
-    /// A quiet p99 below counts as this, in microseconds.
+    /// The lower bound of the quiet p99, in microseconds.
     noise_us: u64,
 }
 
 impl Limits {
     /// No user waits for a rebalance, so it may add no more than scheduling noise.
     pub const REBALANCE: Self = Self { alone: 48, rest_first: 3, rest_max: 7, noise_us: 400 };
-    /// Until a heal is done, the next failure may be one too many: it rests less, and answers may take as long as a hard disk's. Our
-    /// bricks work for it in the pauses of others; more than one group of files at once would be felt all the same.
+    /// Until a heal is done, another failure may lose data. So a heal rests less, and replies may take as long as a
+    /// hard disk's. Mortar's bricks serve heals in the pauses between other requests, but applications would still
+    /// notice more than one group of files at a time.
     pub const HEAL: Self = Self { alone: 48, rest_first: 1, rest_max: 3, noise_us: 8000 };
 
-    /// Beside applications, before anything is known of what they feel.
+    /// The initial pace while applications are active, before their latencies are known.
     const fn gentle(self) -> Pace {
         Pace { parallel: 1, rest: self.rest_first }
     }
 }
 
-/// More files at once than this only wait for each other. GlusterFS's limit for both options, too.
+/// Limits concurrent files: more would only wait for each other. GlusterFS has the same limit for both options.
 pub const PARALLEL_MAX: u32 = 64;
 
 /// The p99 that work in the background may cause, in tenths of the quiet one.
 const ALLOWED_TENTHS: u64 = 13;
 
-/// The shortest rest while applications are at work, in times of the work before it.
+/// The shortest rest while applications are active, as a multiple of the work before it.
 const REST_MIN: u32 = 1;
 
 /// [`Throttle::overlap`] while no application is at work, and its bounds otherwise.
@@ -77,7 +78,7 @@ const OVERLAP_MAX: Duration = Duration::from_millis(100);
 /// How hard to work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pace {
-    /// Files at once; 0: none for now.
+    /// How many files are worked on concurrently. 0: none for now.
     pub parallel: u32,
     /// After each file, rest this many times as long as it took.
     pub rest: u32,
@@ -89,7 +90,7 @@ impl Pace {
     }
 }
 
-/// Feed it windows; ask it for [`Self::pace`].
+/// Computes the [`Self::pace`] from windows of probe latencies.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Throttle {
     level: Level,
@@ -110,7 +111,7 @@ impl Throttle {
         Self { level, limits, quiet_p99_us: None, last_p99_us: 0, pace }
     }
 
-    /// Whether applications are at work has just been looked at: what changes must not wait for a window's end.
+    /// Adapts the pace to whether applications are active, without waiting for the end of a window.
     pub const fn company(&mut self, alone: bool) -> Pace {
         if let Level::Normal = self.level {
             if alone {
@@ -138,7 +139,7 @@ impl Throttle {
             Level::Aggressive => self.pace.parallel = (self.pace.parallel + 4).min(PARALLEL_MAX),
             Level::Fixed(_) => {}
             Level::Lazy => self.pace.parallel = u32::from(!self.is_felt(p99)),
-            // Alone on the volume.
+            // No application is active.
             Level::Normal if self.pace.rest == 0 => {}
             Level::Normal if self.is_felt(p99) => self.slow_down(),
             Level::Normal => self.speed_up(),
@@ -162,9 +163,9 @@ impl Throttle {
         self.pace
     }
 
-    /// How long a file that has moved stays a file at its old place, too. GlusterFS's clients ask all subvolumes at once for
-    /// a name that is not where they look first, and do not ask again: the new place must not answer before the file has
-    /// come, and the old one after it has gone. So it is some times as long as a slow answer takes.
+    /// How long a moved file also stays at its old place. GlusterFS's clients ask all subvolumes concurrently for a
+    /// name that is not on its hashed subvolume, and do not retry. They miss the file if the new place answers before
+    /// it arrives and the old place after it is removed. So the overlap is a multiple of a slow reply's time.
     pub fn overlap(&self) -> Duration {
         // Only the normal level depends on whether applications are at work.
         if self.level == Level::Normal && self.pace.rest == 0 {

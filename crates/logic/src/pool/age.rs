@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Of [`Record`], as it is stored.
+/// The version of the stored format of [`Record`].
 pub const FORMAT: u32 = 1;
 
 /// What a brick keeps of its age and of the others'.
@@ -33,7 +33,7 @@ pub struct Record {
     /// The session of the disk in which the brick has served last.
     #[serde(default)]
     pub session: Option<String>,
-    /// It has served without any other brick of the set for a while, so it has everything.
+    /// The brick has served without any other brick of the set for a while, so it has all changes.
     #[serde(default)]
     pub is_alone: bool,
 }
@@ -49,7 +49,7 @@ impl Record {
         !self.is_alone && self.session.is_some() && self.session.as_deref() != session
     }
 
-    /// Another brick says how old it is; whether that is news.
+    /// Records the age that another brick reports. Returns true if it is higher than the remembered one.
     pub fn hear(&mut self, brick: &str, age: u64) -> bool {
         let known = self.others.entry(brick.to_owned()).or_default();
         let is_news = age > *known;
@@ -66,15 +66,15 @@ impl Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Other {
     pub record: Record,
-    /// It is not itself being filled.
+    /// The brick is not being filled by a heal.
     pub is_whole: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// As far as the others know.
+    /// The brick was not set back, as far as the others know.
     Current,
-    /// It has forgotten something, and these bricks are better.
+    /// The brick was set back. The bricks in `good` have all changes.
     SetBack { good: Vec<String> },
     /// It was set back, and every other brick that answers was, too, or is not healed completely.
     NoneIsBetter,
@@ -89,7 +89,7 @@ pub fn judge(own: &Record, others: &[Other]) -> Verdict {
     if good.is_empty() { Verdict::NoneIsBetter } else { Verdict::SetBack { good } }
 }
 
-/// Which of the others have everything, as far as all know.
+/// The other bricks that are completely healed and not known to be set back.
 pub fn good_ones(own: &Record, others: &[Other]) -> Vec<String> {
     let good = others.iter().filter(|other| other.is_whole && !is_set_back(&other.record, own, others));
     good.map(|other| other.record.brick.clone()).collect()
@@ -100,8 +100,8 @@ fn is_set_back(record: &Record, own: &Record, others: &[Other]) -> bool {
     all.any(|witness| witness.brick != record.brick && witness.remembers(&record.brick) > record.age)
 }
 
-/// To be called when it is decided what becomes of a brick that was set back. The other bricks lower the age that they
-/// remember to its current one.
+/// Raises the brick's age to the highest that the other bricks remember for it. Call this once it is decided what
+/// becomes of a brick that was set back.
 pub fn catch_up(own: &mut Record, others: &[Other]) {
     let remembered = others.iter().map(|other| other.record.remembers(&own.brick)).max().unwrap_or(0);
     own.age = own.age.max(remembered);

@@ -234,7 +234,7 @@ fn set_options(state: &mut State, name: &str, wanted: &[(String, String)]) -> Re
         if value == fence::WITNESS && members < fence::MEMBERS_MIN {
             return Err(Refusal::NoWitness { members });
         }
-        // The same value once more must not free a brick that has missed changes.
+        // Setting `witness` again must not lift the fence of a brick that has missed changes.
         if value != fence::WITNESS || volume.option(fence::OPTION) != Some(fence::WITNESS) {
             let volume = volume.clone();
             fence::forget(state, &volume);
@@ -255,7 +255,7 @@ fn set_options(state: &mut State, name: &str, wanted: &[(String, String)]) -> Re
     Ok(applied)
 }
 
-/// What to do after names have got other places.
+/// The warning after an option has changed how names hash.
 const REHASHED: &str = "Names hash differently now, so cluster.lookup-optimize was set to off: files are looked for on all \
                         bricks. Run 'volume rebalance VOLNAME start', and when it has completed \
                         'volume reset VOLNAME cluster.lookup-optimize'.";

@@ -14,7 +14,7 @@ pub enum Command {
     Form {
         pool_id: Uuid,
         member: Member,
-        /// What the node's program knows of versions.
+        /// The newest pool version that the node's program knows.
         #[serde(default)]
         born: u32,
     },
@@ -33,7 +33,7 @@ pub enum Command {
         uuid: Uuid,
         name: String,
     },
-    /// A member that knew itself by an address only has been called by its name, or listens elsewhere now.
+    /// A member has a host name now instead of only an address, or listens on other ports.
     UpdateMember {
         member: Member,
     },
@@ -111,7 +111,7 @@ pub enum Command {
 pub struct Applied {
     /// The volume that was made, changed or deleted.
     pub volume: Option<(String, Uuid)>,
-    /// `false`: the state was so already.
+    /// Whether the command changed the state.
     pub changed: bool,
     /// Something the admin should know although it worked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -64,7 +64,7 @@ fn name_is_fit(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Sets of bricks are noted in one word.
+/// Checks that a replica set fits into a [`ChildSet`], which is one 64-bit word.
 pub(super) fn set_fits(layout: Layout) -> Result<(), Refusal> {
     match layout {
         Layout::Replicate { replica, .. } if replica as usize > ChildSet::COUNT_MAX => {
@@ -144,7 +144,7 @@ pub(super) fn no_brick_overlaps(state: &State, bricks: &[Brick]) -> Result<(), R
     Ok(())
 }
 
-/// Component-wise: `/b/one` and `/b/one2` do not touch.
+/// Whether one path is the other or lies below it. Compares components: `/b/one` does not contain `/b/one2`.
 fn contains_or_contained(left: &str, right: &str) -> bool {
     let mut left = left.split('/').filter(|part| !part.is_empty());
     let mut right = right.split('/').filter(|part| !part.is_empty());

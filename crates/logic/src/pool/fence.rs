@@ -13,15 +13,15 @@ use super::v1::{State, Volume};
 /// `cluster.quorum-type`, and its value that asks for fences.
 pub const OPTION: &str = "cluster.quorum-type";
 pub const WITNESS: &str = "witness";
-/// Fewer members cannot agree when one is lost.
+/// The members that a pool needs to be a witness. Fewer have no majority when one is lost.
 pub const MEMBERS_MIN: usize = 3;
 
-/// Whether the pool decides which of two bricks may be worked without.
+/// Whether the volume consists of pairs and has the pool as their witness.
 pub fn is_used(volume: &Volume) -> bool {
     volume.option(OPTION) == Some(WITNESS) && volume.layout.group() == 2
 }
 
-/// Whether each of two replicas may be changed while the other one is away, and nobody decides which.
+/// Whether the volume consists of pairs with neither quorum nor witness, so that each copy may be changed alone.
 pub fn may_split(volume: &Volume) -> bool {
     let has_quorum = volume.option(OPTION).is_some_and(|quorum| quorum != "none");
     volume.is_replicate() && volume.layout.group() == 2 && !has_quorum
@@ -31,7 +31,7 @@ pub(super) fn fence(state: &mut State, volume: &str, brick: &str) -> Result<Appl
     let pair = pair_of(state, volume, brick)?;
     let before = state.fences.get(&pair.key);
     match before {
-        // One that has been replaced is no reason.
+        // Only a fence on the current partner refuses this one. A fence on a brick that has left the pair does not.
         Some(fence) if fence.brick != brick && pair.other == fence.brick => {
             return Err(Refusal::OtherIsFenced { brick: brick.to_owned(), other: fence.brick.clone() });
         }
@@ -50,7 +50,7 @@ pub(super) fn fence(state: &mut State, volume: &str, brick: &str) -> Result<Appl
     Ok(Applied { changed: true, ..Applied::default() })
 }
 
-/// `done`: the second step, which is refused if a client has fenced the brick since the first.
+/// One step of lifting a fence. `done`: the second step, refused if a client has fenced the brick since the first.
 pub(super) fn lift(state: &mut State, volume: &str, brick: &str, number: u64, done: bool) -> Result<Applied, Refusal> {
     let pair = pair_of(state, volume, brick)?;
     let Some(fence) = state.fences.get_mut(&pair.key).filter(|fence| fence.brick == brick) else {
@@ -70,7 +70,7 @@ pub(super) fn lift(state: &mut State, volume: &str, brick: &str, number: u64, do
     Ok(Applied { changed: true, ..Applied::default() })
 }
 
-/// Without the option, or without the volume, nothing is fenced.
+/// Drops all fences of the volume, when it loses its witness or is deleted.
 pub(super) fn forget(state: &mut State, volume: &Volume) {
     let prefix = format!("{}/", volume.id);
     state.fences.retain(|key, _| !key.starts_with(&prefix));
@@ -115,7 +115,7 @@ pub fn fenced<'a>(state: &'a State, volume: &Volume) -> impl Iterator<Item = &'a
     state.fences.iter().filter(move |(key, _)| key.starts_with(&prefix)).map(|(_, fence)| fence.brick.as_str())
 }
 
-/// Which bricks of a pair a client must reach that cannot ask the pool itself.
+/// Which bricks of a pair a client must reach if it cannot ask the pool itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needed {
     Both,
@@ -123,8 +123,8 @@ pub enum Needed {
     Second,
 }
 
-/// For each pair of the volume: all of its bricks, or the one that is not fenced. While a fence is being lifted nobody may
-/// rely on it any more.
+/// The needed bricks of each pair of the volume: both, or the one that is not fenced. A fence that is being lifted no
+/// longer counts.
 pub fn needed(state: &State, volume: &Volume) -> Vec<Needed> {
     let pairs = volume.bricks.chunks(2).enumerate();
     let fenced = pairs.map(|(number, pair)| {
@@ -134,7 +134,7 @@ pub fn needed(state: &State, volume: &Volume) -> Vec<Needed> {
     fenced.map(|at| at.map_or(Needed::Both, |at| if at == 0 { Needed::Second } else { Needed::First })).collect()
 }
 
-/// Those among them whose fence nobody is lifting.
+/// The fenced bricks of a volume whose fence is not being lifted.
 pub fn fenced_for_good<'a>(state: &'a State, volume: &Volume) -> impl Iterator<Item = &'a str> {
     let prefix = format!("{}/", volume.id);
     let fences = state.fences.iter().filter(move |(key, fence)| key.starts_with(&prefix) && fence.lifting.is_none());

@@ -30,8 +30,8 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     BUILT_IN.iter().map(|(name, _)| *name)
 }
 
-/// Takes out of a set what would change the quorum of two replicas that have one, unless it gives them a witness, and says why.
-/// GlusterFS's sets are made for three replicas, and whoever names a set does not see its lines.
+/// Removes from `options` those that would change the quorum of a pair that has one, unless they give it a witness.
+/// Returns a message for each. GlusterFS's sets are made for three replicas, and the admin does not see their lines.
 pub fn spare_quorum(volume: &Volume, options: &mut Vec<(String, String)>) -> Vec<String> {
     if !volume.is_replicate() || volume.layout.group() != 2 || fence::may_split(volume) {
         return Vec::new();
@@ -51,7 +51,7 @@ pub fn spare_quorum(volume: &Volume, options: &mut Vec<(String, String)>) -> Vec
     options.extract_if(.., weakens).map(why).collect()
 }
 
-/// What to tell whoever sets a set with `cluster.choose-local off`, which costs more here than in GlusterFS.
+/// A note for the admin if the set has `cluster.choose-local off`, which costs more here than in GlusterFS.
 pub fn note_on_local_reads(volume: &Volume, options: &[(String, String)]) -> Option<String> {
     const KEY: &str = "cluster.choose-local";
     options.iter().any(|(key, value)| key == KEY && !is_on(value)).then(|| {
@@ -62,7 +62,7 @@ pub fn note_on_local_reads(volume: &Volume, options: &[(String, String)]) -> Opt
     })
 }
 
-/// Why a set's file says nothing that could be set.
+/// Why a set's file yields no options.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadFile {
     #[error(transparent)]
@@ -109,7 +109,7 @@ fn pair(line: &str) -> Option<(String, String)> {
     let rest = rest.strip_prefix('"').unwrap_or(rest).trim_start();
     // Strips only one sign, because the value may begin with the same one.
     let value = rest.strip_prefix(['=', ':', ';', ',']).unwrap_or(rest);
-    // No value has a `#` behind a blank: that is a note.
+    // A `#` after a blank begins a comment: no value contains that.
     let value = value.split(" #").next().unwrap_or(value).trim();
     let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
     let is_option = key.contains('.') || (!key.is_empty() && rest.starts_with('='));

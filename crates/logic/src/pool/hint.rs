@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn hints_are_those_of_the_real_one() {
-        // data/cli/volume-set.txt
+        // The hints that GlusterFS's `volume set` prints.
         assert_eq!(did_you_mean("no.such.option").as_deref(), Some("nfs.drc-size or ...mem-factor"));
         assert_eq!(did_you_mean("no.such").as_deref(), Some("nfs.acl or ...drc"));
     }

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// By brick of one replica set: the old number's xattr, and the new numbers that take its place.
 pub type Renamed = Vec<BTreeMap<String, Vec<String>>>;
 
-/// `accused`: the ids that each brick's marks name. `ids`: the new ids of the bricks.
+/// Maps the old ids in each brick's marks to new ones. `accused`: the ids that each brick's marks name. `ids`: the new
+/// ids of the bricks.
 pub fn rename(accused: &[BTreeSet<String>], ids: &[String]) -> Renamed {
     let old: BTreeSet<&String> = accused.iter().flatten().collect();
     let meant = |id: &String| -> Vec<usize> {

@@ -8,11 +8,12 @@ use std::sync::LazyLock;
 /// An option of the table.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Known {
-    /// `cluster.quorum-type`.
+    /// The full name, such as `cluster.quorum-type`.
     pub key: &'static str,
     /// The translator it is for, such as `cluster/replicate`.
     pub translator: &'static str,
-    /// Its name there; names that begin with `!` are handled apart and not written as they are.
+    /// The option's name in the translator. Names that begin with `!` get special handling and are not written as they
+    /// are.
     pub option: &'static str,
     /// The value written to volfiles when it is not set.
     pub map_default: Option<&'static str>,
@@ -71,7 +72,7 @@ pub(super) enum Rule {
 }
 
 impl Known {
-    /// `volume reset` leaves it alone unless forced.
+    /// Whether `volume reset` needs `force` to reset the option.
     pub fn needs_force(&self) -> bool {
         self.flags.split('|').any(|flag| flag == "FORCE")
     }
@@ -80,7 +81,7 @@ impl Known {
         self.flags.split('|').any(|flag| flag == "NEVER_RESET")
     }
 
-    /// Clients read it, so that they fetch the volfile again when it changes.
+    /// Whether clients read the option, so that they fetch the volfile again when it changes.
     pub fn is_for_clients(&self) -> bool {
         self.flags.split('|').any(|flag| flag == "CLIENT_OPT")
     }
@@ -112,12 +113,12 @@ static TABLE: LazyLock<Vec<Known>> = LazyLock::new(|| {
     include_str!("options.tsv").lines().filter(|line| !line.starts_with('#')).filter_map(parse).collect()
 });
 
-/// All, in GlusterFS's order. A few keys come twice because two translators take them.
+/// All options, in GlusterFS's order. A few keys come twice because two translators take them.
 pub fn all() -> &'static [Known] {
     &TABLE
 }
 
-/// By full name.
+/// The option with this full name, if any.
 pub fn find(key: &str) -> Option<&'static Known> {
     all().iter().find(|known| known.key == key)
 }

@@ -1,7 +1,7 @@
 //! What each volume option does in Mortar: the table `served.tsv`, a row for each option or family of options.
 //!
-//! The daemon asks before it proposes a change. The state machine does not: members of different versions must come to
-//! the same state, and what a volume has been set to earlier stays.
+//! The daemon consults the table before it proposes a change. The state machine does not: members of different versions
+//! must reach the same state, and options that were set earlier stay.
 
 use std::sync::LazyLock;
 
@@ -24,10 +24,10 @@ pub enum Effect {
 /// A row of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// An option, or the beginning of several and `*`.
+    /// An option's name, or a prefix followed by `*`.
     pub name: &'static str,
     pub effect: Effect,
-    /// Values beside the default that ask for nothing unusual.
+    /// Values besides the default that are accepted without a note.
     usual: Vec<&'static str>,
     /// What it means here, and what to do instead: the rest of a sentence, without its end.
     pub meaning: &'static str,
@@ -60,7 +60,7 @@ pub fn row_of(key: &str) -> Option<&'static Row> {
 }
 
 impl Row {
-    /// For the list of options.
+    /// The text for the list of options.
     pub fn description(&self) -> String {
         match self.effect {
             Effect::Works => "As in GlusterFS.".to_owned(),
@@ -71,7 +71,7 @@ impl Row {
     }
 }
 
-/// Whether the value is GlusterFS's default.
+/// Whether the value is GlusterFS's default or one of the row's usual values.
 fn is_usual(row: &Row, known: &Known, value: &str) -> bool {
     let is_same = |usual: &str| {
         usual.eq_ignore_ascii_case(value) || boolean(usual).is_some_and(|meaning| boolean(value) == Some(meaning))
@@ -84,11 +84,11 @@ fn is_usual(row: &Row, known: &Known, value: &str) -> bool {
 /// Options as they are wanted, sorted by what becomes of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Judgement {
-    /// What can be set.
+    /// The options that can be set.
     pub taken: Vec<(String, String)>,
-    /// Why the others cannot: a sentence for each.
+    /// One sentence for each refused option.
     pub refused: Vec<String>,
-    /// What is taken and does not do what its name says: a sentence for each reason.
+    /// Notes on accepted options that do not do what their names say: one sentence for each reason.
     pub notes: Vec<String>,
 }
 
@@ -127,7 +127,7 @@ pub fn judge(wanted: &[(String, String)]) -> Judgement {
     judgement
 }
 
-/// What a volume is set to and does not get: it was created by GlusterFS or by an earlier version.
+/// One sentence for each option of the volume that Mortar refuses. GlusterFS or an earlier version may have set it.
 pub fn unserved(volume: &Volume) -> Vec<String> {
     judge(&volume.options).refused
 }

@@ -1,4 +1,4 @@
-//! Each refusal's words, and what accepted commands change. The texts are those of data/cli/*.txt.
+//! Each refusal's words, and what accepted commands change. The texts are those that GlusterFS prints.
 
 use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use uuid::Uuid;

@@ -20,7 +20,7 @@ pub struct State {
     /// Ids that the pool had before it was recovered from a lost majority; members that still hold one join again.
     #[serde(default)]
     pub previous_pools: BTreeSet<Uuid>,
-    /// Of each pair of replicas the one that is worked without (`VOLUME-ID/PAIR`).
+    /// The fenced brick of each pair of replicas, by `VOLUME-ID/PAIR`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fences: BTreeMap<String, Fence>,
     /// Counts the applied commands that changed something.
@@ -28,7 +28,7 @@ pub struct State {
     /// See [`super::version`]; 0 is the first one.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub version: u32,
-    /// The newest version that the program knew which made the pool.
+    /// The newest pool version that the program which formed the pool knew.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub born: u32,
 }
@@ -140,7 +140,7 @@ impl Volume {
         put(&mut self.options, key, value);
     }
 
-    /// The place among its group's bricks that the brick has.
+    /// The position of brick `index` within its group.
     pub fn place_in_group(&self, index: usize) -> usize {
         index % (self.layout.group().max(1) as usize)
     }
@@ -150,12 +150,12 @@ impl Volume {
         self.bricks.len() / (self.layout.group().max(1) as usize)
     }
 
-    /// A rebalance or a removal that nodes work on.
+    /// The rebalance or removal that is in progress, if any.
     pub fn task_in_progress(&self) -> Option<&Task> {
         self.task.as_ref().filter(|task| task.state == TaskState::InProgress)
     }
 
-    /// Bricks are leaving and the admin has neither committed that nor stopped it.
+    /// Whether bricks are decommissioned and the admin has neither committed nor stopped the removal.
     pub fn is_removing(&self) -> bool {
         self.bricks.iter().any(|brick| brick.decommissioned)
     }
@@ -193,19 +193,19 @@ pub struct Task {
     pub path: Option<String>,
     #[serde(default)]
     pub dry_run: bool,
-    /// Goes on when told to.
+    /// The job waits until the admin resumes it.
     #[serde(default)]
     pub paused: bool,
     pub state: TaskState,
     /// Each participant's part, as far as the pool has been told.
     pub nodes: BTreeMap<Uuid, NodePart>,
-    /// How a brick was exchanged since the job ended. Only for people: a member that does not know the field may drop it, so the pool's
-    /// version is as before.
+    /// How a brick was exchanged since the job ended. Only for display: a member that does not know the field may drop
+    /// it, so it needs no new pool version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset_by: Option<Exchange>,
 }
 
-/// A brick begins anew, so that what a rebalance came to no longer holds for it.
+/// How a brick was exchanged. The results of an earlier rebalance no longer hold for that brick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Exchange {
@@ -251,7 +251,7 @@ pub struct NodePart {
     pub elapsed_ms: u64,
 }
 
-/// A brick that is worked without.
+/// The fence of a brick: clients work without it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// `VOL-client-K`.
@@ -261,7 +261,7 @@ pub struct Fence {
     pub lifting: Option<u64>,
 }
 
-/// A volume to be, with everything random in it already drawn.
+/// A volume to create. Its random values are already drawn, so that applying the command is deterministic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewVolume {
     pub name: String,

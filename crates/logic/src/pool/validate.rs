@@ -38,7 +38,7 @@ fn checked(volume: &Volume, key: &str, value: &str) -> Result<(String, String), 
         return Err(Refusal::StopFirst(known.key.to_owned()));
     }
     fits_volume(volume, known, key, value)?;
-    // GlusterFS does not know the option, so it is not listed in its commands.
+    // `witness` is Mortar's own value, so GlusterFS's table does not list it.
     let is_witness = known.key == fence::OPTION && value == fence::WITNESS;
     if !(is_witness && volume.layout == (Layout::Replicate { replica: 2, arbiter: 0 })) {
         takes(known, value)?;
@@ -183,7 +183,7 @@ fn fits_volume(volume: &Volume, known: &Known, typed: &str, value: &str) -> Resu
                 "Invalid option value '{value}': Available options are 'off', 'file', 'forced' or 'optimal'"
             )))
         }
-        // GlusterFS's limit is the number of processors, in which members differ.
+        // GlusterFS's limit is the number of processors, but that differs between members.
         "defrag_throttle_option" if Level::parse(value).is_none() => Err(Refusal::BadValue(format!(
             "{typed} should be {{lazy|normal|aggressive}} or a number up to {PARALLEL_MAX}"
         ))),
@@ -243,8 +243,8 @@ fn takes(known: &Known, value: &str) -> Result<(), Refusal> {
     outcome.and_then(|()| fits_a_volfile(name, value)).map_err(Refusal::BadValue)
 }
 
-/// A value is written as it is into files that shell-minded parsers read: they run what stands between backticks, and
-/// a line's end would begin an option of its own.
+/// Checks that a value is safe in a volfile, where it is written unquoted. Volfile parsers run text between backticks,
+/// and a line break would begin another option.
 fn fits_a_volfile(name: &str, value: &str) -> Result<(), String> {
     let bad = |character: char| character.is_control() || character.is_whitespace() || matches!(character, '`' | '"');
     if value.is_empty() || value.chars().any(bad) {

@@ -14,16 +14,16 @@ use uuid::Uuid;
 use super::command::Command;
 use super::v1::State;
 
-/// Programs that say nothing of versions know this one; pools that say nothing have it.
+/// The version assumed for programs and pools that state none.
 pub const FIRST: u32 = 1;
-/// What this program knows.
+/// The newest version that this program knows.
 pub const NEWEST: u32 = 2;
 
 impl Command {
-    /// The pool's version from which on it may be in the log.
+    /// The lowest pool version whose log may hold this command.
     pub const fn needs(&self) -> u32 {
         match self {
-            // What raises a version is known since there are versions.
+            // This command came with version 2.
             Self::RaiseVersion { .. } => 2,
             _ => FIRST,
         }
@@ -31,7 +31,7 @@ impl Command {
 }
 
 impl State {
-    /// What all members know.
+    /// The pool's version, which all members know.
     pub fn version(&self) -> u32 {
         self.version.max(FIRST)
     }
@@ -40,13 +40,13 @@ impl State {
 /// What is to be done before a command of a newer version can be agreed on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Way {
-    /// Nothing.
+    /// The pool has the version already.
     Free,
     /// Raise the version first.
     Raise,
-    /// All members know the version; the admin decides when there is no way back.
+    /// All members know the version, but raising it is irreversible, so the admin decides.
     AskAdmin,
-    /// These members do not know it, as far as they were heard.
+    /// These members do not know the version, or have not reported which they know.
     Older(Vec<Uuid>),
 }
 

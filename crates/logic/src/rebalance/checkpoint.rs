@@ -12,7 +12,7 @@ const VERSION: u32 = 1;
 /// A directory to be done.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Directory {
-    /// As text, so that people can read a checkpoint.
+    /// The gfid as text, so that people can read a checkpoint.
     gfid: String,
     /// From the volume's root, for people; bytes that are no text are replaced.
     pub path: String,
@@ -36,11 +36,11 @@ impl Directory {
     }
 }
 
-/// `Counters` is what the shell keeps of its progress.
+/// The saved state of a job. `Counters` is the caller's record of progress.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Checkpoint<Counters> {
     version: u32,
-    /// The job's name; another job does not go on from here, since it marks directories otherwise.
+    /// The job's name. Another job does not resume from this checkpoint, because it marks directories differently.
     pub job: String,
     pub pending: Vec<Directory>,
     pub counters: Counters,

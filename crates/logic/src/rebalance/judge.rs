@@ -1,4 +1,4 @@
-//! What a name on a subvolume is to a job: the directory's layout says where it lies, the subvolume where it was met.
+//! Classifies a name for a job, by the subvolume that listed it and the subvolume that the layout assigns to it.
 
 use mortar_types::SubvolId;
 
@@ -18,7 +18,7 @@ pub enum Kind {
     Link(Option<SubvolId>),
     /// Anything with data or a meaning of its own.
     File,
-    /// A file that says of itself that it is being copied elsewhere.
+    /// A file with the marks of being copied elsewhere.
     Copied,
 }
 
@@ -27,21 +27,21 @@ pub enum Judged {
     Directory,
     /// Where it should be.
     InPlace,
-    /// Where it should be, with the marks of a move to elsewhere: it was cut off, and the name or its place has changed since.
+    /// On its hashed subvolume, with the marks of an interrupted move. Its name or the layout has changed since.
     Marked,
     /// A link file where lookups look for it.
     Pointer,
-    /// A file that lookups do not find at the first place; `moves`: this job moves it there.
+    /// A file that is not on its hashed subvolume. `moves`: this job moves it there.
     Misplaced {
         hashed: SubvolId,
         moves: bool,
     },
-    /// A link file where no lookup looks: a move that was cut off has left it, or it is older than the layout. It has to
-    /// go: if the file ever moved here, this name of it would be a file again.
+    /// A link file that is not on its hashed subvolume: an interrupted move left it, or it is older than the layout. It
+    /// must be removed: if the file ever moved here, this name would become a file again.
     Leftover {
         hashed: SubvolId,
     },
-    /// No place by this layout, or nothing to this job.
+    /// The name hashes into a hole of the layout.
     Ignored,
 }
 

@@ -1,6 +1,6 @@
-//! Decisions of a rebalance beside which file goes where ([`crate::distribute::moves`]) and how fast ([`crate::pace`]): whose
-//! file it is, what a name that was met is to the job, which directory is next, where to go on after a crash, how long it
-//! will take.
+//! Decisions of a rebalance: which node moves a file, how a listed name is treated, which directory is next, where to
+//! resume after a crash, and how long the job will take. Where a file goes is in [`crate::distribute::moves`], and how
+//! fast in [`crate::pace`].
 
 pub mod checkpoint;
 pub mod judge;

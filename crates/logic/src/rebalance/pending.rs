@@ -3,7 +3,7 @@
 
 use super::checkpoint::Directory;
 
-/// So often is a directory visited when something in it was only busy; what is left after the last visit stays.
+/// Limits the visits to a directory with busy files. Files that are still busy at the last visit stay where they are.
 pub const VISITS_MAX: u32 = 5;
 
 /// A directory that is being worked on.
@@ -15,7 +15,7 @@ pub struct Visit {
 }
 
 impl Visit {
-    /// Nothing is put off any more: what fails now has failed.
+    /// Whether this is the last visit, in which failures are final.
     pub const fn is_last(&self) -> bool {
         self.number >= VISITS_MAX
     }
@@ -25,18 +25,18 @@ impl Visit {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
     Done,
-    /// Something was busy: once more, when all others are done.
+    /// A file was busy. Visit the directory again after all others, up to [`VISITS_MAX`] times.
     Again,
-    /// Something must move and cannot yet, however long that takes: once more, when all others are done, without end.
+    /// A file must move and cannot yet. Visit the directory again after all others, without limit.
     Waits,
-    /// Something was away, which says nothing about the directory: once more, as if this visit had not been.
+    /// An outage interrupted the visit. Repeat it without counting it.
     Interrupted,
 }
 
 /// The directories to do. [`Self::take`] one, [`Self::expand`] it, [`Self::end`] it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pending {
-    /// The next one is the last.
+    /// A stack of the directories to visit.
     waiting: Vec<Visit>,
     at_work: Vec<Visit>,
     /// Visited, and to be visited once more at the end.
@@ -97,7 +97,7 @@ impl Pending {
         self.done
     }
 
-    /// Done and to be done, as far as is known.
+    /// How many directories are known: done and still to do.
     pub const fn known(&self) -> u64 {
         self.done + (self.waiting.len() + self.at_work.len() + self.later.len()) as u64
     }

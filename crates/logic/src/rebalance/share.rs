@@ -15,13 +15,13 @@ pub fn is_ours(gfid: Gfid, nodes: &[Option<Uuid>], node: Uuid) -> bool {
     owner == Some(node)
 }
 
-/// In which order a node goes through directories: each in one of its own, so that they do not meet in one directory, where
-/// each would wait for the others' locks.
+/// The sort key by which `node` orders directories. Each node has its own order, so that nodes do not meet in one
+/// directory and wait for each other's locks.
 pub fn turn(directory: Gfid, node: Uuid) -> u32 {
     crate::distribute::hash::davies_meyer(format!("{directory}{node}").as_bytes())
 }
 
-/// The node that finishes a directory in which no file has to move: the first one whose [`turn`] it is.
+/// The node that finishes a directory in which no file has to move: the one with the lowest [`turn`].
 pub fn keeper(directory: Gfid, nodes: impl Iterator<Item = Uuid>) -> Option<Uuid> {
     nodes.min_by_key(|node| (turn(directory, *node), *node))
 }

@@ -1,4 +1,4 @@
-//! What stands on the bricks while a client keeps the lock on a file's contents: one dirty mark for a burst of changes.
+//! The marks on the bricks while a client keeps the lock on a file's contents: one dirty mark for a burst of changes.
 //!
 //! The mark is raised with the lock. Each change goes to the copies that have the mark, and their answers decide which copies
 //! are accused. The mark is cleared when the lock is given back, except where a heal must look at the file.
@@ -19,7 +19,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Whether the change is on disk when it is answered. Then the accusation of copies that missed it must be, too.
+    /// Whether the change is on disk when it is answered. If so, the accusation of copies that missed it must be, too.
     pub const fn lasts(self) -> bool {
         matches!(self, Self::Write { durable: true } | Self::Flush)
     }
@@ -118,7 +118,7 @@ impl Burst {
         }
     }
 
-    /// The good copies that have the change just made.
+    /// Records the good copies that have the change just made.
     pub fn set_good(&mut self, good: ChildSet) {
         self.good = Some(good);
     }

@@ -1,7 +1,7 @@
 //! The change log in `trusted.afr.CLIENT` and `trusted.afr.dirty`: three 32-bit big-endian counters.
 //!
 //! On brick i the value for client j counts operations that brick i saw and brick j is accused of having missed
-//! (`afr/afr.h`, AFR_NUM_CHANGE_LOGS; observed on real bricks, `data/bricks`). Counters wrap: xattrop adds modulo 2^32.
+//! (`afr/afr.h`, AFR_NUM_CHANGE_LOGS; observed on GlusterFS's bricks). Counters wrap: xattrop adds modulo 2^32.
 
 use mortar_types::{Dict, SubvolId, SubvolMap, Value, keys};
 
@@ -21,7 +21,7 @@ pub enum Slot {
 pub struct Changelog(pub [u32; 3]);
 
 impl Changelog {
-    /// On disk and on the wire.
+    /// The size on disk and on the wire.
     pub const BYTES: usize = 12;
 
     /// Nothing pending.

@@ -14,9 +14,9 @@ pub enum Report {
     Silent,
 }
 
-/// The copies to believe: those that have the object and have missed none of its names. Where some have it and others
-/// have not, the latter may have missed that it was made, and are then accused on the new object itself
-/// (`verdict::new_inode_accusations`). `None`: one of them is not accused, and the directories above must tell
+/// The informed copies: those that have the object and have missed none of its names. If only some copies have the
+/// object, the others may have missed its creation, and are then accused on the object itself
+/// (`verdict::new_inode_accusations`). `None`: a copy lacks it and is not accused, so the directories above must decide
 /// ([`by_directory_above`]).
 pub fn find(reports: &SubvolMap<Report>, quorum: Quorum) -> Option<ChildSet> {
     let (present, absent) = (present(reports), absent(reports));
@@ -50,9 +50,10 @@ pub fn missed_birth(reports: &SubvolMap<Report>) -> ChildSet {
     absent(reports).filter(is_accused)
 }
 
-/// Of the copies that lack an object, those that have this directory above it, and whether they have missed the object. `is_parent`: the
-/// object has a name in this very directory, whose names they know unless they are accused. Higher up, a copy that lacks what is in
-/// between has missed it, unless the copies that have it are known to have missed that it was removed.
+/// For each copy that lacks an object and has the directory `above` it: whether it has missed the object's creation.
+/// `None` for other copies. `is_parent`: the object's name is in this very directory, whose names a copy knows unless
+/// it is accused. For a directory higher up, a copy has missed the object unless the copies that have it are known to
+/// have missed a removal.
 pub fn missed_below(
     above: &SubvolMap<Report>,
     reports: &SubvolMap<Report>,
@@ -87,13 +88,13 @@ pub fn is_contested(outcomes: &SubvolMap<Outcome>, informed: Option<ChildSet>, i
     let done = outcomes.select(|_, outcome| *outcome == Outcome::Done);
     let is_refusal = |outcome: &Outcome| matches!(outcome, Outcome::Failed(errno) if *errno != Errno::ENOTCONN);
     let is_refused = outcomes.iter().any(|(_, outcome)| is_refusal(outcome));
-    // Only copies did it that are remembered as stale. They may have been healed since.
+    // Only copies that are remembered as stale made the change. They may have been healed since.
     let is_doubted = informed.is_some_and(|informed| !informed.is_empty() && informed.and(done).is_empty());
     !done.is_empty() && (is_refused || is_doubted || is_mixed)
 }
 
-/// The copies that are informed of all of several objects. Where there is none, and all that are informed of one object refused
-/// what others did, the refusing ones know better.
+/// The copies that are informed about all of several objects. If there are none, and no informed copy of one object is
+/// in `done`, that object's informed copies are returned. `None` if `each` is empty.
 pub fn of_all(each: &[ChildSet], done: ChildSet) -> Option<ChildSet> {
     let all = each.iter().copied().reduce(ChildSet::and)?;
     if !all.is_empty() {

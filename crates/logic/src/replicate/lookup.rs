@@ -17,7 +17,7 @@ pub enum Report {
 }
 
 impl Report {
-    /// The child surely does not have it: this counts as an answer, unlike a broken connection.
+    /// Whether the child surely lacks the object. Unlike a broken connection, this counts as an answer.
     const fn is_missing(self) -> bool {
         matches!(self, Self::Failed(Errno::ENOENT | Errno::ESTALE))
     }
@@ -40,7 +40,7 @@ pub struct Judgement {
     pub suspect: bool,
 }
 
-/// Whether [`judge`] wants to know where the parent's names may be believed: copies contradict each other.
+/// Whether the copies contradict each other, so that [`judge`] needs `parent_readable`.
 pub fn is_contradictory(reports: &SubvolMap<Report>) -> bool {
     let missing = reports.iter().any(|(_, report)| report.is_missing());
     let mut found = reports.iter().filter_map(|(_, report)| match report {
@@ -56,8 +56,8 @@ pub fn is_gfid_mismatch(reports: &SubvolMap<Report>) -> bool {
     gfids_differ(reports, reports.select(|_, report| matches!(report, Report::Found { .. })))
 }
 
-/// The children that have an object to which nobody has given a gfid, when they show it with none. Empty where some child knows one, does
-/// not answer, or has something of another kind.
+/// The children that report the object with a null gfid. Empty if some child knows a gfid, does not answer, or has an
+/// object of another type.
 pub fn without_gfid(reports: &SubvolMap<Report>) -> ChildSet {
     let found = reports.select(|_, report| matches!(report, Report::Found { .. }));
     let is_known = reports.iter().any(|(_, report)| matches!(report, Report::Found { gfid, .. } if !gfid.is_null()));
@@ -76,8 +76,8 @@ pub fn judge(
     let suspect = is_contradictory(reports) || reports.iter().any(|(_, r)| *r == Report::Failed(Errno::ENODATA));
     let believed = believed(reports, parent_readable);
     let found = reports.select(|id, report| believed[id] && matches!(report, Report::Found { .. }));
-    // Every copy that answers has missed names of the directory, and here they differ. With a quorum, a copy that knows
-    // more will come back, and no answer is better than a wrong one.
+    // The copies differ, and all that answer have missed names of the directory. With a quorum, an informed copy will
+    // come back, so fail rather than risk a wrong answer.
     let is_undecidable = quorum.is_configured()
         && is_contradictory(reports)
         && parent_readable.is_some_and(|readable| !reports.iter().any(|(id, r)| readable[id] && answered(*r)));

@@ -24,7 +24,7 @@ pub enum Step {
     Begin,
     /// No copy that knows all names takes part: refuse the change.
     Refuse,
-    /// Send it only to the copies on which its names stand for the same as on the first one of these.
+    /// Send the change only to the copies on which its names lead to the same inodes as on the first of these copies.
     Compare(ChildSet),
 }
 
@@ -42,11 +42,13 @@ impl Start {
         !self.is_on_all() || is_doubted
     }
 
-    /// `informed`: for each directory, the copies that have all names, as the bricks said with their marks; empty without marks.
-    /// `witnesses`: the copies that took part in every change of names that has not come to its end.
+    /// Decides the next step. `informed`: for each directory, the copies that have all names, as the bricks reported
+    /// with their marks; empty without marks. `witnesses`: the copies that took part in every unfinished change of
+    /// names.
     pub fn next(&self, informed: &[ChildSet], witnesses: ChildSet) -> Step {
         let has_quorum = self.quorum.is_configured();
-        // Without a quorum, copies may go on although none has all names, but not without the copies that have.
+        // Without a quorum the change may begin if no copy has all names. If some copy has, one such copy must take
+        // part.
         let is_barred =
             |informed: ChildSet| if informed.is_empty() { has_quorum } else { informed.and(self.targets).is_empty() };
         if informed.iter().copied().any(is_barred) {
@@ -57,8 +59,8 @@ impl Start {
         if !self.takes_away || is_sure || !has_quorum && informed.is_empty() {
             return Step::Begin;
         }
-        // Where no copy has all names of both directories, the names must at least be the same on a quorum. The same holds when
-        // a copy is away that could not be told that another one has lost the contents with the last name that it knew.
+        // If no copy has all names of both directories, the names must at least agree on a quorum. The same holds while
+        // a copy is away: it cannot learn that another copy has lost the contents together with the last name it knew.
         let models = [witnesses, informed].into_iter().find(|models| !models.is_empty());
         Step::Compare(models.unwrap_or(self.targets))
     }

@@ -23,26 +23,27 @@ use mortar_types::{ChildSet, SubvolId, SubvolMap};
 
 use super::quorum::Quorum;
 
-/// How long a copy that may lack changes waits for the one that may have them. Two servers that get their power back at the same
-/// moment start within less of each other. After this time the other one is more likely to be broken than late, and the service
-/// counts for more than its last moments.
+/// How long a client waits for an absent copy that may have the last changes. Two servers whose power returns together
+/// start within less than this of each other. After this time the absent one is more likely broken than late, and
+/// availability matters more than its last changes.
 pub const ABSENT_MAX: Duration = Duration::from_secs(60);
 
-/// The same for a copy whose host has booted. Its node has waited already, until the other's disk was there or [`ABSENT_MAX`] had
-/// passed, so both start within moments or the other one does not.
+/// Replaces [`ABSENT_MAX`] if the returned copy's host has rebooted. Its node has already waited for the other copy's
+/// disk, for [`ABSENT_MAX`] at most, so the other copy starts within moments or not at all.
 pub const STARTING_MAX: Duration = Duration::from_secs(15);
 
-/// A copy that was lost so long before the last one has nothing that the last one lacks. Within less, two clients may have lost
-/// the copies in a different order.
+/// A copy that was lost at least this long before the last one has nothing that the last one lacks. Within a shorter
+/// time, two clients may have lost the copies in a different order.
 pub const LAST_MOMENTS: Duration = Duration::from_secs(5);
 
-/// How long a client that has lost a copy in a short outage of its network waits for it before it locks the others alone.
+/// After a short network outage, how long a client waits for a lost copy before it locks only the others.
 pub const RECONNECTS_WITHIN: Duration = Duration::from_secs(4);
 
-/// Whether it was the network that failed, and no brick: all copies have just been silent. `silent_ago`: for each copy.
+/// Whether a set without a quorum has lost its network and not a brick: all copies were silent just now. `silent_ago`:
+/// for each copy, how long ago it was last silent.
 ///
-/// An outage that lasts about as long as a client waits for a silent brick ends some connections and spares others, by chance. Without a quorum, one
-/// host would then go on with the first copy and another one with the second: a split-brain.
+/// An outage about as long as the timeout for a silent brick closes some connections and not others, by chance. Without
+/// a quorum, one host would then go on with the first copy and another with the second: a split-brain.
 pub fn is_of_the_network(quorum: Quorum, mut silent_ago: impl Iterator<Item = Option<Duration>>) -> bool {
     !quorum.is_configured() && silent_ago.all(|ago| ago.is_some_and(|ago| ago < RECONNECTS_WITHIN))
 }
@@ -50,9 +51,9 @@ pub fn is_of_the_network(quorum: Quorum, mut silent_ago: impl Iterator<Item = Op
 /// What to do about the copies that are back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// There are none.
+    /// No copy is waiting.
     Nothing,
-    /// Use these, all at once.
+    /// Start using these copies together.
     Use(ChildSet),
     /// Ask again at this time, unless another copy comes or goes before.
     Wait(Duration),
@@ -62,15 +63,16 @@ pub enum Next {
 #[derive(Clone, Debug)]
 pub struct Outage {
     quorum: Quorum,
-    /// Somebody else decides which copy may serve alone.
+    /// The pool, as witness, decides which copy may serve alone.
     is_witnessed: bool,
     /// The copies that serve.
     used: ChildSet,
     /// When each copy was lost. One that was never there counts as lost at the beginning.
     lost: SubvolMap<Duration>,
-    /// Since no copy serves: those that may have the last changes.
+    /// While no copy serves: the copies that may have the last changes.
     last: ChildSet,
-    /// The copies that are back and not used yet, each with the time at which all clients have said what it may have forgotten.
+    /// For each copy that is back and not used yet: the time by which all clients have reported the changes it may have
+    /// lost.
     back: SubvolMap<Option<Duration>>,
     /// Until when the copies that are back wait for others.
     until: Duration,
@@ -102,7 +104,8 @@ impl Outage {
         }
     }
 
-    /// A copy is back. `told`: when all clients have said what it may have forgotten, which takes time if its host has lost its power.
+    /// Records that a copy is back. `told`: the time by which all clients have reported the changes it may have lost.
+    /// That is later than `now` if its host has lost power.
     pub fn back(&mut self, id: SubvolId, told: Duration, now: Duration) {
         if self.waiting().is_empty() {
             self.until = now + if told > now { STARTING_MAX } else { ABSENT_MAX };
@@ -115,7 +118,8 @@ impl Outage {
         self.back.select(|_, told| told.is_some())
     }
 
-    /// To be asked whenever a copy came, and at the time that the last answer named. The copies in the answer are used from then on.
+    /// Call this whenever a copy is back, and at the time of the last [`Next::Wait`]. The copies in [`Next::Use`] count
+    /// as used from then on.
     pub fn next(&mut self, now: Duration) -> Next {
         let waiting = self.waiting();
         if waiting.is_empty() {
@@ -131,7 +135,8 @@ impl Outage {
         Next::Use(ready)
     }
 
-    /// Others serve until all clients have said what a copy may have forgotten: before that it looks as good as they do.
+    /// Which copies to use, and when, while others serve. A copy waits until all clients have reported the changes it
+    /// may have lost, because until then it looks as good as the others.
     fn beside_others(&self, waiting: ChildSet, now: Duration) -> (ChildSet, Duration) {
         if !self.quorum.is_met(self.used, self.back.len()) {
             return (waiting, now);

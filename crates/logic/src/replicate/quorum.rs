@@ -9,7 +9,7 @@ pub enum Quorum {
     None,
     /// More than half, or exactly half with child 0 among them. The default from three replicas on.
     Auto,
-    /// So many.
+    /// At least this many children.
     Fixed(usize),
 }
 
@@ -17,7 +17,7 @@ impl Quorum {
     /// The failure that a caller sees when quorum is lost (`afr_quorum_errno`).
     pub const ERRNO: Errno = Errno::ENOTCONN;
 
-    /// What an unset option means for so many children (`afr/afr.c` set in init, not in the volfile).
+    /// The default for this number of children (set in `init` of `afr/afr.c`, not in the volfile).
     pub const fn default_for(children: usize) -> Self {
         if children >= 3 { Self::Auto } else { Self::None }
     }

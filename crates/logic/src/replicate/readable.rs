@@ -8,7 +8,7 @@ use super::changelog::{Changelog, Counters, Slot};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     pub kind: FileType,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
     pub counters: Counters,
     /// An inodelk of the I/O domain is held there: sizes may differ in the middle of a write.
@@ -81,7 +81,7 @@ fn latest(reports: &SubvolMap<Option<Report>>) -> ChildSet {
     if files().all(|report| Some(report.links) == links) {
         return ChildSet::all(reports.len());
     }
-    // A file without names never gets one again, and may have been written since by those who have it open.
+    // A file without names never gets one again, but clients that have it open may have changed its ctime since.
     let last = files().map(|report| (report.links == 0, report.changed)).max();
     reports.select(|_, report| report.as_ref().map(|report| (report.links == 0, report.changed)) == last)
 }
@@ -111,7 +111,7 @@ fn accuse_small_files(reports: &SubvolMap<Option<Report>>, data: &mut ChildSet) 
     }
 }
 
-/// Whether any child that answered is accused by another: work for a heal.
+/// Whether any child that answered accuses some child: work for a heal.
 pub fn needs_heal(reports: &SubvolMap<Option<Report>>) -> bool {
     reports.iter().any(|(_, report)| {
         report.as_ref().is_some_and(|report| report.counters.pending.iter().any(|(_, value)| !value.is_clean()))

@@ -1,8 +1,8 @@
 //! A change of names that informed copies refused, although others made it.
 //!
-//! A copy that has missed names makes a name that exists already, or removes or moves another file than the caller means.
-//! The caller must hear the refusal of the informed copies. What the others did must be undone by a heal, which follows
-//! the copies that are not accused. So the copies that refused accuse those that strayed.
+//! A copy that has missed names may create a name that already exists, or remove or move the wrong file. The caller
+//! must get the error of the informed copies, and a heal must undo what the other copies did. A heal follows the
+//! unaccused copies, so the copies that refused accuse those that made the change.
 
 use mortar_types::{ChildSet, Errno, SubvolMap};
 
@@ -10,7 +10,7 @@ use super::lookup::final_errno;
 use super::quorum::Quorum;
 use super::verdict::Outcome;
 
-/// What was found.
+/// A refusal that overrules the copies that made the change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
     pub errno: Errno,
@@ -18,15 +18,15 @@ pub struct Refusal {
     pub witnesses: ChildSet,
     /// The copies that made the change, or may have.
     pub strayed: ChildSet,
-    /// The witnesses know better. If not, nobody may be accused: the heal must keep the names of all.
+    /// The witnesses are known to be right. If not, no copy may be accused, and the heal must keep the names of all.
     pub is_certain: bool,
 }
 
-/// `informed`: the children that have missed no name of any directory of the change. `None`: no informed copy refused it,
-/// or it is not clear which copies are right.
+/// Finds the refusal that overrules a change. `informed`: the children that have missed no name of any directory of the
+/// change. `None`: no informed copy refused it, or it is not clear which copies are right.
 ///
-/// Where no quorum decides, a name that exists on one copy counts for more than its lack on the other: after a power cut of both, it may
-/// be one that was synced there.
+/// Without a quorum, a name that exists on one copy outweighs its absence on the other: after a power cut of both, it
+/// may be a name that was synced there.
 pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -> Option<Refusal> {
     let strayed = outcomes.select(|_, outcome| *outcome == Outcome::Done);
     let witnesses =
@@ -35,7 +35,8 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
         return beside_lost_copies(outcomes, witnesses, quorum);
     }
     if witnesses.is_empty() {
-        // Each copy has missed some name. One that a quorum has was not removed, since that takes a quorum, too.
+        // Every copy has missed some name. A name that a quorum has was not removed, because a removal needs a quorum
+        // too.
         let having = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::EEXIST));
         let exists = informed.is_empty() && quorum.is_configured() && quorum.is_met(having, outcomes.len());
         return exists.then_some(Refusal { errno: Errno::EEXIST, witnesses: having, strayed, is_certain: false });
@@ -56,8 +57,8 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
     Some(Refusal { errno, witnesses, strayed, is_certain })
 }
 
-/// A copy that was lost before it answered may have made the name that the others have for another inode. The caller is told that the
-/// name exists, so a heal must keep the inode of the copies that said so.
+/// Handles EEXIST beside lost copies. A copy that was lost before it answered may have made the name for another inode.
+/// The caller gets EEXIST, so a heal must keep the inode of the copies that reported it.
 fn beside_lost_copies(outcomes: &SubvolMap<Outcome>, witnesses: ChildSet, quorum: Quorum) -> Option<Refusal> {
     let lost = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::ENOTCONN));
     let having = witnesses.filter(|id| outcomes[id] == Outcome::Failed(Errno::EEXIST));

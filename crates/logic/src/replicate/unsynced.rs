@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_types::{ChildSet, SubvolMap};
 
-/// Names remembered of a directory. A heal compares all names of one that had more.
+/// Limits the changed names that are remembered per directory. Beyond it, a heal compares all names.
 pub const NAMES_MAX: usize = 256;
 
 /// For each copy that made a change, the number of the disk session in which it did.
@@ -39,7 +39,7 @@ impl Changes {
         contents.is_none() && attributes.is_none() && names.is_empty() && more_names.is_none()
     }
 
-    /// The copies that made any of them.
+    /// The copies that made any of the changes.
     pub fn by(&self) -> ChildSet {
         let Self { contents, attributes, names, more_names } = self;
         let all = [contents, attributes, more_names].into_iter().flatten().chain(names.iter().map(|(_, by)| by));
@@ -68,7 +68,8 @@ impl Changes {
         }
     }
 
-    /// What some copy may have forgotten, because its session in `now` is another one, or `None` for a copy that cannot sync.
+    /// The changes that copies may have lost: those made in another session than the copy's in `now`. `now` has `None`
+    /// for a copy that cannot sync.
     pub fn forgotten(&self, now: &Sessions, arbiters: Option<ChildSet>) -> Forgotten {
         let lost = |made: Option<&Arc<Sessions>>| Lost {
             by: now.select(|id, now| made.is_some_and(|made| made[id].is_some() && made[id] != *now)),
@@ -76,7 +77,8 @@ impl Changes {
         };
         let mut contents = lost(self.contents.as_ref());
         if arbiters.is_some_and(|arbiters| contents.kept.minus(arbiters).is_empty()) {
-            // Contents that only an arbiter has heard of are lost: if it accused the others, no copy would ever be good again.
+            // Contents that only an arbiter has recorded are lost. If it accused the others, no copy would be good
+            // again.
             contents.kept = ChildSet::NONE;
         }
         let names = self.names.iter().map(|(name, made)| (name.clone(), lost(Some(made))));

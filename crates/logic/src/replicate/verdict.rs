@@ -24,7 +24,7 @@ pub struct Terms {
     pub quorum: Quorum,
     /// Children that held a good copy when the lock was taken; `None` for entry changes, which AFR does not check.
     pub good: Option<ChildSet>,
-    /// What children said that are not asked because they refused the lock or the mark.
+    /// The error of children that were not asked because they refused the lock or the mark.
     pub refused: Option<Errno>,
 }
 
@@ -69,7 +69,8 @@ impl Verdict {
         }
     }
 
-    /// The same when `stale` copies have made the change on old contents. They count for the quorum and are accused; one of `good` answers.
+    /// The verdict if the `stale` copies made the change on old contents. They count for the quorum and are accused,
+    /// and one of `good` gives the reply.
     #[must_use]
     pub fn with_stale(self, stale: ChildSet, good: ChildSet) -> Self {
         let missed = match self.mark {
@@ -110,10 +111,10 @@ pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
         return verdict(Answer::Error(of_good.unwrap_or(Errno::EIO)), Mark::StayDirty);
     }
     if !terms.quorum.is_met(done, outcomes.len()) {
-        // What the failed children said tells the caller more than the lost quorum (`afr_handle_quorum`); ENOTCONN when
-        // they said nothing. Refusals count too: where an inode is about to go, some children no longer know it.
+        // The failed children's errno tells the caller more than the lost quorum (`afr_handle_quorum`); ENOTCONN if
+        // there is none. Refusals count too: while an inode is being removed, some children no longer know it.
         let errno = final_errno(errnos().chain(terms.refused));
-        // But some copy has made the change, and a heal may bring it to all. A plain refusal would mislead the caller.
+        // Some copy has made the change, and a heal may bring it to all, so a plain refusal would mislead the caller.
         let misleads = terms.slot == Slot::Entry && is_refusal(errno);
         return verdict(Answer::Error(if misleads { Errno::EIO } else { errno }), Mark::StayDirty);
     }
@@ -123,15 +124,18 @@ pub fn judge(outcomes: &SubvolMap<Outcome>, terms: &Terms) -> Verdict {
     verdict(Answer::From(from), if missed.is_empty() { Mark::Clean } else { Mark::Accuse(missed) })
 }
 
-/// The good copies that a change found shorter than another good one. `sizes`: what each had before it, with no other change under way.
+/// The good copies that were shorter than another good one. `sizes`: each copy's size before a change, with no other
+/// change under way.
 ///
-/// Such a copy lacks an append that no mark tells of, and the change has hidden that: it has left a hole, or appended in another place.
+/// Such a copy lacks an append that no mark records. The change hides that, by leaving a hole or by appending at
+/// another offset.
 pub fn found_short(sizes: &SubvolMap<Option<u64>>, good: ChildSet) -> ChildSet {
     let longest = good.iter().filter_map(|id| sizes[id]).max();
     good.filter(|id| sizes[id].is_some() && sizes[id] != longest)
 }
 
-/// A child that wrote less than the best has failed (`afr/afr-inode-write.c` afr_writev_handle_short_writes).
+/// The children that wrote less than the most. They count as failed (`afr/afr-inode-write.c`
+/// afr_writev_handle_short_writes).
 pub fn short_writes(written: &SubvolMap<Option<u32>>) -> ChildSet {
     let best = written.iter().filter_map(|(_, bytes)| *bytes).max();
     written.select(|_, bytes| bytes.is_some() && *bytes != best)

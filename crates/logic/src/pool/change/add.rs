@@ -108,7 +108,7 @@ fn placed(state: &State, volume: &Volume, request: &AddBricks) -> Result<Vec<Bri
     ids.zip(&request.bricks).map(|(id, brick)| place(state, &volume.name, id, brick, false)).collect()
 }
 
-/// Each set with its portion of the new bricks behind its old ones.
+/// The new list of bricks: each set's old bricks, followed by its share of `added`.
 fn merged(volume: &Volume, layout: Layout, added: &[Brick]) -> Vec<Brick> {
     let (old, new) = (volume.layout.group().max(1) as usize, layout.group() as usize);
     let sets = volume.bricks.chunks(old).zip(added.chunks((new - old).max(1)));

@@ -1,8 +1,8 @@
 //! Changes of a volume's bricks, and the jobs that move files because of them.
 //!
-//! The rules and their words are GlusterFS's (`glusterd-brick-ops.c`, `glusterd-replace-brick.c`,
-//! `glusterd-reset-brick.c`, `glusterd-rebalance.c`). What only a look at the world can tell (is the brick up, does its
-//! host answer, is the directory fit) is the daemon's.
+//! The rules and their messages are GlusterFS's (`glusterd-brick-ops.c`, `glusterd-replace-brick.c`,
+//! `glusterd-reset-brick.c`, `glusterd-rebalance.c`). The daemon makes the checks that need I/O: whether the brick is
+//! up, its host answers, and the directory is usable.
 
 mod add;
 pub(super) mod refusal;
@@ -23,7 +23,7 @@ pub(super) use task::{report, start as start_task, steer};
 
 use super::v1::{NewBrick, Volume, VolumeState};
 
-/// Where in the volume the brick that the admin names is.
+/// The index of the brick that the admin names. `None`: the volume has no such brick.
 fn position(volume: &Volume, named: &NewBrick) -> Option<usize> {
     volume.bricks.iter().position(|brick| {
         brick.path == named.path && (Some(brick.node) == named.node || brick.host.eq_ignore_ascii_case(&named.host))

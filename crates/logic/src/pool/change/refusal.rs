@@ -35,7 +35,7 @@ pub enum Refusal {
     RebalanceInTheWay(String),
     #[error("A remove-brick task on volume {0} is not yet committed. Either commit or stop the remove-brick task.")]
     RemovalNotCommitted(String),
-    /// Another change of the volume came between the look and the command.
+    /// The volume was changed between the daemon's checks and this command.
     #[error("Volume {0} was changed at the same time. Please retry.")]
     ChangedMeanwhile(String),
     #[error("No bricks specified")]
@@ -86,7 +86,7 @@ pub enum Refusal {
     MigrationFailed,
     #[error("use 'force' option as migration of some files might have been skipped or has failed")]
     MigrationSkipped,
-    /// The commit must name the bricks that are leaving: a part of them would leave the rest in between.
+    /// The commit must name all leaving bricks, or the others would stay half removed.
     #[error("The remove-brick task of volume {0} is for other bricks.")]
     OtherBricks(String),
     #[error("remove-brick not started for volume {0}.")]

@@ -95,7 +95,7 @@ fn replica_after(volume: &Volume, bricks: usize, replica: Option<u32>) -> Result
     Ok(Some(wanted))
 }
 
-/// Whole sets, or the same number from each (`subvol_matcher_verify`).
+/// Checks that whole sets leave, or the same number of bricks from each set (`subvol_matcher_verify`).
 fn even_over_sets(volume: &Volume, places: &[usize], reduced: Option<u32>) -> Result<(), Refusal> {
     let group = volume.layout.group().max(1) as usize;
     for set in 0..volume.subvolumes() {
@@ -123,7 +123,7 @@ fn arbiters_leave_first(volume: &Volume, places: &[usize], reduced: Option<u32>)
     Err(if replica == 1 { Why::ArbiterStays } else { Why::ArbiterFirst }.into())
 }
 
-/// The volume with its bricks on their way out.
+/// The volume with the named bricks decommissioned, and the job that empties them.
 pub(in crate::pool) fn start(state: &State, request: &StartRemoval) -> Result<Volume, Refusal> {
     let volume = find(state, &request.volume)?;
     let (places, reduced) = selected(volume, &request.bricks, request.replica)?;
@@ -152,7 +152,7 @@ pub(in crate::pool) fn start(state: &State, request: &StartRemoval) -> Result<Vo
     Ok(leaving)
 }
 
-/// The volume with its bricks staying after all.
+/// The volume with its removal stopped and no brick decommissioned.
 pub(in crate::pool) fn stop(state: &State, name: &str, bricks: &[NewBrick]) -> Result<Volume, Refusal> {
     let volume = find(state, name)?;
     let removing = volume.task.as_ref().is_some_and(|task| task.mode == TaskMode::Decommission);
@@ -201,7 +201,7 @@ pub(in crate::pool) fn commit(state: &State, request: &Removal) -> Result<Volume
     left.layout = layout_after(volume, &left, reduced);
     for (index, brick) in left.bricks.iter_mut().enumerate() {
         brick.arbiter = is_arbiter(left.layout, index);
-        // A removal of other bricks ends with this one, which was forced.
+        // A forced removal also ends a pending removal of other bricks.
         brick.decommissioned = false;
     }
     if removing {

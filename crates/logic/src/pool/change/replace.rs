@@ -1,4 +1,4 @@
-//! Another brick in the place of one, and one brick out of service and back.
+//! `replace-brick`, which exchanges a brick, and `reset-brick`, which takes one out of service and back.
 //!
 //! The brick keeps its number, and with it the changelog xattrs that the other replicas keep for it.
 
@@ -90,7 +90,7 @@ pub(in crate::pool) fn commit_reset(state: &State, request: &Reset, to: &NewBric
     Ok(back)
 }
 
-/// Says beside the volume's last job what has happened since.
+/// Records in the volume's last job that a brick was exchanged since.
 fn note(volume: &mut Volume, exchange: Exchange) {
     if let Some(task) = &mut volume.task {
         task.reset_by = Some(exchange);

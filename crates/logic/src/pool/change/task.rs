@@ -61,7 +61,7 @@ impl Task {
         self.paused = false;
     }
 
-    /// What the parts amount to: one that failed or was stopped keeps the whole from being complete.
+    /// The job's state, from its parts. A part that failed or was stopped keeps the job from being complete.
     fn judged(&self) -> TaskState {
         let any = |state: TaskState| self.nodes.values().any(|part| part.state == state);
         [TaskState::InProgress, TaskState::Failed, TaskState::Stopped]
@@ -96,12 +96,12 @@ pub(in crate::pool) fn start(state: &State, request: &StartTask) -> Result<Volum
     Ok(working)
 }
 
-/// It becomes an argument of a process and the name of a place in the volume.
+/// Whether the path is absolute and free of NUL, `.` and `..`. It becomes a process argument and a path in the volume.
 fn is_plain(path: &str) -> bool {
     path.starts_with('/') && !path.contains('\0') && path.split('/').all(|part| !matches!(part, "." | ".."))
 }
 
-/// The volume with its job paused, going on or stopped; `None` when it has ended already.
+/// The volume with its job paused, resumed or stopped. `None` if the job has ended, or nothing changes.
 pub(in crate::pool) fn steer(state: &State, name: &str, what: Steer) -> Result<Option<Volume>, Refusal> {
     let volume = state.volumes.get(name).ok_or_else(|| Refusal::NoSuchVolume(name.to_owned()))?;
     let task = volume.task.as_ref().filter(|task| task.mode != TaskMode::Decommission || what != Steer::Stop);
@@ -118,13 +118,13 @@ pub(in crate::pool) fn steer(state: &State, name: &str, what: Steer) -> Result<O
     Ok((steered != *task).then(|| Volume { task: Some(steered), ..volume.clone() }))
 }
 
-/// The volume with what a node has done; `None` when that changes nothing: the report is of an earlier job, or came
-/// before.
+/// The volume with a node's report entered. `None` if that changes nothing, as for a report of an earlier job or a
+/// repeated one.
 pub(in crate::pool) fn report(state: &State, report: &Report) -> Option<Volume> {
     let volume = state.volumes.get(&report.volume)?;
     let mut task = volume.task.clone().filter(|task| task.id == report.task && report.part.state.is_final())?;
     let known = task.nodes.get_mut(&report.node)?;
-    // A part that was stopped by the admin before its process said so stays that, with its counters.
+    // A part that the admin has stopped keeps that state, and takes the reported counters.
     let state = if known.state.is_final() { known.state } else { report.part.state };
     *known = NodePart { state, ..report.part.clone() };
     if !task.state.is_final() {

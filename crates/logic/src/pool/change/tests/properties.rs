@@ -13,7 +13,7 @@ fn any_bricks() -> impl Strategy<Value = Vec<NewBrick>> {
     })
 }
 
-/// Indices of present bricks, so that removals often fit.
+/// A step of the test. It names existing bricks by index, so that removals are often valid.
 #[derive(Debug, Clone)]
 enum Step {
     Plain(Command),
