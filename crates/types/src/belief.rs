@@ -1,10 +1,11 @@
-//! What a change rests on that a client has answered itself, for a brick that has gone on without the client.
+//! What a client knew of a brick when it answered a change itself. The brick checks this after it has fenced the
+//! client.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{Errno, Value};
 
-/// A point in the order of what happens in this process. Clocks cannot tell which of two things came first.
+/// A point in the order of events in this process. Clocks cannot tell which of two events came first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moment(u64);
 
@@ -19,20 +20,20 @@ impl Moment {
 /// What a client knew of a brick when it sent a request.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Belief {
-    /// The last [fence](crate::Recalled::FENCED) of which it has heard. 0: none.
+    /// The number of the last [fence](crate::Recalled::FENCED) that the client has heard of. 0: none.
     pub fence: u64,
-    /// The change was answered before the brick lost touch with the client. So many changes had the brick done by then: what others have
-    /// changed since is newer.
+    /// Set if the change was answered before the brick lost contact with the client: the number of changes that the
+    /// brick had done by then. Later changes of other clients are newer than this one.
     pub since: Option<u64>,
 }
 
 impl Belief {
-    /// What a request fails with that was sent before its client had heard of a fence. Nothing was done.
+    /// The error for a request that was sent before its client had heard of a fence. Nothing was done.
     pub const FENCED: Errno = Errno::ESHUTDOWN;
-    /// What a change fails with that was answered before another client changed the same.
+    /// The error for a change that was answered early, if another client has changed the same thing since.
     pub const OVERTAKEN: Errno = Errno::ECANCELED;
 
-    /// As it travels with a request; `None`: nothing to tell.
+    /// The value that travels with a request. `None` for the default, which is not sent.
     pub fn encode(self) -> Option<Value> {
         if self == Self::default() {
             return None;

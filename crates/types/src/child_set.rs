@@ -28,7 +28,7 @@ impl ChildSet {
         1 << child.0
     }
 
-    /// An option may name a child that no replica set has.
+    /// Whether the child is a member. Accepts any id, because an option may name a child that does not exist.
     pub const fn contains(self, child: SubvolId) -> bool {
         child.0 < Self::COUNT_MAX && self.0 & Self::bit(child) != 0
     }
@@ -72,13 +72,13 @@ impl ChildSet {
         (0..Self::COUNT_MAX).map(SubvolId).filter(move |child| self.contains(*child))
     }
 
-    /// Those that satisfy the condition.
+    /// The members that satisfy the condition.
     #[must_use]
     pub fn filter(self, mut keep: impl FnMut(SubvolId) -> bool) -> Self {
         self.iter().filter(|child| keep(*child)).collect()
     }
 
-    /// Those with the greatest value; several on a tie.
+    /// The members with the greatest value; several on a tie.
     #[must_use]
     pub fn with_max<T: Ord>(self, mut value: impl FnMut(SubvolId) -> T) -> Self {
         let Some(max) = self.iter().map(&mut value).max() else { return Self::NONE };

@@ -39,12 +39,13 @@ impl Pid {
     pub const HEAL_INFO: Self = Self(-7);
     pub const SET_UTIME: Self = Self(-13);
 
-    /// Whether a process of the client's host asks; 0 is what a client does of its own accord.
+    /// Whether the caller is a process on the client's host. The client's own requests have pid 0.
     pub const fn is_application(self) -> bool {
         self.0 > 0
     }
 
-    /// Whether the caller says that it is internal. What a client must not get by saying so asks [`Context::is_internal`].
+    /// Whether the pid claims an internal caller. Any client can claim that: check privileges with
+    /// [`Context::is_internal`].
     pub const fn is_internal(self) -> bool {
         self.0 < 0 && self.0 != Self::NO_ROOT_SQUASH.0
     }
@@ -55,7 +56,7 @@ impl Pid {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Debug)]
 pub struct ClientId(pub u64);
 
-/// By what an operation that somebody traces is known in its process; 0: nobody does.
+/// The id of a traced operation within its process. 0: not traced.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct TraceId(pub u64);
 
@@ -106,16 +107,16 @@ pub struct Context {
     /// Within a brick: the request came from a client that does not know the volume's password. Its process id is then only a
     /// claim.
     pub is_stranger: bool,
-    /// Within a client: the caller can take up a newer volfile and ask again. A layer that finds signs of one reports it
-    /// by [`crate::keys::OUTDATED`] in the failure, before it has changed anything.
+    /// Within a client: the caller can load a newer volfile and retry. A layer that finds signs of one reports it by
+    /// [`crate::keys::OUTDATED`] in the failure, before it has changed anything.
     pub takes_volfiles: bool,
     /// Within a client: the operation that the call belongs to.
     pub trace: TraceId,
-    /// Within a client: nobody waits for the answer, so the call may leave together with others.
+    /// Within a client: no application waits for the reply, so the call may be batched with others.
     pub is_unhurried: bool,
-    /// Within a client: when a change was answered that the bricks had not done by then.
+    /// Within a client: when the change was answered, if that was before the bricks had done it.
     pub answered: Option<Moment>,
-    /// Within a brick: what the client knew of it.
+    /// Within a brick: what the client knew of the brick when it sent the request.
     pub belief: Belief,
 }
 
@@ -125,7 +126,7 @@ impl Context {
         Self { pid, ..Self::default() }
     }
 
-    /// Whether the caller is above the rules for ordinary ones: heal, rebalance, a brick's own work.
+    /// Whether the caller is exempt from the rules for ordinary callers: heal, rebalance, a brick's own work.
     pub const fn is_internal(&self) -> bool {
         self.pid.is_internal() && !self.is_stranger
     }

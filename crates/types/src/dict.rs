@@ -107,7 +107,7 @@ impl Dict {
     /// From pairs in order. A key that comes again replaces the value of its first appearance; the cost stays linear
     /// whatever a peer sends.
     pub fn from_pairs(pairs: Vec<(Key, Value)>) -> Self {
-        /// Up to here comparing all with all is cheaper than hashing.
+        /// Up to this many pairs, comparing all keys with each other is cheaper than hashing.
         const WALKED_MAX: usize = 32;
         let distinct = if pairs.len() <= WALKED_MAX {
             pairs.iter().enumerate().all(|(at, (key, _))| pairs[..at].iter().all(|(earlier, _)| earlier != key))

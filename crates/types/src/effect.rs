@@ -1,4 +1,4 @@
-//! What a fop changes. Layers decide by this word, so that none keeps a list of fops of its own.
+//! What a fop changes. Layers decide by its [`Effect`], so that none keeps its own list of fops.
 
 /// A column of the table in [`crate::fop`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

@@ -353,7 +353,7 @@ macro_rules! fops {
                 match self { $(Self::$name(request) => &mut request.xdata,)* }
             }
 
-            /// The place of that fd: each layer replaces it by the child's own.
+            /// The fd that the request names, if any. Each layer replaces it by the child's own.
             #[allow(unused_variables, reason = "not every request has a field of this kind")]
             pub const fn fd_mut(&mut self) -> Option<&mut Fd> {
                 match self { $(Self::$name(request) => fd_field!(request $($field)*),)* }

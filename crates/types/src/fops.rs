@@ -54,14 +54,14 @@ pub trait Fop: Into<Request> + Send {
     type Reply: TryFrom<Reply, Error = UnexpectedReply> + Into<Reply> + Send;
 }
 
-/// What a brick reports to a client unasked, and a layer to the one above.
+/// An event that a brick sends to a client without a request, or a layer to the one above.
 // Rare beside fops, and moved once: the three iatts of an invalidation need no box.
 #[allow(clippy::large_enum_variant)]
 #[derive(Clone, Debug)]
 pub enum Upcall {
     /// The subvolume serves; fds have been opened again.
     Up,
-    /// The subvolume serves no more; calls under way have failed with ENOTCONN and its locks are lost.
+    /// The subvolume no longer serves. Calls under way have failed with ENOTCONN, and its locks are lost.
     Down,
     /// Another client waits for an inodelk that this client holds (GF_CBK_INODELK_CONTENTION).
     InodelkContention { gfid: Gfid, flock: Flock, domain: bytes::Bytes },
@@ -72,31 +72,31 @@ pub enum Upcall {
     CacheInvalidation { gfid: Gfid, flags: u32, stat: Iatt, parent: Iatt, old_parent: Iatt, xdata: Option<Dict> },
     /// A lease must be given back (GF_CBK_RECALL_LEASE).
     RecallLease { gfid: Gfid, kind: u32, id: [u8; 16] },
-    /// The brick takes back its promise that nothing of this changes. It answers the change when every clone of `release` is
-    /// gone, so a cache keeps one until it has dropped what it held. `id`: how the brick calls the recall, 0 when it does not
-    /// wait for it.
+    /// The brick recalls its promise for `what`. It answers the change when every clone of `release` is dropped, so a
+    /// cache keeps one until it has invalidated its entries. `id`: the brick's number for the recall, 0 if the brick
+    /// does not wait for it.
     Recall { id: u64, what: Arc<[Recalled]>, release: RecallGuard },
 }
 
-/// How long a cache believes a reply of bricks that promise to recall it. A cache above may take over data that is nearly
-/// as old in one below, so bricks remember for twice as long which clients have it.
+/// How long a cache trusts a reply of bricks that promise to recall it. An upper cache may take over data that is
+/// nearly this old from a lower one, so bricks remember for twice as long which clients have it.
 pub const PROMISED_FOR: Duration = Duration::from_secs(10);
 
-/// Where a client may answer changes itself, because the bricks ask it for what is on its way ([`Recalled::SOLE`]) before anybody else
-/// hears of what it has changed.
+/// Where a client may answer changes itself. There the bricks recall its pending changes ([`Recalled::SOLE`]) before
+/// they let another client see the inodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum Sole {
     /// Nowhere, or it is not known yet.
     #[default]
     Nowhere,
-    /// With the inodes that it has claimed ([`Fops::claim`]).
+    /// On the inodes that the client has claimed ([`Fops::claim`]).
     Claimed,
-    /// Everywhere: nobody else works on any of the bricks.
+    /// Everywhere: no other client works on any of the bricks.
     Everywhere,
 }
 
 impl Sole {
-    /// Of the inodes that several bricks were asked for, those that each of them has given.
+    /// Combines the bricks' replies to a claim: for each inode, whether every brick has granted it.
     pub fn given_by_all(inodes: usize, answers: &[Vec<bool>]) -> Vec<bool> {
         let is_given = |at| !answers.is_empty() && answers.iter().all(|given| given.get(at) == Some(&true));
         (0..inodes).map(is_given).collect()
@@ -115,17 +115,20 @@ pub struct Recalled {
 }
 
 impl Recalled {
-    /// The inode is about to lose a name, perhaps its last one: what is open only here must be opened on the bricks now.
+    /// The inode is about to lose a name, perhaps its last. A file that is open only in the client must be opened on
+    /// the bricks now.
     pub const NAME_GOES: u32 = 0x8000_0000;
 
     /// Another client asks for a lock on the inode: locks that no process needs any more are given back.
     pub const LOCKS: u32 = 0x2000_0000;
 
-    /// Another client comes: changes that were answered before the brick had them are to be there before it is served ([`Sole`]).
+    /// Another client needs the inode. The client must send the changes that it has answered early before the brick
+    /// serves the other one ([`Sole`]).
     pub const SOLE: u32 = 0x1000_0000;
 
-    /// With everything: the client did not answer, so the brick has let others go on without it. Locks on inodes and names that it had there
-    /// are lost, and the brick refuses its changes ([`crate::Belief::FENCED`]) until they tell the number of this recall.
+    /// On a recall of everything: the client did not answer, so the brick has let others go on without it. Its inodelks
+    /// and entrylks there are lost, and the brick refuses its changes ([`crate::Belief::FENCED`]) until they carry the
+    /// number of this recall.
     pub const FENCED: u32 = 0x0800_0000;
 
     /// A copy is known to have missed a change of the inode.
@@ -136,10 +139,10 @@ impl Recalled {
 
     /// `UP_SIZE`: the contents of a file have changed.
     pub const SIZE: u32 = 8;
-    /// `UP_FORGET`: the brick does not remember any more whom it told of the inode.
+    /// `UP_FORGET`: the brick no longer remembers which clients have cached the inode.
     pub const FORGET: u32 = 0x100;
 
-    /// Whether nothing of the inode will be recalled any more, and of a directory no name that appears in it.
+    /// Whether the brick will send no further recalls for the inode, nor for new names in it if it is a directory.
     pub const fn is_forgotten(&self) -> bool {
         self.flags & Self::FORGET != 0
     }
@@ -152,7 +155,7 @@ impl Recalled {
         Self { gfid: Gfid::NULL, flags: 0, name: None }
     }
 
-    /// Everything, from a brick that has gone on without this client.
+    /// The recall of everything by a brick that has fenced this client.
     pub const fn fenced() -> Self {
         Self { gfid: Gfid::NULL, flags: Self::FENCED, name: None }
     }
@@ -166,7 +169,7 @@ impl Recalled {
     }
 }
 
-/// Held while something that was recalled may still be believed. What it is made of is dropped with the last clone.
+/// Held while a cache may still serve something that was recalled. The wrapped value is dropped with the last clone.
 #[derive(Clone, Default)]
 pub struct RecallGuard(#[allow(dead_code, reason = "only its drop matters")] Option<Arc<dyn Send + Sync>>);
 
@@ -199,12 +202,12 @@ pub trait Fops: Send + Sync + 'static {
     /// Registers the layer above. A layer without events need not keep it; the latest registration counts.
     fn subscribe(&self, _sink: Arc<dyn UpcallSink>) {}
 
-    /// Whether it can serve now. [`Upcall::Up`] and [`Upcall::Down`] report changes.
+    /// Whether the layer can serve now. [`Upcall::Up`] and [`Upcall::Down`] report changes.
     fn is_up(&self) -> bool {
         true
     }
 
-    /// Whether the brick behind it takes the keys of compounds now ([`crate::keys::COMPOUNDS`]).
+    /// Whether the brick behind this layer accepts compounds now ([`crate::keys::COMPOUNDS`]).
     fn compounds(&self) -> bool {
         false
     }
@@ -215,12 +218,12 @@ pub trait Fops: Send + Sync + 'static {
         None
     }
 
-    /// How long ago the brick behind it was last silent for half of the time after which it is given up. `None`: never.
+    /// How long ago the brick behind this layer was last silent for half of its timeout. `None`: never.
     fn silent_ago(&self) -> Option<std::time::Duration> {
         None
     }
 
-    /// Whether the brick behind it makes changes on all copies for its clients now ([`crate::keys::LEAD`]).
+    /// Whether the brick behind this layer can act as a lead now ([`crate::keys::LEAD`]).
     fn leads(&self) -> bool {
         false
     }
@@ -231,13 +234,15 @@ pub trait Fops: Send + Sync + 'static {
         false
     }
 
-    /// Where this client is the sole one, as every brick behind it says. Not known yet means nowhere, and has the bricks asked.
+    /// Where this client is the sole client on every brick behind this layer. If that is not known yet, the result is
+    /// [`Sole::Nowhere`] and the bricks are asked.
     fn sole(&self) -> Sole {
         Sole::Nowhere
     }
 
-    /// Asks the bricks to make this client the sole one of each of these inodes; which of them it is from now on, until a brick takes an inode
-    /// back ([`Recalled::SOLE`]). An inode that another client uses is not given.
+    /// Asks the bricks to make this client the sole client of these inodes. Returns for each inode whether the claim
+    /// was granted. It holds until a brick recalls it ([`Recalled::SOLE`]). An inode that another client uses is not
+    /// granted.
     async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {
         vec![false; inodes.len()]
     }

@@ -35,8 +35,9 @@ impl Gfid {
         (u128::from_be_bytes(self.0) & u64::MAX as u128) as u64
     }
 
-    /// A number for an inode that fits into a file handle, together with [`Self::generation`]. It has the two bytes that name the
-    /// folder of the inode's handle on a brick, where [`crate::keys::INODE_OF_NUMBER`] finds the rest.
+    /// A number for an inode that fits into a file handle, together with [`Self::generation`]. It includes the two
+    /// bytes that name the directory of the inode's handle on a brick, where [`crate::keys::INODE_OF_NUMBER`] finds the
+    /// whole gfid.
     pub const fn number(&self) -> u64 {
         let [first, second, _, _, _, _, _, _, _, _, a, b, c, d, e, f] = self.0;
         u64::from_be_bytes([first, second, a, b, c, d, e, f])

@@ -1,8 +1,8 @@
 //! Dict keys: text in memory, any bytes on the wire and on disk.
 //!
-//! Linux takes any bytes but NUL as the name of an xattr, and names travel as dict keys. What is not UTF-8 of such a name is held as
-//! characters of a private range, one for each byte ([`ESCAPES`]). Characters of that range which are in the name itself are held the
-//! same way, byte by byte, so that every name has exactly one key.
+//! Linux accepts any bytes but NUL in the name of an xattr, and names travel as dict keys. Each byte that is not valid
+//! UTF-8 is held as one character of a private range ([`ESCAPES`]). If the name itself has characters of that range,
+//! their bytes are escaped too, so that every name has exactly one key.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 /// A dict key. Known keys (see [`crate::keys`]) cost no allocation.
 pub type Key = Cow<'static, str>;
 
-/// For the bytes 0x80 to 0xff.
+/// The characters that stand for the bytes 0x80 to 0xff.
 const ESCAPES: RangeInclusive<char> = '\u{10ff80}'..='\u{10ffff}';
 const ESCAPE_BASE: u32 = 0x10_ff00;
 
@@ -51,7 +51,7 @@ pub fn to_bytes(key: &str) -> Cow<'_, [u8]> {
     Cow::Owned(bytes)
 }
 
-/// All escapes, and few other characters, begin with this byte.
+/// Whether the text has an escape. The test for 0xf4 is a shortcut: all escapes and few other characters begin with it.
 fn has_escapes(text: &str) -> bool {
     text.as_bytes().contains(&0xf4) && text.chars().any(|character| ESCAPES.contains(&character))
 }

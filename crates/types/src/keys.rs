@@ -37,7 +37,7 @@ pub const NODE_UUID: &str = "trusted.glusterfs.node-uuid";
 pub const BATCH_FSYNC: &str = "batch-fsync";
 pub const LAST_FSYNC: &str = "last-fsync";
 pub const GET_LINK_COUNT: &str = "get-link-count";
-/// With a SETXATTR that has all xattrs of users and ACLs of a directory: others are taken away.
+/// On a SETXATTR that carries all user xattrs and ACLs of a directory: the brick removes any others.
 pub const SYNC_BACKEND_XATTRS: &str = "sync_backend_xattrs";
 /// Asks for the attributes of what was changed or removed, in replies that have none of their own (DHT_IATT_IN_XDATA_KEY).
 pub const IATT_IN_XATTR: &str = "dht-get-iatt-in-xattr";
@@ -48,17 +48,17 @@ pub const GET_SIZE: &str = "get-size";
 pub const FORCE_REPLACE: &str = "force-replace";
 pub const FIPS_RCHECKSUM: &str = "fips-mode-rchecksum";
 
-/// In SETVOLUME by our own clients: 1 when they know what a callback that means nothing (`GF_CBK_NULL`) is for.
+/// In SETVOLUME by our own clients: 1 when they understand the purpose of the empty callback (`GF_CBK_NULL`).
 pub const PULSE: &str = "mortar.pulse";
 /// In SETVOLUME by our own mounts: for how many milliseconds at most their caches believe a reply. In the reply of our
 /// own bricks: 1, they recall what clients have cached before they answer another client's change
 /// ([`crate::Upcall::Recall`]).
 pub const PROMISES: &str = "mortar.promises";
-/// In SETVOLUME by our own mounts: 1, with the recall of a name they also drop all names that they believe to be missing in its directory. They need
-/// to hear of no further names there until they have asked again.
+/// In SETVOLUME by our own mounts: 1 when the recall of a name also makes them drop all negative entries of its
+/// directory. They need no further recalls of names there until their next lookup.
 pub const DROPS_MISSING: &str = "mortar.drops-missing";
-/// On LOOKUP: no cache will keep that the name is missing, nor anything of its directory, so the brick need not recall that. A name that is there
-/// is recalled with its inode.
+/// On LOOKUP: the client will cache neither that the name is missing nor anything of its directory, so the brick need
+/// not recall those. An existing name is recalled with its inode.
 pub const UNCACHED_NAME: &str = "mortar.uncached-name";
 /// On IPC with [`IPC_RECALLED`]: the id of a recall after which nothing stale is left in the client's caches.
 pub const RECALLED: &str = "mortar.recalled";
@@ -66,28 +66,30 @@ pub const RECALLED: &str = "mortar.recalled";
 pub const NO_REPLY: &str = "mortar.no-reply";
 /// IPC's `op` for [`RECALLED`]; GlusterFS's own are small numbers.
 pub const IPC_RECALLED: i32 = 0x6d6f_0001;
-/// IPC's `op` by which a client asks where it is the sole one ([`crate::Sole`]), and the key of the answer: 1 for everywhere, 2 for the
-/// inodes that it has claimed, 0 for nowhere. The brick then recalls that before it serves another client.
+/// IPC's `op` by which a client asks where it is the sole client ([`crate::Sole`]), and the key of the reply: 1 for
+/// everywhere, 2 for the inodes that it has claimed, 0 for nowhere. The brick recalls this before it serves another
+/// client.
 pub const IPC_SOLE: i32 = 0x6d6f_0002;
 pub const SOLE: &str = "mortar.sole";
 /// IPC's `op` by which a client claims inodes ([`crate::Fops::claim`]), and the key of their gfids, 16 bytes each. The reply has a byte for
 /// each under the same key: 1 for yes.
 pub const IPC_CLAIM: i32 = 0x6d6f_0003;
 pub const CLAIM: &str = "mortar.claim";
-/// In SETVOLUME by our own mounts: 1, they understand [`crate::Recalled::FENCED`]. In the reply of our own bricks: how many changes the brick
-/// had done when it was last in touch with this client, which [`crate::Belief::since`] repeats.
+/// In SETVOLUME by our own mounts: 1 when they understand [`crate::Recalled::FENCED`]. In the reply of our own bricks:
+/// how many changes the brick had done at its last contact with this client, which [`crate::Belief::since`] repeats.
 pub const FENCES: &str = "mortar.fences";
 /// On any request of a client that a brick has lost touch with: [`crate::Belief`].
 pub const BELIEF: &str = "mortar.belief";
-/// IPC's `op` within a brick: the locks that the caller has on inodes and names are given to others.
+/// IPC's `op` within a brick: drops the caller's inodelks and entrylks.
 pub const IPC_REVOKE: i32 = 0x6d6f_0004;
-/// IPC's `op` by which the layers of a brick have its store keep files for [`HELD_MS`] milliseconds, should they have no name and not be
-/// open, and the key of their gfids, 16 bytes each.
+/// IPC's `op` by which the layers of a brick make its store keep files for [`HELD_MS`] milliseconds, even if they have
+/// no name and are not open. [`HELD`] holds their gfids, 16 bytes each.
 pub const IPC_HOLD: i32 = 0x6d6f_0005;
 pub const HELD: &str = "mortar.held";
 pub const HELD_MS: &str = "mortar.held-ms";
-/// IPC's `op` within a brick: which other clients than the caller hold or await locks on inodes or names. The request has [`LOCKERS`] with
-/// gfids of 16 bytes, or nothing for all inodes. The reply has it with 24 bytes for each: an inode, and such a client's number.
+/// IPC's `op` within a brick: asks which clients other than the caller hold or await inodelks or entrylks. In the
+/// request, [`LOCKERS`] holds gfids of 16 bytes, or nothing for all inodes. In the reply it holds 24 bytes per result:
+/// a gfid and a client's number.
 pub const IPC_LOCKERS: i32 = 0x6d6f_0006;
 pub const LOCKERS: &str = "mortar.lockers";
 /// Our own brick's SETVOLUME reply: [`COMPOUNDS_VERSION`] when it takes the keys below. They are sent to no brick that has not
@@ -97,22 +99,24 @@ pub const COMPOUNDS: &str = "mortar.compounds";
 pub const MANY_GROUPS: &str = "mortar.many-groups";
 /// Our own brick's SETVOLUME reply: 1 when it takes [`TRACE`].
 pub const TRACES: &str = "mortar.traces";
-/// Asks a brick how long it had the call, which it answers under the same key: microseconds, those of its file system in the upper
-/// half.
+/// Asks a brick how long it worked on the call. The reply has the microseconds under the same key, with those spent in
+/// the file system in the upper half.
 pub const TRACE: &str = "mortar.trace";
 /// Our own brick's SETVOLUME reply: 1 when it takes [`LEAD`].
 pub const LEADS: &str = "mortar.leads";
-/// On changes of names and contents: the brick is to make them on all copies of its replica set, for a client that would have to take turns with
-/// others. In the reply, within a client: it was so, and no brick will recall what the reply tells.
+/// On changes of names and contents: the brick is to make them on all copies of its replica set, for a client that
+/// would otherwise take turns with others. In the reply, within a client: a lead made the change, and no brick will
+/// recall what the reply holds.
 pub const LEAD: &str = "mortar.lead";
-/// On changes that a lead makes: the process of the mount that asked for them. It knows of them as of its own, and gets no recall.
+/// On changes that a lead makes: the process of the mount that asked for them. That mount already knows of the changes
+/// and gets no recall.
 pub const AUTHOR: &str = "mortar.author";
 /// On CREATE with [`LEAD`]: contents will probably follow, so the lead takes the new file's lock at once.
 pub const WILL_WRITE: &str = "mortar.will-write";
-/// On any change: 16 bytes that no other one has. A brick that has done it already answers as it did then.
+/// On any change: a unique id of 16 bytes. A brick that has already made the change repeats its reply.
 pub const ONCE: &str = "mortar.once";
-/// Our own brick's SETVOLUME reply: names the time since its file system was mounted. While it is the same, the brick remembers
-/// all that it has answered, whatever became of its process.
+/// Our own brick's SETVOLUME reply: identifies the current mount of its file system. While the value stays the same,
+/// the brick has every change that it has answered, even if its process was restarted.
 pub const DISK_SESSION: &str = "mortar.disk-session";
 /// Our own brick's SETVOLUME reply: where its directory is, for clients on the same machine (`mortar_sys::brick_place`). Not in the reply of a
 /// brick without contents.
@@ -124,25 +128,27 @@ pub const LOCK_DATA: &str = "mortar.lock-data";
 pub const UNLOCK_DATA: &str = "mortar.unlock-data";
 /// In replies to both, errors too: 1 when the lock is held now, else 0. Absent when nothing was tried.
 pub const LOCKED: &str = "mortar.locked";
-/// On any request: others that are to be done right before and after it, until one fails, and the request with it; unlocks among
-/// them are done in any case. The value is `mortar_wire`'s `Sequence`.
+/// On any request: other requests to run right before and after it. The first failure ends the sequence and fails the
+/// request, but unlocks always run. The value is `mortar_wire`'s `Sequence`.
 pub const SEQUENCE: &str = "mortar.sequence";
 /// On FSYNC: the gfids of other files, 16 bytes each, to be brought to the disk with it. On FSYNCDIR, with any value:
 /// everything is brought to the disk, by one sync of the file system that serves all callers at the time.
 pub const SYNC_ALSO: &str = "mortar.sync-also";
-/// What [`COMPOUNDS`] says: another number is another version of these keys.
+/// The value of [`COMPOUNDS`]: the version of the compound keys.
 pub const COMPOUNDS_VERSION: i64 = 3;
 
 /// On CREATE and MKNOD, within a client only: contents of the new file. The reply has the key if they were written with it.
 pub const FIRST_CONTENTS: &str = "mortar.first-contents";
-/// The same with [`FIRST_CONTENTS`]: bring the new file to the disk as well.
+/// Together with [`FIRST_CONTENTS`]: also sync the new file to the disk.
 pub const FIRST_SYNC: &str = "mortar.first-sync";
-/// On CREATE: close the file again when all is done that comes with the request. In the reply: it is closed, and has no fd.
+/// On CREATE: close the file after everything that comes with the request is done. In the reply: the file is closed and
+/// has no fd.
 pub const CLOSED: &str = "mortar.closed";
-/// On any change: its application has been told that it is done, so our own brick gives it room that it has set aside on its disk. In the
-/// reply: it had to, and no more changes are to be answered like that. On STATFS, within a brick: tell no room unless some is set aside.
+/// On any change: the application already believes it done, so our own brick may use the disk space that it has set
+/// aside. In the reply: the brick had to use that space, and the client must stop answering changes early. On STATFS,
+/// within a brick: report no free space unless some is set aside.
 pub const ANSWERED: &str = "mortar.answered";
-/// On WRITE: the time that the file gets, where that is not the message's.
+/// On WRITE: the time that the file gets, if it differs from the time in the credential.
 pub const WRITTEN_AT: &str = "mortar.written-at";
 /// On changes of attributes, within a client only: the caller has the lock that replicate takes for them, on every brick.
 pub const HAS_LOCK: &str = "mortar.has-lock";
@@ -151,8 +157,8 @@ pub const HAS_LOCK: &str = "mortar.has-lock";
 /// its content. A brick that does not know the key removes it.
 pub const KEEP_LAST_NAME: &str = "mortar.keep-last-name";
 
-/// In the reply of LK by our own bricks: they recall the lock before they judge another client's request for one, so the client
-/// may keep it for as long as it may cache replies, when its process has given it back.
+/// In the reply of LK by our own bricks: they recall the lock before they decide on another client's lock request. So
+/// after its process has unlocked, the client may keep the lock for as long as it may cache replies.
 pub const LOCK_MAY_STAY: &str = "mortar.lock-may-stay";
 
 /// On LK, within a client only: the owner has the lock already, on some bricks; ask all, and give nothing back when one
@@ -164,11 +170,12 @@ pub const LOCK_AGAIN: &str = "mortar.lock-again";
 /// any.
 pub const APPLICATION_IDLE: &str = "trusted.mortar.application-idle";
 
-/// An xattr of our own bricks' root: "1" as long as the brick has not been healed as a whole since it came into its replica set.
-/// Healers remove it then.
+/// An xattr of our own bricks' root: "1" from when the brick joins its replica set until it has been healed completely.
+/// The healer then removes it.
 pub const FILLING: &str = "trusted.mortar.filling";
 
-/// An xattr of our own bricks, the same for every inode: the gfid whose [`crate::Gfid::number`] follows, as 16 hexadecimal digits.
+/// The prefix of a virtual xattr of our own bricks, on any inode. A [`crate::Gfid::number`] follows as 16 hexadecimal
+/// digits, and the value is the gfid with that number.
 pub const INODE_OF_NUMBER: &str = "glusterfs.mortar.inode:";
 
 /// An xattr of a directory on our own bricks: the gfid of the directory that it is in.
@@ -177,7 +184,7 @@ pub const PARENT: &str = "glusterfs.mortar.parent";
 /// In a failure, within a client only: see [`crate::Context::takes_volfiles`].
 pub const OUTDATED: &str = "mortar.outdated";
 
-/// An xattr that asking for makes a mount take up the newest volfile; answered when it is in use.
+/// Reading this xattr makes a mount load the newest volfile. The reply comes when that volfile is in use.
 pub const REFRESH: &str = "trusted.mortar.refresh";
 
 pub const XATTR_GFID: &str = "trusted.gfid";
