@@ -1,7 +1,7 @@
 //! The layer of an arbiter brick, which stores names and attributes but no contents.
 //!
-//! A change of contents is answered as done: it moves the times, and what contents the file has go, so that it stays as small
-//! as it should be. Source: GlusterFS `xlators/features/arbiter/src/arbiter.c`.
+//! A change of contents is answered as done: it updates the times and truncates the file to zero bytes. Source:
+//! GlusterFS `xlators/features/arbiter/src/arbiter.c`.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl Arbiter {
     async fn write(&self, ctx: &Context, request: Write) -> Outcome<Reply> {
         let (gfid, fd) = (request.gfid, request.fd);
         let written = u32::try_from(request.data.len()).map_err(|_| Errno::EINVAL)?;
-        // Nothing at the beginning of an empty file is an append, as bricks with contents say where it is one.
+        // An empty write at offset 0 of an empty file is reported as an append, as bricks with contents report one.
         let nothing = Write { offset: 0, data: Bytes::new(), ..request };
         let mut reply: WriteReply = self.inner.fop(ctx, nothing).await?;
         if reply.post.size > 0 {

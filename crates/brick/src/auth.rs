@@ -1,4 +1,4 @@
-//! Who may connect: the rules of GlusterFS's `auth/addr` and `auth/login` modules (`xlators/protocol/auth`).
+//! Which clients may connect: the rules of GlusterFS's `auth/addr` and `auth/login` modules (`xlators/protocol/auth`).
 //!
 //! Each module accepts, rejects or does not care; one rejection is enough to refuse, one acceptance is needed to admit.
 //! Pure: host names in the lists are resolved by the caller, who passes the addresses in.
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use mortar_logic::wildcard::wildcard;
 
-/// Ports below it can only be bound by root.
+/// Only root can bind ports below this one.
 const PRIVILEGED_PORT_CEILING: u16 = 1024;
 
 /// The lists and passwords of one brick, as the volfile has them. Made by [`crate::options::BrickOptions`].
@@ -55,7 +55,7 @@ pub enum Origin {
     Unix,
 }
 
-/// What a client shows at SETVOLUME.
+/// The credentials that a client presents at SETVOLUME.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Claim<'a> {
     pub origin: Origin,
@@ -63,11 +63,11 @@ pub struct Claim<'a> {
     pub password: Option<&'a str>,
     /// The verified name in its certificate, when the connection has one.
     pub certificate_name: Option<&'a str>,
-    /// The directory it mounts, `/` for all.
+    /// The directory that the client mounts; `/` for the whole volume.
     pub subdir: &'a str,
 }
 
-/// The decision.
+/// Whether a client is admitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     Refused,
@@ -179,7 +179,7 @@ enum Pattern {
 }
 
 impl AddressList {
-    /// Reads the option's value. Anything is a list: what is no address is taken for a name or wildcard.
+    /// Reads the option's value. Never fails: an entry that is not an address is read as a host name or a wildcard.
     pub fn parse(text: &str) -> Self {
         if !text.starts_with('/') && !text.contains('(') {
             return Self(Scope::Whole(entries(text, ',')));

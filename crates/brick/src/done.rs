@@ -1,4 +1,4 @@
-//! Changes that may come again: a client that has lost the brick which led them does not know whether they were done
+//! Recognises changes that are sent again. A client that has lost its lead does not know whether its changes were done
 //! ([`mortar_types::keys::ONCE`]).
 
 use std::collections::{HashMap, VecDeque};
@@ -10,22 +10,22 @@ use parking_lot::Mutex;
 /// Changes remembered, some 500 bytes each. A client repeats one within seconds.
 const DONE_MAX: usize = 16_384;
 
-/// What was answered, once it was done.
+/// The reply to a change; `None` until the change has succeeded.
 pub type Answer = Arc<Mutex<Option<Reply>>>;
 
-/// The last changes that have a number of their own.
+/// The replies to the latest changes that carry an id.
 #[derive(Default)]
 pub struct Done(Mutex<Answers>);
 
 #[derive(Default)]
 struct Answers {
     by_change: HashMap<[u8; 16], Answer>,
-    /// The same, oldest first.
+    /// The keys of `by_change`, oldest first.
     order: VecDeque<[u8; 16]>,
 }
 
 impl Done {
-    /// What is known of a change that has a number of its own, which is taken out of the request.
+    /// Takes the change's id out of the request and returns the slot for its reply. `None` if the request has no id.
     pub fn of(&self, request: &mut Request) -> Option<Answer> {
         let once = request.xdata_mut().as_mut()?.remove(keys::ONCE)?;
         let once: [u8; 16] = once.as_bytes()?.as_ref().try_into().ok()?;
@@ -45,7 +45,8 @@ impl Done {
     }
 }
 
-/// Does the change unless it is done. One that comes again while it is under way waits. What has failed has changed nothing, and is tried again.
+/// Performs the change unless it has succeeded already. A repetition that arrives while the change is under way waits.
+/// A change that has failed had no effect, and is tried again.
 pub fn once(answer: &Answer, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
     let mut answer = answer.lock();
     if let Some(reply) = &*answer {

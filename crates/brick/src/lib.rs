@@ -1,7 +1,7 @@
 //! The brick: one directory, served to GlusterFS's and Mortar's clients.
 //!
 //! ```text
-//! server (rpc, handshake, fd table) → upcall → locks → store (posix, index)
+//! server (rpc, handshake, fd table) → upcall → locks → arbiter (only on an arbiter brick) → store (posix, index)
 //! ```
 //!
 //! Every layer but the topmost is a [`mortar_types::Fops`]. [`run`] builds the stack from a brick volfile.

@@ -34,12 +34,12 @@ pub struct BrickOptions {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerOptions {
     pub auth: Rules,
-    /// Clients that changed rules refuse are disconnected (`server.dynamic-auth`).
+    /// `server.dynamic-auth`: when the rules change, clients that are no longer allowed are disconnected.
     pub dynamic_auth: bool,
     /// `features.read-only`, `features.worm`: what ordinary callers may not change.
     pub protection: Protection,
     pub squash: Squash,
-    /// `server.manage-gids`: the brick looks up its callers' groups and believes the answer for this long
+    /// `server.manage-gids`: the brick looks up its callers' groups and caches the answer for this long
     /// (`server.gid-timeout`).
     pub manage_gids: Option<Duration>,
     /// `rpc.outstanding-rpc-limit`; `None`: no limit.

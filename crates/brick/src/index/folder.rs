@@ -12,7 +12,7 @@ use crate::tree::handle_path::parse_gfid;
 pub(super) struct Folder {
     name: &'static str,
     fd: OwnedFd,
-    /// The base file that new entries are links of; made at the first need, and anew when it has as many links as the
+    /// The base file that new entries are links of; created on first use, and again when it has as many links as the
     /// file system allows (65 000 on ext4).
     base: Mutex<Option<Vec<u8>>>,
 }
@@ -45,7 +45,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Whether there is such an entry. One that cannot be looked at may be there.
+    /// Whether the entry exists. Also true if its stat fails with another error than ENOENT.
     pub(super) fn has(&self, entry: &[u8]) -> bool {
         !matches!(at::stat(self.fd(), entry), Err(Errno::ENOENT))
     }
@@ -53,7 +53,7 @@ impl Folder {
     /// Makes an entry. Returns whether it is new.
     pub(super) fn link(&self, entry: &[u8]) -> Result<bool> {
         let mut base = self.base.lock();
-        // A base may be full, or removed by hand: one more try with a new one.
+        // The base file may have too many links, or an admin may have removed it: retry once with a new one.
         for _ in 0..2 {
             let name = match base.as_ref() {
                 Some(name) => name,

@@ -1,11 +1,12 @@
 //! The index: which inodes of this brick have something pending, so that heal need not walk the tree.
 //!
-//! `.glusterfs/indices/xattrop/` holds a hard link named by gfid for each inode whose change log accuses somebody, `dirty/` for
-//! each with a change under way, `entry-changes/PARENT/NAME` for names of a directory. All are links of an empty base file
-//! (`xattrop-UUID`), so an entry costs no inode. Clients reach them through virtual gfids, made anew at every start.
+//! `.glusterfs/indices/xattrop/` holds a hard link named by gfid for each inode whose change log accuses another copy,
+//! `dirty/` for each with a change under way, `entry-changes/PARENT/NAME` for names of a directory. All are links of an
+//! empty base file (`xattrop-UUID`), so an entry costs no inode. Clients reach them through virtual gfids, made anew at
+//! every start.
 //!
-//! Invariant: an entry is there before the xattr that it stands for, and goes after it. A crash may leave an entry without a
-//! reason, which heal removes, never a reason without an entry.
+//! Invariant: an entry is made before the xattr that it stands for is set, and removed after that xattr is cleared. A
+//! crash may leave a needless entry, which heal removes, but never a marked inode without an entry.
 //!
 //! Source: GlusterFS `xlators/features/index/src/index.c`.
 //!
@@ -37,7 +38,7 @@ const DIRTY: usize = 1;
 pub(crate) struct Index {
     folders: [Folder; 2],
     entry_changes: Folder,
-    /// Key prefixes of the pending kind; keys of the dirty kind, which win.
+    /// Key prefixes of the pending kind. A key in `dirty_watchlist` is of the dirty kind even if it has such a prefix.
     pending_watchlist: Vec<String>,
     dirty_watchlist: Vec<String>,
     virtual_gfids: [Gfid; 3],
@@ -125,7 +126,7 @@ impl Index {
         Ok(())
     }
 
-    /// The kind that watches a key.
+    /// The kind (`PENDING` or `DIRTY`) that watches a key; `None` if the key is not watched.
     fn kind_of(&self, key: &str) -> Option<usize> {
         if self.dirty_watchlist.iter().any(|watched| watched == key) {
             return Some(DIRTY);
@@ -159,7 +160,7 @@ impl Index {
     fn remove_gfid(&self, kind: usize, name: &[u8]) -> Result<bool> {
         let removed = self.folders[kind].unlink(name)?;
         if removed && kind == PENDING {
-            // Counted at the start or when entered, so it cannot pass zero.
+            // Each entry was counted at the start or when it was made, so the count cannot underflow.
             self.pending.fetch_sub(1, Ordering::AcqRel);
         }
         Ok(removed)
@@ -188,7 +189,7 @@ impl Index {
         self.entry_changes.unlink(&path).map(drop)
     }
 
-    /// The directory's names are all healed. What is left in its folder has no reason any more.
+    /// Removes a directory's folder in `entry-changes`, with the entries left in it, once all its names are healed.
     fn purge_names(&self, parent: Gfid) -> Result<()> {
         let folder = gfid_text(parent);
         let names = match self.open(VirtualDir::EntriesOf(parent)) {
@@ -222,9 +223,9 @@ impl Index {
         }
     }
 
-    /// The virtual directory of a gfid; `None` for a gfid of the tree, at the price of one comparison each. The folders of
-    /// `entry-changes` have the real directory's gfid mixed with the random one of `entry-changes`: nothing to remember. Those
-    /// are looked for only while there are any.
+    /// The virtual directory with this gfid; `None` for a gfid of the tree. The gfid of a folder in `entry-changes` is
+    /// the real directory's gfid XOR the random gfid of `entry-changes`, so no table is needed. The disk is searched
+    /// for such a folder only while at least one exists.
     pub(crate) fn virtual_dir(&self, gfid: Gfid) -> Option<VirtualDir> {
         let [pending, dirty, changes] = self.virtual_gfids;
         if gfid == pending {
@@ -276,7 +277,7 @@ impl Index {
         Ok((gfid, stat))
     }
 
-    /// Heal found an entry without a reason.
+    /// Removes an entry that heal has found to be needless.
     pub(crate) fn unlink(&self, dir: VirtualDir, name: &[u8]) -> Result<()> {
         let name = EntryName::new(name.to_vec()).map_err(InvalidName::errno)?;
         let removed = match dir {
@@ -290,7 +291,7 @@ impl Index {
         if removed { Ok(()) } else { Err(Errno::ENOENT) }
     }
 
-    /// Heal is done with a directory's names.
+    /// Removes a directory's folder in `entry-changes`, when heal is done with its names.
     pub(crate) fn rmdir(&self, dir: VirtualDir, name: &[u8]) -> Result<()> {
         match (dir, parse_gfid(name)) {
             (VirtualDir::EntryChanges, Some(gfid)) => self.purge_names(gfid),
@@ -298,7 +299,8 @@ impl Index {
         }
     }
 
-    /// The entry of this gfid was removed other than through its inode: what the inode remembers must not hide it.
+    /// After [`Self::unlink`]: the inode and the kind whose cached `indexed` flag is now stale. `None` for
+    /// `entry-changes`, of which nothing is cached.
     pub(crate) fn forgets(&self, dir: VirtualDir, name: &[u8]) -> Option<(Gfid, usize)> {
         match dir {
             VirtualDir::Pending => parse_gfid(name).map(|gfid| (gfid, PENDING)),

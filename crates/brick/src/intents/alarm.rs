@@ -32,7 +32,7 @@ impl Alarm {
         self.changed.notify_one();
     }
 
-    /// Waits for the time that was set, but at least until `earliest`. False at the end.
+    /// Waits for the time that was set, but at least until `earliest`. Returns false once the alarm is stopped.
     pub(super) fn wait(&self, earliest: Instant) -> bool {
         let mut due = self.due.lock();
         loop {

@@ -24,9 +24,10 @@ use super::{NAME, Synced};
 const START: u64 = 2 * BLOCK_BYTES as u64;
 const SIZE_MIN: u64 = 8 << 20;
 const SIZE_MAX: u64 = 32 << 20;
-/// The log is at most this part of the file system.
+/// The log takes at most 1/`SHARE` of the file system.
 const SHARE: u64 = 64;
-/// Between the numbers of two starts: records that were written and never acknowledged must not look like the next ones.
+/// The gap in record numbers between two starts of the brick: records that were written and never acknowledged must not
+/// look like the next ones.
 const NUMBERS_BETWEEN_STARTS: u64 = 1 << 32;
 const HEADER_MAGIC: &[u8; 8] = b"MORTLOGH";
 /// Magic, number, offset, and their XXH64.
@@ -35,14 +36,15 @@ const HEADER_BYTES: usize = HEADER_SUMMED_BYTES + 4;
 /// Raised when older programs would not understand the log.
 const FORMAT: u32 = 1;
 
-/// How much younger than the log a health check may be: they end with the brick, at most a few checkpoints after its last record.
+/// A health check that is newer than the last record by more than this was written by another program. The brick's own
+/// checks end with the brick, at most a few checkpoints after its last record.
 const SERVED_BY_OTHERS_SECONDS: i64 = 600;
 const HEALTH_CHECK: &[u8] = b".glusterfs/health_check";
 
 /// Why the log of an earlier start cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unreadable {
-    /// It is a newer program's.
+    /// A newer program wrote the log.
     Newer,
     Failed(Errno),
 }
@@ -56,7 +58,7 @@ impl From<Errno> for Unreadable {
 /// Why a record was not written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NotLogged {
-    /// There is no room for it, perhaps only until the next checkpoint.
+    /// The record does not fit, perhaps only until the next checkpoint.
     NoRoom,
     Failed(Errno),
 }
@@ -91,7 +93,7 @@ pub(crate) enum Haste {
     WithOthers,
 }
 
-/// How long a record without haste waits for others.
+/// How long a [`Haste::WithOthers`] record waits for other records to be written with.
 const OTHERS_COME: Duration = Duration::from_millis(4);
 
 pub(crate) struct Log {
@@ -108,8 +110,8 @@ impl Log {
         Ok((share >= SIZE_MIN).then(|| share.min(SIZE_MAX) / BLOCK_BYTES as u64 * BLOCK_BYTES as u64))
     }
 
-    /// Opens the file, and fills it where it is new: a write to blocks that were written before changes nothing but them. Numbers
-    /// begin behind `last` and behind all that are in the file.
+    /// Opens the file, and fills a new one with zeroes: overwriting written blocks changes no metadata. Record numbers
+    /// start above `last` and above all numbers in the file.
     pub(super) fn make(folder: BorrowedFd<'_>, size: u64, last: RecordNumber) -> Result<Self> {
         let file = at::open(folder, NAME, OpenFlags::RDWR | OpenFlags::CREATE, 0o600)?;
         let header = read_header(file.as_fd())?;
@@ -129,7 +131,7 @@ impl Log {
             header: 0,
         };
         let log = Self { file, state: Mutex::new(state), progress: Condvar::new() };
-        // Both: the old ones point at records of another start.
+        // Write both headers: the old ones point at records of an earlier start.
         log.write_header(next)?;
         log.write_header(next)?;
         Ok(log)
@@ -147,7 +149,8 @@ impl Log {
         self.state.lock().ring.is_filling()
     }
 
-    /// Gives a record its number and its place. It must be written then: later ones wait for it.
+    /// Gives a record its number and its offset. The caller must then call [`Self::write`]: later records wait for this
+    /// one.
     pub(super) fn reserve(&self, record: &Record) -> std::result::Result<Place, NotLogged> {
         let mut state = self.state.lock();
         if let Some(errno) = state.failed {
@@ -242,8 +245,8 @@ impl Log {
     }
 }
 
-/// What the log promises that an earlier start has left: records and their numbers. Nothing when it was left in order, when
-/// there is none, and when another program has served the brick since.
+/// Reads the records, with their numbers, that an earlier start of the brick has left. Empty after a clean shutdown,
+/// when there is no log, and when another program has served the brick since.
 pub(super) fn read(
     folder: BorrowedFd<'_>,
     root: BorrowedFd<'_>,
@@ -278,7 +281,7 @@ pub(super) fn read(
     Ok(records)
 }
 
-/// The record and where it ends.
+/// The record with this number at `offset`, and the offset of its end; `None` if no such record is there.
 fn read_record(
     file: BorrowedFd<'_>,
     offset: u64,

@@ -1,21 +1,24 @@
 //! The intent log: small new files are synced by one write to blocks that are there already, instead of a commit of the file
 //! system's journal, which costs several times as much.
 //!
-//! `.glusterfs/mortar/intents` holds what was promised lately: each record is a whole file, with its name, attributes and xattrs.
-//! When the brick starts, what a power cut took is made again from it (`store::upkeep::replay`). A few seconds after a record
-//! was written a *checkpoint* brings what it promised to its place on the disk, and the record is of no more use.
+//! `.glusterfs/mortar/intents` holds what was promised lately: each record is a whole file, with its name, attributes
+//! and xattrs. When the brick starts, files that a power cut has lost are restored from it (`store::upkeep::replay`). A
+//! few seconds after a record was written a *checkpoint* brings what it promised to its place on the disk, and the
+//! record is no longer needed.
 //!
 //! Why a replay never undoes what came after a record (file systems bring changes of names and xattrs to disk in their order,
 //! [`mortar_sys::disk_order`]; on others there is no log):
-//! * *The file was removed.* Before any name goes, the number of the last record is set as an xattr of the log's folder, the
-//!   *witness*. A file that is missing was removed if the witness has its record's number, and else its creation was lost.
+//! * *The file was removed.* Before any name is removed, the number of the last record is set as an xattr of the log's
+//!   folder, the *witness*. A file that is missing was removed if the witness has its record's number, and else its
+//!   creation was lost.
 //! * *The file has other contents.* Only appending leaves a record valid. Before anything else changes contents, the file is
 //!   synced itself, and a record says that the older one is settled.
 //! * *Attributes or xattrs were changed.* They are restored only where the inode's change time is older than the record's. (A clock
 //!   that is set back within those seconds can deceive this.)
-//! * *The name was another file's before, or the directory is new, was moved or its parents were.* The record would lean on changes
-//!   that may be lost; until those are on disk such files are synced by the file system ([`recent`]).
-//! * *Somebody else worked on the brick meanwhile* (GlusterFS): its health checks are younger than the log, which is then dropped.
+//! * *The name was another file's before, or the directory is new, was moved or its parents were.* The record would
+//!   depend on changes that may be lost; until those are on disk such files are synced by the file system ([`recent`]).
+//! * *Another program served the brick meanwhile* (GlusterFS): its health checks are newer than the log, which is then
+//!   dropped.
 //!
 //! ```text
 //! log     the file: headers, and writing records in their order
@@ -55,7 +58,8 @@ pub(crate) use record::{Record, Synced};
 /// The log's folder, below the brick, and its name there.
 const FOLDER: &[u8] = b".glusterfs/mortar";
 pub(crate) const NAME: &[u8] = b"intents";
-/// On the folder: the number of the last record when a name was removed last; 8 bytes, big-endian.
+/// An xattr of the folder: the number of the newest record at the time of the latest removal of a name; 8 bytes,
+/// big-endian.
 const WITNESS: &[u8] = b"trusted.mortar.intents";
 
 /// The most contents that a record holds: above it writing them costs more than the journal's commit.
@@ -63,23 +67,24 @@ pub(crate) const CONTENTS_BYTES_MAX: u64 = 64 * 1024;
 
 /// How long records wait for a checkpoint. Longer would save little and make a replay longer.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(5);
-/// Between two checkpoints, however many ask.
+/// The minimum time between two checkpoints, however often one is requested.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
 
 /// A brick's log, and what it must know of the brick's changes.
 pub(crate) struct Intents {
     root: Arc<OwnedFd>,
     folder: OwnedFd,
-    /// What the log takes; `None` where there can be none.
+    /// The log's size in bytes; `None` where the file system cannot have a log.
     size: Option<u64>,
     /// Made when a file is synced for the first time.
     log: OnceLock<Log>,
-    /// Writing it has failed.
+    /// Writing the log has failed, so it takes no further files.
     has_failed: AtomicBool,
     recent: Mutex<Recent>,
-    /// Held for reading while a name goes, for writing while a record gets its number and while a checkpoint begins.
+    /// Held for reading while a name is removed, for writing while a record gets its number and while a checkpoint
+    /// begins.
     removals: RwLock<()>,
-    /// What the witness says.
+    /// The value of the [`WITNESS`] xattr.
     witnessed: Mutex<RecordNumber>,
     /// One checkpoint at a time.
     checkpoint: Mutex<()>,
@@ -124,20 +129,20 @@ impl Intents {
         *self.witnessed.lock() >= number
     }
 
-    /// The log, if it takes a record of a new file of this name.
+    /// The log, if it can take a record of a new file with this name. `None`: the file system must sync the file.
     pub(crate) fn ready(&self, parent: Gfid, name: &EntryName) -> Option<&Log> {
         if self.size.is_none() || self.has_failed.load(Ordering::Relaxed) {
             return None;
         }
         let log = self.log.get();
         if log.is_none() {
-            // The first checkpoint makes it.
+            // The first checkpoint creates the log.
             self.alarm.set(Instant::now());
         }
         log.filter(|_| self.recent.lock().is_settled(parent, name))
     }
 
-    /// For [`Self::has_synced`], to be asked before a file is made.
+    /// The stamp of the latest change of names. Read it before a file is made, and pass it to [`Self::has_synced`].
     pub(crate) fn stamp(&self) -> Stamp {
         self.recent.lock().stamp()
     }
@@ -184,7 +189,7 @@ impl Intents {
         }
     }
 
-    /// To be held while a name is taken away.
+    /// Returns a guard that the caller holds while it removes a name.
     pub(crate) fn removing(&self) -> Result<Removing<'_>> {
         let guard = self.removals.read();
         if let Some(log) = self.log.get() {
@@ -221,8 +226,8 @@ impl Intents {
         }
     }
 
-    /// Brings to the disk what is promised, and all changes of names. Records written before are not needed afterwards. The first
-    /// one makes the log instead.
+    /// Brings to the disk what is promised, and all changes of names. Records written before are not needed afterwards.
+    /// The first checkpoint creates the log instead.
     pub(crate) fn checkpoint(&self) -> Result<()> {
         let Some(size) = self.size else { return Ok(()) };
         let _alone = self.checkpoint.lock();
@@ -241,9 +246,10 @@ impl Intents {
     fn make_log(&self, size: u64) -> Result<()> {
         let last = *self.witnessed.lock();
         let log = Log::make(self.folder.as_fd(), size, last)?;
-        // Takes the room for the xattr: later it cannot fail for want of any.
+        // Allocates the space for the xattr now, so that setting it later cannot fail with ENOSPC.
         self.bear_witness(log.last_number())?;
-        // What was not noted, because there was no log, has been done then, and counts as a change of everything.
+        // Removals were not noted while there was no log. Wait for those under way, and count them as a change of
+        // everything.
         let _no_removal = self.removals.write();
         let is_first = self.log.set(log).is_ok();
         debug_assert!(is_first, "checkpoints are made one at a time");
@@ -298,7 +304,8 @@ pub(crate) struct Removing<'a> {
 }
 
 impl Removing<'_> {
-    /// The name is gone, and another file may get it. Not said before: a file made meanwhile would settle it too early.
+    /// Notes that the name is removed and another file may get it. Call it only after the removal: otherwise the sync
+    /// of a file made in between would mark the removal as on disk too early.
     pub(crate) fn has_freed(self, parent: Gfid, name: &EntryName) {
         if self.intents.log.get().is_some() {
             self.intents.recent.lock().note_freed(parent, name);

@@ -1,4 +1,4 @@
-//! Which changes of names are on disk for sure: a new record leans on them.
+//! Which changes of names are on disk for sure: a new record may depend only on those.
 //!
 //! Every change gets a stamp. A checkpoint settles all that were made before it began, and the fsync of a new file all that
 //! were made before the file, because the file system brings changes to disk in their order.
@@ -8,16 +8,16 @@ use std::hash::{BuildHasher, RandomState};
 
 use mortar_types::{EntryName, Gfid};
 
-/// With more changes, everything counts as changed.
+/// The most changes that are remembered one by one. Beyond that, everything counts as changed.
 const REMEMBERED_MAX: usize = 65_536;
 
 /// The place of a change of names in the order of all such changes. It is never stored on disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Stamp(u64);
 
-/// The changes since the log began, which is a change of everything.
+/// The changes of names since the log was created. Its creation counts as a change of everything.
 pub(super) struct Recent {
-    /// The last change's.
+    /// The stamp of the latest change.
     stamp: Stamp,
     /// All changes up to this one are on disk.
     settled: Stamp,
@@ -47,7 +47,7 @@ impl Default for Recent {
 }
 
 impl Recent {
-    /// Of the last change.
+    /// The stamp of the latest change.
     pub(super) const fn stamp(&self) -> Stamp {
         self.stamp
     }

@@ -12,10 +12,11 @@
 //! | 4 | 1: a file, 2: settled |
 //! | 16 | gfid |
 //!
-//! Another number than 1 or 2 is of a newer program: what it promises is not to be lost by one that does not know it.
+//! A kind other than 1 or 2 comes from a newer program. A program that does not know the kind must refuse the log, or
+//! it would lose what the record promises.
 //!
-//! For a file also: gfid of its parent (16), name, mode, uid, gid (4 each), access, modification and change time (8 and 4 each),
-//! the count of xattrs (4) and for each its name and value, the contents.
+//! The record of a file continues with: gfid of its parent (16), name, mode, uid, gid (4 each), access, modification
+//! and change time (8 and 4 each), the count of xattrs (4) and for each its name and value, the contents.
 
 use bytes::Bytes;
 use mortar_types::{EntryName, Gfid, Timespec};
@@ -26,7 +27,7 @@ pub(super) const BLOCK_BYTES: usize = 4096;
 const MAGIC: &[u8; 8] = b"MORTLOG1";
 /// Magic, checksum and length.
 const HEAD_BYTES: usize = 20;
-/// A reader takes a longer one for damage, which ends the log.
+/// The longest body of a record. A reader treats a longer one as damage, which ends the log.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 const FILE: u32 = 1;
@@ -98,7 +99,7 @@ impl Record {
         Some(bytes)
     }
 
-    /// How many bytes the record takes that begins with these, `None` when none does.
+    /// The padded length in bytes of the record that begins with `head`; `None` if `head` is not the start of a record.
     pub(super) fn length(head: &[u8]) -> Option<usize> {
         let (magic, rest) = head.split_first_chunk::<8>()?;
         let length: [u8; 4] = rest.get(8..12)?.try_into().ok()?;

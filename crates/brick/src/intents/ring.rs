@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 pub(super) struct Mark {
     /// The number of the next record.
     pub(super) number: u64,
-    /// Behind the last one.
+    /// The offset of the end of the last record.
     pub(super) offset: u64,
 }
 
@@ -61,7 +61,7 @@ impl Ring {
         Some(slot)
     }
 
-    /// Records before the mark are of no more use.
+    /// Frees the space of the records before the mark.
     pub(super) fn release(&mut self, mark: Mark) {
         debug_assert!(mark.number <= self.next.number, "a checkpoint releases only records that exist");
         while self.live.front().is_some_and(|oldest| oldest.number < mark.number) {

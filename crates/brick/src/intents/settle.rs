@@ -10,10 +10,11 @@ use mortar_sys::{Loc, Result};
 use mortar_types::{Errno, Gfid};
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW};
 
-/// Files open at once.
+/// The most files that a checkpoint has open at the same time.
 const OPEN_MAX: usize = 128;
 
-/// Brings the files' contents to the disk. [`changes_so_far`] brings their places. Files that are gone need nothing.
+/// Brings the files' contents to the disk. [`changes_so_far`] then syncs the metadata that points to the contents.
+/// Files that are gone need nothing.
 pub(super) fn contents(root: BorrowedFd<'_>, files: &[Gfid]) -> Result<()> {
     for some in files.chunks(OPEN_MAX) {
         let open = some.iter().filter_map(|gfid| open(root, *gfid).transpose()).collect::<Result<Vec<OwnedFd>>>()?;
@@ -33,7 +34,7 @@ fn open(root: BorrowedFd<'_>, gfid: Gfid) -> Result<Option<OwnedFd>> {
 }
 
 /// Brings all changes of names, attributes and xattrs to the disk, on a file system that does so in their order
-/// ([`mortar_sys::disk_order`]): with the last one, which is made here, all are there.
+/// ([`mortar_sys::disk_order`]): this function makes one more change and syncs it, which implies all earlier ones.
 pub(super) fn changes_so_far(folder: BorrowedFd<'_>) -> Result<()> {
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     at::set_times(Loc::Fd(folder), &Timestamps { last_access: now, last_modification: now })?;

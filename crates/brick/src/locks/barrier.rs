@@ -1,8 +1,8 @@
 //! The removal barrier's asynchronous half (the rule is in `mortar_logic::locks`).
 //!
-//! The barrier needs the victim's gfid, which costs a lookup. Where no *other* client has ever asked for an inodelk (one
-//! mount and its heal daemon), nobody can be in the way, and the [`Gate`] lets removals through without one. A client's
-//! first inodelk waits for the removals that were let through so.
+//! The barrier needs the victim's gfid, which costs a lookup. Where no *other* client has ever asked for an inodelk
+//! (one mount and its heal daemon), no lock can conflict, and the [`Gate`] lets removals through without the lookup. A
+//! client's first inodelk waits for the removals that were let through in this way.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,12 +21,12 @@ pub(super) struct Gate {
     askers: RwLock<HashMap<ClientId, bool>>,
     /// Removals that run without the barrier.
     running: AtomicUsize,
-    /// Told when `running` falls to zero.
+    /// Notified when `running` falls to zero.
     idle: Notify,
 }
 
 impl Gate {
-    /// Registers a client before an inodelk of it.
+    /// Registers a client before its inodelk, and waits for the removals that run without the barrier.
     pub(super) async fn enter(&self, client: ClientId) {
         if self.askers.read().get(&client) == Some(&true) {
             return;

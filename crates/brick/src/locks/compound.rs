@@ -1,4 +1,5 @@
-//! Compounds of our own clients: a data lock that comes with the mark, and goes with it.
+//! Compounds of our own clients: one request takes a data lock and sets the dirty mark, another clears the mark and
+//! unlocks.
 //!
 //! The keys are taken out of the request before the layers below see it: the store would keep some as xattrs. What is
 //! left if the process dies in between is what the separate requests would leave: locks die with the process; on CREATE
@@ -42,14 +43,14 @@ impl Locks {
         }
     }
 
-    /// CREATE, and on a file that it made the lock and the mark. Those failing is no failure of the CREATE: the reply says
-    /// that they are not there.
+    /// Performs the CREATE and, if it made a new file, takes the lock and sets the mark. If the lock or the mark fails,
+    /// the CREATE still succeeds: the reply then lacks the key [`LOCKED`].
     async fn create_locked(&self, ctx: &Context, create: Create, mut lock: DataLock) -> Outcome<Reply> {
         let asked = create.xdata.as_ref().and_then(|xdata| xdata.get_gfid(GFID_REQ));
         let mut reply = self.pass(ctx, create.into()).await?;
         let Reply::CreateReply(created) = &reply else { return Ok(reply) };
         let (gfid, fd) = (created.stat.gfid, created.fd);
-        // A file that was there has another gfid than the one asked for.
+        // A file that existed already has another gfid than the requested one.
         if asked != Some(gfid) || self.set_data_lock(ctx, gfid, &lock, LockType::Write).await.is_err() {
             return Ok(reply);
         }
@@ -95,7 +96,7 @@ impl Locks {
         outcome
     }
 
-    /// Without waiting for other holders.
+    /// Takes or releases the data lock without waiting for other holders.
     async fn set_data_lock(&self, ctx: &Context, gfid: Gfid, lock: &DataLock, kind: LockType) -> Result<(), Failure> {
         // As in a separate lock request, the lock belongs to the layer's own owner and no user.
         let ctx = Context { client: ctx.client, lk_owner: lock.owner.clone(), ..Context::default() };
@@ -103,7 +104,7 @@ impl Locks {
         self.inodelk(&ctx, gfid, LockCmd::Set, kind, flock, lock.domain.clone()).await.map(drop)
     }
 
-    /// A lock that is not there needs no giving back: it went with its client, or by clear-locks.
+    /// Releases the data lock. A missing lock is not an error: it was dropped with its client, or by clear-locks.
     async fn unlock_data(&self, ctx: &Context, gfid: Gfid, lock: &DataLock) {
         if let Err(failure) = self.set_data_lock(ctx, gfid, lock, LockType::Unlock).await {
             tracing::debug!(%gfid, errno = %failure.errno, "no lock to give back");

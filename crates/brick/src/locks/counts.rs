@@ -1,4 +1,5 @@
-//! Lock counts in replies (`glusterfs.inodelk-count` and its kin): which were asked, and on which inode they are taken.
+//! Lock counts in replies (`glusterfs.inodelk-count` and similar keys): which were asked, and on which inode they are
+//! taken.
 //!
 //! GlusterFS (`xlators/features/locks/src/posix.c: pl_set_xdata_response`) answers them on success only: LOOKUP counts
 //! the object, and the name in its parent; fops on an inode count the inode; fops on an entry count the parents.
@@ -57,7 +58,7 @@ impl Wanted {
         Some(wanted)
     }
 
-    /// Whether the key is one of ours.
+    /// Notes a key that asks for a lock count. Returns false for any other key.
     fn note(&mut self, key: &str, value: &Value) -> bool {
         match key {
             INODELK_COUNT => self.inodelk = true,

@@ -116,7 +116,8 @@ impl Locks {
         self.gate.leave(client);
     }
 
-    /// Gives to others what a client has locked for itself. It does not know that yet, and asks again when it does.
+    /// Releases the locks that a fenced client has taken for its own use. The client does not know that yet, and asks
+    /// for them again when it learns of the fence.
     fn revoke(&self, client: ClientId) {
         for shard in &self.shards {
             self.run(shard, None, |table, now| table.revoke(client, Belief::FENCED, now));
@@ -124,7 +125,7 @@ impl Locks {
         self.gate.leave(client);
     }
 
-    /// [`keys::IPC_LOCKERS`].
+    /// Answers [`keys::IPC_LOCKERS`]: the clients other than `but` that hold or await locks, with the inodes.
     fn lockers(&self, but: ClientId, xdata: Option<&Dict>) -> Reply {
         let mut lockers = Vec::new();
         match xdata.and_then(|xdata| xdata.get(keys::LOCKERS)?.as_bytes()) {
@@ -151,7 +152,8 @@ impl Locks {
         &self.shards[usize::from(gfid.0[15]) % SHARDS]
     }
 
-    /// Runs one event and carries out what follows from it. The answer to `own` is given back instead of sent.
+    /// Runs one event and carries out what follows from it. If `own` is given, returns that ticket's answer, or the
+    /// channel on which it will arrive.
     fn run(
         &self,
         shard: &Mutex<Shard>,
@@ -185,7 +187,7 @@ impl Locks {
         }
         drop(shard);
         for (waiter, result) in woken {
-            // A waiter that is gone has been or will be cancelled; its lock goes with its client.
+            // A waiter that is gone has been or will be cancelled; its lock is released when its client disconnects.
             let _ = waiter.send(result);
         }
         for (client, contention) in notices {
@@ -420,7 +422,8 @@ fn acknowledge() -> Reply {
     AckReply { xdata: None }.into()
 }
 
-/// The command that a GETXATTR of this name is. Reading an xattr takes no rights, clearing other callers' locks does.
+/// The clear-locks command that a GETXATTR of this name stands for; `None` for any other name. Reading an xattr needs
+/// no privilege, but clearing other callers' locks does.
 fn clear_command<'a>(ctx: &Context, name: Option<&'a Bytes>) -> Option<(&'a Bytes, Result<ClearCommand, Errno>)> {
     let name = name?;
     let command = ClearCommand::parse(name, ctx.client, ctx.pid)?.map_err(|_| Errno::EINVAL);

@@ -35,7 +35,7 @@ impl Control {
     async fn status(&self, detail: bool, clients: bool) -> StatusReply {
         let path = self.path.clone();
         let detail = match detail {
-            // The file system may not answer for long.
+            // The file system may block for a long time.
             true => tokio::task::spawn_blocking(move || file_system::detail(&path)).await.ok().flatten(),
             false => None,
         };

@@ -51,11 +51,11 @@ const EVENTS_MAX: usize = 16;
 pub struct Options {
     pub volfile: PathBuf,
     pub listen: IpAddr,
-    /// 0: any free one; it is printed.
+    /// The port to listen on. With 0 the brick picks a free port and prints it.
     pub port: u16,
     pub control: Option<PathBuf>,
     pub pid_file: Option<PathBuf>,
-    /// `None`: to stderr.
+    /// The log file; `None`: log to stderr.
     pub log_file: Option<PathBuf>,
     pub log_level: mortar_observe::Level,
     /// The uuid of the node's daemon, answered for `trusted.glusterfs.node-uuid`.
@@ -130,7 +130,7 @@ pub(crate) enum Event {
 /// Runs a brick until it is told to end. Blocks the calling thread.
 pub fn run(options: &Options) -> Result<(), RunError> {
     mortar_observe::init(options.log_file.as_deref(), options.log_level).map_err(RunError::Log)?;
-    // Clients say with which mode things are created.
+    // Clients choose the mode of new files, so no umask may apply.
     rustix::process::umask(rustix::fs::Mode::empty());
     raise_file_limit();
     let brick_options = read_options(options)?;
@@ -239,7 +239,7 @@ impl Running {
         Ok(Self { store, stack, brick })
     }
 
-    /// Takes changed options. What makes the brick another one needs a new process.
+    /// Takes changed options. Another name, directory or volume id is refused: that needs a new process.
     async fn reconfigure(&self, old: &BrickOptions, new: &BrickOptions) {
         let identity = |options: &BrickOptions| (options.name.clone(), options.store.root.clone());
         if identity(old) != identity(new) || old.store.volume_id != new.store.volume_id {
@@ -299,7 +299,8 @@ fn announce(port: u16) {
     let _ = writeln!(stdout, "ready {port}").and_then(|()| stdout.flush());
 }
 
-/// As many descriptors as the process may have; what it gets is used, however little.
+/// Raises the limit of open files as far as possible, up to [`FILES_WANTED`] or the hard limit. The brick runs with any
+/// limit.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let wanted = Rlimit { current: Some(FILES_WANTED), maximum: Some(FILES_WANTED) };
@@ -329,7 +330,7 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // It may be gone already, with its directory.
+        // The file may have been removed already, with its directory.
         let _ = std::fs::remove_file(&self.0);
     }
 }

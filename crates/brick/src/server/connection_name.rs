@@ -1,6 +1,6 @@
 //! What clients call their connection: `CTX_ID:…-GRAPH_ID:…-PID:…-HOST:…-PC_NAME:…-RECON_NO:-…`, which never repeats.
 
-/// `HOST:PID`; all of the name when it has another form.
+/// The client's `HOST:PID`; the whole name if it has another form.
 pub(super) fn process(name: &str) -> String {
     let parts = || {
         let (_, rest) = name.split_once("-PID:")?;
@@ -11,18 +11,19 @@ pub(super) fn process(name: &str) -> String {
     parts().unwrap_or_else(|| name.to_owned())
 }
 
-/// What all connections of one process have in common, to whichever brick, and no other process has.
+/// The `CTX_ID`, which identifies one client process on all its connections to all bricks. `None` if the name has
+/// another form.
 pub(super) fn context(name: &str) -> Option<&str> {
     Some(name.strip_prefix("CTX_ID:")?.split_once("-GRAPH_ID:")?.0)
 }
 
-/// Whether the client that opens the connection `new` has given up its connection `old` for that: it only ever has one.
+/// Whether `new` is a later connection of the same client as `old`. A client has only one connection at a time.
 pub(super) fn replaces(new: &str, old: &str) -> bool {
     let (Some((new, later)), Some((old, earlier))) = (numbered(new), numbered(old)) else { return false };
     new == old && later > earlier
 }
 
-/// The client, whichever of its connections it is.
+/// The name without the connection's number: the same for all connections of one client.
 pub(super) fn client(name: &str) -> &str {
     numbered(name).map_or(name, |(client, _)| client)
 }

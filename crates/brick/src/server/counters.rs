@@ -14,13 +14,13 @@ pub(super) struct Counters {
     io_errors: AtomicU64,
 }
 
-/// EIO also says that a change does not fit what the client knew.
+/// Whether an EIO only means that the client's view of the parent's layout was stale, and not that the disk failed.
 fn is_refusal(failure: &Failure) -> bool {
     failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED))
 }
 
 impl Counters {
-    /// A call has been answered; how long it took.
+    /// Counts a call that has been answered. Returns how long it took.
     pub(super) fn count(&self, kind: FopKind, began: Option<Instant>, outcome: &Outcome<Reply>) -> Duration {
         match outcome {
             Ok(Reply::ReadReply(read)) => self.traffic.reads.count(read.data.len()),

@@ -38,7 +38,7 @@ impl FdTable {
         Ok(wire_fd(self.slots.len() - 1))
     }
 
-    /// How many are open.
+    /// The number of open files and directories.
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }

@@ -12,10 +12,10 @@ use mortar_types::fop::Getxattr;
 use mortar_types::{Context, Fops, Gfid, Reply, Request};
 use parking_lot::Mutex;
 
-/// Threads that count different files seldom wait for each other.
+/// The number of tables, so that threads that count different files seldom wait for each other.
 const SHARDS: usize = 8;
 const FILES_PER_SHARD: usize = 1024;
-/// Shorter transfers say more about the clock than about the disk.
+/// The smallest transfer whose speed counts: shorter ones say more about the clock than about the disk.
 const SPEED_BYTES_MIN: u64 = 4096;
 
 /// What a request does with which file, as far as it is counted here.
@@ -79,7 +79,7 @@ impl Files {
         }
     }
 
-    /// The first ones by each count, with their paths. `volume`: who knows them.
+    /// The top `limit` files by each count, with their paths. `volume` is asked for the paths.
     pub(super) async fn busiest(&self, volume: &dyn Fops, limit: usize) -> Vec<FileCount> {
         let all: Vec<(Gfid, FileCount)> = self
             .0
@@ -128,7 +128,7 @@ fn fastest(fastest: &mut Speed, bytes: u64, took: Duration) {
     }
 }
 
-/// From the volume's root; `gfid:` and the gfid when the file has no name any more.
+/// The file's path from the volume's root; `gfid:` and the gfid when the file no longer has a name.
 async fn path(volume: &dyn Fops, gfid: Gfid) -> String {
     const KEY: &str = "glusterfs.ancestry.path";
     if gfid.is_root() {

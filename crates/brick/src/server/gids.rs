@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 /// With more users than this, the expired entries are dropped, or all if none has expired.
 const USERS_MAX: usize = 16 << 10;
 
-/// What the user database has said, for a while.
+/// A cache of the groups of users, from this host's user database.
 #[derive(Default)]
 pub(super) struct Gids {
     known: Mutex<HashMap<u32, Known>>,
@@ -23,14 +23,14 @@ struct Known {
 }
 
 impl Gids {
-    /// The groups of a user; `None` when this host does not know it. What is known counts for `timeout`.
+    /// The groups of a user; `None` when this host does not know it. An answer is cached for `timeout`.
     pub(super) async fn of(&self, uid: u32, timeout: Duration) -> Option<Arc<[u32]>> {
         if let Some(known) = self.known.lock().get(&uid)
             && known.at.elapsed() < timeout
         {
             return known.groups.clone();
         }
-        // The database may be a server's.
+        // The lookup may block: the user database may be on another server.
         let found = tokio::task::spawn_blocking(move || mortar_sys::groups::of_user(uid)).await.ok().flatten();
         let known = Known { groups: found.map(Into::into), at: Instant::now() };
         let mut table = self.known.lock();

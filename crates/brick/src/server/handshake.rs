@@ -14,14 +14,14 @@ use crate::auth::{Claim, Origin, Resolved, Rules, Verdict};
 /// The most time for resolving addresses, because the client waits.
 const RESOLVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// No option of a client is longer; some are kept as long as it is connected.
+/// The longest value accepted in SETVOLUME. Some values are stored for as long as the client is connected.
 const VALUE_BYTES_MAX: usize = 4096;
 
 /// A client that has been admitted.
 #[derive(Clone, Debug)]
 pub(super) struct Bound {
     pub(super) root: Root,
-    /// Knows the volume's password.
+    /// The client has given the volume's password.
     pub(super) trusted: bool,
     pub(super) op_version: u32,
     /// `fuse`, `glustershd`, …
@@ -30,7 +30,7 @@ pub(super) struct Bound {
     identity: Identity,
 }
 
-/// What is judged, kept to judge it again when the rules change.
+/// A client's credentials, kept to check them again when the rules change.
 #[derive(Clone, Debug)]
 struct Identity {
     origin: Origin,
@@ -67,7 +67,7 @@ impl Refusal {
     }
 }
 
-/// Answers SETVOLUME; with the client when it is admitted.
+/// Answers SETVOLUME. Also returns the client, if it is admitted.
 pub(super) async fn setvolume(
     brick: &Brick,
     client: ClientId,
@@ -104,7 +104,7 @@ async fn admit(
         .ok_or_else(|| Refusal::new(Errno::EINVAL, "No remote-subvolume option specified"))?;
     reply.set("child_up", Value::Int(1));
     let process_uuid = text("process-uuid").ok_or_else(|| Refusal::new(Errno::EINVAL, "UUID not specified"))?;
-    // A real brick finds out last that it is another one, but then has no volume-id to compare.
+    // GlusterFS's brick reports a wrong brick name only after the other checks, and compares no volume-id in that case.
     let is_ours = wanted == brick.name;
     if is_ours {
         check_volume_id(brick, params)?;
@@ -147,7 +147,7 @@ fn describe_brick(brick: &Brick, reply: &mut Dict) {
     reply.set("clnt-lk-version", Value::Int(0));
     // A pointer in GlusterFS; clients only print it.
     reply.set("transport-ptr", Value::Uint(1));
-    // For our own clients; GlusterFS's read what they know.
+    // Keys for Mortar's clients. GlusterFS's clients ignore keys that they do not know.
     reply.set(COMPOUNDS, Value::Int(COMPOUNDS_VERSION));
     reply.set(PROMISES, Value::Int(1));
     reply.set(MANY_GROUPS, Value::Int(1));

@@ -1,13 +1,13 @@
-//! Changes that the brick has made on all copies of its replica set ([`keys::LEAD`]).
+//! Changes that this brick makes, as the lead, on all copies of its replica set ([`keys::LEAD`]).
 
 use std::sync::Arc;
 
 use mortar_types::fop::Release;
 use mortar_types::{Belief, ClientId, Context, Errno, Fd, FopKind, Fops, Outcome, Reply, Request, Value, keys};
 
-/// Has `set` make a client's change.
+/// Makes a client's change on all copies, through the replica set `set`.
 pub async fn lead(set: &Arc<dyn Fops>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-    // The set's bricks trust this one, and would take a client's word for its own.
+    // The set's bricks trust this brick, so they would believe an internal pid that the client has merely claimed.
     if !is_led(&request) || ctx.pid.is_internal() {
         return Err(Errno::EOPNOTSUPP.into());
     }
@@ -27,7 +27,7 @@ pub async fn lead(set: &Arc<dyn Fops>, ctx: &Context, mut request: Request) -> O
     Ok(reply)
 }
 
-/// Whether a change can be made by what the request says: one of an open file comes without its fd.
+/// Whether a lead can make this change from the request alone. WRITE and FSYNC must use the anonymous fd.
 fn is_led(request: &Request) -> bool {
     use FopKind as K;
     match request {

@@ -10,7 +10,7 @@
 //! fds              a connection's fd numbers
 //! gids             the groups of a user, where the brick looks them up
 //! subdir           mounts of one directory of the volume
-//! sequence, lead   requests that bring others along; changes that this brick makes on all copies
+//! sequence, lead   requests that carry other requests; changes that this brick makes on all copies
 //! sink             upcalls become callbacks on the connection
 //! counters         calls by kind, for metrics (file_usage counts them by inode)
 //! ```
@@ -91,7 +91,7 @@ pub struct Brick {
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
     gids: Gids,
-    /// For what large reads answer.
+    /// Limits the memory that replies to large reads take.
     room: Room,
     began: Instant,
     counters: Counters,
@@ -126,12 +126,14 @@ impl Brick {
         })
     }
 
-    /// Lets clients on the same machine read the brick's files themselves. To be called before the first one comes.
+    /// Lets clients on the same machine read the brick's files themselves. To be called before the first client
+    /// connects.
     pub fn set_place(&self, place: BrickPlace) {
         self.place.get_or_init(|| place);
     }
 
-    /// Lets clients have changes made on all copies, by the `set` that the brick belongs to. To be called before the first one comes.
+    /// Lets clients have changes made on all copies, by the `set` that the brick belongs to. To be called before the
+    /// first client connects.
     pub fn lead(&self, set: Arc<dyn Fops>) {
         self.set.get_or_init(|| set);
     }
@@ -185,7 +187,7 @@ impl Brick {
         self.files.busiest(&*self.stack.top, limit).await
     }
 
-    /// `keys::APPLICATION_IDLE`.
+    /// Milliseconds since an application's last request, `u64::MAX` if there was none (`keys::APPLICATION_IDLE`).
     fn application_idle_ms(&self) -> u64 {
         let applications = self.sessions().into_iter().filter(|session| session.is_application());
         let asked = applications.filter_map(|session| session.application_asked()).max();
@@ -196,7 +198,7 @@ impl Brick {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Gives a caller the ids that the volume's options say.
+    /// Applies squashing and `server.manage-gids` to a caller's ids.
     async fn identify(&self, ctx: &mut Context) {
         let options = self.options();
         options.squash.apply(ctx);
@@ -208,12 +210,12 @@ impl Brick {
         }
     }
 
-    /// Ends what the client of a new connection has left behind.
+    /// Closes the earlier connections of a client that has reconnected.
     fn end_connections_before(&self, new: &handshake::Bound) {
         self.sessions().iter().for_each(|session| session.end_before(new));
     }
 
-    /// Tells every client that the brick serves no more.
+    /// Tells every client that the brick no longer serves.
     pub fn announce_down(&self) {
         for session in self.sessions() {
             session.announce_down();

@@ -8,7 +8,7 @@ use mortar_api::status::RefusedClient;
 use mortar_rpc::server::Peer;
 use parking_lot::Mutex;
 
-/// Addresses remembered; of more, the one that has been silent for longest is forgotten.
+/// The most addresses remembered. Beyond that, the address with the oldest last attempt is forgotten.
 const ADDRESSES_MAX: usize = 64;
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl Refusals {
         refused.last = Instant::now();
     }
 
-    /// It has been admitted.
+    /// Forgets the refusals of an address, because a client from it has been admitted.
     pub(super) fn forget(&self, peer: &Peer) {
         if let Some(address) = address(peer) {
             self.0.lock().by_address.remove(&address);

@@ -1,4 +1,4 @@
-//! Requests that bring others along ([`keys::SEQUENCE`](mortar_types::keys::SEQUENCE)).
+//! Requests that carry other requests in the same message ([`keys::SEQUENCE`](mortar_types::keys::SEQUENCE)).
 
 use mortar_types::fop::{CreateReply, EntrylkCmd, LockType, Release};
 use mortar_types::{Errno, Fd, Outcome, Reply, Request, Value, keys};
@@ -40,7 +40,7 @@ where
         match perform(request).await {
             Err(error) => failure = failure.or(Some(error)),
             reply if at == own => answer = reply,
-            // Nobody could write the rest.
+            // A short write fails the sequence: the client never sees this reply, so it could not write the rest.
             Ok(Reply::WriteReply(reply)) if (reply.written as usize) < bytes => failure = Some(Errno::ENOSPC.into()),
             Ok(_) => {}
         }
@@ -55,7 +55,7 @@ async fn close<F>(created: &CreateReply, mut perform: impl FnMut(Request) -> F)
 where
     F: Future<Output = Outcome<Reply>>,
 {
-    // What cannot be closed is closed with the connection.
+    // If the RELEASE fails, the file is closed when the connection ends.
     let _ = perform(Release { gfid: created.stat.gfid, fd: created.fd, xdata: None }.into()).await;
 }
 
@@ -83,7 +83,7 @@ mod tests {
         Inodelk { gfid: Gfid::ROOT, cmd: LockCmd::Set, kind, flock, domain: "d".into(), xdata: None }.into()
     }
 
-    /// What is done of "lock, UNLINK, FSYNC, unlock" when fops of one kind fail, and what comes of it.
+    /// Runs "lock, UNLINK, FSYNC, unlock" while fops of one kind fail. Returns the fops performed and the outcome.
     async fn done(fails: Option<FopKind>) -> (Vec<&'static str>, Result<(), Errno>) {
         let sequence = Sequence { before: vec![lock(LockType::Write)], after: vec![fsync(), lock(LockType::Unlock)] };
         let xdata = Some(Dict::new().with(keys::SEQUENCE, sequence.encode()));

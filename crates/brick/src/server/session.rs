@@ -40,12 +40,12 @@ use crate::upcall::Newcomer;
 const COMPOUND: u32 = 49;
 /// Processes that work in the background, by the names that they give themselves (`process-name` of SETVOLUME).
 const BACKGROUND: [&str; 4] = ["rebalance", HEALER, "glfsheal", "mortard"];
-/// The ones that heal. They must not slow down requests of clients.
+/// The process name of heal daemons. They must not slow down requests of clients.
 const HEALER: &str = "glustershd";
-/// How long others wait for the locks of a client whose host acknowledges nothing, or which takes no data. A client of ours takes them
-/// again when it was only cut off.
+/// How long other clients wait for the locks of a client whose host acknowledges nothing, or which reads no data. A
+/// Mortar client that was only cut off takes its locks again.
 const SILENT_AT_MOST: Duration = Duration::from_secs(5);
-/// Another brick, which makes changes for clients.
+/// The process name of another brick that makes changes for clients, as their lead.
 const LEAD: &str = "lead";
 /// What GETSPEC on a brick is answered.
 const GETSPEC_TEXT: &str = "<this method is not in use, use glusterd for getspec>";
@@ -63,8 +63,7 @@ pub(super) struct ClientSession {
     bound: RwLock<Option<Arc<Bound>>>,
     fds: Mutex<FdTable>,
     bytes_received: AtomicU64,
-    /// When a process of the client's host has asked for something for the last time: milliseconds since the brick began,
-    /// and one; 0: never.
+    /// The time of the last request of an application: milliseconds since the brick's start, plus one; 0: never.
     application_asked: AtomicU64,
     bytes_sent: AtomicU64,
     calls: AtomicU64,
@@ -102,7 +101,7 @@ impl ClientSession {
         })
     }
 
-    /// For the pool's status: applications' processes only.
+    /// Describes the client for the pool's status. `None` before SETVOLUME, for background processes and for leads.
     pub(super) fn client(&self) -> Option<Client> {
         let bound = self.bound().filter(|bound| !is_background(bound) && bound.process_name != LEAD)?;
         let address = match self.connection.peer() {
@@ -136,8 +135,8 @@ impl ClientSession {
         self.bound().is_some_and(|bound| !is_background(&bound))
     }
 
-    /// Milliseconds between the brick's begin and the last request that a process has made; what a client does of its own
-    /// accord does not count.
+    /// The time of an application's last request, in milliseconds since the brick's start; `None` if there was none.
+    /// Requests that the client makes of its own accord do not count.
     pub(super) fn application_asked(&self) -> Option<u64> {
         self.application_asked.load(Ordering::Relaxed).checked_sub(1)
     }
@@ -161,7 +160,7 @@ impl ClientSession {
         {
             tracing::info!(peer = %self.connection.peer(), "the client has connected anew");
             self.connection.close();
-            // Not when the connection's task comes to it: the client is about to take its locks again.
+            // Clean up now instead of leaving it to the connection's task: the client is about to take its locks again.
             self.disconnected();
         }
     }
@@ -272,7 +271,8 @@ impl ClientSession {
         Response::Success { head: out.into_inner(), payload }
     }
 
-    /// Performs and counts. `on_disk_us`: is added what the file system took; waits for locks of others are none of that.
+    /// Performs a request and counts it. Adds the time that it took to `on_disk_us`, except for lock requests, which
+    /// wait for other clients.
     async fn count(&self, bound: &Bound, ctx: &Context, request: Request, on_disk_us: &AtomicU64) -> Outcome<Reply> {
         let (kind, use_of_file) = (request.kind(), Use::of(&request));
         let began = Operations::begin();
@@ -372,7 +372,7 @@ impl ClientSession {
         Ok(reply)
     }
 
-    /// Replaces the client's fd numbers; whether one of them is the anonymous fd.
+    /// Replaces the client's fd numbers by the store's. Returns whether the request uses the anonymous fd.
     fn enter_fds(&self, request: &mut Request) -> Result<bool, Unfit> {
         let is_release = matches!(request, Request::Release(_) | Request::Releasedir(_));
         let mut anonymous = false;
@@ -388,7 +388,7 @@ impl ClientSession {
                     *gfid = open.gfid;
                 }
                 None if is_release => return Err(Unfit::Closed),
-                // A real brick gives no reason for this one.
+                // GlusterFS's brick fails with errno 0 for fd -1.
                 None if *fd == Fd(-1) => return Err(Unfit::Unknown(Errno(0))),
                 None => return Err(Unfit::Unknown(Errno::EBADF)),
             }
@@ -426,7 +426,7 @@ fn is_between_layers(request: &Request) -> bool {
 
 /// An fd number that the client was not given.
 enum Unfit {
-    /// Asked to be closed: a real brick takes that for done.
+    /// The request releases the fd: GlusterFS's brick answers with success.
     Closed,
     Unknown(Errno),
 }
@@ -453,7 +453,8 @@ impl Session for ClientSession {
     }
 
     fn waits_for_pause(&self, called: Procedure) -> bool {
-        // A client may wait for its locks, and by what GETXATTR takes it judges how the brick is.
+        // A healer's lock requests are not delayed, because a client may wait for those locks. Nor is GETXATTR: by its
+        // latency the healer judges the brick's load.
         called.program == FOP.number
             && !self.may_wait(called)
             && FopKind::from_number(called.number) != Some(FopKind::Getxattr)
@@ -482,7 +483,7 @@ impl Session for ClientSession {
             self.brick.stack.upcall.lose(self.id());
         }
         self.brick.stack.upcall.disconnect(self.id());
-        // Locks first: others wait for them, and closing files may take time.
+        // Locks first: other clients wait for them, and closing files may take time.
         self.brick.stack.locks.disconnect(self.id());
         let open = self.fds.lock().drain();
         if let Some(bound) = self.bound.write().take() {
@@ -494,7 +495,7 @@ impl Session for ClientSession {
         let brick = Arc::clone(&self.brick);
         let ctx = Context { client: self.id(), ..Context::internal(Pid(0)) };
         tokio::spawn(async move {
-            // The client opens them again if it is only cut off.
+            // A client that is only cut off will open these files again.
             let files: Vec<Gfid> = open.iter().filter(|open| !open.is_dir).map(|open| open.gfid).collect();
             brick.stack.upcall.hold_for_return(&files).await;
             for open in open {
@@ -504,12 +505,13 @@ impl Session for ClientSession {
     }
 }
 
-/// Anybody can give such a name, and these processes pass a sole client. So it counts only with the volume's password.
+/// Whether the client is a background process. Any client can give such a name, and these processes are served without
+/// a recall to a sole client, so the name counts only with the volume's password.
 fn is_background(bound: &Bound) -> bool {
     bound.trusted && BACKGROUND.contains(&&bound.process_name[..])
 }
 
-/// What a lock's request takes is the time that others hold it.
+/// Whether the fop is a lock request, whose duration is the time that other clients hold the lock.
 const fn is_lock(kind: FopKind) -> bool {
     use FopKind as K;
     matches!(kind, K::Lk | K::Inodelk | K::Finodelk | K::Entrylk | K::Fentrylk)
@@ -542,7 +544,7 @@ async fn release(brick: &Brick, ctx: &Context, open: Open) {
     }
 }
 
-/// The zero gfid names nothing; LOOKUP alone may leave one of its two out.
+/// The zero gfid names nothing; only LOOKUP may leave out one of its two gfids.
 fn check_gfids(request: &mut Request) -> Result<(), Errno> {
     if let Request::Lookup(lookup) = request {
         let missing = if lookup.name.is_empty() { lookup.gfid.is_null() } else { lookup.parent.is_null() };

@@ -11,11 +11,11 @@ use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Iatt, Pid, Recalled, Re
 pub struct Root(pub(super) Gfid);
 
 impl Root {
-    /// Finds the directory at `path` (`/a/b`) below the volume's root, as `client`: other clients may have made it a moment ago, or have
-    /// some of the way for themselves.
+    /// Finds the directory at `path` (`/a/b`) below the volume's root, as `client`: other clients may have made it a
+    /// moment ago, or have claimed directories on the path.
     ///
     /// # Errors
-    /// It is not there, or no directory.
+    /// The path does not exist, or is not a directory.
     pub async fn find(stack: &Arc<dyn Fops>, client: ClientId, path: &str) -> Result<Self, Errno> {
         let ctx = Context { client, ..Context::internal(Pid(0)) };
         let mut at = Gfid::ROOT;
@@ -82,7 +82,7 @@ impl Root {
         if gfid == self.0 { Gfid::ROOT } else { gfid }
     }
 
-    /// An upcall as the client is to hear it.
+    /// Replaces the mounted directory's gfid by the root's in an upcall.
     pub fn hide_in(&self, upcall: &mut Upcall) {
         match upcall {
             Upcall::Up | Upcall::Down => {}

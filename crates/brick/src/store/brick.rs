@@ -1,5 +1,5 @@
-//! The brick's state, and the one table from requests to what does them. Everything here is synchronous; the shell in
-//! [`super`] decides what runs on a thread that may block.
+//! The brick's state, and the one table from requests to the functions that perform them. Everything here is
+//! synchronous; the shell in [`super`] decides what runs on a thread that may block.
 
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl Brick {
         }
     }
 
-    /// Performs a fop to its end, unless it is a change that comes again and was done.
+    /// Performs a fop to its end, unless it is a repetition of a change that was done.
     pub(crate) fn perform(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let Some(answer) = self.done.of(&mut request) else { return self.perform_with_room(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
@@ -100,7 +100,7 @@ impl Brick {
         });
         match (outcome?, created) {
             (Reply::CreateReply(mut reply), Some(flags)) if !is_first => {
-                // The first one's fd was another client's.
+                // The fd in the stored reply belongs to the client that sent the CREATE first.
                 let open = Open { gfid: reply.stat.gfid, flags: flags & !(O_CREAT | O_EXCL | O_TRUNC), xdata: None };
                 reply.fd = self.data().open(&Context::internal(ctx.pid), &open)?.fd;
                 Ok(Reply::CreateReply(reply))
@@ -109,7 +109,7 @@ impl Brick {
         }
     }
 
-    /// A change that was answered before takes the room that is set aside if there is no other.
+    /// Performs a fop. A change that the client has answered early may use the spare room when the disk is full.
     fn perform_with_room(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if !request.kind().is_change() || !is_answered(request.xdata_mut().as_ref()) {
             return self.perform_where_it_is(ctx, request);
@@ -126,7 +126,8 @@ impl Brick {
         }
     }
 
-    /// A file that stays without a name has its handle moved, perhaps after a fop has found it and before the fop has used it.
+    /// Performs a fop, and retries it once after ENOENT if the file is parked: its handle may have been moved to
+    /// `.glusterfs/unlink` after the fop found it and before the fop used it.
     fn perform_where_it_is(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         use Request as R;
         let gfid = match &request {
@@ -201,7 +202,7 @@ impl Brick {
             Request::Ipc(r) if r.op == keys::IPC_HOLD => hold_all(&self.tree, &r)?.into(),
             // Questions to translators that a Mortar brick does not have (change log, EC): `posix_ipc`.
             Request::Ipc(_) => return Err(Errno::EOPNOTSUPP.into()),
-            // Locks and leases are layers above; nobody sends the last four (`ICREATE` and `NAMELINK` have no
+            // Locks and leases are layers above; no client sends the last four (`ICREATE` and `NAMELINK` have no
             // implementation in 10.3 either).
             Request::Lk(_)
             | Request::Inodelk(_)

@@ -48,7 +48,7 @@ pub struct Store {
     brick: Arc<Brick>,
     name: String,
     _intents: Option<Keeper>,
-    /// Threads that go with the store, started anew when their options change.
+    /// Threads that end with the store. They are restarted when their options change.
     background: Mutex<Background>,
 }
 
@@ -145,7 +145,7 @@ impl Store {
     /// requests nor those of other connections wait with it.
     fn may_block(&self, request: &Request) -> bool {
         match request {
-            // What is in memory was answered already.
+            // Small reads from the page cache were answered in `call` already.
             Request::Read(_)
             | Request::Fsync(_)
             | Request::Fsyncdir(_)

@@ -22,7 +22,7 @@ use crate::tree::identities::KnownTable;
 use crate::tree::inode::InodeTable;
 use crate::tree::options::{OpenError, StoreOptions};
 
-/// Descriptors left for connections and whatever else a process opens, out of those it may have.
+/// The inode cache gets the process's descriptors divided by this number. The rest is for connections and other files.
 const DESCRIPTORS_FOR_CACHE_SHARE: u64 = 2;
 
 impl Brick {
@@ -106,7 +106,7 @@ fn check_root(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::Resu
     }
 }
 
-/// Everything below `.glusterfs` that must be there. What is there is left as it is.
+/// Creates the entries of `.glusterfs` that are missing. Existing ones are left as they are.
 fn make_layout(root: BorrowedFd<'_>) -> Result<()> {
     make_dir(root, HIDDEN_DIR, 0o600)?;
     let hidden = at::open_dir(root, HIDDEN_DIR)?;

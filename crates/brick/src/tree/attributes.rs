@@ -52,7 +52,8 @@ impl Attributes<'_> {
         iatt
     }
 
-    /// The kept times where they count, `None` when the backend's do.
+    /// The times in `trusted.glusterfs.mdata`. `None` if the inode has none or `features.ctime` is off: the backend's
+    /// times count then.
     pub(crate) fn mdata(&self, inode: &Inode, loc: Loc<'_>) -> Option<Mdata> {
         stored_mdata(inode, loc).filter(|_| self.tree.settings.get().ctime)
     }
@@ -62,7 +63,7 @@ impl Attributes<'_> {
     pub(crate) fn remember(&self, inode: &Inode, stat: &Stat, now: i64) {
         let times = match inode.memory().mdata {
             Cached::Known(times) => times,
-            // They could not be read; next time perhaps.
+            // The times could not be read, so nothing is cached.
             Cached::Unknown => return,
         };
         self.tree.known.remember(stat, now, Known { gfid: inode.gfid, times });

@@ -48,7 +48,7 @@ impl OpenFile {
 #[derive(Debug)]
 pub(crate) struct OpenDir {
     pub(crate) inode: Arc<Inode>,
-    /// A description of its own, with its own position.
+    /// The directory, opened for this listing alone so that it has its own position.
     pub(crate) dir: OwnedFd,
     pub(crate) stream: Mutex<DirStream>,
 }
@@ -56,7 +56,7 @@ pub(crate) struct OpenDir {
 /// A name that the kernel gave.
 #[derive(Debug)]
 pub(crate) struct Listed {
-    /// Part of one allocation for all names that came at once.
+    /// Part of one allocation for all names of one system call.
     pub(crate) name: Bytes,
     pub(crate) ino: u64,
     /// `DT_*`.
@@ -71,7 +71,7 @@ pub(crate) struct DirStream {
     /// The position of the first waiting entry.
     pub(crate) at: u64,
     pub(crate) waiting: VecDeque<Listed>,
-    /// The kernel has nothing after what waits.
+    /// The kernel has no entries after those in `waiting`.
     pub(crate) ended: bool,
 }
 
@@ -115,7 +115,7 @@ impl FdTable {
         self.open.read().get(&fd).cloned().ok_or(Errno::EBADF)
     }
 
-    /// Whether every write through it must reach the disk before it is answered.
+    /// Whether every write through this fd must reach the disk before it is answered.
     pub(crate) fn is_synced(&self, fd: Fd) -> bool {
         matches!(self.open.read().get(&fd), Some(Open::File(open)) if open.flags & O_DSYNC != 0)
     }

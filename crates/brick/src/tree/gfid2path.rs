@@ -24,7 +24,7 @@ pub(crate) fn parse(value: &[u8]) -> Option<(Gfid, EntryName)> {
     Some((parse_gfid(parent)?, name))
 }
 
-/// Notes a link. One that is noted already is as good.
+/// Notes a link. Succeeds if the link is noted already.
 pub(crate) fn add(loc: Loc<'_>, parent: Gfid, name: &EntryName) -> Result<()> {
     let (key, value) = pair(parent, name);
     match xattr::set(loc, key.as_bytes(), &value, SetMode::Create) {

@@ -24,7 +24,7 @@ pub(crate) fn hidden_path(folder: &str, name: &[u8]) -> Vec<u8> {
     [HIDDEN_DIR, b"/", folder.as_bytes(), b"/", name].concat()
 }
 
-/// Where the handle of a file goes that lost its last name while it is open.
+/// Where the handle of a file is parked if the file loses its last name while it is open.
 pub(crate) fn unlinked_path(gfid: Gfid) -> Vec<u8> {
     hidden_path("unlink", &gfid_text(gfid))
 }

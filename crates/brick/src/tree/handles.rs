@@ -5,14 +5,14 @@
 //!   a name, which no client can reach: [`Handles::drop_orphan`] removes it when its gfid is asked for.
 //! * new directory: its name comes first. If it lacks its gfid, a lookup that carries `gfid-req` gives it one. If it lacks its handle, the next
 //!   lookup by name makes it ([`Handles::check`]).
-//! * removed file: the name goes first, then the handle. Between them it is a handle without a name, as above. (GlusterFS removes the handle
-//!   first, and leaves a name that nothing repairs.)
+//! * removed file: the name is removed first, then the handle. Between them it is a handle without a name, as above.
+//!   (GlusterFS removes the handle first, and leaves a name that nothing repairs.)
 //! * removed directory: the handle leads nowhere; it is answered ENOENT and replaced when its gfid is made again.
 //! * renamed directory: the handle names the old place, until the next lookup by name writes it anew. It is replaced by a rename, so there always
 //!   is a handle.
-//! * renamed or linked file: the note of its name (gfid2path) is the old one, or is missing. A healer's lookup by the new name corrects it
-//!   ([`crate::tree::link_names::Notes::settle`]). The healer looks because the index of the other bricks, which noted that this one died in the
-//!   change, makes it.
+//! * renamed or linked file: the note of its name (gfid2path) is the old one, or is missing. A healer's lookup by the
+//!   new name corrects it ([`crate::tree::link_names::Notes::settle`]). The healer makes that lookup because the other
+//!   bricks have noted in their indices that this brick died during the change.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::tree::handle_path::{DirHandle, HandlePath, gfid_text, hidden_path, un
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of, is_dir};
 
-/// An inode without a gfid that changed so lately may be one that is being made: it is left alone
+/// An inode without a gfid that changed within this time may be one that is being made: it is left alone
 /// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
 const FRESH_SECONDS: i64 = 1;
 
@@ -128,8 +128,9 @@ impl Handles<'_> {
         at::rename(self.tree.root.as_fd(), &aside, self.tree.root.as_fd(), path.as_bytes())
     }
 
-    /// Makes sure that the inode found under this name is found by its gfid, too. Done once per remembered inode. The caller keeps the
-    /// entries of `parent` still: a missing handle is made from the name, and must not become a link of another file.
+    /// Makes sure that the inode found under this name is found by its gfid, too. Done once per remembered inode. The
+    /// caller holds the entry lock of `parent`: a missing handle is made from the name, and must not become a link of
+    /// another file.
     pub(crate) fn check(&self, inode: &Inode, parent: &Parent, name: &EntryName, stat: &Stat) -> Result<()> {
         if inode.memory().handle_checked {
             return Ok(());
@@ -147,7 +148,8 @@ impl Handles<'_> {
     fn check_dir_handle(&self, inode: &Inode, parent: &Parent, name: &EntryName) -> Result<()> {
         match self.tree.dir_handle(inode.gfid) {
             Ok(handle) if handle.parent == parent.gfid() && handle.name == *name => return Ok(()),
-            // Elsewhere: right if a directory of this gfid is there (two of one gfid are damage that is not made worse).
+            // The handle names another place. Keep it if a directory with this gfid is there: two directories with one
+            // gfid are damage, and changing the handle would not repair it.
             Ok(_) if self.tree.open_dir(inode.gfid).is_ok() => return Ok(()),
             Ok(_) | Err(Errno::ENOENT | Errno::ESTALE) => {}
             Err(error) => return Err(error),
@@ -203,9 +205,10 @@ impl Handles<'_> {
         }
     }
 
-    /// The file's last fd went: a parked one goes too.
+    /// Removes a parked file, unless it is still open or held.
     pub(crate) fn drop_unlinked(&self, inode: &Inode) {
-        // Under the lock an unlink sees the fd, or this sees what the unlink parked.
+        // Under the lock, either an unlink sees that the fd is closed, or this function sees that the unlink has parked
+        // the file.
         let _serial = inode.serialise();
         if inode.open_fds() > 0 || self.tree.held.contains(inode.gfid) || !std::mem::take(&mut inode.memory().parked) {
             return;

@@ -1,7 +1,8 @@
 //! Files that stay on the disk for a while when they have lost their last name, though no client has them open.
 //!
-//! A client that was cut off opens its files again by their gfids when it is back, and one that hears of a removal too late does so then.
-//! [`Held`] says which files these are and until when; [`super::handles`] keeps them, and `store::upkeep::hold` removes them in the end.
+//! A client that was cut off opens its files again by their gfids when it is back, and so does a client that learns of
+//! a removal too late. [`Held`] says which files these are and until when; [`super::handles`] keeps them, and
+//! `store::upkeep::hold` removes them in the end.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
@@ -10,7 +11,7 @@ use std::time::Instant;
 use mortar_types::Gfid;
 use parking_lot::Mutex;
 
-/// Files at a time, some 100 bytes each. With more, the one whose time ends first is given up.
+/// The most files held at a time, some 100 bytes each. Beyond that, the file whose time ends first is given up.
 const HELD_MAX: usize = 65_536;
 
 #[derive(Default)]
@@ -19,9 +20,9 @@ pub(crate) struct Held(Mutex<Files>);
 #[derive(Default)]
 struct Files {
     until: HashMap<Gfid, Instant>,
-    /// The same, the one that ends first in front.
+    /// The entries of `until`, ordered by the time at which they end.
     order: BTreeSet<(Instant, Gfid)>,
-    /// A thread lets go of them.
+    /// A thread is running that releases files when their time has ended.
     is_tended: bool,
 }
 
@@ -43,8 +44,8 @@ impl Held {
         }
     }
 
-    /// For that thread: the next file whose time has ended, if there is one. `Break` when no file is held any more:
-    /// the thread must end then.
+    /// For the thread that releases files: the next file whose time has ended, if there is one. `Break` when no file is
+    /// held any more: the thread must end then.
     pub(crate) fn next_ended(&self) -> ControlFlow<(), Option<Gfid>> {
         let mut files = self.0.lock();
         let ended = files.end(Instant::now());
@@ -54,7 +55,7 @@ impl Held {
 }
 
 impl Files {
-    /// Answers the file that is given up for it.
+    /// Holds a file. Returns the file that is given up to make room for it, if any.
     fn hold(&mut self, gfid: Gfid, until: Instant) -> Option<Gfid> {
         if let Some(known) = self.until.get(&gfid).copied() {
             if known >= until {

@@ -22,7 +22,7 @@ const SETTLED_SECONDS: i64 = 2;
 /// Shards of the table: enough that threads rarely meet.
 const SHARDS: usize = 16;
 
-/// Inodes remembered, about 100 bytes each. Without descriptors, unlike the inode table, so more than it holds.
+/// Inodes remembered, about 100 bytes each. More than the inode table holds, because these entries need no descriptors.
 const INODES_MAX: usize = 131_072;
 
 /// What an inode's xattrs say. Its handle was seen to lead to it.
@@ -75,7 +75,8 @@ impl KnownTable {
         }
         let mut shard = self.shard(stat.st_ino).lock();
         if shard.len() >= self.shard_max && !shard.contains_key(&stat.st_ino) {
-            // All at once: to keep an order would cost every hit, and reading again is what happened without the table.
+            // Clear the whole shard: an LRU order would slow down every hit, and a miss only costs reading the xattrs
+            // again.
             shard.clear();
         }
         shard.insert(stat.st_ino, (ctime_of(stat), known));

@@ -28,11 +28,11 @@ pub(crate) struct Fresh {
     pub(crate) name: EntryName,
     /// The end of what was appended, bytes.
     pub(crate) size: u64,
-    /// Of the last change of names before it was made ([`crate::intents::Intents::stamp`]).
+    /// The stamp of the last change of names before the file was made ([`crate::intents::Intents::stamp`]).
     pub(crate) stamp: Stamp,
 }
 
-/// What may be forgotten.
+/// The cached facts of an inode.
 #[derive(Debug)]
 pub(crate) struct Memory {
     /// A directory's descriptor: it stays right when the directory is renamed.
@@ -45,11 +45,11 @@ pub(crate) struct Memory {
     pub(crate) default_acl: Cached<bool>,
     /// The handle was seen to lead here.
     pub(crate) handle_checked: bool,
-    /// The handle waits in `.glusterfs/unlink` for the last fd to go.
+    /// The handle waits in `.glusterfs/unlink` until the last fd is closed.
     pub(crate) parked: bool,
     /// Whether the inode is in `indices/xattrop` and `indices/dirty`.
     pub(crate) indexed: [Cached<bool>; 2],
-    /// What the intent log needs to take it.
+    /// What the intent log needs to record the file; `None` if the log cannot take the file.
     pub(crate) fresh: Option<Fresh>,
 }
 
@@ -130,7 +130,7 @@ impl Inode {
         self.open_fds.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Returns how many are left.
+    /// Counts a closed fd. Returns how many fds are still open.
     pub(crate) fn count_close(&self) -> u32 {
         let before = self.open_fds.fetch_sub(1, Ordering::AcqRel);
         debug_assert!(before > 0, "an fd is closed once");
@@ -147,7 +147,7 @@ impl Inode {
         self.memory().anonymous = None;
     }
 
-    /// Forgets everything, when the inode was removed or its gfid begins a new life.
+    /// Forgets everything, when the inode was removed or its gfid is given to a new inode.
     pub(crate) fn forget(&self) {
         *self.memory() = Memory::NOTHING;
     }

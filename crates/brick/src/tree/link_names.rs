@@ -11,7 +11,7 @@ use crate::tree::handle_path::DirHandle;
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of};
 
-/// Paths longer than a client could use are cut off at this many components: also the guard against damaged handles.
+/// The most components of a path, more than a client could use. It also stops loops of damaged handles.
 const DEPTH_MAX: usize = 4096;
 
 /// The notes of names. Best effort: readers check each name.
@@ -88,7 +88,7 @@ impl Notes<'_> {
             return Ok(vec![b"/".to_vec()]);
         }
         if let Ok(DirHandle { parent, name }) = self.tree.dir_handle(gfid) {
-            // A client's own symbolic link may have such a text too; only a directory is a directory.
+            // A client's own symbolic link may have such a text too; check that the inode is a directory.
             if self.tree.open_dir(gfid).is_ok() {
                 return Ok(vec![self.path_below(parent, &name)?]);
             }

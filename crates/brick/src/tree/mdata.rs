@@ -35,7 +35,7 @@ pub(crate) fn merge(one: &Mdata, two: &Mdata) -> Mdata {
     Mdata { atime: one.atime.max(two.atime), mtime: one.mtime.max(two.mtime), ctime: one.ctime.max(two.ctime) }
 }
 
-/// The bits meant for the parent, as the parent's own.
+/// Shifts the flags for the parent's times to the position of an inode's own flags.
 pub(crate) const fn parent_flags(flags: TimeFlags) -> TimeFlags {
     TimeFlags((flags.0 >> 3) & 7)
 }

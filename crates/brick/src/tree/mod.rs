@@ -7,7 +7,7 @@
 //!              link_names     the names of a file, noted with its inode (gfid2path has the xattr's form)
 //! remembering  inode          the locks and cached facts of each inode
 //!              identities     gfids and times of unchanged files, so that a listing reads no xattrs
-//!              removed_dirs   removed directories that a process may still stand in
+//!              removed_dirs   removed directories that a process may still use
 //!              held_files     removed files that a client may still open
 //! attributes   attributes     what clients see of an inode, and its times (mdata has the rules for these)
 //!              permission     mode bits and ACLs (acl_text has their text form, modes the volume's masks)

@@ -6,7 +6,7 @@
 pub struct ModeRule {
     /// Bits that may be set.
     pub mask: u32,
-    /// Bits that always are.
+    /// Bits that are always set.
     pub force: u32,
 }
 

@@ -29,10 +29,11 @@ impl OpenFiles<'_> {
         self.insert(inode, Arc::new(file), flags)
     }
 
-    /// The same for a file that was just made, and opened for reading and writing. Its first contents may come with the anonymous fd.
+    /// Like [`Self::add`], for a file that was just made and opened for reading and writing. Its first contents may
+    /// come with the anonymous fd.
     pub(crate) fn add_new(&self, inode: Arc<Inode>, file: OwnedFd, flags: u32) -> Fd {
         let file = Arc::new(file);
-        // The kernel would write at the end of the file, whatever the offset.
+        // An O_APPEND descriptor cannot serve as the anonymous fd: the kernel would ignore the offset of a write.
         if flags & open_flags::O_APPEND == 0 {
             inode.memory().anonymous = Some(Arc::clone(&file));
         }
@@ -79,7 +80,7 @@ impl OpenFiles<'_> {
         Ok(file)
     }
 
-    /// The attributes of an open file or directory, whatever it is.
+    /// The open file or directory of a request that works on either kind.
     pub(crate) fn opened(&self, gfid: Gfid, fd: Fd) -> Result<Opened> {
         if fd.is_anonymous() {
             return self.tree.find(gfid).map(Opened::Node);

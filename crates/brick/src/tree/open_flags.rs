@@ -10,7 +10,7 @@ pub(crate) fn of_client(flags: u32) -> OpenFlags {
     let mut kept = match flags & O_ACCMODE {
         O_WRONLY => OpenFlags::WRONLY,
         O_RDWR => OpenFlags::RDWR,
-        // 3 is an old way to ask for neither; reading is the least.
+        // Access mode 3 asks for neither reading nor writing; read-only is the closest.
         _ => OpenFlags::RDONLY,
     };
     if flags & O_TRUNC != 0 {

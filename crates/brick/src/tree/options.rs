@@ -11,7 +11,7 @@ use crate::tree::modes::ModeRule;
 /// Space kept free for heal and for the file system itself (`storage.reserve`).
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Reserve {
-    /// Of the file system's blocks; 0 switches the check off.
+    /// A percentage of the file system's blocks; 0 switches the check off.
     Percent(f64),
     Bytes(u64),
 }
@@ -50,7 +50,7 @@ pub struct StoreOptions {
     pub node_uuid: Option<Gfid>,
     /// Named in `trusted.glusterfs.pathinfo`.
     pub hostname: String,
-    /// `storage.node-uuid-pathinfo`: the node's uuid is named there instead.
+    /// `storage.node-uuid-pathinfo`: the node's uuid replaces the host name in pathinfo.
     pub node_uuid_pathinfo: bool,
     pub reserve: Reserve,
     /// `features.ctime`: keep times in `trusted.glusterfs.mdata`.

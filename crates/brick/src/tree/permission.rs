@@ -1,8 +1,8 @@
-//! Whether a caller may: mode bits and POSIX ACLs, as the kernel would judge.
+//! Permission checks: mode bits and POSIX ACLs, as the kernel would judge.
 //!
-//! The brick's process is root, so the kernel does not judge for us. GlusterFS does this in its access-control translator
-//! (`xlators/system/posix-acl`). FUSE clients have been checked by their own kernel, libgfapi's (Samba, qemu, NFS) have not.
-//! Root and internal callers may everything.
+//! The brick's process is root, so the kernel does not judge for us. GlusterFS does this in its access-control
+//! translator (`xlators/system/posix-acl`). FUSE clients have been checked by their own kernel, libgfapi's (Samba,
+//! qemu, NFS) have not. Root and internal callers may do everything.
 
 use mortar_sys::{Loc, Result, xattr};
 use mortar_types::keys::XATTR_ACL_ACCESS;
@@ -40,12 +40,12 @@ impl Want {
     }
 }
 
-/// Whether the caller is above permissions.
+/// Whether the caller is exempt from permission checks.
 pub(crate) fn is_privileged(ctx: &Context) -> bool {
     ctx.uid == 0 || ctx.is_internal()
 }
 
-/// EACCES when the caller may not.
+/// EACCES unless the caller has the wanted permissions.
 pub(crate) fn permit(ctx: &Context, loc: Loc<'_>, stat: &Stat, want: Want) -> Result<()> {
     if is_privileged(ctx) || is_symlink(stat) {
         return Ok(());

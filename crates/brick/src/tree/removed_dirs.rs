@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mortar_types::Gfid;
 use parking_lot::Mutex;
 
-/// Each takes a descriptor, and an inode of the disk.
+/// The most removed directories kept open. Each takes a descriptor, and an inode of the disk.
 const KEPT_MAX: usize = 1024;
 
 #[derive(Default)]

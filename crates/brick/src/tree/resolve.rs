@@ -17,8 +17,8 @@ use crate::tree::Tree;
 use crate::tree::handle_path::{DirHandle, HIDDEN_DIR, HandlePath, unlinked_path};
 use crate::tree::inode::Inode;
 
-/// Directories above each other that are followed: a path of `PATH_MAX` bytes holds 2048, trees built by `openat` may be
-/// deeper. Beyond it handles must be damaged.
+/// The most levels of directories that are followed: a path of `PATH_MAX` bytes holds 2048, trees built by `openat` may
+/// be deeper. Beyond it handles must be damaged.
 const DEPTH_MAX: usize = 16_384;
 
 /// The type bits of a mode.
@@ -202,8 +202,9 @@ impl Tree {
         Ok(fd)
     }
 
-    /// Forgets the descriptor of a directory that is no longer where its handle says, because somebody has removed or moved it in the brick's
-    /// directory. It would go on leading to the removed directory, in which nothing can be made.
+    /// Forgets the descriptor of a directory that is no longer where its handle says, because it was removed or moved
+    /// directly on the brick's disk. The descriptor would still lead to the removed directory, in which nothing can be
+    /// made.
     pub(crate) fn forget_if_displaced(&self, gfid: Gfid) -> Result<()> {
         let inode = self.inodes.get(gfid);
         let Some(known) = inode.memory().dir.clone().filter(|_| !gfid.is_root()) else { return Ok(()) };
@@ -269,7 +270,7 @@ pub(crate) fn gfid_of(loc: Loc<'_>) -> Result<Option<Gfid>> {
     }
 }
 
-/// ENOENT by gfid means that the client's inode is no more.
+/// Turns ENOENT into ESTALE: a request by gfid names an inode that no longer exists.
 pub(crate) fn stale(error: Errno) -> Errno {
     if error == Errno::ENOENT { Errno::ESTALE } else { error }
 }

@@ -1,4 +1,4 @@
-//! Inodes of which one client is the sole one, while others work elsewhere on the brick.
+//! Claims: inodes for which one client is the sole client, while other clients work elsewhere on the brick.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use super::memory::Interest;
 use super::{CacheInvalidation, Client, flags};
 
-/// Inodes that are given for one question.
+/// The most inodes that one request can claim.
 const GIVEN_AT_ONCE: usize = 1024;
-/// Inodes that are taken back at a time when there is no room for more.
+/// How many claims are recalled at a time when the table is full.
 const TAKEN_BACK: usize = 1024;
 
-/// Who has which inode.
+/// Which client has claimed which inode.
 pub(super) struct Claims {
     given: Mutex<Given>,
     inodes_max: usize,
@@ -25,7 +25,7 @@ pub(super) struct Claims {
 #[derive(Default)]
 struct Given {
     inodes: HashMap<Gfid, ClientId>,
-    /// How many each client has.
+    /// The number of inodes that each client has claimed.
     counts: HashMap<ClientId, usize>,
 }
 
@@ -51,8 +51,8 @@ impl Claims {
         Self { given: Mutex::default(), inodes_max: inodes_max.max(1) }
     }
 
-    /// Gives the client the inode unless somebody has it. Others that ask for it afterwards find it here, so the caller looks for those
-    /// that have asked next.
+    /// Gives the inode to the client. Returns false if another client has claimed it. Later requests of other clients
+    /// see the claim; the caller must then check for clients that used the inode earlier.
     pub(super) fn give(&self, gfid: Gfid, client: ClientId) -> bool {
         let given = &mut *self.given.lock();
         match given.inodes.entry(gfid) {
@@ -84,12 +84,12 @@ impl Claims {
         );
     }
 
-    /// Whether anybody but this client has something.
+    /// Whether any other client has a claim.
     pub(super) fn has_others(&self, but: ClientId) -> bool {
         self.given.lock().counts.keys().any(|client| *client != but)
     }
 
-    /// Of these inodes, those that others than this client have.
+    /// Which of `inodes` a client other than `but` has claimed, and which client that is.
     pub(super) fn of_others(&self, inodes: &[Gfid], but: ClientId) -> Vec<(ClientId, Gfid)> {
         let given = self.given.lock();
         if given.inodes.is_empty() {
@@ -101,7 +101,7 @@ impl Claims {
         owned
     }
 
-    /// What to take back before so many more can be given.
+    /// The claims to recall so that `more` new ones fit into the table.
     pub(super) fn too_many(&self, more: usize) -> Vec<(ClientId, Gfid)> {
         let given = self.given.lock();
         let over = (given.inodes.len() + more).saturating_sub(self.inodes_max);
@@ -111,7 +111,7 @@ impl Claims {
 }
 
 impl CacheInvalidation {
-    /// A client at work comes to the inodes that a request names.
+    /// Notes that the client uses the inodes that a request names, and recalls other clients' claims on them.
     pub(super) async fn come(&self, client: ClientId, request: &mut Request) {
         let has_company = |(id, other): (&ClientId, &Client)| *id != client && other.promised.is_some();
         if !self.clients.read().iter().any(has_company) {
@@ -122,7 +122,8 @@ impl CacheInvalidation {
         inodes.retain(|gfid| !gfid.is_null());
         // The reply to a change has attributes, and another change may come before the client is noted for those.
         let interest = if request.kind().is_change() { Interest::Caches } else { Interest::Uses };
-        // Before it is looked who has them: of this request and somebody's claim, one sees the other. A lock is followed by changes.
+        // Note the client before looking for claims: then this request sees a concurrent claim, or the claim sees this
+        // request. Lock requests count too, because changes follow a lock.
         self.note(client, &inodes, interest, self.believes(client)).await;
         self.make_way_at(client, &inodes).await;
         if self.claims.has_others(client) {
@@ -142,7 +143,8 @@ impl CacheInvalidation {
         inodes
     }
 
-    /// The client comes to these inodes. Whether others had any of them, and had to send first what they have answered themselves.
+    /// Recalls other clients' claims on these inodes, so that they first send the changes that they have answered
+    /// early. Returns whether there was any such claim.
     pub(super) async fn make_way_at(&self, client: ClientId, inodes: &[Gfid]) -> bool {
         let owned = self.claims.of_others(inodes, client);
         if owned.is_empty() {
@@ -152,7 +154,8 @@ impl CacheInvalidation {
         true
     }
 
-    /// A client claims inodes. Which of them it has from now on; of very many at once, the last ones are refused.
+    /// Claims inodes for a client. Returns for each inode whether the client has it now. Inodes beyond the first
+    /// [`GIVEN_AT_ONCE`] are refused.
     pub(super) async fn claim(&self, client: ClientId, inodes: &[Gfid]) -> Vec<bool> {
         if !self.are_all_promised(client) {
             return vec![false; inodes.len()];
@@ -164,7 +167,8 @@ impl CacheInvalidation {
         let (locked, mut forgotten) = (self.locked_by_others(client, Some(asked)).await, Vec::new());
         for (gfid, given) in inodes.iter().zip(&mut given).filter(|(_, given)| **given) {
             match self.viewers_apart(*gfid, client).filter(|_| !locked.contains(gfid)) {
-                // Of a directory, a client believes names as well, and cannot forget all of them at once.
+                // A client that has seen a directory also caches names in it, and one recall cannot invalidate all of
+                // those.
                 Some(viewers) if viewers.is_empty() || self.is_file(*gfid).await => {
                     forgotten.extend(viewers.into_iter().map(|viewer| (viewer, *gfid)));
                 }
@@ -178,8 +182,9 @@ impl CacheInvalidation {
         given
     }
 
-    /// Those of `inodes`, or of all, on which another client at work holds or awaits a lock. They cannot be given: a change that is answered early
-    /// would wait for that lock, and the other client's next request, also the one that gives it back, for the change.
+    /// The inodes (among `inodes`, if given) on which another client, background processes aside, holds or awaits a
+    /// lock. They cannot be claimed, because of a deadlock: a change that is answered early would wait for that lock,
+    /// and the other client's next request, even its unlock, would wait for the change.
     pub(super) async fn locked_by_others(&self, client: ClientId, inodes: Option<&[Gfid]>) -> HashSet<Gfid> {
         let gfids = inodes.map(|inodes| inodes.iter().flat_map(|gfid| gfid.0).collect::<Vec<u8>>());
         let xdata = gfids.map(|gfids| Dict::new().with(keys::LOCKERS, Value::Ptr(gfids.into())));
@@ -194,7 +199,8 @@ impl CacheInvalidation {
         lockers.iter().flat_map(|lockers| lockers.as_chunks().0).filter_map(of_client_at_work).collect()
     }
 
-    /// Whether every mount at work but this one is promised recalls: what others believe, and where they look, is not known.
+    /// Whether this client and all other active mounts are promised recalls. Of other clients, the brick does not know
+    /// what they cache or which inodes they use.
     fn are_all_promised(&self, client: ClientId) -> bool {
         let (now, time) = (self.started.elapsed(), self.options.read().alone_after);
         self.clients.read().iter().all(|(id, other)| {
@@ -203,7 +209,8 @@ impl CacheInvalidation {
         })
     }
 
-    /// If no other client has looked at the inode lately: those that may still believe something of it.
+    /// The other clients that may still cache something of the inode. `None` if one of them has used it within
+    /// `apart_after`.
     fn viewers_apart(&self, gfid: Gfid, client: ClientId) -> Option<Vec<ClientId>> {
         let (now, time) = (self.started.elapsed(), self.options.read().apart_after);
         let viewers = self.memory.lock().viewers(gfid, client, now);

@@ -13,7 +13,7 @@ use super::memory::Interest;
 pub(super) struct Effect {
     pub(super) gfid: Gfid,
     pub(super) flags: u32,
-    /// The new attributes, empty when unknown: then the viewer drops what it has.
+    /// The new attributes, empty when unknown: then the client drops its cached attributes.
     pub(super) stat: Iatt,
     /// Extended attributes that were set, or, with any value, removed.
     pub(super) xattrs: Option<Dict>,
@@ -26,13 +26,15 @@ impl Effect {
         Self { gfid, flags, stat: Iatt::default(), xattrs: None, name: None }
     }
 
-    /// The clients that have to hear of it. Who keeps nothing of an inode still knows its names, its good copies and who may open it.
+    /// The interest that a client must have in the inode to be told of this change. A client that caches nothing of an
+    /// inode still knows its names, its good copies and its permissions.
     pub(super) const fn concerns(&self) -> Interest {
         if self.flags & !(SIZE | TIMES | PARENT_TIMES) == 0 { Interest::Caches } else { Interest::Uses }
     }
 
-    /// What a client gives up when it hears of it. Of a directory it drops attributes, listing and the changed name; other names are recalled with
-    /// their inodes, and missing ones stay unless it `drops_missing`.
+    /// The interest that a client gives up when it is told of this change; `None` if it keeps its interest. Of a
+    /// directory the client drops attributes, listing and the changed name. Other names are recalled with their inodes,
+    /// and missing names stay cached unless the client `drops_missing`.
     pub(super) const fn ends(&self, drops_missing: bool) -> Option<Interest> {
         if self.flags & FORGET != 0 {
             Some(Interest::Uses)
@@ -53,7 +55,7 @@ impl Effect {
 pub(super) struct Effects {
     pub(super) changes: Vec<Effect>,
     pub(super) seen: Vec<Gfid>,
-    /// Of the inode that only the reply names: one that was made, renamed or truncated.
+    /// The flags for the inode that only the reply names: one that was made, renamed or truncated.
     object_flags: u32,
 }
 
@@ -126,7 +128,7 @@ impl Effects {
             }
             _ => {}
         }
-        // Who changes an inode has its attributes from the reply and may keep them.
+        // The client that changes an inode gets its attributes in the reply and may cache them.
         let changed: Vec<Gfid> = self.changes.iter().map(|change| change.gfid).collect();
         self.seen.extend(changed);
         self.seen.retain(|gfid| !gfid.is_null());
@@ -144,7 +146,7 @@ impl Effects {
         }
     }
 
-    /// For answers that were under way meanwhile.
+    /// The changes, in the form by which concurrent lookups and listings check whether their replies are stale.
     pub(super) fn notes(&self) -> impl Iterator<Item = Change> {
         self.changes.iter().map(|change| Change {
             inodes: [Some(change.gfid), None, None],
@@ -187,7 +189,7 @@ fn attribute_flags(valid: i32) -> u32 {
     flags
 }
 
-/// The names that a removal names: its own, or with an empty one all of xdata.
+/// The xattrs that a REMOVEXATTR removes: `name`, or all keys of xdata if `name` is empty.
 fn removed(name: &[u8], xdata: Option<&Dict>) -> Option<Dict> {
     if name.is_empty() {
         return xdata.cloned();
@@ -204,7 +206,7 @@ fn inode_of(request: &Request) -> Option<Gfid> {
         {
             return None;
         }
-        // A name is believed as long as its directory.
+        // A cached name is valid as long as the promise on its directory.
         R::Lookup(r) if !r.name.is_empty() => r.parent,
         R::Lookup(r) => r.gfid,
         R::Stat(r) => r.gfid,

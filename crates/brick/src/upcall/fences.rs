@@ -1,8 +1,10 @@
-//! Clients that the brick has lost touch with, because they do not answer or are not connected. Others go on without them.
+//! Clients that the brick has lost touch with, because they do not answer or are not connected. The other clients
+//! continue without them.
 //!
-//! A silent client is *fenced*: what it believed, claimed and locked for itself is over, and its changes are refused
-//! ([`Belief::FENCED`]) until they show that it has heard so. What it had answered before, it sends again and says so: the brick does that
-//! unless another client has changed the same since ([`Belief::OVERTAKEN`]).
+//! A silent client is *fenced*: it loses its promises, its claims and the locks that it took for its own use. Its
+//! changes are refused ([`Belief::FENCED`]) until they carry the number of the fence. The client then resends the
+//! changes that it had answered early, marked as such. The brick performs each unless another client has changed the
+//! same part since ([`Belief::OVERTAKEN`]).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,11 +23,12 @@ use super::CacheInvalidation;
 use super::effects::{Effect, Effects};
 use super::flags::{MODE, OWN, PERM, SIZE, XATTR, XATTR_REMOVED};
 
-/// Mounts remembered that are gone or silent. Of a forgotten one, nobody knows since when.
+/// The most disconnected or silent mounts remembered. A forgotten mount counts as out of touch since the brick's start.
 const BEHIND_MAX: usize = 4096;
-/// A lock that is waited for so long may be that of a silent client.
+/// When a request has waited this long for a lock, the brick checks whether the holder is silent.
 const SUSPICIOUS_AFTER: Duration = Duration::from_millis(100);
-/// And as long as it is waited for, its holder may fall silent.
+/// How often the check for silent clients is repeated while a request waits for a lock: the holder may fall silent
+/// later.
 const SUSPICIOUS_EVERY: Duration = Duration::from_secs(1);
 
 /// Identifies a mount, with the same number on all of its connections.
@@ -47,21 +50,22 @@ struct State {
     behind: HashMap<MountId, u64>,
 }
 
-/// A client's side of it.
+/// The fencing state of one client.
 #[derive(Debug)]
 pub(super) struct Touch {
     /// The mount, the same for all of its connections.
     mount: MountId,
-    /// It understands fences.
+    /// The client understands fences.
     is_fenceable: bool,
     /// The number of the last fence; 0: none.
     fence: AtomicU64,
-    /// Nothing has come from it since it was fenced, or connected.
+    /// No request with the current fence number has arrived since the client was fenced or connected.
     is_behind: AtomicBool,
 }
 
 impl Fences {
-    /// A client connects. With how many changes done the brick was last in touch with its mount.
+    /// Registers a new connection. Also returns how many changes were done when the brick was last in touch with its
+    /// mount.
     pub(super) fn connect(&self, mount: MountId, is_fenceable: bool) -> (Touch, u64) {
         let since = if is_fenceable { self.state.lock().lose_touch(mount, 0) } else { 0 };
         (Touch { mount, is_fenceable, fence: AtomicU64::new(0), is_behind: AtomicBool::new(is_fenceable) }, since)
@@ -75,7 +79,7 @@ impl Fences {
         }
     }
 
-    /// The client does not answer. The number of its fence, if it will understand that.
+    /// Fences a silent client. Returns the number of the fence; `None` if the client does not understand fences.
     fn fence(&self, touch: &Touch) -> Option<u64> {
         if !touch.is_fenceable {
             return None;
@@ -94,7 +98,7 @@ impl Fences {
         Some(fence)
     }
 
-    /// Refuses what a fenced client sent before it had heard of that.
+    /// Refuses what a fenced client sent before it learned of the fence.
     fn admit(&self, touch: &Touch, belief: Belief, request: &Request) -> Result<(), Errno> {
         if belief.fence != touch.fence.load(Ordering::SeqCst) {
             return if rests_on_belief(request) { Err(Belief::FENCED) } else { Ok(()) };
@@ -124,7 +128,8 @@ impl Touch {
 }
 
 impl State {
-    /// The earliest loss counts until the mount is heard of again.
+    /// Notes that the brick lost touch with a mount after `done` changes, and returns the count in force: the earliest
+    /// one stays until the mount is heard from again.
     fn lose_touch(&mut self, mount: MountId, done: u64) -> u64 {
         if self.behind.len() >= BEHIND_MAX && !self.behind.contains_key(&mount) {
             self.behind.clear();
@@ -133,7 +138,8 @@ impl State {
     }
 }
 
-/// Whether a request may be sent only by a client that knows what others do: it changes something, or is to have it for the client itself.
+/// Whether a fenced client must not send this request: it changes something, takes an inodelk or entrylk, makes a
+/// claim, or asks to be the sole client.
 const fn rests_on_belief(request: &Request) -> bool {
     use FopKind as K;
     match request {
@@ -146,7 +152,7 @@ const fn rests_on_belief(request: &Request) -> bool {
     }
 }
 
-/// What a change replaces.
+/// The part of an inode that a change overwrites; `None` if it is neither a name, nor contents, nor attributes.
 fn part(effect: &Effect) -> Option<Part<'_>> {
     match &effect.name {
         Some(name) => Some(Part::Name(effect.gfid, name)),
@@ -172,7 +178,7 @@ impl CacheInvalidation {
         let victim = self.victim(request).await;
         let effects = Effects::of(request, None);
         let mut parts: Vec<Part<'_>> = effects.changes.iter().filter_map(part).collect();
-        // A file that is removed or replaced goes with what others have written to it.
+        // Removing or replacing a file also destroys what other clients have written to it.
         parts.extend(victim.map(Part::Contents));
         if self.fences.is_overtaken(&touch, &parts, since) {
             let (fop, client) = (request.kind().label(), ctx.client.0);
@@ -186,14 +192,15 @@ impl CacheInvalidation {
         Ok(())
     }
 
-    /// The client says nothing. What it believes, has claimed and has locked for itself holds up nobody any more, and it is told so.
+    /// Fences a silent client: ends its promises, claims and own locks so that they delay no other client, and tells it
+    /// so.
     pub(super) async fn fence(&self, client: ClientId) {
         let Some(known) = self.clients.read().get(&client).cloned() else { return };
         tracing::warn!(
             client = client.0,
             "a client does not answer a recall, nor anything else; others go on without it"
         );
-        // First, so that nothing comes from it between what follows.
+        // Fence first, so that no change of the client is admitted between the following steps.
         let fence = self.fences.fence(&known.touch);
         self.lose(client);
         self.lockers.forget_client(client);
@@ -210,7 +217,8 @@ impl CacheInvalidation {
         known.sink.upcall(Upcall::Recall { id, what, release: RecallGuard::default() });
     }
 
-    /// Performs a request for a lock. While another client has the lock, all others are asked whether they are there.
+    /// Performs a request for a lock. While another client has the lock, the other clients are probed, to find silent
+    /// ones.
     pub(super) async fn lock_inode(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let mut call = std::pin::pin!(self.watched(ctx, request, true));
         let mut patience = SUSPICIOUS_AFTER;
@@ -234,9 +242,9 @@ impl CacheInvalidation {
         }
     }
 
-    /// Asks all clients but one whether they are there, and gives up those that do not answer.
+    /// Sends an empty recall to all clients but one, and fences those that do not answer.
     async fn look_for_silent(&self, but: ClientId) {
-        // Somebody else asks already.
+        // Another task is already probing the clients.
         let Ok(_asking) = self.fences.asking.try_lock() else { return };
         let clients: Vec<ClientId> = {
             let clients = self.clients.read();
@@ -247,9 +255,9 @@ impl CacheInvalidation {
     }
 }
 
-/// By what a mount is known whose connections say nothing in common.
+/// The id of a mount that gives no name common to its connections.
 pub(super) fn unnamed(client: ClientId) -> MountId {
-    // Names become hashes, of which hardly any is as small.
+    // The ids of named mounts are hashes, which are very unlikely to be this small.
     MountId(client.0)
 }
 

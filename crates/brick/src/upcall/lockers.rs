@@ -1,4 +1,4 @@
-//! Which clients may have kept a lock that no process of theirs needs any more, and who waits for locks.
+//! Which clients may have kept a lock that no process of theirs needs any more, and which clients wait for locks.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -46,7 +46,8 @@ impl Lockers {
         Self { may_have: Mutex::new(Memory::new(inodes_max)), waiting: Mutex::default() }
     }
 
-    /// To be called before it is looked who may have locks: of a waiter and who gets a lock at the same time, one sees the other.
+    /// Registers a waiting request. Call it before looking for clients that may keep locks: then the waiter sees a
+    /// client that gets a lock concurrently, or that client sees the waiter.
     pub(super) fn wait(&self, gfid: Gfid, client: ClientId) -> Waiting<'_> {
         self.waiting.lock().entry(gfid).or_default().push(client);
         Waiting { lockers: self, gfid, client }
@@ -57,8 +58,9 @@ impl Lockers {
         self.waiting.lock().get(&gfid).is_some_and(|clients| clients.iter().any(|client| *client != but))
     }
 
-    /// The client asks for a lock, which it could keep for `promised`. Answers whether it may, and the inode that had to be forgotten for it, with the
-    /// clients that must give back theirs.
+    /// Notes that the client asks for a lock, which it could keep for `promised`. Returns whether it may keep the lock,
+    /// and the inode that was evicted from the table, if any, with the clients that must release their locks on that
+    /// inode.
     pub(super) fn note(
         &self,
         gfid: Gfid,
@@ -78,7 +80,8 @@ impl Lockers {
         self.may_have.lock().others(gfid, but, Interest::Caches, now)
     }
 
-    /// The client has given back what it was allowed to keep until `before`, or sooner.
+    /// Notes that the client has released its kept locks on the inode, unless it was since allowed to keep one beyond
+    /// `before`.
     pub(super) fn released(&self, gfid: Gfid, client: ClientId, before: Duration) {
         self.may_have.lock().released(gfid, client, Interest::Caches, before);
     }

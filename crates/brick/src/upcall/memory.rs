@@ -1,5 +1,5 @@
-//! Which clients may still believe what they were told of an inode. Inodes that nobody believes any more go first; at the limit, one
-//! that was not used lately.
+//! Which clients may still cache something of an inode: its *viewers*. Inodes whose viewers have all expired are
+//! evicted first; at the limit, an inode that was not used lately is evicted.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -9,29 +9,30 @@ use mortar_types::{ClientId, Gfid};
 /// Clients remembered per inode; of more, the one whose time ends first is forgotten. A volume has few mounts.
 const CLIENTS_PER_INODE_MAX: usize = 256;
 
-/// With so many inodes remembered, each new one has [`SWEPT_AT_ONCE`] others looked at, which go if nobody believes them. Then at most
-/// a third of the memory is out of date while it grows.
+/// From this many inodes on, each new one causes [`SWEPT_AT_ONCE`] others to be checked, and removed if all their
+/// viewers have expired. Then at most a third of the table is expired while it grows.
 const SWEPT_FROM: usize = 65_536;
 const SWEPT_AT_ONCE: usize = 4;
 
-/// Whoever does not answer any more and may be back. No connection has this number.
+/// Stands for all clients that no longer answer and may come back. No connection has this number.
 const LOST: ClientId = ClientId(0);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Viewer {
     client: ClientId,
-    /// When it stops believing that the inode is there, under the names that it has found.
+    /// When the client stops relying on the inode's existence and on the names that it has found for it.
     until: Duration,
-    /// When it stops believing attributes, contents, listings and missing names. Never after `until`; zero when they were recalled.
+    /// When the client's cached attributes, contents, listings and missing names expire. Never after `until`; zero when
+    /// they were recalled.
     caches_until: Duration,
 }
 
-/// What a client has of an inode.
+/// How much a client may cache of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Interest {
-    /// It works with the inode, and may know its names.
+    /// The client works with the inode, and may cache its names.
     Uses,
-    /// It may also keep what it was told of the inode.
+    /// The client may cache attributes, contents, listings and missing names, as well as the inode's names.
     Caches,
 }
 
@@ -47,7 +48,7 @@ pub(super) struct Memory {
     order: VecDeque<Gfid>,
     /// Clients that may be among the viewers.
     clients: HashSet<ClientId>,
-    /// Until when [`LOST`] may be one.
+    /// Until when [`LOST`] may be among the viewers.
     lost_until: Duration,
     inodes_max: usize,
 }
@@ -63,8 +64,8 @@ impl Memory {
         }
     }
 
-    /// Notes that the client may believe until `until` what it is being told. Answers the inode that had to be forgotten for
-    /// it, with the clients that must hear of that.
+    /// Notes that the client may cache the reply until `until`. Returns the inode that was evicted to make room, if
+    /// any, with the clients that must be told.
     pub(super) fn note(
         &mut self,
         gfid: Gfid,
@@ -113,7 +114,7 @@ impl Memory {
         self.inodes.len()
     }
 
-    /// Whether anybody but this client was ever told something.
+    /// Whether any other client may be a viewer of some inode.
     pub(super) fn has_others(&self, but: ClientId, now: Duration) -> bool {
         now < self.lost_until || self.clients.len() > usize::from(self.clients.contains(&but))
     }
@@ -132,7 +133,7 @@ impl Memory {
         }
     }
 
-    /// The client does not answer. It is told nothing any more, and may have opened files because of what it was told.
+    /// Replaces a silent client by [`LOST`]. It gets no further recalls, but may have opened files from its caches.
     pub(super) fn lose_client(&mut self, client: ClientId, now: Duration) {
         if self.clients.remove(&client) {
             let viewers = self.inodes.values_mut().flat_map(|viewers| &mut viewers.clients);
@@ -149,7 +150,7 @@ impl Memory {
         viewers.is_some_and(|viewers| viewers.clients.iter().any(|viewer| viewer.client == LOST && now < viewer.until))
     }
 
-    /// The client believes nothing any more.
+    /// Removes the client from the viewers of all inodes.
     pub(super) fn forget_client(&mut self, client: ClientId) {
         if self.clients.remove(&client) {
             self.inodes.values_mut().for_each(|viewers| viewers.clients.retain(|viewer| viewer.client != client));

@@ -1,26 +1,27 @@
-//! What clients may keep of what they were told, and how they hear that it has changed.
+//! What clients may cache, and how they learn that it has changed.
 //!
-//! **Promises** to Mortar's own mounts (`keys::PROMISES`): while a mount may believe what it was told of an inode, the change
-//! of another client, whichever kind it is, is answered only when the mount has dropped that from its caches
-//! ([`Upcall::Recall`]). A mount that does not answer delays others by [`recalls::PATIENCE`], once.
+//! **Promises** to Mortar's own mounts (`keys::PROMISES`): while a mount may cache something of an inode, a change by
+//! any other client, Mortar's or GlusterFS's, is answered only when the mount has invalidated its cache
+//! ([`Upcall::Recall`]). A mount that does not answer delays other clients by [`recalls::PATIENCE`], once.
 //!
-//! **Cache invalidation** (`features.cache-invalidation`, GlusterFS `xlators/features/upcall`) tells GlusterFS's clients that
-//! another client changed an inode, and nobody waits for them. Off by default.
+//! **Cache invalidation** (`features.cache-invalidation`, GlusterFS `xlators/features/upcall`) tells GlusterFS's
+//! clients that another client changed an inode, and the change does not wait for them. Off by default.
 //!
 //! **The sole client** of the brick, or of an inode, may answer changes before the brick has them ([`sole`], [`claims`]).
 //!
-//! The order that makes promises hold: a client is noted as a viewer *before* an inode is read for it, and the viewers are
-//! looked up *after* the inode was changed. Where the reply alone tells which inode it is about, changes during the call are
-//! watched for, and what changed is read once more or not told.
+//! The order that makes promises hold: a client is noted as a viewer *before* an inode is read for it, and the viewers
+//! are looked up *after* the inode was changed. Where the reply alone tells which inode it is about, changes during the
+//! call are watched for, and what changed is read again or left out of the reply.
 //!
-//! A mount that has answered a recall keeps nothing that the next write, or the next name in a directory, could make wrong. It hears of these again
-//! only when it has asked again ([`memory::Interest`]).
+//! A mount that has answered a recall caches nothing that the next write, or the next new name in a directory, could
+//! make stale. It gets recalls for such changes again only after it has read the inode again ([`memory::Interest`]).
 //!
-//! The memory holds what is still believed, and is bounded: when an inode has to be forgotten before its time, its viewers are told first.
+//! The table of viewers is bounded: when an inode is evicted before its promises have expired, its viewers get a recall
+//! first.
 //!
 //! ```text
 //! effects        which inodes a request changes or looks at
-//! memory         which clients may still believe what they were told of an inode
+//! memory         which clients may still cache something of an inode
 //! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
 //! sole, claims   the only client of the brick; the only client of an inode
 //! fences         clients that are silent or away, and the changes that they may no longer make
@@ -89,13 +90,15 @@ const IPC_TARGET_UPCALL: i32 = 2;
 pub struct Options {
     /// `features.cache-invalidation`.
     pub enabled: bool,
-    /// `features.cache-invalidation-timeout`: who has not looked for so long is not told.
+    /// `features.cache-invalidation-timeout`: a client that has not looked at an inode for this long is not told of its
+    /// changes.
     pub timeout: Duration,
-    /// Inodes remembered at most. More than a brick can list in the time for which a mount believes it, so that a walk recalls nothing.
+    /// Inodes remembered at most. More than a brick can list in the time for which a mount caches a listing, so that a
+    /// walk recalls nothing.
     pub inodes_max: usize,
-    /// A client is alone when no other has had anything done for so long.
+    /// A client counts as alone when no other client has sent a request for this long.
     pub alone_after: Duration,
-    /// A client may be the sole one of an inode when no other has looked at it for so long.
+    /// A client may claim an inode when no other client has looked at it for this long.
     pub apart_after: Duration,
 }
 
@@ -111,25 +114,29 @@ impl Default for Options {
     }
 }
 
-/// What others were told is not believed any more by then, unless their mounts have longer timeouts: those must drop their caches.
+/// The default of `alone_after`. By then the caches of other clients have expired, unless their mounts have longer
+/// timeouts: those get a recall.
 const ALONE_AFTER: Duration = PROMISED_FOR.saturating_mul(2).saturating_add(TRAVEL);
-/// Clients that take turns with an inode would spend more time with asking each other for it than they save.
+/// The default of `apart_after`. Clients that take turns with an inode would spend more time on recalls than claims
+/// save.
 const APART_AFTER: Duration = Duration::from_secs(2);
-/// Nobody is promised anything for longer. The number of inodes bounds the memory, so a mount with long timeouts may have them.
+/// The longest time for which a promise holds. The number of inodes bounds the memory, so mounts may have long
+/// timeouts.
 const BELIEVED_MAX: Duration = Duration::from_secs(86_400);
-/// What a reply may take from the brick to a client's caches, where its time begins to count.
+/// How long a reply may take from the brick to a client's cache, where its timeout starts.
 const TRAVEL: Duration = Duration::from_secs(1);
-/// Inodes with claims, and inodes with locks that may stay.
+/// The most inodes with claims, and the most inodes with locks that clients may keep.
 const KEPT_MAX: usize = 131_072;
-/// A name that leads elsewhere each time it is looked up is told as it was the last time.
+/// The most attempts of a lookup or listing whose result keeps changing. The last attempt is answered as it is.
 const LOOKS_MAX: usize = 8;
 
 #[derive(Clone)]
 struct Client {
     sink: Arc<dyn UpcallSink>,
-    /// How long its caches believe a reply, for a client that is promised recalls.
+    /// How long the client caches a reply; `None` if it is not promised recalls.
     promised: Option<Duration>,
-    /// By which a lead names it. Only a client that drops missing names does without the recalls of its own changes.
+    /// The id by which a lead names this client as the author of a change. Set only for a client that drops missing
+    /// names: only such a client needs no recalls of its own changes.
     process: Option<Arc<str>>,
     drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
@@ -137,22 +144,22 @@ struct Client {
     touch: Arc<Touch>,
 }
 
-/// Who a client is.
+/// What a client says about itself when it connects.
 #[derive(Clone, Debug, Default)]
 pub struct Newcomer {
-    /// For how long its caches believe a reply, when it wants to be promised recalls.
+    /// How long the client caches a reply; `None` if it does not want to be promised recalls.
     pub believes: Option<Duration>,
     /// See [`keys::DROPS_MISSING`].
     pub drops_missing: bool,
     /// See [`keys::AUTHOR`].
     pub process: Option<Arc<str>>,
-    /// It heals or moves files.
+    /// The client heals or moves files.
     pub is_background: bool,
-    /// By what it is known on each of its connections, if it understands [`Recalled::FENCED`].
+    /// The mount's name, the same on all its connections; `None` unless it understands [`Recalled::FENCED`].
     pub mount: Option<String>,
 }
 
-/// The layer.
+/// The layer that keeps promises and claims, fences silent clients, and sends cache invalidations.
 pub struct CacheInvalidation {
     inner: Arc<dyn Fops>,
     /// `features.cache-invalidation`. Copied out of `options`: asked on every fop.
@@ -161,7 +168,7 @@ pub struct CacheInvalidation {
     memory: Mutex<Memory>,
     clients: RwLock<HashMap<ClientId, Client>>,
     recalls: Recalls,
-    /// Who may have locks that no process needs.
+    /// The clients that may keep locks which no process needs.
     lockers: Lockers,
     sole: Sole,
     claims: Claims,
@@ -169,7 +176,7 @@ pub struct CacheInvalidation {
     changes: Arc<Changes>,
     started: Instant,
     names: RandomState,
-    /// For work that nobody waits for.
+    /// This layer, for tasks that are spawned in the background.
     me: Weak<Self>,
 }
 
@@ -199,8 +206,8 @@ impl CacheInvalidation {
         self.enabled.store(options.enabled, Ordering::Relaxed);
     }
 
-    /// Admits a client whose upcalls go to `sink`. Answers how many changes the brick had done when it was last in touch with the mount
-    /// ([`mortar_types::Belief::since`]).
+    /// Admits a client whose upcalls go to `sink`. Returns how many changes the brick had done when it was last in
+    /// touch with the mount ([`mortar_types::Belief::since`]).
     pub fn connect(&self, client: ClientId, sink: Arc<dyn UpcallSink>, newcomer: &Newcomer) -> u64 {
         let promised = newcomer.believes.map(|believes| believes.min(BELIEVED_MAX) + TRAVEL);
         let activity = (!newcomer.is_background).then(Arc::default);
@@ -213,8 +220,8 @@ impl CacheInvalidation {
         since
     }
 
-    /// Lets a client that is about to connect look around, until the answer is dropped. Others are asked for what they have answered
-    /// there, as for any client at work.
+    /// Admits a client for the lookups of its handshake, until the returned guard is dropped. As for any active client,
+    /// sole clients must first send the changes that they have answered early.
     pub fn visit(&self, client: ClientId) -> Visit<'_> {
         let is_new = !self.clients.read().contains_key(&client);
         if is_new {
@@ -223,11 +230,11 @@ impl CacheInvalidation {
         Visit(is_new.then_some((self, client)))
     }
 
-    /// The client has closed its connection, and its caches ask anew before they believe anything.
+    /// Forgets a client whose connection has ended. The client revalidates its caches before it uses them again.
     pub fn disconnect(&self, client: ClientId) {
         let known = self.clients.read().get(&client).cloned();
         if let Some(known) = known {
-            // First: others that do not find the client any more go on without asking it.
+            // This comes first: requests of other clients that no longer find this client continue without a recall.
             self.fences.disconnect(&known.touch);
             self.clients.write().remove(&client);
             self.memory.lock().forget_client(client);
@@ -243,14 +250,15 @@ impl CacheInvalidation {
         self.memory.lock().len()
     }
 
-    /// For how long the client may believe a reply without being asked; `None`: nobody tells it of changes.
+    /// How long the client may cache a reply; `None` if it is not told of changes.
     fn believes(&self, client: ClientId) -> Option<Duration> {
         let promised = self.clients.read().get(&client)?.promised;
         promised.or_else(|| self.enabled.load(Ordering::Relaxed).then(|| self.options.read().timeout))
     }
 
-    /// A lock is asked for. Other clients first give back those that no process of theirs needs any more, and this one hears
-    /// whether it may keep the lock in the same way: not while clients take turns, nor while one waits, since nobody would tell that one.
+    /// Performs a request for a POSIX lock. Other clients first release the locks that none of their processes needs
+    /// any longer. The reply says whether this client may keep the lock in the same way: not while clients take turns,
+    /// and not while another client waits, because that waiter would send no further recall.
     async fn lock(&self, ctx: &Context, request: Lk) -> Outcome<Reply> {
         let (gfid, sets) = (request.gfid, request.cmd != LockCmd::Get);
         let waits = request.cmd == LockCmd::SetWait;
@@ -309,7 +317,8 @@ impl CacheInvalidation {
         self.clients.read().iter().find(|(_, client)| client.process.as_deref() == Some(author)).map(|(id, _)| *id)
     }
 
-    /// A fop that changes nothing. What it tells of inodes that it finds by name is as new as the client's note.
+    /// Performs a fop that changes nothing. An inode that is found by name is noted only after it was read, so if it
+    /// has changed in between, a lookup is repeated and a listing omits its attributes.
     async fn look(
         &self,
         ctx: &Context,
@@ -378,14 +387,15 @@ impl Drop for Visit<'_> {
     }
 }
 
-/// A visitor believes nothing that it is told, so it need not hear of changes.
+/// The sink of a client during its handshake. It caches nothing, so it need not be told of changes.
 struct Deaf;
 
 impl UpcallSink for Deaf {
     fn upcall(&self, _upcall: Upcall) {}
 }
 
-/// Takes out of a listing what has changed since; whether a lookup must be made again.
+/// Removes from a listing the attributes that have changed since `watch` began. Returns true for a lookup that is stale
+/// and must be repeated.
 fn withhold_changed(reply: &mut Reply, directory: Gfid, request: &Request, watch: &Watch) -> bool {
     let look = watch.look();
     if look.is_quiet() {
@@ -396,7 +406,7 @@ fn withhold_changed(reply: &mut Reply, directory: Gfid, request: &Request, watch
         (Reply::ReaddirpReply(reply), _) => {
             for entry in &mut reply.entries {
                 if look.is_stale(directory, &entry.entry.name, &entry.stat) {
-                    // Without identity and attributes: who needs them looks the name up.
+                    // Without identity and attributes: a client that needs them looks the name up.
                     entry.stat = Iatt::default();
                 }
             }
@@ -444,7 +454,8 @@ impl Fops for CacheInvalidation {
                 }
                 Ok(AckReply { xdata: None }.into())
             }
-            // A client tells which xattrs it keeps. All are told of, so there is nothing to remember.
+            // A client registers the xattrs that it caches. Changes of all xattrs are reported, so there is nothing to
+            // remember.
             Request::Ipc(ipc) if ipc.op == IPC_TARGET_UPCALL => Ok(AckReply { xdata: None }.into()),
             Request::Lk(request) if request.kind != LockType::Unlock => self.lock(ctx, request).await,
             request if working.is_some() && may_wait_for_locks(&request) => self.lock_inode(ctx, request).await,

@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// How long a change waits for a client that says nothing. Then others go on without it, and it delays nobody else.
+/// How long a change waits for a silent client. After that, other clients continue without it and are not delayed
+/// again.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The number of a recall, which the client repeats in its answer.
@@ -30,7 +31,7 @@ struct Inner {
 pub(super) struct Recall {
     pub(super) client: ClientId,
     pub(super) id: RecallId,
-    /// Several silent clients are waited for at the same time, so a change waits no longer than for one.
+    /// When the recall was sent. Timeouts count from here, so several silent clients delay a change no longer than one.
     pub(super) told: Instant,
     answered: oneshot::Receiver<()>,
 }
@@ -49,7 +50,7 @@ impl Recalls {
 
     pub(super) fn answered(&self, client: ClientId, id: RecallId) {
         if let Some(answer) = self.inner.lock().waiting.remove(&(client, id)) {
-            // The change may have given up on it.
+            // The change may have stopped waiting for this answer.
             let _ = answer.send(());
         }
     }
@@ -59,12 +60,12 @@ impl Recalls {
         self.inner.lock().waiting.retain(|(waiting, _), _| *waiting != client);
     }
 
-    /// Whether the client answers by then, or is gone. It may be asked again.
+    /// Waits until `by`. Returns whether the client has answered or disconnected. After false, it may be called again.
     pub(super) async fn is_answered(&self, recall: &mut Recall, by: Instant) -> bool {
         tokio::time::timeout_at(by, &mut recall.answered).await.is_ok()
     }
 
-    /// Nobody waits for the answer any more.
+    /// Removes a recall whose answer is no longer awaited.
     pub(super) fn forget(&self, recall: &Recall) {
         self.inner.lock().waiting.remove(&(recall.client, recall.id));
     }

@@ -1,9 +1,9 @@
-//! Removed files that clients may open yet.
+//! Removed files that clients may still open.
 //!
 //! * A client whose connection ends may have been cut off only, and then opens its files again by their gfids.
-//! * What a client has opened without the bricks' knowing, it opens when a brick tells it that the file is about to lose a name. While it is
-//!   cut off it does not hear that. And it may have heard of the file from the listing of another replica alone, which tells it while this
-//!   one removes the file.
+//! * A client may open a file locally, without telling the bricks. It sends the OPEN when a brick tells it that the
+//!   file is about to lose a name. A client that is cut off misses that recall. A client may also know the file only
+//!   from another replica's listing, and get that replica's recall while this brick already removes the file.
 //! * A process that has found a file by its name opens it a moment later. If the file was replaced meanwhile, the kernel tries again only once, also on
 //!   the host that replaces it.
 //!
@@ -18,13 +18,16 @@ use super::CacheInvalidation;
 use super::memory::Interest;
 use super::recalls::PATIENCE;
 
-/// A switch that starts anew takes less. Until then the space of such files is missing from the disk.
+/// How long files are held for a client that may come back. A network switch reboots in less. Until then such files
+/// take up disk space.
 const BACK_WITHIN: Duration = Duration::from_secs(60);
-/// The replicas begin to remove a file at the same moment, and none waits longer for its clients.
+/// How long a file is held while other replicas may still send recalls for it. All replicas begin the removal at the
+/// same moment, and none waits longer than this for its clients.
 const TOLD_WITHIN: Duration = PATIENCE.saturating_mul(2);
 
 impl CacheInvalidation {
-    /// Keeps the files of a client that may be back: those that have lost their last name, and those that lose it in the next time.
+    /// Keeps the files of a client that may be back: those that have lost their last name, and those that lose it
+    /// within [`BACK_WITHIN`].
     pub async fn hold_for_return(&self, files: &[Gfid]) {
         self.hold(files, BACK_WITHIN).await;
     }
@@ -34,7 +37,8 @@ impl CacheInvalidation {
         self.memory.lock().lose_client(client, self.started.elapsed());
     }
 
-    /// Keeps a file that a request is about to take a name from, if somebody may have it open without this brick's knowing.
+    /// Keeps a file that a request is about to take a name from, if a client may have it open without this brick's
+    /// knowing.
     pub(super) async fn hold_victim(&self, by: ClientId, request: &Request, victim: Gfid) {
         let directory = match request {
             Request::Unlink(unlink) => unlink.parent,
@@ -64,7 +68,7 @@ impl CacheInvalidation {
         let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let xdata = Dict::new().with(keys::HELD, Value::Ptr(gfids.into())).with(keys::HELD_MS, Value::Uint(time));
         let request = Ipc { op: keys::IPC_HOLD, xdata: Some(xdata) };
-        // Stores that keep nothing say so.
+        // A store that cannot hold files answers with an error, which is harmless.
         let _ = self.inner.fop(&Context::internal(Pid(0)), request).await;
     }
 }

@@ -1,6 +1,8 @@
-//! The sole client: as long as nobody else works on the brick, one client may answer changes itself and send them on later.
+//! The sole client: as long as no other client works on the brick, one client may answer changes itself and send them
+//! on later.
 //!
-//! Before the brick serves somebody else, it asks that client for what is still on its way ([`Recalled::SOLE`]).
+//! Before the brick serves another client, it asks the sole client to send the changes that it has answered early
+//! ([`Recalled::SOLE`]).
 //!
 //! [`Recalled::SOLE`]: mortar_types::Recalled::SOLE
 
@@ -14,22 +16,23 @@ use mortar_types::{ClientId, Context, Dict, FopKind, Gfid, Pid, Recalled, Sole a
 use super::CacheInvalidation;
 use super::effects::Effect;
 
-/// With less free space, or a smaller part of a small disk, changes are waited for: one that was answered before must not fail for want
-/// of room. More than a client writes between two questions whether it is alone.
+/// With less free space than this, or than 1/`ROOM_PART` of a small disk, clients may not answer changes early: such a
+/// change must not fail with ENOSPC. It is more than a client writes between two questions whether it is the sole
+/// client.
 const ROOM_BYTES: u64 = 512 << 20;
 const ROOM_PART: u64 = 16;
 const ROOM_INODES: u64 = 10_000;
 
-/// Which client it is.
+/// Which client is the sole client of the brick.
 #[derive(Default)]
 pub(super) struct Sole {
-    /// 0: none.
+    /// The sole client's id; 0: none.
     client: AtomicU64,
-    /// Of several requests that find one, the first asks it.
+    /// Held while the sole client is recalled, so that of several requests only the first sends the recall.
     pub(super) asking: tokio::sync::Mutex<()>,
-    /// The client that all others are known to have made way for. Locked while they do.
+    /// The sole client for which all other clients have dropped their caches. Locked while they do so.
     pub(super) confirmed: tokio::sync::Mutex<Option<ClientId>>,
-    /// Nobody is alone anywhere: what clients would learn now does not hold in a moment.
+    /// Options are being changed, so no client may become a sole client: what it learned now would soon be stale.
     rules_change: AtomicBool,
 }
 
@@ -52,23 +55,25 @@ impl Sole {
         (sole != 0 && sole != client.0).then_some(ClientId(sole))
     }
 
-    /// Makes this client the sole one, unless there is one. Others that begin to work afterwards find it here, so the caller looks
-    /// for them next.
+    /// Makes this client the sole one. Returns false if there is one already. Later requests of other clients see it
+    /// here; the caller must then check for clients that were active earlier.
     pub(super) fn begin(&self, client: ClientId) -> bool {
         self.client.compare_exchange(0, client.0, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
     pub(super) fn end(&self, client: ClientId) {
-        // Another one may have come after it.
+        // Another client may have become the sole client since.
         let _ = self.client.compare_exchange(client.0, 0, Ordering::SeqCst, Ordering::SeqCst);
     }
 }
 
 impl CacheInvalidation {
-    /// Notes that the client is at work. A sole client that is another one has to send first what it has answered itself.
+    /// Notes that the client is active. If another client is the sole client, it must first send the changes that it
+    /// has answered early. Returns `None` for an unknown client and for a background process.
     pub(super) async fn make_way(&self, client: ClientId) -> Option<Working> {
         let activity = self.clients.read().get(&client)?.activity.clone()?;
-        // Before it is looked who is alone: of this request and a client that asks whether it is, one sees the other.
+        // Note the activity before looking for a sole client: then this request sees a client that becomes the sole one
+        // concurrently, or that client sees this request.
         let working = activity.begin(self.started.elapsed());
         while let Some(sole) = self.sole.other_than(client) {
             let _first = self.sole.asking.lock().await;
@@ -80,8 +85,8 @@ impl CacheInvalidation {
         Some(working)
     }
 
-    /// To be held while options change that decide on changes. Clients answer by what the brick has let them do: they send what they have
-    /// answered by the old rules first, and learn the new ones.
+    /// Returns a guard to hold while options change that decide which changes are allowed. Clients answer changes early
+    /// by what the brick has allowed so far, so they first send those changes and then learn the new rules.
     pub async fn change_rules(&self) -> RulesChange<'_> {
         self.sole.rules_change.store(true, Ordering::SeqCst);
         let change = RulesChange(&self.sole);
@@ -93,15 +98,15 @@ impl CacheInvalidation {
         change
     }
 
-    /// Where the client is the sole one.
+    /// Whether the client is the sole client of the whole brick, only of the inodes that it claims, or of nothing.
     pub(super) async fn standing(&self, client: ClientId) -> Standing {
         let is_mount = self.clients.read().get(&client).is_some_and(|client| client.promised.is_some());
         if !is_mount || self.sole.rules_change.load(Ordering::SeqCst) {
             return Standing::Nowhere;
         }
         let is_alone = self.is_alone(client).await;
-        // Without room it hears of others all the same, because it relies on what it knows. Somebody may have come meanwhile, and have
-        // asked it for what it has not even begun.
+        // Even without free space the client stays registered and gets recalls, because it relies on its caches. Check
+        // `sole` again: another client may have arrived meanwhile, and recalled the status before this reply grants it.
         match self.has_room().await {
             false => Standing::Nowhere,
             true if is_alone && self.sole.is(client) => Standing::Everywhere,
@@ -124,11 +129,11 @@ impl CacheInvalidation {
             self.tell_clients(&believing, &[Effect::new(Gfid::NULL, 0)]).await;
             *confirmed = Some(client);
         }
-        // As long as it is the sole client, nobody else has been told anything since.
+        // As long as it is the sole client, no other client has had a reply since.
         *confirmed == Some(client)
     }
 
-    /// If no other client is at work: those that may still believe something.
+    /// The other clients that may still cache something. `None` if one of them was active within `alone_after`.
     fn believing_at_rest(&self, client: ClientId) -> Option<Vec<ClientId>> {
         let (now, time) = (self.started.elapsed(), self.options.read().alone_after);
         let mut believing = Vec::new();
@@ -155,11 +160,11 @@ impl CacheInvalidation {
     }
 }
 
-/// What a client has the brick do.
+/// A client's requests: how many are under way, and when the last one began.
 #[derive(Default)]
 pub(super) struct Activity {
     under_way: AtomicUsize,
-    /// When it last had something done: milliseconds since the brick's start. 0: never.
+    /// When the client's last request began: milliseconds since the brick's start. 0: never.
     last: AtomicU64,
 }
 
@@ -170,7 +175,7 @@ impl Activity {
         Working(self)
     }
 
-    /// Whether it has had nothing done for so long.
+    /// Whether the client has no request under way, and has begun none within `time`.
     pub(super) fn rests(&self, now: Duration, time: Duration) -> bool {
         let last = self.last.load(Ordering::SeqCst);
         self.under_way.load(Ordering::SeqCst) == 0 && (last == 0 || last + milliseconds(time) <= milliseconds(now))

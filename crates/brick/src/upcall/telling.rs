@@ -1,4 +1,4 @@
-//! Telling clients what has changed, and waiting until they believe it no more.
+//! Sends recalls and invalidations, and waits until clients have invalidated their caches.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use super::memory::Interest;
 use super::recalls::{PATIENCE, Recall};
 use super::{CacheInvalidation, Client, flags};
 
-/// How long others wait for what a client has answered itself, while it is there and sends.
+/// How long other clients wait for a responsive client to send the changes that it has answered early.
 const SENDING_MAX: Duration = Duration::from_secs(10);
 
 /// A recall under way.
 struct Sent {
     recall: Recall,
-    /// What the client has given up when it has answered, unless it was told later than `before`.
+    /// The interests that the client gives up by answering, unless they were renewed beyond `before`.
     forgotten: Vec<(Gfid, Interest)>,
     before: Duration,
-    /// It recalls nothing.
+    /// The recall is empty, and only checks that the client responds.
     is_greeting: bool,
     /// The client answers when the brick has the changes that it has answered itself.
     is_for_changes: bool,
@@ -28,7 +28,7 @@ struct Sent {
 /// What came of a recall.
 enum Heard {
     Answer,
-    /// The client is there.
+    /// The client responds to an empty recall, but has not answered this one.
     Life,
     Nothing,
 }
@@ -46,7 +46,8 @@ impl CacheInvalidation {
         self.wait_for(recalls).await;
     }
 
-    /// Tells everybody but the client that made the changes and the one that it made them for, and waits for those that were promised it.
+    /// Tells the viewers of the changed inodes, except the client that made the changes and the client that it made
+    /// them for. Waits for the viewers that are promised recalls.
     pub(super) async fn tell(&self, [by, author]: [ClientId; 2], changes: &[Effect]) {
         let mut told: Vec<(ClientId, Vec<&Effect>)> = Vec::new();
         {
@@ -77,7 +78,8 @@ impl CacheInvalidation {
         self.wait_for(recalls).await;
     }
 
-    /// The recall to wait for, if there is one.
+    /// Tells one client of changes. Returns the recall to wait for; `None` if the client is gone or is not promised
+    /// recalls.
     fn tell_one(&self, client: ClientId, changes: &[&Effect]) -> Option<Sent> {
         let Client { sink, promised, drops_missing, .. } = self.clients.read().get(&client)?.clone();
         if promised.is_some() {
@@ -85,7 +87,8 @@ impl CacheInvalidation {
             let forgotten =
                 changes.iter().filter_map(|change| Some((change.gfid, change.ends(drops_missing)?))).collect();
             let recall = self.recalls.begin(client);
-            // What is noted within the same tick of the clock may be told after the recall.
+            // A reply that is noted in the same tick of the clock may be sent after the recall, so its interest must
+            // stay.
             let before =
                 (self.started.elapsed() + promised.unwrap_or_default()).saturating_sub(Duration::from_nanos(1));
             sink.upcall(Upcall::Recall { id: recall.id.0, what, release: RecallGuard::default() });
@@ -141,7 +144,8 @@ impl CacheInvalidation {
         };
         greeting.iter().for_each(|greeting| self.recalls.forget(greeting));
         match is_there {
-            // What it has answered itself is on its way, and must be here before somebody else is served.
+            // The changes that the client has answered early are on their way, and must arrive before another client is
+            // served.
             true if sent.is_for_changes => {
                 let is_done = self.recalls.is_answered(&mut sent.recall, told + SENDING_MAX).await;
                 if is_done { Heard::Answer } else { Heard::Nothing }
@@ -151,14 +155,14 @@ impl CacheInvalidation {
         }
     }
 
-    /// Asks a client whether it is there.
+    /// Sends an empty recall to check that the client responds. `None` if the client does not understand fences.
     fn greet(&self, client: ClientId) -> Option<Recall> {
         let is_fenceable = self.clients.read().get(&client).is_some_and(|client| client.touch.is_fenceable());
         if is_fenceable { self.tell_one(client, &[]).map(|sent| sent.recall) } else { None }
     }
 
-    /// The client is there, but does not drop what it believes. What it still believes when it does was promised by nobody, and it is
-    /// told so.
+    /// Ends all promises to a client that responds but does not invalidate its caches in time, and tells it to drop
+    /// everything.
     fn promise_nothing(&self, client: ClientId) {
         tracing::warn!(client = client.0, "a client does not answer a recall; it is promised nothing any more");
         self.lose(client);

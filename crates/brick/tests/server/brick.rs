@@ -24,7 +24,7 @@ const BRICK_VARIABLE: &str = "MORTAR_TEST_BRICK_VOLFILE";
 pub(crate) struct Directory(PathBuf);
 
 impl Directory {
-    /// `None`, with a word why, where bricks cannot be: not root, or no trusted.* xattrs.
+    /// `None`, with the reason printed, where no brick can be made: not root, or no trusted.* xattrs.
     pub(crate) fn new(name: &str) -> Option<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -110,7 +110,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts it and waits until it serves.
+    /// Starts the brick process and waits until it serves.
     pub(crate) fn start(directory: &Directory) -> Self {
         let volfile = directory.path().with_extension("vol");
         std::fs::write(&volfile, directory.volfile(&[]).print().unwrap()).unwrap();

@@ -54,7 +54,7 @@ impl Client {
         Self::mount_with(address, &params(directory)).await
     }
 
-    /// As [`Self::mount`], with caches that want to be told before others are answered.
+    /// As [`Self::mount`], for a client that caches and asks to be promised recalls.
     pub(crate) async fn mount_caching(address: SocketAddr, directory: &Directory) -> Self {
         Self::mount_with(address, &params(directory).with(keys::PROMISES, Value::Uint(1000))).await
     }
@@ -117,7 +117,7 @@ pub(crate) fn procedure(number: u32) -> Procedure {
     Procedure::new(HANDSHAKE.number, HANDSHAKE.version, number)
 }
 
-/// What a client says at least.
+/// The least that a client must send in SETVOLUME.
 pub(crate) fn params(directory: &Directory) -> Dict {
     Dict::new()
         .with("remote-subvolume", Value::str(directory.name()))

@@ -113,7 +113,7 @@ async fn a_client_that_was_cut_off_opens_removed_files_again() {
     while local.brick.clients().len() > 1 {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
-    // Its files are closed a moment later.
+    // The brick closes the client's files a moment later.
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     unlink("after").await.unwrap();
     let again = Client::mount(local.address, &directory).await;
@@ -148,7 +148,7 @@ async fn mount_with_password(local: &Local, directory: &Directory) -> Client {
     client
 }
 
-/// The process id in a message is what its sender likes.
+/// A client can put any process id into a message.
 #[tokio::test]
 async fn a_negative_process_id_means_nothing_without_the_password() {
     let Some(directory) = Directory::new("pretender") else { return };

@@ -144,7 +144,7 @@ async fn a_healer_without_the_password_is_an_application() {
     assert_eq!(local.brick.observe().clients.len(), 1);
 }
 
-/// By this rebalances and heals know whether anybody would feel them.
+/// Rebalances and heals use this to know whether they would slow down an application.
 #[tokio::test]
 async fn a_brick_tells_since_when_no_application_has_asked_for_anything() {
     let Some(directory) = Directory::new("application-idle") else { return };

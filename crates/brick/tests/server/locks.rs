@@ -32,7 +32,8 @@ async fn the_holder_is_told_and_its_end_frees_the_lock() {
     granted.unwrap();
 }
 
-/// Its host may have got another address: then the brick would not hear for long that the old connection is dead.
+/// The client's host may have got another address: the brick would then take long to notice that the old connection is
+/// dead.
 #[tokio::test]
 async fn a_client_that_connects_anew_leaves_no_locks_behind() {
     let Some(directory) = Directory::new("anew") else { return };

@@ -20,9 +20,9 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 struct Roomy;
 
-/// The others are directories.
+/// The only regular file; all other gfids are directories.
 const FILE: Gfid = Gfid([8; 16]);
-/// What every new directory is.
+/// The gfid of every new directory.
 const MADE: Gfid = Gfid([7; 16]);
 
 #[async_trait]
@@ -104,7 +104,7 @@ impl Mount {
 
     async fn look(&self, gfid: Gfid) {
         self.layer.fop(&self.ctx, Stat { gfid, xdata: None }).await.unwrap();
-        // The brick counts rests in milliseconds.
+        // The brick counts idle time in milliseconds.
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
 
@@ -122,7 +122,7 @@ impl Mount {
         self.layer.fop(&ctx, lock).await.map(drop).map_err(|failure| failure.errno)
     }
 
-    /// The number of the fence of which it is told next.
+    /// Waits for the next recall that fences this mount, and returns the fence's number.
     async fn fence(&mut self) -> u64 {
         loop {
             let Some(Upcall::Recall { id, what, .. }) = self.upcalls.recv().await else { panic!("another upcall") };
@@ -132,7 +132,7 @@ impl Mount {
         }
     }
 
-    /// The next recall is answered.
+    /// Answers the next recall, and returns what it recalled.
     async fn answer(&mut self) -> Arc<[Recalled]> {
         let Some(Upcall::Recall { id, what, .. }) = self.upcalls.recv().await else { panic!("another upcall") };
         let xdata = Some(Dict::new().with(keys::RECALLED, Value::Uint(id)));
@@ -141,7 +141,7 @@ impl Mount {
     }
 }
 
-/// Has one file, under every name, and counts how often it is told to hold it.
+/// A store that has one file under every name, and counts the requests to hold that file.
 #[derive(Default)]
 struct Holding(AtomicUsize);
 
@@ -177,7 +177,7 @@ async fn a_file_stays_that_is_removed_while_a_client_that_knows_it_does_not_answ
     assert_eq!(remove().await, 0, "nobody else knows it");
     other.look(FILE).await;
     let answers = async {
-        // Before the removal, and after it.
+        // One recall comes before the removal, and one after it.
         other.answer().await;
         other.answer().await;
     };
@@ -267,7 +267,7 @@ async fn an_inode_is_given_to_who_is_alone_with_it_and_taken_back_before_others_
     other.look(FILE).await;
     assert!(one.upcalls.try_recv().is_err(), "it is asked once");
 
-    // A client that has looked at a directory believes names in it.
+    // A client that has looked at a directory caches names in it.
     other.work().await;
     assert!(one.claims(MADE).await && !one.claims(Gfid::ROOT).await);
 }

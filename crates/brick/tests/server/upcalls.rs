@@ -58,7 +58,7 @@ async fn a_change_is_answered_when_the_other_client_has_dropped_what_it_cached()
     assert!(tokio::time::timeout(Duration::from_millis(100), &mut writing).await.is_err(), "the cache may be stale");
     cache.fop(answer).await.unwrap();
     writing.await.unwrap();
-    // Nothing is cached any more, so nobody is asked.
+    // Nothing is cached any more, so no recall is sent.
     writer.fop(write(gfid, file.fd)).await.unwrap();
     assert!(cache.upcalls.try_recv().is_err());
 }

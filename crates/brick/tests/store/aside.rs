@@ -13,7 +13,7 @@ fn healer() -> Context {
     Context::internal(Pid::SELF_HEAL_DAEMON)
 }
 
-/// A heal makes a file anew, to fill it afterwards (`internal`) or with all that it has.
+/// Creates a file as a heal does: to fill it afterwards (`internal`), or with all its contents.
 fn heal_file(brick: &Brick, gfid: Gfid, name: &str, internal: bool) -> Iatt {
     let mut xdata = gfid_req(gfid).expect("a dict");
     if internal {
@@ -29,7 +29,7 @@ fn end_filling(brick: &Brick, ctx: &Context) -> Result<(), Errno> {
     brick.call_as(ctx, request).map(drop).map_err(|failure| failure.errno)
 }
 
-/// All paths below a directory of `.glusterfs/mortar` that end so.
+/// All paths below a directory of `.glusterfs/mortar` that end in `end`.
 fn found(brick: &Brick, folder: &str, end: &str) -> Vec<PathBuf> {
     fn walk(dir: &Path, end: &str, into: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -72,7 +72,7 @@ fn what_a_joining_brick_held_is_not_served_but_saves_a_heal_the_copying() {
     let handle = format!("/{small}");
     assert_eq!(found(&brick, "aside", &handle), Vec::<PathBuf>::new(), "it would only take room");
 
-    // Also for the next process.
+    // The brick is still filling after a restart.
     let brick = brick.reopened();
     assert_eq!(end_filling(&brick, &Context::default()), Err(Errno::EPERM), "only healers know");
     end_filling(&brick, &healer()).expect("it is whole");

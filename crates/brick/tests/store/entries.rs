@@ -53,7 +53,7 @@ fn the_hidden_directory_cannot_be_reached_by_name() {
     assert_eq!(brick.names(dir), [".glusterfs"]);
 }
 
-/// libgfapi sees by them whether a directory is still there: NFS-Ganesha, Samba and fio depend on it.
+/// libgfapi looks up `.` and `..` to see whether a directory is still there: NFS-Ganesha, Samba and fio depend on it.
 #[test]
 fn dots_are_the_directory_itself_and_the_one_above() {
     let Some(brick) = Brick::new() else { return };
@@ -66,7 +66,7 @@ fn dots_are_the_directory_itself_and_the_one_above() {
     assert_eq!(found(file, "."), Err(Errno::EPERM));
 }
 
-/// A process may stand in it, or have it open.
+/// A process may have the directory open, or as its working directory.
 #[test]
 fn a_removed_directory_still_has_attributes() {
     let Some(brick) = Brick::new() else { return };
@@ -279,7 +279,7 @@ fn hard_links_are_counted_noted_and_limited() {
     brick.call(rename).expect("distribute renames by a second name");
 }
 
-/// A healer that takes names off two directories at once cannot tell which of them is the last.
+/// A healer that removes names of a file from two directories concurrently cannot tell which name is the last.
 #[test]
 fn a_last_name_stays_when_asked_to() {
     let Some(brick) = Brick::new() else { return };
@@ -518,7 +518,7 @@ fn heal_links_a_file_that_it_makes_again() {
     assert_eq!((reply.stat.gfid, reply.stat.nlink), (gfid, 2));
 }
 
-/// Made anew, it would leave who has it open with the old one.
+/// If the file were created again, clients that have it open would keep the old file.
 #[test]
 fn an_open_file_without_names_gets_a_name_again_and_is_not_made_anew() {
     let Some(brick) = Brick::new() else { return };

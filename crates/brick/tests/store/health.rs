@@ -10,7 +10,7 @@ use mortar_types::Errno;
 
 use crate::support::{Brick, Scratch, VOLUME, options};
 
-/// Every application on the volume gets ENOSPC anyway; a brick that ends for it takes the readers with it.
+/// Writers get ENOSPC anyway; a brick that ended because of a full disk would make readers fail too.
 #[test]
 fn a_full_disk_is_not_a_broken_one() {
     let needs = [Need::Root, Need::Program("losetup", "util-linux"), Need::Program("mkfs.ext4", "e2fsprogs")];
@@ -60,7 +60,8 @@ fn a_disk_that_cannot_be_written_is_reported_once() {
         ..options(root)
     });
     let file = brick.root().join(".glusterfs/health_check");
-    // It may be caught between its truncation and its writing, and the checker may be kept from running there.
+    // The file may be read after its creation and before its first write, and the checker's thread may be delayed
+    // there.
     let deadline = Instant::now() + Duration::from_secs(120);
     let text = loop {
         match std::fs::read_to_string(&file) {

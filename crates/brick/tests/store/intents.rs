@@ -23,7 +23,7 @@ fn logging(test: &str) -> Option<(LoopDisk, Brick)> {
     Some((disk, brick))
 }
 
-/// The same before anything was synced on it.
+/// Like [`logging`], but before any file was synced, so that the log does not exist yet.
 fn unused(test: &str) -> Option<(LoopDisk, Brick)> {
     unused_on(test, ("mkfs.ext4", "e2fsprogs"), |disk| disk.mount_ext4().expect("an ext4"))
 }
@@ -188,7 +188,7 @@ fn lose_power_after_a_checkpoint(disk: &LoopDisk, brick: Brick) {
     brick.store.come_to_rest().expect("the disk is well");
     let brick = brick.reopened_with(|root| {
         disk.lose_power().expect("nothing is open");
-        // Whatever is there now is not owed to a replay.
+        // Remove the log, so that no replay can restore anything.
         std::fs::remove_file(root.join(LOG)).expect("the log is there");
     });
     assert_eq!(brick.lookup_gfid(files[0]), Err(Errno::ENOENT));
@@ -283,9 +283,9 @@ fn a_log_that_is_older_than_what_served_the_brick_last_is_dropped() {
 #[derive(Clone, Debug, Default)]
 struct Promise {
     contents: Vec<u8>,
-    /// At the last sync.
+    /// The contents at the last sync.
     synced: Option<Vec<u8>>,
-    /// Only appended to since.
+    /// The file was only appended to since the last sync.
     is_whole: bool,
 }
 
@@ -389,7 +389,7 @@ fn random_work_keeps_its_promises() {
     }
 }
 
-/// A small generator (xorshift64), so that a failure comes again.
+/// A small generator (xorshift64), so that a failure can be reproduced.
 struct Random(u64);
 
 impl Random {

@@ -1,4 +1,4 @@
-//! Many callers at once: no deadlock, and the disk is consistent afterwards.
+//! Many concurrent callers: no deadlock, and the disk is consistent afterwards.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::support::{Brick, Scratch, VOLUME, bytes, gfid_req, options};
 const CALLERS: usize = 6;
 const ROUNDS: usize = 150;
 
-/// Makes, renames and removes the same few names in the same few directories as everybody else; any errno will do.
+/// Makes, renames and removes the same few names in the same few directories as the other callers; any errno will do.
 async fn disturb(store: Arc<dyn Fops>, dirs: [Gfid; 3], caller: usize) {
     let ctx = Context::default();
     for round in 0..ROUNDS {

@@ -1,4 +1,4 @@
-//! A brick for one test, and the words to talk to it.
+//! A brick for one test, and helpers that send it requests.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(crate) const VOLUME: Gfid = Gfid(*b"a volume's 16 id");
 
 static SERIAL: AtomicU64 = AtomicU64::new(0);
 
-/// A directory that goes with the test.
+/// A directory that is removed when the test ends.
 pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
@@ -57,7 +57,7 @@ pub(crate) fn options(root: &Path) -> StoreOptions {
 }
 
 impl Brick {
-    /// `None`, with the reason printed, where no brick can be.
+    /// `None`, with the reason printed, where no brick can be made.
     pub(crate) fn new() -> Option<Self> {
         let scratch = Scratch::new();
         if let Err(errno) = initialise(&scratch.0, VOLUME) {
@@ -255,7 +255,7 @@ pub(crate) fn gfid_req(gfid: Gfid) -> Option<Dict> {
     Some(Dict::new().with(GFID_REQ, Value::Gfid(gfid)))
 }
 
-/// All xattrs of a path, not followed.
+/// All xattrs of a path, without following a symbolic link.
 pub(crate) fn xattrs_on_disk(path: &Path) -> std::collections::BTreeMap<String, Vec<u8>> {
     let mut names = vec![0_u8; 65_536];
     let len = rustix::fs::llistxattr(path, &mut names[..]).expect("it lists");

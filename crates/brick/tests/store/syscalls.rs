@@ -15,7 +15,7 @@ const LISTED: usize = 100;
 
 const CHILD: &str = "MORTAR_SYSCALLS_CHILD";
 
-/// A call that nothing else makes marks where a fop begins.
+/// Marks in the trace where a fop begins, by a system call that nothing else makes.
 fn mark(name: &str) {
     let _ = rustix::fs::access(format!("/mortar-mark/{name}"), rustix::fs::Access::EXISTS);
 }
@@ -50,7 +50,7 @@ fn child() {
         brick.mkdir(dir, &format!("{round}-dir")).expect("it is new");
         mark("end");
     }
-    // Old enough to be told from a change to come.
+    // The sleep makes the files' ctimes old enough that their gfids are cached even where change times are coarse.
     for number in 0..LISTED {
         brick.create(dir, &format!("listed-{number}"), b"x").expect("it is new");
     }
@@ -105,15 +105,16 @@ fn fops_take_no_more_system_calls_than_promised() {
             counts[&format!("{fop}-counted")]
         );
     }
-    // The names take few calls together; beside them an entry takes a stat, and its gfid too where the kernel's change times are
-    // not exact enough to remember it since the creation, as the times are and that there is a handle.
+    // Reading the names takes few calls. Each entry then takes a stat. Where the kernel's change times are too coarse
+    // to cache an entry's gfid since its creation, reading the gfid takes one more; its times and its handle are known
+    // already.
     let folder = std::fs::File::open(std::env::temp_dir()).expect("the bricks were there");
     let calls = if mortar_sys::change_time::is_exact(folder.as_fd()) == Ok(true) { 1 } else { 2 };
     let listing = |round: &str| counts.get(&format!("list-{round}")).map_or(0, Vec::len);
     let (cold, warm) = (listing("cold"), listing("warm"));
     assert!((calls * LISTED..=calls * LISTED + 20).contains(&cold), "{cold}: {:#?}", counts["list-cold"]);
     assert!((LISTED..=LISTED + 20).contains(&warm), "{warm}: {:#?}", counts["list-warm"]);
-    // Its own attributes and its parent's.
+    // One stat of the file and one of its parent.
     assert_eq!(counts["lookup-old-warm"].len(), 2, "{:#?}", counts["lookup-old-warm"]);
 }
 

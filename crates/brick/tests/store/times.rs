@@ -83,7 +83,7 @@ fn given_times_are_taken_as_given() {
     assert_eq!(brick.stat(gfid), Ok(after), "kept on disk");
 }
 
-/// What a backup by ctime must see: `touch`, and `touch -d`.
+/// A backup that compares ctimes must notice `touch` and `touch -d`.
 #[test]
 fn giving_times_moves_the_ctime_and_heal_copies_it() {
     let Some(brick) = Brick::new() else { return };
@@ -133,7 +133,7 @@ fn without_ctime_the_backends_times_count() {
     assert!(brick.stat(gfid).expect("it is there").mtime.sec > EPOCH);
 }
 
-/// A backup that goes by mtimes must find what was written while nobody kept them.
+/// A backup that compares mtimes must find what was written while `features.ctime` was off.
 #[test]
 fn times_move_while_ctime_is_off_and_stay_when_it_is_on_again() {
     let Some(brick) = Brick::new() else { return };
@@ -151,7 +151,7 @@ fn times_move_while_ctime_is_off_and_stay_when_it_is_on_again() {
     assert_eq!(brick.stat(gfid).map(|stat| stat.mtime), Ok(written));
 }
 
-/// Clients hear of the option after the bricks, or before them; those of old releases never do.
+/// Clients learn of `features.ctime` earlier or later than the bricks; clients of old releases never do.
 #[test]
 fn a_client_that_sends_no_time_is_seen_to_have_written() {
     let Some(brick) = Brick::new() else { return };

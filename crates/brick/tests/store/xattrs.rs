@@ -74,7 +74,8 @@ fn the_bricks_own_xattrs_are_left_out_of_many() {
     assert!(!found.contains_key("trusted.glusterfs.volume-id"));
 }
 
-/// What distribute asks for when it makes a directory like the others: also what was removed there must go.
+/// Distribute asks for this to make a directory equal on all subvolumes: xattrs that were removed on the others must be
+/// removed here too.
 #[test]
 fn a_directory_takes_the_xattrs_of_others_in_place_of_its_own() {
     let Some(brick) = Brick::new() else { return };

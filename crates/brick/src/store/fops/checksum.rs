@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::store::fops::extents::Extents;
 
-/// The most that one checksum is of: heal asks for 1 MiB.
+/// The most bytes that one checksum covers; heal asks for 1 MiB.
 const CHECKED_BYTES_MAX: u32 = 16 << 20;
 
 impl Extents<'_> {

@@ -69,7 +69,8 @@ impl NewFiles<'_> {
         Ok(CreateReply { fd, stat, preparent: entry.preparent, postparent: entry.postparent, xdata: None })
     }
 
-    /// Makes a regular file without a name, dresses it, and then names it. EEXIST when the name is taken.
+    /// Makes a regular file without a name, gives it its owner and xattrs, and then links its name. EEXIST when the
+    /// name is taken.
     fn create_file(&self, creation: &Creation<'_>, flags: u32, mode: u32) -> Result<(OwnedFd, Iatt)> {
         let open = (open_flags::of_client(flags) - OpenFlags::TRUNC - OpenFlags::ACCMODE) | OpenFlags::RDWR;
         let file = match at::open_unnamed(creation.parent.fd.as_fd(), open, mode) {
@@ -99,7 +100,7 @@ impl NewFiles<'_> {
         Ok((file, stat))
     }
 
-    /// The handle of a file that has its name.
+    /// Makes the handle of a new file that already has its name.
     fn link_named(&self, creation: &Creation<'_>) -> Result<()> {
         self.tree.handles().make_new(&creation.inode, |path| {
             at::link(creation.parent.fd.as_fd(), creation.name.as_bytes(), self.tree.root_fd(), path.as_bytes())
@@ -144,7 +145,8 @@ impl NewFiles<'_> {
         {
             return Ok(self.creations.finish(&creation, stat)?);
         }
-        // Made anew, an open file without names would leave who has it open with the old one. Heal gives it a name again.
+        // The file has no names but is still open. If it were created again, clients that have it open would keep the
+        // old file. Heal links it under a name again instead.
         if creation.inode.memory().parked {
             return Err(Errno::EEXIST.into());
         }
@@ -175,7 +177,7 @@ impl NewFiles<'_> {
             Err(error) => return Err(error),
         };
         if let Place::Unlinked(path) = &node.place {
-            // Its handle first, so that it is never a name alone.
+            // Restore the handle first, so that the file never has a name without a handle.
             let (root, handle) = (self.tree.root_fd(), HandlePath::new(creation.gfid()));
             self.tree.handles().make(&handle, |handle| at::rename(root, path, root, handle.as_bytes()))?;
             creation.inode.memory().parked = false;
@@ -188,7 +190,7 @@ impl NewFiles<'_> {
         self.tree.attributes().iatt(&creation.inode, parent.at(name)).map(Some)
     }
 
-    /// A device, fifo or socket. Rare, so by the plain way of name first: see [`Self::create_named`].
+    /// Makes a device, fifo or socket. These are rare, so the name is simply made first: see [`Self::create_named`].
     fn make_special(&self, creation: &Creation<'_>, mode: u32, dev: u64) -> Result<Iatt> {
         let (parent, name) = (&creation.parent, &creation.name);
         at::mknod(parent.fd.as_fd(), name.as_bytes(), mode, device(dev))?;
@@ -261,7 +263,7 @@ impl NewFiles<'_> {
         Ok(self.creations.finish(&creation, stat)?)
     }
 
-    /// By the plain way of name first: see [`Self::create_named`].
+    /// Makes a symbolic link with its name first and its handle second: see [`Self::create_named`].
     fn symlink_named(&self, creation: &Creation<'_>, target: &[u8]) -> Result<()> {
         let (parent, name) = (&creation.parent, &creation.name);
         at::symlink(target, parent.fd.as_fd(), name.as_bytes())?;
@@ -272,7 +274,8 @@ impl NewFiles<'_> {
         made
     }
 
-    /// As [`Self::dress`]; the handle's folder hands no group down, so the owner is set whenever it is not root's.
+    /// Calls [`Creations::dress`] for a symbolic link. The link is made in the handles' folder, so the group of a
+    /// setgid parent must be set explicitly.
     fn dress_symlink(&self, creation: &Creation<'_>, loc: Loc<'_>) -> Result<()> {
         self.creations.dress(creation, loc, 0, false)?;
         if creation.parent_stat.st_mode & 0o2000 != 0 && creation.parent_stat.st_gid != 0 {
@@ -350,7 +353,7 @@ impl NewFiles<'_> {
         Ok(self.creations.finish(&creation, stat)?)
     }
 
-    /// Removes a stale link file of distribute that stands where a real name must go.
+    /// Removes a stale link file of distribute that occupies the name of a new entry.
     fn remove_linkto(&self, parent: &Parent, name: &EntryName) -> Result<()> {
         match parent.at(name).stat() {
             Ok(stat) if is_linkto(&stat, parent.at(name))? => {

@@ -30,7 +30,7 @@ const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
 /// The most one READ answers: what a record carries beside the attributes.
 const READ_BYTES_MAX: usize = RECORD_BYTES_MAX - 4096;
 
-/// What mounts and heal read at a time is less.
+/// Mounts and heal read less than this at a time. Larger reads are first cut to the file's size.
 const USUAL_READ_BYTES_MAX: usize = 4 << 20;
 
 /// Files that one FSYNC brings to the disk at most: each is opened for it.
@@ -116,8 +116,9 @@ impl Data<'_> {
         let loc = Loc::Fd(open.fd());
         let xdata = request.xdata.as_ref();
         let asked = |key: &str| xdata.is_some_and(|xdata| xdata.contains(key));
-        // The file system writes a file's data one after the other anyway. So what is answered is true of this very write
-        // (`glusterfs.write-update-atomic`), as is whether it appended.
+        // The lock costs little: the file system serialises writes to one file anyway. With it, the attributes in the
+        // reply belong to exactly this write (`glusterfs.write-update-atomic`), and so does the answer whether it
+        // appended.
         let serial = open.inode.serialise();
         let before = loc.stat()?;
         let size = u64::try_from(before.st_size).unwrap_or(0);
@@ -139,7 +140,8 @@ impl Data<'_> {
         }
         let mut written = file::write_at(open.fd(), offset, &request.data)?;
         while written < request.data.len() && is_answered(xdata) && self.room.give() {
-            // With more room, the next one tells what is wrong otherwise.
+            // Retry with the room that was freed. Another error shows as a short write, and the client's next write
+            // reports it.
             let more = file::write_at(open.fd(), offset + written as u64, &request.data[written..]);
             written += more.unwrap_or(0);
         }
@@ -201,7 +203,7 @@ fn gfids_of(value: &Value) -> Result<Vec<Gfid>> {
     if is_right { Ok(gfids.iter().copied().map(Gfid).collect()) } else { Err(Errno::EINVAL) }
 }
 
-/// How much is read. No memory is asked for what lies behind the end of the file.
+/// The number of bytes to read. For a large read, no memory is allocated for the part beyond the end of the file.
 fn read_size(open: &OpenFile, request: &Read) -> Result<usize> {
     let size = (request.size as usize).min(READ_BYTES_MAX);
     if size <= USUAL_READ_BYTES_MAX {
@@ -219,7 +221,7 @@ fn is_whole(reply: &ReadReply, size: usize) -> bool {
     reply.eof || reply.data.len() >= size
 }
 
-/// The caller of a WRITE that names its own time.
+/// The caller's context with the time that the WRITE carries in [`WRITTEN_AT`]; `None` if it carries none.
 fn written_at(ctx: &Context, request: &Write) -> Option<Context> {
     let time = decode_time(request.xdata.as_ref()?.get(WRITTEN_AT)?)?;
     Some(Context { time: Some(time), time_flags: TimeFlags::MTIME.or(TimeFlags::CTIME), ..ctx.clone() })

@@ -18,7 +18,7 @@ const SYNCED: [&str; 5] = [
 ];
 
 impl Xattrs<'_> {
-    /// Takes away the xattrs of these kinds that `dict` does not have, when `xdata` says that it has all.
+    /// Removes the `user.*` and [`SYNCED`] xattrs that `dict` lacks, if `xdata` says that `dict` is complete.
     pub(super) fn drop_other_xattrs(
         &self,
         ctx: &Context,

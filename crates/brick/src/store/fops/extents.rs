@@ -49,12 +49,12 @@ impl Extents<'_> {
         size: u64,
         xdata: Option<&Dict>,
     ) -> Outcome<ChangeReply> {
-        // A size beyond what the kernel counts in.
+        // The kernel's file sizes are signed 64-bit numbers.
         i64::try_from(size).map_err(|_| Errno::EFBIG)?;
         self.change_data(ctx, open, xdata, false, |open| file::truncate(open.fd(), size))
     }
 
-    /// The frame of a change of an open file's data: checks, attributes before and after, times.
+    /// The common steps of a change of an open file's data: checks, attributes before and after, times.
     fn change_data(
         &self,
         ctx: &Context,
@@ -105,7 +105,7 @@ impl Extents<'_> {
 
     pub(crate) fn seek(&self, request: &Seek) -> Outcome<SeekReply> {
         let open = self.tree.files().file(request.gfid, request.fd)?;
-        // Data positions move the description's own, which nothing here uses: reads and writes carry their offsets.
+        // Seeking moves the descriptor's file position, which nothing here uses: reads and writes carry their offsets.
         let offset = match request.what {
             SeekWhat::Data => file::seek_data(open.fd(), request.offset)?,
             SeekWhat::Hole => file::seek_hole(open.fd(), request.offset)?,

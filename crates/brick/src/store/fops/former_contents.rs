@@ -9,7 +9,7 @@
 //! mortar-joins is there        everything is moved to aside/new; a crash in between: the next start moves the rest
 //! aside/new becomes aside/N    a crash here: the next start finds nothing more to move
 //! the file system is synced
-//! mortar-joins goes            from here on the brick is served
+//! mortar-joins is removed      from here on the brick is served
 //! ```
 //!
 //! Files that clients changed while no other brick was there are the exception: the old index names them, and no other
@@ -36,16 +36,16 @@ use crate::tree::resolve::is_regular;
 const FOLDER: &[u8] = b".glusterfs/mortar";
 const NOTE_BYTES_MAX: usize = 64;
 
-/// Where everything is on its way to its number.
+/// The name of the tree while it is being set aside, before it gets its number.
 const NEW: &[u8] = b"new";
 
 /// Trees with changes that no other brick has.
 const KEPT: &str = ".glusterfs/mortar/kept";
 
-/// Directories above each other that are followed.
+/// The most levels of directories that are followed through their handles.
 const DEPTH_MAX: usize = 4096;
 
-/// Empties a brick that is about to join its replica set. Before anything else is done with the brick.
+/// Empties a brick that is about to join its replica set. Must be called before any other use of the brick.
 pub(crate) fn set_aside(root: BorrowedFd<'_>) -> Result<()> {
     let why = match at::open(root, JOINS, OpenFlags::RDONLY, 0) {
         Ok(note) => Joining::parse(&file::read_at(note.as_fd(), 0, NOTE_BYTES_MAX)?),
@@ -74,7 +74,7 @@ pub(crate) fn set_aside(root: BorrowedFd<'_>) -> Result<()> {
             Err(error) => return Err(error),
         }
     }
-    // What it promises belongs to the old tree.
+    // The intent log's records belong to the old tree.
     remove(root, &hidden_path("mortar", intents::NAME))?;
     for name in xattr::list(Loc::Fd(root))?.iter().filter(|name| name.starts_with(XATTR_AFR_PREFIX.as_bytes())) {
         xattr::remove(Loc::Fd(root), name)?;
@@ -90,7 +90,7 @@ pub(crate) fn set_aside(root: BorrowedFd<'_>) -> Result<()> {
     file::fsync(hidden.as_fd())
 }
 
-/// The handles, and what is known of pending changes.
+/// Whether an entry of `.glusterfs` is set aside with the tree: the folders of handles, and the index.
 fn is_of_the_tree(name: &[u8]) -> bool {
     name == b"indices" || (name.len() == 2 && name.iter().all(u8::is_ascii_hexdigit))
 }
@@ -190,8 +190,8 @@ impl Old {
         Loc::At(self.tree.as_fd(), self.handle.as_bytes())
     }
 
-    /// Takes the file's names away; whether only its handle is left. Names are found by the notes with the inode, which files of
-    /// old releases of GlusterFS lack.
+    /// Removes the file's names. Returns whether only its handle is left. Names are found by the notes with the inode,
+    /// which files of old releases of GlusterFS lack.
     fn lose_names(&self) -> Result<bool> {
         let inode = self.loc().stat()?.st_ino;
         for (parent, name) in gfid2path::list(self.loc())? {
@@ -269,19 +269,20 @@ impl OldFiles<'_> {
         self.tree.attributes().iatt(&creation.inode, parent.at(name)).map(Some)
     }
 
-    /// A file was made anew with all that it has: what it had here only takes room.
+    /// Removes the old copy of a file that was created again with all its contents. The old copy only takes up space.
     pub(crate) fn discard(&self, gfid: Gfid) {
         let discarded = self.aside.find(gfid).and_then(|old| match old {
             Some(old) if old.lose_names()? => at::unlink(old.tree.as_fd(), old.handle.as_bytes()),
             _ => Ok(()),
         });
         if let Err(errno) = discarded {
-            // All of it goes at the end.
+            // Everything that was set aside is removed when the heal is complete.
             tracing::debug!(%gfid, %errno, "an old file stays aside");
         }
     }
 
-    /// The brick has been healed as a whole.
+    /// To be called when the brick has been healed as a whole. Discards the trees that were set aside, except those
+    /// with changes that no other brick has.
     pub(crate) fn end_filling(&self) -> Result<()> {
         let mut trees = self.aside.trees.write();
         if !self.aside.is_filling() {

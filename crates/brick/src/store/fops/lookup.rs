@@ -139,7 +139,7 @@ impl Lookups<'_> {
         if let Some(reply) = self.index_lookup(gfid, xdata)? {
             return Ok(reply);
         }
-        // A handle that leads nowhere is no inode either; its directory may still be met by name.
+        // A stale handle is answered like a missing one. A lookup by name may still find the directory.
         let (node, found) = self.tree.find_with_stat(gfid).map_err(|error| match error {
             Errno::ESTALE => Errno::ENOENT,
             other => other,

@@ -88,8 +88,8 @@ impl Creations<'_> {
         Ok(Creation { ctx, parent, name, parent_stat, preparent, inode, xdata, preop_key, uid: ctx.uid, gid })
     }
 
-    /// The mode to create with. The kernel, whose umask for this process is 0, lets a default ACL of the parent take the
-    /// umask's place; without one the caller's umask counts. `rule`: the volume's for what is made.
+    /// The mode to create with. The kernel, whose umask for this process is 0, lets a default ACL of the parent take
+    /// the umask's place; without one the caller's umask counts. `rule` is the volume's rule for this type of entry.
     pub(crate) fn mode(&self, creation: &Creation<'_>, mode: u32, umask: u32, rule: ModeRule) -> Result<u32> {
         let is_masked = umask & 0o777 != 0 && !has_default_acl(&creation.parent)?;
         let mode = if is_masked { mode & !(umask & 0o777) } else { mode };
@@ -124,21 +124,22 @@ impl Creations<'_> {
         Ok(())
     }
 
-    /// Names a dressed file: first its handle, then its name, which so appears complete.
+    /// Links a file that [`Self::dress`] has prepared: first its handle, then its name, so that the file appears
+    /// complete.
     pub(crate) fn publish(&self, creation: &Creation<'_>, file: std::os::fd::BorrowedFd<'_>) -> Result<()> {
         self.tree
             .handles()
             .make_new(&creation.inode, |path| at::link_fd(file, self.tree.root_fd(), path.as_bytes()))?;
         let named = at::link_fd(file, creation.parent.fd.as_fd(), creation.name.as_bytes());
         match named {
-            // Now, so that what is read next of the file is remembered.
+            // Set this now, so that the attributes that are read next are cached.
             Ok(()) => creation.inode.memory().handle_checked = true,
             Err(_) => self.tree.handles().retire(&creation.inode)?,
         }
         named
     }
 
-    /// Moves the parent's times and reads the answer.
+    /// Updates the parent's times and builds the reply.
     pub(crate) fn finish(&self, creation: &Creation<'_>, stat: Iatt) -> Result<mortar_types::fop::EntryReply> {
         let parent = &creation.parent;
         creation.inode.memory().handle_checked = true;
@@ -162,8 +163,9 @@ fn has_default_acl(parent: &Parent) -> Result<bool> {
     Ok(found)
 }
 
-/// Sets the request's keys as xattrs of the new inode: how disperse, shard and distribute give birth to theirs. The
-/// first that fails ends it, without failing the fop (`posix-helpers.c: posix_entry_create_xattr_set`).
+/// Sets the request's keys as xattrs of the new inode: disperse, shard and distribute create their xattrs in this way.
+/// After the first failure only ACLs are still set; the fop does not fail (`posix-helpers.c:
+/// posix_entry_create_xattr_set`).
 fn store_request_keys(creation: &Creation<'_>, loc: Loc<'_>, times: Option<&Mdata>) {
     let Some(xdata) = creation.xdata else { return };
     let acl = |key: &str| matches!(key, XATTR_ACL_ACCESS | XATTR_ACL_DEFAULT);
@@ -233,7 +235,7 @@ pub(crate) fn stored_value(value: &Value) -> Option<Vec<u8>> {
     }
 }
 
-/// Whether an existing entry of this type stands in the way of opening it as a file.
+/// The error for opening an existing entry of this type as a file; `None` for a regular file.
 pub(crate) fn existing_file_error(stat: &Stat) -> Option<Errno> {
     if is_dir(stat) {
         return Some(Errno::EISDIR);

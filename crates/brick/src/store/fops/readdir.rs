@@ -61,13 +61,13 @@ impl Listings<'_> {
         Ok(OpenReply { fd: self.tree.fds.insert(Open::Dir(Arc::new(open))), xdata: None })
     }
 
-    /// `None`: the gfid is no index's.
+    /// Opens a virtual directory of the index; `None` if the gfid is not one of those.
     fn open_index(&self, gfid: Gfid) -> Result<Option<Open>> {
         let open = |dir| Ok(Open::Index(Arc::new(OpenIndex { dir, fd: self.index.open(dir)? })));
         self.index.virtual_dir(gfid).map(open).transpose()
     }
 
-    /// The open directory, one made for this call for the anonymous fd.
+    /// The open directory that `fd` stands for. For the anonymous fd, the directory is opened for this call only.
     fn open_dir_of(&self, gfid: Gfid, fd: Fd) -> Result<Open> {
         if !fd.is_anonymous() {
             return self.tree.fds.get(fd);
@@ -120,7 +120,7 @@ impl Listings<'_> {
         Ok(ReaddirpReply { entries, eof, xdata: None })
     }
 
-    /// Names in a directory reach the disk: more than GlusterFS 10 does, which answers without doing anything.
+    /// Syncs the names in a directory. GlusterFS 10 answers without doing anything.
     pub(crate) fn fsyncdir(&self, request: &Fsyncdir) -> Outcome<AckReply> {
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(SYNC_ALSO)) {
             self.syncing.sync_all()?;
@@ -167,7 +167,8 @@ impl Listings<'_> {
         Ok((entries, ended))
     }
 
-    /// `DT_*` of the inode that an index entry names, 0 when it is no more (or in `entry-changes`, where names are names).
+    /// `DT_*` of the inode that an index entry names, 0 when the inode is gone (or in `entry-changes`, where entries
+    /// are file names and not gfids).
     fn kind_of_indexed(&self, name: &[u8]) -> u32 {
         let Some(gfid) = crate::tree::handle_path::parse_gfid(name) else { return 0 };
         let stat = self.tree.find(gfid).and_then(|node| node.loc().stat());
@@ -206,7 +207,7 @@ impl<'a> Questions<'a> {
 struct Listing<'a> {
     parts: &'a Listings<'a>,
     open: &'a OpenDir,
-    /// When it began, seconds.
+    /// The time of day when the listing began, in seconds.
     now: i64,
 }
 
@@ -229,7 +230,7 @@ impl Listing<'_> {
         loop {
             let Some(entry) = stream.waiting.pop_front() else {
                 if stream.ended {
-                    // Forgotten, so that asking again at the end sees what was added since.
+                    // Reset, so that another request at the end sees entries that were added since.
                     stream.ended = false;
                     return Ok(true);
                 }
@@ -334,7 +335,8 @@ impl Listing<'_> {
     fn dots_plus(&self, parent: &Parent, entry: Listed, request: Option<&Dict>) -> Result<(DirentPlus, usize)> {
         let gfid = self.gfid_of_entry(parent, &entry);
         if entry.name == b".."[..] {
-            // GlusterFS's distribute shows what is no directory once for each subvolume. Above the root is the host's business.
+            // `..` needs attributes: GlusterFS's distribute lists an entry that is not known as a directory once for
+            // each subvolume. In the root, `..` is the root itself, because its parent is outside the brick.
             let loc = if parent.gfid().is_root() { parent.loc() } else { Loc::At(parent.fd.as_fd(), b"..") };
             return Ok(match loc.stat() {
                 Ok(stat) if !gfid.is_null() => {

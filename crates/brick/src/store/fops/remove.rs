@@ -31,7 +31,7 @@ const UNLINK_ONLY_IF_LINKTO: &str = "unlink-only-if-dht-linkto-file";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Last {
     Goes,
-    /// EBUSY, and it is left.
+    /// The name is kept, and the removal fails with EBUSY.
     Stays,
 }
 
@@ -129,7 +129,7 @@ impl Removals<'_> {
         let removing = self.intents.removing()?;
         at::unlink(parent.fd.as_fd(), name.as_bytes())?;
         removing.has_freed(parent.gfid(), name);
-        // The name and the handle were all: the handle goes too.
+        // The name and the handle were the only links, so the handle is removed too.
         if is_last {
             self.tree.handles().retire(&inode)?;
         } else {
@@ -199,7 +199,7 @@ impl Removals<'_> {
     }
 }
 
-/// Whether it is a pointer of distribute: mode exactly 01000, and the xattr that says where to.
+/// Whether the file is a link file of distribute: mode exactly 01000, and the xattr that names the subvolume.
 pub(crate) fn is_linkto(stat: &Stat, loc: Loc<'_>) -> Result<bool> {
     if !is_regular(stat) || stat.st_mode & 0o7777 != 0o1000 {
         return Ok(false);

@@ -26,11 +26,11 @@ struct End {
     name: EntryName,
 }
 
-/// What the new name stood for.
+/// The entry that the rename replaces.
 struct Replaced {
     stat: Stat,
     inode: Option<Arc<Inode>>,
-    /// Open, when it is a directory.
+    /// The replaced directory, opened; `None` for a file.
     dir: Option<Arc<OwnedFd>>,
 }
 
@@ -59,7 +59,8 @@ impl Renames<'_> {
         let prenewparent = self.tree.attributes().iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
 
         let _moving = is_dir(&stat).then(|| self.intents.moving_directory());
-        // A file that has only its handle would be taken for what a crash has left, and its names in other directories come and go.
+        // Lock a replaced file. Between the rename and the removal of its handle it looks like an orphan left by a
+        // crash, and its names in other directories may change meanwhile.
         let victim = replaced.as_ref().filter(|replaced| replaced.dir.is_none()).and_then(|file| file.inode.clone());
         let serial = victim.as_ref().map(|victim| victim.serialise());
         if let Some(replaced) = replaced.as_mut().filter(|_| serial.is_some()) {
@@ -108,7 +109,8 @@ impl Renames<'_> {
         }
     }
 
-    /// What the new name stood for has lost that name. The caller has a file's lock.
+    /// Updates the handle or the note of the inode that the rename has replaced. For a file, the caller holds the
+    /// inode's lock.
     fn retire_replaced(&self, new: &End, replaced: &Replaced) -> Result<()> {
         let Some(inode) = &replaced.inode else { return Ok(()) };
         if let Some(dir) = &replaced.dir {

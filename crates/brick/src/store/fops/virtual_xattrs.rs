@@ -31,7 +31,7 @@ pub(crate) struct Virtual<'a> {
 }
 
 impl Virtual<'_> {
-    /// The answer, `None` for a name that is an xattr.
+    /// The value of a virtual xattr; `None` if the name is not a virtual one.
     pub(crate) fn get(&self, inode: &Inode, loc: Loc<'_>, name: &str) -> Result<Option<DictReply>> {
         let gfid = inode.gfid;
         let value = match name {
@@ -75,7 +75,8 @@ impl Virtual<'_> {
         Ok(Some(DictReply { len: u32::try_from(len).unwrap_or(u32::MAX), dict: Some(dict), xdata: None }))
     }
 
-    /// op_ret is 0 for these on 10.3, though a value of 16 bytes is there.
+    /// The reply with the gfid of a virtual directory. Its op_ret is 0, as on GlusterFS 10.3, though the value has 16
+    /// bytes.
     fn virtual_gfid(&self, dir: VirtualDir, key: &'static str) -> DictReply {
         let gfid = self.index.gfid_of(dir);
         DictReply { len: 0, dict: Some(Dict::new().with(key, Value::ptr(gfid.0.to_vec()))), xdata: None }
@@ -126,7 +127,7 @@ fn acl_value(loc: Loc<'_>, name: &str) -> Result<Value> {
 /// The name in a directory that is `wanted` but for upper and lower case: what Samba asks instead of listing itself.
 fn real_filename(loc: Loc<'_>, wanted: &str) -> Result<Vec<u8>> {
     let Loc::Fd(dir) = loc else { return Err(Errno::ENOTDIR) };
-    // A description of its own: listing moves its position.
+    // Open the directory again: listing moves the descriptor's position.
     let dir = at::open_dir(dir, b".")?;
     let mut found = None;
     dirents::list(dir.as_fd(), 0, |entry| {

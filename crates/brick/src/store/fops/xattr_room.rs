@@ -10,13 +10,14 @@ use mortar_sys::{Loc, Result};
 use mortar_types::Errno;
 use mortar_types::keys::XATTR_GFID2PATH_PREFIX;
 
-/// Takes up the room of the marks while an application's xattr is set. One that a crash has left does no harm.
+/// A placeholder xattr that reserves the room of the marks while an application's xattr is set. A placeholder that a
+/// crash has left does no harm.
 const ROOM: &[u8] = b"trusted.mortar.room";
 
 /// What three marks need, with their names.
 const ROOM_BYTES: usize = 200;
 
-/// Below it, names and values together are far from filling any inode.
+/// Below this many bytes, names and values together are far from filling any inode.
 const TIGHT_BYTES: usize = 1024;
 
 /// Sets an application's xattr if enough room is left then; ENOSPC otherwise, as when there is none at all.
@@ -29,11 +30,11 @@ pub(super) fn set(loc: Loc<'_>, name: &[u8], value: &[u8], mode: SetMode) -> Res
     match xattr::set(loc, ROOM, &[0; ROOM_BYTES], SetMode::Any) {
         Ok(()) => {}
         Err(Errno::ENOSPC) => {
-            // Another value of no greater length changes nothing.
+            // Replacing a value by one that is not longer needs no further room.
             let is_no_longer = xattr::get(loc, name)?.is_some_and(|old| old.len() >= value.len());
             return if is_no_longer { xattr::set(loc, name, value, mode) } else { Err(Errno::ENOSPC) };
         }
-        // What cannot be tried here is no reason to refuse.
+        // If the placeholder fails for another reason, that is no reason to refuse the xattr.
         Err(_) => return xattr::set(loc, name, value, mode),
     }
     let result = xattr::set(loc, name, value, mode);
@@ -41,7 +42,7 @@ pub(super) fn set(loc: Loc<'_>, name: &[u8], value: &[u8], mode: SetMode) -> Res
     result
 }
 
-/// Takes away what marks can do without; whether there was anything.
+/// Removes the placeholder and the notes of names, to make room for marks. Returns whether it removed anything.
 pub(super) fn make_room(loc: Loc<'_>) -> Result<bool> {
     let mut is_made = false;
     let names = xattr::list(loc)?;

@@ -50,7 +50,8 @@ impl Changelogs<'_> {
     ) -> Outcome<DictReply> {
         let dict = dict.ok_or(Errno::EINVAL)?;
         let _serial = inode.serialise();
-        // The index holds the inode before anything says that it needs healing, and until nothing does.
+        // Invariant: the inode enters the index before an xattr says that it needs healing, and leaves only when none
+        // does.
         self.index.before(inode, dict, xdata)?;
         let mut reply = Dict::new();
         for (key, value) in dict.iter() {

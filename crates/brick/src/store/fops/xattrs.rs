@@ -74,7 +74,7 @@ impl Xattrs<'_> {
             FLAG_REPLACE => SetMode::Replace,
             _ => SetMode::Any,
         };
-        // Among others the brick's own are left out, as in GlusterFS; alone they were meant.
+        // The brick's own keys are skipped in a dict with several keys, as in GlusterFS. Such a key alone is refused.
         let is_taken = |key: &str| !is_own_key(key) || dict.len() == 1;
         for key in dict.keys().filter(|key| is_taken(key)) {
             permit_xattr(ctx, loc, key)?;
@@ -122,8 +122,8 @@ impl Xattrs<'_> {
         }
     }
 
-    /// The later of what is kept and what is given: a replica, or a client that has just met an inode from before ctime, tells
-    /// its times (`posix-metadata.c: posix_set_mdata_xattr_legacy_files`).
+    /// Stores the later of the kept and the given times. They are given by a replica, or by a client that has just
+    /// found an inode from before `features.ctime` (`posix-metadata.c: posix_set_mdata_xattr_legacy_files`).
     fn merge_mdata(&self, inode: &Inode, loc: Loc<'_>, given: &Mdata) -> Result<()> {
         let new = match self.tree.attributes().mdata(inode, loc) {
             Some(kept) => mdata::merge(&kept, given),
@@ -197,7 +197,7 @@ impl Xattrs<'_> {
     ) -> Outcome<AckReply> {
         let pre = self.tree.attributes().iatt(inode, loc)?;
         if name.is_empty() {
-            // In bulk: the keys of xdata. One that is gone already is as good as removed.
+            // An empty name removes all keys of xdata. A key that is missing counts as removed.
             for key in xdata.into_iter().flat_map(Dict::keys).filter(|key| has_xattr_namespace(key)) {
                 match self.remove_one(ctx, inode, loc, key) {
                     Ok(()) | Err(Errno::ENODATA) => {}
@@ -278,8 +278,8 @@ fn kept_name(name: &str) -> &str {
     if name == SELINUX { SELINUX_KEPT } else { name }
 }
 
-/// Whether this host labels files itself. Where it does not, a label of that name is a client's, from before bricks kept those under
-/// another one.
+/// Whether this host labels files itself. If it does not, a stored `security.selinux` is a client's label, written by a
+/// brick that did not keep labels under [`SELINUX_KEPT`].
 fn labels_files() -> bool {
     static LABELS: LazyLock<bool> = LazyLock::new(|| Path::new("/sys/fs/selinux/enforce").exists());
     *LABELS
@@ -295,7 +295,7 @@ fn is_own_key(key: &str) -> bool {
     matches!(key, XATTR_GFID | XATTR_VOLUME_ID)
 }
 
-/// Whether a client may see it: links are the brick's notes, times travel in attributes.
+/// Whether a client may see this xattr. The gfid2path notes are the brick's own, and times are sent as attributes.
 fn is_visible(ctx: &Context, key: &str) -> bool {
     !key.starts_with(XATTR_GFID2PATH_PREFIX) && (key != XATTR_MDATA || ctx.pid.is_internal())
 }

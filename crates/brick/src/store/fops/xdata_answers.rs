@@ -148,7 +148,7 @@ fn answer_acl(subject: &Subject<'_>, xattr_name: &str, key: &'static str, reply:
     }
 }
 
-/// Reads one that was listed; gone meanwhile, or not readable through this file system, is as good as absent.
+/// Reads an xattr. `None` if it does not exist, or if the file system does not support it.
 fn read(loc: Loc<'_>, name: &[u8]) -> Result<Option<Vec<u8>>> {
     match xattr::get(loc, name) {
         Err(Errno::EOPNOTSUPP) => Ok(None),
@@ -156,12 +156,13 @@ fn read(loc: Loc<'_>, name: &[u8]) -> Result<Option<Vec<u8>>> {
     }
 }
 
-/// Never answered by name: the gfid travels in the attributes, links are the brick's own notes.
+/// Whether a request may get this xattr. The gfid is sent in the attributes, and gfid2path notes are the brick's own.
 fn is_answered(name: &[u8]) -> bool {
     name != XATTR_GFID.as_bytes() && !name.starts_with(XATTR_GFID2PATH_PREFIX.as_bytes())
 }
 
-/// Whether `list-xattr` includes it: what replicas compare and heal copies (`posix-helpers.c: _handle_list_xattr`).
+/// Whether `list-xattr` includes this xattr: those that replicas compare and heal copies (`posix-helpers.c:
+/// _handle_list_xattr`).
 pub(crate) fn is_listed(name: &[u8]) -> bool {
     const OWN: [&[u8]; 3] = [XATTR_GFID.as_bytes(), XATTR_VOLUME_ID.as_bytes(), b"security.selinux"];
     const PATTERNS: [&[u8]; 6] = [

@@ -34,7 +34,7 @@ impl Syncing<'_> {
         if self.promise(ctx, open, serial) { Ok(()) } else { self.sync_file(open, false) }
     }
 
-    /// The file system has synced the file.
+    /// Notes that the file system has synced the file, and with it all changes of names before the file was made.
     pub(crate) fn note_synced(&self, open: &OpenFile) {
         let stamp = open.inode.memory().fresh.as_ref().map(|fresh| fresh.stamp);
         if let Some(stamp) = stamp {
@@ -42,7 +42,8 @@ impl Syncing<'_> {
         }
     }
 
-    /// Has the log promise the file; false where it does not take it.
+    /// Writes the file into the intent log. Returns false if the log does not take it: the file system must sync it
+    /// then.
     pub(crate) fn promise(&self, ctx: &Context, open: &OpenFile, _serial: &MutexGuard<'_, ()>) -> bool {
         let fresh = open.inode.memory().fresh.clone();
         let Some(fresh) = fresh.filter(|fresh| fresh.size <= CONTENTS_BYTES_MAX) else { return false };
@@ -59,7 +60,7 @@ impl Syncing<'_> {
         self.intents.promise(log, synced, haste, || loc.stat().is_ok_and(|stat| has_one_name(&stat)))
     }
 
-    /// Whether a write there finds a promise in its way ([`Self::before_rewrite`]).
+    /// Whether a write at this offset must first sync the file and retract its record ([`Self::before_rewrite`]).
     pub(crate) fn must_sync_before(&self, gfid: Gfid, offset: u64) -> bool {
         self.intents.holds(gfid)
             && self.tree.inodes.get(gfid).memory().fresh.as_ref().is_none_or(|fresh| fresh.size != offset)
@@ -87,8 +88,8 @@ impl Syncing<'_> {
         self.before_rewrite(&*self.tree.files().file(gfid, Fd::ANONYMOUS)?, &serial)
     }
 
-    /// Brings a file's data to the disk. After a failure the kernel may have dropped dirty pages and would report success
-    /// the next time; the inode remembers that it lied.
+    /// Brings a file's data to the disk. After a failure the kernel may have dropped dirty pages and would report
+    /// success the next time; so the inode remembers the failure.
     pub(crate) fn sync_file(&self, open: &OpenFile, data_only: bool) -> Result<()> {
         let result = if data_only { file::fdatasync(open.fd()) } else { file::fsync(open.fd()) };
         match result {
@@ -112,7 +113,8 @@ impl Syncing<'_> {
         synced.and(written)
     }
 
-    /// When the contents of all are on the disk, the first fsync has the file system write what it has to say of any of them.
+    /// Syncs the files one by one. Their contents are written first, so that the first fsync commits the metadata of
+    /// all.
     fn sync_each(&self, files: &[&OpenFile]) -> Result<()> {
         let begun = with_data_of(files, |file| file::write_back(file, WriteBack::Begin));
         let written = with_data_of(files, |file| file::write_back(file, WriteBack::Finish));
@@ -130,12 +132,13 @@ impl Syncing<'_> {
     }
 }
 
-/// Its name and its handle.
+/// Whether the file has exactly two links: one name and its handle.
 fn has_one_name(stat: &Stat) -> bool {
     stat.st_nlink == 2
 }
 
-/// `None` when it is not as it should be: then the file system syncs it.
+/// The file as a record of the intent log. `None` if it does not have exactly one name, or is shorter than expected:
+/// then the file system syncs it.
 fn describe(open: &OpenFile, fresh: Fresh) -> Result<Option<Synced>> {
     let loc = Loc::Fd(open.fd());
     let stat = loc.stat()?;

@@ -12,12 +12,12 @@ use mortar_types::{Errno, Gfid, keys};
 use crate::tree::Tree;
 use crate::tree::handle_path::unlinked_path;
 
-/// Nobody is waited for any longer: what such files hold is missing from the disk.
+/// The longest time that a file is held, because held files take up disk space.
 const HELD_FOR_AT_MOST: Duration = Duration::from_secs(60);
-/// How often it is looked whose time has ended.
+/// How often the thread checks for files whose time has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// [`keys::IPC_HOLD`].
+/// Performs [`keys::IPC_HOLD`]: holds the given files for the given time.
 pub(crate) fn hold_all(tree: &Arc<Tree>, request: &Ipc) -> Result<AckReply> {
     let xdata = request.xdata.as_ref().ok_or(Errno::EINVAL)?;
     let gfids = xdata.get(keys::HELD).and_then(|gfids| gfids.as_bytes()).ok_or(Errno::EINVAL)?;
@@ -36,7 +36,7 @@ pub(crate) fn hold_all(tree: &Arc<Tree>, request: &Ipc) -> Result<AckReply> {
 fn start(tree: Weak<Tree>) -> bool {
     let started = std::thread::Builder::new().name("held".to_owned()).spawn(move || tend(&tree));
     if let Err(error) = &started {
-        // The next one that is held tries again, and the next start of the brick removes them.
+        // The next request to hold a file tries again, and the next start of the brick removes the files.
         tracing::warn!(%error, "removed files stay on the disk");
     }
     started.is_ok()
@@ -57,7 +57,7 @@ fn tend(tree: &Weak<Tree>) {
     }
 }
 
-/// No client is expected to open the file any more.
+/// Removes a parked file that no client is expected to open any longer, unless it is open.
 fn let_go(tree: &Tree, gfid: Gfid) {
     let inode = tree.inodes.get(gfid);
     {

@@ -94,7 +94,8 @@ impl Landfill {
         Ok(())
     }
 
-    /// Removes what is no directory and returns one that is.
+    /// Removes the files in `dir` until it finds a subdirectory, and returns that one's name; `None` if `dir` is empty
+    /// now.
     fn remove_files_and_find_dir(&self, dir: &OwnedFd, handles: HandlesOf) -> Result<Option<Vec<u8>>> {
         for name in dirents::names(dir.as_fd())? {
             let loc = Loc::At(dir.as_fd(), &name);
@@ -112,7 +113,7 @@ impl Landfill {
                     let _serial = inode.serialise();
                     let removing = self.intents.removing()?;
                     at::unlink(dir.as_fd(), &name)?;
-                    // No client makes files in the landfill.
+                    // The freed name need not be noted: no client makes files in the landfill.
                     drop(removing);
                     if stat.st_nlink <= 2 {
                         self.tree.handles().retire(&inode)?;

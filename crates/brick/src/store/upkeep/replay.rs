@@ -1,4 +1,5 @@
-//! Makes good what the intent log promises and a power cut took, before the brick is served ([`crate::intents`]).
+//! Restores the files that the intent log promises and a power cut has lost, before the brick is served
+//! ([`crate::intents`]).
 //!
 //! Every step may be repeated: a crash during a replay is followed by another one. The log is forgotten when all is on disk.
 
@@ -44,13 +45,13 @@ impl Replayer<'_> {
                 restored += usize::from(self.restore(number, &synced)?);
             }
         }
-        // Only now may they be forgotten.
+        // The records may be dropped only now that all files are restored.
         self.intents.replayed()?;
         tracing::info!(found, restored, "files that were synced before the brick died are on its disk");
         Ok(())
     }
 
-    /// Returns whether something was missing.
+    /// Restores one file. Returns whether any part of it was missing.
     fn restore(&self, number: RecordNumber, synced: &Synced) -> Result<bool> {
         let is_followed_by_removal = self.intents.is_followed_by_removal(number);
         let handle = HandlePath::new(synced.gfid);
@@ -106,7 +107,7 @@ impl Replayer<'_> {
         let parent = self.tree.open_dir(synced.parent)?;
         match at::link_fd(opened.as_fd(), parent.as_fd(), synced.name.as_bytes()) {
             Err(Errno::EEXIST) => {
-                // Not by any order of changes that a file system of a log may leave.
+                // This cannot happen on a file system that writes changes in their order, and only those have a log.
                 tracing::error!(gfid = %synced.gfid, name = %synced.name, "cannot restore a synced file: another file has its name");
                 Ok(())
             }
@@ -137,7 +138,8 @@ impl Replayer<'_> {
     }
 }
 
-/// Only appending leaves a record valid, so that whatever differs was never written.
+/// Writes the record's contents if the file's differ, and returns whether they did. Only appending leaves a record
+/// valid, so bytes that differ never reached the disk.
 fn restore_contents(opened: &OwnedFd, synced: &Synced) -> Result<bool> {
     let found = file::read_at(opened.as_fd(), 0, synced.contents.len())?;
     if found == synced.contents {
@@ -149,7 +151,7 @@ fn restore_contents(opened: &OwnedFd, synced: &Synced) -> Result<bool> {
     Ok(true)
 }
 
-/// Of access and of modification.
+/// Sets the access time and the modification time, given in this order.
 fn set_times(loc: Loc<'_>, times: [Timespec; 2]) -> Result<()> {
     let [last_access, last_modification] =
         times.map(|time| rustix::fs::Timespec { tv_sec: time.sec, tv_nsec: i64::from(time.nsec) });

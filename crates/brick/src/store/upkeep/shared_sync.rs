@@ -16,7 +16,7 @@ pub(crate) struct SharedSync {
 struct State {
     begun: u64,
     ended: u64,
-    /// The last one that failed, and why.
+    /// The number of the last sync that failed, and its error.
     failed: Option<(u64, Errno)>,
 }
 
@@ -24,7 +24,7 @@ impl SharedSync {
     /// Returns when a sync has ended that began after this call: the caller's own or another's.
     ///
     /// # Errors
-    /// That sync's, or a later one's.
+    /// The error of that sync, or of a later one.
     pub(crate) fn run(&self, sync: impl FnOnce() -> Result<()>) -> Result<()> {
         let mut state = self.state.lock();
         let wanted = state.begun + 1;

@@ -15,7 +15,8 @@ use crate::store::upkeep::spare_room::{SetAside, is_answered};
 use crate::tree::Tree;
 use crate::tree::options::Reserve;
 
-/// How long a measurement counts (GlusterFS looks every 5 s from a thread; here the first fop after that pays).
+/// How long a measurement of the free space is cached. GlusterFS measures every 5 s in a thread; here the first fop
+/// after that time measures.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The room that is left on the brick's file system.
@@ -38,15 +39,15 @@ impl Room {
         *self.last.lock() = None;
     }
 
-    /// ENOSPC for a growing fop when only the reserve is left. Internal callers (heal, rebalance) may use it, and so may changes that were
-    /// answered before.
+    /// ENOSPC for a growing fop when only the reserve is left. Internal callers (heal, rebalance) may use it, and so
+    /// may changes that a client has answered early.
     pub(crate) fn check(&self, ctx: &Context, xdata: Option<&Dict>) -> Result<()> {
         let may_use_all =
             ctx.is_internal() || is_answered(xdata) || xdata.is_some_and(|xdata| xdata.contains(INTERNAL_FOP));
         if may_use_all || !self.is_full() && !self.set_aside.is_in_use() { Ok(()) } else { Err(Errno::ENOSPC) }
     }
 
-    /// Makes room for a change that was answered before and has been done in part; whether there is any.
+    /// Frees spare room for a partly done change that a client has answered early. Returns false if none is left.
     pub(crate) fn give(&self) -> bool {
         self.set_aside.give()
     }

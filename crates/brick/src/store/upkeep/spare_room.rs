@@ -1,8 +1,9 @@
-//! Room on the brick's disk for changes that were answered before they came here ([`keys::ANSWERED`]).
+//! Room on the brick's disk for changes that a client has answered before sending them ([`keys::ANSWERED`]).
 //!
-//! Somebody else may fill the disk in between. So a file of the brick's own holds blocks that nobody gets, and gives them back bit by bit when
-//! such a change meets ENOSPC. Until it is whole again no client may answer changes itself, and those that are waited for are refused.
-//! The file goes when the brick starts, and comes back when a client asks whether it is alone.
+//! Another writer may fill the disk before such a change arrives. So a file of the brick reserves blocks, and frees
+//! them step by step when such a change meets ENOSPC. Until the file has its full size again, no client may answer
+//! changes early, and ordinary changes that need space are refused. The file is removed when the brick starts, and made
+//! again when a client asks whether it is the sole client.
 //!
 //! [`keys::ANSWERED`]: mortar_types::keys::ANSWERED
 
@@ -18,13 +19,14 @@ use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 
 const PATH: &[u8] = b".glusterfs/mortar/room";
-/// More than a client has answered when the disk is full, and what it answers until it hears of that.
+/// The file's largest size. More than a client has answered early when the disk fills up, plus what it answers until it
+/// learns of that.
 const SIZE_MAX: u64 = 64 << 20;
-/// It is at most this part of the file system.
+/// The file takes at most 1/`SHARE` of the file system.
 const SHARE: u64 = 32;
-/// Given back at a time. Whoever filled the disk may take it as well.
+/// Bytes freed at a time. The writer that filled the disk may take them as well.
 const STEP: u64 = 8 << 20;
-/// Between two attempts to fill it again.
+/// The pause between two attempts to bring the file back to its full size.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct SetAside {
@@ -35,10 +37,10 @@ pub(crate) struct SetAside {
 #[derive(Default)]
 struct State {
     file: Option<OwnedFd>,
-    /// What it is to hold, once that is known, and what it holds.
+    /// The file's full size in bytes, 0 until it is first filled. `held` is its current size.
     wanted: u64,
     held: u64,
-    /// The file system cannot do this.
+    /// The file system does not support fallocate.
     is_impossible: bool,
     tried: Option<Instant>,
 }
@@ -53,25 +55,25 @@ impl SetAside {
         Self { root, state: Mutex::default() }
     }
 
-    /// Whether changes that are answered early will have room. Takes it now if there is none yet.
+    /// Whether changes that are answered early will have room. Reserves the blocks now if any are missing.
     pub(crate) fn is_whole(&self) -> bool {
         let mut state = self.state.lock();
         state.is_impossible || state.file.is_some() && state.held == state.wanted || self.fill(&mut state)
     }
 
-    /// Whether a part of it was needed, and there is no room yet to have it again.
+    /// Whether some of the blocks were freed and cannot be reserved again yet.
     pub(crate) fn is_in_use(&self) -> bool {
         let mut state = self.state.lock();
         state.held < state.wanted && !self.fill(&mut state)
     }
 
-    /// Whether some of it is missing.
+    /// Whether some of the blocks were freed and are not reserved again.
     pub(crate) fn has_given(&self) -> bool {
         let state = self.state.lock();
         state.held < state.wanted
     }
 
-    /// Gives some room back, for a change that has met ENOSPC; whether there was any left.
+    /// Frees some blocks for a change that has met ENOSPC. Returns false if none were left.
     pub(crate) fn give(&self) -> bool {
         let mut state = self.state.lock();
         let left = state.held.saturating_sub(STEP);
