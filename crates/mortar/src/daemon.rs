@@ -1,7 +1,8 @@
 //! Starting the node's daemon: in the foreground, or in the background once it answers.
 //!
-//! The background is the same program started again with `--no-daemon`, so that nothing is forked with threads around.
-//! Its standard output is a pipe to the starter until it says "ready"; what it says before that is why it did not start.
+//! For the background, the program starts itself again with `MORTAR_DAEMON_DETACHED` set, so that no process with
+//! threads is forked. The child's standard output is a pipe to the parent until it writes "ready". It reports a failure
+//! to start on standard error, which it shares with the parent until then.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
@@ -17,7 +18,7 @@ use crate::{ending, runtime, systemd};
 /// Set for the background process: it detaches from the terminal and reports on standard output.
 const DETACHED: &str = "MORTAR_DAEMON_DETACHED";
 const READY: &str = "ready";
-/// The run folder of the machine's own daemon, as against one of several beside each other.
+/// The run folder of the machine's main daemon. Additional daemons on the same machine use other folders.
 const RUN_DIR: &str = "/run/mortar";
 /// Where libgfapi, qemu and `gluster --glusterd-sock` look for the machine's own daemon.
 const GLUSTERD_SOCKET: &str = "/var/run/glusterd.socket";
@@ -39,7 +40,7 @@ pub(crate) fn run(options: &Daemon) -> ExitCode {
         background().map(ExitCode::from)
     };
     done.unwrap_or_else(|error| {
-        // The background process's standard error is the starter's.
+        // Until it is ready, a background process shares standard error with the process that started it.
         eprintln!("mortard: {error:#}");
         ExitCode::FAILURE
     })
@@ -61,7 +62,7 @@ fn end_bricks(options: &Daemon) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts this program again without a terminal; 0 when it answers.
+/// Starts this program again without a terminal. Returns the exit code: 0 once the daemon is ready.
 fn background() -> Result<u8> {
     let mut words = std::env::args_os();
     let name = words.next().unwrap_or_else(|| "mortard".into());
@@ -114,7 +115,7 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
     runtime::run(
         runtime,
         mortar_pool::run(options, || {
-            // Only now: before it, another daemon may hold the ports, and the files are that one's.
+            // Write the pid files only now: until the ports are bound, they may belong to another running daemon.
             for file in &pid_files {
                 if let Err(error) = std::fs::write(file, format!("{}\n", std::process::id())) {
                     tracing::error!(file = %file.display(), %error, "the pid file cannot be written");
@@ -136,24 +137,25 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
         }),
     )?;
     for file in &pid_files {
-        // Whoever started the daemon may have removed it.
+        // The init script that started the daemon may have removed the file already.
         let _ = std::fs::remove_file(file);
     }
     if let Some(link) = usual_link.filter(|link| std::fs::read_link(link).is_ok_and(|target| target == api)) {
-        // It would be in the way of GlusterFS's daemon.
+        // A leftover link would keep GlusterFS's daemon from creating its socket.
         let _ = std::fs::remove_file(link);
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a socket known by another name, which an earlier daemon may have left.
+/// Makes `link` a symbolic link to `socket`, replacing what an earlier daemon left there. Fails if another daemon
+/// answers at `link`.
 fn lead_to(socket: &Path, link: &Path) -> std::io::Result<()> {
     let socket = std::path::absolute(socket)?;
     let is_ours = std::fs::read_link(link).is_ok_and(|target| target == socket);
     if !is_ours && std::os::unix::net::UnixStream::connect(link).is_ok() {
         return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, "another daemon answers there"));
     }
-    // Nobody's file.
+    // Never remove a regular file: it was not left by a daemon.
     if std::fs::symlink_metadata(link).is_ok_and(|there| !there.is_file()) {
         std::fs::remove_file(link)?;
     }
@@ -181,7 +183,7 @@ fn open_log(options: &Daemon) -> Result<()> {
         .with_context(|| format!("the log {} cannot be written", file.display()))
 }
 
-/// Tells the starter, then lets go of its terminal: a caller that reads our output until its end must get one.
+/// Reports "ready" to the parent, then closes the inherited outputs: a caller that reads them to the end must get EOF.
 fn ready(detached: bool) {
     if !detached {
         return;

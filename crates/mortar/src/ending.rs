@@ -8,13 +8,13 @@ use futures::future::join_all;
 use mortar_api::process::Request;
 use mortar_rpc::control::Client;
 
-/// A brick syncs its disk at its end.
+/// How long a process may take to exit. A brick syncs its disk first.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Asks every process with a control socket in the run folder to end, and waits until all have.
 ///
 /// # Errors
-/// When the daemon runs, which would start them again, or one of them does not end.
+/// When the daemon is running (it would restart the processes), or a process does not exit.
 pub(crate) async fn end_processes(run_dir: &Path) -> Result<usize> {
     let api = run_dir.join(mortar_api::SOCKET_NAME);
     ensure!(
@@ -44,11 +44,11 @@ fn control_sockets(run_dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "ctl")).collect())
 }
 
-/// `None`: nobody listens there, the process has ended before.
+/// Terminates the process behind `socket`. Returns whether it exited in time; `None` if no process was listening.
 async fn end(socket: PathBuf) -> (PathBuf, Option<bool>) {
     let Ok(client) = Client::connect(&socket).await else { return (socket, None) };
     let asked = async {
-        // A process that ends at once may not answer.
+        // A process that exits immediately may not reply.
         let _ = client.request(&Request::Terminate).await;
         client.ended().await;
     };

@@ -2,15 +2,15 @@
 
 use mortar_cli::grammar::Daemon;
 
-/// What the words ask for.
+/// What the command line asks for.
 #[derive(Debug)]
 pub(crate) enum Asked {
-    /// The words without a meaning here are named, for a notice.
+    /// Run the daemon. The list holds the options that have no effect in Mortar, for a notice.
     Run(Box<Daemon>, Vec<String>),
     Version,
 }
 
-/// An option of which the meaning is not known; nothing is started.
+/// An invalid command line; nothing is started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ArgsError {
     #[error("glusterd: unknown option {0}")]
@@ -22,7 +22,8 @@ pub(crate) enum ArgsError {
 /// Options whose values concern files of GlusterFS's own and change nothing here.
 const IGNORED: [&str; 5] = ["-f", "--volfile", "--logger", "--log-format", "--log-buf-size"];
 
-/// What `--xlator-option` sets (`glusterd.c: init`): by these, several daemons run on one machine. `false`: it has no meaning here.
+/// Applies one `--xlator-option` (`glusterd.c: init`); these let several daemons run on one machine. Returns false if
+/// the option has no effect in Mortar.
 fn take_option(daemon: &mut Daemon, option: &str) -> bool {
     let Some((key, value)) = option.split_once('=') else { return false };
     match key {

@@ -1,4 +1,4 @@
-//! The one binary: which role it plays is said by the name it was called by, or by its first word.
+//! The single binary. The name it was called by, or its first argument, selects its role.
 #![forbid(unsafe_code)]
 
 mod daemon;
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     let called = words.next().unwrap_or_default();
     let name = Path::new(&called).file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let words: Vec<String> = words.collect();
-    // What `ps` and `killall` go by: a daemon that starts itself anew does so by the binary's own name.
+    // Set the name that `ps` and `killall` use: a daemon that re-executes itself would get the binary's file name.
     if let Ok(name) = std::ffi::CString::new(name.as_bytes()) {
         // Best effort: only a name.
         let _ = rustix::thread::set_name(&name);

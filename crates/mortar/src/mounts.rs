@@ -1,4 +1,4 @@
-//! What the mounts of this machine tell of themselves: `mortar trace` and `mortar metrics`.
+//! `mortar trace` and `mortar metrics`, which query the mounts of this machine.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,9 +14,9 @@ use mortar_logic::time_spent::{Way, way};
 use mortar_observe::metrics::{Page, Scope};
 use mortar_rpc::control::Client;
 
-/// A mount that hangs does not keep the others from being asked.
+/// Timeout for each mount, so that one that hangs does not keep the others from being queried.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two questions for slow operations.
+/// Interval between two polls for slow operations.
 const EVERY: Duration = Duration::from_secs(1);
 
 /// The mounts that answer, with their control sockets.
@@ -34,7 +34,7 @@ async fn mounts() -> Vec<(PathBuf, Mount, Observed)> {
     mounts
 }
 
-/// Prometheus's page of all mounts.
+/// The metrics of all mounts in Prometheus's text format.
 pub(crate) async fn metrics() -> String {
     let mut page = Page::default();
     let mut names = Vec::new();
@@ -48,7 +48,7 @@ pub(crate) async fn metrics() -> String {
     page.text()
 }
 
-/// Prints slow operations until the time is over or somebody ends it.
+/// Prints slow operations until the time is over or the output is closed.
 pub(crate) async fn trace(options: &Trace) -> Result<()> {
     let socket = socket_of(options.directory.as_deref()).await?;
     let client = Client::connect(&socket).await.context("the mount does not answer; only root may look into it")?;
@@ -62,7 +62,7 @@ pub(crate) async fn trace(options: &Trace) -> Result<()> {
         for operation in operations {
             let line = if options.json { serde_json::to_string(&operation)? + "\n" } else { told(&operation) };
             if out.write_all(line.as_bytes()).and_then(|()| out.flush()).is_err() {
-                // Nobody reads any more.
+                // The reader has closed the output.
                 return Ok(());
             }
         }

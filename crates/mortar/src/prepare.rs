@@ -46,7 +46,7 @@ fn request(words: &Prepare) -> Result<Request, Error> {
     Ok(request)
 }
 
-/// Runs the command. Declined: nothing is done and the exit code is 1, so that a script does not go on.
+/// Runs the command. If the user declines, nothing is done and the exit code is 1, so that a script stops.
 pub(crate) fn run(words: &Prepare) -> Result<Output, Error> {
     let request = request(words)?;
     if !rustix::process::geteuid().is_root() {
@@ -71,7 +71,7 @@ pub(crate) fn run(words: &Prepare) -> Result<Output, Error> {
     if !words.yes && !confirmed(&planned)? {
         return Ok(Output::fail("Nothing was done.", 1));
     }
-    // The answer was given for what was shown. Somebody may have mounted or formatted the device since.
+    // The user confirmed the plan that was shown. The device may have been mounted or formatted since.
     if probe::probe(&request)? != facts {
         return Err(Error::Changed);
     }

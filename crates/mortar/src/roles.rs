@@ -1,4 +1,4 @@
-//! Each role's entry: words in, exit code out.
+//! The entry point of each role: takes arguments and returns an exit code.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -123,7 +123,7 @@ fn ask_around(name: &str, asking: impl Future<Output = anyhow::Result<Output>>) 
 }
 
 fn brick(words: &Brick) -> ExitCode {
-    // What `killall` and `pgrep` of GlusterFS's guides look for. Best effort: only a name.
+    // Use the name that GlusterFS's guides pass to `killall` and `pgrep`. Best effort: only a name.
     let _ = rustix::thread::set_name(c"glusterfsd");
     let options = mortar_brick::run::Options {
         listen: words.listen,
@@ -141,7 +141,8 @@ fn brick(words: &Brick) -> ExitCode {
     }
 }
 
-/// The replica set that the brick belongs to, if it may make changes on all copies.
+/// Builds the brick's access to its replica set, which it needs to act as lead. `None` unless the command line gives
+/// server, volume and brick id.
 fn lead(words: &Brick) -> Option<MakeSet> {
     let server = getspec::endpoint(words.server.as_deref()?)?;
     let options = mortar_lead::Options { server, volume: words.volume.clone()?, brick: words.brick_id.clone()? };
@@ -152,7 +153,8 @@ fn role_options(server: String, control: PathBuf, pid_file: PathBuf, log_file: P
     role::Options { server, control, pid_file: Some(pid_file), log_file: Some(log_file) }
 }
 
-/// One thread: calls made at once are sent at once, and clients on this machine keep the other processors.
+/// Runs a role at low priority on one thread: concurrent calls are sent together, and clients on this machine keep the
+/// other processors.
 fn play_in_background(name: &str, role: impl Future<Output = Result<(), role::Error>>) -> ExitCode {
     mortar_sys::background::give_way();
     let runtime = match small_runtime() {

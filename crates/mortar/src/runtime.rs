@@ -1,14 +1,14 @@
-//! Running a role's work to its end, and no longer.
+//! Runs a role's work, and exits without waiting long for leftover blocking tasks.
 
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
-/// For blocking work that has begun and that nobody waits for any more.
+/// How long shutdown waits for blocking tasks whose results are no longer needed.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Runs `work` and ends the runtime. One that is only dropped waits for all blocking work, also for a name server that is gone or
-/// a disk that hangs.
+/// Runs `work` and shuts the runtime down. Simply dropping a runtime would wait for all blocking tasks, even those
+/// stuck on an unreachable name server or a hung disk.
 pub(crate) fn run<T>(runtime: Runtime, work: impl Future<Output = T>) -> T {
     let outcome = runtime.block_on(work);
     runtime.shutdown_timeout(PATIENCE);

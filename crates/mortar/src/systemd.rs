@@ -1,4 +1,4 @@
-//! What the daemon tells systemd (sd_notify(3)): that it serves, and again and again that it still does.
+//! The daemon's notifications to systemd (sd_notify(3)): readiness and watchdog.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -19,7 +19,7 @@ pub(crate) struct Manager {
 }
 
 impl Manager {
-    /// `None`: nobody wants to be told.
+    /// `None` if `NOTIFY_SOCKET` is not set or cannot be used.
     pub(crate) fn of_environment() -> Option<Self> {
         let variable = |name| std::env::var(name).ok();
         let name = std::env::var_os("NOTIFY_SOCKET")?;
@@ -35,8 +35,8 @@ impl Manager {
         self.socket.send_to_addr(state.as_bytes(), &self.address).map(drop)
     }
 
-    /// Feeds the unit's watchdog for as long as the daemon answers on its own socket. One that does not is ended by systemd
-    /// and started anew; its bricks go on.
+    /// Feeds the unit's watchdog as long as the daemon answers on its own socket. systemd restarts a daemon that does
+    /// not; its bricks keep running.
     pub(crate) async fn feed_watchdog(self, api: PathBuf) {
         let Some(limit) = self.watchdog else { return };
         let client = Client::new(&api, limit / 2);
@@ -50,7 +50,7 @@ impl Manager {
     }
 }
 
-/// The longest time that systemd wants to wait for a sign of life from process `own`.
+/// The watchdog timeout for process `own`; `None` if the watchdog is off or meant for another process.
 fn watchdog(microseconds: Option<String>, pid: Option<String>, own: u32) -> Option<Duration> {
     let is_ours = pid.is_none_or(|pid| pid.parse() == Ok(own));
     let limit = Duration::from_micros(microseconds?.parse().ok()?);

@@ -1,5 +1,6 @@
-//! What is shipped for monitoring programs: the alerts are those of the table of faults, and each fault fires its own and no other;
-//! the reference page and the dashboard use the metrics that there are. `MORTAR_WRITE=1` writes the generated files anew.
+//! Checks the files shipped for monitoring: the alerts match the table of faults, each fault fires only its own alert,
+//! and the reference page and the dashboard use only existing metrics. `MORTAR_WRITE=1` regenerates the generated
+//! files.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -16,7 +17,7 @@ fn in_project(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)
 }
 
-/// The file says what it should, or is made to.
+/// Checks that the file holds `expected`. With `MORTAR_WRITE` set, writes it first.
 fn check_file(path: &str, expected: &str) {
     let file = in_project(path);
     if std::env::var_os("MORTAR_WRITE").is_some() {
@@ -92,7 +93,7 @@ fn each_fault_fires_its_alert_and_no_other() {
             tests,
             "  - interval: 15s\n    input_series:\n      - {{series: mortar_pool_quorum, values: '1x9'}}\n"
         );
-        // Two members tell of it, and one of them falls silent: still one alert.
+        // Two members report the finding, and one of them falls silent: there is still one alert.
         for (instance, values) in [("gfs1:24010", "_ 1x8"), ("gfs3:24010", "_ 1x2")] {
             let _ = write!(tests, "      - series: '{}'\n        values: '{values}'\n", series(fault, instance));
         }
@@ -174,7 +175,7 @@ fn the_dashboard_asks_for_metrics_that_there_are() {
     if !needs::met("the_dashboard_asks_for_metrics_that_there_are", &PROMTOOL) {
         return;
     }
-    // As rules, so that promtool reads them.
+    // Wrap the queries in rules, so that promtool checks them.
     let mut rules = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
     for (at, query) in found.iter().enumerate() {
         let query = query.replace("$__rate_interval", "1m").replace("$volume", ".*").replace('\'', "''");

@@ -11,12 +11,12 @@ use rustix::process::{Resource, getrlimit};
 
 use super::{Check, own_disks};
 
-/// The first Linux whose FUSE has what the mount needs (FUSE_SETXATTR_EXT). FUSE tells its features only to a mount, so the number
-/// has to do here.
+/// The first Linux whose FUSE has what the mount needs (FUSE_SETXATTR_EXT). FUSE reports its features only to a mount,
+/// so this check uses the version number.
 const KERNEL: (u32, u32) = (5, 13);
-/// A brick keeps a descriptor for each file that clients use.
+/// Recommended limit of open files: a brick keeps a descriptor for each file that clients use.
 const FILES_WANTED: u64 = 65_536;
-/// The pool's log and its snapshots, and logs.
+/// Free space needed for the pool's log, its snapshots and the log files.
 const STATE_BYTES_WANTED: u64 = 256 << 20;
 
 pub(super) fn checks(status: Option<&PoolStatus>) -> Vec<Check> {
@@ -32,7 +32,8 @@ fn kernel() -> Check {
     judge_kernel(&release, opened.is_ok())
 }
 
-/// `has_openat2`: the call with which bricks open everything works. A container's filter may refuse it on any kernel.
+/// `has_openat2`: whether openat2(2), with which bricks open everything, works. A container's seccomp filter may refuse
+/// it on any kernel.
 fn judge_kernel(release: &str, has_openat2: bool) -> Check {
     let mounts = format!("mounts need {}.{} or newer", KERNEL.0, KERNEL.1);
     if !has_openat2 {
@@ -59,7 +60,7 @@ fn fuse() -> Check {
     Check::bad("fuse", "/dev/fuse is missing: nothing can be mounted here", "modprobe fuse")
 }
 
-/// Debian gives a host's own name to 127.0.1.1, and a member that is known by such a name is found by nobody.
+/// Checks how the host's name resolves. Debian maps it to 127.0.1.1, where other hosts cannot reach a member.
 fn name() -> Check {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let found = (name.as_str(), 0).to_socket_addrs();
@@ -109,7 +110,7 @@ fn state_disk() -> Check {
     Check::good("room", format!("{place} has {} MiB left", free >> 20))
 }
 
-/// The daemon, or what is in its way.
+/// Checks that the daemon answers, and if not, whether another program holds its ports.
 fn daemon(status: Option<&PoolStatus>) -> Vec<Check> {
     if let Some(status) = status {
         let worst = status.worst().map_or("nothing", mortar_api::status::Severity::as_str);

@@ -1,4 +1,5 @@
-//! `mortar doctor`: what this host lacks to serve or mount volumes, whether others are reached, and a report for people who help.
+//! `mortar doctor`: checks what this host lacks to serve or mount volumes and whether it reaches other hosts, and
+//! writes a support report.
 
 mod host;
 mod reach;
@@ -14,10 +15,10 @@ use mortar_cli::client::Client;
 use mortar_cli::grammar::Doctor;
 use mortar_logic::terminal_text::visible;
 
-/// The daemon of this host may be what is wrong.
+/// Timeout for this host's daemon, which may itself be the problem.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Check {
     /// `kernel`, `clock`, …
@@ -25,7 +26,7 @@ pub(crate) struct Check {
     state: State,
     /// What was found.
     found: String,
-    /// A command or a sentence.
+    /// How to fix the problem: a command or a sentence.
     #[serde(skip_serializing_if = "Option::is_none")]
     remedy: Option<String>,
 }
@@ -34,7 +35,7 @@ pub(crate) struct Check {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum State {
     Good,
-    /// It works, and something is likely to go wrong.
+    /// It works now, but is likely to cause trouble.
     Doubtful,
     Bad,
 }
@@ -53,7 +54,7 @@ impl Check {
     }
 }
 
-/// Looks, and writes the report where it is wanted.
+/// Runs the checks, and writes the report if one was requested.
 pub(crate) async fn run(options: &Doctor) -> Result<Output> {
     let socket = options.socket.clone().unwrap_or_else(mortar_cli::globals::default_socket);
     let status = Client::new(&socket, DAEMON_TIMEOUT).call(&GetStatus {}).await.ok();
@@ -97,7 +98,7 @@ fn told(checks: &[Check]) -> String {
     text
 }
 
-/// The names of this host's bricks' disks, by the daemon.
+/// This host's bricks with their disks, as the daemon reports them.
 fn own_disks(status: &PoolStatus) -> impl Iterator<Item = (&mortar_api::status::Brick, &mortar_api::status::Disk)> {
     let own = status.nodes.iter().find(|node| node.name == status.by).map(|node| node.uuid);
     let bricks = status.volumes.iter().flat_map(|volume| &volume.bricks);

@@ -1,4 +1,4 @@
-//! The ways to another host: its name, and whether anything comes back from the ports that Mortar uses there.
+//! Checks the connection to another host: whether its name resolves, and whether Mortar's ports answer there.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::Check;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The first port that a node gives to a brick, and what each is for.
+/// The ports to try, each with its purpose. 49152 is the first port that a node gives to a brick.
 const PORTS: [(u16, &str); 3] = [(PORT, "volfiles"), (PEER_PORT, "members"), (49152, "bricks")];
 
 pub(super) async fn checks(host: &str) -> Vec<Check> {
@@ -35,11 +35,11 @@ fn unknown(host: &str) -> Check {
     Check::bad("name", format!("{host} leads nowhere on this host"), format!("getent hosts {host}"))
 }
 
-/// `tried` `None`: nothing came back in time.
+/// `tried` is the result of connecting; `None` means a timeout.
 fn judge(host: &str, port: u16, used_for: &str, tried: Option<std::io::Result<()>>) -> Check {
     match tried {
         Some(Ok(())) => Check::good("way", format!("{host} answers on port {port} ({used_for})")),
-        // The way is free: a host that is reached refuses what nobody listens to.
+        // A refusal shows that the host is reachable and no firewall drops the packets.
         Some(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Check::doubtful(
             "way",
             format!("{host} is reached, and nothing listens on port {port} ({used_for})"),

@@ -1,5 +1,5 @@
-//! The report for people who help: versions, findings, options, the ends of logs. No contents, no keys and passwords, and no names
-//! of users' files: what looks like a path in a log is left out, unless it is one of Mortar's own or of a brick.
+//! The support report: versions, findings, options and the ends of logs. It has no file contents, keys, passwords or
+//! names of users' files: anything in a log that looks like a path is left out, unless it is Mortar's own or a brick's.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use mortar_cli::client::Client;
 use super::{Check, told};
 
 const LOGS: &str = "/var/log/mortar";
-/// Of each log; most of what matters is near its end.
+/// How much of each log's end is included; most of what matters is there.
 const LINES_MAX: usize = 300;
 const BYTES_MAX: usize = 256 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ pub(super) async fn text(checks: &[Check], status: Option<&PoolStatus>, socket: 
         section("versions", &serde_json::to_string_pretty(&versions).unwrap_or_default());
     }
     if let Ok(info) = client.call(&Info { name: None }).await {
-        // What the API tells has no passwords.
+        // The API's replies contain no passwords.
         section("volumes", &serde_json::to_string_pretty(&info.volumes).unwrap_or_default());
     }
     for log in logs(Path::new(LOGS)) {
@@ -47,7 +47,7 @@ pub(super) async fn text(checks: &[Check], status: Option<&PoolStatus>, socket: 
     text
 }
 
-/// The logs of the daemon, the bricks and the healer; those of mounts name users' files.
+/// The `*.log` files in `folder` and its `bricks`. Not meant to include logs of mounts, which name users' files.
 fn logs(folder: &Path) -> Vec<PathBuf> {
     let in_folder = |folder: &Path| {
         std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect::<Vec<_>>()
@@ -67,7 +67,7 @@ fn last_lines(log: &Path) -> Vec<String> {
     lines[lines.len().saturating_sub(LINES_MAX)..].iter().map(|line| (*line).to_owned()).collect()
 }
 
-/// The line without what stands in quotes and without paths that are not Mortar's or a brick's; `None`: it speaks of secrets.
+/// Removes quoted text, and paths that are not Mortar's or a brick's. `None` if the line mentions a secret.
 fn without_names(line: &str, bricks: &[String]) -> Option<String> {
     let lower = line.to_ascii_lowercase();
     if ["password", "secret", "private key", "username"].iter().any(|word| lower.contains(word)) {
@@ -79,7 +79,7 @@ fn without_names(line: &str, bricks: &[String]) -> Option<String> {
             out.push_str("\"…\"");
             continue;
         }
-        // A name may hold blanks: what follows it is left out up to the next field.
+        // A file name may contain spaces, so drop everything after a path up to the next `key=value` field.
         let mut is_name = false;
         let words = part.split(' ').filter_map(|word| {
             is_name &= !word.contains('=');

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
-/// Root and FUSE.
+/// Checks for root and FUSE.
 pub(super) fn machine() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!(
@@ -18,7 +18,7 @@ pub(super) fn machine() -> Result<()> {
     Ok(())
 }
 
-/// That nobody listens on `address:port`.
+/// Checks that no process listens on `address:port`.
 pub(super) fn port_free(address: IpAddr, port: u16) -> Result<()> {
     match TcpListener::bind((address, port)) {
         Ok(_) => Ok(()),

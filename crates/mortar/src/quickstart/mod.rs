@@ -133,7 +133,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Unmounts and ends every process. Best effort: what is gone already is fine.
+    /// Unmounts and ends every process. Best effort: a mount or process that is already gone is no error.
     fn stop(&self) {
         let mount_point = self.mount_point();
         if checks::is_mounted(&mount_point).unwrap_or(false)
@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     fn remove(&self) -> Result<()> {
-        // Only what a quickstart made: a wrong --dir must not cost anybody's files.
+        // Remove only what a quickstart creates: a wrong --dir must not delete the user's files.
         let known = ["node1", "node2", "mnt", "mount.log"];
         for name in known {
             let path = self.dir.join(name);

@@ -101,12 +101,12 @@ fn pid_files(dir: &Path) -> Vec<PathBuf> {
     entries.filter(|path| path.extension().is_some_and(|extension| extension == "pid")).collect()
 }
 
-/// The process of a pid file, if it still is one of ours: numbers are used again.
+/// The process of a pid file; `None` unless it still runs this binary, because pids are reused.
 fn read_pid(file: &Path) -> Option<Pid> {
     let number: i32 = std::fs::read_to_string(file).ok()?.trim().parse().ok()?;
     let own = std::env::current_exe().ok()?;
     let runs = std::fs::read_link(format!("/proc/{number}/exe")).ok()?;
-    // A binary that was built anew since shows as "(deleted)".
+    // A binary that has been rebuilt since shows as "(deleted)".
     let same = runs.display().to_string().trim_end_matches(" (deleted)") == own.display().to_string();
     if same { Pid::from_raw(number) } else { None }
 }
@@ -124,7 +124,7 @@ fn end(pids: &[Pid]) {
     }
 }
 
-/// Whether the process still does something: one that only waits to be collected by init has no program.
+/// Whether the process is still running. A zombie has no `exe` link.
 fn runs(pid: Pid) -> bool {
     std::fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero())).is_ok()
 }

@@ -1,5 +1,5 @@
-//! Wrong commands, packets, volfiles, and bricks in a wrong state: each gets a sentence and an exit code (or what RPC has
-//! for it), the volume goes on serving, and nothing is lost.
+//! Wrong commands, packets and volfiles, and bricks in a wrong state. Each gets an error message and an exit code (or
+//! an RPC error), the volume keeps serving, and nothing is lost.
 
 mod commands;
 mod states;
@@ -31,7 +31,7 @@ impl Exit {
     }
 }
 
-/// A line of the table: what was done, what must come of it, what came.
+/// A row of the result table: what was done, what happened, and what was expected if that was wrong.
 struct Row {
     what: String,
     got: String,
@@ -39,7 +39,8 @@ struct Row {
 }
 
 impl Row {
-    /// Types `line` on a host; it must end with `exit` and say one of the alternatives in `words` (parted by ` | `).
+    /// Runs `line` on a host; it must end with `exit` and print one of the alternatives in `words` (separated by
+    /// ` | `).
     fn typed(host: &Host, line: &str, exit: Exit, words: &str) -> Result<Self> {
         let output = host.run(line)?;
         let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -85,7 +86,8 @@ fn mounts(lab: &Lab, client: System) -> Result<Vec<Row>> {
             row.wrong = Some("nothing mounted".to_owned());
             kolab.run("umount -l /run/here")?;
         }
-        // GlusterFS's helper may look before its client has heard that the folder is not there, and calls that a success.
+        // GlusterFS's helper may check the mount before its client learns that the folder is missing, and report
+        // success.
         if client == System::Glusterfs && line.contains("/no/such/folder") {
             row.wrong = None;
         }
@@ -109,7 +111,8 @@ fn packets(lab: &Lab, servers: System) -> Result<Vec<Row>> {
         let (what, got) = line.split_once('\t').with_context(|| text.clone())?;
         let wanted = commands::packet_answer(what);
         let fits = wanted.split(" | ").any(|answer| answer == got);
-        // GlusterFS has no peer port of its own, and its codes for what no real peer sends are not ours to copy.
+        // Only Mortar is judged: GlusterFS has no peer port, and Mortar need not copy its codes for packets that no
+        // real peer sends.
         let counts = servers == System::Mortar;
         rows.push(Row {
             what: what.to_owned(),
@@ -120,7 +123,7 @@ fn packets(lab: &Lab, servers: System) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Thirty files of all sizes, and the digests to know them by.
+/// Writes thirty files of various sizes, and saves their digests.
 fn write_treasure(lab: &Lab) -> Result<()> {
     let kolab = lab.host("kolab");
     let spool = cluster::SPOOL;

@@ -49,8 +49,9 @@ const ALLOWED: [(&str, &str); 4] = [
     ("dir: trusted.glusterfs.mdata", SETXATTR_MOVES_CTIME),
 ];
 
-/// GlusterFS reads a mark at zero as none. Here a file created for writing is marked with its creation, not with its first write, and one that
-/// comes with its contents not at all.
+/// Whether the field is a dirty mark that is absent or zero, which GlusterFS treats alike. Mortar marks a file created
+/// for writing at its creation rather than at its first write, and does not mark one that is created together with its
+/// contents.
 fn is_unmarked(field: &str, value: &str) -> bool {
     field.ends_with(": trusted.afr.dirty") && matches!(value, "(absent)" | "12 bytes, zero")
 }
@@ -58,7 +59,7 @@ fn is_unmarked(field: &str, value: &str) -> bool {
 const SETXATTR_MOVES_CTIME: &str =
     "setxattr moves ctime, as on every local file system; GlusterFS's client asks for that with removexattr only";
 
-/// Facts by `PATH: FIELD`, in words that do not depend on chance (gfids, times).
+/// Facts by `PATH: FIELD`, written without the values that differ between runs (gfids, times).
 type Fields = BTreeMap<String, String>;
 
 fn hex(bytes: &[u8]) -> String {
@@ -165,7 +166,7 @@ impl Brick {
             let at = self.root.join(&path);
             let meta = fs::symlink_metadata(&at)?;
             let size = if meta.is_dir() { 0 } else { meta.size() };
-            // A directory's links count what is beside the names: `.glusterfs` and the parking place.
+            // Ignore a directory's link count: it includes `.glusterfs` and the parking place.
             let links = if meta.is_dir() { 0 } else { meta.nlink() };
             let stat = format!(
                 "{:o} {}:{} size {size} links {links} rdev {}",
@@ -198,7 +199,7 @@ impl Brick {
                 }
                 (2, Some(gfid)) => {
                     let (place, fact) = self.handle(&parts, gfid, &path, &meta)?;
-                    // Heal makes its parking place when it comes to it.
+                    // GlusterFS's heal creates its parking place at an unpredictable time.
                     if !format!("{place} {fact}").contains(cluster::PARKING_PLACE) {
                         fields.insert(place, fact);
                     }
@@ -209,7 +210,7 @@ impl Brick {
                 }
             }
         }
-        // Which second levels there are is chance: one per handle, if no two gfids share their first bytes.
+        // Second-level folders are left out: they depend on the random gfids.
         fields.extend(
             folders
                 .into_iter()
@@ -246,7 +247,7 @@ impl Brick {
     }
 }
 
-/// What is no handle: index folders, their base files (named by chance), marks.
+/// Describes an entry of `.glusterfs` that is not a handle: index folders, their base files (named randomly), marks.
 fn inner_file(path: &Path, meta: &fs::Metadata) -> (String, String) {
     let label: Vec<String> = path
         .iter()
@@ -262,7 +263,7 @@ fn inner_file(path: &Path, meta: &fs::Metadata) -> (String, String) {
     (format!(".glusterfs/{}", label.join("/")), format!("mode {:o} {}:{}{links}", meta.mode(), meta.uid(), meta.gid()))
 }
 
-/// Does the work on a fresh volume; what then lies on its first brick.
+/// Runs the work on a fresh volume and returns the fields of its first brick.
 fn fields_written_by(systems: Systems) -> Result<Fields> {
     let lab = cluster::imap0_of(systems)?;
     cluster::mount_with(&lab, "kolab", cluster::SPOOL, "acl")?;

@@ -17,7 +17,7 @@ const NEEDS: [Need; 4] = [
     Need::Program("mkfs.ext4", "e2fsprogs"),
 ];
 
-/// Types the command with `more` words and `answer` on its input.
+/// Runs the command with `more` arguments and `answer` on its input.
 fn prepare(disk: &LoopDisk, more: &[&str], answer: &str) -> Result<Output> {
     let mut child = Command::new(cluster::binary())
         .args(["brick", "prepare"])
@@ -31,7 +31,7 @@ fn prepare(disk: &LoopDisk, more: &[&str], answer: &str) -> Result<Output> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
-    // A command that does not ask may be gone already.
+    // A command that asks no question may have exited already.
     let _ = child.stdin.take().context("a pipe")?.write_all(answer.as_bytes());
     Ok(child.wait_with_output()?)
 }

@@ -1,4 +1,4 @@
-//! The HOWTO's cluster, set up by the commands that it tells an admin to type, and what is asked of it afterwards.
+//! The HOWTO's cluster, set up with the commands that the HOWTO gives, and checks of its state.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub(crate) enum System {
     Glusterfs,
 }
 
-/// Who serves and who mounts.
+/// Which system the servers run, and which the client runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Systems {
     pub(crate) servers: System,
@@ -56,7 +56,7 @@ pub(crate) fn with_glusterfs(wanted: &[Need]) -> Vec<Need> {
     wanted.iter().chain(&own).copied().collect()
 }
 
-/// Fails the test with the whole story of an error.
+/// Fails the test with the error's whole chain of causes.
 pub(crate) fn must(result: Result<()>) {
     if let Err(error) = result {
         panic!("{error:#}");
@@ -85,7 +85,7 @@ pub(crate) fn lab_of(options: Options, system_of: impl Fn(&str) -> System) -> Re
     Ok(lab)
 }
 
-/// `service glusterd start`, which is this command.
+/// Starts the daemon as `service glusterd start` would, and waits until it answers.
 pub(crate) fn start_daemon(host: &Host) -> Result<()> {
     host.ok("glusterd")?;
     let up = wait::until(Duration::from_secs(20), || host.ok("gluster peer status").is_ok());
@@ -110,7 +110,8 @@ pub(crate) fn create_imap0(lab: &Lab, servers: System) -> Result<()> {
     let gfs1 = lab.host("gfs1");
     gfs1.ok("gluster peer probe gfs2")?;
     if servers == System::Glusterfs {
-        // Real glusterd answers before its handshakes are through, and a create that fails leaves its mark on the bricks.
+        // Real glusterd answers before its handshakes have finished, and a failed create leaves its xattrs on the
+        // bricks.
         peer_is(lab, "gfs1", "Peer in Cluster (Connected)")?;
         peer_is(lab, "gfs2", "Peer in Cluster (Connected)")?;
         std::thread::sleep(Duration::from_secs(2));
@@ -124,7 +125,7 @@ pub(crate) fn peer_is(lab: &Lab, host: &str, words: &str) -> Result<()> {
     let mut last = String::new();
     let said = wait::until(Duration::from_secs(20), || {
         last = lab.host(host).ok("gluster peer status").unwrap_or_default();
-        // "Connected" is no part of "Disconnected": the state stands in brackets.
+        // Match the brackets too, so that "Connected" does not match "Disconnected".
         last.contains(&format!("({words})")) || words.contains('(') && last.contains(words)
     });
     ensure!(said, "peer status on {host} does not say {words:?}:\n{last}");
@@ -143,7 +144,7 @@ pub(crate) fn mount_at(lab: &Lab, host: &str, place: &str) -> Result<()> {
     mount_with(lab, host, place, "defaults")
 }
 
-/// The same with mount options.
+/// Like [`mount_at`], with mount options.
 pub(crate) fn mount_with(lab: &Lab, host: &str, place: &str, options: &str) -> Result<()> {
     let host = lab.host(host);
     host.ok(&format!("mkdir -p {place} && mount -t glusterfs -o {options} gfs1:/imap0 {place}"))
@@ -151,7 +152,7 @@ pub(crate) fn mount_with(lab: &Lab, host: &str, place: &str, options: &str) -> R
         .map_err(|error| error.context(logs(host)))
 }
 
-/// Waits until the mount on `kolab` writes to both bricks: a mount is there as soon as one brick is.
+/// Waits until the mount on `kolab` writes to both bricks: mounting succeeds as soon as one brick is connected.
 pub(crate) fn both_bricks_written(lab: &Lab) -> Result<()> {
     let kolab = lab.host("kolab");
     let mut number = 0;
@@ -191,7 +192,7 @@ pub(crate) fn brick_tree(lab: &Lab, host: &str) -> Result<BTreeMap<PathBuf, tree
     // Changelogs have a check of their own; times live in mdata and are compared by the mount's own tests.
     let counts = |name: &str| !name.starts_with("trusted.afr.") && name != "trusted.glusterfs.mdata";
     let mut tree = tree::walk(&brick_path(lab, host), &[".glusterfs"], &counts)?;
-    // Each node's heal makes the parking place for itself; what lies in it does count.
+    // Each node's heal creates its own parking place, so ignore that directory, but not its contents.
     tree.retain(|path, _| path.components().count() > 1 || !path.to_string_lossy().starts_with(PARKING_PLACE));
     Ok(tree)
 }
@@ -201,12 +202,13 @@ pub(crate) fn brick_differences(lab: &Lab) -> Result<Vec<String>> {
     Ok(tree::differences(&brick_tree(lab, "gfs1")?, &brick_tree(lab, "gfs2")?))
 }
 
-/// That the two bricks hold the same, and blame nobody: every changelog is zero or absent.
+/// Checks that the two bricks hold the same, and that every changelog is zero or absent.
 pub(crate) fn bricks_are_identical(lab: &Lab) -> Result<()> {
     bricks_are_identical_without(lab, None)
 }
 
-/// The same after a brick has left the volume for good: marks against it stay, and name nobody (`imap0-client-1`).
+/// Like [`bricks_are_identical`], but ignores changelogs against `gone` (such as `imap0-client-1`), a brick that has
+/// left the volume: they are never cleared.
 pub(crate) fn bricks_are_identical_without(lab: &Lab, gone: Option<&str>) -> Result<()> {
     let differences = brick_differences(lab)?;
     ensure!(differences.is_empty(), "the bricks differ:\n{}", differences.join("\n"));
@@ -220,7 +222,8 @@ pub(crate) fn bricks_are_identical_without(lab: &Lab, gone: Option<&str>) -> Res
     Ok(())
 }
 
-/// The same for bricks that real GlusterFS healed: it may leave a second name of a healed file in its parking place.
+/// Checks that two bricks hold the same after a heal by GlusterFS, which may leave a second name of a healed file in
+/// its parking place.
 pub(crate) fn bricks_are_identical_but_parked(lab: &Lab) -> Result<()> {
     let shown = |host: &str| -> Result<_> {
         let mut tree = brick_tree(lab, host)?;
@@ -261,7 +264,7 @@ pub(crate) fn within<T: Send + 'static>(
     receiver.recv_timeout(limit).with_context(|| format!("not done after {limit:?}"))?
 }
 
-/// Runs several at once, each at most for `limit`.
+/// Runs all `works` concurrently, and waits at most `limit` for each result.
 pub(crate) fn at_once<T: Send + 'static>(
     limit: Duration,
     works: Vec<Box<dyn FnOnce() -> Result<T> + Send>>,

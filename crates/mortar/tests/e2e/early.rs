@@ -1,4 +1,4 @@
-//! A mount that is alone answers changes before the bricks have them, and does not where that could be told apart.
+//! A sole client answers changes before the bricks have them, except where the difference could be noticed.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use mortar_testkit::{needs, wait};
 
 use crate::cluster::{self, SPOOL, brick_path};
 
-/// Makes the mount the only one at work in a new folder, so that it answers for it.
+/// Works in a new folder for a while, so that the mount becomes its sole client and answers changes early.
 fn alone_in(kolab: &Host, folder: &str) {
     kolab
         .ok(&format!(

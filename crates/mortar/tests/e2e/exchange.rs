@@ -1,4 +1,4 @@
-//! Replicas come and are exchanged while mail is written: the new brick ends as a copy of the others.
+//! Replicas are added and replaced while mail is written: the new brick ends as a copy of the others.
 
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ FILES_MAX = 40
 
 
 def compared(found, promised):
-    """How a content differs, for who has to find out why."""
+    """Describes how a content differs, to help with debugging."""
     same = next((at for at, pair in enumerate(zip(found, promised)) if pair[0] != pair[1]), min(len(found), len(promised)))
     rest = found[same:]
     if rest and not any(rest):
@@ -40,9 +40,10 @@ def is_torn(found, content, kept, lost_power):
 class Folder:
     def __init__(self, name):
         self.name, self.chance = name, random.Random(name)
-        # What is certain: name -> content. What is not: names of which one at least must have one of the contents.
+        # `files` is certain: name -> content. `doubts` holds failed operations, each with the names and content it may
+        # have left.
         self.files, self.doubts, self.count, self.promises = {}, [], 0, 0
-        # What failed in this round, for who has to find out why something is wrong.
+        # The operations that failed in this round, to help with debugging.
         self.failures = []
         self.mutex = threading.Lock()
         os.mkdir(f"{spool}/{name}")
@@ -116,7 +117,7 @@ class Folder:
         return found
 
     def found_again(self):
-        """What the mount has; it may not have heard yet that bricks are back."""
+        """The files on the mount. Retries, because the mount may not have reconnected to the bricks yet."""
         end = time.monotonic() + 10
         while True:
             try:
@@ -153,7 +154,7 @@ class Folder:
         return wrong
 
     def make_last(self):
-        """What was found of what had failed may be in memory only: from here on it is promised too."""
+        """Syncs all files: what failed operations left may be in memory only, and counts as promised from now on."""
         for name in self.files:
             fd = os.open(self.path(name), os.O_RDONLY)
             try:
@@ -171,7 +172,7 @@ class Folder:
 
 
 def fail(args):
-    """A mistake of this program must not pass for a quiet load."""
+    """Exits on an exception in a thread, which would otherwise look like a load without errors."""
     print(f"{args.exc_type.__name__}: {args.exc_value}", flush=True)
     os._exit(1)
 

@@ -1,7 +1,7 @@
 //! Round after round of real faults under load: nothing that was promised is lost, and after each all is healed.
 //!
-//! `MORTAR_FAULT_ROUNDS` rounds (a few by default, 500 for the full proof), `MORTAR_FAULT_SEED` for other ones. With
-//! `MORTAR_FAULT_POWER=1` hosts lose their power as well, and with it what their disks had not been told to keep.
+//! `MORTAR_FAULT_ROUNDS` sets the number of rounds (a few by default, 500 for the full proof), `MORTAR_FAULT_SEED` the
+//! seed. With `MORTAR_FAULT_POWER=1` hosts also lose power, and with it all data that was not synced.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::script::Script;
 use crate::stress::Chance;
 
 const ROUNDS: usize = 8;
-/// For heal, for a process to return, for an operation on a mount without any brick.
+/// Timeout for a heal, for a process to restart, and for an operation on a mount without any brick.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,12 +31,12 @@ enum Fault {
 }
 
 impl Fault {
-    /// Those that disks outlive come first.
+    /// The faults without a power cut come first.
     const ALL: [Self; 6] =
         [Self::KillBrick, Self::KillHeald, Self::CutLink, Self::StopBrick, Self::PowerCut, Self::PowerCutOfAll];
     const WITHOUT_POWER_CUTS: usize = 4;
 
-    /// Happens to `host`, lasts for `span`, and is taken back.
+    /// Applies the fault to `host` and, unless it is a kill, undoes it after `span`.
     fn pass_over(self, lab: &Lab, host: &Host, span: Duration) -> Result<()> {
         match self {
             Self::KillBrick => signal(host, "brick", Signal::KILL)?,
@@ -59,8 +59,8 @@ impl Fault {
             }
             Self::PowerCutOfAll => {
                 let servers = ["gfs1", "gfs2"].map(|name| lab.host(name));
-                // At once for the client: what it was promised by the last of two replicas, without a quorum, is hidden
-                // while the other one is back alone.
+                // Cut both links first, so that the client loses both servers together. Otherwise, what the last
+                // replica acknowledged alone, without a quorum, would be hidden while only the other one is back.
                 for server in servers {
                     server.link(false)?;
                 }
@@ -78,10 +78,10 @@ impl Fault {
     }
 }
 
-/// To the host's process of that role.
+/// Sends `signal` to the host's process with that role.
 fn signal(host: &Host, role: &str, signal: Signal) -> Result<()> {
     let mut found = Vec::new();
-    // One that died in the round before may not have been started again yet.
+    // A process that was killed in the previous round may not have been restarted yet.
     let there = wait::until(PATIENCE, || {
         let of_role = |words: &str| words.split_whitespace().nth(1) == Some(role);
         found = host.processes().into_iter().filter(|(_, words)| of_role(words)).map(|(pid, _)| pid).collect();
@@ -113,14 +113,14 @@ impl Load {
     /// Gives an order and waits until it is done.
     fn order(&mut self, order: &str) -> Result<()> {
         let line = format!("{order}\n");
-        // Renamed into place, so that it is never read half.
+        // Renamed into place, so that the script never reads a partial order.
         let new = self.orders.with_extension("new");
         fs::write(&new, &line)?;
         fs::rename(&new, &self.orders)?;
         self.said(&line)
     }
 
-    /// Waits until the last that it has said is `line`.
+    /// Waits until the script's output ends with `line`.
     fn said(&mut self, line: &str) -> Result<()> {
         let end = Instant::now() + PATIENCE;
         while !self.script.output().ends_with(line) {
@@ -146,13 +146,13 @@ fn rounds(count: usize, seed: u64) -> Result<()> {
         let what = format!("round {number} (seed {seed}): {fault:?} on {} for {span:?}", host.name());
         let check = if fault == Fault::PowerCutOfAll { "check-power" } else { "check" };
         let began = Instant::now();
-        // Never the same moment of the load.
+        // Vary the point in the load at which the fault hits.
         std::thread::sleep(Duration::from_millis(chance.below(300) as u64));
         let logs = || [lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab")].map(cluster::logs).join("\n");
         fault
             .pass_over(&lab, host, span)
-            // The mount tells what a brick may have forgotten before it works with it again: until then there may be nothing to
-            // heal yet.
+            // The mount reports what a brick may have lost before it uses that brick again. Until then there may be
+            // nothing to heal yet.
             .and_then(|()| cluster::both_bricks_written(&lab))
             .and_then(|()| load.order(&format!("hold {number}")))
             .and_then(|()| cluster::healed(&lab, PATIENCE))

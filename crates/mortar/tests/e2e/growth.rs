@@ -18,10 +18,10 @@ use crate::ledger::Ledger;
 use job::Job;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// For a whole rebalance, on a machine that does other things, too.
+/// Timeout for a whole rebalance on a busy machine.
 const REBALANCE_LIMIT: Duration = Duration::from_secs(480);
 
-/// The same for so many files.
+/// Timeout for a rebalance of `files` files.
 fn whole(files: usize) -> Duration {
     REBALANCE_LIMIT + Duration::from_secs(files as u64 / 50)
 }
@@ -44,7 +44,7 @@ fn sums(lab: &Lab) -> Result<String> {
     lab.host("kolab").ok(&format!("cd {SPOOL}/user && find . -type f | sort | xargs -d '\\n' sha256sum"))
 }
 
-/// That applications soon see a volume of that size, give or take what file systems need for themselves.
+/// Checks that `df` soon shows about `wanted_kib`, allowing for the file systems' own overhead.
 pub(crate) fn is_sized(lab: &Lab, wanted_kib: u64, when: &str) -> Result<()> {
     let mut found = 0;
     let is_right = wait::until(Duration::from_secs(10), || {
@@ -110,7 +110,7 @@ fn two_hosts_become_four_and_two_again() -> Result<()> {
     Ok(())
 }
 
-/// The processes that move files, on every host, killed as often as asked for while they work.
+/// Kills the rebalance processes of the source hosts `kills` times, and checks that the rebalance still completes.
 fn killed_movers_are_followed(kills: usize) -> Result<()> {
     let lab = filled(30)?;
     let before = sums(&lab)?;

@@ -83,7 +83,7 @@ fn socket() -> Result<()> {
     let gfs1 = lab.host("gfs1");
     says(gfs1, &format!("gluster --glusterd-sock={SOCKET} volume list"), "imap0")?;
 
-    // On the server this name leads to Mortar.
+    // Copy GlusterFS's client: on the server, `/usr/sbin/glusterfs` is Mortar.
     let theirs = lab.dir().join("glusterfs");
     std::fs::copy("/usr/sbin/glusterfs", &theirs)?;
     // GlusterFS forgets a transport that is named before the server.

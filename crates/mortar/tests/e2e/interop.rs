@@ -39,7 +39,7 @@ fn a_source_tree_comes_and_goes(lab: &Lab) -> Result<()> {
     let mount = cluster::SPOOL;
     kolab.ok(&format!("mkdir {mount}/tree && tar -C {mount}/tree -xf {}", tar.display()))?;
     kolab.ok(&format!("diff -r --no-dereference {copy} {mount}/tree"))?;
-    // Modes, owners, times, link targets and link counts as well.
+    // Also compare modes, owners, times, link targets and link counts.
     kolab.ok(&format!("set -o pipefail; tar -C {mount}/tree -df {} | head -n 20", tar.display()))?;
     let count = kolab.ok(&format!("find {mount}/tree | wc -l"))?;
     ensure!(count.trim().parse::<usize>()? > 1000, "too small a tree: {count}");
@@ -47,8 +47,8 @@ fn a_source_tree_comes_and_goes(lab: &Lab) -> Result<()> {
     kolab.ok(&format!("! test -e {mount}/tree")).map(drop)
 }
 
-/// How old the attributes may be that a client gives out: GlusterFS's own takes the link count of a file whose other name
-/// was renamed over from its caches, for a second in the client and another in the kernel.
+/// How stale a client's attributes may be. After a rename over one name of a file, GlusterFS serves the old link count
+/// from its caches: for a second in the client and another in the kernel.
 const fn stale(client: System) -> Duration {
     match client {
         System::Mortar => Duration::ZERO,
@@ -56,7 +56,7 @@ const fn stale(client: System) -> Duration {
     }
 }
 
-/// Random operations in directories, each through the client that is said, at once.
+/// Runs random operations concurrently in each directory, through the client paired with it.
 fn random_operations(dirs: Vec<(PathBuf, System)>, span: Duration) -> Result<()> {
     let works = dirs.into_iter().zip(1..).map(|((dir, client), seed)| {
         let work = move || stress::run(&dir, seed, span, stale(client));
@@ -68,7 +68,7 @@ fn random_operations(dirs: Vec<(PathBuf, System)>, span: Duration) -> Result<()>
     Ok(())
 }
 
-/// After everything was removed from the mount: the bricks are empty, their handles are gone, nobody blames anybody.
+/// Checks, after everything was removed from the mount, that the bricks have no names, handles or changelogs left.
 fn nothing_is_left(lab: &Lab) -> Result<()> {
     cluster::healed(lab, Duration::from_secs(60))?;
     cluster::bricks_are_identical(lab)?;
@@ -161,7 +161,7 @@ fn share_a_log(mounts: &[PathBuf; 2]) -> Result<()> {
             for number in 0..EACH {
                 let mut file = OpenOptions::new().read(true).append(true).open(&log)?;
                 rustix::fs::flock(&file, FlockOperation::LockExclusive)?;
-                // Two writes: a line of the other between them would show that the lock does not hold.
+                // Two writes: if the lock did not hold, the other client's line could get between them.
                 file.write_all(format!("{client} {number} ").as_bytes())?;
                 file.write_all(b"end\n")?;
                 file.sync_all()?;
@@ -188,7 +188,7 @@ fn share_a_log(mounts: &[PathBuf; 2]) -> Result<()> {
     Ok(())
 }
 
-/// `kolab` and `webmail` on one volume at once.
+/// `kolab` and `webmail` work on one volume concurrently.
 fn two_clients(servers: System, kolab: System, webmail: System) -> Result<()> {
     let mut options = Options::howto(2, Some(cluster::binary()));
     options.hosts.push("webmail".to_owned());

@@ -11,7 +11,7 @@ use crate::growth::job::Job;
 use crate::growth::{data_files, is_sized, size_kib};
 use crate::ledger::Ledger;
 
-/// For each part, on a machine that does other things, too.
+/// Timeout for each step on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn journey() -> Result<()> {

@@ -42,7 +42,7 @@ impl Victim {
         host.processes().into_iter().filter(|(_, words)| self.is(words)).map(|(pid, _)| pid).collect()
     }
 
-    /// Kills it, and sees it come back under another pid.
+    /// Kills the process, and waits until it is back with another pid.
     fn dies_and_returns(self, host: &Host) -> Result<()> {
         let before = self.pids(host);
         ensure!(before.len() == 1, "{}: {self:?} is {before:?} of {:?}", host.name(), host.processes());
@@ -61,8 +61,8 @@ impl Victim {
     }
 }
 
-/// Waits until both bricks serve the mount, as the processes say: the next round may kill the other one, and a client that
-/// has not found its way back to the first by then has lost both.
+/// Waits until both bricks are online and list the mount as a client. The next round may kill the other brick, and a
+/// client that has not reconnected to the first one by then would lose both.
 fn all_serve(lab: &Lab, what: &str) -> Result<()> {
     let served = wait::until(Duration::from_secs(30), || {
         ["gfs1", "gfs2"].iter().all(|name| {

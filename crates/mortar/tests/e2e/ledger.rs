@@ -1,4 +1,4 @@
-//! A writer on the spool and the ledger of what it was promised: what stands there must be there, whatever happened.
+//! A writer on the spool, and the ledger of its acknowledged messages, which must survive any fault.
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,12 +20,12 @@ pub(crate) struct Ledger<'a> {
 }
 
 impl<'a> Ledger<'a> {
-    /// Starts to write `count` messages at most, as fast as can be.
+    /// Starts writing at most `count` messages, as fast as possible.
     pub(crate) fn start(lab: &'a Lab, count: usize) -> Result<Self> {
         Self::start_with(lab, count, Duration::ZERO)
     }
 
-    /// Writes as mail comes: work in the background leaves a busy volume to its applications, and would take minutes.
+    /// Starts writing with pauses: heal and rebalance slow down on a busy volume, and would take minutes.
     pub(crate) fn start_gently(lab: &'a Lab) -> Result<Self> {
         Self::start_with(lab, usize::MAX, Duration::from_millis(50))
     }
@@ -51,7 +51,7 @@ impl<'a> Ledger<'a> {
         Ok(())
     }
 
-    /// Does `work` while the writer is held.
+    /// Runs `work` while the writer is stopped by SIGSTOP.
     pub(crate) fn held<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
         self.writer.hold(true)?;
         let result = work();
@@ -59,7 +59,7 @@ impl<'a> Ledger<'a> {
         result
     }
 
-    /// Waits for the writer's end, without an error.
+    /// Waits for the writer to exit, which must be without an error.
     pub(crate) fn written(self, limit: Duration) -> Result<Promises<'a>> {
         self.writer.finish(limit)?;
         Ok(Promises { lab: self.lab, path: self.path })
@@ -71,7 +71,7 @@ impl<'a> Ledger<'a> {
         self.written(limit)
     }
 
-    /// The writer is dead, with its host: what was promised until then.
+    /// Returns the promises so far of a writer that was killed with its host.
     pub(crate) fn killed(self) -> Promises<'a> {
         Promises { lab: self.lab, path: self.path }
     }
@@ -84,7 +84,7 @@ pub(crate) struct Promises<'a> {
 }
 
 impl Promises<'_> {
-    /// That every message is there with the bytes that were written.
+    /// Checks that every message is there with the bytes that were written.
     pub(crate) fn kept(&self) -> Result<()> {
         self.lab.host("kolab").ok(&format!("sha256sum --quiet -c {}", self.path.display())).map(drop)
     }

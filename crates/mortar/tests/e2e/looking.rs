@@ -1,5 +1,5 @@
-//! What people look at, as they look at it: the console in Chromium, the metrics in Prometheus, and the commands that show who is at
-//! work. Then a server ends with all its processes.
+//! Checks the console in Chromium, the metrics in Prometheus, and the commands that show client activity: first on a
+//! healthy pool, then after all processes of a server were killed.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ fn console(lab: &Lab) -> String {
     )
 }
 
-/// Has a Prometheus on the host read its metrics; it ends with the lab.
+/// Starts a Prometheus on the host that scrapes the host's metrics. It ends with the lab.
 fn start_prometheus(lab: &Lab, host: &Host) -> Result<()> {
     let (config, data) = (lab.dir().join("prometheus.yml"), lab.dir().join("prometheus"));
     let job = "{job_name: mortar, scrape_interval: 1s, static_configs: [{targets: ['localhost:24010']}]}";

@@ -1,4 +1,5 @@
-//! A brick that comes back with old contents: after `add-brick`, and from a backup of its disk. They never win, and nobody reads them.
+//! A brick comes back with stale contents: by `add-brick`, and from a backup of its disk. The stale contents never win
+//! a heal and are never read.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::cluster::{self, SPOOL};
 const HEAL_LIMIT: Duration = Duration::from_secs(120);
 const START_LIMIT: Duration = Duration::from_secs(30);
 
-/// What the mount must show at any time: the file `c`, and nothing of `gone`.
+/// Checks that the mount shows `text` in the file `c`, and does not list `gone`.
 fn shows(lab: &Lab, text: &str) -> Result<()> {
     let found = lab.host("kolab").ok(&format!("cat {SPOOL}/c; ls {SPOOL}"))?;
     ensure!(
@@ -21,7 +22,7 @@ fn shows(lab: &Lab, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Until the brick runs, and all is healed, the mount shows the same.
+/// Checks that the mount keeps showing `text` while the brick starts and is healed.
 fn comes_back(lab: &Lab, text: &str) -> Result<()> {
     let gfs1 = lab.host("gfs1");
     let mut wrong = None;
@@ -39,7 +40,7 @@ fn comes_back(lab: &Lab, text: &str) -> Result<()> {
     }
     cluster::healed(lab, HEAL_LIMIT)?;
     shows(lab, text)?;
-    // A brick that is added again gets a number of its own.
+    // A brick that is added again gets a new number, so changelogs against its old one stay.
     cluster::bricks_are_identical_without(lab, Some("imap0-client-1"))
 }
 

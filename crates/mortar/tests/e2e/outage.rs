@@ -9,7 +9,7 @@ use mortar_testkit::{needs, wait};
 use crate::cluster::{self, System, Systems};
 use crate::ledger::Ledger;
 
-/// For the writer to get on; debug builds on a busy machine.
+/// Timeout for the writer's progress, enough for debug builds on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const HEAL_LIMIT: Duration = Duration::from_secs(120);
 
@@ -64,7 +64,7 @@ fn is_up(lab: &Lab) -> bool {
     status.lines().any(|line| line.starts_with("Brick gfs1") && line.contains(" Y "))
 }
 
-/// After both hosts have lost their power, the first one that is back may lack what the other one took alone in its last moments.
+/// After both hosts have lost power, the first one back may lack changes that only the other one accepted just before.
 fn the_first_brick_waits_for_the_other_one() -> Result<()> {
     let lab = cluster::imap0()?;
     cluster::mount_spool(&lab)?;
@@ -72,7 +72,7 @@ fn the_first_brick_waits_for_the_other_one() -> Result<()> {
     for was_alone in [true, false] {
         for host in ["gfs1", "gfs2"] {
             lab.host(host).kill_all();
-            // As if the disk had been mounted anew since.
+            // Pretend that the disk has been remounted since.
             let age = cluster::brick_path(&lab, host).join(".glusterfs/mortar-age");
             let mut record: serde_json::Value = serde_json::from_slice(&std::fs::read(&age)?)?;
             ensure!(record["session"].is_string(), "{record}");
@@ -97,7 +97,7 @@ fn the_first_brick_after_an_outage_waits_for_the_other_one_unless_it_was_alone()
     }
 }
 
-/// What a healthy client is just writing needs no heal, though its changelogs say so for the moment: GlusterFS asks the
+/// A file that a healthy client is writing needs no heal, although its changelogs briefly say so. GlusterFS checks the
 /// locks before it lists a file (`glfs-heal.c`, `afr_lockless_inspect`).
 fn heal_info_is_quiet_while_mail_is_written(systems: Systems) -> Result<()> {
     let lab = cluster::imap0_of(systems)?;
@@ -111,7 +111,7 @@ fn heal_info_is_quiet_while_mail_is_written(systems: Systems) -> Result<()> {
         listed.push(text.lines().filter(|line| line.starts_with('/') || line.starts_with("<gfid:")).count());
     }
     ledger.stopped(PATIENCE)?.kept()?;
-    // A file may be met in the very moment of its change.
+    // A file may be inspected just while it changes.
     ensure!(listed.iter().all(|count| *count <= 2), "heal info lists files of a healthy volume: {listed:?}");
     Ok(())
 }

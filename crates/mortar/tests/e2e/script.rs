@@ -33,7 +33,7 @@ impl Script {
         Self::start(lab, host, name, text, args)?.finish(limit)
     }
 
-    /// Waits for its end, which must be a success; what it printed.
+    /// Waits for the program to exit successfully, and returns its output.
     pub(crate) fn finish(mut self, limit: Duration) -> Result<String> {
         let mut status: Option<ExitStatus> = None;
         wait::until(limit, || {
@@ -51,7 +51,7 @@ impl Script {
         fs::read_to_string(&self.output).with_context(|| self.name.clone()).unwrap_or_default()
     }
 
-    /// Holds it (SIGSTOP) or lets it go on.
+    /// Stops the program (SIGSTOP) or lets it continue.
     pub(crate) fn hold(&self, held: bool) -> Result<()> {
         let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).context("a pid")?;
         kill_process(pid, if held { Signal::STOP } else { Signal::CONT }).context("signal a script")

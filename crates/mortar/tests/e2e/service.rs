@@ -30,7 +30,7 @@ fn every_process_takes_a_hangup_and_begins_its_log_anew() {
     for (host, log, count) in logs {
         let host = lab.host(host);
         let mut before = Vec::new();
-        // Hooks of the volume's start come and go, and must not be taken for a process of the service.
+        // Hook scripts of the volume's start run briefly, and must not be mistaken for a process of the service.
         let is_steady = || {
             before = processes(host);
             std::thread::sleep(Duration::from_millis(500));
@@ -77,7 +77,7 @@ fn the_daemon_comes_up_as_the_distributions_unit_starts_it() {
     let gfs1 = lab.host("gfs1");
     gfs1.ok("kill $(cat /run/mortar/mortard.pid) && while gluster peer status 2>/dev/null; do sleep 0.1; done")
         .unwrap();
-    // Type=forking with PIDFile=: the file is looked at as soon as the command returns.
+    // With Type=forking and PIDFile=, systemd reads the file as soon as the command returns.
     let pid = gfs1.ok("glusterd -p /run/glusterd.pid --log-level INFO && cat /run/glusterd.pid").unwrap();
     assert_eq!(gfs1.ok(&format!("cat /proc/{}/comm", pid.trim())).unwrap(), "glusterd\n");
     gfs1.ok("gluster peer status").unwrap();

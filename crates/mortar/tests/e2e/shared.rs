@@ -74,7 +74,7 @@ fn two_hosts_at_the_same_moment_keep_every_rule() {
     }));
 }
 
-/// Each program runs on both hosts at once, and what it kept count of is complete.
+/// Runs each program on both hosts concurrently, and checks that none of its updates is lost.
 fn programs_share_their_files(lab: &Lab) -> Result<()> {
     for (program, rounds) in
         [("mbox", 25), ("counter", 150), ("sqlite", 30), ("maildir", 25), ("sdbox", 25), ("mdbox", 25)]
@@ -83,7 +83,8 @@ fn programs_share_their_files(lab: &Lab) -> Result<()> {
             let name = format!("{program}-{host}");
             Script::start(lab, host, &name, PROGRAMS, &format!("{program} {PLACE} {host} {rounds}"))
         };
-        // Two of Dovecot's processes that make one mdbox at the same time break it or wait for each other, on a local disk as well.
+        // Create the mailbox first: two Dovecot processes that create one mdbox concurrently break it or wait for each
+        // other, even on a local disk.
         let first = format!("{program} {PLACE} first 1");
         Script::run(lab, HOSTS[0], &format!("{program}-first"), PROGRAMS, &first, Duration::from_secs(30))?;
         let running = [run(HOSTS[0])?, run(HOSTS[1])?];
@@ -104,7 +105,7 @@ fn what_is_told_of_a_growing_file_can_be_read(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Neither host has anything to say, nothing is left, and no brick waited for a host in vain.
+/// Both hosts remove the same tree concurrently. Neither gets an error, nothing is left, and no recall times out.
 fn both_remove_a_tree(lab: &Lab) -> Result<()> {
     for round in 0..5 {
         let tree = &format!("{PLACE}/tree{round}");

@@ -1,7 +1,8 @@
 //! The classical split-brain recipe: a write while one brick is away, another while the other one is, then both are back.
 //!
-//! Two replicas without a quorum split, and every way out leads out; three replicas, two and an arbiter, or two in a pool that
-//! is their witness, never split. The words are compared with those of GlusterFS, on which the same recipe runs in the ignored tests.
+//! Two replicas without a quorum get a split-brain, and every way to resolve it works. Three replicas, two and an
+//! arbiter, or two with the pool as witness never get one. The expected output is GlusterFS's, on which the ignored
+//! tests run the same recipe.
 
 use std::time::Duration;
 
@@ -32,14 +33,14 @@ impl Recipe {
             gfs1.ok(&format!("gluster peer probe {host}"))?;
         }
         if systems.servers == System::Glusterfs {
-            // It answers before its handshakes are through.
+            // Real glusterd answers before its handshakes have finished.
             std::thread::sleep(Duration::from_secs(3));
         }
-        // A host more than replicas only belongs to the pool.
+        // With `replica 2`, a third host is a member of the pool without a brick.
         let replicas = if kind == "replica 2" { 2 } else { servers.len() };
         let bricks: Vec<String> = servers[..replicas].iter().map(|host| format!("{host}:/srv/gfs/brick")).collect();
         gfs1.ok(&format!("gluster --mode=script volume create imap0 {kind} {}", bricks.join(" ")))?;
-        // A split-brain is not to be healed, nor a write held back, before it is there.
+        // Turn heal off and shorten the timeout, so that no heal or blocked write gets in the way of the split-brain.
         for option in ["cluster.self-heal-daemon off", "network.ping-timeout 5"] {
             gfs1.ok(&format!("gluster volume set imap0 {option}"))?;
         }
@@ -83,7 +84,7 @@ impl Recipe {
             last.lines().any(|line| line.split_whitespace().eq(["fuse", &wanted]))
         });
         ensure!(connected, "{wanted} bricks are up, and the client has\n{last}");
-        // They know the client a moment before it knows them.
+        // The bricks list the client a moment before the client considers them connected.
         std::thread::sleep(Duration::from_millis(300));
         Ok(())
     }
@@ -92,7 +93,7 @@ impl Recipe {
     fn down(&self, host: &str) -> Result<()> {
         let host = self.lab.host(host);
         match self.systems.servers {
-            // Its daemon would start the brick again.
+            // Kill the daemon too, or it would restart the brick.
             System::Mortar => host.kill_all(),
             System::Glusterfs => {
                 host.kill("glusterfsd");
@@ -119,7 +120,8 @@ impl Recipe {
         Ok(())
     }
 
-    /// Both writes of the recipe; whether the second was accepted. `first` and `second` are lines run in the mount.
+    /// Makes both writes of the recipe, and returns whether the second was accepted. `common`, `first` and `second` are
+    /// commands run in the mount.
     fn cook(&self, common: &str, first: &str, second: &str) -> Result<bool> {
         let kolab = self.kolab();
         let within = |line: &str| format!("cd {SPOOL} && {line}");
@@ -155,14 +157,14 @@ impl Recipe {
         Ok(())
     }
 
-    /// That exactly these files are told to be in split-brain, on both bricks. GlusterFS finds the paths of a brick's entries
-    /// only as far as an earlier question has resolved them, and tells gfids of the others.
+    /// Checks that exactly these files are reported in split-brain, on both bricks. GlusterFS shows the path of an
+    /// entry only if an earlier query has resolved it, and the gfid otherwise.
     fn tells_of(&self, paths: &[&str]) -> Result<()> {
         let entry = |line: &str| match self.systems.servers {
             System::Glusterfs if line.starts_with('/') || line.starts_with("<gfid:") => "an entry".to_owned(),
             _ => line.to_owned(),
         };
-        // The order of an index is nobody's promise.
+        // The order of an index is unspecified.
         let sorted = |text: &str| {
             let mut lines: Vec<String> = text.lines().map(entry).collect();
             lines.sort_unstable();
@@ -176,7 +178,7 @@ impl Recipe {
         Ok(())
     }
 
-    /// Waits until every brick is connected to the one who tells what is pending.
+    /// Waits until `heal info` reports every brick as connected.
     fn all_connected(&self) -> Result<()> {
         let mut last = String::new();
         let all = wait::until(PATIENCE, || {
@@ -192,7 +194,7 @@ impl Recipe {
         std::fs::read_to_string(path).unwrap_or_else(|error| error.to_string())
     }
 
-    /// That both bricks hold `content` in `name`, and a client reads it.
+    /// Checks that both bricks hold `content` in `name`, and that a client reads it.
     fn settled_to(&self, name: &str, content: &str) -> Result<()> {
         for host in ["gfs1", "gfs2"] {
             let found = self.content(host, name);
@@ -207,7 +209,7 @@ impl Recipe {
         self.gfs1().ok("gluster --mode=script volume set imap0 cluster.self-heal-daemon on")?;
         let mut last = String::new();
         let healed = wait::until(Duration::from_secs(120), || {
-            // Whoever is told too early, before its daemon is up, is told again.
+            // Start the heal in every round: the command has no effect until the heal daemon is up.
             let _launched = self.gfs1().run("gluster volume heal imap0");
             last = self.heal_line("info").map(|(text, _)| text).unwrap_or_default();
             last.matches("Number of entries: 0").count() == self.servers.len()
@@ -217,7 +219,7 @@ impl Recipe {
     }
 }
 
-/// Gfids differ from run to run.
+/// Replaces gfids, which differ from run to run, by `G`.
 fn without_gfids(text: &str) -> String {
     let mut told = String::new();
     let mut rest = text;
@@ -230,14 +232,14 @@ fn without_gfids(text: &str) -> String {
     told + rest
 }
 
-/// The files of the recipe, each for one way out.
+/// The files of the recipe, one for each way to resolve a split-brain.
 const FILES: [&str; 6] = ["bigger", "latest", "source", "policy", "all-a", "all-b"];
 
 fn write_all(text: &str) -> String {
     FILES.map(|name| format!("printf '{text}' > {name}")).join(" && ")
 }
 
-/// How `heal info split-brain` tells of `count` files.
+/// The output of `heal info split-brain` for `paths`.
 fn told(paths: &[&str]) -> String {
     let listed: String = paths.iter().map(|path| format!("{path}\n")).collect();
     let of = |host: &str| {
@@ -250,14 +252,14 @@ fn told(paths: &[&str]) -> String {
 fn two_replicas_split_and_every_way_out_leads_out(systems: Systems) -> Result<()> {
     let recipe = Recipe::new(systems, 2, "replica 2")?;
     recipe.gfs1().ok("gluster volume set imap0 cluster.quorum-type none")?;
-    // Equal in length beyond "bigger", so that only that one can be settled by size.
+    // Only the copies of "bigger" differ in length, so only that file can be resolved by size.
     let first = write_all("second brick") + " && printf longer >> bigger";
     let second = write_all("primal brick");
     let accepted = recipe.cook(&write_all("common text."), &first, &second)?;
     ensure!(accepted, "without a quorum the write to the brick that came back is accepted");
     recipe.all_connected()?;
 
-    // Found.
+    // The split-brain is detected.
     recipe.tells_of(&FILES.map(|name| format!("/{name}")).each_ref().map(String::as_str))?;
     let refused = recipe.kolab().run(&format!("cat {SPOOL}/latest"))?;
     let words = String::from_utf8_lossy(&refused.stderr);
@@ -266,7 +268,7 @@ fn two_replicas_split_and_every_way_out_leads_out(systems: Systems) -> Result<()
         explained(&recipe)?;
     }
 
-    // Resolved by each command.
+    // Each command resolves one file.
     recipe.heal_says("split-brain bigger-file /bigger", "Healed /bigger.\n", 0)?;
     recipe.heal_says(
         "split-brain bigger-file /latest",
@@ -275,7 +277,7 @@ fn two_replicas_split_and_every_way_out_leads_out(systems: Systems) -> Result<()
     )?;
     match systems.servers {
         System::Mortar => recipe.heal_says("split-brain latest-mtime /latest", "Healed /latest.\n", 0)?,
-        // Its clients have levelled the times of the copies by then (`features.ctime`).
+        // GlusterFS's clients have made the times of the copies equal by then (`features.ctime`).
         System::Glusterfs => {
             let refused = "Healing /latest failed: No difference in mtime.\nVolume heal failed.\n";
             recipe.heal_says("split-brain latest-mtime /latest", refused, 1)?;
@@ -297,7 +299,7 @@ fn two_replicas_split_and_every_way_out_leads_out(systems: Systems) -> Result<()
     recipe.settled_to("latest", "primal brick")?;
     recipe.settled_to("source", "second brick")?;
 
-    // One by the volume's policy, the rest by naming a brick.
+    // Resolve the rest by naming a source brick: one file by its path, then all that remain.
     recipe.heal_says("split-brain source-brick gfs1:/srv/gfs/brick /all-b", "Healed /all-b.\n", 0)?;
     let (text, code) = recipe.heal_line("split-brain source-brick gfs1:/srv/gfs/brick")?;
     ensure!(code == Some(0) && text.contains("Healed gfid:G.\n"), "source-brick for all says\n{text}");
@@ -308,7 +310,7 @@ fn two_replicas_split_and_every_way_out_leads_out(systems: Systems) -> Result<()
     cluster::bricks_are_identical_but_parked(&recipe.lab)
 }
 
-/// The product's own words: what is wrong and what to type.
+/// Checks that `mortar volume heal info` explains what is wrong and what to type.
 fn explained(recipe: &Recipe) -> Result<()> {
     let text = recipe.gfs1().ok("mortar volume heal imap0 info")?;
     let needed = [
@@ -331,8 +333,8 @@ fn a_policy_settles(systems: Systems) -> Result<()> {
     recipe.settled_to("f", "primal, longer")
 }
 
-/// With a majority asked for each write the recipe yields no split: the second write is accepted where somebody who saw the
-/// first takes part, or refused; everything heals, and what was acknowledged is there.
+/// When each write needs a majority, the recipe causes no split-brain: the second write is accepted if a brick with the
+/// first write's data takes part, and refused otherwise. Everything heals, and what was acknowledged is there.
 fn a_majority_never_splits(systems: Systems, kind: &str, second_is_accepted: bool) -> Result<()> {
     let recipe = Recipe::new(systems, 3, kind)?;
     let accepted = recipe.cook("printf common > f", "printf second > f", "printf third > f")?;
@@ -374,8 +376,8 @@ recipes! {
         |systems| a_majority_never_splits(systems, "replica 3 arbiter 1", false);
 }
 
-/// A third member of the pool without a brick decides for two replicas, without being asked to: the one that missed a write
-/// is not served alone until it has been healed.
+/// A third member of the pool without a brick is the witness for two replicas by default: the replica that missed a
+/// write is not served alone until it has been healed.
 fn a_witness_decides() -> Result<()> {
     let recipe = Recipe::new(Systems::OURS, 3, "replica 2")?;
     let (kolab, within) = (recipe.kolab(), |line: &str| format!("cd {SPOOL} && {line}"));
@@ -395,7 +397,7 @@ fn a_witness_decides() -> Result<()> {
     recipe.settled_to("f", "second")?;
     kolab.ok(&format!("umount {SPOOL}"))?;
 
-    // Healed, it is as good as the other one.
+    // After its heal, gfs1 can be used alone too.
     recipe.down("gfs2")?;
     recipe.mount()?;
     kolab.ok(&within("printf third > f")).context("with gfs2 down")?;
@@ -411,8 +413,8 @@ fn two_replicas_with_a_witness_never_split() {
     }
 }
 
-/// GlusterFS's clients cannot ask the witness. The pool decides before they do, and their volfile lets them go on while either
-/// brick is away, but never with the one that missed something alone.
+/// GlusterFS's clients cannot ask the witness, so the pool decides for them. Their volfile lets them continue while
+/// either brick is away, but never with only the brick that missed a write.
 fn a_witness_decides_for_glusterfs() -> Result<()> {
     let recipe = Recipe::new(Systems::THEIR_CLIENT, 3, "replica 2")?;
     let (kolab, within) = (recipe.kolab(), |line: &str| format!("cd {SPOOL} && {line}"));

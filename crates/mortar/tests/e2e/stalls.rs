@@ -22,9 +22,9 @@ use rustix::process::Signal;
 use crate::cluster::{self, SPOOL, System, Systems};
 
 const PERIOD: Duration = Duration::from_millis(5);
-/// What is read in turn.
+/// Number of files that the reader reads in turn.
 const FILES: usize = 20;
-/// On a busy machine without `MORTAR_STALLS_STRICT`: far from GlusterFS's 42 s all the same.
+/// The stall limit without `MORTAR_STALLS_STRICT`: enough for a busy machine, and still far below GlusterFS's 42 s.
 const LOOSE: Duration = Duration::from_secs(15);
 /// How long an operation may hang before it counts as lost; for GlusterFS its ping timeout and what follows it.
 const HANG: Duration = Duration::from_secs(60);
@@ -33,7 +33,8 @@ const THEIR_HANG: Duration = Duration::from_secs(100);
 /// a host's processes after a second or two, and then heal runs.
 const FAULT: Duration = Duration::from_secs(3);
 const RETURN: Duration = Duration::from_secs(5);
-/// GlusterFS's heal after a SIGSTOP was seen to take longer; the next round then gets a new cluster.
+/// Timeout for the heal after a round. GlusterFS can take longer after a SIGSTOP; the next round then gets a new
+/// cluster.
 const HEALED: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +74,7 @@ impl Fault {
         }
     }
 
-    /// The longest stall that is allowed when it happens.
+    /// The longest stall that is allowed when the fault happens.
     const fn limit(self) -> Duration {
         match self {
             Self::KillBrick => Duration::from_millis(100),
@@ -87,7 +88,7 @@ impl Fault {
             Self::CutLink => host.link(false),
             Self::StopBrick => signal_brick(host, Signal::STOP),
             Self::KillHost => {
-                // First the link: the kernel would tell the peers of the deaths.
+                // Cut the link first, or the kernel would close the connections and the peers would notice immediately.
                 host.link(false)?;
                 host.kill_all();
                 Ok(())
@@ -123,11 +124,11 @@ pub(crate) fn signal_brick(host: &Host, signal: Signal) -> Result<()> {
     Ok(rustix::process::kill_process(pid, signal)?)
 }
 
-/// The longest operation of one worker since the last look.
+/// The longest operation of one worker since the last `take`.
 #[derive(Default)]
 struct Longest {
     micros: AtomicU64,
-    /// When the operation under way began, since the start; 0: none.
+    /// When the current operation began, in microseconds since the start; 0 if none is running.
     began: AtomicU64,
 }
 
@@ -189,7 +190,8 @@ impl Load {
         }));
     }
 
-    /// The longest operations (of the writer and of the reader) in the time from now on, until it is over and none hangs.
+    /// Waits for `window`, then until no operation hangs, and returns the longest operations of the writer and the
+    /// reader.
     fn watch(&self, window: Duration, at_most: Duration) -> Result<Felt> {
         std::thread::sleep(window);
         let going = wait::until(at_most, || ![&self.writer, &self.reader].iter().any(|one| one.is_stuck(self.start)));

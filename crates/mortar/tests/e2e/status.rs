@@ -1,5 +1,5 @@
-//! `mortar status` on a pool in which real faults come and go: each is named within seconds, alone, and the command that it comes with
-//! mends it.
+//! `mortar status` on a pool with real faults: each is reported within seconds as the only finding, and the suggested
+//! command fixes it.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use mortar_testkit::{needs, wait};
 
 use crate::cluster::{self, must};
 
-/// What the admin is promised; debug builds on a busy machine get some time on top.
+/// How soon a fault must be reported: the documented time, plus a margin for debug builds on a busy machine.
 const NAMED_WITHIN: Duration = Duration::from_secs(20);
 const MENDED_WITHIN: Duration = Duration::from_secs(60);
 
-/// What `systemctl` does on a real host.
+/// Installs a stub of `systemctl` that starts the daemon.
 const SYSTEMCTL: &str = "printf '#!/bin/sh\\n[ \"$1 $2\" = \"start mortard\" ] && exec glusterd\\n' > /usr/sbin/systemctl; chmod +x /usr/sbin/systemctl";
 
 fn status(host: &Host) -> Result<(PoolStatus, Option<i32>)> {
@@ -24,7 +24,7 @@ fn status(host: &Host) -> Result<(PoolStatus, Option<i32>)> {
     Ok((status, output.status.code()))
 }
 
-/// The findings that are more than notes, once they are these; which were seen last otherwise.
+/// Waits until the findings above severity `Note` are exactly `codes`, and returns them.
 fn found(host: &Host, codes: &[&str], limit: Duration) -> Result<Vec<Finding>> {
     let (mut last, began) = (Vec::new(), Instant::now());
     let is_so = wait::until(limit, || {
@@ -37,13 +37,13 @@ fn found(host: &Host, codes: &[&str], limit: Duration) -> Result<Vec<Finding>> {
     Ok(last)
 }
 
-/// Runs a finding's first command where it says.
+/// Runs a finding's first remedy on the host that the remedy names.
 fn paste(lab: &Lab, finding: &Finding) -> Result<()> {
     let remedy = finding.remedies.first().with_context(|| format!("{finding:#?} has no remedy"))?;
     lab.host(remedy.host.as_deref().unwrap_or("gfs1")).ok(&remedy.command).map(drop)
 }
 
-/// The fault is named, alone; its remedy ends it.
+/// Checks that `code` is the only finding, and that its remedy ends it.
 fn named_and_mended(lab: &Lab, code: &str) -> Result<()> {
     let gfs1 = lab.host("gfs1");
     let findings = found(gfs1, &[code], NAMED_WITHIN)?;
@@ -68,7 +68,7 @@ fn faults() -> Result<()> {
     lab.hosts().try_for_each(|host| host.ok(SYSTEMCTL).map(drop))?;
 
     found(gfs1, &[], MENDED_WITHIN)?;
-    // The remedy lets in whom the bricks have reported by then.
+    // The remedy allows only the clients that the bricks have reported so far, so wait for `kolab`.
     let kolab = lab.host("kolab").ok("hostname -I")?;
     let names_kolab = |status: &PoolStatus| {
         status
@@ -86,7 +86,7 @@ fn faults() -> Result<()> {
     let (guarded, _) = status(gfs1)?;
     ensure!(guarded.findings.is_empty(), "open to today's clients alone, and the pool decides: {guarded:#?}");
 
-    // Where the guides to GlusterFS say `killall glusterfsd`.
+    // GlusterFS's guides say `killall glusterfsd`, so the brick must have that name.
     gfs2.ok("pgrep -x glusterfsd")?;
     gfs2.signal("mortar brick", rustix::process::Signal::TERM);
     named_and_mended(&lab, "brick-down")?;
@@ -100,13 +100,13 @@ fn faults() -> Result<()> {
     gfs1.ok("gluster volume start imap0 force")?;
     named_and_mended(&lab, "heal-stalled")?;
 
-    // Its data directory is lost, as after a new installation.
+    // The node loses its data directory, as after a new installation.
     gfs3.signal("glusterd", rustix::process::Signal::TERM);
     wait::until(Duration::from_secs(10), || gfs3.run("pgrep glusterd").is_ok_and(|output| !output.status.success()));
     gfs3.ok("rm -r /var/lib/mortar/* && glusterd")?;
     named_and_mended(&lab, "certificate-changed")?;
 
-    // A file system that tells its room and holds up every change, until it is thawed whatever happens here.
+    // A frozen file system reports its free space but blocks every change. It is thawed even if this test fails.
     gfs2.ok("(fsfreeze --freeze /srv/gfs; sleep 8; fsfreeze --unfreeze /srv/gfs) >/dev/null 2>&1 &")?;
     lab.host("kolab").ok(&format!("(echo late > {}/late) >/dev/null 2>&1 &", cluster::SPOOL))?;
     found(gfs1, &["disk-slow"], NAMED_WITHIN)?;
@@ -117,7 +117,7 @@ fn faults() -> Result<()> {
     gfs2.link(true)?;
     found(gfs1, &[], MENDED_WITHIN)?;
 
-    // Also what the file system keeps for root, as which bricks run.
+    // Also fill the blocks reserved for root, because bricks run as root.
     gfs2.ok("cd /srv/gfs; fallocate -l $(stat -f -c '%f * %S - 33554432' . | xargs expr) filler && ! cat /dev/zero >> filler")?;
     let full = found(gfs1, &["disk-full"], NAMED_WITHIN)?;
     ensure!(status(gfs1)?.1 == Some(2) && full[0].severity == Severity::Error, "{full:#?}");

@@ -55,7 +55,7 @@ impl Chance {
         (!among.is_empty()).then(|| among[self.below(among.len())].clone())
     }
 
-    /// Between 1 and `most` bytes, no two alike runs.
+    /// Between 1 and `most` random bytes.
     pub(crate) fn bytes(&mut self, most: usize) -> Vec<u8> {
         let len = 1 + self.below(most);
         let mut bytes = Vec::with_capacity(len + 8);

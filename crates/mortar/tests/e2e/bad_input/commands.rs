@@ -1,6 +1,6 @@
 //! The tables: wrong commands on a server, wrong mounts on a client, and what wrong packets get.
 //!
-//! Sentences and codes are GlusterFS 10.3's, where it has them. Alternatives are parted by ` | `.
+//! Messages and codes are GlusterFS 10.3's, where it has them. Alternatives are separated by ` | `.
 
 use super::Exit::{self, Failure, Is};
 
@@ -81,7 +81,7 @@ pub(super) const MOUNTS: [(&str, Exit, &str); 11] = [
     ("mount -t glusterfs /run/dangling.vol /run/here", Failure, "ailed | subvolume"),
 ];
 
-/// What a packet may get, by its name in `packets.py`.
+/// The acceptable answers to a packet, by its name in `packets.py`.
 pub(super) fn packet_answer(what: &str) -> &'static str {
     match what.split_once(": ").map_or(what, |(_, packet)| packet) {
         "noise" | "a record of 2 GiB" | "half a header" | "HTTP" | "TLS" => "closed",
@@ -100,7 +100,7 @@ pub(super) fn packet_answer(what: &str) -> &'static str {
         "handshake without a version" | "handshake without an identity" | "handshake for another volume" => {
             "ret -1 errno 22"
         }
-        // Names that leave the directory are refused before the disk is asked.
+        // Names that lead out of the directory are refused before the disk is accessed.
         "lookup of .." => "ret -1 errno 61 | ret -1 errno 1 | ret -1 errno 22",
         "lookup of a/b" | "mkdir of ../evil" | "unlink of .." => "ret -1 errno 1 | ret -1 errno 22",
         "lookup of .glusterfs" | "removal of trusted.gfid" => "ret -1 errno 1",

@@ -1,4 +1,4 @@
-//! Bricks in a wrong state, on volumes of their own (`gfs1`, `/srv/small`), and volfiles that no brick can be made of.
+//! Bricks in a wrong state, on a volume of their own (`gfs1`, `/srv/small`), and invalid brick volfiles.
 
 use anyhow::{Context, Result};
 use mortar_testkit::lab::{Host, Lab};
@@ -40,11 +40,11 @@ pub(super) fn brick_volfiles(lab: &Lab) -> Result<Vec<Row>> {
 /// A way to spoil a stopped brick.
 struct State {
     name: &'static str,
-    /// Done to the brick `B` of the stopped volume.
+    /// The command that damages the brick `$B` of the stopped volume.
     spoil: &'static str,
     /// What `volume start` then says; empty: it must succeed.
     words: &'static str,
-    /// Undoes it.
+    /// The command that repairs the damage.
     mend: &'static str,
 }
 
@@ -109,7 +109,7 @@ pub(super) fn brick_states(lab: &Lab, servers: System) -> Result<Vec<Row>> {
     rows.push(nameless_file(gfs1)?);
     rows.push(full_disk(gfs1)?);
     if servers == System::Glusterfs {
-        // What GlusterFS says in these states is no promise of ours.
+        // Mortar makes no promise about what GlusterFS says in these states.
         rows.iter_mut().for_each(|row| row.wrong = None);
     }
     gfs1.ok(
@@ -136,7 +136,7 @@ fn brick_state(gfs1: &Host, id: &str, state: &State) -> Result<Row> {
     Ok(row)
 }
 
-/// A brick on a disk that became read-only is served, as GlusterFS does it; who writes is told.
+/// A brick on a disk that became read-only is still served, as in GlusterFS; writes fail with EROFS.
 fn read_only(gfs1: &Host) -> Result<Row> {
     gfs1.ok("gluster --mode=script volume stop small && mount -o remount,ro /srv/small && gluster volume start small")?;
     gfs1.ok("mount -t glusterfs gfs1:/small /run/small && grep -q precious /run/small/dir/file")?;
@@ -147,7 +147,7 @@ fn read_only(gfs1: &Host) -> Result<Row> {
     Ok(row)
 }
 
-/// A file put onto the brick behind the volume's back gets its gfid when it is looked for.
+/// A file created directly on the brick gets its gfid when it is looked up.
 fn nameless_file(gfs1: &Host) -> Result<Row> {
     gfs1.ok(&format!("echo stray > {BRICK}/dir/stray && touch -d '1 minute ago' {BRICK}/dir/stray && sleep 2"))?;
     gfs1.ok("mount -t glusterfs gfs1:/small /run/small")?;
@@ -160,7 +160,7 @@ fn nameless_file(gfs1: &Host) -> Result<Row> {
 
 fn full_disk(gfs1: &Host) -> Result<Row> {
     gfs1.ok("mount -t glusterfs gfs1:/small /run/small")?;
-    // The reserve is looked at every five seconds; the second file must meet the end of the disk or the reserve.
+    // The reserve is checked every five seconds; the second file must hit the end of the disk or the reserve.
     gfs1.run("dd if=/dev/zero of=/run/small/fill bs=128k count=400 2>/dev/null; sleep 6")?;
     let mut row =
         Row::typed(gfs1, "dd if=/dev/zero of=/run/small/more bs=128k count=400", Failure, "No space left on device")?;

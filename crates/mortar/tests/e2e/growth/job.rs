@@ -9,7 +9,7 @@ use mortar_testkit::wait;
 use super::{BRICK, data_files};
 use crate::cluster;
 
-/// Between two looks: a moment is to be met, and the status asks every host.
+/// Interval between two status polls. Each poll queries every host.
 const LOOK: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,7 +52,7 @@ impl Job {
         }
     }
 
-    /// Both hosts must be peers already.
+    /// Starts the job. `gfs3` and `gfs4` must be peers already.
     pub(crate) fn start(self, lab: &Lab) -> Result<()> {
         let gfs1 = lab.host("gfs1");
         if self == Self::Grow {
@@ -70,12 +70,12 @@ impl Job {
         Progress::parse(&document).with_context(|| document.clone())
     }
 
-    /// Waits, as a person does with `watch`.
+    /// Polls the status until the job is completed.
     pub(crate) fn completed(self, lab: &Lab, limit: Duration) -> Result<Progress> {
         let mut last = None;
         let done = wait::until(limit, || {
             std::thread::sleep(LOOK);
-            // Also while the host that is asked comes up again.
+            // Keep the last status if the query fails, as it does while `gfs1` restarts.
             last = self.progress(lab).ok().or_else(|| last.take());
             last.as_ref().is_some_and(|now| now.state == "completed")
         });
@@ -84,7 +84,7 @@ impl Job {
         last.context("no status")
     }
 
-    /// What remains to be done after it. The bricks that leave hold no file any more, and can be used again.
+    /// Commits a remove-brick, checks that the removed bricks hold no files, and deletes them for reuse.
     pub(crate) fn commit(self, lab: &Lab) -> Result<()> {
         if self == Self::Grow {
             return Ok(());

@@ -17,7 +17,7 @@ use crate::ledger::Ledger;
 use crate::stress::Chance;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// More files than this move as fast as they can.
+/// With more files than this, the rebalance runs with the aggressive throttle.
 const FILES_TO_WAIT_FOR: usize = 5000;
 
 #[derive(Clone, Copy, Debug)]
@@ -32,11 +32,11 @@ enum Victim {
 impl Victim {
     const ALL: [Self; 4] = [Self::Mover, Self::SourceBrick, Self::TargetBrick, Self::Host];
 
-    /// Kills one of the possible ones; what was killed.
+    /// Kills a random victim of this kind, and returns a description of it.
     fn dies(self, lab: &Lab, sides: &Sides, chance: &mut Chance) -> Result<String> {
         let one = |names: &[&'static str], chance: &mut Chance| chance.pick(names).context("no host");
         let (name, process) = match self {
-            // Its own host's daemon starts each again.
+            // The host's daemon restarts each of these processes.
             Self::Mover => (one(&sides.sources, chance)?, "rebalance --server"),
             Self::SourceBrick => (one(&sides.sources, chance)?, "brick --volfile"),
             Self::TargetBrick => (one(&sides.targets, chance)?, "brick --volfile"),
@@ -57,10 +57,10 @@ fn number(name: &str, default: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// One job, cut into at a random moment.
+/// Runs one job and kills a victim at a random moment.
 fn round(lab: &Lab, job: &Job, victim: Victim, files: usize, chance: &mut Chance) -> Result<String> {
     job.start(lab)?;
-    // Half of the files move; a moment past the end would hit nothing.
+    // About half of the files move; a later moment would be after the end of the job.
     let moment = chance.below(files * 2 / 5) as u64;
     let reached = wait::until(whole(files), || job.progress(lab).is_ok_and(|now| now.files >= moment));
     ensure!(reached, "{moment} files have not moved: {:?}", job.progress(lab)?);
@@ -71,7 +71,7 @@ fn round(lab: &Lab, job: &Job, victim: Victim, files: usize, chance: &mut Chance
     Ok(format!("{died} after {} files ({}); {} moved, {} skipped", when.files, when.state, end.files, end.skipped))
 }
 
-/// As an admin waits before the next thing that may break.
+/// Waits until all is healed and all bricks are online, as an admin would before the next risky step.
 fn all_is_well(lab: &Lab) -> Result<()> {
     cluster::healed(lab, 2 * PATIENCE)?;
     let (gfs1, mut last) = (lab.host("gfs1"), String::new());
@@ -93,7 +93,7 @@ fn rounds(count: usize, files: usize, seed: u64) -> Result<()> {
         lab.host("gfs1").ok(&format!("gluster peer probe {host}"))?;
     }
     if files > FILES_TO_WAIT_FOR {
-        // Beside the ledger's writer the job would take hours for each round.
+        // With the default throttle, each round would take hours while the ledger's writer is active.
         lab.host("gfs1").ok("gluster volume set imap0 cluster.rebal-throttle aggressive")?;
     }
     let tree = Tree::make(&lab, files)?;
@@ -101,7 +101,7 @@ fn rounds(count: usize, files: usize, seed: u64) -> Result<()> {
     let mut chance = Chance::new(seed);
     for number in 0..count {
         let job = if number % 2 == 0 { Job::Grow } else { Job::Shrink };
-        // Every kind of victim in both directions, in an order of its own.
+        // Use every kind of victim for both growing and shrinking, in a different order for each.
         let victim = Victim::ALL[(number / 2 + usize::from(number % 2 == 1) * 2) % Victim::ALL.len()];
         let what = format!("round {} of {count}, {job:?}, {victim:?} (seed {seed})", number + 1);
         let watch = tree.watch("kolab")?;

@@ -42,7 +42,7 @@ fn debians_client_sees_the_same_tree() -> Result<()> {
         ensure!(end.files > 100 && end.failures == 0, "{end:?}");
         tree.check("kolab").with_context(|| format!("after {job:?}"))?;
         job.commit(&lab)?;
-        // Attributes and names are cached for a second by it and by its kernel.
+        // GlusterFS's client and the kernel each cache attributes and names for a second.
         std::thread::sleep(Duration::from_secs(2));
         tree.check("kolab").with_context(|| format!("after the end of {job:?}"))?;
     }

@@ -54,7 +54,7 @@ fn glusterfs_is_followed_by_mortar() -> Result<()> {
         })
     };
     ensure!(wait::until(PATIENCE, joined), "{}", gfs1.ok("gluster peer status")?);
-    // Real glusterd answers before its handshakes are through, and a create that fails leaves its mark on the bricks.
+    // Real glusterd answers before its handshakes have finished, and a failed create leaves its xattrs on the bricks.
     std::thread::sleep(std::time::Duration::from_secs(2));
     create(&lab, "")?;
     cluster::mount_at(&lab, "kolab", SPOOL)?;

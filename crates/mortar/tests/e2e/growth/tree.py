@@ -41,7 +41,7 @@ def read(ledger):
 
 
 def names(root):
-    """Every file as readdir says it, also twice."""
+    """Every file that readdir lists, including duplicates."""
     found = []
     for mailbox in os.listdir(root):
         folder = f"{root}/{mailbox}/cur"
@@ -72,7 +72,7 @@ def check(root, ledger):
 
 
 def rounds(stop):
-    """Numbers until the file `stop` exists. A pause follows each round: what moves files leaves a busy volume to its users."""
+    """Yields round numbers until the file `stop` exists. Pauses after each: rebalance slows down on a busy volume."""
     number = 0
     while not os.path.exists(stop):
         began = time.monotonic()
@@ -92,7 +92,7 @@ def watch(root, ledger, stop):
 
 
 def refusal(path):
-    """Why it cannot be looked up, if so."""
+    """The error of looking `path` up, or None."""
     try:
         os.stat(path)
     except OSError as error:

@@ -16,7 +16,7 @@ const PROGRAM: &str = include_str!("tree.py");
 pub(crate) struct Tree<'a> {
     lab: &'a Lab,
     files: usize,
-    /// Programs started so far: each has a name of its own.
+    /// Number of scripts started so far; it gives each a unique name.
     started: Cell<usize>,
 }
 
@@ -33,7 +33,7 @@ impl<'a> Tree<'a> {
         Ok(tree)
     }
 
-    /// That `host`'s mount has every file with its contents, listed once, and nothing else.
+    /// Checks that `host`'s mount has every file with its contents, listed once, and nothing else.
     pub(crate) fn check(&self, host: &str) -> Result<()> {
         self.start(host, "check", "")?.finish(self.limit()).map(drop)
     }
@@ -60,14 +60,14 @@ impl<'a> Tree<'a> {
         Script::start(self.lab, host, &format!("tree-{number}-{command}"), PROGRAM, &args)
     }
 
-    /// Debug builds on a busy machine make a hundred files a second.
+    /// Timeout for one pass over the tree. Debug builds on a busy machine create about a hundred files a second.
     fn limit(&self) -> Duration {
         Duration::from_secs(60 + self.files as u64 / 50)
     }
 }
 
 impl Watch {
-    /// That no round lacked a name, and no listing had one twice; how many there were.
+    /// Stops the client and returns its summary. Fails if a round missed a name or listed one twice.
     pub(crate) fn end(self) -> Result<String> {
         std::fs::write(&self.stop, "")?;
         self.script.finish(Duration::from_secs(120))

@@ -1,4 +1,4 @@
-//! A mount believes that it is alone only while it is, whatever either host has mounted.
+//! A mount acts as sole client only while it really is one, whether the hosts mount the volume or a folder of it.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -39,7 +39,7 @@ fn two_mounts_of_a_folder_are_one(lab: &Lab) -> Result<()> {
     for number in 0..100 {
         File::create_new(one.join(number.to_string()))?;
         ensure!(other.join(number.to_string()).exists(), "file {number} is not there for the other host");
-        // By and by, a mount claims the folder.
+        // Leave time for the mount to claim the folder.
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())

@@ -89,7 +89,7 @@ class Mail:
 
 
 class Lock:
-    """An fcntl lock has one owner, who sees what the last one wrote."""
+    """An fcntl lock has one owner, which sees what the previous owner wrote."""
     call = fcntl.lockf
 
     def take(self, me):
@@ -116,12 +116,12 @@ class Lock:
 
 
 class Flock(Lock):
-    """The same with flock(2)."""
+    """The rule of `Lock`, with flock(2)."""
     call = fcntl.flock
 
 
 class Dotlock(Lock):
-    """The same with a lock file that is made by link(2), in a folder that others list."""
+    """The rule of `Lock`, with a lock file that is made by link(2), in a folder that other processes list."""
     def take(self, me):
         open(me, 'w').close()
         try:
@@ -138,7 +138,7 @@ class Dotlock(Lock):
 
 
 class Exclusive:
-    """Of all who make a file with O_EXCL, or a directory, one succeeds."""
+    """Of all processes that create one file with O_EXCL, or one directory, exactly one succeeds."""
     def work(self, me, number):
         count = 0
         while going():

@@ -11,13 +11,13 @@ use crate::script::Script;
 const PROGRAM: &str = include_str!("at_once.py");
 pub(super) const RULES: [&str; 11] =
     ["append", "replace", "mail", "lock", "flock", "dotlock", "crowd", "exclusive", "listing", "busy", "grow"];
-/// One of each kind: contents, names, locks.
+/// The rules that are also checked while a brick is killed: one each for contents, names and locks.
 pub(super) const RULES_WITH_FAULTS: [&str; 3] = ["append", "mail", "lock"];
 const SECONDS: u32 = 4;
-/// What the programs may take longer than they were told to: each operation has to end.
+/// Timeout for each program, so that an operation that hangs fails the test.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// `round` names the folders. `meanwhile` is done while the hosts are at work, for each rule.
+/// Checks each of `rules`. `round` names the folders. `meanwhile` runs for each rule while the hosts are working.
 pub(super) fn hold(lab: &Lab, round: &str, rules: &[&str], meanwhile: impl Fn() -> Result<()>) -> Result<()> {
     for rule in rules {
         one_holds(lab, round, rule, &meanwhile).with_context(|| format!("{round}: {rule}"))?;

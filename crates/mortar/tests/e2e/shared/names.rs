@@ -1,5 +1,5 @@
-//! Three hosts change the same names on a volume of two replica sets, also while a brick dies: none waits for ever, and the tree
-//! stays one.
+//! Three hosts change the same names on a volume of two replica sets, also while a brick dies. No host waits forever,
+//! and the tree stays consistent.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn mounted() -> Result<Lab> {
 }
 
 /// Runs the program twice on each host, and `meanwhile` while they run. Then everything can be removed, and the bricks are the same.
-/// `refused_max`: of a thousand operations, so many may fail for a brick that is away or has just died.
+/// `refused_max`: how many of a thousand operations may fail because a brick is away or has just died.
 fn change_names(lab: &Lab, name: &str, refused_max: u32, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
     lab.host(HOSTS[0]).ok(&format!("mkdir {PLACE}/{name}"))?;
     let start = |(at, host): (usize, &&str)| {
@@ -51,7 +51,7 @@ fn change_names(lab: &Lab, name: &str, refused_max: u32, meanwhile: impl FnOnce(
     }
     cluster::healed(lab, Duration::from_secs(60))?;
     let remove = || lab.host(HOSTS[1]).ok(&format!("rm -rf {PLACE}/{name}"));
-    // What a brick has left half-way when it died may show only when its directory is removed.
+    // Retry once: a change that a dying brick left half done may show only when its directory is removed.
     if refused_max == 0 || remove().is_err() {
         remove()?;
     }

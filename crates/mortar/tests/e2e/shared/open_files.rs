@@ -21,13 +21,13 @@ const CHANGES: [(&str, Change); 5] = [
     }),
 ];
 
-/// They can be read to their end.
+/// Checks that open files can still be read to their end after the other host removed them.
 pub(super) fn outlive_their_names(mounts: &[PathBuf; 2]) -> Result<()> {
     let [here, there] = mounts;
     for (name, _) in CHANGES {
         fs::write(there.join(name), "text")?;
     }
-    // Then the files are known from a listing alone.
+    // List first, so that this host knows the files from a listing only.
     for entry in fs::read_dir(here)? {
         entry?.metadata()?;
     }

@@ -20,7 +20,7 @@ pub(crate) enum Mode {
     OpenEach,
     /// Files stay open, and each call is made under an fcntl(2) lock.
     Fcntl,
-    /// The same with flock(2).
+    /// Files stay open, and each call is made under a flock(2) lock.
     Flock,
     /// Files stay open, without locks.
     Kept,
@@ -106,7 +106,7 @@ impl Turns<'_> {
         matches!((self.names.get(one), self.names.get(two)), (Some(one), Some(two)) if Rc::ptr_eq(one, two))
     }
 
-    /// The name leads nowhere any more.
+    /// Removes the name from the model.
     fn lose(&mut self, name: &str) {
         if let Some(file) = self.names.remove(name) {
             file.borrow_mut().links -= 1;

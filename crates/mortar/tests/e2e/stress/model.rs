@@ -99,7 +99,7 @@ impl Model {
         }
     }
 
-    /// Gives `from` and all below it the place `to`; what was there is gone.
+    /// Moves `from` and everything below it to `to`, replacing what was there.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) {
         self.remove(to);
         let moved: Vec<PathBuf> = self.entries.keys().filter(|path| path.starts_with(from)).cloned().collect();

@@ -41,7 +41,7 @@ impl Stress {
         Self { root: root.to_owned(), chance: Chance::new(seed), model: Model::new(), fresh: 0, stale }
     }
 
-    /// One operation, or none where the one that was drawn finds nothing to work on.
+    /// Runs one random operation, or none if the chosen one has nothing to work on.
     pub(super) fn step(&mut self) -> Result<()> {
         let full = self.model.entries.len() >= ENTRIES_MAX;
         match self.chance.below(24) {
@@ -66,7 +66,7 @@ impl Stress {
         }
     }
 
-    /// Everything there is against the model.
+    /// Compares the whole tree with the model.
     pub(super) fn compare_all(&self) -> Result<()> {
         for (path, entry) in &self.model.entries {
             match entry {
@@ -153,7 +153,7 @@ impl Stress {
         let file = OpenOptions::new().read(true).write(true).open(self.root.join(&path))?;
         file.write_all_at(&data, offset as u64)?;
         self.model.file_mut(&path).write(offset, &data);
-        // What one descriptor wrote it reads at once.
+        // A descriptor immediately reads what it wrote.
         let mut back = vec![0; data.len()];
         file.read_exact_at(&mut back, offset as u64)?;
         ensure!(back == data, "{}: reads other bytes than it wrote at {offset}", path.display());
