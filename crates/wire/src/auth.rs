@@ -17,7 +17,7 @@ pub const AUTH_UNIX: u32 = 1;
 pub const AUTH_GLUSTERFS: u32 = 5;
 pub const AUTH_GLUSTERFS_V2: u32 = 390_039;
 pub const AUTH_GLUSTERFS_V3: u32 = 390_040;
-/// Our own, between our own ends: V3's fields without its limits. To other servers it would be AUTH_NONE, which is root.
+/// Mortar's own flavour: V3's fields without its size limit. Other servers would treat it as AUTH_NONE, which is root.
 pub const AUTH_MORTAR: u32 = 0x4d6f_7274;
 
 /// The most groups that Linux gives a process (`NGROUPS_MAX`).
@@ -44,7 +44,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// For a fop of this caller. `takes_many`: the brick takes [`Self::Mortar`].
+    /// The credential kind for a fop of this caller. `takes_many`: the brick accepts [`Self::Mortar`].
     pub fn of_fop(context: &Context, takes_many: bool) -> Self {
         // An empty owner is sent as the pid, of 4 bytes.
         let fits = context.groups.len() + context.lk_owner.0.len().max(4) <= Self::V3.budget();
@@ -193,7 +193,7 @@ fn decode_groups(reader: &mut Reader) -> Result<Vec<u32>, DecodeError> {
     (0..count).map(|_| reader.u32()).collect()
 }
 
-/// Without an allocation for the common empty list.
+/// Copies the groups into an `Arc`, without an allocation for the common empty list.
 fn shared(groups: &[u32]) -> Arc<[u32]> {
     if groups.is_empty() { Arc::default() } else { Arc::from(groups) }
 }

@@ -30,11 +30,11 @@ pub enum Callback {
     EventNotify(Bytes),
     GetSnaps,
     CacheInvalidation(Box<CacheInvalidation>),
-    /// The brick behind the connection serves, or serves no more.
+    /// The brick behind the connection has started (`ChildUp`) or stopped (`ChildDown`) serving.
     ChildUp,
     ChildDown,
     RecallLease(RecallLease),
-    /// The libgfapi client with this process id writes its state down.
+    /// Asks the libgfapi client with this process id to dump its state.
     Statedump {
         pid: u32,
     },
@@ -43,7 +43,7 @@ pub enum Callback {
     Recall(Recall),
 }
 
-/// Caches must drop something ([`Upcall::Recall`]).
+/// The brick recalls promises: the client must invalidate what it cached ([`Upcall::Recall`]).
 #[derive(Clone, PartialEq, Debug)]
 pub struct Recall {
     pub id: u64,
@@ -132,7 +132,7 @@ impl Field for CacheInvalidation {
     }
 }
 
-/// A list of gfid, flags and name; no name is an empty one.
+/// The id, then a list of gfid, flags and name. A missing name is sent as an empty one.
 impl Field for Recall {
     fn put(&self, out: &mut Writer) {
         out.u64(self.id);

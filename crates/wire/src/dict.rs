@@ -1,6 +1,6 @@
 //! Dicts of the v4 fops (`gfx_dict`): typed values, as XDR.
 //!
-//! `None` is GlusterFS's NULL dict (count −1); an empty dict is another thing and both travel.
+//! `None` is GlusterFS's NULL dict (count −1). It differs from an empty dict, also on the wire.
 
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ mod tag {
 /// Size word, count and number of pairs: all zero in an empty dict.
 pub(crate) const EMPTY_DICT_BYTES: usize = 12;
 
-/// An empty key with an empty value: lengths and type.
+/// The size of the smallest pair: the lengths and type of an empty key with an empty value.
 const PAIR_BYTES_MIN: usize = 12;
 
 impl Field for Option<Dict> {

@@ -81,7 +81,7 @@ fn put_bytes(key: &str, front: &[u8], back: &[u8], out: &mut BytesMut) {
     out.put_slice(back);
 }
 
-/// From packed bytes; none at all is no dict.
+/// Decodes packed bytes. Empty input gives `None`.
 pub fn decode(bytes: Bytes) -> Result<Option<Dict>, DecodeError> {
     if bytes.is_empty() {
         return Ok(None);

@@ -16,7 +16,7 @@ impl Field for Dirent {
 
     fn take(from: &mut Reader) -> Result<Self, DecodeError> {
         let (ino, offset) = (from.u64()?, from.u64()?);
-        // The name's length, which the name brings along itself.
+        // Skip the length: the name's own encoding repeats it.
         let _length = from.u32()?;
         Ok(Self { ino, offset, kind: from.u32()?, name: from.opaque()? })
     }

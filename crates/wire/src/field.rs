@@ -1,4 +1,4 @@
-//! What every message is made of: a value that knows its place on the wire.
+//! The trait for values that can be encoded and decoded, of which every message consists.
 
 use bytes::Bytes;
 
@@ -101,7 +101,7 @@ impl Field for [u8; 16] {
     }
 }
 
-/// CREATE's reply says unsigned, everything else signed; the bits are the same.
+/// An fd is unsigned in CREATE's reply and signed everywhere else; the bits are the same.
 impl Field for Fd {
     #[inline]
     fn put(&self, out: &mut Writer) {

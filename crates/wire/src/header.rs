@@ -192,7 +192,8 @@ impl ReplyHeader {
     }
 }
 
-/// The xid and program of a call whose header may be broken further on, to answer it at all.
+/// The xid of a call, so that it can be answered even if the rest of its header is broken. `None` if the record is not
+/// a call.
 pub fn peek_call_xid(record: &[u8]) -> Option<u32> {
     let xid = record.first_chunk::<4>()?;
     let message_type = record.get(4..8)?;

@@ -142,7 +142,7 @@ pub(crate) fn put_old(iatt: &Iatt, out: &mut Writer) {
     fill.finish(out);
 }
 
-/// Decodes a `gf_iatt`. Validity bits are those of a brick's answer, none for a zeroed one.
+/// Decodes a `gf_iatt`. The validity flags are set as in a brick's reply, or to none for a zeroed iatt.
 pub(crate) fn take_old(from: &mut Reader) -> Result<Iatt, DecodeError> {
     let bytes: [u8; OLD_IATT_BYTES] = from.array()?;
     let mut cut = Cut(&bytes);

@@ -8,7 +8,7 @@ pub struct PortByBrickRequest {
     pub brick: String,
 }
 
-/// A brick that is not there: `op_ret` −1, `port` 0.
+/// For an unknown brick, `op_ret` is −1 and `port` is 0.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PortByBrickReply {
     pub op_ret: i32,

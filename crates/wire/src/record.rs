@@ -12,8 +12,8 @@ pub const HEADER_BYTES: usize = 4;
 /// The largest record that any peer may send.
 pub const RECORD_BYTES_MAX: usize = (1 << 30) - 1;
 
-/// What a decoder accepts unless told otherwise, and of records in several fragments always: far above the reads, writes and
-/// listings of mounts, far below what would hurt. Programs on libgfapi may send more to a brick.
+/// The default record limit, which also always applies to records in several fragments. It is far above the reads,
+/// writes and listings of mounts, and far below a harmful size. Programs on libgfapi may send more to a brick.
 pub const RECORD_BYTES_DEFAULT: usize = 32 << 20;
 
 /// A record needs no more fragments than this; a peer that sends thousands of empty ones is not talking RPC.
@@ -59,7 +59,7 @@ impl Decoder {
         Self { limit: limit.min(RECORD_BYTES_MAX), assembled: BytesMut::new(), fragments: 0 }
     }
 
-    /// As given to [`Self::new`], from the next record on.
+    /// Changes the limit of [`Self::new`], from the next record on.
     pub fn set_limit(&mut self, limit: usize) {
         self.limit = limit.min(RECORD_BYTES_MAX);
     }

@@ -195,10 +195,10 @@ impl Token {
 
 struct Tokens<'a> {
     rest: &'a str,
-    /// Of the token read last.
+    /// The line of the token that was read last.
     line: usize,
     ahead: Option<(Token, usize)>,
-    /// Where the lexer is, with a token looked ahead.
+    /// The line that the lexer has reached, which includes the token in `ahead`.
     lexer_line: usize,
 }
 
@@ -265,7 +265,7 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// Moves `bytes` on.
+    /// Advances by `bytes`, counting the lines passed.
     fn count_lines(&mut self, bytes: usize) {
         let (passed, rest) = self.rest.split_at(bytes);
         self.lexer_line += passed.bytes().filter(|byte| *byte == b'\n').count();
@@ -296,7 +296,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// One volume; `false` at the end of the file.
+    /// Parses one volume; returns false at the end of the file.
     fn volume(&mut self) -> Result<bool, ParseError> {
         match self.tokens.next()? {
             None => return Ok(false),

@@ -97,7 +97,8 @@ impl Reader {
         Ok(data)
     }
 
-    /// As [`Self::opaque`], looked at in place: spares the slice's reference count where the bytes are not kept.
+    /// Like [`Self::opaque`], but passes the bytes to `look` in place, which saves a reference count when they are not
+    /// kept.
     pub fn opaque_with<T>(&mut self, look: impl FnOnce(&[u8]) -> Result<T, DecodeError>) -> Result<T, DecodeError> {
         let len = self.u32()? as usize;
         let found = look(self.rest.get(..len).ok_or(DecodeError::Length)?)?;

@@ -1,6 +1,7 @@
 //! What an application has written into a new file before the bricks have made it ([`keys::FIRST_CONTENTS`]).
 //!
-//! It goes to the bricks in the message that makes the file, so that no brick has the file without it when a client dies in between.
+//! These contents travel in the message that creates the file, so that a client's crash cannot leave a brick with the
+//! file but without them.
 
 use mortar_types::fop::{Fsync, Write};
 use mortar_types::{Dict, Fd, Reply, Request, Timespec, Value, keys};
@@ -14,17 +15,18 @@ const BLOCK_BYTES: u64 = 512;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SentAlong {
     pub bytes: u64,
-    /// The bricks bring the file to their disks before they answer.
+    /// Whether the bricks sync the file to their disks before they reply.
     pub is_synced: bool,
 }
 
-/// Sends the contents that come with a CREATE along with it, if the bricks take sequences.
+/// Turns the first contents of a CREATE into a sequence, and returns what is sent along. `None` if there are none, or
+/// if the bricks do not accept sequences; the contents are then removed from the request.
 pub fn send_first_contents(request: &mut Request, takes_sequences: bool) -> Option<SentAlong> {
     let xdata = request.xdata_mut().as_mut()?;
     let Some(Value::Ptr(data)) = xdata.remove(keys::FIRST_CONTENTS) else { return None };
     let (time, is_synced) = (xdata.remove(keys::WRITTEN_AT), xdata.remove(keys::FIRST_SYNC).is_some());
     if !takes_sequences {
-        // What is written afterwards needs the file open.
+        // The contents will be written separately, so the file must stay open.
         xdata.remove(keys::CLOSED);
         return None;
     }
@@ -49,7 +51,7 @@ pub fn send_first_contents(request: &mut Request, takes_sequences: bool) -> Opti
     Some(SentAlong { bytes, is_synced })
 }
 
-/// Tells the layers above what was sent along. The brick answered for the file as it was before.
+/// Updates the reply with what was sent along: the brick's reply describes the file before the write.
 pub fn tell_first_contents(reply: &mut Reply, sent: SentAlong) {
     if let Reply::CreateReply(reply) = reply {
         (reply.stat.size, reply.stat.blocks) = (sent.bytes, sent.bytes.div_ceil(BLOCK_BYTES));

@@ -17,7 +17,8 @@ use crate::iatt::{IATT_BYTES, STATFS_BYTES};
 use crate::lock::{BLANK_FLOCK_BYTES, LEASE_BYTES};
 use crate::xdr::{DecodeError, Reader, Writer};
 
-/// A reply as it stands on the wire, also where real peers leave junk: `op_errno` of a success, the body of an error.
+/// A reply exactly as on the wire, including the parts in which GlusterFS leaves junk: `op_errno` of a success, and the
+/// body of an error.
 #[derive(Clone, PartialEq, Debug)]
 pub struct RawReply {
     pub op_ret: i32,
@@ -152,7 +153,7 @@ impl Body for ReadReply {
 
     fn take_body(head: Head, from: &mut Reader) -> Result<Self, DecodeError> {
         let stat = Field::take(from)?;
-        // A second copy of op_ret, which is the one that counts.
+        // The size repeats `op_ret`; only `op_ret` is used.
         let _size = from.u32()?;
         let xdata = Field::take(from)?;
         let size = head.count() as usize;
@@ -313,7 +314,7 @@ fn payload_of(reply: &Reply) -> Option<Bytes> {
     }
 }
 
-/// Decodes what follows the reply header. Of an error only what has a meaning is looked at.
+/// Decodes what follows the reply header. For an error, only errno and xdata are decoded.
 pub fn decode_reply(kind: FopKind, body: Bytes) -> Result<Outcome<Reply>, DecodeError> {
     let mut from = Reader::new(body);
     let head = Head::take(&mut from)?;

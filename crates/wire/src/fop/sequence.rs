@@ -1,4 +1,4 @@
-//! Several fops in one message, between our own ends: requests that travel in the xdata of another one.
+//! Several fops in one message, between Mortar's clients and bricks: requests that travel in the xdata of another one.
 //!
 //! The value of [`mortar_types::keys::SEQUENCE`]: the number of requests that come before the one that carries them, then each
 //! request as its fop's number (32 bits, big-endian, as all numbers here), its length, and the bytes that a call of its own would
@@ -10,10 +10,10 @@ use mortar_types::{FopKind, Request, Value, keys};
 use super::{decode_request, encode_request};
 use crate::xdr::{DecodeError, Reader, Writer};
 
-/// What one message may bring along: a few requests for each of the files that a heal takes on together.
+/// The most requests in one sequence: a few for each of the files that a heal processes in one batch.
 const REQUESTS_MAX: usize = 512;
 
-/// What is to be done right before and right after the request that carries it, one after the other until one fails.
+/// Requests to run right before and right after the request that carries them, in order, until one fails.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Sequence {
     pub before: Vec<Request>,
@@ -43,10 +43,10 @@ impl Sequence {
         Value::ptr(out.into_inner().freeze())
     }
 
-    /// Takes the key out of a request. `None`: it comes alone.
+    /// Removes the sequence from a request's xdata and decodes it. `None` if the request has no sequence.
     ///
     /// # Errors
-    /// The value is none that [`Self::encode`] makes, or a request in it brings others along.
+    /// When the value is malformed, or one of its requests carries a sequence itself.
     pub fn take(request: &mut Request) -> Result<Option<Self>, DecodeError> {
         let Some(value) = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::SEQUENCE)) else {
             return Ok(None);

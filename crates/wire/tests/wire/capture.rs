@@ -37,7 +37,7 @@ struct Stream {
     next: Option<u32>,
     /// Bytes in order that do not yet fill a record.
     ready: Vec<u8>,
-    /// Segments that came too early, by their distance from the stream's start.
+    /// Segments that came out of order, by sequence number.
     early: BTreeMap<u32, Bytes>,
 }
 

@@ -64,7 +64,7 @@ impl Conversation {
     }
 }
 
-/// Who asks decodes, and encodes to the same bytes.
+/// Checks that the credential decodes, and encodes to the same bytes.
 fn check_credential(credential: &OpaqueAuth) {
     let kind = match credential.flavor {
         0 => Kind::None,
@@ -98,7 +98,7 @@ fn fop_again(kind: FopKind, is_reply: bool, body: &Bytes) -> Vec<u8> {
     with_payload(out, payload)
 }
 
-/// What we would send in the peer's place: the same but for `op_errno` of a success, where peers leave junk.
+/// Checks that Mortar would encode the same reply, except for `op_errno` of a success, where GlusterFS leaves junk.
 fn check_meaning(kind: FopKind, body: &Bytes) {
     let outcome = decode_reply(kind, body.clone()).unwrap();
     let mut out = Writer::new();

@@ -27,7 +27,7 @@ fn whole(out: Writer, payload: Option<Bytes>) -> Bytes {
     bytes.freeze()
 }
 
-/// What an untyped value becomes.
+/// The bytes of a value in an untyped dict; `None` if it has no untyped form.
 fn untyped(value: &Value) -> Option<Vec<u8>> {
     Some(match value {
         Value::Int(number) => format!("{number}\0").into_bytes(),
