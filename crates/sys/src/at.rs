@@ -16,7 +16,7 @@ pub fn open(dir: BorrowedFd<'_>, path: &[u8], flags: OFlags, mode: u32) -> Resul
         .map_err(errno)
 }
 
-/// As [`open`], for something that is there; EAGAIN where finding it would have to wait for the disk.
+/// Like [`open`], for an existing entry; EAGAIN if resolving the path would have to wait for the disk.
 pub fn open_known(dir: BorrowedFd<'_>, path: &[u8], flags: OFlags) -> Result<OwnedFd> {
     let resolve =
         ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS | ResolveFlags::CACHED;
@@ -66,7 +66,7 @@ pub fn symlink(target: &[u8], dir: BorrowedFd<'_>, path: &[u8]) -> Result<()> {
     rustix::fs::symlinkat(target, dir, path).map_err(errno)
 }
 
-/// Another name for the entry, a symbolic link itself.
+/// Makes a hard link to the entry. If that is a symbolic link, it is not followed.
 pub fn link(old_dir: BorrowedFd<'_>, old: &[u8], new_dir: BorrowedFd<'_>, new: &[u8]) -> Result<()> {
     rustix::fs::linkat(old_dir, old, new_dir, new, AtFlags::empty()).map_err(errno)
 }
@@ -80,7 +80,7 @@ pub fn rename(old_dir: BorrowedFd<'_>, old: &[u8], new_dir: BorrowedFd<'_>, new:
     rustix::fs::renameat(old_dir, old, new_dir, new).map_err(errno)
 }
 
-/// EEXIST when the new name is there.
+/// Renames, but fails with EEXIST if the new name exists.
 pub fn rename_noreplace(old_dir: BorrowedFd<'_>, old: &[u8], new_dir: BorrowedFd<'_>, new: &[u8]) -> Result<()> {
     rustix::fs::renameat_with(old_dir, old, new_dir, new, RenameFlags::NOREPLACE).map_err(errno)
 }
@@ -99,7 +99,7 @@ pub fn chmod(loc: Loc<'_>, mode: u32) -> Result<()> {
     match loc {
         Loc::Fd(fd) => rustix::fs::fchmod(fd, mode).map_err(errno),
         Loc::At(dir, path) => {
-            // chmodat follows links; only a link's own type tells, and an inode's type never changes.
+            // chmodat follows symbolic links, so check the type first. An inode's type never changes.
             if FileType::from_raw_mode(stat(dir, path)?.st_mode) == FileType::Symlink {
                 return Err(mortar_types::Errno::EOPNOTSUPP);
             }

@@ -1,19 +1,20 @@
-//! Work that nobody waits for.
+//! Lower scheduling priority for background work.
 
 use std::marker::PhantomData;
 use std::sync::OnceLock;
 
-/// Of processors that others want too, so much: a tenth of what they get (sched(7), "The nice value").
+/// The nice increment. A thread then gets about a tenth of a normal thread's share of a busy processor (sched(7), "The
+/// nice value").
 const NICE: i32 = 10;
 const NICE_MAX: i32 = 19;
 
-/// Lets the other processes of this machine go first from now on. Counts for this thread and those that it starts.
+/// Permanently lowers the priority of this thread and of the threads that it starts.
 pub fn give_way() {
-    // Refused by some sandboxes: then all go at the same speed.
+    // Some sandboxes refuse this; the priority then stays as it is.
     let _ = rustix::process::nice(NICE);
 }
 
-/// While it lives, this thread lets others go first. It stays on its thread.
+/// A guard that lowers this thread's priority until it is dropped. It cannot move to another thread.
 #[derive(Debug)]
 pub struct GivingWay {
     usual: i32,
@@ -21,10 +22,10 @@ pub struct GivingWay {
 }
 
 impl GivingWay {
-    /// `None` where a thread that has let others go first could not come back (`CAP_SYS_NICE`).
+    /// `None` if the priority cannot be lowered, or could not be raised again (which needs `CAP_SYS_NICE`).
     pub fn begin() -> Option<Self> {
         static MAY_COME_BACK: OnceLock<bool> = OnceLock::new();
-        // Tried on a thread that nobody needs afterwards.
+        // Test on a throwaway thread, which may be left with the low priority.
         let tried = || std::thread::spawn(|| step_aside().is_some_and(come_back)).join().unwrap_or(false);
         let usual = MAY_COME_BACK.get_or_init(tried).then(step_aside)??;
         Some(Self { usual, stays: PhantomData })
@@ -37,7 +38,8 @@ impl Drop for GivingWay {
     }
 }
 
-/// Of this thread only, as Linux does it (getpriority(2), "C library/kernel differences"). Returns its nice value before.
+/// Lowers the priority of this thread only, as Linux does it (getpriority(2), "C library/kernel differences"). Returns
+/// the previous nice value.
 fn step_aside() -> Option<i32> {
     let usual = rustix::process::getpriority_process(None).ok()?;
     rustix::process::setpriority_process(None, (usual + NICE).min(NICE_MAX)).ok()?;

@@ -1,6 +1,6 @@
-//! What a file on a brick is from outside: where it is found by its gfid, and which attributes clients are told of it.
+//! The path of a brick's file by its gfid, and the attributes that clients see for it.
 //!
-//! The brick itself needs that, and so does a client on the same machine that reads the file without it.
+//! Used by the brick, and by a client on the same machine that reads the brick's files directly.
 
 use mortar_types::iatt::S_IFMT;
 use mortar_types::iatt::iatt_flags;
@@ -61,7 +61,7 @@ pub fn gfid_text(gfid: Gfid) -> [u8; 36] {
     text
 }
 
-/// What the file system says, in GlusterFS's form (`posix-helpers.c: posix_istat`).
+/// Converts the file system's `stat` to GlusterFS's form (`posix-helpers.c: posix_istat`).
 pub fn backend_iatt(gfid: Gfid, stat: &Stat) -> Iatt {
     let size = u64::try_from(stat.st_size).unwrap_or(0);
     let nlink = u32::try_from(stat.st_nlink).unwrap_or(u32::MAX);
@@ -86,7 +86,7 @@ pub fn backend_iatt(gfid: Gfid, stat: &Stat) -> Iatt {
     }
 }
 
-/// Puts the times that are kept with an inode in the place of the file system's.
+/// Replaces the file system's times by those from the inode's mdata xattr.
 pub const fn apply(iatt: &mut Iatt, times: &Mdata) {
     iatt.atime = times.atime;
     iatt.mtime = times.mtime;
@@ -114,7 +114,7 @@ pub fn encode_mdata(mdata: &Mdata) -> [u8; MDATA_BYTES] {
     bytes
 }
 
-/// `None` for another length or version.
+/// Decodes the xattr's value; `None` for another length or version, or invalid nanoseconds.
 pub fn decode_mdata(bytes: &[u8]) -> Option<Mdata> {
     let bytes: &[u8; MDATA_BYTES] = bytes.try_into().ok()?;
     if bytes[0] != MDATA_VERSION {

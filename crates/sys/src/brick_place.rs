@@ -1,8 +1,9 @@
 //! How a client finds out that it sees the very directory that a brick serves.
 //!
-//! The brick tells which boot of which machine it runs in, and the device and inode number of its root. All of that, and the path, can be the same
-//! on two machines that were copied while they ran. So the brick also leaves an empty file with a random name in the directory, and the client
-//! looks whether it is there. The brick's next process removes it with everything else that is left there.
+//! The brick reports its machine's boot id, and the device and inode number of its root. All of these, and the path,
+//! can be equal on two machines that were cloned while running. So the brick also creates an empty file with a random
+//! name in the directory, and the client checks that it exists. The brick's next process removes it with the other
+//! leftovers there.
 
 use std::fs::OpenOptions;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -24,7 +25,7 @@ pub struct BrickPlace {
 }
 
 impl BrickPlace {
-    /// Leaves the proof in the directory of a brick that this process serves. There is one at a time: to be called once.
+    /// Creates the proof file in the directory of a brick that this process serves. Call it only once per brick.
     pub fn prove(root: &Path) -> Result<Self> {
         let proof = Gfid::random();
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(root.join(proof_path(proof)));
@@ -35,7 +36,7 @@ impl BrickPlace {
 
     /// The brick's directory, if it is the one that this process finds at `path`.
     pub fn open(&self, path: &Path) -> Option<OwnedFd> {
-        // The path may lead anywhere on another machine, also to a server that does not answer.
+        // Check the boot id first: on another machine the path may lead anywhere, even to a server that hangs.
         if disk_session::boot().as_ref() != Some(&self.boot) {
             return None;
         }
@@ -45,7 +46,7 @@ impl BrickPlace {
         ((stat.st_dev, stat.st_ino) == (self.device, self.inode) && is_proven).then_some(root)
     }
 
-    /// `None`: another version's, or no place at all.
+    /// Parses the text that `Display` writes; `None` if it is malformed or has another version's format.
     pub fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let mut next = || words.next();

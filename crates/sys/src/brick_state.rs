@@ -1,11 +1,11 @@
 //! What a brick's process and its node's daemon tell each other through files below the brick's `.glusterfs`.
 //!
 //! * `mortar-age`: how old the brick's state is; only the daemon reads and writes it.
-//! * `mortar-joins`: the other bricks of the replica set have the right contents, and this one has not. The daemon leaves it before
-//!   it starts the process, which then sets everything aside that the brick holds, and removes it.
-//! * `mortar/aside/`: there from then on until the brick has been healed as a whole.
+//! * `mortar-joins`: this brick's contents are stale, and the other bricks of the replica set have the right ones.
+//!   The daemon creates it before it starts the brick, which sets all its contents aside and removes the file.
+//! * `mortar/aside/`: exists from then on until the whole brick has been healed.
 //!
-//! They lie on the brick, so that a copy of its disk has them as they were.
+//! These files are on the brick, so that a copy of its disk includes them.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -15,9 +15,9 @@ use mortar_types::Errno;
 
 use crate::Result;
 
-/// Below the brick's directory.
+/// Path of `mortar-joins`, relative to the brick's directory.
 pub const JOINS: &[u8] = b".glusterfs/mortar-joins";
-/// Below the brick's directory.
+/// Path of the folder for contents that were set aside, relative to the brick's directory.
 pub const ASIDE: &[u8] = b".glusterfs/mortar/aside";
 
 /// Where a brick's age is kept.
@@ -28,9 +28,10 @@ pub fn age_file(brick: &Path) -> PathBuf {
 /// Why a brick's contents are set aside, as the text of `mortar-joins`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Joining {
-    /// The admin has added it to the set. What it held before is of no interest.
+    /// The admin has added the brick to the set. Its earlier contents do not matter.
     Added,
-    /// Its disk was set back. It may have changes that nobody else has: those that its index names.
+    /// The brick's disk was set back to an older state. It may have changes that no other brick has: those in its
+    /// index.
     SetBack,
 }
 
@@ -42,13 +43,13 @@ impl Joining {
         }
     }
 
-    /// What cannot be read may be of interest.
+    /// Unknown text counts as `SetBack`, the safe choice: the contents may matter.
     pub fn parse(text: &[u8]) -> Self {
         if text == Self::Added.text().as_bytes() { Self::Added } else { Self::SetBack }
     }
 }
 
-/// Has the brick's next process set aside what the brick holds. On disk when this returns.
+/// Makes the brick's next process set its contents aside. The mark is on disk when this returns.
 pub fn mark_joining(brick: &Path, why: Joining) -> Result<()> {
     let mark = || -> io::Result<()> {
         let hidden = brick.join(".glusterfs");
@@ -60,7 +61,7 @@ pub fn mark_joining(brick: &Path, why: Joining) -> Result<()> {
     mark().map_err(|error| Errno::from_io(&error))
 }
 
-/// Lets the brick's next process serve what the brick holds after all.
+/// Removes the mark of [`mark_joining`], so that the brick's next process serves its contents after all.
 pub fn unmark_joining(brick: &Path) -> Result<()> {
     match std::fs::remove_file(brick.join(".glusterfs/mortar-joins")) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Errno::from_io(&error)),
@@ -76,7 +77,8 @@ pub fn joining(brick: &Path) -> Option<Joining> {
     }
 }
 
-/// Whether the brick has everything that it should, but for what the changelogs of others say.
+/// Whether the brick is neither about to set its contents aside nor still being refilled. It may still miss changes
+/// that other bricks' changelogs record.
 pub fn is_whole(brick: &Path) -> bool {
     joining(brick).is_none() && !brick.join(".glusterfs/mortar/aside").exists()
 }

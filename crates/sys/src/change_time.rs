@@ -5,11 +5,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use crate::at::{self, OpenFlags};
 use crate::{Loc, Result};
 
-/// Changes made in one go: without such times they all fall into one tick of the kernel's clock, or into two.
+/// How many changes the test makes in a row. With coarse timestamps they all fall into one or two clock ticks.
 const CHANGES: u32 = 8;
 
-/// True where a change gets a time of its own if anybody has read the time before it: ext4, XFS, btrfs and tmpfs since Linux
-/// 6.13 ("multigrain timestamps"). Tried on an unnamed file in the directory.
+/// True if a change gets a new change time whenever the previous one has been read: ext4, XFS, btrfs and tmpfs since
+/// Linux 6.13 ("multigrain timestamps"). Tested on an unnamed file in the directory.
 pub fn is_exact(dir: BorrowedFd<'_>) -> Result<bool> {
     let file = at::open_unnamed(dir, OpenFlags::RDWR, 0o600)?;
     let loc = Loc::Fd(file.as_fd());

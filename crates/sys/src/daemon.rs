@@ -32,9 +32,9 @@ pub fn fork() -> Result<Side> {
 /// `linux/prctl.h`; the libc crate does not have it.
 const PR_SET_IO_FLUSHER: libc::c_int = 57;
 
-/// Tells the kernel that this process serves a file system: memory that it asks for is never made free by writing to that
-/// same file system, which would wait for this process (prctl(2), `PR_SET_IO_FLUSHER`). Needs `CAP_SYS_RESOURCE`. Threads
-/// that are started afterwards have it, too.
+/// Tells the kernel that this process serves a file system. The kernel then never frees memory for it by writing to
+/// that file system, which would wait for this process (prctl(2), `PR_SET_IO_FLUSHER`). Needs `CAP_SYS_RESOURCE`.
+/// Threads started afterwards inherit the flag.
 pub fn serve_file_system() -> Result<()> {
     let (on, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
     // SAFETY: this prctl takes numbers only.

@@ -7,7 +7,7 @@ use rustix::fs::{FileType, RawDir, RawDirEntry, SeekFrom};
 
 use crate::{Result, errno};
 
-/// Bytes asked from the kernel at a time: some hundred names, and a stack frame that no thread minds.
+/// Bytes requested from the kernel at a time: a few hundred names, and small enough for any thread's stack.
 const BUFFER_BYTES: usize = 16 * 1024;
 
 /// One name as the kernel lists it.
@@ -48,8 +48,8 @@ pub fn list(dir: BorrowedFd<'_>, from: u64, mut take: impl FnMut(Entry) -> bool)
     Ok(true)
 }
 
-/// As [`list`], but just what the kernel gives at once, all of it: a descriptor that goes on where it stood lets the file
-/// system go on too, instead of looking the position up again. Returns whether there was nothing.
+/// Like [`list`], but passes on exactly one buffer from the kernel. The next call then starts at the descriptor's
+/// position, so the file system need not look the position up again. Returns true if there were no entries.
 pub fn portion(dir: BorrowedFd<'_>, from: u64, mut take: impl FnMut(Borrowed<'_>)) -> Result<bool> {
     let mut buffer = [MaybeUninit::<u8>::uninit(); BUFFER_BYTES];
     let mut raw = start(dir, from, &mut buffer)?;

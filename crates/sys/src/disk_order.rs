@@ -1,6 +1,6 @@
 //! Whether a file system's changes of names and xattrs reach its disk in the order in which they were made.
 //!
-//! Then, after a power cut, whatever is there says that everything before it is there as well.
+//! If so, any change that survives a power cut proves that all earlier changes survived too.
 
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -13,8 +13,8 @@ use crate::{Loc, Result, errno};
 const EXT4: u64 = 0xEF53;
 const XFS: u64 = 0x5846_5342;
 
-/// True for XFS, and for ext4 with a journal that takes all changes in turn and contents before the names that lead to them.
-/// Not for ext4 without journal, with `data=writeback` or `fast_commit`, nor where it cannot be told.
+/// True for XFS, and for ext4 whose journal keeps changes in order and writes contents before the names that lead to
+/// them. False for ext4 without a journal or with `data=writeback` or `fast_commit`, and when it is unknown.
 pub fn is_kept(file: BorrowedFd<'_>) -> Result<bool> {
     let kind = rustix::fs::fstatfs(file).map_err(errno)?.f_type;
     match u64::try_from(kind) {
@@ -32,13 +32,14 @@ fn ext4_options(device: u64) -> Option<String> {
     std::fs::read_to_string(Path::new("/proc/fs/ext4").join(disk_name(device)?).join("options")).ok()
 }
 
-/// `options`: one a line, as `/proc/fs/ext4/DISK/options` has them.
+/// Whether the journal is ordered. `options` is the text of `/proc/fs/ext4/DISK/options`, one option per line.
 fn is_ordered(options: &str) -> bool {
     let has = |wanted: &str| options.lines().any(|option| option == wanted);
     has("data=ordered") || has("data=journal")
 }
 
-/// Whether an ext4 has the feature `fast_commit`, which the kernel tells nowhere: from the file system's superblock.
+/// Whether an ext4 has the feature `fast_commit`. The kernel does not report it, so this reads the superblock; `None`
+/// if that fails.
 fn has_fast_commits(device: u64) -> Option<bool> {
     let name = disk_name(device)?;
     // In names of sysfs an exclamation mark stands for a slash.
@@ -51,7 +52,8 @@ fn has_fast_commits(device: u64) -> Option<bool> {
     fast_commits_in(&superblock)
 }
 
-/// `None`: it is no superblock of ext4. Layout: Linux `Documentation/filesystems/ext4/super.rst`.
+/// Whether the superblock has `fast_commit`; `None` if it is not ext4's. Layout: Linux
+/// `Documentation/filesystems/ext4/super.rst`.
 fn fast_commits_in(superblock: &[u8; 1024]) -> Option<bool> {
     const FAST_COMMIT: u32 = 0x400;
     let magic = u16::from_le_bytes([superblock[0x38], superblock[0x39]]);
@@ -77,7 +79,7 @@ mod tests {
         let mut superblock = [0; 1024];
         assert_eq!(fast_commits_in(&superblock), None);
         superblock[0x38..0x3a].copy_from_slice(&[0x53, 0xef]);
-        // What mke2fs makes without asking.
+        // The default features of mke2fs.
         superblock[0x5c..0x60].copy_from_slice(&0x103c_u32.to_le_bytes());
         assert_eq!(fast_commits_in(&superblock), Some(false));
         superblock[0x5d] |= 4;

@@ -1,4 +1,4 @@
-//! Whether a file system still has all that it was told, synced or not.
+//! Detects whether a file system may have lost unsynced changes through a reboot or a remount.
 
 use std::ffi::OsString;
 use std::os::linux::fs::MetadataExt as _;
@@ -7,15 +7,15 @@ use std::path::Path;
 /// File systems that have a directory for each mounted disk in sysfs.
 const KINDS: [&str; 3] = ["ext4", "xfs", "f2fs"];
 
-/// Names the time since the file system of `path` was mounted: the kernel's boot, and the inode number of the disk's
-/// directory in sysfs, which is made at each mount and numbered on. Where there is none the boot alone must do: then a
-/// file system that was given up and mounted again without a boot is not noticed. `None`: nothing is known.
+/// An id of the current mount of `path`'s file system: the kernel's boot id, and the inode number of the disk's
+/// directory in sysfs, which gets a new number at each mount. Without such a directory only the boot id is used, and a
+/// remount without a reboot is not noticed. `None` if the boot id cannot be read.
 pub fn of(path: &Path) -> Option<String> {
     let mount = mounted(path).map_or_else(|| "-".to_owned(), |number| number.to_string());
     Some(format!("{}/{mount}", boot()?))
 }
 
-/// Names the time since the kernel has booted: the same for all containers of a machine.
+/// The kernel's boot id, which all containers of a machine share.
 pub(crate) fn boot() -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(boot.trim().to_owned())

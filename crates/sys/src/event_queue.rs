@@ -4,7 +4,7 @@ use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// An epoll instance that somebody else waits on.
+/// An epoll instance that a runtime waits on.
 #[derive(Debug)]
 pub struct EventQueue(OwnedFd);
 
@@ -26,10 +26,10 @@ impl EventQueue {
         rustix::io::fcntl_dupfd_cloexec(borrowed, 0).ok().map(Self)
     }
 
-    /// Whether an event is there that nobody has taken yet.
+    /// Whether an event is pending that the runtime has not taken yet.
     pub fn has_events(&self) -> bool {
         let mut fds = [PollFd::new(&self.0, PollFlags::IN)];
-        // An interrupted or failed look found nothing.
+        // An interrupted or failed poll counts as no event.
         poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
     }
 }

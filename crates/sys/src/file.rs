@@ -38,7 +38,7 @@ pub fn read_cached(file: BorrowedFd<'_>, offset: u64, size: usize) -> Result<Opt
         // SAFETY: `place` is the vector's own memory of at least `size` bytes, which the kernel only writes to.
         let count = unsafe { libc::preadv2(file.as_raw_fd(), &raw const place, 1, at, libc::RWF_NOWAIT) };
         if let Ok(count) = usize::try_from(count) {
-            // SAFETY: the kernel has filled so many bytes, at most `size`.
+            // SAFETY: the kernel has filled `count` bytes, at most `size`.
             unsafe { data.set_len(count) };
             return Ok(Some(data));
         }
@@ -95,13 +95,13 @@ pub fn fdatasync(file: BorrowedFd<'_>) -> Result<()> {
     rustix::fs::fdatasync(file).map_err(errno)
 }
 
-/// Brings everything to the disk that the file system of `file` was told before.
+/// Writes all earlier changes of the file system of `file` to the disk: syncfs(2).
 pub fn sync_file_system(file: BorrowedFd<'_>) -> Result<()> {
     rustix::fs::syncfs(file).map_err(errno)
 }
 
-/// Why data of the file that was on its way to the disk did not get there, if nobody was told through this descriptor yet. Waits
-/// for what is on its way now, and sends nothing itself: sync_file_range(2).
+/// Returns the error of a failed writeback of the file, if it has not been reported through this descriptor yet. Waits
+/// for writeback in progress, but starts none: sync_file_range(2).
 pub fn check_written(file: BorrowedFd<'_>) -> Result<()> {
     sync_range(file, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
 }
@@ -109,20 +109,20 @@ pub fn check_written(file: BorrowedFd<'_>) -> Result<()> {
 /// How far [`write_back`] goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteBack {
-    /// Data is sent on its way.
+    /// Start the writeback.
     Begin,
-    /// … and waited for.
+    /// Start the writeback and wait for it.
     Finish,
 }
 
-/// Brings the file's data to the disk, but not what is to be known to find it there: sync_file_range(2).
+/// Writes the file's data to the disk, but not the metadata needed to find it there: sync_file_range(2).
 pub fn write_back(file: BorrowedFd<'_>, step: WriteBack) -> Result<()> {
     let (wait, write) =
         (libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER, libc::SYNC_FILE_RANGE_WRITE);
     sync_range(file, if step == WriteBack::Begin { write } else { wait | write })
 }
 
-/// Of the whole file.
+/// Calls sync_file_range(2) for the whole file.
 fn sync_range(file: BorrowedFd<'_>, flags: libc::c_uint) -> Result<()> {
     // SAFETY: the call takes no memory.
     match unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } {
@@ -174,7 +174,7 @@ pub fn statvfs(file: BorrowedFd<'_>) -> Result<Statvfs> {
     })
 }
 
-/// The limit of open files of this process, raised to what it may have.
+/// Raises this process's limit of open files to the hard limit, and returns it.
 pub fn raise_open_files_limit() -> Result<u64> {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

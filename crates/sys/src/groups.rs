@@ -4,7 +4,7 @@ use std::ffi::{CStr, CString};
 
 use libc::{c_char, c_int, gid_t, passwd};
 
-/// Bytes for a user's entry, grown up to the second.
+/// Size of the buffer for a user's entry: at first, and at most.
 const ENTRY_BYTES_FIRST: usize = 4 << 10;
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// The most groups that Linux gives a process.
@@ -27,7 +27,7 @@ pub fn of_user(uid: u32) -> Option<Vec<u32>> {
         if groups.len() >= GROUPS_MAX {
             return None;
         }
-        // The count says how many there are, but not with every library.
+        // Some C libraries do not return the needed count, so at least double the buffer.
         groups.resize(count.max(groups.len() * 2).min(GROUPS_MAX), 0);
     }
 }

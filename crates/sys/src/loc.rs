@@ -18,7 +18,7 @@ pub enum Loc<'a> {
 }
 
 impl Loc<'_> {
-    /// Its attributes, of a symbolic link itself.
+    /// The entry's attributes. A symbolic link is not followed.
     pub fn stat(self) -> Result<Stat> {
         match self {
             Self::Fd(fd) => rustix::fs::fstat(fd),

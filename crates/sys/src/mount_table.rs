@@ -1,6 +1,6 @@
 //! What the kernel's tables of mounts have in common (`/proc/PID/mountinfo`, `/proc/PID/mounts`).
 
-/// A field as it is: blanks and backslashes are written as `\ooo`.
+/// Decodes a field, in which blanks and backslashes are written as `\ooo`.
 pub fn unescape(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;

@@ -9,7 +9,7 @@ use rustix::fs::XattrFlags;
 use crate::loc::ProcPath;
 use crate::{Loc, Result, errno, xattrat};
 
-/// First try: fits every value that GlusterFS writes itself; a larger one costs one more pair of calls.
+/// Size of the first buffer. Every value that GlusterFS writes itself fits; a larger one costs a second call.
 const VALUE_BYTES_FIRST: usize = 512;
 /// The kernel's limit of a value and of a list (`XATTR_SIZE_MAX`, `XATTR_LIST_MAX`).
 const BYTES_MAX: usize = 65_536;
@@ -18,9 +18,9 @@ const BYTES_MAX: usize = 65_536;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SetMode {
     Any,
-    /// EEXIST when it is there.
+    /// EEXIST when the name exists.
     Create,
-    /// ENODATA when it is not.
+    /// ENODATA when the name does not exist.
     Replace,
 }
 

@@ -83,7 +83,7 @@ pub(crate) fn get(dir: BorrowedFd<'_>, entry: &[u8], name: &[u8], buffer: &mut [
     outcome(result)
 }
 
-/// `flags`: `XATTR_CREATE`, `XATTR_REPLACE` or 0. E2BIG for a value beyond what the kernel can be told of.
+/// `flags`: `XATTR_CREATE`, `XATTR_REPLACE` or 0. E2BIG if the value's length does not fit in 32 bits.
 pub(crate) fn set(dir: BorrowedFd<'_>, entry: &[u8], name: &[u8], value: &[u8], flags: u32) -> Result<()> {
     let (entry, name) = (Text::new(entry)?, Text::new(name)?);
     let size = u32::try_from(value.len()).map_err(|_| Errno::E2BIG)?;
@@ -138,10 +138,10 @@ fn outcome(result: c_long) -> Result<usize> {
     })
 }
 
-/// A string for the kernel, on the stack: these calls come by the thousand.
+/// A NUL-terminated string for the kernel, kept on the stack because these calls are very frequent.
 struct Text {
     bytes: [u8; Self::BYTES_MAX],
-    /// Without the NUL.
+    /// The length without the NUL.
     len: usize,
 }
 
