@@ -1,4 +1,4 @@
-//! A log file that may be renamed at any time: whoever rotates logs moves it away, and a new one is begun.
+//! A log file that may be renamed at any time: after log rotation has moved it away, a new one is created.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -7,9 +7,9 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How often the writer looks whether the file still has its name.
+/// How often the writer checks whether the file was renamed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Names of files and clients are in logs; members of the file's group may read them.
+/// Logs contain names of files and clients, so only the owner and the group may read them.
 const MODE: u32 = 0o640;
 
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct LogFile {
     path: PathBuf,
     file: File,
     looked: Instant,
-    /// Lines that found no room since the last that did.
+    /// Number of lines that could not be written and have not been reported in the log yet.
     lost: u64,
 }
 
@@ -27,7 +27,8 @@ impl LogFile {
         Ok(Self { path: path.to_owned(), file: open(path)?, looked: Instant::now(), lost: 0 })
     }
 
-    /// Writes a line. On a full disk it is dropped and counted: a process must not end or wait for its log.
+    /// Writes a line. On a full disk the line is dropped and counted: a process must not exit or block because of its
+    /// log.
     pub(crate) fn write(&mut self, line: &str) {
         if self.looked.elapsed() >= LOOK_INTERVAL {
             self.looked = Instant::now();
@@ -46,11 +47,11 @@ impl LogFile {
         }
     }
 
-    /// Goes on in the file that now has the name. Without one that can be opened, the old one stays in use.
+    /// Switches to the file that now has the path. If that cannot be opened, the old file stays in use.
     pub(crate) fn reopen(&mut self) {
         let Ok(file) = open(&self.path) else { return };
         let old = std::mem::replace(&mut self.file, file);
-        // The daemon gives a brick's log as standard output and error, too: a panic's message goes there.
+        // The daemon also passes a brick's log as standard output and error, for panic messages. Redirect those too.
         let Ok(old) = old.metadata() else { return };
         let is_old = |stream: &dyn AsFd| {
             rustix::fs::fstat(stream.as_fd()).is_ok_and(|stat| (stat.st_dev, stat.st_ino) == identity(&old))

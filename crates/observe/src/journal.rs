@@ -27,7 +27,7 @@ impl Journal {
     pub(crate) fn write(&self, level: Level, text: &str) -> io::Result<()> {
         match self.socket.send(&datagram(&self.identifier, level, text)) {
             Err(error) if error.kind() == io::ErrorKind::NotConnected => {
-                // journald was started anew.
+                // journald was restarted.
                 self.socket.connect(SOCKET)?;
                 self.socket.send(&datagram(&self.identifier, level, text)).map(drop)
             }
@@ -59,7 +59,7 @@ fn priority(level: Level) -> u8 {
 fn datagram(identifier: &str, level: Level, text: &str) -> Vec<u8> {
     let text = &text.as_bytes()[..text.len().min(MESSAGE_BYTES_MAX)];
     let mut bytes = format!("PRIORITY={}\nSYSLOG_IDENTIFIER={identifier}\nMESSAGE\n", priority(level)).into_bytes();
-    // The form with a length: a message may have lines.
+    // Use the length-prefixed form, because a message may contain newlines.
     bytes.extend((text.len() as u64).to_le_bytes());
     bytes.extend(text);
     bytes.push(b'\n');

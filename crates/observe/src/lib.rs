@@ -1,4 +1,4 @@
-//! Logs: where a process's goes and how much of it. Metrics: what processes count ([`metrics`]).
+//! Logging (destination and level) and [`metrics`] for every process.
 #![forbid(unsafe_code)]
 
 mod clock;
@@ -96,8 +96,8 @@ pub fn init(file: Option<&Path>, level: Level) -> io::Result<()> {
         .with_default_directive(LevelFilter::from(level).into())
         .with_env_var("MORTAR_LOG")
         .from_env_lossy();
-    // The consensus library tells every step it takes, and an error per message to a member that is away; the pool says
-    // itself what of it matters. Whoever sets the variable gets what they ask for.
+    // The consensus library logs every step, and an error for each message to an unreachable member. Silence it unless
+    // `MORTAR_LOG` is set: the pool logs what matters itself.
     let filter = match (std::env::var_os("MORTAR_LOG"), "openraft=off".parse()) {
         (None, Ok(quiet)) => filter.add_directive(quiet),
         _ => filter,
@@ -109,7 +109,7 @@ pub fn init(file: Option<&Path>, level: Level) -> io::Result<()> {
     Ok(())
 }
 
-/// Begins the log file anew if it was renamed, and writes the counts of repeated messages.
+/// Reopens the log file if it was renamed, and writes the counts of repeated messages.
 pub fn reopen() {
     if let Some(sink) = SINK.get() {
         sink.reopen();

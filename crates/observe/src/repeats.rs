@@ -1,7 +1,7 @@
 //! Which log messages are repetitions: a message is written once, then counted for a while, then written with its count.
 //!
-//! Pure: the time is an argument. A message that goes on is written after a minute, then at growing distances, at last
-//! once an hour, so that a night without a peer costs a few lines.
+//! Pure: the time is an argument. A message that keeps coming is written after a minute, then at growing intervals of
+//! up to an hour, so that a night without a peer costs a few lines.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant, SystemTime};
@@ -9,9 +9,9 @@ use std::time::{Duration, Instant, SystemTime};
 /// For how long a message is only counted after it was written for the first time.
 const FIRST_SILENCE: Duration = Duration::from_secs(60);
 const LONGEST_SILENCE: Duration = Duration::from_secs(3600);
-/// Each silence is so many times as long as the one before.
+/// The factor by which each silence is longer than the previous one.
 const GROWTH: u32 = 4;
-/// Messages that are remembered. One more pushes out the oldest, which is then written anew when it comes again.
+/// How many messages are remembered. A further one evicts the oldest, which counts as new when it comes again.
 const REMEMBERED_MAX: usize = 64;
 
 /// When a message came: the monotonic clock measures silences, the wall clock is for readers.
@@ -41,7 +41,7 @@ struct Written {
     text: Box<str>,
     silence: Duration,
     until: Instant,
-    /// How often it has come since.
+    /// How often the message has come since it was last written.
     times: u64,
     last: SystemTime,
 }
@@ -81,7 +81,8 @@ impl Repeats {
         self.written.drain(..).filter_map(|written| written.repeated()).collect()
     }
 
-    /// The counts of messages whose silence has ended. Those that went on start a longer one, the others are forgotten.
+    /// The counts of messages whose silence has ended. A message that was repeated starts a longer silence; the others
+    /// are forgotten.
     fn due(&mut self, now: Instant) -> Vec<Repeated> {
         let mut due = Vec::new();
         self.written.retain_mut(|written| {

@@ -1,14 +1,14 @@
-//! Signals that concern the log, for every process that stays.
+//! Signals that concern the log, for every long-running process.
 
 use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Takes SIGHUP, SIGUSR1 and SIGUSR2, which would otherwise end the process. HUP begins the log file anew: whoever rotates
-/// GlusterFS's logs sends it to all its processes. USR1 and USR2 ask GlusterFS's processes for a state dump and for
-/// latencies, which there are none of here.
+/// Handles SIGHUP, SIGUSR1 and SIGUSR2, which would otherwise end the process. HUP reopens the log file: GlusterFS's
+/// log rotation sends it to all its processes. USR1 and USR2 ask GlusterFS's processes for a state dump and for
+/// latencies, which Mortar does not offer.
 ///
-/// The signals are taken when this returns; the future that acts on them is to be spawned.
+/// The handlers are installed when this returns; the caller must spawn the returned future.
 ///
 /// # Errors
 /// When the runtime cannot take signals.

@@ -12,7 +12,7 @@ use crate::file::LogFile;
 use crate::journal::Journal;
 use crate::repeats::{Moment, Repeated, Repeats};
 
-/// What a log file is called that is none: the messages go to the systemd journal.
+/// The log file name that sends messages to the systemd journal instead of a file.
 pub const JOURNAL: &str = "journal";
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Sink {
         Ok(Self(Mutex::new(State { target, repeats: Repeats::default() })))
     }
 
-    /// Writes the counts of repeated messages that are still open, then begins the file anew if it was renamed.
+    /// Writes the pending counts of repeated messages, then reopens the file if it was renamed.
     pub(crate) fn reopen(&self) {
         let mut state = self.0.lock();
         let counts = state.repeats.drain();
@@ -56,7 +56,7 @@ impl Sink {
     fn take(&self, level: Level, text: &str) {
         let now = Moment::now();
         let mut state = self.0.lock();
-        // Whoever asks for details gets them all.
+        // Debug and trace messages are never suppressed as repetitions.
         if level <= Level::INFO {
             let (counts, is_new) = state.repeats.take(text, now);
             state.write_counts(&counts);
@@ -83,7 +83,7 @@ impl State {
 
     fn write(&mut self, level: Level, time: &str, text: &str) {
         match &mut self.target {
-            // Nobody can be told when standard error is gone.
+            // A failure to write to standard error cannot be reported anywhere.
             Target::Stderr => drop(writeln!(io::stderr(), "{time} {text}")),
             Target::File(file) => file.write(&format!("{time} {text}\n")),
             // The journal has the time and the level.

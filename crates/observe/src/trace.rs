@@ -1,7 +1,7 @@
-//! Slow operations and the way that each took, for as long as somebody listens.
+//! Records slow operations and their calls to bricks, while a listener (`mortar trace`) polls for them.
 //!
-//! An operation that is traced has a [`TraceId`] in its context, which every layer passes on; the connection to a brick notes its
-//! calls under it. While nobody listens an operation costs one look at a number.
+//! A traced operation has a [`TraceId`] in its context, which every layer passes on; the connection to a brick records
+//! its calls under that id. Without a listener, an operation costs one atomic load.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -12,14 +12,14 @@ use mortar_api::metrics::{BrickCall, SlowOperation};
 use mortar_types::TraceId;
 use parking_lot::Mutex;
 
-/// A listener that has not asked again for so long is gone.
+/// Tracing stops when the listener has not polled for this long.
 const LISTENS_FOR: Duration = Duration::from_secs(5);
-/// Kept for a listener; of more, the later ones are lost.
+/// How many slow operations are kept between two polls; further ones are dropped.
 const SLOW_MAX: usize = 1000;
-/// Calls noted of one operation. The heal of a large file by a client makes many.
+/// How many calls are recorded for one operation. A client's heal of a large file makes many.
 const CALLS_MAX: usize = 100;
 
-/// Until when somebody listens, in milliseconds since [`BEGAN`]; 0: nobody does.
+/// When tracing stops, in milliseconds since [`BEGAN`]; 0 when it is off.
 static LISTENS_UNTIL: AtomicU64 = AtomicU64::new(0);
 static SLOWER_US: AtomicU64 = AtomicU64::new(0);
 static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -41,7 +41,8 @@ fn now_ms() -> u64 {
     u64::try_from(BEGAN.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// An operation begins; its calls belong to what is answered.
+/// Starts an operation and returns the id for its calls. Without a listener, that is the default id, which is not
+/// traced.
 pub fn begin() -> TraceId {
     let until = LISTENS_UNTIL.load(Ordering::Relaxed);
     if until == 0 {
@@ -57,7 +58,7 @@ pub fn begin() -> TraceId {
     TraceId(id)
 }
 
-/// A call that belongs to the operation has been answered. `times`: how long the brick had it, and its file system.
+/// Records a finished call of the operation. `times`: microseconds spent in the brick and in its file system.
 pub fn called(trace: TraceId, brick: &str, operation: &str, began: Instant, times: Option<(u64, u64)>) {
     let took_us = micros(began.elapsed());
     let mut notes = NOTES.lock();
@@ -96,7 +97,7 @@ pub fn end(trace: TraceId, describe: impl FnOnce(&mut SlowOperation)) {
     }
 }
 
-/// What was slow since the last time; what is from now on will be kept for the next one.
+/// Returns the slow operations since the last call, and keeps recording those that take at least `slower_us`.
 pub fn listen(slower_us: u64) -> Vec<SlowOperation> {
     SLOWER_US.store(slower_us, Ordering::Relaxed);
     let until = now_ms() + u64::try_from(LISTENS_FOR.as_millis()).unwrap_or(0);

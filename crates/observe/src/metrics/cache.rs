@@ -1,8 +1,8 @@
-//! How often a process's cache of small files had what was asked for.
+//! Hits and misses of a process's cache of small files.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The cache of this process. A mount has one, whatever graphs come and go below it.
+/// The counters of this process. A mount keeps them across graph switches.
 pub static CACHE: Cache = Cache { hits: AtomicU64::new(0), misses: AtomicU64::new(0) };
 
 #[derive(Debug)]

@@ -32,12 +32,12 @@ pub struct Metric {
 }
 
 impl Metric {
-    /// The metric of this name, as a process of perhaps another version says it.
+    /// The metric of this name; `None` if it is unknown, as names from a process of another version may be.
     pub fn by_name(name: &str) -> Option<&'static Self> {
         ALL.iter().copied().find(|metric| metric.name == name)
     }
 
-    /// What a process tells of it.
+    /// A value of this metric, in the form in which a process reports it.
     pub fn value(&self, value: u64) -> Value {
         Value { metric: self.name.to_owned(), label: String::new(), value: value as f64 }
     }

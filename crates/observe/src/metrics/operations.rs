@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use mortar_api::metrics::{Counted, Operation, SLOTS_US, Value};
 
-/// Kinds have numbers below this: a fop's, or an operation code of the kernel.
+/// Upper bound of kind numbers, which are fop numbers or FUSE opcodes.
 const KINDS: usize = 64;
 
-/// Reading a clock and adding to some counters takes less than a ten-thousandth of what a call over the network does; this is
-/// to prove it.
+/// False with `MORTAR_METRICS=off`. The switch exists to measure that counting costs less than a ten-thousandth of a
+/// call over the network.
 static IS_ON: LazyLock<bool> = LazyLock::new(|| std::env::var_os("MORTAR_METRICS").is_none_or(|value| value != "off"));
 
 /// Calls by kind. Threads may count at the same time; a reader sees each counter as of some moment around the reading.
@@ -23,7 +23,7 @@ struct One {
     total_ns: AtomicU64,
     min_ns: AtomicU64,
     max_ns: AtomicU64,
-    /// Their sum is the count.
+    /// Histogram buckets. Their sum is the number of calls.
     slots: [AtomicU64; SLOTS_US.len() + 1],
 }
 
@@ -39,7 +39,7 @@ impl Operations {
         IS_ON.then(Instant::now)
     }
 
-    /// A call has ended; how long it took.
+    /// Counts a finished call and returns how long it took; zero if `began` is `None`.
     pub fn end(&self, kind: u32, began: Option<Instant>, failed: bool) -> Duration {
         let Some(took) = began.map(|began| began.elapsed()) else { return Duration::ZERO };
         if let Some(one) = self.0.get(kind as usize) {
@@ -48,7 +48,7 @@ impl Operations {
         took
     }
 
-    /// The kinds that have happened, by the names that `label` has for them.
+    /// The counters of all kinds that have occurred, named by `label`.
     pub fn read(&self, label: impl Fn(u32) -> &'static str) -> Vec<Operation> {
         let kinds = (0..).zip(&self.0);
         kinds.filter_map(|(kind, one)| one.read(label(kind))).collect()
@@ -74,7 +74,7 @@ impl One {
         if failed {
             self.failed.fetch_add(1, Ordering::Relaxed);
         }
-        // Rarely true, and looking is cheaper than changing.
+        // New extremes are rare, and a load is cheaper than an atomic update.
         if took_ns < self.min_ns.load(Ordering::Relaxed) {
             self.min_ns.fetch_min(took_ns, Ordering::Relaxed);
         }
@@ -98,7 +98,7 @@ impl One {
     }
 }
 
-/// How large transfers are: by the power of two that each reaches, and their bytes.
+/// A histogram of transfer sizes by power of two, and the total of their bytes.
 #[derive(Debug)]
 pub struct Sizes {
     slots: [AtomicU64; Self::SLOTS],
@@ -112,7 +112,7 @@ impl Default for Sizes {
 }
 
 impl Sizes {
-    /// Up to 2 GiB: no message is larger.
+    /// Number of buckets: enough for 2 GiB, and no message is larger.
     pub const SLOTS: usize = 32;
 
     pub fn count(&self, bytes: usize) {

@@ -1,6 +1,7 @@
 //! Prometheus's text format (version 0.0.4), which it and most others read.
 //!
-//! It is written here because it is three kinds of lines; what matters is that values of labels are text that users chose.
+//! The format has only three kinds of lines, so no library is used. Label values are text that users chose, and must be
+//! escaped.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,7 +10,7 @@ use mortar_api::metrics::{Operation, SLOTS_US};
 
 use super::{Kind, Metric};
 
-/// A page of metrics in the making.
+/// A page of metrics that is being built.
 #[derive(Debug, Default)]
 pub struct Page(BTreeMap<&'static str, (&'static Metric, String)>);
 
@@ -35,7 +36,7 @@ impl Page {
             let bound = SLOTS_US.get(at).map_or_else(|| "+Inf".to_owned(), |us| number(*us as f64 / 1e6));
             let mut with_bound = own.clone();
             with_bound.push(format!("le=\"{bound}\""));
-            // A String takes everything.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(lines, "{name}_bucket{} {count}", braces(&with_bound));
         }
         let own = braces(&own);
@@ -67,7 +68,7 @@ fn braces(pairs: &[String]) -> String {
     if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) }
 }
 
-/// Whole numbers without a fraction.
+/// Formats a value; whole numbers get no fraction.
 fn number(value: f64) -> String {
     if value.is_nan() { "NaN".to_owned() } else { format!("{value}") }
 }
