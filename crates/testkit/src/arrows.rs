@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Crates without I/O.
 const PURE: [&str; 4] = ["types", "wire", "logic", "api"];
-/// What they may use from elsewhere.
+/// The external crates that crates without I/O may depend on.
 const PURE_DEPENDENCIES: [&str; 9] =
     ["async-trait", "bytes", "parking_lot", "regex", "serde", "serde_json", "smallvec", "thiserror", "uuid"];
 /// Crates for tests, which nothing that ships depends on.

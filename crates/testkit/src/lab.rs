@@ -76,7 +76,7 @@ const NAMES: [&str; 12] = [
 /// A running lab.
 pub struct Lab {
     hosts: Vec<Host>,
-    // After the hosts: they must be gone before their switch and their folder.
+    // Declared after the hosts, which must be dropped before their switch and their folder.
     _switch: Holder,
     _cleaner: Cleaner,
     dir: TempDir,
@@ -122,7 +122,7 @@ impl Holder {
         Ok(fs::read_link(format!("/proc/{}/ns/net", self.pid()))?)
     }
 
-    /// A command inside.
+    /// A command that runs in the holder's namespaces; `args` selects them.
     fn enter(&self, args: &[&str]) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["-t", &self.pid().to_string()]).args(args).arg("--");
@@ -137,13 +137,14 @@ impl Drop for Holder {
     }
 }
 
-/// A process that ends every process of a lab and removes its folder when the test has died: daemons outlive who started them.
+/// A process that kills every process of a lab and removes its folder if the test dies: daemons outlive their parent.
 struct Cleaner {
     child: Child,
 }
 
 impl Cleaner {
-    /// A line says that the lab was dropped. Without one the input ends with the test. Hosts have mounts from the folder.
+    /// A line on the input means that the lab was dropped normally; EOF without one means that the test died. The lab's
+    /// processes are recognized by their mounts from its folder.
     const SCRIPT: &str = "read -r _ && exit
         for process in /proc/[0-9]*; do
           if grep -qs \"/${1##*/}/\" \"$process/mountinfo\"; then kill -9 \"${process#/proc/}\"; fi
@@ -158,7 +159,7 @@ impl Cleaner {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        // Ctrl-C is for the test.
+        // Use a separate process group, so that Ctrl-C kills the test but not the cleaner.
         Ok(Self { child: command.process_group(0).spawn().context("start a lab's cleaner")? })
     }
 }
@@ -216,7 +217,7 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        // A mount whose server is dead would hold its users for a while: clients go first.
+        // Kill clients first: a mount whose server is dead would block its users for a while.
         for host in self.hosts.iter().rev() {
             host.kill_all();
         }
@@ -328,7 +329,7 @@ impl Host {
         command.stdin(Stdio::null()).output().with_context(|| line.to_owned())
     }
 
-    /// Runs a line that must succeed; its standard output.
+    /// Runs a line that must succeed, and returns its standard output.
     pub fn ok(&self, line: &str) -> Result<String> {
         let output = self.run(line)?;
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -356,12 +357,12 @@ impl Host {
             .collect()
     }
 
-    /// Kills (SIGKILL) every process whose command line contains `part`; how many.
+    /// Kills (SIGKILL) every process whose command line contains `part`, and returns their number.
     pub fn kill(&self, part: &str) -> usize {
         self.signal(part, rustix::process::Signal::KILL)
     }
 
-    /// Sends a signal to every process whose command line contains `part`; how many.
+    /// Sends a signal to every process whose command line contains `part`, and returns their number.
     pub fn signal(&self, part: &str, signal: rustix::process::Signal) -> usize {
         let matching = self.processes().into_iter().filter(|(_, words)| words.contains(part));
         matching
@@ -374,13 +375,13 @@ impl Host {
             .count()
     }
 
-    /// The power cut: SIGKILL to everything, until nothing is left.
+    /// Kills every process of the host, until none is left. Unsynced data is kept.
     pub fn kill_all(&self) {
         crate::wait::until(std::time::Duration::from_secs(10), || self.kill("") == 0);
     }
 
-    /// The power cut that takes what the brick's disk was not told to keep: nothing leaves the host any more, then its file
-    /// system stops without a word to the disk, then every process dies. [`Self::restore_power`] undoes it.
+    /// Simulates a power cut that loses unsynced data: takes the link down, shuts the brick's file system down without
+    /// flushing, then kills every process. [`Self::restore_power`] undoes it.
     pub fn cut_power(&self) -> Result<()> {
         self.link(false)?;
         self.ok(&crate::loop_disk::power_cut_line(Path::new("/srv/gfs")))?;
@@ -396,7 +397,7 @@ impl Host {
         self.link(true)
     }
 
-    /// Takes the host's link away, or brings it back; nobody is told.
+    /// Takes the host's link down or up. Peers get no notification.
     pub fn link(&self, up: bool) -> Result<()> {
         self.ok(if up { "ip link set eth0 up" } else { "ip link set eth0 down" }).map(drop)
     }

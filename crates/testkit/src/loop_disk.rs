@@ -57,7 +57,7 @@ impl LoopDisk {
         self.mount_new("mkfs.ext4")
     }
 
-    /// The same with an XFS.
+    /// Puts an XFS on the disk and mounts that.
     ///
     /// # Errors
     /// When a program is missing or fails.
@@ -84,7 +84,7 @@ impl LoopDisk {
         self.mount()
     }
 
-    /// Loses what the disk was not told to keep, as a host without power, and mounts it again.
+    /// Drops all unsynced data, as a power cut does, and mounts the disk again.
     ///
     /// # Errors
     /// When something on it is open.
@@ -108,7 +108,7 @@ impl Drop for LoopDisk {
     }
 }
 
-/// The line that stops a file system without a word to its disk: FS_IOC_SHUTDOWN with "no log flush", known to ext4 and XFS.
+/// The command that shuts a file system down without flushing: FS_IOC_SHUTDOWN with "no log flush", for ext4 and XFS.
 pub(crate) fn power_cut_line(mounted: &Path) -> String {
     let mounted = mounted.display();
     format!(
@@ -121,7 +121,7 @@ fn run(program: &str, words: &[&Path]) -> Result<()> {
     program::output(Command::new(program).args(words)).map(drop)
 }
 
-/// What fails has nothing to undo.
+/// Runs a cleanup command and ignores failure, which means that there was nothing to undo.
 fn quiet(program: &str, words: &[&Path]) {
     let _ = Command::new(program).args(words).output();
 }

@@ -12,7 +12,7 @@ pub enum Need {
     Fuse,
     /// A program on the PATH, and the Debian package that brings it.
     Program(&'static str, &'static str),
-    /// More than a few seconds: there when nothing may be skipped, and when the test was asked for.
+    /// The test takes more than a few seconds. Met with `MORTAR_SKIP_NOTHING`, or when tests were selected by name.
     Time,
 }
 
@@ -28,7 +28,7 @@ pub const LAB: [Need; 8] = [
     Need::Program("mkfs.ext4", "e2fsprogs"),
 ];
 
-/// The same for a test that takes seconds, and so is a part of every `cargo test`.
+/// [`LAB`] without [`Need::Time`], for a test that takes seconds and runs in every `cargo test`.
 pub const QUICK_LAB: [Need; 7] = {
     let [_, quick @ ..] = LAB;
     quick
@@ -102,6 +102,6 @@ pub fn trusted_xattrs() -> bool {
 /// When nothing may be skipped (`MORTAR_SKIP_NOTHING=1`).
 pub fn skip(reason: &str) {
     assert!(std::env::var_os(SKIP_NOTHING).is_none(), "would be skipped: {reason}");
-    // Not by `eprintln`, which the test harness keeps to itself when a test succeeds.
+    // Not `eprintln`, whose output the test harness hides when a test succeeds.
     let _ = writeln!(std::io::stderr(), "skipped: {reason}");
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
 
-/// What is said of one object, in comparable words.
+/// The properties of one object, as text that can be compared.
 pub type Facts = String;
 
 /// Every object below `root` by its path from there, with its facts. `skip` names top-level entries to leave out

@@ -1,12 +1,13 @@
-//! Waiting for a condition, never longer than said.
+//! Waiting for a condition with a timeout.
 
 use std::time::{Duration, Instant};
 
-/// Between two questions. Most of them start a program, which takes its time from what is waited for.
+/// Bounds of the pause between two polls. Most polls start a program, which competes with the awaited work for the
+/// processor.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Asks until `done` says yes, less often the longer it takes; `false` when `limit` has passed.
+/// Polls until `done` returns true, less often the longer it takes. Returns false when `limit` has passed.
 pub fn until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
     let began = Instant::now();
     loop {
