@@ -1,5 +1,5 @@
-//! What a read costs where the application is on the machine of a brick: with a mount that reads the brick's files itself, and with one that asks
-//! the brick.
+//! Measures reads by an application on a brick's own machine: with a mount that reads the brick's files directly, and
+//! with a mount that sends its reads to the brick process.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read as _;
@@ -17,7 +17,7 @@ use crate::system::System;
 const BLOCK_BYTES: usize = 4096;
 const IMAGE_BYTES: usize = 256 << 20;
 const IMAGE_ON_BRICK: &str = "/srv/gfs/brick/image";
-/// Mounted on the brick's host, and the options of each.
+/// The two mount points on the brick's host, each with its mount options.
 const MOUNTS: [(&str, &str); 2] = [("/run/itself", "rw"), ("/run/asks", "xlator-option=*-client-*.own-brick=off")];
 
 /// What to measure.
@@ -59,7 +59,7 @@ pub(crate) fn run(options: &Options, mortar: &Path, own: &Path) -> Result<()> {
     for (_, kind, name) in Kind::ALL {
         let mut rates = Vec::new();
         for round in 0..options.rounds {
-            // Who comes first finds another machine than who comes second.
+            // Alternate the order: the first measurement changes the state of the machine for the second.
             let (first, second) = if round % 2 == 0 { (itself, asks) } else { (asks, itself) };
             let one = rate(host, own, kind, first, round)?;
             let two = rate(host, own, kind, second, round)?;
@@ -79,7 +79,8 @@ fn rate(host: &Host, own: &Path, kind: &str, place: &str, seed: u32) -> Result<f
     said.trim().parse().with_context(|| format!("{said:?} is no rate"))
 }
 
-/// Reads a part of the file for a second: reads per second, or MiB. The kernel of the mount keeps nothing of it.
+/// Reads random blocks for a second and returns reads per second, or streams the file and returns MiB per second. The
+/// mount's page cache is emptied first.
 pub(crate) fn read(kind: Kind, image: &PathBuf, seed: usize) -> Result<f64> {
     for path in [image, &PathBuf::from(IMAGE_ON_BRICK)] {
         fadvise(File::open(path)?, 0, None, Advice::DontNeed)?;
@@ -107,9 +108,9 @@ pub(crate) fn read(kind: Kind, image: &PathBuf, seed: usize) -> Result<f64> {
     }
 }
 
-/// A place for each number, in no order, every one once while they last.
+/// Maps `number` to the offset of a block, in scattered order. No block repeats until all have been used.
 const fn offset(seed: usize, number: usize) -> u64 {
     const BLOCKS: usize = IMAGE_BYTES / BLOCK_BYTES;
-    // Odd, so that it reaches every block of a power of two.
+    // The factor is odd and the block count is a power of two, so every block is reached.
     ((number + seed * 7919).wrapping_mul(0x9e37_79b1) % BLOCKS * BLOCK_BYTES) as u64
 }

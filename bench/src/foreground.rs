@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::work::deliver;
 
-/// Between the beginnings of two rounds: far from saturation, so that latencies are those of the volume, not of a queue.
+/// Time between the starts of two rounds. It is far from saturation, so latencies measure the volume and not a queue.
 const PACE: Duration = Duration::from_millis(10);
-/// Messages that are there to be read.
+/// Number of messages that are created in advance for reading.
 const MESSAGES: usize = 500;
 const MESSAGE_BYTES: usize = 8192;
 
@@ -48,7 +48,7 @@ pub(crate) fn run(folder: &Path, stop: &Path) -> Result<Latencies> {
         if stop.exists() {
             break;
         }
-        // Not in order: a reader that goes through a folder is served ahead.
+        // Use a scattered order: reading a folder in order would benefit from read-ahead.
         let (one, other) = (message(round * 7919), message(round * 104_729 + 1));
         timed("stat", &mut || Ok(fs::symlink_metadata(&one).map(drop)?))?;
         timed("read", &mut || Ok(fs::read(&other).map(drop)?))?;
@@ -62,7 +62,7 @@ pub(crate) fn run(folder: &Path, stop: &Path) -> Result<Latencies> {
     Ok(Latencies(samples.into_iter().map(|(name, latencies)| (name.to_owned(), Latency::of(latencies))).collect()))
 }
 
-/// Into a name that is free again.
+/// Delivers a message and removes it, so that the next delivery can use the same name.
 fn deliver_and_remove(folder: &Path) -> Result<()> {
     let place = folder.join("new");
     deliver(&folder.join("tmp"), &place)?;

@@ -1,8 +1,9 @@
-//! How fast a replica that was away is made equal again, and what a client feels meanwhile.
+//! Measures how fast a replica is healed after an outage, and the latencies of a client during the heal.
 //!
 //! One server dies; a client then creates, appends to, renames and deletes a quarter of the files each; the server returns.
-//! Progress is read off the returned brick itself: a file counts when it is there as it should be. The rate is taken from the
-//! first such file on, so that no system is judged by how long its daemons take to start (that is a column of its own).
+//! Progress is read from the returned brick itself: a file counts when it is in its expected state. The rate is
+//! measured from the first healed file on, so it does not include the time that daemons take to start (which has its
+//! own column).
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -22,12 +23,13 @@ use crate::work::deliver;
 
 const SMALL_BYTES: usize = 4096;
 const FILES_PER_FOLDER: usize = 100;
-/// A client's work beside the heal: one delivery and one reading, then a pause.
+/// The client's pause after each round of one delivery and one read.
 const PERIOD: Duration = Duration::from_millis(5);
-/// How long the client is watched while nothing is wrong, before the failure and again after the heal, since the machine and its
-/// file systems change meanwhile: its slowest hundredth must be more than a few operations.
+/// How long the client is measured on a healthy volume: before the failure and again after the heal, since the machine
+/// and its file systems change meanwhile. Long enough that the slowest 1 % is more than a few operations.
 const QUIET: Duration = Duration::from_secs(24);
-/// One file of so many is looked at to see a heal begin: one of each folder, since nobody knows which is first.
+/// Every this many files, one is checked to detect the start of a heal. That is one per folder, since any folder may be
+/// healed first.
 const EVERY: usize = 99;
 
 #[derive(clap::Args)]
@@ -43,17 +45,17 @@ pub(crate) struct Options {
     alone: bool,
 }
 
-/// What one heal came to.
+/// The result of one heal.
 #[derive(Clone, Debug)]
 pub(crate) struct Healed {
     /// From the return of the server's daemon to the first file healed.
     begun_after: Duration,
-    /// Files healed, and in which time since the first one.
+    /// Number of files healed; `took` is the time since the first one.
     files: usize,
     took: Duration,
-    /// All of them, and nothing pending any more.
+    /// Whether all files were healed and nothing is pending.
     pub(crate) complete: bool,
-    /// What a client felt without and during the heal, if one was there.
+    /// The client's latencies without and during the heal; `None` if no client ran.
     felt: Option<[Felt; 2]>,
 }
 
@@ -63,11 +65,11 @@ struct Felt {
     delivery: Duration,
     read: Duration,
     deliveries_per_s: f64,
-    /// Of the processors' time, percent that others on the same hardware took: with much of it latencies say little.
+    /// Percentage of processor time taken by other virtual machines. When it is high, the latencies are unreliable.
     stolen: f64,
 }
 
-/// A client's operations.
+/// The duration of each of a client's operations in one period.
 struct Watched {
     deliveries: Vec<Duration>,
     reads: Vec<Duration>,
@@ -100,7 +102,7 @@ pub(crate) fn compare(options: &Options, systems: &[System], mortar: &Path) -> R
     for system in systems.iter().copied().filter(|system| *system != System::Local) {
         let healed = measure(options, system, mortar).with_context(|| system.name().to_owned())?;
         results.push((system, healed));
-        // As far as it is: a run that is ended early has told something.
+        // Print after each system, so that an interrupted run still shows results.
         print!("{}", table(&results));
     }
     Ok(())
@@ -110,7 +112,7 @@ fn measure(options: &Options, system: System, mortar: &Path) -> Result<Healed> {
     let lab = system.start(mortar)?;
     let spool = seen_from_outside(lab.host("kolab"), SPOOL);
     let work = Work { folder: spool.join("work"), files: options.files, every: 1 };
-    // Else the client would wait for the disk because of the files that are written here.
+    // Without a sync, the client would wait for the disk to write back the files that are prepared here.
     let settle = || lab.host("gfs1").run("sync");
     work.before()?;
     settle()?;
@@ -142,8 +144,8 @@ fn measure(options: &Options, system: System, mortar: &Path) -> Result<Healed> {
     Ok(Healed { felt: quiet.zip(during).map(|(quiet, during)| [quiet.felt(), during.felt()]), ..progress })
 }
 
-/// Looks at the indexes until nothing is pending, and then counts on the returned brick what is right: counting costs
-/// processor time that the heal would miss.
+/// Polls the indexes until nothing is pending, and only then counts the correct files on the returned brick: counting
+/// would take processor time from the heal.
 fn watch(lab: &Lab, work: &Work, returned: Instant, limit: Duration) -> Result<Healed> {
     let brick =
         Work { folder: seen_from_outside(lab.host("gfs2"), "/srv/gfs/brick/work"), files: work.files, every: 1 };
@@ -160,7 +162,7 @@ fn watch(lab: &Lab, work: &Work, returned: Instant, limit: Duration) -> Result<H
     Ok(Healed { begun_after: began - returned, files: right - before, took, complete, felt: None })
 }
 
-/// Where a brick remembers what others miss: one name per inode, beside its own `xattrop-…`.
+/// The brick's index of pending heals: one name per inode, plus the base file `xattrop-…`.
 const INDEX: &str = "/srv/gfs/brick/.glusterfs/indices/xattrop";
 
 fn is_empty(index: &Path) -> bool {
@@ -176,7 +178,7 @@ fn ensure_identical(lab: &Lab) -> Result<()> {
         Ok(tree)
     };
     let mut differences = Vec::new();
-    // The client has ended, but its last marks may not have been taken back yet.
+    // The client has ended, but its last dirty marks may not have been cleared yet.
     let same = wait::until(Duration::from_secs(10), || {
         differences = match (walk("gfs1"), walk("gfs2")) {
             (Ok(one), Ok(two)) => tree::differences(&one, &two),
@@ -196,7 +198,7 @@ fn seen_from_outside(host: &Host, path: &str) -> PathBuf {
 struct Work {
     folder: PathBuf,
     files: usize,
-    /// Only every so many counts.
+    /// `count_right` checks one file in this many.
     every: usize,
 }
 
@@ -271,7 +273,7 @@ impl Work {
     }
 }
 
-/// A mail client and a mail server on the mount, beside the heal.
+/// A thread that delivers and reads mail on the mount, concurrently with the heal.
 struct Client {
     stop: Arc<AtomicBool>,
     began: Instant,

@@ -1,7 +1,7 @@
 //! How fast a volume that has doubled is spread over its new bricks, and what applications feel meanwhile.
 //!
-//! Two hosts with a filled volume, two more join. Speed is taken with nobody else on the volume, because that is what an
-//! admin waits for at night; what applications feel is taken with a client at work, before and during the rebalance.
+//! Two hosts have a filled volume, and two more join. Speed is measured on an otherwise idle volume, as when an admin
+//! rebalances at night. Latencies are measured with a working client, before and during the rebalance.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::system::{self, SPOOL, System};
 const BRICK: &str = "/srv/gfs/brick";
 const FILES_PER_FOLDER: usize = 100;
 const FILE_BYTES: usize = 8192;
-/// Between two looks at the job's numbers.
+/// Interval between two polls of the rebalance status.
 const LOOK: Duration = Duration::from_millis(500);
 /// How long applications are watched before the volume grows.
 const QUIET: Duration = Duration::from_secs(12);
@@ -95,7 +95,7 @@ fn speed(options: &Options, system: System, mortar: &Path, own: &Path) -> Result
     Ok(spread)
 }
 
-/// The same with a client at work before and meanwhile.
+/// Runs a rebalance with a working client, and returns a table of the client's latencies before and during it.
 fn felt(options: &Options, system: System, mortar: &Path, own: &Path) -> Result<String> {
     let lab = filled(options, system, mortar, own)?;
     let quiet = watch(&lab, own, "quiet")?;
@@ -123,7 +123,7 @@ fn felt(options: &Options, system: System, mortar: &Path, own: &Path) -> Result<
     Ok(text)
 }
 
-/// A client's work that goes on until it is told to end.
+/// A client process that works until `end` is called.
 struct Watch<'a> {
     lab: &'a Lab,
     name: &'static str,
@@ -145,7 +145,7 @@ impl Watch<'_> {
     }
 }
 
-/// Two hosts with files, two that have not joined yet.
+/// Starts a lab with a filled volume on two hosts, and two more hosts that have not joined yet.
 fn filled(options: &Options, system: System, mortar: &Path, own: &Path) -> Result<Lab> {
     let lab = system.lab(4, mortar)?;
     system::cluster(&lab)?;

@@ -17,12 +17,12 @@ pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.get(values.len() / 2).copied()
 }
 
-/// Median of a system's rates of one operation; `None` when it was not measured.
+/// Median of a system's rates for one operation; `None` when it was not measured.
 fn rate(rates: &Rates, system: System, operation: &'static str) -> Option<f64> {
     median(rates.get(&(system, operation))?.clone())
 }
 
-/// Median of the rounds' ratios: what was measured one right after the other is compared.
+/// Median of the per-round ratios, so that only measurements taken right after each other are compared.
 fn ratio(rates: &Rates, over: System, under: System, operation: &'static str) -> Option<f64> {
     let (over, under) = (rates.get(&(over, operation))?, rates.get(&(under, operation))?);
     median(over.iter().zip(under).map(|(over, under)| over / under).collect())

@@ -9,7 +9,7 @@ use mortar_testkit::wait;
 
 use crate::{peers, work};
 
-/// For daemons to come up and to find each other.
+/// Timeout for daemons to start and to find each other.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// Where the volume is mounted on `kolab`.
 pub(crate) const SPOOL: &str = "/var/spool/imap";
@@ -56,7 +56,7 @@ impl System {
         Ok(lab)
     }
 
-    /// How `kolab` mounts it; `None`: it is no mount.
+    /// The command with which `kolab` mounts this system; `None` for a local directory.
     fn mount(self) -> Option<String> {
         match self {
             Self::Local => None,
@@ -81,7 +81,7 @@ impl Running {
         Ok(Self { system, lab: system.start(mortar)?, folder })
     }
 
-    /// Keeps it until standard input ends.
+    /// Prints how to enter the hosts, and keeps the system up until standard input ends.
     pub(crate) fn hold(&self) -> Result<()> {
         println!("{}", self.folder);
         for host in self.lab.hosts() {
@@ -91,7 +91,7 @@ impl Running {
         Ok(())
     }
 
-    /// Does an operation of a round, for which the round's earlier ones must have been done.
+    /// Runs one operation of a round and returns its rate. The round's earlier operations must have been run.
     pub(crate) fn measure(&self, own: &Path, operation: &str, round: usize, files: usize) -> Result<f64> {
         let folder = format!("{}/round{round}", self.folder);
         if work::wants_new_mount(operation) {
@@ -122,7 +122,7 @@ impl Drop for Running {
     }
 }
 
-/// `service glusterd start`, which is this command.
+/// Starts the daemon as `service glusterd start` would, and waits until it answers.
 pub(crate) fn start_daemon(host: &Host) -> Result<()> {
     host.ok("glusterd")?;
     let up = wait::until(PATIENCE, || host.ok("gluster peer status").is_ok());
@@ -143,7 +143,7 @@ pub(crate) fn join(lab: &Lab, name: &str) -> Result<()> {
     };
     let joined = wait::until(PATIENCE, || [gfs1, lab.host(name)].into_iter().all(is_joined));
     ensure!(joined, "{name} and the others do not find each other");
-    // Real glusterd answers before its handshakes are through, and a create that fails leaves its mark on the bricks.
+    // Real glusterd answers before its handshakes have finished, and a failed create leaves its xattrs on the bricks.
     std::thread::sleep(Duration::from_secs(2));
     Ok(())
 }

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 
-/// The operations in the order in which they are done and shown: those of `small` need what the ones before them have left.
+/// The operations in the order in which they are run and shown. Those in the folder `small` use the files of earlier
+/// ones.
 pub(crate) const OPERATIONS: [&str; 37] = [
     "create",
     "create + fsync",
@@ -59,17 +60,17 @@ const STREAM_BYTES: usize = 256 << 20;
 /// Longer than the entry and attribute timeouts of both systems (1 s): a later pass asks the bricks again.
 pub(crate) const CACHE_EXPIRY: Duration = Duration::from_millis(1500);
 
-/// Whether an operation is about what the bricks say, not the client's caches.
+/// Whether the client's caches must expire first, because the operation is meant to measure the bricks.
 pub(crate) fn wants_expired_caches(operation: &str) -> bool {
     matches!(operation, "stat" | "read" | "ls -l")
 }
 
-/// Whether the client is to be mounted anew: its own caches count, too.
+/// Whether the volume must be remounted first, to empty the client's own caches as well as the kernel's.
 pub(crate) fn wants_new_mount(operation: &str) -> bool {
     operation.ends_with(" cold") || operation.starts_with("random read")
 }
 
-/// Whether another operation needs it done.
+/// Whether one of the `wanted` operations needs `operation` to run as well.
 pub(crate) fn is_needed(operation: &str, wanted: &[String]) -> bool {
     let is_stream = |name: &str| name.starts_with("stream");
     match operation {
@@ -87,7 +88,7 @@ pub(crate) fn is_needed(operation: &str, wanted: &[String]) -> bool {
 /// Does an operation with every file below `folder`. Returns operations per second, MiB per second for the streams.
 pub(crate) fn run(operation: &str, folder: &Path, files: usize) -> Result<f64> {
     fs::create_dir_all(folder)?;
-    // What an operation before this one has left to be done is not counted here.
+    // Flush what earlier operations left pending, so that it is not counted here.
     File::open(folder)?.sync_all()?;
     let small = folder.join("small");
     let path = |number: usize| small.join(format!("file{number}"));

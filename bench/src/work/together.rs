@@ -1,4 +1,4 @@
-//! Changes by one or several workers at once, and the random I/O of databases and virtual machines.
+//! Changes by one or several concurrent workers, and the random I/O of databases and virtual machines.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -11,10 +11,10 @@ use anyhow::{Context, Result};
 use super::{MAIL_BYTES, SMALL_BYTES, deliver, timed, write_new};
 
 const BLOCK_BYTES: usize = 4096;
-/// The file that is read and written at random places.
+/// Size of the file that is read and written at random offsets.
 const IMAGE_BYTES: usize = 256 << 20;
 
-/// `count` things, shared out among `workers`; each is given its number.
+/// Calls `work` for each number below `count`, spread over `workers` threads. Returns calls per second.
 fn shared(count: usize, workers: usize, work: impl Fn(usize) -> Result<()> + Sync) -> Result<f64> {
     timed(count, || {
         thread::scope(|scope| {
@@ -25,7 +25,7 @@ fn shared(count: usize, workers: usize, work: impl Fn(usize) -> Result<()> + Syn
     })
 }
 
-/// The folder of a piece of work that several numbers of workers do, each in its own.
+/// Creates the folder for an operation. Each number of workers gets its own.
 fn place(folder: &Path, name: &str, workers: usize) -> Result<PathBuf> {
     let place = folder.join(format!("{name}{workers}"));
     fs::create_dir_all(&place)?;
@@ -54,7 +54,7 @@ fn filled(folder: &Path, name: &str, count: usize, workers: usize) -> Result<Pat
     Ok(place)
 }
 
-/// A folder with its `cur`, `new` and `tmp`.
+/// Creates `count` mailboxes, each a folder with `cur`, `new` and `tmp`.
 pub(super) fn make_mailboxes(folder: &Path, count: usize, workers: usize) -> Result<f64> {
     let place = place(folder, "mailboxes", workers)?;
     shared(count, workers, |number| {
@@ -89,10 +89,10 @@ fn image(folder: &Path) -> Result<File> {
     Ok(OpenOptions::new().read(true).write(true).open(path)?)
 }
 
-/// A place for each number, in no order, every one once while they last.
+/// Maps `number` to the offset of a block, in scattered order. No block repeats until all have been used.
 const fn offset(number: usize) -> u64 {
     const BLOCKS: usize = IMAGE_BYTES / BLOCK_BYTES;
-    // Odd, so that it reaches every block of a power of two.
+    // The factor is odd and the block count is a power of two, so every block is reached.
     (number.wrapping_mul(0x9e37_79b1) % BLOCKS * BLOCK_BYTES) as u64
 }
 

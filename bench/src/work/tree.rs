@@ -1,4 +1,4 @@
-//! Mail folders that are read again and again, and whole trees: what the clients' caches are for, and what happens without them.
+//! Repeated reads of mail folders and whole trees, with warm and with cold client caches.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -13,12 +13,13 @@ use super::{MAIL_BYTES, timed};
 
 /// Mails in a folder.
 const FOLDER_MAILS: usize = 100;
-/// Warm work is repeated for at least so long: a single pass is over in milliseconds.
+/// Minimum time for which warm work is repeated: a single pass takes only milliseconds.
 const WARM_FOR: Duration = Duration::from_secs(1);
 /// Names in the folder that is listed.
 const LISTED: usize = 1000;
 
-/// Python spares this program an `unsafe` block; its own time is the same for every system.
+/// A script that maps each file. Python saves this program an `unsafe` block; its overhead is the same for every
+/// system.
 const MAP_ALL: &str = "import mmap, os, sys
 for path in sys.stdin.read().split('\\0')[:-1]:
     fd = os.open(path, os.O_RDONLY)
@@ -120,7 +121,7 @@ pub(super) fn list(folder: &Path) -> Result<f64> {
     })
 }
 
-/// An exclusive lock of fcntl(2), taken and given back.
+/// Takes and releases an exclusive fcntl(2) lock.
 pub(super) fn lock(folder: &Path, count: usize) -> Result<f64> {
     fs::create_dir_all(folder)?;
     let file = File::create(folder.join("locked"))?;
