@@ -9,7 +9,7 @@ use mortar_wire::header::Header;
 use mortar_wire::record::Decoder;
 use mortar_wire::xdr::Reader;
 
-/// Bytes of a record: small, so that the limit is met too.
+/// The record limit: small, so that the fuzzer also reaches it.
 const LIMIT: usize = 4096;
 
 fuzz_target!(|data: &[u8]| {
