@@ -17,7 +17,7 @@ fi
 files | while read -r file; do
   case "$file" in /etc/*) [ ! -e "$file" ] || continue ;; esac
   mkdir -p "${file%/*}"
-  # A new file under the old name: the program may be running.
+  # Copy and rename instead of overwriting: the program may be running.
   cp -P ".$file" "$file.new" && mv -f "$file.new" "$file"
 done
 /usr/share/mortar/logrotate/choose

@@ -53,7 +53,7 @@ mv sbin/* usr/sbin
 mv usr/share/zsh/vendor-completions/* usr/share/zsh/site-functions
 mv etc/default/mortar etc/sysconfig/mortar
 sed -i 's|/etc/default/mortar|/etc/sysconfig/mortar|' .%{unitdir}/*.service
-# GlusterFS's rule for logs goes with its package here.
+# Here GlusterFS's logrotate rule is removed with its package, so Mortar's rule is always installed.
 cat etc/logrotate.d/a-mortar usr/share/mortar/logrotate/glusterfs >etc/logrotate.d/mortar-client
 rm -r etc/logrotate.d/a-mortar usr/share/mortar/logrotate
 rm -r lib sbin etc/default usr/share/zsh/vendor-completions
