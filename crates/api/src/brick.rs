@@ -1,4 +1,4 @@
-//! Bricks of a volume that exists: added, removed, replaced, taken out for a while.
+//! Adding, removing, replacing and resetting the bricks of an existing volume.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -13,19 +13,19 @@ pub struct Add {
     pub volume: String,
     /// With a new replica count: one portion for each replica set, in the sets' order.
     pub bricks: Vec<BrickRef>,
-    /// Bricks per set afterwards; `None`: as it is.
+    /// Bricks per replica set afterwards; `None`: unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<u32>,
-    /// The last of each set holds no data afterwards (0 or 1).
+    /// Arbiters per replica set afterwards (0 or 1). The arbiter is the last brick of its set.
     #[serde(default)]
     pub arbiter: u32,
-    /// As at creation.
+    /// Skips the same checks as `force` of `volume create`.
     #[serde(default)]
     pub force: bool,
 }
 operation!(Add, "volume/add-brick" -> Changed);
 
-/// `volume remove-brick … start`: everything leaves these bricks while the volume goes on.
+/// `volume remove-brick … start`: moves all files off these bricks while the volume stays in use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveStart {
     pub volume: String,
@@ -59,15 +59,15 @@ pub struct RemoveCommit {
     /// Bricks per set afterwards, when the sets shrink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<u32>,
-    /// Also when nothing or not everything has left them.
+    /// Remove the bricks even if files have not all been moved off them.
     pub force: bool,
 }
 operation!(RemoveCommit, "volume/remove-brick/commit" -> Removal);
 
-/// How far a removal is.
+/// The reply to starting or committing a removal of bricks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
-    /// `None` when nothing had been started.
+    /// The id of the task that empties the bricks; `None` if no task was started.
     pub task: Option<Uuid>,
     /// Something the admin should know although it worked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -93,13 +93,13 @@ pub struct ResetStart {
 }
 operation!(ResetStart, "volume/reset-brick/start" -> Changed);
 
-/// `volume reset-brick … commit [force]`: it comes back at its old path, empty or with its data; heal fills it.
+/// `volume reset-brick … commit [force]`: the brick returns at its old path, empty or with its data; heal fills it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResetCommit {
     pub volume: String,
     pub from: BrickRef,
     pub to: BrickRef,
-    /// Also when the directory is a brick already.
+    /// Accept a directory that is a brick already.
     pub force: bool,
 }
 operation!(ResetCommit, "volume/reset-brick/commit" -> Changed);

@@ -10,17 +10,17 @@ pub enum ErrorKind {
     Invalid,
     /// A named volume, peer, brick or option is not there.
     NotFound,
-    /// It is there already, or in a state that forbids the operation.
+    /// The object exists already, or is in a state that forbids the operation.
     Conflict,
     /// Too few members answer to change the pool's configuration.
     NoQuorum,
     /// A peer or process that is needed does not answer.
     Unreachable,
-    /// The daemon failed inside.
+    /// An internal error of the daemon.
     Internal,
 }
 
-/// A refusal in words.
+/// Why an operation was refused, with a message for people.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {

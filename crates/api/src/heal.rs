@@ -17,9 +17,9 @@ operation!(Heal, "heal/run" -> ());
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// What the index says is pending.
+    /// Heal the entries that the bricks' indexes list.
     Index,
-    /// Everything, by walking the tree.
+    /// Heal everything, by walking the tree.
     Full,
     Enable,
     Disable,
@@ -40,7 +40,7 @@ pub struct BrickPending {
     pub host_uuid: Uuid,
     /// `false`: the brick did not answer and `entries` is empty.
     pub connected: bool,
-    /// Which of the volume's replica sets it belongs to, from 0.
+    /// The number of the brick's replica set, from 0.
     #[serde(default)]
     pub replica_set: usize,
     pub entries: Vec<Entry>,
@@ -49,10 +49,10 @@ pub struct BrickPending {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub gfid: String,
-    /// From the volume's root, or `None` when no path is known.
+    /// The path from the volume's root, or `None` when no path is known.
     pub path: Option<String>,
     pub state: EntryState,
-    /// Why it cannot heal by itself and what to do, when that is so.
+    /// Why the entry cannot heal by itself, and what to do; `None` if it can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
@@ -65,8 +65,8 @@ pub enum EntryState {
     PossiblyHealing,
 }
 
-/// Settles split-brain: of one file or directory, or of all that the brick of [`Rule::SourceBrick`] (else every brick)
-/// says is pending. What is not in split-brain is not touched.
+/// Settles the split-brain of `target`. Without a target, settles all pending entries of the brick of
+/// [`Rule::SourceBrick`], or of every brick for the other rules. Entries that are not in split-brain are not touched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settle {
     pub volume: String,
@@ -81,21 +81,21 @@ operation!(Settle, "heal/settle" -> Vec<Settled>);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rule {
-    /// The largest, if there is one.
+    /// The largest copy, if the sizes differ.
     BiggerFile,
-    /// The one modified last.
+    /// The copy that was modified last.
     LatestMtime,
-    /// This brick's.
+    /// The copy on this brick.
     SourceBrick(BrickRef),
 }
 
 /// What was tried for one entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled {
-    /// As asked for, or `gfid:` and the gfid.
+    /// The target as the request names it, or `gfid:` and the gfid.
     pub name: String,
     pub directory: bool,
-    /// Why it was not settled.
+    /// Why the entry was not settled; `None`: it was settled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<SettleFailure>,
 }
@@ -109,7 +109,7 @@ pub struct SettleFailure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SettleFailureKind {
-    /// It is not there, or cannot be looked at.
+    /// The entry does not exist, or its lookup failed.
     Lookup,
     NotInSplitBrain,
     /// The rule does not choose here (no bigger file, no later one).
@@ -128,10 +128,10 @@ operation!(Verify, "heal/verify" -> Verified);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
     pub names: u64,
-    /// Content compared, per copy.
+    /// Bytes of content compared, per copy.
     pub bytes: u64,
     pub differences: Vec<Difference>,
-    /// There are more than are listed.
+    /// There are more differences than `differences` lists.
     pub more: bool,
 }
 
@@ -143,11 +143,12 @@ pub struct Difference {
     pub what: String,
     /// The bricks that differ from the first one.
     pub on: Vec<BrickRef>,
-    /// The changelogs know of it: it heals, or `heal info` tells why not.
+    /// The changelogs record this difference: it will heal, or `heal info` says why not.
     pub pending: bool,
 }
 
-/// The sweeps of the heal daemons, per brick, oldest first; the daemons remember the last ones of their lives.
+/// Asks for the sweeps of the heal daemons, per brick, oldest first. Each daemon remembers only the latest sweeps since
+/// its start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statistics {
     pub volume: String,
@@ -160,10 +161,10 @@ pub struct BrickCrawls {
     pub crawls: Vec<Crawl>,
 }
 
-/// One sweep of what a brick knows to be pending, or of the tree.
+/// One sweep over a brick's index, or over the whole tree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crawl {
-    /// Of the whole tree, not of the index.
+    /// The sweep walks the whole tree, not the index.
     pub full: bool,
     /// Seconds since 1970.
     pub began: u64,
@@ -175,7 +176,7 @@ pub struct Crawl {
     pub failed: u64,
 }
 
-/// The sweeps of what one brick knows, oldest first.
+/// The sweeps of one brick, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubvolumeCrawls {
     /// The brick's name in the volfile (`imap0-client-0`).
@@ -216,7 +217,7 @@ pub struct NodeProgress {
     pub entries_per_s: u64,
     #[serde(default)]
     pub bytes_per_s: u64,
-    /// About so many: of what waits, only some is asked for its size.
+    /// An estimate of the bytes left to copy: only some pending entries are asked for their size.
     #[serde(default)]
     pub bytes_left: u64,
     /// Seconds until all is healed, at this rate.
@@ -233,14 +234,14 @@ pub struct NodeProgress {
 pub struct BrickProgress {
     /// `HOST:PATH`.
     pub brick: String,
-    /// What this brick knows that others miss.
+    /// Entries in this brick's index: changes that other bricks have missed.
     pub pending_entries: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileProgress {
     pub gfid: String,
-    /// From the volume's root, or `None` when no path is known.
+    /// The path from the volume's root, or `None` when no path is known.
     pub path: Option<String>,
     pub bytes_done: u64,
     pub bytes: u64,

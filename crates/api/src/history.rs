@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::operation;
 
-/// Between two points.
+/// The time between two points, in milliseconds.
 pub const STEP_MS: u64 = 15_000;
-/// Six hours.
+/// How many points are kept: six hours.
 pub const POINTS_MAX: usize = 1440;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,8 @@ pub struct History {
     /// When the last point ends: milliseconds since 1970.
     pub end_ms: u64,
     pub step_ms: u64,
-    /// By volume, oldest first; all have the same number of points. `None`: no member knows of that time.
+    /// The points of each volume, oldest first; all volumes have the same number. `None`: no member has data for that
+    /// step.
     pub volumes: BTreeMap<String, Vec<Option<Point>>>,
 }
 
@@ -33,7 +34,7 @@ pub struct Point {
     pub read_bytes_per_s: f32,
     #[serde(rename = "written")]
     pub written_bytes_per_s: f32,
-    /// 99 of 100 operations took at most so long; 0: there were none.
+    /// The 99th percentile of latency, in microseconds; 0: there were no operations.
     pub p99_us: f32,
 }
 
@@ -42,7 +43,7 @@ pub struct Point {
 pub struct BrickHistory {
     pub volume: String,
     pub path: String,
-    /// Of the first point: milliseconds since 1970 divided by [`STEP_MS`].
+    /// The step of the first point: milliseconds since 1970 divided by [`STEP_MS`].
     pub first_step: u64,
     pub points: Vec<Option<Point>>,
 }

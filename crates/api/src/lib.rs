@@ -26,12 +26,13 @@ use serde::de::DeserializeOwned;
 /// The node's API socket, relative to its run directory (`/run/mortar` unless configured).
 pub const SOCKET_NAME: &str = "mortard.sock";
 
-/// On the node's socket: the member that is to answer, by any of its names. Its daemon is asked by this one.
+/// The HTTP header that makes the local daemon forward a request on its socket to another member. The value is any name
+/// of that member.
 pub const MEMBER_HEADER: &str = "x-mortar-member";
 
 /// An operation of the API: its route and the shapes of both directions.
 pub trait Operation: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Below `/v1/`, such as `volume/create`.
+    /// The route below `/v1/`, such as `volume/create`.
     const PATH: &'static str;
     type Answer: Serialize + DeserializeOwned + Send + Sync + 'static;
 }

@@ -1,4 +1,4 @@
-//! What a process counts, as it tells it over its control socket. Everything counts from the process's start.
+//! The counters that a process reports over its control socket. All count from the process's start.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,9 +10,9 @@ pub const SLOTS_US: [u64; 16] = [
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Counted {
-    /// By kind; only those that have happened.
+    /// The counters of each kind of operation that has occurred.
     pub operations: Vec<Operation>,
-    /// Contents that were read and written, bytes.
+    /// Bytes of file contents read; `bytes_written` counts those written.
     pub bytes_read: u64,
     pub bytes_written: u64,
     /// How many reads were of at least `1 << index` bytes and of less than twice that.
@@ -20,7 +20,7 @@ pub struct Counted {
     pub read_sizes: Vec<u64>,
     #[serde(default)]
     pub write_sizes: Vec<u64>,
-    /// Whatever else the process knows of itself.
+    /// The process's other metrics.
     #[serde(default)]
     pub values: Vec<Value>,
 }
@@ -57,14 +57,14 @@ impl Counted {
 /// One kind of operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// As profiles call it: `LOOKUP`, `WRITE`.
+    /// The name in `volume profile`: `LOOKUP`, `WRITE`.
     pub kind: String,
     pub count: u64,
     pub failed: u64,
     pub total_ns: u64,
     pub min_ns: u64,
     pub max_ns: u64,
-    /// How many lasted at most as long as each of [`SLOTS_US`] and longer than the one before; then the rest.
+    /// A latency histogram: one count for each bound in [`SLOTS_US`], then one for all slower operations.
     pub slots: Vec<u64>,
 }
 
@@ -81,7 +81,7 @@ pub struct Value {
 /// What clients do with one file or directory of a brick.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FileCount {
-    /// From the volume's root, or `gfid:` and the gfid.
+    /// The path from the volume's root, or `gfid:` and the gfid.
     pub path: String,
     pub opens: u64,
     pub reads: u64,
@@ -94,7 +94,7 @@ pub struct FileCount {
     pub fastest_write: Speed,
 }
 
-/// Of the one transfer that was the fastest.
+/// The speed and time of the fastest transfer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Speed {
     /// Millions of bytes a second.
@@ -103,13 +103,13 @@ pub struct Speed {
     pub at_ms: u64,
 }
 
-/// An operation that took longer than somebody asked for, with the way it took.
+/// An operation that was slower than the threshold of a trace, with its calls to bricks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowOperation {
     /// When it began: milliseconds since 1970.
     pub at_ms: u64,
     pub operation: String,
-    /// What it was about, as far as the mount knows.
+    /// The path of the file or directory, as far as the mount knows it.
     pub path: String,
     /// The process that waited for it.
     pub pid: u32,
@@ -124,10 +124,11 @@ pub struct BrickCall {
     /// `HOST:PATH`.
     pub brick: String,
     pub operation: String,
-    /// Since the operation began.
+    /// Microseconds from the start of the operation to the start of this call.
     pub after_us: u64,
     pub took_us: u64,
-    /// What of that the brick's process had it, and what of that its file system. `None`: the brick does not tell.
+    /// The part of `took_us` spent in the brick's process; `disk_us` is the part of that spent in its file system.
+    /// `None`: the brick does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brick_us: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -163,7 +164,7 @@ pub fn percentile_us<'a>(operations: impl Iterator<Item = &'a Operation> + Clone
             return Some(*bound);
         }
     }
-    // Beyond the last bound: the longest that was seen.
+    // The percentile lies beyond the last bound: use the longest time seen.
     (total > 0).then(|| operations.map(|operation| operation.max_ns / 1000).max()).flatten()
 }
 

@@ -26,7 +26,7 @@ pub enum Probed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detach {
     pub host: String,
-    /// Also when the member does not answer.
+    /// Detach the member even if it does not answer.
     pub force: bool,
 }
 operation!(Detach, "peer/detach" -> ());
@@ -39,10 +39,10 @@ operation!(List, "peer/list" -> Members);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     pub local: Uuid,
-    /// Without the answering node itself.
+    /// All members except the answering node.
     pub peers: Vec<Peer>,
     pub freshness: Freshness,
-    /// What keeps members from their part in the pool, and what to do.
+    /// Why members cannot take part in the pool's consensus, and what to do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

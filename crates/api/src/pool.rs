@@ -13,7 +13,7 @@ operation!(Versions, "pool/versions" -> PoolVersions);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolVersions {
-    /// Everything that the pool uses is in this version.
+    /// The pool version. The pool uses no feature of a later one.
     pub pool: u32,
     pub nodes: Vec<NodeVersion>,
 }
@@ -23,7 +23,7 @@ pub struct NodeVersion {
     pub uuid: Uuid,
     pub hostname: String,
     pub connected: bool,
-    /// `None`: it does not answer, or is older than the question.
+    /// The version of the node's program. `None`: the node does not answer, or is too old to know this request.
     pub program: Option<String>,
     /// The newest pool version that the program knows.
     pub knows: u32,
@@ -35,12 +35,12 @@ pub struct NodeVersion {
 pub struct Outdated {
     /// `mortard`, `heald`, `brick HOST:PATH`.
     pub process: String,
-    /// A brick's.
+    /// The volume of a brick or rebalance process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
 }
 
-/// Starts a process of a node anew, with the program that is installed there.
+/// Restarts a process of a node, with the program that is installed there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renew {
     pub node: Uuid,
@@ -62,7 +62,7 @@ pub struct ReplaceNode {
     /// The new machine, when it has another name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with: Option<String>,
-    /// Also into folders that a brick is not made in unasked.
+    /// Accept brick directories that would be refused without `force`.
     #[serde(default)]
     pub force: bool,
 }
@@ -84,7 +84,7 @@ operation!(Save, "pool/save" -> Saved);
 pub struct Saved {
     pub format: u32,
     pub pool_version: u32,
-    /// Who saved it.
+    /// The identity of the node that saved the configuration.
     pub node: serde_json::Value,
     pub state: serde_json::Value,
 }

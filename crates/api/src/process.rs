@@ -13,13 +13,13 @@ use crate::rebalance;
 use crate::status::{Observe, Observed};
 use crate::volume::{BrickClient, BrickDetail};
 
-/// Asked of a brick or of the heal daemon.
+/// A request to a brick, the heal daemon, a rebalance process or a mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "request")]
 pub enum Request {
     /// `detail` and `clients`: include what takes longer to find out. Bricks and heald.
     Status { detail: bool, clients: bool },
-    /// End in order. Answered before it ends.
+    /// Shut down cleanly. The process replies before it exits.
     Terminate,
     /// Read the configuration (volfile) again.
     Reload,
@@ -35,10 +35,10 @@ pub enum Request {
     RebalanceControl { control: rebalance::Control },
     /// What the process counts and knows. Bricks, heald, mounts.
     Observe,
-    /// The files that clients use most, at most so many by each count. Bricks.
+    /// The files that clients use most, at most `limit` for each counter. Bricks.
     Files { limit: usize },
-    /// Operations that took longer than so many microseconds since this was asked last; while it is asked every few seconds, the
-    /// process takes note of them. Mounts.
+    /// The operations since the last `Trace` that took longer than `slower_us` microseconds. The process records them
+    /// only while this request comes every few seconds. Mounts.
     Trace { slower_us: u64 },
 }
 
@@ -60,7 +60,7 @@ pub enum Reply {
     Slow {
         operations: Vec<SlowOperation>,
     },
-    /// It was not done; a sentence says why.
+    /// The request failed; `message` says why.
     Error {
         message: String,
     },
@@ -69,7 +69,7 @@ pub enum Reply {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReply {
     pub pid: u32,
-    /// The port it listens on; heald has none.
+    /// The port that the process listens on; heald has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,10 +77,10 @@ pub struct StatusReply {
     /// The brick's volume, from its volume-id xattr.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_id: Option<Uuid>,
-    /// When asked for.
+    /// Details of the brick's file system, if the request asked for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<BrickDetail>,
-    /// When asked for.
+    /// The brick's clients, if the request asked for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<BrickClient>,
 }
@@ -91,7 +91,7 @@ pub trait Question {
 
     fn request(self) -> Request;
 
-    /// `None` when the reply is to something else.
+    /// Extracts the answer; `None` when the reply belongs to another kind of request.
     fn read(reply: Reply) -> Option<Self::Answer>;
 }
 
@@ -113,7 +113,7 @@ macro_rules! question {
     };
 }
 
-/// How the process is; see [`Request::Status`].
+/// Asks a process for its status; see [`Request::Status`].
 #[derive(Debug, Clone, Copy)]
 pub struct AskStatus {
     pub detail: bool,

@@ -1,6 +1,6 @@
 //! What clients do with a volume's bricks: calls and times (`volume profile`), and the files they use most (`volume top`).
 //!
-//! Bricks count all the time. GlusterFS's commands want a profile to be started before they show it, and that is kept.
+//! Bricks count all the time. As in GlusterFS, a profile must still be started before it can be shown.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,15 +20,16 @@ operation!(Profile, "volume/profile" -> Vec<BrickProfile>);
 pub enum Action {
     Start,
     Stop,
-    /// Since the start of each brick, and since the last time that this was asked. A new interval begins, unless `peek`.
+    /// Shows the counters since each brick's start, and those of the current interval. Begins a new interval, unless
+    /// `peek` is set.
     Info {
         peek: bool,
     },
-    /// Everything counts from now on.
+    /// Resets the counters.
     Clear,
 }
 
-/// One brick's; none for [`Action::Start`] and [`Action::Stop`].
+/// The profile of one brick. [`Action::Start`] and [`Action::Stop`] return none.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BrickProfile {
     pub brick: BrickRef,
@@ -40,7 +41,7 @@ pub struct BrickProfile {
 pub struct Stats {
     pub cumulative: Counted,
     pub cumulative_s: u64,
-    /// Counts intervals, from 0.
+    /// The number of the interval, from 0.
     pub interval_number: u64,
     pub interval: Counted,
     pub interval_s: u64,
@@ -50,10 +51,10 @@ pub struct Stats {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Top {
     pub volume: String,
-    /// `None`: all.
+    /// The brick to ask; `None`: all bricks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brick: Option<BrickRef>,
-    /// At most so many by each count.
+    /// The largest number of files to list for each counter.
     pub limit: usize,
 }
 operation!(Top, "volume/top" -> Vec<BrickTop>);

@@ -1,6 +1,6 @@
-//! Rebalance: the job that lays directories out anew and moves files to the subvolume that their names hash to, and the
-//! same job emptying bricks that leave (remove-brick). One process per node does that node's share; what is here is what
-//! the process says of itself and what the admin asks of the volume.
+//! Rebalance: the job that gives directories new layouts and moves files to the subvolume that their names hash to. The
+//! same job empties bricks for remove-brick. One process per node does that node's part. This module has the reports of
+//! that process and the admin's requests.
 //!
 //! Everything counts from the start of the task, over restarts of the process: the counters are in the checkpoint.
 
@@ -19,7 +19,7 @@ pub enum Mode {
     FixLayout,
     /// Files move too, unless the target would then be fuller than the source (`rebalance VOL start`).
     Rebalance,
-    /// Files move whatever the targets' fill (`rebalance VOL start force`).
+    /// Files move however full the targets are (`rebalance VOL start force`).
     Force,
     /// Everything leaves the subvolumes of the volfile's option `decommissioned-bricks` (`remove-brick start`).
     Decommission,
@@ -57,14 +57,14 @@ impl std::str::FromStr for Mode {
 #[error("{0:?} is no mode; expected fix-layout, rebalance, force or decommission")]
 pub struct UnknownMode(pub String);
 
-/// Where a node's part of the job is (GlusterFS: `enum gf_defrag_status_t`; the numbers are those of its XML).
+/// The state of a node's part of the job (GlusterFS: `enum gf_defrag_status_t`; the numbers are those of its XML).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
     #[default]
     NotStarted,
     InProgress,
-    /// By the admin; goes on when told to. GlusterFS has no such state and shows `in progress`.
+    /// Paused by the admin until it is resumed. GlusterFS has no such state and shows `in progress`.
     Paused,
     Stopped,
     Completed,
@@ -72,7 +72,7 @@ pub enum State {
 }
 
 impl State {
-    /// No process works on it any more.
+    /// Whether the part has ended: no process works on it any longer.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Stopped | Self::Completed | Self::Failed)
     }
@@ -110,7 +110,7 @@ impl State {
 
 /// GlusterFS's number and words for a rebalance that has ended, once `replace-brick` has exchanged a brick.
 pub const RESET_BY_REPLACE: (u32, &str) = (9, "reset due to replace-brick");
-/// The same after `reset-brick`.
+/// GlusterFS's number and words for a rebalance that has ended, once `reset-brick` has reset a brick.
 pub const RESET_BY_RESET: (u32, &str) = (10, "reset due to reset-brick");
 
 /// Why a file that should have moved stays. A later run may move it.
@@ -119,21 +119,21 @@ pub const RESET_BY_RESET: (u32, &str) = (10, "reset due to reset-brick");
 pub enum SkipReason {
     /// After the move the target would have less free space than the source.
     TargetFuller,
-    /// The target has no room for it.
+    /// The target has no room for the file.
     NoSpace,
-    /// It has several names; they move together only when bricks leave.
+    /// The file has hard links. Such files move only when bricks are removed.
     HardLinks,
-    /// A POSIX lock is held on it and cannot be carried along.
+    /// The file has a POSIX lock, which cannot be moved with it.
     Locked,
-    /// Another client or process is moving or renaming it.
+    /// Another client or process is moving or renaming the file.
     Busy,
-    /// It kept changing while it was copied.
+    /// The file kept changing while it was copied.
     Changing,
-    /// It has writes pending to a brick: heal comes first.
+    /// A brick has missed writes to the file, which must be healed first.
     NeedsHeal,
-    /// The subvolume where it is or should go is not up, or lacks a brick.
+    /// The source or target subvolume is down, or one of its bricks is.
     SubvolumeDown,
-    /// It was removed or renamed meanwhile: nothing left to do.
+    /// The file was removed or renamed meanwhile: nothing is left to do.
     Gone,
 }
 
@@ -192,21 +192,23 @@ pub struct Progress {
     pub directories_known: u64,
     /// Work time of all runs, without pauses.
     pub elapsed_ms: u64,
-    /// Seconds until the end at the present rate; `None` while nothing can be said.
+    /// Seconds until the end at the present rate; `None` while there is no estimate.
     #[serde(default)]
     pub eta_s: Option<u64>,
-    /// Over the last seconds.
+    /// The rate over the last seconds.
     #[serde(default)]
     pub files_per_s: f64,
     #[serde(default)]
     pub bytes_per_s: f64,
-    /// Files under way at once, as the throttle allows now.
+    /// How many files the throttle now allows to move concurrently.
     #[serde(default)]
     pub parallel: u32,
-    /// After each file the job rests so many times as long as it took, because applications are at work.
+    /// After each file the job pauses for this multiple of the time that the file took, because applications use the
+    /// volume.
     #[serde(default)]
     pub rest: u32,
-    /// What the throttle goes by: p99 of the bricks' answer to our probes now and when quiet, microseconds.
+    /// The throttle's input: the p99 latency of its probes to the bricks now, in microseconds. `probe_quiet_p99_us` is
+    /// the same figure for quiet bricks.
     #[serde(default)]
     pub probe_p99_us: u64,
     #[serde(default)]
@@ -214,7 +216,7 @@ pub struct Progress {
     /// The path that is being worked on.
     #[serde(default)]
     pub at: String,
-    /// Why it failed or what waits, for people.
+    /// Why the job failed or what it waits for, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// The latest skipped and failed files with reasons, newest last, at most [`EXAMPLES_MAX`].
@@ -272,7 +274,7 @@ pub enum Control {
     /// Finish the files under way, then wait.
     Pause,
     Resume,
-    /// Finish the files under way, write the checkpoint, end. A later start goes on from it.
+    /// Finish the files under way, write the checkpoint and exit. A later start resumes from the checkpoint.
     Stop,
 }
 

@@ -1,4 +1,4 @@
-//! The whole pool at one look: what is wrong, who suffers, what is being done, what to do; below it nodes and volumes.
+//! The status of the whole pool: what is wrong, its effects, what Mortar and the admin can do; then nodes and volumes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::pool::Outdated;
 use crate::rebalance::Progress;
 use crate::volume::{BrickRef, State};
 
-/// Any member answers for all, and says whom it does not reach.
+/// Asks for the pool's status. Any member can answer, and reports the members that it cannot reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetStatus {}
 operation!(GetStatus, "pool/status" -> PoolStatus);
@@ -22,14 +22,14 @@ pub struct PoolStatus {
     pub by: String,
     /// Milliseconds since 1970.
     pub taken_ms: u64,
-    /// The gravest first.
+    /// What is wrong, the most severe first.
     pub findings: Vec<Finding>,
     pub nodes: Vec<Node>,
     pub volumes: Vec<Volume>,
 }
 
 impl PoolStatus {
-    /// The gravest severity; `None`: there is nothing to say.
+    /// The highest severity of the findings; `None`: there are no findings.
     pub fn worst(&self) -> Option<Severity> {
         self.findings.iter().map(|finding| finding.severity).max()
     }
@@ -40,7 +40,7 @@ impl PoolStatus {
 pub enum Severity {
     /// Nothing is wrong; something could be better.
     Note,
-    /// Applications go on working, with less behind them than the admin wanted, or will not for long.
+    /// Applications still work, but with less redundancy than configured, or not for much longer.
     Warning,
     /// Applications fail or wait, or data is in danger.
     Error,
@@ -56,7 +56,8 @@ impl Severity {
     }
 }
 
-/// One thing that is wrong. Its texts are for people and may change; programs go by `code`, `volume` and `subject`.
+/// One thing that is wrong. Its texts are for people and may change; programs should use `code`, `volume` and
+/// `subject`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// Stable, such as `brick-down`; `mortar explain CODE` says more.
@@ -68,7 +69,7 @@ pub struct Finding {
     pub volume: Option<String>,
     /// What is broken.
     pub what: String,
-    /// Who suffers, and how.
+    /// Which users or applications are affected, and how.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<String>,
     /// What Mortar does about it, and until when.
@@ -77,7 +78,7 @@ pub struct Finding {
     /// What the admin can do, the first choice first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedies: Vec<Remedy>,
-    /// When the member that answers has first seen it: milliseconds since 1970.
+    /// When the answering member first saw the finding: milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
 }
@@ -99,7 +100,7 @@ pub struct Node {
     pub name: String,
     pub uuid: Uuid,
     pub connected: bool,
-    /// Its version; `None`: it does not answer, or is too old to tell.
+    /// The version of the node's program; `None`: the node does not answer, or is too old to report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<String>,
     /// How far its clock is ahead of the answering member's.
@@ -114,10 +115,10 @@ pub struct Volume {
     /// How many copies each file has; arbiters do not count.
     pub copies: u32,
     pub bricks: Vec<Brick>,
-    /// For files, as a mount shows it. `None` while a part of the volume does not answer.
+    /// The space for files, as a mount shows it. `None` while a part of the volume does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<Room>,
-    /// As clients see it.
+    /// The volume's traffic as clients see it.
     pub rates: Rates,
     /// Applications' hosts that are connected, with their processes.
     pub clients: Vec<Client>,
@@ -136,9 +137,9 @@ pub struct Brick {
     pub set: usize,
     #[serde(default)]
     pub arbiter: bool,
-    /// Its node's daemon says that it serves.
+    /// The daemon of the brick's node reports that the brick serves.
     pub online: bool,
-    /// Nobody can tell whether it runs: its host answers, and no daemon there tells of it.
+    /// It is unknown whether the brick runs: its host answers, but no daemon there reports on the brick.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unknown: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -152,13 +153,13 @@ pub struct Room {
     pub bytes_free: u64,
 }
 
-/// Over the last seconds.
+/// Traffic and latency over the last seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rates {
     pub operations_per_s: f64,
     pub read_bytes_per_s: f64,
     pub written_bytes_per_s: f64,
-    /// 99 of 100 operations took at most so long.
+    /// The 99th percentile of latency, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub p99_us: Option<u64>,
 }
@@ -167,16 +168,16 @@ pub struct Rates {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Client {
     pub address: String,
-    /// What it calls itself: its host's name and process id.
+    /// The name that the client gives itself: its host's name and process id.
     pub process: String,
     /// `fuse`, `gfapi.smbd`, …
     pub kind: String,
     /// For how long it has been connected.
     pub connected_ms: u64,
-    /// What it has asked for since then.
+    /// How many requests the client has sent since it connected.
     #[serde(default)]
     pub calls: u64,
-    /// Bytes that it got and gave, with what goes around contents.
+    /// Bytes that the client has received, protocol overhead included. `sent` counts the other direction.
     #[serde(default)]
     pub received: u64,
     #[serde(default)]
@@ -216,7 +217,7 @@ pub struct NodeReport {
     /// Processes that run another program than the installed one.
     #[serde(default)]
     pub outdated: Vec<Outdated>,
-    /// Why it cannot write the pool's log, when that is so.
+    /// Why the node cannot write the pool's log; `None` if it can.
     #[serde(default)]
     pub log_trouble: Option<String>,
     /// The other members that it does not reach.
@@ -226,7 +227,7 @@ pub struct NodeReport {
     pub bricks: Vec<BrickReport>,
     #[serde(default)]
     pub heals: Vec<HealReport>,
-    /// Its part of each volume's rebalance or removal of bricks.
+    /// The node's part of each volume's rebalance or removal of bricks.
     #[serde(default)]
     pub jobs: BTreeMap<String, Progress>,
 }
@@ -237,13 +238,14 @@ pub struct NodeReport {
 pub enum Trouble {
     /// Its host answers; nothing listens on the pool's port.
     Refused,
-    /// Nothing comes back.
+    /// The host does not answer.
     Silent,
-    /// The name leads nowhere.
+    /// The member's name does not resolve.
     UnknownName,
-    /// Where the name leads, another node of the pool answers.
+    /// Another node of the pool answers at the member's address.
     OtherNode,
-    /// Somebody answers whom the pool's authority does not know: the host was installed anew, or belongs to another pool.
+    /// The node that answers has no certificate of the pool's authority: the host was reinstalled, or belongs to
+    /// another pool.
     Stranger,
     Other {
         why: String,
@@ -263,7 +265,7 @@ pub struct BrickReport {
     pub refused: Vec<RefusedClient>,
     #[serde(default)]
     pub rates: Rates,
-    /// What others miss and has waited in the brick's index for longer than a heal takes to begin.
+    /// How many entries have been in the brick's index for longer than a heal takes to begin.
     #[serde(default)]
     pub waiting: u64,
 }
@@ -274,15 +276,15 @@ pub enum BrickProcess {
     Running {
         for_ms: u64,
     },
-    /// Its process is there and does not answer.
+    /// The process exists but does not answer.
     Silent,
-    /// Between two lives, or not up yet.
+    /// The process is being restarted, or is not up yet.
     Starting,
-    /// It ended at its start, with these words.
+    /// The process exited during its start, with this message.
     Failed {
         why: String,
     },
-    /// Somebody ended it on purpose.
+    /// The process was stopped on purpose and is not restarted.
     AtRest,
 }
 
@@ -304,7 +306,7 @@ pub struct Disk {
     /// How long the disk's requests took on average over the last seconds. `None`: there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_ms: Option<u64>,
-    /// It does not answer at all.
+    /// The disk or its file system does not respond.
     #[serde(default)]
     pub silent: bool,
 }
@@ -321,14 +323,14 @@ pub struct RefusedClient {
 #[derive(Debug, Clone, Copy)]
 pub struct Observe;
 
-/// What a process tells of itself when the node's daemon looks.
+/// What a process reports in reply to [`Observe`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Observed {
     pub counted: Counted,
-    /// Since when it counts.
+    /// How long the process has been counting.
     #[serde(default)]
     pub age_ms: u64,
-    /// A brick's.
+    /// For a brick: its connected clients.
     #[serde(default)]
     pub clients: Vec<Client>,
     #[serde(default)]
@@ -336,10 +338,10 @@ pub struct Observed {
     /// How long a brick's file system has kept a call waiting.
     #[serde(default)]
     pub held_up_ms: u64,
-    /// A heal daemon's.
+    /// For a heal daemon: its report on each volume.
     #[serde(default)]
     pub heals: Vec<HealReport>,
-    /// A mount's.
+    /// For a mount: its process, volume and directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mount: Option<Mount>,
 }
@@ -354,28 +356,28 @@ pub struct Mount {
     pub directory: String,
 }
 
-/// How a node's heal daemon gets on with a volume.
+/// The progress of a node's heal daemon on one volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealReport {
     pub volume: String,
     /// The daemon runs and answers.
     pub runs: bool,
     pub heal: Heal,
-    /// Since the daemon's start.
+    /// Entries healed since the daemon's start.
     #[serde(default)]
     pub healed: u64,
     #[serde(default)]
     pub healed_bytes: u64,
-    /// What the last sweeps have tried in vain, not counting split-brain and what clients are working on.
+    /// Entries that the last sweeps failed to heal, not counting split-brains and entries that clients are working on.
     #[serde(default)]
     pub stuck: u64,
-    /// For how long nothing of that has healed.
+    /// For how long none of the `stuck` entries has healed.
     #[serde(default)]
     pub stuck_ms: u64,
-    /// Why the first of it does not heal.
+    /// Why the first `stuck` entry does not heal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// Some of what is in split-brain, as paths or `gfid:…`.
+    /// Some of the entries in split-brain, as paths or `gfid:…`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub split: Vec<String>,
 }

@@ -56,7 +56,7 @@ operation!(Create, "volume/create" -> Changed);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
     pub name: String,
-    /// Also when started already: brings missing bricks up.
+    /// Accept a volume that is started already, and start its missing bricks.
     pub force: bool,
 }
 operation!(Start, "volume/start" -> Changed);
@@ -84,7 +84,7 @@ pub struct Changed {
     pub warnings: Vec<String>,
 }
 
-/// `name` `None`: all volumes, in name order.
+/// Describes a volume, or all volumes in name order if `name` is `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Info {
     pub name: Option<String>,
@@ -139,7 +139,7 @@ pub struct Brick {
 pub struct Names {}
 operation!(Names, "volume/list" -> Vec<String>);
 
-/// `name` `None`: all started volumes. `brick`: only that one.
+/// Asks for the processes of a volume, or of all started volumes if `name` is `None`. `brick` selects one brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub name: Option<String>,
@@ -162,7 +162,7 @@ pub struct VolumeStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub kind: ProcessKind,
-    /// For bricks as the admin named it; for daemons "localhost" or the peer's name.
+    /// For a brick, the host as the admin named it; for a daemon, "localhost" or the peer's name.
     pub host: String,
     /// Empty for daemons.
     pub path: String,
@@ -221,7 +221,7 @@ pub struct Task {
     /// GlusterFS's number of the status.
     #[serde(default)]
     pub status_number: u32,
-    /// Waits to be resumed; GlusterFS does not know that and the status says `in progress`.
+    /// The task is paused. GlusterFS has no such state, so `status` says `in progress`.
     #[serde(default)]
     pub paused: bool,
     /// The bricks that are leaving.
@@ -237,7 +237,7 @@ pub struct Set {
 }
 operation!(Set, "volume/set" -> Changed);
 
-/// `key` `None`: all options.
+/// Resets an option to its default, or all options if `key` is `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reset {
     pub name: String,
@@ -246,7 +246,7 @@ pub struct Reset {
 }
 operation!(Reset, "volume/reset" -> Changed);
 
-/// `key` `all`: every option.
+/// Asks for the value of an option, or of every option if `key` is `all`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Get {
     pub name: String,
@@ -271,14 +271,14 @@ operation!(OptionHelp, "volume/option-help" -> BTreeMap<String, String>);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClearLocks {
     pub name: String,
-    /// From the volume's root.
+    /// The path from the volume's root.
     pub path: String,
-    /// As bricks understand it: `tinode.kall`, `tentry.kgranted.NAME`, `tposix.kblocked.RANGE`.
+    /// Which locks to clear, in the bricks' syntax: `tinode.kall`, `tentry.kgranted.NAME`, `tposix.kblocked.RANGE`.
     pub what: String,
 }
 operation!(ClearLocks, "volume/clear-locks" -> Vec<String>);
 
-/// Has bricks begin new log files; the old ones stay beside them. `brick` `None`: all of the volume.
+/// Makes bricks begin new log files; the old files stay beside them. If `brick` is `None`, all bricks of the volume do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotateLogs {
     pub name: String,
