@@ -1,10 +1,11 @@
-//! Connections of whoever reaches a port. When there are too many the oldest one goes, so that nobody keeps others out by staying.
+//! Limits the connections on a port. At the limit the oldest one is closed, so that idle connections cannot keep new
+//! ones out.
 
 use std::collections::VecDeque;
 
 use tokio::task::{AbortHandle, JoinSet};
 
-/// Its tasks end with it.
+/// A bounded set of tasks, one per connection. Dropping it aborts them.
 pub(crate) struct Crowd<T> {
     tasks: JoinSet<T>,
     /// The oldest first.
@@ -27,7 +28,7 @@ impl<T: Send + 'static> Crowd<T> {
         self.order.push_back(self.tasks.spawn(task));
     }
 
-    /// What the next task that ends by itself has made; `None`: there are no tasks. Cancel safe.
+    /// The result of the next task that finishes without being aborted; `None`: there are no tasks. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<T> {
         loop {
             if let Ok(made) = self.tasks.join_next().await? {

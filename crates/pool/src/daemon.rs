@@ -22,14 +22,14 @@ use crate::{observe, web};
 
 /// Forming a pool of one takes a few writes to disk.
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
-/// Everything that was agreed on is on disk already, so an end need not wait for a write that hangs.
+/// How long a shutdown may take. Every committed change is on disk already, so it need not wait for a write that hangs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running daemon. Dropped, it stops listening but leaves its processes running.
 #[derive(Debug)]
 pub struct Daemon {
     mortard: Arc<Mortard>,
-    /// Of volfiles and ports: on 24007, and on the Unix socket.
+    /// The RPC servers for volfiles and ports: on 24007, and on the Unix socket.
     servers: [Server; 2],
     tasks: JoinSet<()>,
 }
@@ -84,8 +84,8 @@ impl Daemon {
             }
         });
         if node.view().state.pool_id.is_nil() {
-            // A new node is a member of its own pool before anybody asks it. One that joined a pool and knows nothing of
-            // it yet does not wait: its configuration comes from the others.
+            // Wait, so that a new node is a member of its own pool before the first request. A node that has joined a
+            // pool and has no configuration yet does not wait: it gets the configuration from the other members.
             let _ = tokio::time::timeout(FORM_TIMEOUT, formed).await;
         }
         tracing::info!(node = %node.uuid(), "the daemon runs");

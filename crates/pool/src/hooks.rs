@@ -15,7 +15,7 @@ use tokio::process::Command;
 
 use crate::paths::{Paths, replace_file};
 
-/// A script that takes longer is ended: the next ones wait for it.
+/// A script that takes longer is killed, because the next scripts wait for it.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A change of a volume.
@@ -54,7 +54,7 @@ pub(crate) enum When {
     Post,
 }
 
-/// What the scripts are told.
+/// The change that the scripts get as their arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Event {
     pub operation: Operation,
@@ -65,7 +65,7 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// GlusterFS's words for it.
+    /// The arguments that GlusterFS passes to its scripts for this change.
     fn arguments(&self, when: When, state: &State, workdir: &Path) -> Vec<String> {
         let mut arguments = vec![format!("--volname={}", self.volume)];
         let started = state.volumes.values().filter(|volume| volume.state == VolumeState::Started).count();
@@ -90,7 +90,8 @@ impl Event {
     }
 }
 
-/// Runs this node's scripts, one after the other. What one of them does wrong is logged and stops nothing.
+/// Runs this node's scripts, one after the other. A failure is logged and stops neither the other scripts nor the
+/// change.
 pub(crate) async fn run(paths: &Paths, state: &State, event: &Event, when: When) {
     let step = if when == When::Pre { "pre" } else { "post" };
     let dirs = paths.admins_dirs().map(|dir| dir.join("hooks/1").join(event.operation.name()).join(step));
@@ -107,7 +108,7 @@ pub(crate) async fn run(paths: &Paths, state: &State, event: &Event, when: When)
     }
 }
 
-/// Programs whose names begin with S, by name.
+/// The executable files in `dir` whose names begin with S, sorted by name.
 fn scripts(dir: &Path) -> Vec<PathBuf> {
     let is_script = |path: &PathBuf| {
         let is_named = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"S"));
@@ -119,7 +120,7 @@ fn scripts(dir: &Path) -> Vec<PathBuf> {
     scripts
 }
 
-/// Writes `vols/VOLUME/info` when it says something else.
+/// Writes `vols/VOLUME/info` if its contents have changed.
 pub(crate) fn describe(paths: &Paths, volume: &Volume) {
     let file = paths.volume_dir(&volume.name).join("info");
     let text = info(volume);

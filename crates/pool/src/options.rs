@@ -34,7 +34,8 @@ pub struct Options {
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
     pub log_dir: PathBuf,
-    /// Where both ports and the bricks listen. On one address only, others of this machine are other nodes'.
+    /// The address on which both ports and the bricks listen. If it is a single address, the machine's other addresses
+    /// may belong to other nodes.
     pub listen: IpAddr,
     pub port: u16,
     pub peer_port: u16,
@@ -44,7 +45,8 @@ pub struct Options {
     pub executable: Option<PathBuf>,
     /// Where the console and the metrics are served.
     pub web: Web,
-    /// That executable has the role `rebalance`. Without it, what needs files moved is refused before anything changes.
+    /// Whether `executable` has the role `rebalance`. If not, operations that must move files are refused before any
+    /// change.
     pub moves_files: bool,
 }
 
@@ -70,7 +72,7 @@ impl Options {
         Paths { data: self.data_dir.clone(), run: self.run_dir.clone(), log: self.log_dir.clone() }
     }
 
-    /// `None`: nowhere.
+    /// The address of the console and the metrics; `None`: they are not served.
     pub(crate) fn web_address(&self) -> Option<SocketAddr> {
         match self.web {
             Web::Off => None,

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::volgen::{brick_volfile_id, dashed};
 
-/// Where the machine's own daemon keeps what must last.
+/// The default directory for the daemon's persistent data.
 pub(crate) const DATA_DIR: &str = "/var/lib/mortar";
-/// The same of a node that was GlusterFS's.
+/// GlusterFS's data directory, on a node that ran GlusterFS before.
 const GLUSTERFS_DIR: &str = "/var/lib/glusterd";
 
 /// The daemon's three directories and the files in them.
@@ -21,7 +21,8 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// Makes the directories. What holds secrets is taken from other users, also where it exists already.
+    /// Makes the directories, and removes other users' access to those files and directories that hold secrets, even to
+    /// existing ones.
     ///
     /// # Errors
     /// When one cannot be made.
@@ -85,12 +86,12 @@ impl Paths {
         self.log.join("bricks").join(format!("{}.log", dashed(path)))
     }
 
-    /// Where the node's part of the volume's rebalance goes on after a restart.
+    /// The checkpoint from which this node's part of the volume's rebalance resumes after a restart.
     pub(crate) fn rebalance_checkpoint(&self, volume: &str) -> PathBuf {
         self.volume_dir(volume).join("rebalance.checkpoint")
     }
 
-    /// How far that part was when it last said so.
+    /// The last reported progress of this node's part of the volume's rebalance.
     pub(crate) fn rebalance_progress(&self, volume: &str) -> PathBuf {
         self.volume_dir(volume).join("rebalance.json")
     }
@@ -125,7 +126,7 @@ fn short_hash(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Takes a file or directory from everybody but its owner; one that does not exist is left alone.
+/// Removes all permissions of group and others from a file or directory. Does nothing if it does not exist.
 ///
 /// # Errors
 /// When it belongs to another user.

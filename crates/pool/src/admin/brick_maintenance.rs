@@ -43,7 +43,7 @@ async fn clear_locks(node: &Node, request: &ClearLocks) -> Result<Vec<String>, E
     for cleared in cleared {
         match cleared {
             Ok(line) => lines.push(line),
-            // Where other bricks have it, this one need not.
+            // Not an error if another brick succeeds: the file need not be on every brick.
             Err(failure) => failed = failure.errno,
         }
     }
@@ -95,7 +95,7 @@ async fn rotate_logs(node: &Node, request: &RotateLogs) -> Result<(), Error> {
     Ok(())
 }
 
-/// Processes begin a new log by themselves when theirs has another name.
+/// Renames the log files of local bricks. A process opens a new log by itself when its file has been renamed.
 pub(super) fn rotate_local_logs(node: &Node, request: &RotateLocalLogs) -> Result<(), Error> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     for path in &request.paths {
@@ -104,7 +104,7 @@ pub(super) fn rotate_local_logs(node: &Node, request: &RotateLocalLogs) -> Resul
         old.push(format!(".{now}"));
         match std::fs::rename(&log, old) {
             Ok(()) => {}
-            // To the journal, or nothing was logged yet.
+            // The brick logs to the journal, or has not logged anything yet.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(Error::internal(format!("{}: {error}", log.display()))),
         }

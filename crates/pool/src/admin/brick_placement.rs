@@ -1,4 +1,4 @@
-//! Bricks by their names: whose they are, and directories made fit on the members that own them.
+//! Finds the member that owns a named brick, and prepares the directories of new bricks on their members.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::members::resolve;
 /// How long a member may take to check or make its bricks.
 pub(super) const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// New bricks as the admin names them, with the members that their hosts are.
+/// Checks the paths of new bricks, and finds the member that each host name means.
 ///
 /// # Errors
 /// When a path cannot be a brick's.
@@ -38,7 +38,7 @@ pub(super) async fn named(
     Ok(named)
 }
 
-/// A brick that may exist already.
+/// Cleans the path of a brick that may exist already, and finds the member that its host name means.
 ///
 /// # Errors
 /// When the path cannot be a brick's.
@@ -47,8 +47,8 @@ pub(super) async fn known(node: &Node, state: &State, brick: &BrickRef) -> Resul
     Ok(NewBrick { host: resolve::plain_host(&brick.host).to_owned(), node: owner, path: clean_path(&brick.path)? })
 }
 
-/// A brick of the volume as the volume lists it, by whichever name or address of its host it was asked for. One that the volume
-/// does not have stays as it is.
+/// The brick `asked` under the host name that the volume lists; `asked` may use any name or address of that host.
+/// Returns `asked` unchanged if the volume has no such brick.
 pub(super) async fn as_listed(node: &Node, state: &State, volume: &Volume, asked: &BrickRef) -> BrickRef {
     let at_path = || volume.bricks.iter().filter(|brick| brick.path == asked.path);
     let mut found = at_path().find(|brick| brick.host.eq_ignore_ascii_case(&asked.host));
@@ -59,8 +59,8 @@ pub(super) async fn as_listed(node: &Node, state: &State, volume: &Volume, asked
     BrickRef { host: found.map_or(&asked.host, |brick| &brick.host).clone(), path: asked.path.clone() }
 }
 
-/// A refusal about a change of bricks. GlusterFS's owner of a brick is who finds that its place is taken, and its answer
-/// is told with its name.
+/// The API error for a refused change of bricks. In GlusterFS the member that owns a brick detects an overlap, so that
+/// message names the member.
 pub(super) fn change_error(node: &Node, state: &State, bricks: &[NewBrick], refusal: &Refusal) -> Error {
     let error = refusal_error(refusal);
     let Refusal::BrickOverlaps { host, path } = refusal else { return error };
@@ -73,7 +73,7 @@ pub(super) fn change_error(node: &Node, state: &State, bricks: &[NewBrick], refu
     }
 }
 
-/// Without double and trailing slashes, and nothing that a volfile or a file name could not hold.
+/// Removes double and trailing slashes. Refuses paths that a volfile or a file name could not hold.
 pub(super) fn clean_path(path: &str) -> Result<String, Error> {
     let invalid = |why: &str| Error::new(ErrorKind::Invalid, format!("brick path {path} {why}"));
     if !path.starts_with('/') {
@@ -95,7 +95,7 @@ pub(super) fn clean_path(path: &str) -> Result<String, Error> {
     Ok(format!("/{}", parts.join("/")))
 }
 
-/// The bricks of a volume to be, by the member that owns them.
+/// The new bricks to prepare, grouped by the member that owns them.
 pub(super) struct Work {
     volume_id: Uuid,
     force: bool,
@@ -105,7 +105,7 @@ pub(super) struct Work {
     places: BTreeMap<Uuid, Vec<Place>>,
 }
 
-/// A member said no, or nothing.
+/// A member refused a request or did not answer.
 pub(super) struct Failed {
     pub(super) owner: Uuid,
     pub(super) host: String,
@@ -113,7 +113,7 @@ pub(super) struct Failed {
 }
 
 impl Failed {
-    /// What happened elsewhere is said with the place (`glusterd-mgmt.c: gd_mgmt_v3_collate_errors`).
+    /// The error, with the member's name if it is another node (`glusterd-mgmt.c: gd_mgmt_v3_collate_errors`).
     pub(super) fn named(self, node: &Node, state: &State, phase: &str) -> Error {
         if self.owner == node.uuid() {
             return self.error;
@@ -151,7 +151,7 @@ impl Work {
         self
     }
 
-    /// Checks all, then makes all; on a failure nothing is left of it.
+    /// Checks all bricks, then makes them. On a failure, undoes the bricks that were made.
     pub(super) async fn make(&self, node: &Node, state: &State) -> Result<Vec<(Uuid, Vec<Before>)>, Error> {
         self.everywhere(node, &Step::Check).await.map_err(|failed| failed.named(node, state, "Pre Validation"))?;
         let mut made: Vec<(Uuid, Vec<Before>)> = Vec::new();

@@ -1,4 +1,4 @@
-//! Bricks come, go and are exchanged while the volume is served.
+//! Adds, removes, replaces and resets bricks while the volume is served.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
 
-/// How long heald may take to have the new set of bricks before it is told to begin.
+/// The time that heald gets to load the new set of bricks before each attempt to start the heal.
 const HEAL_DELAY: Duration = Duration::from_secs(2);
 const HEAL_ATTEMPTS: u32 = 15;
 
@@ -44,7 +44,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     route(router, |mortard, request: api::ResetCommit| async move { reset_commit(&mortard.node, request).await })
 }
 
-/// Bricks that are in a volume.
+/// Finds the members of bricks that are in a volume already.
 async fn resolved(node: &Node, bricks: &[BrickRef]) -> Result<Vec<NewBrick>, Error> {
     let view = node.view();
     let mut known = Vec::new();
@@ -54,7 +54,7 @@ async fn resolved(node: &Node, bricks: &[BrickRef]) -> Result<Vec<NewBrick>, Err
     Ok(known)
 }
 
-/// Asks the state machine before anything is touched.
+/// Checks that the state machine would accept the command, before any brick is touched.
 fn checked(node: &Node, state: &State, bricks: &[NewBrick], command: &Command) -> Result<(), Error> {
     check(state, command).map(drop).map_err(|refusal| change_error(node, state, bricks, &refusal))
 }
@@ -76,7 +76,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     });
     checked(node, &view.state, &bricks, &command)?;
     let after = volume_after(&view.state, &command, &request.volume);
-    // Sets that exist get more replicas: those that hold the data must know that the new ones do not.
+    // If existing replica sets grow, the bricks that hold the data must accuse the new ones.
     let witnesses = match &after {
         Some(after) if after.layout != before.layout && before.state == VolumeState::Started => {
             newcomers(before, after)
@@ -150,7 +150,8 @@ async fn all_are_up(mortard: &Mortard, volume: &Volume) -> Result<(), Error> {
     }
 }
 
-/// Waits until the members have followed; what is not as it should be becomes warnings: the change is made.
+/// Waits until the members' processes have followed a change. Problems are returned as warnings, because the change is
+/// already made.
 async fn settled(node: &Node, name: &str) -> Vec<String> {
     let view = node.view();
     match view.state.volumes.get(name) {
@@ -159,8 +160,8 @@ async fn settled(node: &Node, name: &str) -> Vec<String> {
     }
 }
 
-/// Has the new bricks filled. The marks are set once more, now that every heald knows the bricks: one that did not yet
-/// may have found nothing to do on the root and dropped it from its index.
+/// Starts the heal that fills the new bricks. Sets the marks again, now that every heald knows the bricks: a heald that
+/// did not know them yet may have found nothing to do on the root and dropped it from its index.
 fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Witness>) {
     let node = Arc::clone(node);
     tokio::spawn(async move {
@@ -198,7 +199,7 @@ async fn remove_start(mortard: &Mortard, request: api::RemoveStart) -> Result<ap
     Ok(api::Removal { task: Some(task), warnings: absent(node, &request.volume) })
 }
 
-/// Files move off bricks that run (`glusterd_remove_brick_validate_bricks`).
+/// Checks that the bricks run: files cannot be moved off a stopped brick (`glusterd_remove_brick_validate_bricks`).
 async fn can_be_emptied(mortard: &Mortard, state: &State, volume: &str, bricks: &[NewBrick]) -> Result<(), Error> {
     let node = &mortard.node;
     let running = processes(mortard, volume).await?;
@@ -280,7 +281,7 @@ async fn replace(node: &Arc<Node>, request: api::Replace) -> Result<Changed, Err
     exchange_for(node, &request.volume, from, to.clone(), request.force).await
 }
 
-/// Puts another brick in the place of one, and has it filled.
+/// Replaces the brick `from` by `to`, and starts the heal that fills `to`.
 pub(super) async fn exchange_for(
     node: &Arc<Node>,
     volume: &str,
@@ -300,7 +301,8 @@ pub(super) async fn exchange_for(
     joined(node, before, &work, made, done).await
 }
 
-/// What follows when a brick has come into a set, or has not: it is filled, or nothing is left of it.
+/// Completes a brick's entry into a replica set: starts its heal if `done` is a success, and otherwise undoes its
+/// directory.
 async fn joined(
     node: &Arc<Node>,
     before: &Volume,
@@ -321,8 +323,8 @@ async fn joined(
     }
 }
 
-/// Takes the old brick out of service, then marks the others, then puts the new one in its place: at no moment is there a
-/// brick that passes for good without being so, and nothing that heals the old one undoes the marks.
+/// Takes the old brick out of service, then marks the others, then puts the new one in its place. In this order the
+/// empty brick never looks like a good copy, and no heal of the old brick can clear the marks.
 async fn exchange(
     node: &Node,
     before: &Volume,

@@ -75,7 +75,8 @@ async fn heal(mortard: &Mortard, request: Heal) -> Result<(), Error> {
     node.write(Command::SetHealOption { volume: request.volume, key, value }).await.map(|_| ())
 }
 
-/// From the moment that names are in the indexes, healers look at no others. What was missed before is in none.
+/// Checks that no heal is pending before granular entry heal is enabled. Healers then look only at the names in the
+/// indexes, and names that were missed earlier are in no index.
 async fn nothing_is_pending(mortard: &Mortard, volume: &Volume) -> Result<(), Error> {
     let node = &mortard.node;
     started(volume)?;
@@ -121,7 +122,7 @@ pub(super) async fn run(node: &Node, volume: &Volume, full: bool) -> Result<(), 
     ))
 }
 
-/// This node's heald is told to heal.
+/// Tells this node's heald to start a heal.
 pub(super) async fn local_heal(node: &Node, request: &LocalHeal) -> Result<(), Error> {
     let order = Request::Heal { volume: request.volume.clone(), full: request.full };
     let ordering = async {

@@ -10,7 +10,7 @@ use crate::hooks::{self, Event, Operation, When};
 use crate::members::ask::ask;
 use crate::members::node::Node;
 
-/// A change does not wait for scripts any longer.
+/// The longest time that a change waits for a member's scripts.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// To a member: run your scripts.
@@ -25,7 +25,7 @@ impl ApiOperation for RunHooks {
     type Answer = ();
 }
 
-/// Makes a change with the scripts before and after it; a change that fails has none after it.
+/// Runs the pre scripts, makes the change, and runs the post scripts if the change succeeded.
 pub(super) async fn around<T>(
     node: &Node,
     operation: Operation,
@@ -52,7 +52,7 @@ async fn everywhere(node: &Node, event: &Event, when: When) {
     }
 }
 
-/// Those after a change run on their own: nobody waits for them.
+/// Runs this node's scripts. Waits for pre scripts; post scripts run in the background.
 pub(super) async fn run(node: Arc<Node>, request: RunHooks) -> Result<(), Error> {
     let RunHooks { event, when } = request;
     let running = async move {

@@ -91,7 +91,7 @@ impl Operation for BeatRequest {
     type Answer = HeartbeatAnswer;
 }
 
-/// Also a member that was detached may ask: it is told so.
+/// Whether the caller may send heartbeats. A detached member may: the reply tells it that it was detached.
 fn heartbeat_admits(node: &Node, caller: Caller) -> bool {
     matches!(caller, Caller::Member { generation, .. } if generation == node.tls.current().generation)
 }
@@ -128,7 +128,7 @@ async fn prepare(node: Arc<Node>, request: Prepare) -> Result<Vec<Before>, Error
                 .filter(|brick| brick.node == local && !own(&brick.path))
                 .map(|brick| Path::new(&brick.path))
                 .collect();
-            // Again, for paths that meet through symbolic links.
+            // Check for overlaps again on this node, where symbolic links can be resolved.
             for place in &request.bricks {
                 check_overlap(&place.host, Path::new(&place.path), existing.iter().copied())
                     .map_err(|refusal| Error::new(ErrorKind::Invalid, refusal.to_string()))?;

@@ -1,4 +1,4 @@
-//! How a fresh node is taken into a pool: one call by somebody who need not prove anything.
+//! How a fresh node is taken into a pool: by one call, which needs no certificate.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::members::node::Node;
 use crate::members::resolve;
 use crate::mortard::Mortard;
 
-/// Who are you, and are you free?
+/// Asks a node for its uuid and whether it may be taken into a pool.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Hello {}
 
@@ -24,12 +24,12 @@ pub(super) struct HelloAnswer {
     pub(super) member: Member,
     pub(super) pool_id: Uuid,
     pub(super) fresh: bool,
-    /// How the asked node knows the asker's address.
+    /// The asked node's name for the caller's address.
     pub(super) you: Option<String>,
-    /// The newest pool version that it knows.
+    /// The newest pool version that the asked node knows.
     #[serde(default = "first_version")]
     pub(super) knows: u32,
-    /// The asked process; nil from versions that do not tell.
+    /// The id of the answering process; nil from versions that do not send one.
     #[serde(default)]
     pub(super) instance: Uuid,
 }
@@ -43,12 +43,13 @@ impl Operation for Hello {
     type Answer = HelloAnswer;
 }
 
-/// Join this pool.
+/// Tells a fresh node to join the caller's pool.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub(super) pool_id: Uuid,
     pub(super) authority: Authority,
-    /// The member that it is to be: one that was lost, or a new one for a copy of another node. `None`: as it is.
+    /// The uuid that the node must take: that of a lost member, or a new one if the node is a copy of another. `None`:
+    /// it keeps its uuid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) uuid: Option<Uuid>,
 }
@@ -80,7 +81,7 @@ fn hello(node: &Node, caller: Caller) -> HelloAnswer {
 }
 
 async fn claim(node: Arc<Node>, request: Claim) -> Result<Member, Error> {
-    // Not while this node takes in another one itself.
+    // Refuse while this node is itself taking in another node.
     let Ok(_permit) = node.membership.try_acquire() else {
         return Err(Error::new(ErrorKind::Conflict, "The node is taking in another one just now."));
     };

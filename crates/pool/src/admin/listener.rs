@@ -31,9 +31,9 @@ use crate::members::tls::Material;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Without a request's head within this time the connection is closed; members keep theirs busy with heartbeats.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// Connections of which it is not known yet whose they are.
+/// The limit on connections that are still in their TLS handshake.
 const HANDSHAKES_MAX: usize = 256;
-/// Connections of members, which keep a handful each.
+/// The limit on connections of members; each member keeps a handful.
 const MEMBERS_MAX: usize = 512;
 const STRANGERS_MAX: usize = 32;
 const BACKLOG: u32 = 128;
@@ -58,8 +58,8 @@ impl PeerListener {
     }
 }
 
-/// Serves members, and strangers who want to claim this node, until dropped. Each kind has places of its own, so that strangers
-/// cannot keep members out.
+/// Serves members, and strangers (callers without a certificate) that want to claim this node, until dropped. Each kind
+/// has its own connection limit, so that strangers cannot keep members out.
 pub(crate) async fn serve_peers(listener: PeerListener, node: Arc<Node>, router: Router) {
     let mut handshakes = Crowd::new(HANDSHAKES_MAX);
     let (mut members, mut strangers) = (JoinSet::new(), JoinSet::new());
@@ -89,7 +89,7 @@ async fn pause(error: &io::Error) {
     tokio::time::sleep(ACCEPT_PAUSE).await;
 }
 
-/// Finds out who has connected.
+/// Does the TLS handshake and identifies the caller; `None` if the handshake fails.
 async fn handshake(
     stream: TcpStream,
     address: SocketAddr,
@@ -109,7 +109,7 @@ async fn handshake(
     Some((stream, caller))
 }
 
-/// A stranger has one request.
+/// Serves one connection. A stranger may send only one request on it.
 async fn serve_peer(stream: TlsStream<TcpStream>, caller: Caller, is_member: bool, router: Router) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
@@ -170,7 +170,7 @@ pub(crate) fn serve_unix(
 }
 
 async fn serve_local(stream: UnixStream, router: Router, rpc: mpsc::Sender<UnixStream>) {
-    // The socket's mode keeps other users out, but only from a moment after its making.
+    // The socket's mode keeps other users out, but it is set a moment after the bind. So check the user too.
     let user = stream.peer_cred().map(|credentials| credentials.uid());
     if !user.is_ok_and(|user| user == 0 || user == rustix::process::geteuid().as_raw()) {
         return;
@@ -182,7 +182,7 @@ async fn serve_local(stream: UnixStream, router: Router, rpc: mpsc::Sender<UnixS
     }
     // HTTP begins with a method's name, RPC with the highest byte of a record's length.
     if !first[0].is_ascii_alphabetic() {
-        // It fails only when the daemon is ending.
+        // The send fails only when the daemon is shutting down.
         let _ = rpc.send(stream).await;
         return;
     }
@@ -233,7 +233,7 @@ mod tests {
             Arc::clone(&self.node.tls.current().stranger)
         }
 
-        /// With a certificate of the pool's authority for that id.
+        /// A client configuration with a certificate of the pool's authority for the uuid `number`.
         fn certified(&self, number: u128) -> Arc<ClientConfig> {
             let Identity { pool_id, authority, .. } = self.node.identity();
             let identity = Identity::of(Uuid::from_u128(number), pool_id, Origin::Joined, authority).expect("issues");
@@ -254,7 +254,7 @@ mod tests {
             let pool = self.node.peers.pool_id();
             let request =
                 format!("POST /v1/{path} HTTP/1.1\r\n{POOL_HEADER}: {pool}\r\ncontent-length: {length}\r\n\r\n{body}");
-            // One for which there is no place may be closed already.
+            // The server may already have closed a connection that exceeds its limit.
             let _ = stream.write_all(request.as_bytes()).await;
             stream
         }

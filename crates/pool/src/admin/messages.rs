@@ -9,7 +9,7 @@ use crate::bricks::{Before, Place};
 use crate::members::peers::messages::internal_operation;
 use crate::supervisor::Missing;
 
-/// Bricks of a volume to be, on the asked node.
+/// Checks, makes or undoes the directories of new bricks on the asked node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Prepare {
     pub volume_id: Uuid,
@@ -19,7 +19,7 @@ pub(crate) struct Prepare {
     /// The bricks belong to the volume already and come back.
     #[serde(default)]
     pub returning: bool,
-    /// The bricks come into replica sets whose other bricks have the data: what they hold counts for nothing.
+    /// The bricks join replica sets whose other bricks have the data, so their own contents are not used.
     #[serde(default)]
     pub joining: bool,
 }
@@ -30,7 +30,7 @@ internal_operation!(Prepare, "internal/bricks" -> Vec<Before>);
 pub(crate) enum Step {
     Check,
     Make,
-    /// What `Make` answered, brick by brick.
+    /// Undoes `Make`. `before` is the reply of `Make`, one entry per brick.
     Undo {
         before: Vec<Before>,
     },
@@ -40,7 +40,7 @@ pub(crate) enum Step {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StartCheck {
     pub volume: String,
-    /// Bricks start as they are, however old.
+    /// Start waiting bricks even if their contents are outdated.
     #[serde(default)]
     pub force: bool,
 }
@@ -51,7 +51,7 @@ internal_operation!(StartCheck, "internal/start-check" -> ());
 pub(crate) struct Settle {
     pub index: u64,
     pub volume: String,
-    /// Bricks that were ended on purpose are to run again.
+    /// Restart bricks that were stopped on purpose.
     #[serde(default)]
     pub revive: bool,
 }
@@ -102,14 +102,14 @@ pub(crate) struct RotateLocalLogs {
 }
 internal_operation!(RotateLocalLogs, "internal/rotate-logs" -> ());
 
-/// To the leader: this member has lost what it knew of the log, and is taken in anew.
+/// Asks the leader to remove a member from the consensus: the member has lost its log and will join again.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ForgetVoter {
     pub(super) uuid: Uuid,
 }
 internal_operation!(ForgetVoter, "internal/forget-voter" -> ());
 
-/// The asked node is no member any more and forms a pool of its own.
+/// Tells a node that it is no longer a member. It then forms a pool of its own.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Released {}
 internal_operation!(Released, "internal/released" -> ());

@@ -18,7 +18,7 @@ use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
 use crate::volgen;
 
-/// A file of options has some dozen lines.
+/// The size limit of a group file. A real one has a few dozen lines.
 const GROUP_BYTES_MAX: u64 = 64 << 10;
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
@@ -38,7 +38,7 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
     let wanted: Vec<_> = wanted.iter().map(|(key, value)| options::spelled(key, value)).collect();
     let command =
         |options: &[(String, String)]| Command::SetOptions { volume: volume.clone(), options: options.to_vec() };
-    // First what is no option or no value at all, in GlusterFS's words.
+    // First refuse unknown options and invalid values, with GlusterFS's messages.
     check(&view.state, &command(&wanted)).map_err(|refusal| refusal_error(&refusal))?;
     let mut judged = served::judge(&wanted);
     if let Some(volume) = view.state.volumes.get(&volume).filter(|_| group.is_some()) {
@@ -59,7 +59,7 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
     Ok(answer)
 }
 
-/// `group NAME` stands for the options of that set.
+/// The group's name if the request is `group NAME`, which stands for all options of that group.
 fn group_of(options: &[(String, String)]) -> Option<&str> {
     match options {
         [(key, name)] if key == "group" => Some(name),
@@ -67,7 +67,8 @@ fn group_of(options: &[(String, String)]) -> Option<&str> {
     }
 }
 
-/// The admin's own set in `groups/` of the data directory or of GlusterFS's, or one that comes with the program.
+/// The options of a group: from the admin's file in `groups/` of the data directory or of GlusterFS's, or else built
+/// in.
 fn options_of_group(node: &Node, name: &str) -> Result<Vec<(String, String)>, Error> {
     let is_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
     let invalid =
@@ -98,15 +99,15 @@ fn read_bounded(file: &Path) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Refuses what GlusterFS's rules allow and our own bricks or mounts could not read: the volume would serve until the next
-/// start of a process, and then no more.
+/// Refuses values that GlusterFS's rules allow but Mortar's bricks or mounts cannot read. The volume would otherwise
+/// fail at the next start of such a process.
 fn fits_our_processes(state: &State, command: &Command, name: &str) -> Result<(), Error> {
     let Some(before) = state.volumes.get(name) else { return Ok(()) };
     let mut state = state.clone();
     apply(&mut state, command.clone()).map_err(|refusal| refusal_error(&refusal))?;
     match (state.volumes.get(name).map(volgen::runs_here), volgen::runs_here(before)) {
         (Some(Err(why)), Ok(())) => Err(Error::new(ErrorKind::Invalid, why)),
-        // What was wrong already must not keep the admin from mending it step by step.
+        // If the volume was invalid before the change, let the admin repair it step by step.
         _ => Ok(()),
     }
 }
@@ -134,7 +135,7 @@ fn get(node: &Node, request: &api::Get) -> Result<Vec<api::OptionValue>, Error> 
     }
     let volume = Node::find_volume(&view.state, &request.name)?;
     if request.key == "all" {
-        // Keys of two translators are listed twice, as there.
+        // An option that belongs to two translators is listed twice, as in GlusterFS.
         return Ok(options::all().iter().filter_map(|known| value_of(volume, known)).collect());
     }
     if request.key.starts_with("user.") {
@@ -151,7 +152,7 @@ fn value_of(volume: &Volume, known: &options::Known) -> Option<api::OptionValue>
     if let Some(value) = volume.option(known.key) {
         return Some(api::OptionValue { key, value: value.to_owned(), default: false });
     }
-    // On replicated volumes only, where it was set at creation.
+    // `performance.client-io-threads` is set at creation on replicated volumes only; the others show `on`.
     let (value, default) = match (known.key, volume.is_replicate()) {
         ("performance.client-io-threads", false) => ("on", false),
         _ => known.shown()?,

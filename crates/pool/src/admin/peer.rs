@@ -69,7 +69,7 @@ async fn probe(node: &Arc<Node>, host: &str) -> Result<Probed, Error> {
     };
     let hello = match (greet(node, host).await, known) {
         (Ok(hello), _) => hello,
-        // It is away, and a member all the same.
+        // The host does not answer, but it is a member already.
         (Err(_), Some(member)) => return known_already(node, member.uuid, host).await,
         (Err(error), None) => return Err(error),
     };
@@ -104,7 +104,7 @@ async fn take_fresh(node: &Arc<Node>, host: &str, hello: HelloAnswer) -> Result<
         return Err(if is_copy { copied(host, found) } else { not_free(host, hello.you.as_deref()) });
     }
     knows_enough(node, host, &hello)?;
-    // A copy's own id is made now; a version that does not tell its process could not take one.
+    // A node whose disk is a copy gets a new uuid. A version that sends no `instance` is too old to accept one.
     let uuid = is_copy.then(Uuid::new_v4);
     if is_copy && hello.instance.is_nil() {
         return Err(copied(host, found));
@@ -114,7 +114,7 @@ async fn take_fresh(node: &Arc<Node>, host: &str, hello: HelloAnswer) -> Result<
     admit(node, member, hello.you).await
 }
 
-/// A member must understand what the pool has agreed on.
+/// Refuses a node that does not know the pool's version: it could not read the configuration.
 fn knows_enough(node: &Node, host: &str, hello: &HelloAnswer) -> Result<(), Error> {
     let version = node.view().state.version();
     if hello.knows >= version {
@@ -124,7 +124,7 @@ fn knows_enough(node: &Node, host: &str, hello: &HelloAnswer) -> Result<(), Erro
     Err(Error::new(ErrorKind::Conflict, refusal))
 }
 
-/// Asks a host who it is.
+/// Asks the node at `host` for its identity.
 async fn greet(node: &Node, host: &str) -> Result<HelloAnswer, Error> {
     let address = host_port(host, node.options.peer_port);
     let stranger = Arc::clone(&node.tls.current().stranger);
@@ -145,7 +145,8 @@ async fn greet(node: &Node, host: &str) -> Result<HelloAnswer, Error> {
     }
 }
 
-/// Whether a member of that id runs beside the node that was asked: one is a copy of the other's disk.
+/// Whether the member `uuid` runs as another process than the one that sent `asked`. If so, one node's disk is a copy
+/// of the other's.
 async fn is_elsewhere(node: &Node, uuid: Uuid, asked: &HelloAnswer) -> bool {
     let view = node.view();
     let Some(member) = view.state.members.get(&uuid).filter(|_| node.peers.is_connected(uuid)) else { return false };
@@ -176,7 +177,7 @@ fn not_free(host: &str, own_name: Option<&str>) -> Error {
     }
 }
 
-/// Has a free node join this pool, as the member that is named.
+/// Makes a fresh node join this pool, under `uuid` if one is given.
 async fn claim(node: &Node, host: &str, uuid: Option<Uuid>) -> Result<Member, Error> {
     let identity = node.identity();
     let claim = Claim { pool_id: identity.pool_id, authority: identity.authority, uuid };
@@ -186,8 +187,8 @@ async fn claim(node: &Node, host: &str, uuid: Option<Uuid>) -> Result<Member, Er
     tokio::time::timeout(CLAIM_TIMEOUT, claiming).await.map_err(|_| not_connected())?.map_err(Error::from)
 }
 
-/// A member's host was installed anew: the node that answers there becomes that member, with its bricks and its place in the
-/// volumes. What it knew of the pool's log is lost, so that it has no vote until it has all of it again.
+/// Takes in a member whose host was reinstalled: the node that answers there becomes that member, with its bricks and
+/// its place in the volumes. The member has lost the pool's log, so it has no vote until it has caught up.
 async fn bring_back(node: &Arc<Node>, lost: Member, hello: HelloAnswer) -> Result<Probed, Error> {
     if !hello.fresh || hello.instance.is_nil() {
         return Err(not_free(&lost.hostname, hello.you.as_deref()));
@@ -197,7 +198,7 @@ async fn bring_back(node: &Arc<Node>, lost: Member, hello: HelloAnswer) -> Resul
     if node.freshness().quorum {
         forget_voter(node, lost.uuid).await?;
     } else if node.voters().iter().all(|voter| *voter == node.uuid() || *voter == lost.uuid) {
-        // Of two, this one is all that is left, and knows everything that was agreed on.
+        // This node is the only remaining voter of two, so it has every committed entry.
         node.recover().await?;
     } else {
         return Err(node.no_quorum());
@@ -215,7 +216,7 @@ async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
     }
 }
 
-/// The claimed node becomes a member, or goes back to what it was.
+/// Adds the claimed node to the configuration, or releases it if that fails.
 async fn admit(node: &Arc<Node>, member: Member, own_name: Option<String>) -> Result<Probed, Error> {
     let uuid = member.uuid;
     node.peers.set_address(uuid, host_port(&member.hostname, member.peer_port));
@@ -226,7 +227,7 @@ async fn admit(node: &Arc<Node>, member: Member, own_name: Option<String>) -> Re
         return Err(error);
     }
     if let Some(name) = own_name.filter(|name| !is_loopback(name)) {
-        // Only a nicety for `peer status` on the others.
+        // A failure is harmless: the name only improves `peer status` on the other members.
         let _ = node.write(Command::NameMember { uuid: node.uuid(), name }).await;
     }
     let mut changes = node.peers.changes();
@@ -244,7 +245,7 @@ async fn admit(node: &Arc<Node>, member: Member, own_name: Option<String>) -> Re
     Ok(Probed::Added)
 }
 
-/// Of two nodes on one machine the one sees the other under a name that means itself.
+/// Whether `name` means the local machine. Two nodes on one machine see each other under such a name.
 fn is_loopback(name: &str) -> bool {
     name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
 }
@@ -272,7 +273,7 @@ async fn detach(node: &Arc<Node>, request: &Detach) -> Result<(), Error> {
     };
     let command = Command::RemoveMember { uuid };
     check(&view.state, &command).map_err(|refusal| match refusal {
-        // By the name that was typed.
+        // Name the peer as the admin typed it.
         Refusal::PeerHasBricks(_) => refusal_error(&Refusal::PeerHasBricks(host.clone())),
         other => refusal_error(&other),
     })?;
@@ -284,7 +285,7 @@ async fn detach(node: &Arc<Node>, request: &Detach) -> Result<(), Error> {
     node.write(command).await?;
     if connected {
         leave_consensus(node, uuid).await;
-        // Over a connection that is checked before the removal counts; otherwise a heartbeat tells it.
+        // Tell the node directly. If that fails, it learns of its removal from the reply to a heartbeat.
         if let Err(error) = channel.call(&Released {}).await {
             tracing::info!(%uuid, %error, "the detached node will learn of it by its heartbeat");
         }
@@ -292,7 +293,7 @@ async fn detach(node: &Arc<Node>, request: &Detach) -> Result<(), Error> {
     Ok(())
 }
 
-/// Waits until the detached node has no vote, so that it cannot be missed.
+/// Waits until the detached node has no vote, so that no majority depends on it.
 async fn leave_consensus(node: &Node, uuid: Uuid) {
     let left = async {
         while node.voters().contains(&uuid) {

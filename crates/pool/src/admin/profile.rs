@@ -1,5 +1,5 @@
-//! `volume profile` and `volume top`: what the bricks have counted, gathered from their nodes. Intervals are this node's: they begin
-//! and end with the questions that it is asked.
+//! `volume profile` and `volume top`: the bricks' counters, gathered from their nodes. Each node keeps its own
+//! intervals, which begin and end with the requests that this node answers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +30,12 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 /// What GlusterFS sets while a volume is profiled; `volume info` shows both.
 const OPTIONS: [&str; 2] = ["diagnostics.latency-measurement", "diagnostics.count-fop-hits"];
 
-/// To a brick's node.
+/// Asks a brick's node for the brick's counters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct LocalCounted {
     volume: String,
     path: String,
-    /// With so many files.
+    /// How many of the most used files to include for each counter; 0: none.
     files: usize,
 }
 internal_operation!(LocalCounted, "internal/counted" -> Option<CountedBrick>);

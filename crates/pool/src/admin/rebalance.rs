@@ -21,7 +21,7 @@ use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
 use crate::supervisor::rebalance_reports::{api_mode, api_state};
 
-/// Who has not answered by then is shown as it was last known.
+/// A member that has not answered by then is shown with its last known progress.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
@@ -30,7 +30,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     route(router, |mortard, request: GetStatus| async move { status(&mortard, &request.volume).await })
 }
 
-/// Refuses what needs files moved when no process of this daemon can move them: better than a job that never ends.
+/// Refuses an operation that must move files if this daemon cannot start a rebalance process: the job would never end.
 pub(super) fn can_move_files(node: &Node) -> Result<(), Error> {
     if node.options.moves_files {
         return Ok(());
@@ -59,7 +59,7 @@ async fn start(node: &Node, request: Start) -> Result<Started, Error> {
     Ok(Started { task, warnings: absent(node, &volume) })
 }
 
-/// What the admin should know of participants that do not answer.
+/// A warning for each participant of the volume's job that is not connected.
 pub(super) fn absent(node: &Node, volume: &str) -> Vec<String> {
     let view = node.view();
     let task = view.state.volumes.get(volume).and_then(|volume| volume.task.as_ref());
@@ -112,7 +112,7 @@ pub(super) async fn gathered(mortard: &Mortard, volume: &Volume, task: &Task) ->
             participants.push(brick.node);
         }
     }
-    // Also who has no brick any more.
+    // Add the members that no longer have a brick of the volume.
     let rest: Vec<Uuid> = task.nodes.keys().copied().filter(|member| !participants.contains(member)).collect();
     participants.extend(rest);
     participants.sort_by_key(|member| *member == node.uuid());
@@ -143,7 +143,7 @@ async fn part_of(mortard: &Mortard, volume: &Volume, task: &Task, member: Uuid) 
     }
 }
 
-/// What the pool has recorded counts more than what a process said before it was ended.
+/// Combines the pool's record of a part with the report of its process. The record decides whether the part has ended.
 fn agreed(task: &Task, part: &NodePart, said: Option<Progress>) -> Progress {
     let mut progress = said.unwrap_or_else(|| Progress {
         state: api_state(part.state),
@@ -161,7 +161,7 @@ fn agreed(task: &Task, part: &NodePart, said: Option<Progress>) -> Progress {
         progress.eta_s = None;
         (progress.files_per_s, progress.bytes_per_s) = (0.0, 0.0);
     } else if progress.state.is_final() {
-        // The pool takes note in a moment; until then whoever acts on "completed" would be told that it is not.
+        // The pool has not recorded the end yet. A command that relies on "completed" would be refused until it has.
         progress.state = JobState::InProgress;
     }
     progress

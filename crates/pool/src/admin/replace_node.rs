@@ -1,7 +1,7 @@
 //! A new machine in the place of a member that is lost for good.
 //!
-//! It is a member of its own. The lost one's bricks are made on it one by one and filled by the other replicas; then the lost
-//! one leaves the pool. Interrupted, the command is simply given again.
+//! The new machine is a new member. The lost member's bricks are made on it one by one and filled from the other
+//! replicas; then the lost member leaves the pool. An interrupted command can be run again.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode
     let view = node.view();
     let lost = lost(node, &view.state, &request.host)?;
     let host = request.with.as_ref().unwrap_or(&request.host);
-    // One that was taken in by an interrupted attempt is there already.
+    // An interrupted attempt may have added the new member already.
     let new = match named(&view.state, host).find(|uuid| *uuid != lost) {
         Some(new) => new,
         None => {
@@ -75,7 +75,7 @@ fn of_node(state: &State, node: Uuid) -> impl Iterator<Item = (&Volume, String)>
     bricks.filter(move |(_, brick)| brick.node == node).map(|(volume, brick)| (volume, brick.path.clone()))
 }
 
-/// Whether what the lost node had can be filled from other bricks; asked before anything is changed.
+/// Checks, before any change, that each brick of the lost member can be filled from other bricks.
 fn all_have_copies(state: &State, lost: Uuid) -> Result<(), Error> {
     for (volume, path) in of_node(state, lost) {
         let name = &volume.name;

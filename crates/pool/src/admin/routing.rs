@@ -17,14 +17,14 @@ use crate::mortard::Mortard;
 /// Larger requests are refused: the largest real one is a chunk of a snapshot.
 pub(super) const REQUEST_BYTES_MAX: usize = 64 << 20;
 
-/// Who is at the other end of a connection.
+/// The other end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// Root of this machine, on the Unix socket.
     Local,
     /// A node with a certificate of the pool, proved under this generation of the TLS material.
     Member { uuid: Uuid, generation: u64 },
-    /// Without a certificate; may claim a fresh node, nothing else.
+    /// A caller without a certificate. It may only claim a fresh node.
     Stranger { address: std::net::SocketAddr },
 }
 
@@ -85,7 +85,7 @@ pub(super) const fn status_of(kind: ErrorKind) -> StatusCode {
         ErrorKind::Invalid => StatusCode::BAD_REQUEST,
         ErrorKind::NotFound => StatusCode::NOT_FOUND,
         ErrorKind::Conflict => StatusCode::CONFLICT,
-        // Of the 4xx codes those that come nearest: something else had to work and did not.
+        // 424 is the closest 4xx code: something that the request depends on has failed.
         ErrorKind::NoQuorum | ErrorKind::Unreachable | ErrorKind::Internal => StatusCode::FAILED_DEPENDENCY,
     }
 }
@@ -96,8 +96,8 @@ pub(super) fn pool_of(headers: &HeaderMap) -> Option<Uuid> {
 }
 
 impl Node {
-    /// Root here may do anything, and so may the members of the configuration. A node that has just joined knows none of them
-    /// yet, and goes by certificates.
+    /// Whether the caller may use the API: local root and the members of the configuration may. A node that has just
+    /// joined knows no members yet, and accepts any certificate of the pool.
     pub(super) fn admits(&self, caller: Caller) -> bool {
         let view = self.view();
         let is_member = |uuid| view.state.members.contains_key(&uuid);

@@ -19,7 +19,7 @@ use crate::members::node::Node;
 use crate::mortard::Mortard;
 use crate::supervisor::{Key, Running, heals};
 
-/// Status must come fast; who has not answered by then is shown as offline.
+/// Status must be fast: the processes of a member that has not answered by then are shown as offline.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Asking every brick for its file system or its clients takes longer.
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -118,7 +118,7 @@ fn offline_brick(host: &str, path: &str, node: Uuid) -> Process {
     }
 }
 
-/// Daemons are named as this node knows their host.
+/// Sets a daemon's host to this node's name for that member.
 fn named(node: &Node, state: &State, process: Process) -> Process {
     let host = if process.peer_id == node.uuid() {
         "localhost".to_owned()

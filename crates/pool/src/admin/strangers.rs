@@ -1,4 +1,4 @@
-//! What is read of a request on 24008 from somebody without a valid certificate of the pool: little, and not for long.
+//! Limits the routes, body size and time of requests on 24008 from callers without a valid certificate of the pool.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use super::routing::{Caller, forbidden};
 use crate::members::node::Node;
 use crate::members::peers::HEARTBEAT;
 
-/// What strangers may ask, and nodes that were detached.
+/// The routes that strangers and detached nodes may call.
 const OPEN: [&str; 3] = [Hello::PATH, Claim::PATH, HEARTBEAT];
-/// The largest of them, a claim, has about 1 KiB.
+/// The limit on a stranger's request body. The largest real one, a claim, has about 1 KiB.
 const BODY_BYTES_MAX: usize = 4 << 10;
-/// For the head of a request, and again for its body.
+/// The time that a stranger has to send the head of a request, and again to send its body.
 pub(super) const STRANGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Judges the caller before the body is read.

@@ -1,4 +1,4 @@
-//! A volume that is created over bricks of an earlier one: what those accuse each other of is kept
+//! Keeps the bricks' accusations when a volume is created over the bricks of an earlier one
 //! ([`mortar_logic::pool::old_marks`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use crate::members::ask::ask;
 use crate::members::node::Node;
 use crate::mortard::Mortard;
 
-/// Whom do the marks on a brick of the asked node accuse? With `rename`, they are given other names.
+/// Asks which bricks the marks on a brick of the asked node accuse. With `rename`, renames the marks instead.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct OldMarks {
     path: String,
@@ -47,7 +47,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     })
 }
 
-/// Marks that have to be renamed for a volume to be.
+/// The marks to rename for a new volume: for each brick its member, its path and the new names.
 pub(super) struct Takeover(Vec<(Uuid, String, BTreeMap<String, Vec<String>>)>);
 
 impl Takeover {

@@ -16,7 +16,7 @@ use crate::members::node::Node;
 use crate::members::versions::{LocalVersion, LocalVersionAnswer};
 use crate::mortard::Mortard;
 
-/// Starts a process of the asked node anew.
+/// Restarts a process of the asked node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct LocalRenew {
     process: String,
@@ -34,7 +34,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     guarded(router, Node::admits, |mortard, caller, _: Save| async move { save(&mortard.node, caller) })
 }
 
-/// The answer holds this node's private key.
+/// Saves the configuration, for local callers only: the reply holds this node's private key.
 fn save(node: &Node, caller: Caller) -> Result<Saved, Error> {
     if caller == Caller::Local {
         return backup::save(node);

@@ -90,7 +90,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
     match hooks::around(node, Operation::Create, &new.name, &[], written).await {
         Ok((applied, takeover)) => {
             if let Err(error) = takeover.rename(node, Half::DropOld).await {
-                // They only cost a heal when GlusterFS serves the bricks again.
+                // Leftover marks only cost a heal if GlusterFS serves the bricks again.
                 tracing::warn!(%error, "marks of an earlier volume stay on a brick");
             }
             let mut created = changed(applied);
@@ -105,7 +105,8 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
     }
 }
 
-/// Two replicas have the pool decide which of them may be worked without, where it can; what the admin should know of that.
+/// Makes the pool the witness of a new volume of two replicas, if the pool has enough members. Returns a note for the
+/// admin; `None` for other layouts.
 async fn never_to_split(node: &Node, new: &NewVolume) -> Option<String> {
     if new.layout != (Layout::Replicate { replica: 2, arbiter: 0 }) {
         return None;
@@ -127,7 +128,8 @@ async fn never_to_split(node: &Node, new: &NewVolume) -> Option<String> {
     }
 }
 
-/// GlusterFS's clients look for addresses of the one family that the volume names, which is IPv4 at first.
+/// Sets the address family to IPv6 if a brick's host has only IPv6 addresses: GlusterFS's clients resolve only the
+/// family that the volume names, IPv4 by default. Returns a warning if the option cannot be set.
 async fn speak_ipv6(node: &Node, new: &NewVolume) -> Option<String> {
     let mut has_ipv6_only = false;
     for brick in &new.bricks {
@@ -177,14 +179,14 @@ async fn start(node: &Node, request: &api::Start) -> Result<api::Changed, Error>
     hooks::around(node, Operation::Start, &request.name, &[], starting).await
 }
 
-/// Has the volume started, and waits for its bricks.
+/// Starts the volume and waits for its bricks.
 async fn started(node: &Node, request: &api::Start, volume: &Volume, command: Command) -> Result<api::Changed, Error> {
     let mut answer = changed(node.write(command).await?);
     let settled = settle_with(node, volume, request.force).await;
     if let Some((owner, failed)) = settled.failed
         && !request.force
     {
-        // A volume that is said to be started while a brick cannot start would be tried again for ever.
+        // Stop the volume again. While it is started, the failing brick would be restarted for ever.
         node.write(Command::StopVolume { name: request.name.clone(), force: true }).await?;
         let host = volume.bricks.iter().find(|brick| brick.node == owner).map(|brick| brick.host.clone());
         let host = if owner == node.uuid() { "localhost".to_owned() } else { host.unwrap_or_default() };
@@ -211,7 +213,7 @@ pub(super) async fn settle(node: &Node, volume: &Volume) -> Settled {
     settle_with(node, volume, false).await
 }
 
-/// `revive`: bricks that were ended on purpose are to run again.
+/// Like [`settle`]. With `revive`, also restarts bricks that were stopped on purpose.
 async fn settle_with(node: &Node, volume: &Volume, revive: bool) -> Settled {
     let index = node.view().applied_index;
     let asked = owners(volume).into_iter().filter(|owner| node.peers.is_connected(*owner)).map(|owner| async move {

@@ -39,16 +39,17 @@ use crate::members::node::Node;
 use crate::paths::replace_file;
 use crate::supervisor::{Admission, Key, Refused, Supervisor};
 
-/// Between two raises while a brick runs: a snapshot that is put back within this time of being taken may pass for current.
+/// The time between two raises of a running brick's age. A snapshot that is restored within this time of being taken
+/// may look current.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// How soon a member that is back is asked.
+/// How often to check whether a member has reconnected.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long a brick's first start waits for members that may be starting too.
 const MEMBERS_GRACE: Duration = Duration::from_secs(3);
 const MEMBERS_POLL: Duration = Duration::from_millis(50);
-/// Clients wait longer for the second brick than this.
+/// How often a waiting brick asks for the other brick. Clients wait longer than this for the second brick.
 const BRICKS_POLL: Duration = Duration::from_millis(250);
-/// For a small file on a disk that works.
+/// The timeout for reading and writing a brick's record, which is a small file.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A brick tells its age to the bricks of its set that the asked node has.
@@ -65,15 +66,15 @@ impl Operation for Meet {
     type Answer = Vec<Other>;
 }
 
-/// What a node knows of the ages of its bricks beside their records.
+/// What this node keeps in memory about the ages of its bricks. The records themselves are on the bricks.
 #[derive(Debug)]
 pub(crate) struct Ages {
     node: Arc<Node>,
-    /// One at a time changes a brick's record.
+    /// A lock per brick, held while its record is changed.
     records: Mutex<HashMap<PathBuf, Arc<Mutex<()>>>>,
     /// Bricks that were set back or may lack changes, and wait for a good one.
     waiting: Mutex<HashSet<PathBuf>>,
-    /// Those of them that the admin has started as they are. Until this daemon ends.
+    /// Waiting bricks that the admin has started with `force`. Not kept over a restart of the daemon.
     forced: Mutex<HashSet<PathBuf>>,
 }
 
@@ -86,7 +87,7 @@ impl Ages {
         Arc::clone(self.records.lock().entry(brick.to_owned()).or_default())
     }
 
-    /// Which of these bricks wait for a good one are to be served as they are, however old.
+    /// Lets those of `bricks` that wait for a good brick start with their contents, however old.
     pub(crate) fn force<'a>(&self, bricks: impl Iterator<Item = &'a str>) {
         let waiting = self.waiting.lock();
         self.forced.lock().extend(bricks.map(PathBuf::from).filter(|brick| waiting.contains(brick)));
@@ -101,11 +102,11 @@ struct Own {
     path: PathBuf,
 }
 
-/// Why a brick's record says nothing of the brick.
+/// Why a brick's record cannot be used.
 enum Unfit {
     /// The contents are another brick's.
     OfBrick(String),
-    /// It was written by a newer release, or cannot be read or written now.
+    /// The record was written by a newer release, or cannot be read or written now.
     Unusable(String),
 }
 
@@ -121,14 +122,14 @@ impl Own {
         &self.volume.bricks[self.index].brick_id
     }
 
-    /// The places of the other bricks of its replica set.
+    /// The indexes of the other bricks of this brick's replica set.
     fn others(&self) -> impl Iterator<Item = usize> + use<> {
         let group = if self.volume.is_replicate() { self.volume.layout.group().max(1) as usize } else { 1 };
         let (first, index) = (self.index - self.index % group, self.index);
         (first..first + group).filter(move |other| *other != index)
     }
 
-    /// Changes the record, and writes it if `change` says so. For a thread that may block.
+    /// Applies `change` to the record, and writes the record if `change` returns true. Blocks the thread.
     fn record(&self, ages: &Ages, change: impl FnOnce(&mut Record) -> bool) -> Result<Record, Unfit> {
         let lock = ages.lock_of(&self.path);
         let _one_at_a_time = lock.lock();
@@ -139,7 +140,7 @@ impl Own {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(unusable(&error)),
         };
-        // What another volume left says nothing.
+        // Ignore a record that another volume has left.
         let mut record = match found.filter(|found| found.volume == self.volume.id) {
             Some(found) if found.brick != self.id() => return Err(Unfit::OfBrick(found.brick)),
             Some(found) => found,
@@ -152,7 +153,7 @@ impl Own {
         Ok(record)
     }
 
-    /// The same without blocking this thread.
+    /// Runs [`Self::record`] on a blocking thread, with a timeout.
     async fn change(
         &self,
         ages: &Arc<Ages>,
@@ -168,7 +169,7 @@ impl Own {
     }
 }
 
-/// `None`: damaged, which is as good as missing.
+/// Parses a record. `None`: it is damaged, which is treated as missing.
 fn parse(text: &[u8]) -> Result<Option<Record>, String> {
     #[derive(Deserialize)]
     struct Format {
@@ -181,7 +182,7 @@ fn parse(text: &[u8]) -> Result<Option<Record>, String> {
     Ok(serde_json::from_slice(text).ok())
 }
 
-/// This node's bricks of the set hear of a brick's age.
+/// Records a brick's age on this node's bricks of the same replica set, and returns their records.
 pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
     let node = &ages.node;
     let view = node.view();
@@ -201,7 +202,7 @@ pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
     join_all(heard).await.into_iter().flatten().collect()
 }
 
-/// Tells a brick's age to the others of its set; what those say that can be asked.
+/// Sends a brick's age to the other bricks of its replica set. Returns the records of those that answer.
 async fn tell(ages: &Arc<Ages>, own: &Own, age: u64) -> Vec<Other> {
     let node = &ages.node;
     let mut owners: Vec<Uuid> = own.others().map(|other| own.volume.bricks[other].node).collect();
@@ -214,14 +215,15 @@ async fn tell(ages: &Arc<Ages>, own: &Own, age: u64) -> Vec<Other> {
             if owner == node.uuid() {
                 return meet(ages, request).await;
             }
-            // An older release does not know the question.
+            // An older release does not know this request.
             ask(node, owner, request, ANSWER_TIMEOUT).await.unwrap_or_default()
         }
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Raises the age on the brick, and then tells it: nobody may remember more than the brick has reached.
+/// Raises the age on the brick first and then sends it: no other brick may remember a higher age than this brick has
+/// stored.
 async fn raise(ages: &Arc<Ages>, own: &Own, others: &[Other]) {
     if others.is_empty() {
         return;
@@ -247,7 +249,7 @@ impl Unfit {
     }
 }
 
-/// The good bricks accuse this one of having nothing.
+/// Makes the bricks in `good` accuse this brick of missing everything.
 async fn accuse_from(node: &Node, own: &Own, good: &[String]) -> Result<(), String> {
     let empty = vec![own.id().to_owned()];
     let witnesses: Vec<Witness> = own
@@ -260,7 +262,8 @@ async fn accuse_from(node: &Node, own: &Own, good: &[String]) -> Result<(), Stri
     }
     accuse(node, &own.volume, &witnesses, false).await.map_err(|error| error.message)?;
     if own.volume.option(fence::OPTION) == Some(fence::WITNESS) {
-        // Nobody may work with this brick alone. Refused when the other one is fenced, and then that keeps clients away.
+        // No client may use this brick alone. The pool refuses the fence if the other brick is fenced, and that fence
+        // then keeps clients away.
         let command = Command::Fence { volume: own.volume.name.clone(), brick: own.id().to_owned() };
         if let Err(error) = node.write(command).await {
             tracing::info!(brick = own.id(), %error, "the brick is not fenced");
@@ -277,7 +280,8 @@ async fn wait_for_members(node: &Node, own: &Own) {
     }
 }
 
-/// Waits until the disks of the other bricks are there, too, because one of them may have later changes. The admin can end that.
+/// Waits until the other bricks report their records, because one of them may have later changes. A start with `force`,
+/// or `ABSENT_MAX`, ends the wait.
 async fn wait_for_bricks(ages: &Arc<Ages>, own: &Own, record: &Record) {
     let count = own.others().filter(|other| !own.volume.bricks[*other].reset).count();
     ages.waiting.lock().insert(own.path.clone());
@@ -296,7 +300,7 @@ async fn wait_for_bricks(ages: &Arc<Ages>, own: &Own, record: &Record) {
     ages.waiting.lock().remove(&own.path);
 }
 
-/// Asked before a brick's process is started.
+/// The check of a brick's age that the supervisor runs before it starts the brick's process.
 pub(crate) struct Gate(pub(crate) Weak<Ages>);
 
 #[async_trait]
@@ -305,7 +309,7 @@ impl Admission for Gate {
         let Some(ages) = self.0.upgrade() else { return Ok(()) };
         let Some(own) = Own::find(&ages.node, volume, path) else { return Ok(()) };
         if volume_id_of(&own.path) != Some(volume) {
-            // The process says what is wrong.
+            // Let the brick's process start: it reports the wrong volume id itself.
             return Ok(());
         }
         admit(&ages, &own).await
@@ -417,7 +421,8 @@ pub(crate) async fn keep(ages: Arc<Ages>, supervisor: Arc<Supervisor>) {
     }
 }
 
-/// A brick that runs: its host may have been set back with everything in memory, or it began when nobody could be asked.
+/// Compares and raises the age of a running brick. Its host may have been restored from a snapshot that includes
+/// memory, or the brick may have started while no other brick could be asked.
 async fn look_after(ages: &Arc<Ages>, supervisor: &Supervisor, own: &Own, key: &Key) {
     let Ok(record) = own.change(ages, |_| false).await else { return };
     let others = tell(ages, own, record.age).await;

@@ -1,9 +1,10 @@
 //! Marks on good replicas that say: this other brick holds nothing yet.
 //!
-//! A brick that comes into a replica set is empty, but its changelogs accuse nobody, and nobody's accuse it, so it would
-//! pass for a good copy of an empty volume. The others' roots are therefore marked against it first; heal then goes on
-//! from the root, marking what it makes. (GlusterFS mounts the volume for that and sets `trusted.add-brick` or
-//! `trusted.replace-brick` on its root: `glusterd_handle_replicate_brick_ops`, `afr_handle_empty_brick`.)
+//! A brick that joins a replica set is empty, but it neither accuses another brick nor is accused, so it would look
+//! like a good copy of an empty volume. The roots of the other bricks are therefore marked against it first; heal then
+//! proceeds from the root, and marks what it creates. (GlusterFS mounts the volume for that and sets
+//! `trusted.add-brick` or `trusted.replace-brick` on its root: `glusterd_handle_replicate_brick_ops`,
+//! `afr_handle_empty_brick`.)
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,17 +23,19 @@ use crate::members::node::Node;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A brick that is to be marked, by its place in the volume, and the numbers that it is told are empty.
+/// A good brick whose root gets the marks: its index in the volume, and the ids of the empty bricks that it must
+/// accuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Witness {
     pub brick: usize,
     pub empty: Vec<String>,
 }
 
-/// Marks the roots. At least one witness with data for each empty brick takes the mark, or all witnesses when `all`.
+/// Marks the roots. For each empty brick, at least one witness that is no arbiter must take the mark; with `all`, every
+/// witness must.
 ///
 /// # Errors
-/// When too few do; those that did keep their marks, which only cost a heal that finds nothing.
+/// When too few witnesses take the mark. Marks that were set stay; they only cost a heal that finds nothing.
 pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Witness], all: bool) -> Result<(), Error> {
     let graph = connect::as_client(node, volume)?;
     let bricks = graph.bricks();
@@ -74,7 +77,7 @@ async fn mark(brick: &Arc<BrickClient>, empty: &[String]) -> bool {
     let fops: Arc<dyn Fops> = Arc::clone(brick) as Arc<dyn Fops>;
     let ctx = Context::internal(Pid::SELF_HEAL_DAEMON);
     let marked = match fops.fop(&ctx, request).await {
-        // The mark is all that keeps clients from the brick's contents.
+        // Sync the mark: nothing else keeps clients from using the empty brick's contents.
         Ok(_) => {
             fops.fop(&ctx, Fsyncdir { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }).await.map(drop)
         }

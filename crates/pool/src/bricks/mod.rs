@@ -26,14 +26,14 @@ use path::Candidate;
 
 const VOLUME_ID: &str = "trusted.glusterfs.volume-id";
 
-/// A directory to be a brick.
+/// A directory that is, or will become, a brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub host: String,
     pub path: String,
 }
 
-/// What was there before, for undoing.
+/// What [`make`] changed in a directory, so that [`undo`] can revert it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Before {
     /// The directory itself was made.
@@ -67,7 +67,7 @@ fn in_words(refusal: &path::Refusal) -> Error {
 pub(crate) fn check(place: &Place, force: bool, data_dir: &Path) -> Result<(), Error> {
     let prepared = path::prepare(&candidate(place, force, data_dir)).map_err(|refusal| in_words(&refusal))?;
     if prepared.created {
-        // Best effort: it was not there before, and an empty directory harms nobody.
+        // Best effort: an empty directory that stays is harmless.
         let _ = std::fs::remove_dir(&place.path);
     }
     Ok(())
@@ -89,7 +89,7 @@ pub(crate) fn make(
     let prepared = path::prepare(&candidate).map_err(|refusal| in_words(&refusal))?;
     let before = Before { made: prepared.created, made_store: !store(path).exists(), volume_id: volume_id_of(path) };
     let claimed = path::claim(&candidate, Gfid(volume_id.into_bytes())).map_err(|refusal| in_words(&refusal));
-    // The mark must be there when the volume is: a volume whose brick lost it could not be started.
+    // The volume id must be on disk before the volume exists: a brick that lost it could not be started.
     let synced = claimed.and_then(|()| {
         let synced = begin_state(path, joining).and_then(|()| std::fs::File::open(path)?.sync_all());
         synced.map_err(|error| refused(format!("Failed to write {}. Reason : {}", place.path, reason(&error))))
@@ -101,7 +101,7 @@ pub(crate) fn make(
     Ok(before)
 }
 
-/// What an earlier life in a volume has left of the brick's state counts no more.
+/// Removes the age record of an earlier use of the directory, and sets or clears the joining mark.
 fn begin_state(path: &Path, joining: bool) -> io::Result<()> {
     match std::fs::remove_file(brick_state::age_file(path)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -125,7 +125,7 @@ pub(crate) fn volume_id_of(path: &Path) -> Option<Uuid> {
     (length == value.len()).then(|| Uuid::from_bytes(value))
 }
 
-/// Takes back what [`make`] did, as far as nobody else has built on it.
+/// Reverts [`make`]. Keeps directories that are not empty, and a volume id that has been replaced since.
 pub(crate) fn undo(place: &Place, volume_id: Uuid, before: &Before) {
     let path = Path::new(&place.path);
     if volume_id_of(path) == Some(volume_id) {
@@ -137,7 +137,7 @@ pub(crate) fn undo(place: &Place, volume_id: Uuid, before: &Before) {
             tracing::warn!(path = %path.display(), %error, "the brick's volume-id could not be taken back");
         }
     }
-    // Its contents are as they were: nothing has been started.
+    // The brick was never started, so its contents are unchanged and the joining mark can be removed.
     if let Err(errno) = brick_state::unmark_joining(path) {
         tracing::warn!(path = %path.display(), %errno, "a mark is left on the brick: if it were started, its contents would be set aside");
     }

@@ -1,7 +1,8 @@
 //! Marks that an earlier volume has left on bricks, read and renamed while no brick runs ([`mortar_logic::pool::old_marks`]).
 //!
-//! An inode with marks is in the brick's index, so only those are looked at. New marks are made before the volume is, the old ones
-//! go after it: where the volume does not come to be, the bricks are still right for the old one.
+//! Every inode with marks is in the brick's index, so only indexed inodes are examined. The new marks are added before
+//! the volume is created, and the old ones are removed afterwards: if the creation fails, the bricks are still valid
+//! for the old volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,7 +15,7 @@ use rustix::fs::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Longer lists of names are no inode's.
+/// The buffer size for an inode's list of xattr names. No inode has a longer list.
 const NAMES_BYTES_MAX: usize = 64 << 10;
 const MARK_BYTES: usize = 12;
 
@@ -26,22 +27,22 @@ pub(crate) enum Half {
     DropOld,
 }
 
-/// An inode by its handle. That of a directory is a symbolic link to it.
+/// An inode, reached through its handle. The handle of a directory is a symbolic link to it.
 struct Marked {
     handle: PathBuf,
     is_link: bool,
 }
 
 impl Marked {
-    /// `None`: the index names what is gone.
+    /// Finds the inode's handle. `None`: the index lists an inode that no longer exists.
     fn find(brick: &Path, gfid: &str) -> Option<Self> {
         let handle = brick.join(".glusterfs").join(&gfid[..2]).join(&gfid[2..4]).join(gfid);
         let stat = std::fs::symlink_metadata(&handle).ok()?;
-        // A client's own symbolic link has a name beside its handle.
+        // A symbolic link that a client made has two links: its name and its handle.
         Some(Self { handle, is_link: stat.is_symlink() && stat.nlink() == 1 })
     }
 
-    /// The marks that accuse somebody, by the accused's id.
+    /// The marks that are not zero, by the id of the accused brick.
     fn marks(&self) -> io::Result<BTreeMap<String, [u8; MARK_BYTES]>> {
         let mut names = vec![0; NAMES_BYTES_MAX];
         let list =

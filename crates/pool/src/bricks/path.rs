@@ -19,7 +19,7 @@ const XATTR_TEST: &[u8] = b"trusted.glusterfs.test";
 
 /// `_POSIX_PATH_MAX`, which a brick's volfile name (`VOL.HOST.PATH.vol`) may not exceed.
 const VOLFILE_NAME_BYTES_MAX: usize = 256;
-/// Two dots, `.vol` and the NUL.
+/// The fixed bytes of a volfile name: two dots, `.vol` and the NUL.
 const VOLFILE_NAME_BYTES_FIXED: usize = 7;
 
 /// Why a directory may not become a brick. The text is what the CLI prints.
@@ -65,7 +65,7 @@ pub(crate) enum Refusal {
     Unreadable { path: PathBuf, source: Errno },
 }
 
-/// What is asked of a brick's directory.
+/// A directory that is to become a brick, and the settings for checking it.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate<'a> {
     /// The node's name as the user wrote it; only for messages.
@@ -122,7 +122,7 @@ fn real_path(path: &Path) -> PathBuf {
 /// A directory that passed [`prepare`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Prepared {
-    /// It was made for this: removed again if the command fails later.
+    /// [`prepare`] created the directory. It must be removed if the command fails later.
     pub(crate) created: bool,
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn prepare(candidate: &Candidate<'_>) -> Result<Prepared, Refusal> {
     };
     let checked = check_directory(candidate);
     if checked.is_err() && created {
-        // Empty, because it was made just now; if something was put into it meanwhile, it stays.
+        // The directory was just created. If something was put into it meanwhile, it stays.
         let _ = std::fs::remove_dir(path);
     }
     checked.map(|()| Prepared { created })
@@ -184,7 +184,7 @@ fn check_xattrs(dir: BorrowedFd<'_>) -> mortar_sys::Result<()> {
     xattr::remove(Loc::Fd(dir), XATTR_TEST)
 }
 
-/// Neither the directory nor any above it may carry what marks a brick or something in one.
+/// Refuses a directory if it or any ancestor has a volume-id or gfid xattr, that is, belongs to a brick.
 pub(crate) fn check_unused(path: &Path) -> Result<(), Refusal> {
     let real = real_path(path);
     for ancestor in real.ancestors() {

@@ -1,4 +1,4 @@
-//! Which volfile a GETSPEC key means (wire.md 7.1).
+//! Which volfile a GETSPEC key means.
 
 use std::path::Path;
 
@@ -10,11 +10,11 @@ use crate::volgen::{self, Surroundings, Trust, brick_volfile_id};
 /// GlusterFS's limit of a volume name (`GD_VOLUME_NAME_MAX`).
 const KEY_BYTES_MAX: usize = 4096;
 
-/// The volfile text of a key such as `imap0`, `/imap0`, `shd/imap0`, `imap0.gfs1.srv-gfs-brick`. Volfiles of bricks, healers
-/// and rebalances hold the volume's login, so only who is trusted gets them.
+/// The volfile text of a key such as `imap0`, `/imap0`, `shd/imap0`, `imap0.gfs1.srv-gfs-brick`. Volfiles of bricks,
+/// healers and rebalances hold the volume's login, so only trusted callers get them.
 ///
 /// # Errors
-/// `ENOENT` for what is not there, `EINVAL` for what cannot be, `EPERM` for what a stranger may not have.
+/// `ENOENT` for an unknown key, `EINVAL` for an empty or overlong key, `EPERM` if the caller is not trusted.
 pub(crate) fn volfile(state: &State, key: &str, trust: Trust, data_dir: &Path) -> Result<String, Errno> {
     if key.is_empty() || key.len() > KEY_BYTES_MAX {
         return Err(Errno::EINVAL);
@@ -40,10 +40,10 @@ pub(crate) fn volfile(state: &State, key: &str, trust: Trust, data_dir: &Path) -
     for_trusted(volgen::brick(volume, index, around))
 }
 
-/// The volume whose mounts ask by this key.
+/// The volume whose client volfile has this key; `None` for other keys.
 pub(crate) fn mounted<'a>(state: &'a State, key: &str) -> Option<&'a Volume> {
     let name = key.strip_prefix('/').unwrap_or(key);
-    // `VOL.tcp`, unless a volume is called so; `VOL.rdma` never existed here.
+    // `VOL.tcp` means `VOL`, unless a volume has that very name. `VOL.rdma` is not supported.
     state.volumes.get(name).or_else(|| state.volumes.get(name.strip_suffix(".tcp")?))
 }
 

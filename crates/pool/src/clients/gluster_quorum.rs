@@ -1,8 +1,8 @@
 //! GlusterFS's clients on volumes of two replicas whose witness is the pool.
 //!
-//! They cannot ask before they work without a brick, so the pool decides for them beforehand: while they are connected, this
-//! daemon watches the bricks and has one fenced that is away. What their volfile then says of the quorum lets them go on with
-//! the other brick only; until then, and again when the fence is lifted, they need both.
+//! These clients cannot ask the witness before they work without a brick, so the pool decides for them in advance.
+//! While they are connected, this daemon watches the bricks and fences one that is down. The quorum in their volfile
+//! then lets them continue with the other brick only. Before the fence, and after it is lifted, they need both bricks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -22,20 +22,22 @@ use crate::members::node::Node;
 use crate::{connect, volgen};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A brick that is started anew is back by then.
+/// How long a brick must be unreachable before it is fenced. A restarted brick is back by then.
 const AWAY_FOR: Duration = Duration::from_millis(500);
-/// How long fences are believed that this node cannot ask the pool about. Lifting one takes longer.
+/// How long this node trusts the fences that it knows after it has lost the pool's quorum. Lifting a fence takes
+/// longer.
 const BELIEVED_FOR: Duration = Duration::from_secs(2);
 /// How long a mount waits for the first look at the bricks. Without it a mount would fail while one of them is away.
 const FIRST_LOOK: Duration = Duration::from_secs(3);
 
-/// Of one pair, as AFR's options say it.
+/// The quorum of one pair of bricks, as AFR's options can express it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Quorum {
     Both,
     /// Half of the bricks, when the first one is among them.
     First,
-    /// AFR has no word for the second one. It is only said while the second one is there.
+    /// Either brick. AFR cannot express "the second brick", so this stands for it, but only while the second brick is
+    /// up.
     Any,
 }
 
@@ -52,7 +54,7 @@ impl Quorum {
 struct Mounted {
     volume: String,
     client: Weak<Connection>,
-    /// `None`: it waits for its first volfile.
+    /// The quorum of each pair as the client last got it. `None`: the client waits for its first volfile.
     told: Option<Vec<Quorum>>,
 }
 
@@ -66,9 +68,9 @@ impl Mounted {
 pub(crate) struct Unaware {
     node: Arc<Node>,
     mounted: Mutex<Vec<Mounted>>,
-    /// The bricks that are there, of each volume that is watched.
+    /// The ids of the reachable bricks of each watched volume.
     there: watch::Sender<BTreeMap<String, BTreeSet<String>>>,
-    /// When this node had the pool last.
+    /// When this node last saw that the pool has a quorum.
     agreed: Mutex<Option<Instant>>,
     came: Notify,
 }
@@ -99,7 +101,7 @@ impl Unaware {
         }
         let mut there = self.there.subscribe();
         if volume.state == VolumeState::Started {
-            // Late: the client is told as soon as more is known.
+            // After a timeout, `tell` notifies the client as soon as the bricks' state is known.
             let _ = tokio::time::timeout(FIRST_LOOK, there.wait_for(|there| there.contains_key(name))).await;
         }
         let quorums = self.quorums(&self.node.view().state, name);
@@ -120,7 +122,7 @@ impl Unaware {
             let id = volume.bricks.get(brick).map(|brick| &brick.brick_id);
             id.zip(there.get(name)).is_some_and(|(id, there)| there.contains(id))
         };
-        // What a node without the pool knows of fences may be old.
+        // Without the pool's quorum, this node's list of fences may be stale.
         let may_be_old = self.agreed.lock().is_none_or(|agreed| agreed.elapsed() > BELIEVED_FOR);
         let quorum = |(pair, needed)| match needed {
             fence::Needed::First if !may_be_old => Quorum::First,
@@ -130,7 +132,7 @@ impl Unaware {
         fence::needed(state, volume).into_iter().enumerate().map(quorum).collect()
     }
 
-    /// Watches the bricks of what is mounted, until dropped.
+    /// Watches the bricks of the mounted volumes, until dropped.
     pub(crate) async fn keep(self: Arc<Self>) {
         let mut view = self.node.watch_view();
         let mut watched = BTreeMap::new();
@@ -158,7 +160,7 @@ impl Unaware {
         }
     }
 
-    /// The volumes that are mounted by clients which cannot ask.
+    /// The started volumes with a witness that GlusterFS's clients have mounted.
     fn volumes<'a>(&self, state: &'a State) -> Vec<&'a Volume> {
         let mut mounted = self.mounted.lock();
         mounted.retain(|mounted| mounted.client.strong_count() > 0);
@@ -195,7 +197,7 @@ impl Unaware {
         self.there.send_if_modified(|known| known.insert(volume.name.clone(), there.clone()) != Some(there));
     }
 
-    /// Has every client fetch its volfile whose quorum is another one now.
+    /// Tells each client whose quorum has changed to fetch its volfile again.
     fn tell(&self) {
         let view = self.node.view();
         for mounted in self.mounted.lock().iter_mut() {
@@ -224,7 +226,7 @@ impl Watched {
         Ok(Self { volfile, graph, away: BTreeMap::new() })
     }
 
-    /// The bricks that are there; `None` while one may only be late.
+    /// The ids of the connected bricks; `None` while a brick has been unreachable for less than `AWAY_FOR`.
     fn look(&mut self, volume: &Volume) -> Option<BTreeSet<String>> {
         let mut there = BTreeSet::new();
         let mut is_sure = true;
@@ -241,7 +243,7 @@ impl Watched {
     }
 }
 
-/// In each replica set's part of the volfile the quorum that counts for it.
+/// Replaces `quorum-type witness` in each replica set of the volfile by that set's entry of `quorums`.
 fn with_quorums(spec: &str, volume: &str, quorums: &[Quorum]) -> String {
     let mut quorum = Quorum::Both;
     let mut text = String::with_capacity(spec.len());

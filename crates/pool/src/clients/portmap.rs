@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How long a client that asks for a brick waits for its first start. Clients hear of a new brick at once, and GlusterFS's
-/// ask again only after 3 seconds; meanwhile they would use the volume without what is on it.
+/// How long a client's request for a port waits for the brick's first start. Clients learn of a new brick immediately,
+/// and GlusterFS's clients retry only after 3 seconds; meanwhile they would use the volume without that brick's files.
 pub(crate) const FIRST_START: Duration = Duration::from_secs(3);
 
-/// The same for a brick that this node has not heard of: the client may have its volfile from a member that was quicker.
+/// How long a request waits for a brick that is not in this node's configuration yet: the client may have its volfile
+/// from a member that applied the change earlier.
 pub(crate) const FIRST_HEARD: Duration = Duration::from_secs(1);
 
 /// Where a brick is.
@@ -25,10 +26,10 @@ pub(crate) struct Registration {
     pub by: Option<ClientId>,
 }
 
-/// By brick path, which is what clients ask for (`remote-subvolume`).
+/// The ports of this node's bricks, by brick path, which is what clients ask for (`remote-subvolume`).
 #[derive(Debug, Default)]
 pub(crate) struct Portmap {
-    /// `None`: it has run and does not now.
+    /// A value of `None`: the brick was registered earlier and does not run now.
     bricks: Mutex<HashMap<String, Option<Registration>>>,
     registered: Notify,
 }
@@ -52,11 +53,11 @@ impl Portmap {
         }
     }
 
-    /// The port of a brick; one that has never run is waited for, for as long as `patience`.
+    /// The port of a brick; `None` if it does not run. Waits up to `patience` for a brick that has never run.
     pub(crate) async fn port_of(&self, path: &str, patience: Duration) -> Option<u16> {
         let until = Instant::now() + patience;
         loop {
-            // Before the look: hears of whatever is registered after it.
+            // Subscribe before reading the table, so that no registration is missed.
             let registered = self.registered.notified();
             if let Some(brick) = self.bricks.lock().get(path) {
                 return brick.map(|known| known.port);

@@ -11,7 +11,7 @@ pub(crate) fn owner(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     })
 }
 
-/// The state of an open connection. Sockets that are being closed are listed as root's, whoever had them
+/// The state of an open connection. Sockets that are being closed are listed as root's, whichever user owned them
 /// (`net/ipv4/tcp_ipv4.c: get_timewait4_sock`).
 const ESTABLISHED: &str = "01";
 
@@ -24,7 +24,7 @@ fn owner_in(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     })
 }
 
-/// `0100007F:1F90`: the address in words of four bytes, each as this machine writes a number; the port as it is.
+/// Parses `0100007F:1F90`: the address as 32-bit words in this machine's byte order, then the port; all in hexadecimal.
 fn address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.split_once(':')?;
     let word = |at: usize| Some(u32::from_str_radix(host.get(at..at + 8)?, 16).ok()?.to_ne_bytes());

@@ -187,8 +187,8 @@ impl Service for Front {
     }
 }
 
-/// Whether the volume's login may be told: only to processes of this machine that run as root, or as this daemon does.
-/// Any other user of the machine is as much a stranger as another host; strangers are admitted by their address.
+/// Whether the caller may get the volume's login: only local processes that run as root or as this daemon's user may.
+/// Other local users are treated like remote hosts, which the bricks admit by address.
 fn trust(peer: &Peer) -> Trust {
     let user = match peer {
         Peer::Unix { uid, .. } => Some(*uid),
@@ -207,7 +207,7 @@ struct Client {
     id: ClientId,
     peer: Peer,
     connection: Weak<Connection>,
-    /// Found out when it first matters: most connections only ask for a port.
+    /// Determined on first use: most connections only ask for a port.
     trust: OnceLock<Trust>,
     has_asked: AtomicBool,
 }
@@ -255,7 +255,7 @@ impl Client {
             }
             programs::portmap::SIGN_IN => Some(answer(body, |request: SignInRequest| self.sign_in(&request))),
             programs::portmap::SIGN_OUT => Some(answer(body, |request: SignOutRequest| {
-                // Whoever may sign in may sign out; both only change where clients look.
+                // A caller that may sign in may also sign out: both only change which port clients get.
                 if let Ok(port) = u16::try_from(request.port)
                     && self.trust() == Trust::Trusted
                 {
@@ -301,7 +301,8 @@ impl Session for Client {
         PROGRAMS
     }
 
-    /// There is no login here. Whoever has asked something may stay: mounts wait for changes on an idle connection.
+    /// There is no login here. A connection that has sent a request may stay open: mounts wait for changes on an idle
+    /// connection.
     fn is_admitted(&self) -> bool {
         self.has_asked.load(Ordering::Relaxed)
     }

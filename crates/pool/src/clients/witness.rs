@@ -21,7 +21,8 @@ use crate::volgen::Trust;
 /// The service in a GETSPEC key.
 pub(crate) const SERVICE: &str = "witness/";
 
-/// The answer is never empty: that would be no volfile.
+/// Answers a witness request; `words` is the key after [`SERVICE`]. The reply is never empty, because an empty text is
+/// no volfile.
 pub(crate) async fn answer(node: &Node, words: &str, trust: Trust, from: &Peer) -> Result<String, Errno> {
     if trust != Trust::Trusted && !may_use(node, words, from).await {
         return Err(Errno::EPERM);
@@ -45,13 +46,13 @@ pub(crate) async fn answer(node: &Node, words: &str, trust: Trust, from: &Peer) 
     }
 }
 
-/// Whether the bricks would let the caller in: a fence by anybody else could only do harm.
+/// Whether the bricks would admit the caller. A fence from any other host could only do harm.
 async fn may_use(node: &Node, words: &str, from: &Peer) -> bool {
     let Peer::Tcp { remote, .. } = from else { return false };
     let view = node.view();
     let Some(volume) = words.split('/').next().and_then(|name| view.state.volumes.get(name)) else { return true };
     let list = |key: &str| volume.option(key).map(AddressList::parse);
-    // Which directory it has mounted is not known here.
+    // It is not known here which subdirectory the caller has mounted.
     let by_directory = volume.option("auth.allow").is_some_and(|value| value.starts_with('/'));
     let rules = Rules {
         allow: list("auth.allow").or_else(|| Some(AddressList::parse("*"))),

@@ -1,15 +1,15 @@
-//! Why something does not heal, in words, and what to do about it: the reasons of crate `volume` with the volume's, the
-//! bricks' and the file's own names in them.
+//! Explains why an entry does not heal and what to do: the errors of crate `heal`, with the names of the volume, the
+//! bricks and the file filled in.
 
 use mortar_heal::{Error, SplitBrain};
 use mortar_logic::heal::name::Conflict;
 use mortar_logic::pool::Brick;
 use mortar_types::SubvolId;
 
-/// Names of a directory that are explained one by one.
+/// How many conflicting names of a directory are explained one by one.
 const NAMES_MAX: usize = 3;
 
-/// One replica set's bricks, as its reasons number them.
+/// The context for explaining one replica set's heal errors. An error's `SubvolId` is an index into `bricks`.
 pub(crate) struct Words<'a> {
     pub(crate) volume: &'a str,
     pub(crate) bricks: &'a [Brick],
@@ -20,7 +20,8 @@ pub(crate) struct Words<'a> {
 }
 
 impl Words<'_> {
-    /// What is said of the entry that commands call `name` (a path, or `gfid:` and a gfid); `None`: it heals by itself.
+    /// The advice for the entry that commands call `name` (a path, or `gfid:` and a gfid); `None`: the entry heals by
+    /// itself.
     pub(crate) fn why(&self, name: &str, reason: Option<&Error>) -> Option<String> {
         match reason {
             Some(Error::SplitBrain(split_brain)) => Some(self.split_brain(name, split_brain)),

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use crate::members::node::Node;
 use crate::{connect, volgen};
 
-/// A brick that has not accepted the connection by then is told as not connected.
+/// A brick that has not accepted the connection by then is reported as not connected.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Connections that no question has used for so long are closed.
+/// Connections that no request has used for this long are closed.
 const KEPT_IDLE: Duration = Duration::from_secs(30);
 
 /// The connections of one node's daemon, by volume.
@@ -47,7 +47,8 @@ impl Connections {
         Ok(graph)
     }
 
-    /// A graph with a brick that is away is not used again: its next attempt may be later than the question.
+    /// The cached graph, if its volfile is current and all its bricks are up. A graph with a brick that is down is
+    /// dropped: its next attempt to reconnect may come too late for this request.
     fn kept(&self, volume: &str, text: &str) -> Option<Arc<Graph>> {
         let mut by_volume = self.0.lock();
         let kept = by_volume.get_mut(volume)?;

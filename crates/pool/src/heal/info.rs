@@ -42,7 +42,7 @@ pub(crate) async fn pending(
             let words = Words { volume: &volume.name, bricks, connected: &connected, heals: heals(volume) };
             let mut of_set: Vec<BrickPending> =
                 found.into_iter().zip(bricks).map(|(pending, brick)| told(pending, brick, number, &words)).collect();
-            // After the bricks were asked: a client may have fenced one meanwhile.
+            // Read the fences after asking the bricks: a client may have fenced one meanwhile.
             let view = node.view();
             let is_fenced = |brick: &Brick| fence::fenced(&view.state, volume).any(|fenced| fenced == brick.brick_id);
             if let Some(at) = bricks.iter().position(is_fenced) {
@@ -57,8 +57,9 @@ pub(crate) async fn pending(
     })
 }
 
-/// Names the root where nothing else is pending, as long as the brick at `fenced` is. People and scripts take a node away when nothing is
-/// pending any more, and until the fence is lifted the volume would stop without the other brick.
+/// Lists the root as pending while the brick at index `fenced` is still fenced and nothing else is pending. People and
+/// scripts take a node down as soon as nothing is pending, but until the fence is lifted the volume would stop without
+/// the other brick.
 fn keep_waiting(of_set: &mut [BrickPending], fenced: usize) {
     if !of_set.iter().all(|of_brick| of_brick.connected && of_brick.entries.is_empty()) {
         return;
@@ -104,7 +105,7 @@ pub(crate) async fn settle(
         return Ok(settled);
     };
     let asked = parse_target(target)?;
-    // Of a distributed volume, a file is in one replica set and a directory in each: the most telling answer counts.
+    // In a distributed volume, a file is in one replica set and a directory in all. Keep the most informative answer.
     let mut told: Option<Settled> = None;
     for (set, _, rule) in ruled {
         let one = match resolve::settle(set, &asked, rule).await {

@@ -1,4 +1,4 @@
-//! The configuration as a file of the admin's: saved while all is well, restored when no member is left that has it.
+//! Saves the configuration to a file that the admin keeps, and restores it when no member has it any longer.
 
 use std::path::{Path, PathBuf};
 
@@ -55,7 +55,7 @@ pub(crate) fn save(node: &Node) -> Result<Saved, Error> {
 /// are replaced.
 ///
 /// # Errors
-/// When the file is not one, or the folder is in use.
+/// When the file is not a saved configuration, or the folder is in use.
 pub fn restore(data_dir: &Path, file: &Path) -> Result<Restored, RestoreError> {
     let damaged = |error| RestoreError::Damaged { path: file.to_owned(), error };
     let text = std::fs::read(file).map_err(|error| RestoreError::Read { path: file.to_owned(), error })?;

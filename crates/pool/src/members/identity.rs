@@ -1,4 +1,4 @@
-//! Who this node is: its uuid, the pool it belongs to, and the certificate that proves both.
+//! This node's identity: its uuid, the pool it belongs to, and the certificate that proves both.
 //!
 //! One file, replaced as a whole, so that joining and leaving a pool happen at one instant. It holds private keys and is
 //! readable by root only.
@@ -18,13 +18,13 @@ use crate::paths::replace_file;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Origin {
-    /// It made the pool, of itself.
+    /// This node formed the pool.
     Formed,
-    /// It was probed into it.
+    /// A member's `peer probe` took this node into the pool.
     Joined,
 }
 
-/// The pool's authority: whoever holds the key can take nodes in, which every member may.
+/// The pool's certificate authority. Every member has its key, and so can take nodes in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Authority {
     pub certificate: String,
@@ -34,7 +34,7 @@ pub(crate) struct Authority {
 /// The file's format. Raised when older programs would not understand it.
 const FORMAT: u32 = 1;
 
-/// Files of before formats had numbers.
+/// The format of a file that has no `format` field.
 const fn first_format() -> u32 {
     1
 }
@@ -49,7 +49,7 @@ struct Format {
 pub(crate) struct Identity {
     #[serde(default = "first_format")]
     pub format: u32,
-    /// Stays, unless a pool takes the node in as a member that was lost.
+    /// The node's uuid. It changes only when a pool takes the node in as a lost member, or as a copy of another node.
     pub uuid: Uuid,
     pub pool_id: Uuid,
     pub origin: Origin,
@@ -57,7 +57,7 @@ pub(crate) struct Identity {
     /// The pool that was lost and that this one goes on from; its configuration is kept when the database still holds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered_from: Option<Uuid>,
-    /// This node's, issued by the authority; PEM.
+    /// This node's certificate, issued by the authority; PEM.
     pub certificate: String,
     pub key: String,
 }
@@ -153,8 +153,8 @@ impl Authority {
         Ok(Self { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
-    /// What every authority's certificate says. Another name would part new members from the authorities of older pools:
-    /// it stands in the certificates that they issue.
+    /// The parameters of every authority's certificate. The name must not change: it is the issuer in new members'
+    /// certificates, which the stored authorities of older pools would then not match.
     fn params() -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "Mortar pool authority");

@@ -1,5 +1,5 @@
-//! Keeps the consensus's members as the configuration has them, from the leader; and follows what others say of this
-//! node.
+//! On the leader, keeps the consensus's voters and learners equal to the configuration's members. On every node, reacts
+//! when another member reports that this node was detached or that the pool was recovered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub(crate) async fn keep_membership(node: Arc<Node>) {
 
 /// Tries until the pool's log can be written again. Data is served all the while.
 async fn rejoin_log(node: &Node, reason: &str) {
-    // Somebody who moves this node to another pool begins another life of its consensus.
+    // Exclude a task that moves this node to another pool: that task restarts the consensus too.
     let Ok(_permit) = node.membership.acquire().await else { return };
     if node.out_of_log().is_none() {
         return;
@@ -110,7 +110,7 @@ fn next_change(node: &Node) -> Option<ChangeMembers<Uuid, BasicNode>> {
     promoted.map(|learner| ChangeMembers::AddVoterIds([*learner].into()))
 }
 
-/// Takes a member's vote and its place in the log from it: it is to come back without what it knew of the log. For the leader.
+/// Removes a member from the consensus, so that it can return with an empty log. Must run on the leader.
 pub(crate) async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
     let membership = node.metrics().membership_config.membership().clone();
     let change = if membership.voter_ids().any(|voter| voter == uuid) {
@@ -142,7 +142,7 @@ async fn apply(node: &Node, change: ChangeMembers<Uuid, BasicNode>) {
     }
 }
 
-/// Tells the pool when this node listens elsewhere than it knows.
+/// Updates this node's ports in the configuration if they have changed.
 async fn update_own_record(node: &Node) {
     let view = node.view();
     let Some(known) = view.state.members.get(&node.uuid()) else { return };
@@ -156,7 +156,7 @@ async fn update_own_record(node: &Node) {
     }
 }
 
-/// Another member says that this node is not one any more.
+/// Handles a heartbeat reply that says that this node was detached, or that the pool was recovered without it.
 pub(crate) fn hear_standing(node: &Arc<Node>, from: Uuid, answer: &HeartbeatAnswer) {
     let Ok(permit) = node.membership.try_acquire() else { return };
     match answer.standing {

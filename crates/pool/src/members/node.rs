@@ -22,7 +22,7 @@ use crate::members::tls::{Tls, TlsError};
 use crate::options::Options;
 use crate::paths::Paths;
 
-/// How long a predecessor may take to end.
+/// How long to wait for the previous daemon process to close the database.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const OPEN_RETRY: Duration = Duration::from_millis(50);
 
@@ -40,7 +40,7 @@ pub enum StartError {
     Io { what: String, error: std::io::Error },
 }
 
-/// One life of the consensus, from a start of the daemon or a change of pool to the next.
+/// One run of the consensus, from a start of the daemon or a change of pool to the next.
 struct Life {
     raft: Raft,
     database: Database,
@@ -61,7 +61,7 @@ impl Life {
 
 /// One member of the pool: its identity, its share of the consensus, and the way to the other members.
 pub(crate) struct Node {
-    /// Tells this process from another one that runs on a copy of its disk.
+    /// A random id that distinguishes this process from one that runs on a copy of its disk.
     pub instance: Uuid,
     pub options: Options,
     pub paths: Paths,
@@ -71,7 +71,8 @@ pub(crate) struct Node {
     database: Database,
     raft: RwLock<Life>,
     view: watch::Sender<Arc<View>>,
-    /// Held by whoever takes nodes in or moves this one: one at a time.
+    /// Held by the task that adds or removes a member or moves this node to another pool, so that only one runs at a
+    /// time.
     pub membership: Semaphore,
     pub started: Instant,
 }
@@ -88,7 +89,8 @@ impl Node {
             .map_err(|error| StartError::Io { what: "making the daemon's directories".to_owned(), error })?;
         let identity = Identity::load_or_create(&paths.identity())?;
         let database = open_database(&paths.database()).await?;
-        // Different only after a crash between the two steps of joining, leaving or recovering a pool.
+        // The database's pool differs from the identity's only after a crash between the two steps of joining, leaving
+        // or recovering a pool.
         database.belong_to(identity.pool_id, identity.recovered_from)?;
         let tls = Arc::new(Tls::new(&identity)?);
         let peers = Peers::new(identity.uuid, identity.pool_id, Arc::clone(&tls));
@@ -148,7 +150,7 @@ impl Node {
         }
     }
 
-    /// It has nothing to lose by joining another pool.
+    /// Whether this node can join another pool without loss: it is alone in its own pool and has no volumes.
     pub(crate) fn is_fresh(&self) -> bool {
         let view = self.view();
         view.state.members.len() <= 1 && view.state.volumes.is_empty() && self.identity.read().origin == Origin::Formed
@@ -170,7 +172,7 @@ impl Node {
             let members = BTreeMap::from([(identity.uuid, address)]);
             raft.initialize(members).await.map_err(Error::internal)?;
         } else if self.voters().len() == 1 {
-            // Nobody else to ask: no need to wait for an election timeout.
+            // This node is the only voter, so it need not wait for an election timeout.
             raft.trigger().elect().await.map_err(Error::internal)?;
         }
         let state = self.view().state.clone();
@@ -189,7 +191,7 @@ impl Node {
     /// # Errors
     /// When the new identity cannot be stored; the node stays as it is then.
     pub(crate) async fn enter(&self, identity: Identity) -> Result<(), Error> {
-        // From here on a crash ends in the new pool: at the next start the database does not fit and is made to.
+        // Once the identity is saved, a crash ends in the new pool: the next start adapts the database to the identity.
         identity.save(&self.paths.identity()).map_err(Error::internal)?;
         self.end_life().await;
         self.database.belong_to(identity.pool_id, identity.recovered_from).map_err(Error::internal)?;
@@ -207,16 +209,16 @@ impl Node {
         self.enter(Identity { pool_id: Uuid::new_v4(), origin: Origin::Formed, recovered_from, ..old }).await
     }
 
-    /// Why this node takes no part in the pool's log, when that is so: usually a full disk.
+    /// Why this node cannot write the pool's log, usually a full disk; `None` if it can.
     pub(crate) fn out_of_log(&self) -> Option<String> {
         match self.metrics().running_state {
-            // Ended by this daemon, which is moving to another pool or ending itself.
+            // `Stopped`: this daemon ended the consensus, to move to another pool or to shut down.
             Ok(()) | Err(openraft::error::Fatal::Stopped) => None,
             Err(fatal) => Some(fatal.to_string()),
         }
     }
 
-    /// For people, with what to do.
+    /// The message for the admin when this node cannot write the pool's log, with the remedy.
     pub(crate) fn without_log(&self, reason: &str) -> String {
         format!(
             "This node cannot write the pool's log: {reason}. Make room in {} (df shows how full it is); it takes part again by \
@@ -228,7 +230,7 @@ impl Node {
     /// Begins to take part in the pool's log again after it could not be written.
     ///
     /// # Errors
-    /// When it still cannot.
+    /// When the log still cannot be written.
     pub(crate) async fn rejoin_log(&self) -> Result<(), StartError> {
         self.end_life().await;
         let database = self.database.clone();
@@ -261,7 +263,7 @@ impl Node {
         self.form_if_new().await
     }
 
-    /// A node with a pool of its own again.
+    /// Leaves the current pool and forms a new one of this node alone.
     ///
     /// # Errors
     /// As [`Self::enter`].
@@ -284,7 +286,7 @@ impl Node {
         self.metrics().membership_config.membership().voter_ids().collect()
     }
 
-    /// How many of the voters answer and can write the log, of how many.
+    /// The number of voters that answer and can write the log, and the number of all voters.
     fn answering(&self) -> (usize, usize) {
         let voters = self.voters();
         let is_there = |voter: &&Uuid| match **voter == self.uuid() {
@@ -328,12 +330,12 @@ impl Node {
         state.volumes.get(name).ok_or_else(|| refusal_error(&Refusal::NoSuchVolume(name.to_owned())))
     }
 
-    /// Ends the consensus; the database is closed when the last handle goes.
+    /// Ends the consensus. The database is closed when its last handle is dropped.
     pub(crate) async fn stop(&self) {
         self.end_life().await;
     }
 
-    /// For messages.
+    /// The daemon's data directory.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.paths.data.clone()
     }
@@ -345,7 +347,7 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// A daemon that is just ending may still have the file open.
+/// Opens the database. Retries for a while, because a daemon that is shutting down may still have the file open.
 async fn open_database(path: &std::path::Path) -> Result<Database, DatabaseError> {
     let deadline = Instant::now() + OPEN_TIMEOUT;
     loop {

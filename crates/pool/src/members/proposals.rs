@@ -14,16 +14,16 @@ use super::peers::messages::{Reached, Write};
 /// A change that has not been agreed on by then is reported as not done.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 const WRITE_RETRY: Duration = Duration::from_millis(50);
-/// How long members may lag behind a change before its maker is answered all the same.
+/// How long a change waits for members to apply it before the caller gets its reply anyway.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
-/// After a start or a break it takes a moment until it is known who answers.
+/// How long a change waits for a majority. After a start or an outage it takes a moment to learn which members answer.
 const MAJORITY_GRACE: Duration = Duration::from_millis(1500);
-/// Without a leader for so long while a majority answers, something is wrong.
+/// A change fails if no leader has accepted it within this time, even though a majority answers.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Node {
-    /// Has a command agreed on and waits until the members that answer have applied it, so that whoever is asked next,
-    /// wherever, sees the change.
+    /// Commits a command and waits until the connected members have applied it, so that the next request to any member
+    /// sees the change.
     ///
     /// # Errors
     /// What the configuration refuses, or that there is no quorum.
@@ -33,14 +33,14 @@ impl Node {
         let others = view.state.members.keys().filter(|uuid| **uuid != self.uuid() && self.peers.is_connected(**uuid));
         let reached = others.map(|uuid| async move {
             let channel = self.channel(*uuid);
-            // A member that lags does not keep the others: the change is made.
+            // Ignore a member that lags: the change is committed.
             let _ = tokio::time::timeout(APPLY_TIMEOUT, channel.call(&Reached { index })).await;
         });
         futures::future::join(self.reach(index), futures::future::join_all(reached)).await;
         Ok(applied)
     }
 
-    /// Has a command agreed on, without waiting for anybody to have applied it: for what only the log decides.
+    /// Commits a command without waiting for members to apply it. For decisions that depend on the log alone.
     ///
     /// # Errors
     /// As [`Self::write`].
@@ -51,12 +51,12 @@ impl Node {
     /// Waits until this node has applied an entry of the log, for a bounded time.
     pub(crate) async fn reach(&self, index: u64) {
         let mut view = self.watch_view();
-        // A node that lags answers all the same: the change is made.
+        // Ignore a timeout: the change is committed.
         let _ = tokio::time::timeout(APPLY_TIMEOUT, view.wait_for(|view| view.applied_index >= index)).await;
     }
 
-    /// Has a command agreed on, after the pool's version was raised for it where that is needed; answers its place in the
-    /// log.
+    /// Commits a command, after raising the pool's version if the command needs that. Returns the command's index in
+    /// the log.
     async fn propose(&self, command: Command) -> Result<(u64, Applied), Error> {
         if let Some(to) = self.version_to_raise(&command).await? {
             self.propose_as_it_is(Command::RaiseVersion { to }).await?;
@@ -64,7 +64,7 @@ impl Node {
         self.propose_as_it_is(command).await
     }
 
-    /// Here or by the leader.
+    /// Commits a command without checking the pool's version: on this node if it leads, otherwise through the leader.
     async fn propose_as_it_is(&self, command: Command) -> Result<(u64, Applied), Error> {
         let begun = Instant::now();
         let deadline = begun + WRITE_TIMEOUT;
@@ -88,8 +88,9 @@ impl Node {
                     match tokio::time::timeout_at(deadline, asked.call(&request)).await {
                         Err(_) => return Err(self.no_quorum()),
                         Ok(Ok(written)) => Some(written.map(|written| (written.index, written.applied))),
-                        // Whether a leader that is lost meanwhile took it is not known; a command that was applied is
-                        // refused the second time or changes nothing.
+                        // A refusal is final. After a broken connection it is unknown whether the leader took the
+                        // command, but a retry is safe: a command that was applied is refused the second time or
+                        // changes nothing.
                         Ok(Err(CallError::Refused(error))) => return Err(error),
                         Ok(Err(_)) => None,
                     }
@@ -104,7 +105,7 @@ impl Node {
         }
     }
 
-    /// As the leader; `None` when this node is not it any more.
+    /// Commits a command as the leader; `None` when this node is no longer the leader.
     async fn propose_here(&self, command: Command, deadline: Instant) -> Result<Option<(u64, Applied)>, Error> {
         use openraft::error::{ClientWriteError, RaftError};
         if let Ok(Some(known)) = tokio::time::timeout_at(deadline, self.known_fence(&command)).await {
@@ -115,8 +116,8 @@ impl Node {
             Err(_) => Err(self.no_quorum()),
             Ok(Ok(written)) => match written.data.0 {
                 Ok(applied) => {
-                    // Followers apply what a heartbeat says is committed; the next regular one is too late for somebody
-                    // who waits. A failure only means that it comes with that one.
+                    // Followers learn of the commit from a heartbeat, and the next regular one is too late for the
+                    // waiting caller. If this extra heartbeat fails, the regular one does the job.
                     let _ = raft.trigger().heartbeat().await;
                     Ok(Some((written.log_id.index, applied)))
                 }
@@ -127,9 +128,9 @@ impl Node {
         }
     }
 
-    /// As the leader: the answer to a fence that changes nothing, without an entry in the log. Every client asks for its fence again
-    /// and again. The state counts only after a majority has confirmed the leader: one that is cut off may not know that the fence
-    /// is being lifted.
+    /// On the leader: answers a fence request that changes nothing without writing to the log, because every client
+    /// repeats its request often. `None`: the command must go through the log. The state is trusted only after a
+    /// majority has confirmed the leader: a leader that is cut off may not know that the fence is being lifted.
     async fn known_fence(&self, command: &Command) -> Option<Result<(u64, Applied), Error>> {
         if !matches!(command, Command::Fence { .. }) {
             return None;
@@ -147,7 +148,7 @@ impl Node {
         known()
     }
 
-    /// A command that another member asks the leader to have agreed on. `None`: this node is not the leader.
+    /// Commits a command for another member. `None`: this node is not the leader.
     ///
     /// # Errors
     /// As [`Self::write`].

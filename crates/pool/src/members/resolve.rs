@@ -53,7 +53,7 @@ pub(crate) fn is_own(address: IpAddr, listen: IpAddr) -> bool {
     if listen.is_unspecified() { is_of_this_machine(address) } else { address == listen.to_canonical() }
 }
 
-/// The member that a name means, `None` when it is nobody's.
+/// The member that a host name means; `None` if it means no member.
 pub(crate) async fn member(state: &State, local: Uuid, listen: IpAddr, host: &str) -> Option<Uuid> {
     let host = plain_host(host);
     if let Some(named) = state.members.values().find(|member| member.is_named(host)) {

@@ -1,7 +1,7 @@
 //! Mutual TLS between members: every certificate is issued by the pool's authority and names a node by its uuid.
 //!
-//! The material is swapped as a whole when the node joins or leaves a pool. Connections remember under which it was
-//! made; what an earlier authority proved counts no more.
+//! The material is replaced as a whole when the node joins or leaves a pool. Each connection remembers the generation
+//! of its material; a certificate that was checked under an earlier generation is no longer accepted.
 
 use std::sync::Arc;
 
@@ -28,13 +28,13 @@ pub enum TlsError {
 /// What both directions of a connection need.
 #[derive(Debug, Clone)]
 pub(crate) struct Material {
-    /// Counts the swaps.
+    /// Incremented each time the material is replaced.
     pub generation: u64,
-    /// Accepts members, and strangers without a certificate (who may only claim a fresh node).
+    /// Accepts members, and callers without a certificate (which may only claim a fresh node).
     pub server: Arc<ServerConfig>,
     /// Shows this node's certificate and accepts members only.
     pub client: Arc<ClientConfig>,
-    /// Accepts anybody and shows nothing: for the first contact with a node that is to be claimed.
+    /// Accepts any server and presents no certificate: for the first contact with a node that is to be claimed.
     pub stranger: Arc<ClientConfig>,
 }
 
@@ -50,7 +50,7 @@ impl Tls {
         Ok(Self { material: RwLock::new(Arc::new(material(identity, 0)?)) })
     }
 
-    /// From now on this identity's.
+    /// Uses this identity's certificates from now on.
     ///
     /// # Errors
     /// When its certificates are damaged; nothing changes then.

@@ -29,7 +29,8 @@ impl Operation for LocalVersion {
 }
 
 impl Node {
-    /// Asks another member for its program and processes. `None`: it does not answer, or is older than the question.
+    /// Asks another member for its program and processes. `None`: it does not answer, or is too old to know this
+    /// request.
     pub(crate) async fn ask_version(&self, member: Uuid) -> Option<LocalVersionAnswer> {
         self.channel(member).call(&LocalVersion {}).await.ok()
     }
@@ -48,10 +49,11 @@ impl Node {
     /// The version that must be raised to before the command can be agreed on, if any.
     ///
     /// # Errors
-    /// When members do not know it, or it is for the admin to raise it.
+    /// When some members do not know that version, or only the admin may raise it.
     pub(super) async fn version_to_raise(&self, command: &Command) -> Result<Option<u32>, Error> {
         let (needed, view) = (command.needs(), self.view());
-        // The usual case asks nobody. What raises the version has been judged by whoever proposes it.
+        // In the usual case no member is asked. The caller that proposes `RaiseVersion` has checked the members
+        // already.
         if needed <= view.state.version() || matches!(command, Command::RaiseVersion { .. }) {
             return Ok(None);
         }

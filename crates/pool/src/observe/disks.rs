@@ -13,17 +13,17 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 
 /// A file system that has not answered by then is silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Request times are averaged over so many looks.
+/// Request times are averaged over this many samples.
 const LOOKS: usize = 4;
 /// The reserve of a brick unless `storage.reserve` says otherwise, in percent.
 const RESERVE: f64 = 1.0;
 
-/// What is remembered between looks.
+/// The state of the disks that is kept between samples.
 #[derive(Default)]
 pub(super) struct Disks {
     /// Bricks whose file system has been asked and has not answered yet.
     asked: Arc<Mutex<HashSet<String>>>,
-    /// The last answer of each, for when it is silent.
+    /// The last result for each brick, reported while its file system does not answer.
     known: HashMap<String, Disk>,
     requests: VecDeque<HashMap<(u64, u64), Requests>>,
 }
@@ -37,7 +37,7 @@ struct Requests {
 }
 
 impl Disks {
-    /// To be called once before the bricks of one look.
+    /// Reads `/proc/diskstats`. Call it once per sample, before [`Self::look`] for the bricks.
     pub(super) fn begin(&mut self) {
         let table = std::fs::read_to_string("/proc/diskstats").unwrap_or_default();
         self.requests.push_back(parse(&table));
@@ -46,11 +46,11 @@ impl Disks {
         }
     }
 
-    /// `reserve`: the volume's `storage.reserve`. `None`: there is nothing at the path.
+    /// Examines the disk below `path`. `reserve` is the volume's `storage.reserve`. `None`: the path does not exist.
     pub(super) async fn look(&mut self, path: &str, reserve: Option<&str>) -> Option<Disk> {
         let silent = |known: Option<&Disk>| Some(Disk { silent: true, ..known.cloned().unwrap_or_default() });
         if !self.asked.lock().insert(path.to_owned()) {
-            // Another thread that hangs would not help.
+            // The previous query still hangs. Do not block another thread.
             return silent(self.known.get(path));
         }
         let (asked, at, reserve) = (Arc::clone(&self.asked), path.to_owned(), reserve.map(str::to_owned));
@@ -69,7 +69,8 @@ impl Disks {
         Some(disk)
     }
 
-    /// The average time of a device's requests, and whether it has some and answers none.
+    /// The average time of a device's requests, and whether the device hangs: it has requests under way and completes
+    /// none.
     fn speed(&self, device: (u64, u64)) -> (Option<u64>, bool) {
         let (Some(first), Some(last)) = (self.requests.front(), self.requests.back()) else { return (None, false) };
         let (Some(before), Some(now)) = (first.get(&device), last.get(&device)) else { return (None, false) };
@@ -101,7 +102,7 @@ fn look_at(path: &Path, reserve: Option<&str>) -> Option<(Disk, (u64, u64))> {
     Some((disk, (u64::from(rustix::fs::major(device)), u64::from(rustix::fs::minor(device)))))
 }
 
-/// Bytes that a brick leaves free: a share up to 100, otherwise a size.
+/// The bytes that a brick leaves free. A value up to 100 is a percentage, a larger one is a size.
 fn reserved(option: Option<&str>, total: u64) -> u64 {
     let number = option.and_then(|value| values::byte_size(value.trim_end_matches('%'))).unwrap_or(RESERVE);
     if number <= 100.0 { (total as f64 * number / 100.0) as u64 } else { number as u64 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use mortar_api::status::{Finding, Severity};
 use mortar_logic::terminal_text::visible;
 
-/// A fault that was not seen for so long is over; shorter gaps are the same one.
+/// A fault that has not been seen for this long is over. After a shorter gap it counts as the same fault.
 const OVER_AFTER_MS: u64 = 10_000;
 
-/// By code, volume and subject.
+/// When each finding was first and last seen, by code, volume and subject.
 #[derive(Default)]
 pub(super) struct Known(BTreeMap<(String, Option<String>, String), Times>);
 

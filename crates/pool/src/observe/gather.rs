@@ -15,12 +15,12 @@ use super::{LocalHistory, LocalReport, Observer, Remembered, history, now_ms};
 use crate::members::node::Node;
 use crate::members::peers::CallError;
 
-/// A member that takes longer is told of by what it said last.
+/// For a member that takes longer to answer, its last report is used.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(4);
-/// What a member said is believed for so long.
+/// How long a member's last report may be used.
 const REMEMBERED_FOR: Duration = Duration::from_secs(8);
-/// An answer that took longer says little about the clock of who gave it.
+/// A slower reply is not used to estimate the member's clock.
 const CLOCK_ANSWER_MAX_MS: u64 = 500;
 /// After a start it takes a moment until the pool has a leader again.
 const LEADER_GRACE: Duration = Duration::from_secs(5);
@@ -56,13 +56,13 @@ async fn see(node: &Node, observer: &Observer, member: &Member) -> Seen {
     match answer {
         Ok(Ok(report)) => {
             let answered = now_ms();
-            // In the middle of the way there and back.
+            // Assume that the member read its clock in the middle of the round trip.
             let ahead = report.clock_ms.cast_signed() - asked.midpoint(answered).cast_signed();
             let clock_ahead_ms = (answered.saturating_sub(asked) <= CLOCK_ANSWER_MAX_MS).then_some(ahead);
             reports.insert(member.uuid, Remembered { report: report.clone(), clock_ahead_ms, at: Instant::now() });
             Seen { report: Some(report), connected: true, clock_ahead_ms, is_public }
         }
-        // Its program is older than the question.
+        // The member's program is too old to know this request.
         Ok(Err(CallError::Refused(_) | CallError::Format(_))) => Seen { connected: true, is_public, ..Seen::default() },
         Ok(Err(_)) | Err(_) => match reports.get(&member.uuid).filter(|known| known.at.elapsed() < REMEMBERED_FOR) {
             Some(Remembered { report, clock_ahead_ms, .. }) => {
@@ -73,7 +73,7 @@ async fn see(node: &Node, observer: &Observer, member: &Member) -> Seen {
     }
 }
 
-/// What the volumes have done, by all members that answer.
+/// The history of all volumes, combined from the members that answer.
 pub(crate) async fn gathered_history(node: &Node, observer: &Observer) -> History {
     let view = node.view();
     let others =

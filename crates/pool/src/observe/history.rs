@@ -8,16 +8,16 @@ use mortar_api::metrics::Counted;
 
 use super::sample::{Kind, Sample, rates};
 
-/// By volume and path.
+/// The ring of points of each brick, by volume and path.
 #[derive(Default)]
 pub(super) struct Rings(HashMap<(String, String), Ring>);
 
 struct Ring {
-    /// The step that is being filled, and what had been counted at its begin.
+    /// The step that is being filled. `began_ms` and `before` are the time and the counters at its start.
     step: u64,
     began_ms: u64,
     before: Counted,
-    /// The last one is of the step before `step`.
+    /// The finished points, oldest first. The last one belongs to the step before `step`.
     points: VecDeque<Option<Point>>,
 }
 
@@ -60,7 +60,7 @@ impl Ring {
             written_bytes_per_s: rates.written_bytes_per_s as f32,
             p99_us: rates.p99_us.unwrap_or(0) as f32,
         }));
-        // Nobody looked for a while: a gap. A clock that was set forward makes no more of it than is kept.
+        // Steps without a sample become a gap. Its length is limited, because the clock may have jumped forward.
         let gap = (step - self.step - 1).min(POINTS_MAX as u64);
         self.points.extend((0..gap).map(|_| None));
         while self.points.len() > POINTS_MAX {
@@ -70,8 +70,8 @@ impl Ring {
     }
 }
 
-/// The volumes' points of all bricks, each with the number of its replica set. Of what is written every copy of a set has the
-/// same, so that the most counts.
+/// Combines the bricks' points into points per volume. Each brick comes with the number of its replica set. Every brick
+/// of a set gets the same writes, so only the highest write rate of each set is counted.
 pub(super) fn together(by_volume: BTreeMap<String, Vec<(usize, BrickHistory)>>, now_ms: u64) -> History {
     let end = now_ms / STEP_MS;
     let all = by_volume.values().flatten();

@@ -22,7 +22,7 @@ pub(crate) struct CountedBrick {
 pub(crate) struct Intervals(Mutex<HashMap<(String, BrickRef), Begin>>);
 
 struct Begin {
-    /// What `clear` left out.
+    /// The counters at the last `clear`, which are subtracted from the cumulative figures.
     zero: Counted,
     zero_at: Option<Instant>,
     number: u64,
@@ -38,7 +38,7 @@ impl Intervals {
             || Begin { zero: Counted::default(), zero_at: None, number: 0, at: began, counted: Counted::default() };
         let begin = begins.entry((volume.to_owned(), brick.clone())).or_insert_with(fresh);
         if now.counted.calls() < begin.counted.calls() {
-            // Another process, which counts anew.
+            // The brick has restarted, and its counters began at zero again.
             *begin = Begin { number: begin.number, ..fresh() };
         }
         let stats = Stats {

@@ -1,5 +1,5 @@
-//! What this node knows of itself and, with the other members, of the pool: looked at every few seconds, so that `mortar status`,
-//! the console and Prometheus are answered at once and faults are known since when.
+//! The state of this node and of the pool, sampled every few seconds. `mortar status`, the console and Prometheus thus
+//! get quick replies, and the start time of each fault is known.
 //!
 //! | module | job |
 //! |---|---|
@@ -41,32 +41,33 @@ use sample::{Sample, Sampler};
 
 pub(crate) use gather::{gathered_history, look};
 
-/// Between two looks at this node's processes and disks.
+/// The time between two samples of this node's processes and disks.
 const SAMPLE_EVERY: Duration = Duration::from_secs(2);
-/// Between two looks at the whole pool, by every member. A pool of many members looks less often: each asks all others.
+/// The time between two checks of the whole pool. It grows with the number of members, because each member asks all
+/// others.
 const LOOK_EVERY: Duration = Duration::from_secs(4);
 const MEMBERS_PER_LOOK: u32 = 16;
 
-/// To a member: what do you know of yourself?
+/// Asks a member for its report on itself.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct LocalReport {}
 internal_operation!(LocalReport, "internal/report" -> NodeReport);
 
-/// To a member: what have your bricks done in the last hours?
+/// Asks a member for the history of its bricks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct LocalHistory {}
 internal_operation!(LocalHistory, "internal/history" -> Vec<BrickHistory>);
 
-/// What was seen last.
+/// The latest sample of this node, the latest status of the pool, and their history.
 #[derive(Default)]
 pub(crate) struct Observer {
     sample: RwLock<Arc<Sample>>,
     status: RwLock<Arc<PoolStatus>>,
     known: Mutex<Known>,
     rings: Mutex<Rings>,
-    /// The last report of each other member, for when it is late.
+    /// The last report of each other member, used when the member answers late.
     reports: Mutex<HashMap<Uuid, Remembered>>,
-    /// Members whose names lead to addresses of the internet.
+    /// Members whose names resolve to public addresses.
     public: RwLock<Vec<Uuid>>,
 }
 
@@ -97,7 +98,7 @@ async fn follow_node(node: &Node, observer: &Observer, supervisor: &Supervisor, 
 }
 
 async fn follow_pool(node: &Node, observer: &Observer) {
-    // The first look at the own processes comes first.
+    // Wait for the first sample of this node's own processes.
     tokio::time::sleep(SAMPLE_EVERY).await;
     loop {
         let status = look(node, observer).await;
@@ -127,7 +128,7 @@ async fn follow_names(node: &Node, observer: &Observer) {
 }
 
 impl Observer {
-    /// This node's own report, with what changes from moment to moment as it is now.
+    /// This node's report: the last sample, with the current clock, log state and unreachable members.
     pub(crate) fn report(&self, node: &Node) -> NodeReport {
         let report = self.sample.read().report.clone();
         let view = node.view();

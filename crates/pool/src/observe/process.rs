@@ -14,7 +14,7 @@ pub(super) struct Figures {
     pub(super) open_files: u64,
 }
 
-/// `None`: it is gone.
+/// Reads a process's figures from `/proc`; `None` if the process no longer exists.
 pub(super) fn figures(pid: u32) -> Option<Figures> {
     let proc = PathBuf::from(format!("/proc/{pid}"));
     let stat = std::fs::read_to_string(proc.join("stat")).ok()?;
@@ -31,7 +31,7 @@ pub(super) fn figures(pid: u32) -> Option<Figures> {
     })
 }
 
-/// Processor time and begin, in ticks. The name in the second field may hold anything, brackets and blanks too.
+/// The CPU time and the start time, in ticks. The name in the second field may hold anything, even brackets and blanks.
 fn times(stat: &str) -> Option<(f64, f64)> {
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();

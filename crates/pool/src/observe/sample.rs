@@ -21,16 +21,16 @@ use crate::supervisor::{Key, State, Supervisor, heals};
 const COMES_UP_WITHIN: Duration = Duration::from_secs(4);
 /// A process that has not answered by then is asked again at the next look.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// A call that a disk keeps waiting for so long is not merely slow.
+/// A disk that keeps a call waiting for this long counts as silent, not merely as slow.
 const HELD_UP_MS: u64 = 2000;
-/// After so many looks in vain it counts as silent: one may fall into a busy moment.
+/// A process counts as silent after this many unanswered samples. One alone may fall into a busy moment.
 const MISSES_MAX: u32 = 2;
-/// Rates are taken over so many looks.
+/// Rates are averaged over this many samples.
 const LOOKS: usize = 5;
-/// I/O errors are told for so long.
+/// How long an I/O error is reported.
 const ERRORS_FOR: Duration = Duration::from_secs(60);
 
-/// What was found.
+/// One sample of this node.
 #[derive(Default)]
 pub(super) struct Sample {
     pub(super) report: NodeReport,
@@ -55,7 +55,7 @@ pub(super) enum Kind {
     Mount,
 }
 
-/// What is remembered from look to look.
+/// Takes samples, and keeps what the next sample needs of the earlier ones.
 #[derive(Default)]
 pub(super) struct Sampler {
     disks: Disks,
@@ -63,12 +63,12 @@ pub(super) struct Sampler {
     healer_misses: u32,
 }
 
-/// A brick's earlier looks.
+/// What is kept of a brick's earlier samples.
 #[derive(Default)]
 struct Before {
-    /// When it was looked at first.
+    /// When the brick was first sampled.
     first: Option<Instant>,
-    /// Its process, and since when we know of it.
+    /// The pid of the brick's process, and when that process was first seen.
     running: Option<(u32, Instant)>,
     misses: u32,
     counted: VecDeque<(Instant, Counted)>,
@@ -94,11 +94,11 @@ impl Sampler {
                 let (mut report, process) = before.look(node, supervisor, volume, brick).await;
                 report.disk = self.disks.look(&brick.path, volume.option("storage.reserve")).await;
                 if let Some(disk) = &mut report.disk {
-                    // A file system may tell its room, and hold up every change.
+                    // A file system may answer statvfs while it blocks every change.
                     disk.silent |= process.observed.held_up_ms >= HELD_UP_MS;
                     disk.errors =
                         before.recent_errors() + u64::from(before.running.is_none() && cannot_write(&brick.path).await);
-                    // A disk that hangs is not asked for more.
+                    // Do not read the index from a disk that hangs.
                     if !disk.silent && volume.is_replicate() && !heal_runs {
                         report.waiting = before.waiting.look(Path::new(&brick.path));
                     }
@@ -226,14 +226,14 @@ impl Before {
         }
     }
 
-    /// Counters begin anew with the process: only what grows counts.
+    /// The I/O errors within `ERRORS_FOR`. Only increases count, because a restarted process counts from zero.
     fn recent_errors(&self) -> u64 {
         let counts = self.errors.iter().map(|(_, count)| *count);
         counts.clone().zip(counts.skip(1)).map(|(before, after)| after.saturating_sub(before)).sum()
     }
 }
 
-/// What has been counted between two looks, a second.
+/// The rates per second between two samples that are `time` apart.
 pub(super) fn rates(before: &Counted, now: &Counted, time: Duration) -> Rates {
     let seconds = time.as_secs_f64();
     if seconds <= 0.0 {
@@ -260,7 +260,8 @@ fn since(before: &Counted, now: &Counted) -> Vec<Operation> {
         .collect()
 }
 
-/// Asks a process. One that is too old for the question answers nothing, and lives.
+/// Asks a process for its counters; `None` if it does not answer. A process that is too old to know the request is
+/// alive, and gets an empty report.
 async fn observe(control: &Path) -> Option<Observed> {
     let asking = async {
         let client = Client::connect(control).await.ok()?;
@@ -296,11 +297,11 @@ fn rebalances(supervisor: &Supervisor, started: &[&Volume]) -> Vec<Process> {
     started.iter().filter_map(of).collect()
 }
 
-/// Whether nobody listens there any more: a mount was killed. Its socket is removed.
+/// Removes the socket if no process listens on it, as after a mount was killed. Returns whether it was removed.
 fn is_left(socket: &Path) -> bool {
     let connected = std::os::unix::net::UnixStream::connect(socket);
     let is_left = connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused);
-    // Another daemon of this machine may have done it.
+    // Another daemon of this machine may have removed the socket already.
     is_left && std::fs::remove_file(socket).is_ok()
 }
 

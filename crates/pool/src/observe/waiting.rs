@@ -1,16 +1,16 @@
-//! What a brick's index says that others miss, and nobody heals. A heal daemon that runs tells that itself; this is for when none
-//! does.
+//! Counts the entries that stay in a brick's index while no heal daemon runs. A running heal daemon reports them
+//! itself.
 
 use std::collections::HashMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// What clients are writing comes and goes within this time, and a heal begins within it.
+/// Younger entries are not counted: entries of clients' writes disappear within this time, and a heal begins within it.
 const SETTLES: Duration = Duration::from_secs(8);
-/// More are not counted: many is many.
+/// The largest number of entries that are read from the index.
 const ENTRIES_MAX: usize = 10_000;
 
-/// Since when each entry is there.
+/// When each entry of the index was first seen.
 #[derive(Default)]
 pub(super) struct Waiting(HashMap<String, Instant>);
 

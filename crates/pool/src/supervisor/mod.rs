@@ -41,10 +41,10 @@ use crate::members::raft::View;
 use crate::paths::{Paths, replace_file};
 use crate::volgen::{self, Surroundings};
 
-/// After a configuration could not be written.
+/// The pause before another attempt to write a volfile.
 const WRITE_AGAIN: Duration = Duration::from_secs(2);
 
-/// Which process.
+/// Identifies a supervised process.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Key {
     Brick {
@@ -69,24 +69,25 @@ pub(crate) struct Settings {
 
 /// A process that is to run.
 struct Entry {
-    /// What it was started with; a change restarts it.
+    /// What the process was started with; a change restarts it.
     spec: Spec,
-    /// A change of this alone makes it read its configuration again. `None`: it could not be written.
+    /// The text of the process's volfile. If only this changes, the process reloads it. `None`: the file could not be
+    /// written.
     configuration: Option<String>,
     report: watch::Receiver<Report>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
-/// How a process is.
+/// The state of a supervised process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {
-    /// With this number.
+    /// The process runs with this pid.
     Running(u32),
-    /// Or between two lives.
+    /// The process is being started or restarted.
     Starting,
     Failed(String),
-    /// Somebody ended it on purpose.
+    /// The process was stopped on purpose and is not restarted.
     AtRest,
 }
 
@@ -94,21 +95,21 @@ pub(crate) enum State {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Missing {
     pub name: String,
-    /// What it said when it ended at its start; `None`: it has not come up yet.
+    /// The process's message if it exited during its start; `None`: it has not come up yet.
     pub why: Option<String>,
 }
 
 /// The table of processes.
 pub(crate) struct Supervisor {
     settings: Settings,
-    /// Which node this is.
+    /// The source of this node's uuid.
     peers: Arc<Peers>,
     /// The configuration in force.
     view: watch::Receiver<Arc<View>>,
     ports: Arc<Ports>,
     portmap: Arc<Portmap>,
     entries: Mutex<HashMap<Key, Entry>>,
-    /// Unset, bricks start without being asked about.
+    /// The check before a brick starts. While it is unset, bricks start unchecked.
     admission: OnceLock<Arc<dyn Admission>>,
 }
 
@@ -124,7 +125,7 @@ impl Supervisor {
         Arc::new(Self { settings, peers, view, ports, portmap, entries, admission })
     }
 
-    /// Before a brick's process is started, `admission` says whether it may. The first one counts.
+    /// Sets the check that decides whether a brick's process may start. Only the first call has an effect.
     pub(crate) fn ask_before_bricks_start(&self, admission: Arc<dyn Admission>) {
         let _ = self.admission.set(admission);
     }
@@ -158,7 +159,7 @@ impl Supervisor {
         }
     }
 
-    /// Volfiles are made from the configuration; those of a volume that is gone only confuse.
+    /// Removes the directory of a deleted volume. Its volfiles were generated and would only confuse.
     fn forget_volfiles(&self, volume: &str) {
         let dir = self.settings.paths.volume_dir(volume);
         if let Err(error) = std::fs::remove_dir_all(&dir)
@@ -171,7 +172,7 @@ impl Supervisor {
     /// Starts what is missing, stops what is not wanted, tells the rest when its configuration changed. `false`: a
     /// configuration could not be written.
     pub(crate) fn reconcile(&self) -> bool {
-        // Before the look at the configuration: of two callers the later one must not act on an older state.
+        // Lock before reading the configuration, so that the later of two callers cannot act on an older state.
         let mut entries = self.entries.lock();
         let wanted = self.wanted(&self.view.borrow().state);
         let unwanted: Vec<Key> = entries
@@ -217,7 +218,7 @@ impl Supervisor {
         is_written
     }
 
-    /// Bricks of the volume that somebody ended on purpose are to run again, at the next look.
+    /// Lets the next [`Self::reconcile`] restart the volume's bricks that were stopped on purpose.
     pub(crate) fn revive(&self, wanted: &str) {
         let is_at_rest = |key: &Key, entry: &Entry| {
             matches!(key, Key::Brick { volume, .. } if volume == wanted) && *entry.report.borrow() == Report::AtRest
@@ -247,7 +248,8 @@ impl Supervisor {
         Entry { spec, configuration, report: reported, stop, task }
     }
 
-    /// Whether the process finds it. On a full disk the file of an earlier start serves, as long as it says the same.
+    /// Writes the process's volfile, and returns whether it is in place. A file with the same text is not rewritten, so
+    /// that a brick can start on a full disk.
     fn write_configuration(&self, spec: &Spec, text: &str) -> bool {
         let Some(file) = &spec.volfile else { return true };
         if std::fs::read(file).is_ok_and(|known| known == text.as_bytes()) {
@@ -354,7 +356,7 @@ impl Supervisor {
         self.entries.lock().get(key).and_then(|entry| entry.report.borrow().running().cloned())
     }
 
-    /// How a process is, for people who look.
+    /// The state of a process, for status reports.
     pub(crate) fn state(&self, key: &Key) -> State {
         match self.entries.lock().get(key).map(|entry| entry.report.borrow().clone()) {
             Some(Report::Running(running)) => State::Running(running.pid),
@@ -389,7 +391,7 @@ impl Supervisor {
         outdated
     }
 
-    /// Starts a process anew; whether there is one of this name.
+    /// Restarts the process of this name. Returns false if there is none.
     pub(crate) fn renew(&self, name: &str) -> bool {
         let mut entries = self.entries.lock();
         let Some(key) = entries.iter().find(|(_, entry)| entry.spec.name == name).map(|(key, _)| key.clone()) else {
@@ -403,7 +405,7 @@ impl Supervisor {
         true
     }
 
-    /// Waits until the bricks of a volume are up or have failed to start, at most so long; answers those that are not up.
+    /// Waits up to `limit` until the bricks of a volume are up or have failed to start. Returns those that are not up.
     pub(crate) async fn settle(&self, volume: &str, limit: Duration) -> Vec<Missing> {
         let mut missing = Vec::new();
         let deadline = tokio::time::Instant::now() + limit;
@@ -412,7 +414,7 @@ impl Supervisor {
             match settled.as_ref().map(|settled| settled.as_deref()) {
                 Ok(Ok(Report::Running(_))) => {}
                 Ok(Ok(Report::Failed(why))) => missing.push(Missing { name, why: Some(why.clone()) }),
-                // Not of this change: whoever ended it knows.
+                // The brick was stopped on purpose, not by this change.
                 Ok(Ok(Report::AtRest)) => {}
                 _ => missing.push(Missing { name, why: None }),
             }
@@ -426,7 +428,7 @@ impl Supervisor {
         of_volume.map(|(_, entry)| (entry.spec.name.clone(), entry.report.clone())).collect()
     }
 
-    /// Waits until no process of a volume runs any more, at most so long.
+    /// Waits up to `limit` until the volume's bricks at `paths` have exited.
     pub(crate) async fn settle_stopped(&self, volume: &str, paths: &[String], limit: Duration) {
         let deadline = tokio::time::Instant::now() + limit;
         for path in paths {
@@ -474,7 +476,8 @@ fn command(role: &str, options: &[(&str, String)], volumes: &[String]) -> Vec<St
     arguments
 }
 
-/// The file behind a program's path, also when its name leads to another one by now.
+/// The device and inode of a program file. For `/proc/PID/exe` that is the running file, even if it has been replaced
+/// since.
 fn program_at(path: &(impl AsRef<std::path::Path> + ?Sized)) -> Option<(u64, u64)> {
     use std::os::unix::fs::MetadataExt as _;
     std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))

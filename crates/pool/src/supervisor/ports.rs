@@ -11,7 +11,7 @@ use crate::paths::replace_file;
 /// GlusterFS 10's `base-port` and `max-port`.
 const RANGE: std::ops::RangeInclusive<u16> = 49152..=60999;
 
-/// The file's own entry: which format it has. Older programs take it for one more brick.
+/// The key of the entry that holds the file's format. Older programs take it for one more brick.
 const FORMAT_KEY: &str = "format";
 const FORMAT: u16 = 1;
 
@@ -20,7 +20,7 @@ const FORMAT: u16 = 1;
 pub(crate) struct Ports {
     file: PathBuf,
     listen: IpAddr,
-    /// By `VOLUME:PATH`.
+    /// The port of each brick, by `VOLUME:PATH`.
     known: Mutex<BTreeMap<String, u16>>,
 }
 
@@ -34,8 +34,8 @@ impl Ports {
         Self { file, listen, known: Mutex::new(known) }
     }
 
-    /// The port for the next start of a brick: the one it had, or another when somebody else uses that now. The range lies
-    /// within the kernel's own for outgoing connections, so any program of the machine may have got it meanwhile.
+    /// The port for the next start of a brick: its previous port, or a new one if that is in use. The range overlaps
+    /// the kernel's range for outgoing connections, so any program may have got the port meanwhile.
     pub(crate) fn for_start(&self, volume: &str, path: &str) -> u16 {
         let key = format!("{volume}:{path}");
         let (port, snapshot) = {

@@ -1,7 +1,7 @@
 //! One supervised process: found or started, watched, started again, stopped.
 //!
-//! A brick that somebody ended in order (SIGTERM, to exchange its disk) is left alone until the volume is started with force,
-//! as GlusterFS does; one that died is started again.
+//! A brick that was shut down cleanly (SIGTERM, to exchange its disk) stays down until the volume is started with
+//! force, as in GlusterFS. A brick that died is restarted.
 
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
@@ -25,7 +25,7 @@ use crate::paths::replace_file;
 /// How a process is started and where it is found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Spec {
-    /// For people.
+    /// The process's name in logs and messages.
     pub name: String,
     pub executable: PathBuf,
     pub arguments: Vec<String>,
@@ -34,7 +34,7 @@ pub(crate) struct Spec {
     pub pid_file: PathBuf,
     pub log: PathBuf,
     pub brick: Option<Brick>,
-    /// It is asked to finish what is under way before it is told to end.
+    /// Whether the process is asked to finish its current work before it is terminated.
     pub finishes: bool,
 }
 
@@ -57,18 +57,18 @@ pub(crate) struct Running {
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 const START_POLL: Duration = Duration::from_millis(20);
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between Terminate, SIGTERM and SIGKILL.
+/// The wait between Terminate, SIGTERM and SIGKILL.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
-/// Pauses before a process is started again; the longest one stays.
+/// The pause before a restart doubles from the start of this range up to its end.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(10);
 /// How much of a log's end is searched for the reason of a failed start.
 const LAST_WORDS_BYTES: usize = 4096;
 /// How often a start is repeated because another program took the port between its choice and its use.
 const PORT_ATTEMPTS: u32 = 5;
-/// A process that ran so long has not failed at its start.
+/// After a process has run for this long, the pause before a restart is reset.
 const STEADY: Duration = Duration::from_secs(10);
 
-/// Asks once.
+/// Sends one request to a control socket; `None` on failure or timeout.
 async fn ask(control: &Path, request: &Request) -> Option<mortar_api::process::Reply> {
     let asked = async {
         let client = Client::connect(control).await.ok()?;
@@ -77,7 +77,7 @@ async fn ask(control: &Path, request: &Request) -> Option<mortar_api::process::R
     tokio::time::timeout(CONTROL_TIMEOUT, asked).await.ok().flatten()
 }
 
-/// Whether somebody listens on a control socket.
+/// Whether a process listens on a control socket.
 pub(super) async fn answers(control: &Path) -> bool {
     tokio::net::UnixStream::connect(control).await.is_ok()
 }
@@ -89,7 +89,7 @@ pub(super) async fn reload(control: PathBuf) {
     }
 }
 
-/// Also when nobody is left who could tell.
+/// Returns when the process must stop, or when the supervisor is gone.
 async fn told_to_stop(stopped: &mut watch::Receiver<bool>) {
     let _ = stopped.wait_for(|stop| *stop).await;
 }
@@ -103,9 +103,9 @@ pub(crate) trait Admission: Send + Sync {
 /// Why a brick is not started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// It is asked again soon.
+    /// Not yet: the supervisor asks again soon.
     Now(String),
-    /// Somebody must do something first.
+    /// Not before an admin has acted.
     Never(String),
 }
 
@@ -119,16 +119,16 @@ pub(super) struct Keeper {
     stopped: watch::Receiver<bool>,
 }
 
-/// How a process is, as its keeper sees it.
+/// The state of a process, as its keeper reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) enum Report {
-    /// Being started, or between two lives.
+    /// The process is being started or restarted.
     #[default]
     Unknown,
     Running(Running),
-    /// It ended at its start, with what it said.
+    /// The process exited during its start, with this message.
     Failed(String),
-    /// Somebody ended it in order, and it is not started again.
+    /// The process was shut down cleanly from outside, and is not restarted.
     AtRest,
 }
 
@@ -136,7 +136,7 @@ pub(crate) enum Report {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     InOrder,
-    /// It died, or never came up.
+    /// The process died, or never came up.
     Otherwise,
 }
 
@@ -161,7 +161,7 @@ impl Keeper {
         Self { spec, ports, portmap, admission, report, stopped }
     }
 
-    /// Until told to stop.
+    /// Keeps the process running until the supervisor orders a stop.
     pub(super) async fn keep(mut self) {
         let mut pause = BACKOFF.start;
         while !*self.stopped.borrow() {
@@ -187,7 +187,7 @@ impl Keeper {
         }
     }
 
-    /// From found or started to dead or stopped.
+    /// Adopts or starts the process, and waits until it dies or is stopped.
     async fn run_once(&mut self) -> End {
         let (watched, status, mut child) = match self.adopt().await {
             Some((watched, status)) => (watched, status, None),
@@ -206,12 +206,12 @@ impl Keeper {
         }
         self.withdraw(&running);
         match &mut child {
-            // Collected, too: it has ended or is about to.
+            // Reap the child: it has exited or is about to.
             Some(child) => match tokio::time::timeout(STOP_PATIENCE, child.wait()).await {
                 Ok(Ok(status)) if status.success() || status.signal() == Some(Signal::TERM.as_raw()) => End::InOrder,
                 _ => End::Otherwise,
             },
-            // An earlier daemon's child. Only a process that ends in order takes its socket away.
+            // An adopted process has no exit status here. Only a clean shutdown removes its socket.
             None if !self.spec.control.exists() => End::InOrder,
             None => End::Otherwise,
         }
@@ -254,7 +254,8 @@ impl Keeper {
         self.report.send_replace(Report::Unknown);
     }
 
-    /// A process of an earlier life of this daemon. One that is not what is wanted is told to end.
+    /// Adopts a process that an earlier run of this daemon started. `None`: there is none, or it did not match the spec
+    /// and was stopped.
     async fn adopt(&self) -> Option<(Client, StatusReply)> {
         let (watched, status) = self.contact().await?;
         let fits = match &self.spec.brick {
@@ -266,7 +267,7 @@ impl Keeper {
             None => self.noted_words().is_some_and(|words| words == self.spec.arguments),
         };
         if fits {
-            // Its volfile may have changed while nobody told it.
+            // The volfile may have changed while no daemon ran.
             reload(self.spec.control.clone()).await;
             return Some((watched, status));
         }
@@ -278,12 +279,12 @@ impl Keeper {
         self.spec.control.with_extension("words")
     }
 
-    /// The command line that a process of an earlier life of this daemon was started with.
+    /// The saved command line of the process that an earlier run of this daemon started.
     fn noted_words(&self) -> Option<Vec<String>> {
         serde_json::from_slice(&std::fs::read(self.words_file()).ok()?).ok()
     }
 
-    /// A connection that is kept, and what the process says of itself.
+    /// Connects to the process and asks for its status. The connection is kept, to notice when the process exits.
     async fn contact(&self) -> Option<(Client, StatusReply)> {
         let contacted = async {
             let watched = Client::connect(&self.spec.control).await.ok()?;
@@ -298,7 +299,7 @@ impl Keeper {
             let port = self.spec.brick.as_ref().map(|brick| self.ports.for_start(&brick.volume, &brick.path));
             match self.start_at(port).await {
                 Ok(started) => return started,
-                // Not its fault: another port is chosen.
+                // Another program took the port: try again with a new one.
                 Err(_) if port.is_some_and(|port| !self.ports.is_free(port)) => {}
                 Err(why) => {
                     tracing::error!(process = %self.spec.name, why, log = %self.spec.log.display(), "ended at its start");
@@ -311,7 +312,7 @@ impl Keeper {
         None
     }
 
-    /// `None`: it did not come up in time. An error is why it ended.
+    /// Starts the process. `None`: it did not come up in time. An error says why it exited.
     async fn start_at(&self, port: Option<u16>) -> Result<Option<(Client, StatusReply, Child)>, String> {
         let mut child = self.spawn(port).map_err(|error| format!("it cannot be started: {error}"))?;
         let deadline = Instant::now() + START_TIMEOUT;
@@ -333,7 +334,7 @@ impl Keeper {
         Ok(None)
     }
 
-    /// Why a process that has just ended did: the last line of its log, where its complaint goes.
+    /// The last line of the log, which says why a process has just exited.
     fn last_words(&self) -> String {
         let log = std::fs::read(&self.spec.log).unwrap_or_default();
         let end = log.get(log.len().saturating_sub(LAST_WORDS_BYTES)..).unwrap_or_default();
@@ -348,7 +349,8 @@ impl Keeper {
                 std::fs::create_dir_all(dir)?;
             }
         }
-        // Without them the next daemon starts the process anew; a full disk must not keep this one from starting it at all.
+        // Without the saved arguments the next daemon only restarts the process, so a full disk must not prevent this
+        // start.
         if let Err(error) = replace_file(&self.words_file(), &serde_json::to_vec(&self.spec.arguments)?) {
             tracing::warn!(process = %self.spec.name, %error, "the command line of the process could not be saved");
         }
@@ -359,14 +361,14 @@ impl Keeper {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // It outlives this daemon and is not hit by a Ctrl-C meant for it.
+            // Its own process group: the process outlives this daemon, and does not get a Ctrl-C meant for the daemon.
             .process_group(0)
             .kill_on_drop(false)
             .spawn()
     }
 }
 
-/// Asks, then insists.
+/// Stops a process: by requests on its control socket, then by SIGTERM, then by SIGKILL.
 async fn stop(spec: &Spec, watched: &Client, pid: u32) {
     let ended = || tokio::time::timeout(STOP_PATIENCE, watched.ended());
     let finish = Request::RebalanceControl { control: mortar_api::rebalance::Control::Stop };
@@ -378,7 +380,7 @@ async fn stop(spec: &Spec, watched: &Client, pid: u32) {
     }
     for signal in [Signal::TERM, Signal::KILL] {
         let Some(target) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return };
-        // Only a process that still holds its control connection is this one and not a stranger with its number.
+        // Signal only while the control connection is open. Afterwards the pid may belong to another process.
         if tokio::time::timeout(Duration::ZERO, watched.ended()).await.is_ok() {
             return;
         }

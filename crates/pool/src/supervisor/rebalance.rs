@@ -8,12 +8,12 @@ use super::{Key, Spec, Supervisor};
 use crate::supervisor::rebalance_reports::{api_mode, own_part};
 
 impl Supervisor {
-    /// One for each job that this node has something to do in.
+    /// Adds a process to `wanted` for each job in which this node's part is not finished.
     pub(super) fn wanted_rebalances(&self, state: &State, wanted: &mut BTreeMap<Key, (Spec, String)>) {
         for volume in state.volumes.values() {
             if let Some(task) = own_part(volume, self.peers.local()) {
                 let key = Key::Rebalance { volume: volume.name.clone() };
-                // It fetches its volfile itself and is told when it changes.
+                // The process fetches its volfile itself and is notified of changes.
                 wanted.insert(key, (self.rebalance_spec(&volume.name, task), String::new()));
             }
         }

@@ -1,6 +1,6 @@
-//! This node's parts of rebalances: what their processes say of themselves, kept for the time after them and told to the
-//! pool when they end. What the admin wants (paused or not) is told again until the process does it, so that neither a
-//! restart of the process nor one of this daemon loses it.
+//! This node's parts of rebalances. The progress that a process reports is saved, so that it outlives the process, and
+//! is recorded in the pool when the part ends. A pause or resume is sent again until the process follows it, so that it
+//! survives a restart of the process or of this daemon.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::paths::replace_file;
 const LOOK_EVERY: Duration = Duration::from_millis(400);
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The last words of each volume's part.
+/// The last reported progress of this node's part, by volume.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     known: Mutex<HashMap<String, Known>>,
@@ -31,14 +31,14 @@ pub(crate) struct Jobs {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Known {
-    /// Of the file. The first release wrote none.
+    /// The file's format. The first release wrote none.
     #[serde(default)]
     format: u32,
     task: Uuid,
     progress: Progress,
 }
 
-/// What is written now; a newer one is not read.
+/// The format that is written. A file of a newer format is ignored.
 const FORMAT: u32 = 1;
 
 impl Jobs {
@@ -60,7 +60,8 @@ impl Jobs {
         (kept.task == task).then_some(kept.progress)
     }
 
-    /// On disk only when the state changes: the counters of a process that lives are asked of it.
+    /// Remembers the progress. Writes it to disk only when the task or state changes: a running process can be asked
+    /// for its counters.
     fn keep(&self, node: &Node, volume: &str, now: Known) {
         let same = |before: &Known| before.task == now.task && before.progress.state == now.progress.state;
         let before = self.known.lock().insert(volume.to_owned(), now.clone());
@@ -156,13 +157,13 @@ async fn tend(node: &Node, supervisor: &Supervisor, jobs: &Jobs, volume: &str, t
     }
     let Some(part) = ended(&progress) else { return };
     let report = Report { volume: volume.to_owned(), task: task.id, node: node.uuid(), part };
-    // Without a quorum it is told again at the next look.
+    // Without a quorum the write fails, and the next round repeats it.
     if let Err(error) = node.write(Command::ReportTask(report)).await {
         tracing::info!(volume, %error, "the end of this node's part is not recorded yet");
     }
 }
 
-/// The part as it is recorded, when it has ended.
+/// The record of the part for the pool; `None` while the part has not ended.
 fn ended(progress: &Progress) -> Option<NodePart> {
     let state = match progress.state {
         State::NotStarted | State::InProgress | State::Paused => return None,

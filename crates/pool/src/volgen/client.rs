@@ -4,7 +4,7 @@ use mortar_logic::pool::{Brick, Layout, Volume, fence, options};
 
 use super::graph::{Graph, Translator, Values, is_true};
 
-/// Who gets a client volfile.
+/// Whether the receiver of a client volfile may have the volume's login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
     /// With the volume's login; for processes on the pool's own nodes.
@@ -17,9 +17,9 @@ pub fn client(volume: &Volume, trust: Trust) -> String {
     client_graph(volume, trust).text()
 }
 
-/// The volfile of a mount that does not know `quorum-type witness`, as GlusterFS's. Of two replicas it works with both or not
-/// at all, which prevents a split-brain, too: such clients record what a brick misses only after a change, too late to ask the
-/// pool. More replicas have a majority.
+/// The volfile of a mount that does not know `quorum-type witness`, such as GlusterFS's. With two replicas the mount
+/// needs both, which also prevents a split-brain: such clients record what a brick misses only after a change, too late
+/// to ask the pool. With more replicas it needs a majority.
 pub fn client_without_witness(volume: &Volume, trust: Trust) -> String {
     let mut graph = client_graph(volume, trust);
     if fence::is_used(volume) {
@@ -51,8 +51,9 @@ fn client_graph(volume: &Volume, trust: Trust) -> Graph {
     io_stats(&mut graph, volume, &values);
     graph.set_plain_options(&values);
     if volume.task_in_progress().is_some_and(|task| !task.dry_run) {
-        // GlusterFS's clients remember a directory's layout for as long as their kernel does. A name that has moved since is
-        // not where that says, and with this option they would not look elsewhere.
+        // GlusterFS's clients cache a directory's layout for as long as their kernel caches the directory. A file that
+        // has moved since is not where the cached layout says, and with `lookup-optimize` they would not look
+        // elsewhere.
         graph.set_all("cluster/distribute", "lookup-optimize", "off");
     }
     graph

@@ -126,11 +126,11 @@ fn written<'a>(known: &Known, value: &'a str) -> Cow<'a, str> {
     number.map_or(Cow::Borrowed(value), |number| Cow::Owned(number.to_string()))
 }
 
-/// Option values of a volume: what was set, under values that this volfile has of its own.
+/// The option values of a volume: the admin's settings, and otherwise the presets of this kind of volfile.
 #[derive(Debug)]
 pub(super) struct Values<'a> {
     volume: &'a Volume,
-    /// Count less than the admin's.
+    /// Values that apply unless the admin has set the option.
     presets: Vec<(&'static str, &'static str)>,
 }
 

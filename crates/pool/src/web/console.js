@@ -46,7 +46,7 @@ function span(seconds) {
 const clock = (ms, seconds) =>
   new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: seconds ? "2-digit" : undefined });
 
-/** Puts new content in an element's place, and the focus and opened parts back to where they were. */
+/** Replaces an element's content, and restores the focus and the opened details. */
 function show(element, ...children) {
   const focused = element.contains(document.activeElement) ? document.activeElement.dataset.key : undefined;
   const open = new Set([...element.querySelectorAll("details[open]")].map((part) => part.dataset.key));
@@ -85,7 +85,7 @@ async function copy(code, button) {
     await navigator.clipboard.writeText(code.textContent);
     button.textContent = "Copied";
   } catch {
-    // Browsers give the clipboard to pages of this machine or over TLS only.
+    // Browsers allow clipboard access only to pages from localhost or over TLS.
     getSelection().selectAllChildren(code);
     button.textContent = "Selected";
   }
@@ -136,7 +136,7 @@ function moving(job) {
   return `${job.files} files, ${bytes(job.bytes)} moved${rate}`;
 }
 
-/** One chart: lines over time, with what they were where the pointer or an arrow key is. */
+/** One chart: lines over time, with their values at a cursor that the pointer or the arrow keys move. */
 function chart(title, points, end, step, lines, format) {
   // Some room above the highest point, for the scale's number.
   const top = 1.2 * Math.max(...lines.flatMap((line) => points.map((point) => point?.[line.of] ?? 0)), lines[0].least);
@@ -233,7 +233,7 @@ function node(one) {
   return make("li", {}, state, one.name, make("p", { class: "quiet" }, about));
 }
 
-// --- The rhythm ----------------------------------------------------------------------------------------------------------------
+// --- Refreshing ----------------------------------------------------------------------------------------------------------------
 
 let status = null;
 let told = "";

@@ -1,5 +1,5 @@
-//! What a browser and Prometheus get from a node: the console, the pool's status and history as JSON, and the metrics. Reading
-//! only; whoever reaches the address may read, and by default that is this machine.
+//! What a browser and Prometheus get from a node: the console, the pool's status and history as JSON, and the metrics.
+//! All is read-only and needs no login; by default only this machine can reach the address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -28,13 +28,13 @@ const SCRIPT: &str = include_str!("console.js");
 
 /// Another program may hold the port for a while.
 const BIND_RETRY: Duration = Duration::from_secs(10);
-/// A connection without a request for so long is closed.
+/// A connection that sends no request for this long is closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// A browser opens six.
+/// The limit on open connections. One browser opens six.
 const CONNECTIONS_MAX: usize = 128;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Nothing comes from elsewhere, and nobody frames the page.
+/// The content security policy: the page loads nothing from other origins, and no other page may frame it.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; \
      form-action 'none'; frame-ancestors 'none'";
 
@@ -61,13 +61,13 @@ async fn accept(listener: TcpListener, router: Router, head_timeout: Duration) {
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
-            // How a browser's connection ends is nobody's concern.
+            // Errors of a browser's connection are ignored.
             Some(_) = connections.next() => {}
         }
     }
 }
 
-/// The rest of the daemon does not wait for this port.
+/// Binds the port, and retries until that succeeds. The rest of the daemon does not wait for it.
 async fn bind(address: SocketAddr) -> TcpListener {
     let mut told = false;
     loop {
@@ -129,8 +129,8 @@ async fn headers(request: Request, next: Next) -> Response {
     response
 }
 
-/// Pages of strangers must not read this one through their visitors' browsers: a name that such a page makes lead here is none of
-/// ours.
+/// Refuses requests whose `Host` is not one of our names. This stops DNS rebinding, by which a foreign page could read
+/// the console through its visitor's browser.
 async fn known_hosts(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = host_of(host);
@@ -163,7 +163,7 @@ mod tests {
 
     use super::*;
 
-    /// Opens so many connections and says nothing; the server must close the first one.
+    /// Opens `connections` connections and sends nothing; the server must close the first one.
     async fn the_first_is_closed(connections: usize, head_timeout: Duration) {
         let listener = TcpListener::bind(crate::fixture::ANY_PORT).await.expect("listens");
         let address = listener.local_addr().expect("has one");
@@ -200,7 +200,7 @@ mod tests {
         for text in [HTML, STYLE, SCRIPT] {
             assert!(!text.contains("http://") && !text.contains("https://") || text.contains("www.w3.org/2000/svg"));
         }
-        // The policy allows neither.
+        // The content security policy allows neither inline styles nor inline handlers.
         assert!(!HTML.contains("style=") && !HTML.contains("onclick") && !SCRIPT.contains("innerHTML"));
     }
 }

@@ -22,7 +22,7 @@ async fn what_holds_secrets_is_taken_from_other_users() {
     for secret in &secrets {
         assert_eq!(mode(secret) & 0o077, 0, "{}", secret.display());
     }
-    // As earlier versions left them.
+    // Give the files the open mode that earlier versions left.
     node.stop().await;
     for secret in &secrets {
         std::fs::set_permissions(secret, std::fs::Permissions::from_mode(0o755)).expect("changes");

@@ -20,7 +20,8 @@ use crate::fake;
 pub struct Node {
     pub dir: TempDir,
     pub address: IpAddr,
-    /// The same for all nodes of a pool, another one for each test: sockets on 0.0.0.0 of other programs are in the way.
+    /// All nodes of a pool use the same port, and each test its own. The default ports may be taken by other programs
+    /// on 0.0.0.0.
     port: u16,
     pub daemon: Option<Daemon>,
 }
@@ -82,7 +83,7 @@ impl Node {
         ask(&self.socket(), request, None).await
     }
 
-    /// Has another member answer.
+    /// Sends a request that the daemon forwards to `member`.
     pub async fn ask_member<O: Operation>(&self, member: &str, request: &O) -> Result<O::Answer, Error> {
         ask(&self.socket(), request, Some(member)).await
     }

@@ -1,7 +1,7 @@
 //! Stands in for `mortar brick` and `mortar heald`: answers its control socket, serves nothing.
 //!
-//! This test program itself is the process: a script, given to the daemon as its executable, starts it with the words in
-//! the environment, and then one of the "tests" is the process's life.
+//! The daemon gets a script as its executable. The script starts this test program with the arguments in an environment
+//! variable, and the test `process` then acts as the process.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -42,7 +42,7 @@ async fn status(node: &Node) -> VolumeStatus {
     node.must(&request).await.remove(0)
 }
 
-/// The part of the job that runs on this node is done.
+/// Makes the fake rebalance process on this node report that its part is complete.
 fn finish(node: &Node, task: Uuid) {
     let file = fake::finish(&node.dir.path().join("run/x.ctl"), &task.to_string());
     std::fs::write(file, "").expect("writes");
@@ -119,7 +119,7 @@ async fn a_job_survives_its_process_and_the_daemon() {
     second.stop().await;
     let away = job(&first).await;
     assert_eq!((away.nodes[0].host.as_str(), away.nodes[0].connected), ("127.78.42.2", false));
-    // Without a quorum nothing can be changed, but the part goes on and is told when it may be.
+    // Without a quorum nothing can be recorded, but the parts go on and are reported when the quorum is back.
     finish(&first, started.task);
     finish(&second, started.task);
     second.start().await;
@@ -210,7 +210,7 @@ async fn bricks_are_removed_only_while_they_run() {
     second.end().await;
 }
 
-/// All processes with their command lines.
+/// All processes with their environments, which hold the arguments of a fake process.
 fn processes() -> Vec<(i32, String)> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());

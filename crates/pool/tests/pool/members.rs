@@ -89,7 +89,7 @@ async fn a_member_that_was_away_catches_up() {
     third.start().await;
     wait_for("the volume on the third", Duration::from_secs(6), async || third.must(&Names {}).await == ["imap0"])
         .await;
-    // It may change the configuration as well, through the leader.
+    // The third member can change the configuration too, through the leader.
     let set = Set { name: "imap0".to_owned(), options: vec![("cluster.quorum-type".to_owned(), "auto".to_owned())] };
     third.must(&set).await;
     for node in [first, second, third] {

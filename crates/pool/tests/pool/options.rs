@@ -66,7 +66,7 @@ fn what_is_taken_can_be_run() {
     let fresh = replicated();
     let mut taken = 0;
     let mut unreadable = Vec::new();
-    // What GlusterFS does not look at itself is left to the daemon, which asks the same readers before it sets it.
+    // Skip options whose values GlusterFS does not check. The daemon checks those with `runs_here` before it sets them.
     for known in options::all().iter().filter(|known| known.kind != ValueKind::Any) {
         for value in VALUES {
             let wanted = vec![options::spelled(known.key, value)];

@@ -12,7 +12,7 @@ use crate::cluster::{Node, replica_2, wait_for};
 
 const LONG: Duration = Duration::from_secs(20);
 
-/// A small file system, gone with its value.
+/// A small file system, unmounted on drop.
 struct SmallDisk<'a>(&'a Path);
 
 impl<'a> SmallDisk<'a> {
@@ -23,11 +23,11 @@ impl<'a> SmallDisk<'a> {
         Self(at)
     }
 
-    /// Takes all that is free, and says in which file.
+    /// Fills the file system, and returns the path of the file that does so.
     fn fill(&self) -> std::path::PathBuf {
         let filler = self.0.join("filler");
         let mut file = std::fs::File::create(&filler).expect("makes a file");
-        // The last byte that fits, too.
+        // End with single bytes, so that no room at all is left.
         for size in [65536, 1] {
             while std::io::Write::write_all(&mut file, &vec![1; size]).is_ok() {}
         }
@@ -61,7 +61,7 @@ async fn a_member_with_a_full_disk_takes_part_again_once_there_is_room() {
     first.must(&replica_2("imap0", [first.brick("b"), second.brick("b")])).await;
 
     let filler = disk.fill();
-    // Written until the third notices: what fits into blocks that it has already is still stored.
+    // Write until the third member fails: changes that fit into its allocated blocks are still stored.
     wait_for("the third to have no part in the log", LONG, async || {
         for value in ["11", "12", "13"] {
             first.must(&set(value)).await;
@@ -162,7 +162,7 @@ async fn a_brick_that_was_ended_in_order_waits_for_a_start_with_force() {
         pid
     };
 
-    // One that died is started again.
+    // A brick that died is restarted.
     let died = signal("-KILL").await;
     wait_for("another process", LONG, async || brick().await.pid.is_some_and(|pid| pid.to_string() != died)).await;
 

@@ -171,7 +171,8 @@ fn add(state: &mut State, text: &str) {
     does(state, Command::AddBricks(request));
 }
 
-/// The real one's story: a third brick came, and while it was being emptied its volfile was taken.
+/// Repeats how the golden files were made: a third brick was added, and the volfile was taken while that brick was
+/// being emptied.
 #[test]
 fn distribute_grows_and_shrinks() {
     let rebalanced = golden("distribute.rebalance");
@@ -180,7 +181,8 @@ fn distribute_grows_and_shrinks() {
     add(&mut state, "node3:/bricks/dist");
     same(&volgen::rebalance(&state.volumes["dist"]).expect("distributes"), &rebalanced);
 
-    // In its numbers the second brick on node3 took the place of a removed third one; ours never come twice.
+    // GlusterFS gave the second brick on node3 the id of a removed third brick. Mortar never reuses an id, so start
+    // from a new pool.
     let leaving = golden("distribute.remove-brick-in-progress.client");
     let mut state = pool_with(volume("dist", Layout::Distribute, DIST, &leaving));
     does(&mut state, Command::StartVolume { name: "dist".to_owned(), force: false });
@@ -192,7 +194,7 @@ fn distribute_grows_and_shrinks() {
         task: Uuid::from_u128(1),
     };
     does(&mut state, Command::StartRemoval(request));
-    // While files move, its clients look for them on all subvolumes, which GlusterFS does not tell them.
+    // While files move, Mortar's volfile makes clients look on all subvolumes. GlusterFS's volfile does not.
     let text = volgen::client(&state.volumes["dist"], Trust::Untrusted);
     let everywhere = "    option lookup-optimize off\n";
     assert!(text.contains(everywhere), "{text}");

@@ -63,7 +63,7 @@ async fn a_volume_lives() {
     shown.sort_unstable();
     assert_eq!(shown, [("127.78.11.1", true), ("127.78.11.2", true)]);
 
-    // These bricks tell nobody what is pending.
+    // The fake bricks accept no connections, so the check for pending heals fails.
     let switch = |action| Heal { volume: "imap0".to_owned(), action };
     first.must(&switch(Action::GranularEnable)).await;
     first.must(&switch(Action::GranularDisable)).await;
@@ -183,7 +183,7 @@ async fn options_are_set_told_and_reset() {
     node.end().await;
 }
 
-/// The whole table of a fresh replicated volume against data/volume-get-all.txt.
+/// Compares all options of a new replicated volume with `fixtures/volume-get-all.txt`.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_options_are_those_of_glusterfs() {
     let node = Node::up("127.78.17.1", 34270).await;

@@ -33,14 +33,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Larger answers are cut off: the largest real one is a snapshot chunk or the heal info of a sick volume.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Why a node did not answer as wished.
+/// Why a request to a node failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("cannot connect: {0}")]
     Connect(#[source] io::Error),
     #[error("the connection broke: {0}")]
     Broken(String),
-    /// It answered, with a refusal.
+    /// The node refused the request.
     #[error("{0}")]
     Refused(Error),
     #[error("the answer is not understood: {0}")]
@@ -48,7 +48,7 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
-    /// What that means for a member that should be there.
+    /// The reason that the pool's status shows for a member whose request failed in this way.
     pub(super) fn trouble(&self) -> Trouble {
         use rustls::CertificateError as Bad;
         let Self::Connect(error) = self else { return Trouble::Other { why: self.to_string() } };
@@ -57,13 +57,13 @@ impl CallError {
             (_, Some(rustls::Error::InvalidCertificate(Bad::NotValidForName | Bad::NotValidForNameContext { .. }))) => {
                 Trouble::OtherNode
             }
-            // Its certificate is from another authority, or it takes ours for such a one.
+            // The member's certificate is from another authority, or the member rejects ours.
             (_, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_))) => Trouble::Stranger,
             (io::ErrorKind::ConnectionRefused, _) => Trouble::Refused,
             (io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable, _) => {
                 Trouble::Silent
             }
-            // The standard library has no kind for it.
+            // The standard library has no `ErrorKind` for a failed name lookup.
             _ if error.to_string().contains("failed to lookup address") => Trouble::UnknownName,
             _ => Trouble::Other { why: error.to_string() },
         }
@@ -134,7 +134,7 @@ async fn dial(address: &str, config: Arc<ClientConfig>, name: ServerName<'static
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let (end, ended) = watch::channel(false);
     tokio::spawn(async move {
-        // How it ended is seen by whoever waits for an answer.
+        // A caller that waits for a reply gets the error from its request.
         let _ = connection.await;
         end.send_replace(true);
     });

@@ -1,4 +1,4 @@
-//! Heartbeats: who answers, and who must learn that the pool has changed without it.
+//! Heartbeats show which members answer, and tell a node that the pool has changed while it was away.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::members::resolve::host_port;
 
 pub(crate) const HEARTBEAT: &str = "internal/heartbeat";
 
-/// Two in a row may be late before the member counts as gone.
+/// The time between heartbeats. Two in a row may be late before the member counts as disconnected.
 const INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1000);
-/// Between attempts to reach a member that is away.
+/// The pause between attempts to reach a member that is away.
 const RETRY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,14 +30,14 @@ pub(crate) struct Heartbeat {
     pub applied: u64,
 }
 
-/// What the asked member says of the asker.
+/// The status of a heartbeat's sender, as the receiver sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Standing {
     Member,
-    /// It was detached while it was away.
+    /// The sender was detached while it was away.
     Removed,
-    /// The pool was recovered without it; it may join again under the new id.
+    /// The pool was recovered without the sender, which may join again under the new pool id.
     Outdated,
     /// The two belong to different pools.
     Stranger,
@@ -48,7 +48,7 @@ pub(crate) struct HeartbeatAnswer {
     pub pool_id: Uuid,
     pub applied: u64,
     pub standing: Standing,
-    /// It cannot write the pool's log at present and has no vote in what is decided.
+    /// The answering member cannot write the pool's log at present, so it does not count for a majority.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub out_of_log: bool,
 }
@@ -81,7 +81,7 @@ pub(crate) async fn maintain(
     }
 }
 
-/// Ends with its handle.
+/// A task that is aborted when this value is dropped.
 struct Task(JoinHandle<()>);
 
 impl Drop for Task {
@@ -106,7 +106,7 @@ async fn beat(
             while ask(&peers, target, &mut line, &view, &on_standing).await.is_ok() {
                 tokio::select! {
                     () = tokio::time::sleep(INTERVAL) => {}
-                    // A killed process's sockets close at once; nobody needs to wait for the next beat to see it.
+                    // A killed process's sockets close immediately, so the loss is seen before the next heartbeat.
                     () = line.ended() => break,
                 }
             }

@@ -13,7 +13,7 @@ macro_rules! internal_operation {
 }
 pub(crate) use internal_operation;
 
-/// To the leader: have this agreed on. Answers `None` when it is not the leader.
+/// Asks the leader to commit a command. The reply is `None` when the asked node is not the leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Write {
     pub command: Command,

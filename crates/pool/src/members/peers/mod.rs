@@ -20,17 +20,18 @@ pub(crate) use heartbeat::{HEARTBEAT, Heartbeat, HeartbeatAnswer, Standing, main
 
 use crate::members::tls::Tls;
 
-/// A member that has answered within this time counts as connected; one whose connection broke does not, at once.
+/// A member that has answered within this time counts as connected, unless its connection has broken since.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1800);
 
 /// The table of members.
 #[derive(Debug)]
 pub(crate) struct Peers {
-    /// This node. Changes only while it belongs to no pool but its own.
+    /// This node's uuid. It changes only when the node enters another pool.
     local: Mutex<Uuid>,
     tls: Arc<Tls>,
     known: Mutex<HashMap<Uuid, Known>>,
-    /// Bumped whenever a member comes or goes, for those who wait for that.
+    /// Incremented whenever a member connects, disconnects or reports a new state, to wake the tasks that wait for
+    /// that.
     changes: watch::Sender<u64>,
     pool_id: Mutex<Uuid>,
 }
@@ -40,9 +41,9 @@ struct Known {
     /// `host:port` of its pool port.
     address: Option<String>,
     heard: Option<Instant>,
-    /// The last log entry it has applied, as it said.
+    /// The last log entry that the member has reported as applied.
     applied: u64,
-    /// It answers and cannot write the pool's log.
+    /// The member answers, but cannot write the pool's log.
     out_of_log: bool,
     /// Why the last attempt to reach it failed.
     trouble: Option<Trouble>,
@@ -67,7 +68,7 @@ impl Peers {
         *self.pool_id.lock()
     }
 
-    /// The node is in another pool now, perhaps as another member; nothing that was known counts.
+    /// Records that this node is in another pool now, perhaps under another uuid, and forgets all members.
     pub(crate) fn enter_pool(&self, pool_id: Uuid, local: Uuid) {
         *self.pool_id.lock() = pool_id;
         *self.local.lock() = local;
@@ -75,12 +76,12 @@ impl Peers {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// Where a member is, unless that is known already.
+    /// Sets a member's address, unless one is known already.
     pub(crate) fn learn_address(&self, peer: Uuid, address: &str) {
         self.known.lock().entry(peer).or_default().address.get_or_insert_with(|| address.to_owned());
     }
 
-    /// Where a member is, by the configuration, which counts more than what was learned.
+    /// Sets a member's address from the configuration, replacing a learned one.
     pub(crate) fn set_address(&self, peer: Uuid, address: String) {
         self.known.lock().entry(peer).or_default().address = Some(address);
     }
@@ -104,7 +105,7 @@ impl Peers {
                 .is_some_and(|heard| heard.elapsed() < SILENCE_MAX)
     }
 
-    /// It answers, and can write the pool's log.
+    /// Whether the member is connected and can write the pool's log.
     pub(crate) fn takes_part(&self, peer: Uuid) -> bool {
         self.is_connected(peer) && !self.known.lock().get(&peer).is_some_and(|known| known.out_of_log)
     }
@@ -141,7 +142,7 @@ impl Peers {
 
     fn lost(&self, peer: Uuid) {
         let had = self.known.lock().get_mut(&peer).and_then(|known| {
-            // It may come back with an empty log.
+            // The member may come back with an empty log.
             known.applied = 0;
             known.heard.take()
         });

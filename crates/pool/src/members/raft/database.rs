@@ -38,10 +38,10 @@ pub enum DatabaseError {
     Decode(#[from] serde_json::Error),
     #[error("the pool has version {0}, which this program does not know; install the newer Mortar again")]
     Newer(u32),
-    /// The consensus that asks has been ended; its last tasks must not write into its successor's log.
+    /// The handle belongs to a consensus that has ended. Its remaining tasks must not write into its successor's log.
     #[error("this use of the pool's database has ended")]
     Ended,
-    /// It could not be opened again after a write had failed.
+    /// The file could not be reopened after a failed write.
     #[error("the pool's database is closed")]
     Closed,
 }
@@ -82,15 +82,15 @@ pub(super) struct StoredSnapshot {
 }
 
 impl StoredSnapshot {
-    /// What is applied once it is installed.
+    /// The applied state after this snapshot is installed.
     pub(super) fn machine(&self) -> StoredMachine {
         let membership = self.meta.last_membership.clone();
         StoredMachine { applied: self.meta.last_log_id, membership, state: self.state.clone() }
     }
 }
 
-/// What stands before a state of a later pool version than the first. A program that knows no versions finds nothing it
-/// understands and does not start, instead of dropping what it does not know.
+/// The version field of a stored state. A state of a later pool version than the first is wrapped in `Versioned`, so
+/// that a program that knows no versions fails to read it and does not start, instead of dropping unknown fields.
 #[derive(Default, serde::Deserialize)]
 struct Needs {
     #[serde(default)]
@@ -103,7 +103,7 @@ struct Versioned<M> {
     machine: M,
 }
 
-/// A handle; clones share the file and their end.
+/// A handle to the database. Clones share the file, and [`Self::end`] ends all of them.
 #[derive(Debug, Clone)]
 pub(crate) struct Database {
     store: Arc<Store>,
@@ -113,14 +113,14 @@ pub(crate) struct Database {
 #[derive(Debug)]
 struct Store {
     path: PathBuf,
-    /// Held for reading by whatever uses the file. `None`: the last attempt to open it failed.
+    /// Read-locked by every use of the file. `None`: the last attempt to open it failed.
     file: RwLock<Option<redb::Database>>,
 }
 
 type File<'a> = MappedRwLockReadGuard<'a, redb::Database>;
 
 fn open_file(path: &Path) -> Result<redb::Database, DatabaseError> {
-    // Made beforehand: redb would give a new file the process's usual mode.
+    // Create the file here with a private mode: redb would use the process's default mode.
     drop(open_private(path).map_err(redb::Error::Io)?);
     let file = redb::Database::create(path)?;
     // Only a new file is written to: on a full disk an old one can still be read.
@@ -143,25 +143,25 @@ impl Database {
         Ok(Self { store: Arc::new(Store { path: path.to_owned(), file }), ended: Arc::default() })
     }
 
-    /// Closes the file and opens it again, once nobody uses it; all handles go on with it.
+    /// Waits until no thread uses the file, then closes and reopens it. All handles stay valid.
     ///
     /// # Errors
     /// As [`Self::open`]; until a later attempt succeeds every use is an error.
     pub(crate) fn reopen(&self) -> Result<(), DatabaseError> {
         let mut file = self.store.file.write();
-        // Its lock must be gone before it can be opened anew.
+        // Close the file first: its lock would block the new open.
         drop(file.take());
         *file = Some(open_file(&self.store.path)?);
         Ok(())
     }
 
-    /// A handle for one life of the consensus.
+    /// A new handle for one run of the consensus, which can be ended without affecting other handles.
     pub(crate) fn life(&self) -> Self {
         Self { store: Arc::clone(&self.store), ended: Arc::default() }
     }
 
-    /// From now on this life's handles write nothing any more. What has begun to be written is finished before the next
-    /// write of another life.
+    /// Makes all further writes through this handle and its clones fail. A write that has begun finishes before the
+    /// next write through another handle.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Release);
     }
@@ -172,7 +172,7 @@ impl Database {
 
     fn begin_write(&self, file: &File<'_>) -> Result<redb::WriteTransaction, DatabaseError> {
         let transaction = file.begin_write()?;
-        // Looked at with the file's only write lock in hand, so that nothing slips in behind the end.
+        // Check while holding the file's only write lock, so that no write begins after `end`.
         if self.ended.load(Ordering::Acquire) {
             transaction.abort()?;
             return Err(DatabaseError::Ended);
@@ -180,8 +180,8 @@ impl Database {
         Ok(transaction)
     }
 
-    /// Makes it the database of a pool: what it holds of another one is forgotten, except for the configuration when
-    /// the new pool goes on from it.
+    /// Assigns the database to the pool `pool_id`. Data of another pool is deleted, except for the configuration if
+    /// that pool is `recovered_from`.
     ///
     /// # Errors
     /// When the file cannot be read or written; it is as it was then.
@@ -209,13 +209,13 @@ impl Database {
         Ok(())
     }
 
-    /// Makes it the database of a pool with this configuration and an empty log.
+    /// Assigns the database to the pool `pool_id`, with this configuration and an empty log.
     ///
     /// # Errors
     /// As [`Self::belong_to`].
     pub(crate) fn begin_with(&self, pool_id: Uuid, state: State) -> Result<(), DatabaseError> {
         self.belong_to(pool_id, None)?;
-        // With a snapshot of its own: one that the file has from the same pool would count as ahead.
+        // Replace the snapshot too: a stored snapshot of the same pool would count as newer than this state.
         self.install_snapshot(&StoredSnapshot { meta: SnapshotMeta::default(), state })
     }
 
@@ -348,7 +348,7 @@ impl Database {
         Ok(())
     }
 
-    /// Drops the entry and all behind it.
+    /// Drops the entry `from` and all later ones.
     pub(super) fn truncate(&self, from: u64) -> Result<(), DatabaseError> {
         let file = self.file()?;
         let transaction = self.begin_write(&file)?;
@@ -400,7 +400,7 @@ mod tests {
         let (_folder, database) = database();
         let mut machine = StoredMachine::default();
         database.save_machine(&machine).expect("writes");
-        // As the first programs read it.
+        // Read it as programs do that know no pool versions.
         assert!(database.get::<StoredMachine>(MACHINE).is_ok_and(|stored| stored.is_some()));
         machine.state.version = NEWEST;
         database.save_machine(&machine).expect("writes");

@@ -44,7 +44,7 @@ impl Machine {
         Ok(self.current.as_mut().expect("just filled"))
     }
 
-    /// Stores the state, then shows it: nobody acts on a configuration that a crash could take back.
+    /// Stores the state and then publishes it, so that no task acts on a configuration that a crash could undo.
     async fn store(&mut self, machine: StoredMachine) -> Result<(), StorageError<Uuid>> {
         let stored = machine.clone();
         blocking(&self.database, move |database| database.save_machine(&stored))

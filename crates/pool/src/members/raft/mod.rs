@@ -42,11 +42,12 @@ const HEARTBEAT_MS: u64 = 250;
 /// A follower that hears nothing for a time in this range stands for election. A busy two-core machine must not
 /// change leaders all the time.
 const ELECTION_MS: std::ops::Range<u64> = 1000..2000;
-/// A snapshot is taken after so many entries, and so many are kept behind it for members that were away.
+/// A snapshot is taken after this many entries, and as many older entries are kept for members that were away.
 const SNAPSHOT_ENTRIES: u64 = 1000;
 /// A snapshot is sent in pieces of this size, each byte as a JSON number of up to four characters.
 const SNAPSHOT_CHUNK_BYTES: u64 = 256 << 10;
-/// For connecting, sending one piece and, after the last one, installing the snapshot. openraft begins anew when it has passed.
+/// The timeout for connecting, sending one piece and, after the last one, installing the snapshot. After a timeout
+/// openraft starts again.
 const SNAPSHOT_CHUNK_MS: u64 = 10_000;
 
 fn config() -> Config {
@@ -63,7 +64,7 @@ fn config() -> Config {
     }
 }
 
-/// Starts the consensus over a database that may hold an earlier life of it.
+/// Starts the consensus over a database that may hold the data of an earlier run.
 ///
 /// # Errors
 /// When the database cannot be read.

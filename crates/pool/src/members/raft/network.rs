@@ -41,7 +41,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// One member's.
+/// The connection that carries Raft's messages to one member.
 #[derive(Debug)]
 pub(crate) struct Connection {
     local: Uuid,
