@@ -22,7 +22,7 @@ pub struct Error {
     pub message: String,
 }
 
-/// Performs the steps in order. `begins` hears of each before it is done.
+/// Performs the steps in order. Calls `begins` before each step.
 pub fn apply(steps: &[Step], begins: &mut dyn FnMut(&Step)) -> Result<(), Error> {
     for step in steps {
         begins(step);
@@ -92,7 +92,7 @@ fn change_fstab(path: &Path, change: &dyn Fn(&str) -> String) -> Result<(), Stri
     rewrite(path, change).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Writes the table anew beside the old one and renames, so that a crash leaves one or the other.
+/// Writes a new fstab beside the old one and renames it, so that a crash leaves one or the other.
 fn rewrite(path: &Path, change: &dyn Fn(&str) -> String) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let (table, mode) = match fs::read_to_string(&path) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// A trace that a program left on a device, by which others know what is there.
+/// A signature on a device, which identifies its contents: a partition table, a file system, a RAID member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signature {
     /// libblkid's word: `gpt`, `dos`, `PMBR`, `ext4`, `xfs`, `LVM2_member`, `linux_raid_member`, `crypto_LUKS`, …
@@ -12,7 +12,7 @@ pub struct Signature {
     pub uuid: Option<String>,
 }
 
-/// A block device and who uses it.
+/// A block device and how it is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     /// Its canonical path below /dev.
@@ -23,11 +23,11 @@ pub struct Node {
     pub partition_label: Option<String>,
     /// Where it is mounted.
     pub mounts: Vec<PathBuf>,
-    /// It is swapped to.
+    /// The device is in use as swap.
     pub swap: bool,
     /// Devices built upon it (device-mapper, md).
     pub holders: Vec<Self>,
-    /// The kernel refuses to open it for its sole use, although nothing above says why.
+    /// The kernel refuses to open the device exclusively, although it has no mounts, swap or holders.
     pub claimed: bool,
 }
 
@@ -35,7 +35,7 @@ pub struct Node {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
     pub node: Node,
-    /// It is itself a partition or a logical volume: no table is made on it.
+    /// The device is itself a partition or a logical volume, so it gets no partition table.
     pub used_as_it_is: bool,
     pub read_only: bool,
     pub partitions: Vec<Node>,
@@ -125,7 +125,7 @@ impl Tool {
     }
 }
 
-/// All of it.
+/// Everything about the machine that a plan depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub disk: Disk,
@@ -138,7 +138,7 @@ pub struct Facts {
     pub brick_exists: bool,
     /// The text of the table of file systems.
     pub fstab: String,
-    /// systemd runs, which mounts from its own reading of that table.
+    /// Whether systemd runs. It mounts from its own cached reading of fstab.
     pub systemd: bool,
     pub tools: BTreeSet<Tool>,
 }

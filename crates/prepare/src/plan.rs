@@ -11,16 +11,16 @@ use crate::request::Request;
 use crate::step::{Step, first_partition, fstab_line};
 use crate::words::holding;
 
-/// XFS wants 300 MiB and LVM some room beside it.
+/// The smallest device that is accepted: XFS needs 300 MiB, and LVM some room beside it.
 pub const SIZE_BYTES_MIN: u64 = 512 << 20;
 
-/// Mount points without which the machine does not go on.
+/// Mount points that the running system needs.
 const SYSTEM: [&str; 7] = ["/", "/boot", "/boot/efi", "/usr", "/var", "/etc", "/home"];
 
 /// What is to be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// In order. None: all is prepared already.
+    /// The steps in order. Empty if the device is prepared already.
     pub steps: Vec<Step>,
     /// What is on the device and would be lost, one text per thing.
     pub destroys: Vec<String>,
@@ -30,7 +30,7 @@ pub struct Plan {
     pub brick: PathBuf,
 }
 
-/// Plans. `uuid`: the file system's, if one is made; it is chosen before, so that the plan shows the fstab line.
+/// Makes the plan. `uuid` is for a new file system; it is chosen in advance, so that the plan can show the fstab line.
 pub fn plan(request: &Request, facts: &Facts, uuid: &str) -> Result<Plan, Refusal> {
     request.check()?;
     let disk = &facts.disk;
@@ -97,7 +97,7 @@ fn clear(request: &Request, facts: &Facts, steps: &mut Vec<Step>) -> Result<(), 
     Ok(())
 }
 
-/// Takes the lines that mount what is destroyed out of the table of file systems; the table that remains.
+/// Adds steps that remove the fstab lines of the devices to be wiped. Returns the remaining fstab.
 fn drop_stale_lines(request: &Request, facts: &Facts, steps: &mut Vec<Step>) -> String {
     let mut sources = Vec::new();
     for node in nodes(facts) {
@@ -112,7 +112,8 @@ fn drop_stale_lines(request: &Request, facts: &Facts, steps: &mut Vec<Step>) -> 
     fstab::without(&facts.fstab, &stale)
 }
 
-/// Removes the signatures; the partitions' first: with the table gone, they would come back to light at the same place.
+/// Adds steps that remove the signatures, those of the partitions first. Otherwise they would reappear in a new
+/// partition at the same offset.
 fn wipe(facts: &Facts, steps: &mut Vec<Step>) {
     let signed = nodes(facts).filter(|node| !node.signatures.is_empty());
     steps.extend(signed.map(|node| Step::Wipe { device: node.path.clone() }));

@@ -42,7 +42,7 @@ pub fn probe(request: &Request) -> Result<Facts, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         Err(error) => return Err(Error::Read { path: request.fstab.clone(), error }),
     };
-    // As sd_booted(3) asks.
+    // The same test as sd_booted(3).
     let systemd = Path::new("/run/systemd/system").is_dir();
     Ok(Facts { disk, lvm, place, mounted_there, brick_exists, fstab, systemd, tools })
 }
@@ -69,7 +69,7 @@ impl Machine {
         Ok(Self { mounts, swaps })
     }
 
-    /// The device or other source on top at `target`.
+    /// The source of the topmost mount at `target`; `None` if nothing is mounted there.
     fn mounted_at(&self, target: &Path) -> Option<PathBuf> {
         let target = fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
         let found = self.mounts.iter().rev().find(|mount| mount.at == target)?;

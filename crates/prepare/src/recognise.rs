@@ -32,14 +32,14 @@ pub struct Made {
     pub mounts: Vec<PathBuf>,
 }
 
-/// What the device holds, seen with the request.
+/// What the device holds, compared with the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// Nothing that is known, or work of this program towards the same end.
+    /// The device has no known signature, or holds what an earlier run for the same request made.
     Ours(Stage),
-    /// The brick's logical volume, switched off.
+    /// The brick's logical volume exists but is not active.
     Inactive,
-    /// Something else: it would be destroyed.
+    /// The device holds other data, which would be destroyed.
     Foreign,
 }
 

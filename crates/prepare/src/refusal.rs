@@ -13,17 +13,17 @@ pub enum Refusal {
     ReadOnly(PathBuf),
     #[error("{} has {bytes} bytes, a brick needs at least {} MiB", device.display(), min_bytes >> 20)]
     TooSmall { device: PathBuf, bytes: u64, min_bytes: u64 },
-    /// The running system lives on it; `--force` does not help.
+    /// The running system needs the device; `--force` does not help.
     #[error("{} is mounted on {}: the running system needs it", device.display(), at.display())]
     System { device: PathBuf, at: PathBuf },
     #[error("{} is mounted on {}.\nUnmount it, or let --force do so and destroy what is on it", device.display(), at.display())]
     Mounted { device: PathBuf, at: PathBuf },
-    /// It is the asked brick, prepared earlier, and serves somewhere else.
+    /// The device was prepared earlier and is mounted somewhere else.
     #[error("{} is prepared already, and mounted on {}.\nUse that path, or unmount it first", device.display(), at.display())]
     MountedElsewhere { device: PathBuf, at: PathBuf },
     #[error("{} is swapped to.\nRun swapoff, or let --force do so and destroy what is on it", .0.display())]
     Swap(PathBuf),
-    /// Device-mapper or md holds it; `--force` does not help, for the tools would fail half-way.
+    /// Device-mapper or md holds the device. `--force` does not help, because the tools would fail half-way.
     #[error(
         "{} is in use by {}.\nRelease it first (vgchange -an GROUP, mdadm --stop DEVICE, cryptsetup close NAME)",
         device.display(), by.display()

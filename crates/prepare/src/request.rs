@@ -23,7 +23,7 @@ impl FileSystem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spare(u8);
 
-/// A spare share that cannot be.
+/// A spare share that is not a whole percentage from 0 to 90.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no share: give a whole number of per cent from 0 to 90, such as 10%")]
 pub struct BadSpare(pub String);

@@ -49,18 +49,18 @@ pub enum Step {
     MakePrivate {
         path: PathBuf,
     },
-    /// Adds `line` to the table of file systems; `replaces`: in the place of this one.
+    /// Adds `line` to fstab, in place of the line `replaces` if one is given.
     Fstab {
         table: PathBuf,
         line: String,
         replaces: Option<String>,
     },
-    /// Takes out a line that mounts what is destroyed: the next boot would wait for it in vain.
+    /// Removes the fstab line of a file system that is destroyed: the next boot would wait for it in vain.
     FstabWithout {
         table: PathBuf,
         line: String,
     },
-    /// systemd keeps units made from the table it read, and may unmount at once what an old one contradicts.
+    /// Makes systemd read fstab again. It may otherwise immediately unmount a mount that contradicts the old table.
     ReloadSystemd,
     Mount {
         file_system: FileSystem,
@@ -69,7 +69,7 @@ pub enum Step {
     },
 }
 
-/// The partition that [`Step::Partition`] makes: a `p` parts the number from a name that ends in a digit.
+/// The partition that [`Step::Partition`] makes. A `p` comes before the number if the disk's name ends in a digit.
 pub fn first_partition(device: &Path) -> PathBuf {
     let name = device.to_string_lossy();
     let parting = if name.ends_with(|last: char| last.is_ascii_digit()) { "p" } else { "" };
@@ -112,7 +112,7 @@ fn make_file_system(file_system: FileSystem, uuid: &str) -> Vec<String> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Performed {
     By(Tool, Vec<String>),
-    /// This program itself; the words say so in shell, for people.
+    /// This program does the step itself. The text describes it for people, as a shell command where there is one.
     Here(String),
 }
 
@@ -177,7 +177,7 @@ impl Step {
 }
 
 impl std::fmt::Display for Step {
-    /// As one would type it.
+    /// Shows the step as a command line.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.performed() {
             Performed::By(tool, words) => write!(f, "{} {}", tool.program(), words.join(" ")),
