@@ -1,4 +1,4 @@
-//! Requests that all children answer together, and what their replies add up to.
+//! Requests that go to all children, and how their replies are combined into one.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use mortar_logic::replicate::lookup::final_errno;
@@ -16,7 +16,7 @@ impl Children {
     pub(crate) async fn statfs(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
         let up = self.up();
         self.check_quorum(up)?;
-        // An arbiter stores no contents: its space says nothing.
+        // An arbiter stores no contents, so its free space is irrelevant.
         let asked = self.with_contents(up);
         let replies = self.broadcast(ctx, asked, request).await;
         let fullest = replies
@@ -62,7 +62,7 @@ impl Children {
     }
 }
 
-/// The names of virtual xattrs that all children answer together.
+/// The key under which the children answer, if `name` is one of the virtual pathinfo xattrs.
 pub(crate) fn pathinfo_key(name: &Bytes) -> Option<&'static str> {
     match &name[..] {
         b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
@@ -71,7 +71,7 @@ pub(crate) fn pathinfo_key(name: &Bytes) -> Option<&'static str> {
     }
 }
 
-/// Returns the first success, else the most telling failure.
+/// Returns the first success, else the most significant errno.
 pub(crate) fn first_success(mut replies: Replies) -> Outcome<Reply> {
     let errnos: Vec<Errno> = replies
         .iter()
@@ -86,7 +86,7 @@ pub(crate) fn first_success(mut replies: Replies) -> Outcome<Reply> {
         .ok_or_else(|| final_errno(errnos.into_iter()).into())
 }
 
-/// The outcomes as logic judges them.
+/// Converts the replies into the outcomes that [`verdict`] judges.
 pub(crate) fn outcomes<T>(replies: &SubvolMap<Option<Outcome<T>>>) -> SubvolMap<verdict::Outcome> {
     replies.map(|_, reply| match reply {
         None => verdict::Outcome::NotTried,

@@ -16,7 +16,7 @@ use crate::fds::OpenFd;
 use crate::fence::Fences;
 use crate::informed::Reports;
 
-/// Reads and moves the counters of inodes.
+/// Reads and updates the counters of inodes.
 pub(crate) struct Changelogs {
     pub(crate) children: Arc<Children>,
     pub(crate) fences: Arc<Fences>,
@@ -37,7 +37,7 @@ impl Changelogs {
         self.mark_with(gfid, targets, &verdict::accusations(accused, self.children.len(), slot), dirty, xdata).await
     }
 
-    /// The same with counts of its own for each accused copy.
+    /// Like [`Self::mark`], with separate counts for each accused copy.
     pub(crate) async fn mark_with(
         &self,
         gfid: Gfid,
@@ -50,7 +50,7 @@ impl Changelogs {
         self.record(gfid, targets, pending, dirty, xdata).await
     }
 
-    /// The same, when the caller has told [`Fences::owe`] itself which copies must be fenced.
+    /// Like [`Self::mark_with`], for a caller that has itself passed the copies to be fenced to [`Fences::owe`].
     pub(crate) async fn record(
         &self,
         gfid: Gfid,
@@ -74,7 +74,7 @@ impl Changelogs {
         dict: &Dict,
         xdata: Option<&Dict>,
     ) -> Replies {
-        // The operation under a lock that is given back has long been answered.
+        // No caller waits for an unlock: the operations under the lock were answered long ago.
         let is_unhurried = xdata.is_some_and(|xdata| xdata.contains(keys::UNLOCK_DATA));
         let ctx = Context { is_unhurried, ..Context::default() };
         self.children
@@ -103,19 +103,19 @@ impl Changelogs {
         Marked { done, gone, counters, errno }
     }
 
-    /// Copies that missed a change must be accused on a quorum before the change is acknowledged: a client may not see all
-    /// copies when it looks. Where the inode was removed meanwhile, nobody will look.
+    /// Fails unless the accusations are recorded on a quorum. This must hold before a change is acknowledged, because
+    /// another client may not reach all copies. A copy on which the inode was removed meanwhile counts as recorded.
     pub(crate) fn must_be_recorded(&self, recorded: &Marked) -> Outcome<()> {
-        // Not the brick's own word: it would be a refusal of a change that was made.
+        // EIO instead of the brick's errno, which would look like a refusal of a change that was made.
         if self.children.is_quorum(recorded.done.or(recorded.gone)) { Ok(()) } else { Err(Errno::EIO.into()) }
     }
 
-    /// What lowers the dirty mark of a file's contents.
+    /// The xattrop dict that lowers the dirty mark of a file's contents.
     pub(crate) fn lowering(&self) -> Dict {
         self.keys.xattrop(&self.clean(), Changelog::in_slot(Slot::Data, 1).negated())
     }
 
-    /// What raises it.
+    /// The xattrop dict that raises the dirty mark of a file's contents.
     pub(crate) fn raising(&self) -> Dict {
         self.keys.xattrop(&self.clean(), Changelog::in_slot(Slot::Data, 1))
     }
@@ -131,9 +131,9 @@ pub(crate) struct Marked {
     pub(crate) done: ChildSet,
     /// The copies that no longer have the inode.
     pub(crate) gone: ChildSet,
-    /// What the copies with the mark say of all copies: a brick answers with all of its counters.
+    /// The counters that each copy in `done` returned. A brick replies with all of its counters.
     counters: SubvolMap<Option<Counters>>,
-    /// Why other copies do not have the mark: the most telling errno.
+    /// The most significant errno of the copies that did not get the mark.
     pub(crate) errno: Option<Errno>,
 }
 
@@ -146,7 +146,7 @@ impl Marked {
         self.done.filter(|id| !is_accused(id))
     }
 
-    /// What the copies say of a directory.
+    /// Each copy's report on the inode: its counters, absent, or no reply.
     pub(crate) fn reports(&self) -> Reports {
         self.counters.map(|id, said| match said {
             Some(counters) => Report::Present(counters.clone()),
@@ -155,8 +155,8 @@ impl Marked {
         })
     }
 
-    /// Of the informed copies, those that took part in every change of names that has not come to its end. Changes of other names
-    /// that are under way may have reached only some copies, so this only tells which copies to ask.
+    /// The informed copies that took part in every unfinished change of names. Concurrent changes of other names may
+    /// have reached only some copies, so the result only tells which copies to ask.
     pub(crate) fn witnesses(&self) -> ChildSet {
         most_marked(&self.counters.map(|_, said| said.as_ref().map(|said| said.dirty)), self.informed(Slot::Entry))
     }
@@ -172,7 +172,7 @@ impl Marked {
     }
 }
 
-/// Removes the counters from a reply: they are between this layer and the bricks.
+/// Removes the counters from a reply: they are private to this layer and the bricks.
 pub(crate) fn strip_counters(xdata: &mut Option<Dict>) {
     if let Some(xdata) = xdata {
         xdata.retain(|key, _| !key.starts_with(keys::XATTR_AFR_PREFIX));

@@ -1,4 +1,4 @@
-//! The subvolumes of a replica set: which ones are up, what the set needs to work, and requests to several at once.
+//! The subvolumes (children) of a replica set: which are up, the quorum, and concurrent requests to several of them.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use tokio::time::Instant;
 use crate::Options;
 use crate::all_children::Replies;
 
-/// Clients mark what a power cut may have taken, and a heal follows. Until then copies may have different names although none is accused.
+/// How long after a power cut copies may have different names although none is accused. Within this time clients mark
+/// what may be lost, and a heal follows.
 const UNEVEN_FOR: Duration = Duration::from_secs(60);
 
-/// How often it is looked whether a child that is awaited is back.
+/// The polling interval while waiting for a child to come back.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// The children of the layer.
@@ -29,7 +30,8 @@ pub(crate) struct Children {
     all: SubvolMap<Child>,
     /// The children that are used. One set, so that several can come into use at the same moment.
     up: RwLock<ChildSet>,
-    /// Counts every time that a child comes or goes: what was learnt under an older generation may have changed.
+    /// Incremented whenever a child comes up, goes down or revokes locks. State cached under an older generation may be
+    /// stale.
     generation: AtomicU64,
     /// When a child was last found to have lost its power.
     power_cut: Mutex<Option<Instant>>,
@@ -43,17 +45,17 @@ pub(crate) struct Children {
 
 struct Child {
     fops: Arc<dyn Fops>,
-    /// Whether it has reported its state at least once since the last time that all were down.
+    /// Whether the child has reported up or down since the last time that all children were down.
     heard_of: AtomicBool,
-    /// How often it went down: marks belong to one epoch.
+    /// How often the child went down. Marks belong to one epoch.
     epoch: AtomicU64,
-    /// How often it has given our locks to others because we did not answer.
+    /// How often the child has given this client's locks to others because this client did not answer.
     revocations: AtomicU64,
-    /// The name of its disk's current session, and how many sessions there were.
+    /// The name of the child's current disk session; `disk_sessions` counts how often it has changed.
     disk_session: Mutex<Option<Arc<str>>>,
     disk_sessions: AtomicU64,
     reads_pending: AtomicU32,
-    /// How long it takes to answer a read.
+    /// How long the child takes to answer a read.
     latency: Mutex<Latency>,
 }
 
@@ -140,13 +142,13 @@ impl Children {
         self.all[id].epoch.load(Ordering::Acquire)
     }
 
-    /// What a lock belongs to. Once it is another, locks that the child had granted are lost.
+    /// The epoch that the child's locks belong to. When it changes, the locks that the child had granted are lost.
     pub(crate) fn lock_epoch(&self, id: SubvolId) -> u64 {
-        // Both only grow.
+        // Both counters only grow, so the sum changes whenever either does.
         self.epoch(id) + self.all[id].revocations.load(Ordering::Acquire)
     }
 
-    /// The child has given our locks to others.
+    /// Records that the child has given this client's locks to others.
     pub(crate) fn revoked(&self, id: SubvolId) {
         self.all[id].revocations.fetch_add(1, Ordering::AcqRel);
         self.generation.fetch_add(1, Ordering::AcqRel);
@@ -184,12 +186,14 @@ impl Children {
         is_other
     }
 
-    /// Whether a power cut may have left a name on one copy only, with no mark and no quorum to say which copy is right. Such a name exists.
+    /// Whether a recent power cut may have left a name on one copy only, with no mark and no quorum to say which copy
+    /// is right. Such a name counts as existing.
     pub(crate) fn may_be_uneven(&self) -> bool {
         !self.quorum.is_configured() && self.power_cut.lock().is_some_and(|at| at.elapsed() < UNEVEN_FOR)
     }
 
-    /// Whether a lock that the children in `lacking` did not grant is to be given back and taken again, because the network has just failed for a moment.
+    /// Whether to wait for the children in `lacking`, because the network as a whole has just failed briefly. A lock
+    /// that they did not grant is then given back and taken again.
     pub(crate) fn are_awaited(&self, lacking: ChildSet) -> bool {
         !lacking.is_empty() && is_of_the_network(self.quorum, self.all.iter().map(|(_, child)| child.fops.silent_ago()))
     }
@@ -232,7 +236,7 @@ impl Children {
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Asks every child in `targets` at once and waits for all of them.
+    /// Calls `ask` concurrently for every child in `targets` and waits for all results.
     pub(crate) async fn each<T, F>(&self, targets: ChildSet, mut ask: impl FnMut(SubvolId) -> F) -> SubvolMap<Option<T>>
     where
         F: Future<Output = T>,
@@ -264,7 +268,7 @@ impl Children {
         self.all[id].latency.lock().late_after()
     }
 
-    /// A read at one child, counted while it runs.
+    /// Sends a request to one child, and counts it in the child's load while it runs.
     pub(crate) async fn read(&self, ctx: &Context, id: SubvolId, request: Request) -> Outcome<Reply> {
         let _pending = Pending::new(&self.all[id].reads_pending);
         self.get(id).call(ctx, request).await

@@ -214,7 +214,7 @@ impl Dispatch {
             Request::Inodelk(_) | Request::Finodelk(_) | Request::Entrylk(_) | Request::Fentrylk(_) => {
                 pass_lock(&self.children, &self.fds, ctx, request).await
             }
-            // AFR does not know the rest either (ICREATE, NAMELINK, PUT).
+            // GlusterFS's AFR does not implement the remaining fops either (ICREATE, NAMELINK, PUT).
             _ => Err(Errno::ENOSYS.into()),
         }
     }
@@ -269,7 +269,7 @@ fn refuse_private<'a>(mut names: impl Iterator<Item = &'a str>, ctx: &Context) -
     Ok(())
 }
 
-/// Whether an xattr is between this layer and the bricks: clients neither see nor set it (`afr/afr-common.c`
+/// Whether an xattr is private to this layer and the bricks: applications neither see nor set it (`afr/afr-common.c`
 /// afr_is_private_directory, afr_is_xattr_ignorable).
 pub(crate) fn is_private_xattr(name: &[u8]) -> bool {
     name.starts_with(keys::XATTR_AFR_PREFIX.as_bytes()) || name.starts_with(b"trusted.glusterfs.afr.")

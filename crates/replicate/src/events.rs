@@ -1,4 +1,4 @@
-//! What the children report, and what it changes.
+//! Handles the upcalls of the children: bricks that go down or come up, lock contention, recalls.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -68,11 +68,11 @@ pub(crate) struct Connections {
     pub(crate) upwards: Arc<Upwards>,
     /// True when every child has reported whether it is up, or the wait for that is over.
     pub(crate) settled: Settled,
-    /// How long to wait for that at most.
+    /// The longest time that operations wait for `settled`.
     pub(crate) settle_max: Duration,
     /// The children that were lost, and those that are back and not used yet.
     pub(crate) outage: Mutex<Outage>,
-    /// The beginning of the outage's time.
+    /// The instant from which the times in `outage` are measured.
     pub(crate) began: Instant,
     /// Prefer the child on this node for reads.
     pub(crate) choose_local: bool,
@@ -94,7 +94,7 @@ impl Connections {
         }
     }
 
-    /// Holds operations back for so long at most.
+    /// Holds operations back for at most `time`.
     fn hold_for(self: &Arc<Self>, time: Duration) {
         let (connections, hold) = (Arc::downgrade(self), self.settled.hold());
         self.runtime.spawn(async move {
@@ -105,7 +105,7 @@ impl Connections {
         });
     }
 
-    /// A child has come or gone.
+    /// Handles a child that has come up or gone down.
     pub(crate) fn child_event(self: &Arc<Self>, id: SubvolId, up: bool) {
         if !up {
             {
@@ -124,7 +124,7 @@ impl Connections {
             self.child_is_back(id, epoch, Duration::ZERO);
             return;
         }
-        // The other children serve until it has been told.
+        // The other children serve requests until this one has been accused and has its POSIX locks again.
         let connections = Arc::clone(self);
         self.runtime.spawn(async move {
             if owes_accusations {
@@ -135,11 +135,12 @@ impl Connections {
         });
     }
 
-    /// A child has been told all that it must know. `others_tell`: how long other clients may take for that.
+    /// Records that a returned child has been accused and has its POSIX locks again. `others_tell`: how long other
+    /// clients may need for their own accusations.
     fn child_is_back(self: &Arc<Self>, id: SubvolId, epoch: u64, others_tell: Duration) {
         let there = {
             let mut outage = self.outage.lock();
-            // It may have gone again.
+            // The child may have gone down again.
             if self.children.epoch(id) != epoch {
                 return;
             }
@@ -149,12 +150,13 @@ impl Connections {
             outage.waiting().or(self.children.up())
         };
         if !others_tell.is_zero() {
-            // Other clients are to see these marks, too.
+            // Mark doubtful changes now, so that other clients see the marks before they use the child.
             self.settle_doubts(there);
         }
         if let Some(again) = self.use_returned() {
             if !self.children.any_up() {
-                // Mostly the others are back in a moment, too. After that, operations fail as they do without any child.
+                // The other children usually return a moment later. After this wait, operations fail because no child
+                // is up.
                 self.hold_for(self.settle_max);
             }
             let (connections, began) = (Arc::downgrade(self), self.began);
@@ -168,7 +170,8 @@ impl Connections {
         }
     }
 
-    /// Uses the children that are back, if that is right by now. Returns when to try again otherwise.
+    /// Starts using the returned children that need not wait any longer. Returns when to call again if some still wait,
+    /// measured from `began`.
     fn use_returned(self: &Arc<Self>) -> Option<Duration> {
         let (back, is_first) = {
             let mut outage = self.outage.lock();
@@ -190,7 +193,7 @@ impl Connections {
             self.hold_for(self.settle_max.min(RESETTLE_MAX));
         }
         if !self.posix_locks.is_empty() {
-            // Locks that were granted meanwhile, without these children.
+            // Give these children the POSIX locks that were granted while they waited.
             let connections = Arc::clone(self);
             self.runtime.spawn(async move {
                 for id in back.iter() {
@@ -199,12 +202,12 @@ impl Connections {
             });
         }
         self.children_changed();
-        // Others may have to wait for longer.
+        // Other returned children may have to wait longer.
         self.use_returned()
     }
 
-    /// If all children are there, marks the copies that may differ, before any operation believes them. Returns whether there are
-    /// any.
+    /// If all children are in `there`, holds operations back and marks the copies that may differ. Returns whether it
+    /// started such marking.
     fn settle_doubts(self: &Arc<Self>, there: ChildSet) -> bool {
         if there != self.children.everybody() || !self.unsynced.has_doubts() {
             return false;
@@ -224,7 +227,8 @@ impl Connections {
         self.upwards.tell_state(&self.children);
     }
 
-    /// Whether the child's brick is on this node, by the host in its pathinfo (`afr/afr-common.c` afr_local_discovery_cbk).
+    /// Prefers the child for reads if the host in its pathinfo is this node (`afr/afr-common.c`
+    /// afr_local_discovery_cbk).
     pub(crate) fn find_local(self: &Arc<Self>, id: SubvolId) {
         if !self.choose_local || self.reader.preference.local.get().is_some() {
             return;
@@ -297,7 +301,7 @@ impl Upcalls {
                 for recalled in what.iter().filter(|recalled| !recalled.is_of_contents()) {
                     if recalled.gfid.is_null() { fds.drop_spares() } else { fds.drop_spare(recalled.gfid) }
                 }
-                // What is known of the copies has changed with it: the next reader asks all of them.
+                // These recalls make the cached state of the copies stale: the next reader asks all bricks.
                 let concerns_copies = Recalled::ACCUSED | Recalled::NLINK | Recalled::FORGET;
                 let changed = |recalled: &&Recalled| !recalled.is_everything() && recalled.flags & concerns_copies != 0;
                 for recalled in what.iter().filter(changed) {
@@ -321,7 +325,8 @@ fn own_host() -> Option<String> {
     std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_owned())
 }
 
-/// Listens to one child. It holds the layer weakly, which must be able to go while its children stay.
+/// Receives the upcalls of one child. The references are weak, so that the layer can be dropped while its children live
+/// on.
 struct ChildSink {
     upcalls: Weak<Upcalls>,
     children: Weak<Children>,

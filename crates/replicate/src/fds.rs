@@ -19,7 +19,8 @@ use crate::inode::Inode;
 use crate::locks::gone;
 use crate::read::list::Listing;
 
-/// Bricks keep a file for two seconds after its last name has gone, if anybody may have it open without their knowing.
+/// How long after the lead has created a file this client opens it on the bricks. Bricks keep an unlinked file for two
+/// seconds if a client may have it open without their knowledge.
 const OPENED_AFTER: Duration = Duration::from_secs(1);
 
 /// An open file or directory. The bricks close it when its last user is gone: the table, a request under way, or a kept lock
@@ -30,7 +31,7 @@ pub(crate) struct OpenFd {
     pub(crate) inode: Arc<Inode>,
     pub(crate) flags: u32,
     is_dir: bool,
-    /// The process that opened it; a child that was down opens it for the same one.
+    /// The process that opened the file. A child that was down opens the file later under the same identity.
     opener: Context,
     children: Mutex<SubvolMap<ChildFd>>,
     pub(crate) listing: Mutex<Listing>,
@@ -66,7 +67,8 @@ impl OpenFd {
             ChildFd::Refused { epoch: then, errno } if then == epoch => return Err(errno.into()),
             ChildFd::Refused { .. } | ChildFd::Closed => {}
         }
-        // The caller may give up before the brick answers. A task of its own still closes the file there.
+        // The caller may give up before the brick answers. A separate task makes sure that the fd is still closed
+        // there.
         let open = Arc::clone(self);
         fds.runtime.spawn(async move { open.open_late(child, epoch).await }).await.unwrap_or(Err(Errno::EIO.into()))
     }
@@ -122,7 +124,7 @@ pub(crate) struct Fds {
     children: Arc<Children>,
     next: AtomicI64,
     table: Mutex<HashMap<Fd, Arc<OpenFd>>>,
-    /// Locked before the table.
+    /// The spare open files of each inode. Lock this before `table`.
     spares: Mutex<HashMap<Gfid, Vec<spare::Spare>>>,
     runtime: tokio::runtime::Handle,
 }
@@ -156,8 +158,8 @@ impl Fds {
         fd
     }
 
-    /// Registers a file that was just made, and that no child has open. If it stays open it is opened there, as long as they keep it
-    /// should somebody remove it.
+    /// Registers a new file that no child has open. If it is still open after [`OPENED_AFTER`], it is opened on the
+    /// children, early enough that they still have it even if another client has removed it.
     pub(crate) fn register_closed(self: &Arc<Self>, ctx: &Context, inode: Arc<Inode>, flags: u32) -> Fd {
         let fd = self.register(ctx, inode, flags, false, &SubvolMap::filled(self.children.len(), None));
         let fds = Arc::downgrade(self);
@@ -165,7 +167,7 @@ impl Fds {
             tokio::time::sleep(OPENED_AFTER).await;
             let open = fds.upgrade().and_then(|fds| fds.get(fd).ok().flatten().map(|open| (fds, open)));
             if let Some((fds, open)) = open {
-                // What fails is tried again by whoever needs it.
+                // A failed open is retried by the next operation that needs the fd.
                 fds.children.each(fds.children.up(), |id| open.at(id)).await;
             }
         });

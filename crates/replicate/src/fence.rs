@@ -56,12 +56,12 @@ impl Fences {
     }
 
     pub(crate) fn set_witness(&self, witness: Arc<dyn Witness>) {
-        // The first one counts: a layer is made for one pool.
+        // The first witness stays: a layer belongs to one pool.
         let _ = self.witness.set(witness);
     }
 
-    /// Notes that these children missed something. What a change under way has found out concerns nobody else: if they cannot be fenced,
-    /// that change fails, and later ones are made on all children.
+    /// Notes that these children missed a change and must be fenced. Inside [`watch`], this concerns only the running
+    /// change: if they cannot be fenced, that change fails, and later ones are made on all children.
     pub(crate) fn owe(&self, accused: ChildSet) {
         if self.witness.get().is_none() {
             return;

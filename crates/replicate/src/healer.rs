@@ -1,4 +1,4 @@
-//! The connection to the healer, which is told when copies disagree.
+//! The connection to the healer, which is notified when copies disagree.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use mortar_types::{Errno, Gfid, Outcome, SubvolId};
 
 use crate::SplitBrain;
 
-/// Is told when copies disagree, so that it heals them.
+/// Receives reports of copies that disagree, in order to heal them.
 #[async_trait]
 pub trait HealHook: Send + Sync {
-    /// `gfid` is null when only the name is known, `name` is empty when only the inode is. Clients wait for the operation that calls
-    /// this, so it must not block.
+    /// Reports copies that disagree. `gfid` is null if only the name is known; `name` is empty if only the inode is
+    /// known. Must not block: an application waits for the calling operation.
     fn suspect(&self, gfid: Gfid, parent: Gfid, name: &Bytes);
 
     /// Whether a file is in split-brain.

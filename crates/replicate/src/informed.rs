@@ -1,7 +1,7 @@
 //! Which copies are *informed* about a directory or an inode: they have missed no change of names there.
 //!
-//! When some copies have an object and others do not, either it is new and the others missed it, or it was removed and the former
-//! missed that. The counters on the object and on the directories above it tell.
+//! When some copies have an object and others do not, either the copies without it missed its creation, or the copies
+//! with it missed its removal. The counters on the object and on the directories above it tell which.
 
 use bytes::Bytes;
 use mortar_client::path;
@@ -58,14 +58,14 @@ impl Changelogs {
         for above in self.directories_above(having, gfid).await {
             found.extend(self.informed_above(&above, reports).await);
         }
-        // Several names may lead to different answers. One that says that the file was removed counts for more than one
-        // that is new.
+        // Different names of the file may give different results. "Removed" takes precedence over "new".
         let rank = |informed: &ChildSet| (!informed.and(has_it).is_empty(), informed.is_empty());
         found.into_iter().min_by_key(rank).unwrap_or(ChildSet::NONE)
     }
 
-    /// Of the copies that lack an inode, those that have missed it, as the copies say on it or on the nearest directory above. The
-    /// others have seen it go, or another client is changing its names just now.
+    /// The copies that lack an inode because they missed its creation, according to the counters on the inode or on the
+    /// nearest directory above. The other copies without it have seen its removal, or another client is changing its
+    /// names right now.
     pub(crate) async fn missed_by(&self, gfid: Gfid, reports: &Reports) -> ChildSet {
         let mut missed = informed::missed_birth(reports);
         let has_it = reports.select(|_, report| matches!(report, Report::Present(_)));
@@ -85,7 +85,7 @@ impl Changelogs {
         missed
     }
 
-    /// Of copies that have a file, those that have missed no change of names in the directories where any of them has a name of it.
+    /// Those of `having` that have missed no change of names in any directory where one of them has a name of the file.
     pub(crate) async fn that_know_names(&self, gfid: Gfid, having: ChildSet) -> ChildSet {
         let mut knowing = having;
         for id in having.iter() {
@@ -111,7 +111,8 @@ impl Changelogs {
         found
     }
 
-    /// The informed copies, from the nearest directory that tells.
+    /// The informed copies, according to the nearest directory in `above` whose counters decide it. `None` if none
+    /// does.
     async fn informed_above(&self, above: &[Gfid], reports: &Reports) -> Option<ChildSet> {
         for dir in above {
             let informed = informed::by_directory_above(reports, &self.reports_of(*dir).await);

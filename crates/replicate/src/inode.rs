@@ -31,22 +31,22 @@ pub(crate) struct Inode {
     pub(crate) entry: Kept,
     /// Orders changes of contents.
     pub(crate) ranges: Arc<Gate<Range>>,
-    /// Orders changes of attributes: each of them claims everything.
+    /// Orders changes of attributes. Each claims [`Range::ALL`], so they run one at a time.
     pub(crate) attributes: Arc<Gate<Range>>,
     /// Orders changes of names.
     pub(crate) names: Arc<Gate<Name>>,
-    /// How many names the directory had when all were listed last.
+    /// How many names the directory had at its last complete listing.
     pub(crate) names_count: AtomicUsize,
     /// When a page of the directory was last listed.
     pub(crate) listed: Mutex<Option<Instant>>,
-    /// When a lead last made a name in it for this client.
+    /// When the lead last created a name in this directory for this client.
     pub(crate) led: Mutex<Option<Instant>>,
     /// Whether POSIX locks were taken through this layer, so that the bricks must be told when the file is closed.
     pub(crate) posix_locked: AtomicBool,
     /// The copy that the user has chosen to read in a split-brain, and until when.
     pub(crate) choice: Mutex<Option<(SubvolId, Option<Instant>)>>,
     used: AtomicBool,
-    /// A name of it was removed here: probably nobody asks for it again.
+    /// Set when this client removes a name of the inode. It will probably not be used again, so it is evicted early.
     removed: AtomicBool,
 }
 
@@ -90,7 +90,7 @@ impl Inode {
         }
     }
 
-    /// What is known under `generation`.
+    /// The result of the last lookup, if it was made under `generation`.
     pub(crate) fn known(&self, generation: u64) -> Option<Known> {
         self.known.lock().as_ref().filter(|known| known.generation == generation).cloned()
     }
@@ -137,7 +137,7 @@ pub(crate) struct Inodes {
 #[derive(Default)]
 struct Table {
     by_gfid: HashMap<Gfid, Arc<Inode>>,
-    /// The clock's hand is the front. Holds exactly the table's gfids.
+    /// The eviction order for second chance; the front is checked next. Holds exactly the keys of `by_gfid`.
     order: VecDeque<Gfid>,
 }
 

@@ -82,7 +82,8 @@ pub use returned::Returned;
 /// 600 ms.
 const OTHERS_TELL: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// How often a change begins that meets a client's own fences on all copies. Each needs another second of silence.
+/// Limits the attempts of a change that all copies refuse because they have fenced this client. Each further refusal
+/// needs another second of silence from this client.
 const FENCED_MAX: u32 = 8;
 
 /// The replicate layer.
@@ -138,7 +139,7 @@ impl Replicate {
         Arc::new(Self { options, children, inodes, locks, fences, healer, upcalls, dispatch, runtime })
     }
 
-    /// Connects a healer. The latest one counts.
+    /// Connects a healer, replacing an earlier one.
     pub fn set_heal_hook(&self, hook: Arc<dyn HealHook>) {
         self.healer.connect(hook);
     }
@@ -167,14 +168,14 @@ impl Replicate {
     }
 
     async fn change(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        // A lock that was given back stays so whatever the witness says, and so does a file that was closed.
+        // An unlock or a close has taken effect whatever the witness says, so its reply is never turned into an error.
         let is_answered = fence::ends_something(&request);
         // A change that has begun must be judged and recorded even when its caller is gone.
         let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
         let change = async move { fence::watch(dispatch.change(&ctx, request)).await };
         let (changed, missing) = Unbroken::new(&self.runtime, change).await?;
         if !is_answered && let Err(refused) = self.fences.fence_accused(missing).await {
-            // The caller does not hear of the file that is open now, and will not close it.
+            // The caller gets an error instead of the new fd, and so will not close it.
             self.dispatch.close_opened(&changed);
             return Err(refused);
         }
@@ -229,7 +230,8 @@ impl Fops for Replicate {
         if is_change(&request) {
             for _ in 1..FENCED_MAX {
                 match self.change(ctx, request.clone()).await {
-                    // No copy has made it: all have gone on without this client while it was silent, and given its locks to others.
+                    // No copy made the change: all bricks fenced this client while it was silent, and gave its locks to
+                    // others. Retry.
                     Err(failure) if failure.errno == Belief::FENCED => {}
                     outcome => return outcome,
                 }
@@ -260,10 +262,11 @@ impl Fops for Replicate {
         children.up() == children.everybody() && children.ids().all(|id| children.get(id).compounds())
     }
 
-    /// While a brick is away, changes are waited for: nobody can tell what it will tell others when it is back.
+    /// This client is never sole while a brick is away: it cannot know what that brick will serve to other clients
+    /// after its return. Changes then wait for the bricks.
     fn sole(&self) -> Sole {
         let children = &self.children;
-        // `min` asks all, also behind one that says no.
+        // `min` calls `sole` on every child, even after one has said no.
         let sole = children.ids().map(|id| children.get(id).sole()).min().unwrap_or_default();
         if children.up() == children.everybody() { sole } else { Sole::Nowhere }
     }
@@ -273,7 +276,7 @@ impl Fops for Replicate {
         Sole::given_by_all(inodes.len(), &join_all(claims).await)
     }
 
-    /// Every brick that is up makes promises: a change that this client must see reaches one of these.
+    /// Whether every brick that is up makes promises. A change that this client must see reaches at least one of them.
     fn promises(&self) -> bool {
         let children = &self.children;
         let up = children.up();

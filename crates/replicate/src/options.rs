@@ -17,11 +17,11 @@ pub struct Options {
     /// Names of the counters, from `afr-pending-xattr`.
     pub keys: Keys,
     pub quorum: Quorum,
-    /// The pool decides which child may be worked without (`quorum-type witness`).
+    /// Whether the pool decides which child may be left out (`quorum-type witness`).
     pub witness: bool,
     /// Keep data and metadata locks over several operations (`cluster.eager-lock`).
     pub eager_lock: bool,
-    /// Flush to disk before the dirty mark goes (`cluster.ensure-durability`).
+    /// Flush to disk before the dirty mark is cleared (`cluster.ensure-durability`).
     pub ensure_durability: bool,
     /// Skip the dirty mark of names and attributes while every child takes part (`cluster.optimistic-change-log`).
     pub optimistic_change_log: bool,
@@ -39,7 +39,7 @@ pub struct Options {
     pub keep_age_max: Duration,
     /// When other clients keep changing the same directory, its names are locked one by one for at most this long.
     pub contended_for_max: Duration,
-    /// Have a brick make the changes of files that other clients change as well.
+    /// Send changes of contended files and directories to the lead.
     pub asks_leads: bool,
     /// How long the first operations wait for children that are still connecting, so that they are not taken for dead.
     pub settle: Duration,
@@ -110,7 +110,8 @@ impl Options {
                 options.witness = true;
                 Quorum::None
             }
-            // More children have a majority of their own (`add-brick replica 3` leaves the option as it was).
+            // More than two children can form a majority without a witness (`add-brick replica 3` leaves the option as
+            // it was).
             Some("witness") => options.quorum,
             Some("auto") => Quorum::Auto,
             Some("fixed") => Quorum::Fixed(count.unwrap_or(0) as usize),

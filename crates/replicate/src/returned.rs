@@ -1,4 +1,4 @@
-//! Bricks that are back after their power was gone.
+//! Waiting after a brick has returned from a power cut.
 
 use std::sync::Arc;
 
@@ -8,8 +8,9 @@ use tokio::time::Instant;
 
 use crate::OTHERS_TELL;
 
-/// Waits for clients when a brick is back that has lost its power: only they know what it has forgotten, and until they have
-/// said so its copy looks as good as the others. A brick that is seen for the first time may be such a one.
+/// Waits for the clients after a brick has returned from a power cut. Only they know what the brick has forgotten, and
+/// until they have accused it, its copy looks as good as the others. A brick that is seen for the first time is treated
+/// the same way, because it may have just returned.
 #[derive(Default)]
 pub struct Returned(Mutex<State>);
 

@@ -21,7 +21,7 @@ impl Settled {
         self.is_so.load(Ordering::Acquire)
     }
 
-    /// Holds operations back until [`Self::end`] is called with the result, or [`Self::set`] by anybody.
+    /// Holds operations back until [`Self::end`] is called with the result, or any task calls [`Self::set`].
     pub(crate) fn hold(&self) -> u64 {
         let hold = self.holds.fetch_add(1, Ordering::AcqRel) + 1;
         self.is_so.store(false, Ordering::Release);

@@ -10,19 +10,19 @@ use mortar_types::{Errno, SubvolId, keys};
 
 use crate::{Options, Witness};
 
-/// A member that is there answers at once, unless the pool has just lost its leader.
+/// How long to wait for a member. A running member answers immediately, unless the pool has just lost its leader.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pool that one replica set belongs to.
 #[derive(Clone, Debug)]
 pub struct Pool {
     volume: String,
-    /// What the pool calls each brick of the set, and its host's daemon.
+    /// For each brick of the set: its name in the pool, and the daemon on its host.
     bricks: Vec<(String, Endpoint)>,
 }
 
 impl Pool {
-    /// Of a replica set (its layer is called `VOL-replicate-N`) and the connections to its bricks.
+    /// The pool of a replica set (whose layer is called `VOL-replicate-N`), from the options of its brick connections.
     pub fn of(set: &Options, bricks: &[client::Options]) -> Self {
         let volume = set.name.rsplit_once("-replicate-").map_or(&set.name[..], |(volume, _)| volume).to_owned();
         let ids = set.keys.pending.iter().map(|(_, key)| key.trim_start_matches(keys::XATTR_AFR_PREFIX).to_owned());
@@ -49,13 +49,13 @@ impl Pool {
         Ok(list.split_whitespace().map(str::to_owned).collect())
     }
 
-    /// A step of lifting a fence.
+    /// Performs the first step of lifting a fence, or the second if `done`.
     pub async fn lift(&self, brick: &str, number: u64, done: bool) -> Result<(), Errno> {
         let step = if done { "lifted" } else { "lift" };
         self.ask(&format!("/{step}/{brick}/{number}"), None).await.map(drop)
     }
 
-    /// `without`: the brick whose host is asked last.
+    /// Sends a request to the daemons in turn. `without`: the brick whose host is asked last.
     async fn ask(&self, words: &str, without: Option<usize>) -> Result<String, Errno> {
         let (last, first): (Vec<_>, Vec<_>) = self.bricks.iter().enumerate().partition(|(at, _)| Some(*at) == without);
         let servers = first.into_iter().chain(last).map(|(_, (_, daemon))| daemon.clone()).collect();

@@ -21,13 +21,13 @@ use crate::read::copies::Copies;
 
 /// A change that is locked, and marked where that is needed.
 struct Begun {
-    /// `None`: the caller has the lock.
+    /// The metadata lock. `None` if the caller already holds it.
     hold: Option<Hold>,
     /// The copies with good attributes.
     good: ChildSet,
     /// The copies that the change goes to: a quorum.
     targets: ChildSet,
-    /// Why other children are left out.
+    /// The errno that explains why children are missing from `targets`.
     refused: Option<Errno>,
     marked: bool,
     /// The children that no longer have the inode.
@@ -66,7 +66,7 @@ impl AttributeChanges {
         );
         let sessions = self.children.disk_sessions();
         let replies = self.fds.send(ctx, &request, targets, fd.as_ref(), None).await;
-        // Who may open the file may have changed.
+        // The permissions may have changed, so the bricks must check the next open.
         self.fds.drop_spare(inode.gfid);
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
         let verdict = verdict::judge(&outcomes(&replies), &terms);
@@ -137,7 +137,7 @@ impl AttributeChanges {
             targets = raised.done;
             refused = refused.or(raised.errno);
         }
-        // Without a quorum a change may go on alone, but not on copies of which each misses something.
+        // With no quorum configured, one copy is enough for a change, but it must be a good one.
         let is_on_good = !good.and(targets).is_empty();
         if self.children.is_quorum(targets) && is_on_good {
             return Ok(Begun { hold, good, targets, refused, marked, gone });

@@ -1,7 +1,7 @@
 //! Changes of contents: under the kept data lock and a dirty mark that stands for the whole burst.
 //!
-//! The mark is raised with the lock and cleared when the lock is given back, after the data is on the disks. A copy that misses a
-//! change is accused on the others before the caller hears of success.
+//! The mark is raised with the lock and cleared when the lock is given back, after the data is on the disks. A copy
+//! that misses a change is accused on the others before the caller gets its reply.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(crate) struct Change {
 struct Begun {
     hold: Hold,
     targets: Targets,
-    /// Why other children are left out.
+    /// The errno that explains why children are missing from `targets`.
     refused: Option<Errno>,
 }
 
@@ -49,7 +49,7 @@ struct Begun {
 #[derive(Clone, Copy)]
 struct Missed {
     by: ChildSet,
-    /// The copies that it was sent to, and those that made it.
+    /// The copies that the change was sent to; `done` holds those that made it.
     targets: ChildSet,
     done: ChildSet,
     /// The copies that no longer have the inode.
@@ -74,7 +74,7 @@ impl DataChanges {
         if self.leads.may_lead(ctx, [&inode.data].into_iter()) {
             let sessions = self.children.disk_sessions();
             let led = self.leads.change_contents(ctx, &mut request, fd.as_deref()).await;
-            // The lead loses its power together with its brick, so it is this client that remembers.
+            // The lead loses power together with its brick, so this client must remember the unsynced append.
             if let Some(from) = size_before_led(&request, fd.as_deref(), led.as_ref()) {
                 self.unsynced.note_grown(inode.gfid, from, self.children.everybody(), &sessions);
             }
@@ -185,12 +185,12 @@ impl DataChanges {
         Ok(Begun { hold, targets, refused })
     }
 
-    /// The targets without copies that are shorter than others although nobody accuses them: a power cut took what was not synced, and the client
-    /// that had written it. A change would make the sizes equal and hide what is missing. So these copies miss the change, too, and are
-    /// healed.
+    /// Returns the targets without the copies that are shorter than others but not accused. Such a copy lost unsynced
+    /// data in a power cut, and the client that wrote the data is gone. A change would make the sizes equal and hide
+    /// the loss. Left out, the short copies miss this change too, and are healed.
     fn without_short(&self, inode: &Inode, targets: Targets) -> ChildSet {
         let known = inode.known(self.children.generation());
-        // Older knowledge may be of a copy that has been healed since.
+        // An older lookup may describe a copy that has been healed since.
         let Some(known) = known.filter(|known| known.learnt.elapsed() < BELIEVED_FOR) else { return targets.all };
         let short = self.children.with_contents(known.readable.informed.minus(known.readable.data));
         let whole = targets.all.minus(short);
@@ -238,7 +238,7 @@ impl DataChanges {
         Ok(())
     }
 
-    /// Records which copies missed a change, before the caller hears of success.
+    /// Records which copies missed a change. Must finish before the caller gets its reply.
     async fn accuse(&self, inode: &Arc<Inode>, hold: &Hold, kind: Kind, missed: Missed) -> Outcome<()> {
         let Missed { by, targets, done, gone } = missed;
         let (grant, marks) = (&hold.grant, &self.locks.marks);
@@ -258,7 +258,7 @@ impl DataChanges {
                 return Err(failure);
             }
             if kind.lasts() && marks.flush(inode, grant, done, 0).await.is_empty() {
-                // A power cut may take the accusation away and leave the change.
+                // The accusation is not on disk: a power cut could lose it and keep the change.
                 self.unsynced.doubt(inode.gfid, What::Contents);
                 return Err(Errno::EIO.into());
             }
@@ -307,15 +307,15 @@ impl DataChanges {
     }
 }
 
-/// Asks the bricks of a change whether other clients wait for the lock, and whether the write only appended.
+/// Asks the bricks to report whether other clients wait for the lock, and whether the write only appended.
 pub(crate) fn ask_contention(xdata: &mut Option<Dict>, domain: &bytes::Bytes) {
     let dict = xdata.get_or_insert_default();
     dict.set(keys::INODELK_DOM_COUNT, Value::Str(domain.clone()));
     dict.set(keys::WRITE_IS_APPEND, Value::Uint(0));
 }
 
-/// Whether there is more than one lock in the domain: another client is waiting. (The key of the answer is not that of the
-/// question.)
+/// Whether the reply reports more than one lock in the domain, which means that another client is waiting. (The request
+/// and the reply use different xdata keys.)
 fn wants_lock(reply: Option<&Outcome<Reply>>) -> bool {
     matches!(reply, Some(Ok(reply)) if reply.xdata().and_then(|xdata| xdata.get_i64(keys::INODELK_COUNT)) > Some(1))
 }
@@ -329,7 +329,7 @@ fn is_append(replies: &Replies) -> bool {
     })
 }
 
-/// Where a write that only appends begins, as far as its caller knows.
+/// The offset of an `O_APPEND` write, which is the file size that the caller knows. `None` for other requests.
 fn appends_to(request: &Request, fd: Option<&OpenFd>) -> Option<u64> {
     match request {
         Request::Write(write) if (write.flags | fd.map_or(0, |open| open.flags)) & O_APPEND != 0 => Some(write.offset),
@@ -337,7 +337,7 @@ fn appends_to(request: &Request, fd: Option<&OpenFd>) -> Option<u64> {
     }
 }
 
-/// How long each copy was when the change came to it.
+/// The size of each copy just before the change.
 fn sizes_before(replies: &Replies) -> SubvolMap<Option<u64>> {
     let before = replies.map(|_, reply| match reply {
         Some(Ok(Reply::WriteReply(reply))) => Some(reply.pre),
@@ -348,7 +348,8 @@ fn sizes_before(replies: &Replies) -> SubvolMap<Option<u64>> {
     before.map(|_, stat| stat.filter(Iatt::is_regular).map(|stat| stat.size))
 }
 
-/// The size of the file that a write has appended to, or may have: where no copy answers, the caller's word counts.
+/// The size of the file before a write appended to it; `None` if the write was no append. If no copy replied, the write
+/// may still have happened, and the caller's offset (`appends_to`) is used.
 fn size_before(replies: &Replies, appends_to: Option<u64>) -> Option<u64> {
     let sizes = replies.iter().filter_map(|(_, reply)| match reply {
         Some(Ok(Reply::WriteReply(reply))) => Some(reply.pre.size),
@@ -360,7 +361,8 @@ fn size_before(replies: &Replies, appends_to: Option<u64>) -> Option<u64> {
     }
 }
 
-/// As [`size_before`], for an append that a lead was asked for and that may not be on the disks. `led`: its answer, if it gave one.
+/// Like [`size_before`], for an append that was sent to the lead and may not be on the disks. `led`: the lead's reply,
+/// if there was one.
 fn size_before_led(request: &Request, fd: Option<&OpenFd>, led: Option<&Outcome<Reply>>) -> Option<u64> {
     let (Request::Write(write), Some(offset)) = (request, appends_to(request, fd)) else { return None };
     let is_durable = (write.flags | fd.map_or(0, |open| open.flags)) & O_DSYNC != 0;
@@ -370,8 +372,8 @@ fn size_before_led(request: &Request, fd: Option<&OpenFd>, led: Option<&Outcome<
     }
 }
 
-/// Turns the reply of a copy that wrote less than the others into a failure. An arbiter copies nothing from one file without
-/// contents to another, and has missed nothing by it.
+/// Turns the reply of a copy that wrote less than the others into a failure. Arbiters are exempt: they store no
+/// contents, so COPY_FILE_RANGE rightly copies zero bytes there.
 fn fail_short_writes(replies: &mut Replies, arbiters: Option<ChildSet>) {
     let written = replies.map(|id, reply| match reply {
         _ if arbiters.is_some_and(|arbiters| arbiters[id]) => None,

@@ -1,8 +1,9 @@
 //! Files and directories that several clients change at the same time.
 //!
-//! Each change needs a lock on every copy. Clients would take it from each other again and again, and bring what they have written to the
-//! disks each time. So while an inode is contended, its changes go to one of the bricks, the lead, which makes them on all copies as one client
-//! that keeps the lock. Who does not know that, or cannot reach the lead, takes the lock as always: it keeps everybody apart.
+//! Each change needs a lock on every copy. Clients would keep taking that lock from each other, and flush their writes
+//! to disk each time. So while an inode is contended, its changes go to one of the bricks, the lead, which makes them
+//! on all copies as a single client that keeps the lock. A client that does not use or cannot reach the lead takes the
+//! lock as usual; the lock still excludes all others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,23 +20,25 @@ use crate::children::Children;
 use crate::fds::OpenFd;
 use crate::locks::kept::Kept;
 
-/// Larger writes go to the copies directly: the way over the lead is longer.
+/// Larger writes go directly to the copies, because the path through the lead is longer.
 const LED_BYTES_MAX: usize = 128 << 10;
-/// Changes that leads are asked for at a time. They may wait for locks that this client gives back, over connections that take some 60 calls.
+/// Limits concurrent calls to the lead. These calls may wait for locks that this client gives back over the same
+/// connection, and a connection carries only about 60 calls at a time.
 const CALLS_MAX: usize = 24;
-/// The same one for all of the replica set: a rename changes two directories, and two leads would take their locks from each other.
+/// The whole replica set has one lead: a rename changes two directories, and two leads would keep taking the locks from
+/// each other.
 const LEAD: SubvolId = SubvolId(0);
-/// A lead that could not make a change is not asked again so soon.
+/// How long a lead is not asked after it could not make a change.
 const RESTS_FOR: Duration = Duration::from_millis(250);
 
 pub(crate) struct Leads {
     children: Arc<Children>,
-    /// `false`: this client is the lead.
+    /// Whether changes may be sent to the lead. `false` in the lead itself.
     asks: bool,
     rests_until: Mutex<Option<Instant>>,
-    /// The beginning of a file was written since the last one was made.
+    /// Set if a write at offset 0 went to the lead since the last CREATE. The next CREATE then announces a write.
     writes_new_files: AtomicBool,
-    /// Of [`CALLS_MAX`].
+    /// Enforces [`CALLS_MAX`].
     calls: Semaphore,
 }
 
@@ -50,18 +53,20 @@ impl Leads {
         }
     }
 
-    /// Tells the lead that a file which it has made is not open for this client. It has closed it; only the connection has a number for it.
+    /// Releases the fd from the lead's reply to a CREATE. The lead has already closed the file; only the connection
+    /// still has an entry for the fd.
     pub(crate) async fn close(&self, ctx: &Context, gfid: Gfid, fd: Fd) {
         drop(self.children.get(LEAD).call(ctx, Release { gfid, fd, xdata: None }.into()).await);
     }
 
-    /// Whether a brick may make the changes that these locks are for.
+    /// Whether a change that needs `locks` should go to the lead: one of them is contended, and the lead is available.
     pub(crate) fn may_lead<'a>(&self, ctx: &Context, mut locks: impl Iterator<Item = &'a Kept>) -> bool {
         locks.any(Kept::is_contended) && self.are_there(ctx)
     }
 
-    /// Whether there is a lead. While a copy is away, this client judges itself which ones it can go on with. What was answered before the bricks
-    /// had it, they compare with what others have changed since, and so have to hear it from this client.
+    /// Whether the lead is available for this request. It is not while a copy is away: each client then decides itself
+    /// which copies to go on with. Nor is it for a change that was answered before the bricks had it: the bricks
+    /// compare such a change with what other clients have changed since, so it must come from this client.
     fn are_there(&self, ctx: &Context) -> bool {
         let children = &self.children;
         let is_ready =
@@ -70,7 +75,8 @@ impl Leads {
         is_ready && !rests() && children.ids().all(|id| children.get(id).leads())
     }
 
-    /// Has the lead make a change of contents, or bring them to the disks, if it [may](Self::may_lead). `None`: this client is to do that itself.
+    /// Sends a change of contents or an fsync to the lead. Check [`Self::may_lead`] first. `None`: this client must
+    /// perform the request itself.
     pub(crate) async fn change_contents(
         &self,
         ctx: &Context,
@@ -84,7 +90,8 @@ impl Leads {
         self.ask(ctx, request, led).await
     }
 
-    /// Has the lead make a change of names, if it [may](Self::may_lead). `None`: this client is to make it itself.
+    /// Sends a change of names to the lead. Check [`Self::may_lead`] first. `None`: this client must make the change
+    /// itself.
     pub(crate) async fn change_names(&self, ctx: &Context, request: &mut Request) -> Option<Outcome<Reply>> {
         let mut led = request.clone();
         if matches!(led, Request::Create(_)) {
@@ -97,10 +104,10 @@ impl Leads {
         self.ask(ctx, request, led).await
     }
 
-    /// `led`: the request as the lead takes it. If that comes to nothing, it may have been done on some copies: `request` gets the number by which
-    /// these recognise it.
+    /// Sends `led`, the lead's form of `request`. `None`: the outcome is unknown, and some copies may have made the
+    /// change. Both requests carry the same random id, so these copies recognise `request` as a repeat.
     async fn ask(&self, ctx: &Context, request: &mut Request, mut led: Request) -> Option<Outcome<Reply>> {
-        // Never closed.
+        // The semaphore is never closed.
         let _call = self.calls.acquire().await.ok()?;
         let once = Value::Ptr(rand::random::<[u8; 16]>().to_vec().into());
         request.xdata_mut().get_or_insert_default().set(keys::ONCE, once.clone());
@@ -121,7 +128,7 @@ impl Leads {
     }
 }
 
-/// The request as a brick takes it that has not opened the file for this client.
+/// The request in a form that needs no open fd on the lead. `None` if the request is not one for the lead.
 fn by_gfid(request: &Request, fd: Option<&OpenFd>) -> Option<Request> {
     match request {
         Request::Write(write) if write.data.len() <= LED_BYTES_MAX => {
@@ -137,7 +144,7 @@ fn by_gfid(request: &Request, fd: Option<&OpenFd>) -> Option<Request> {
     }
 }
 
-/// Whether a lead says nothing of the change itself by failing so.
+/// Whether this error from the lead leaves the outcome of the change unknown.
 const fn is_undecided(errno: Errno) -> bool {
     matches!(errno, Errno::ENOTCONN | Errno::EOPNOTSUPP | Errno::ESHUTDOWN | Errno::ETIMEDOUT | Errno::EROFS)
 }

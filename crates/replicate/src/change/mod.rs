@@ -20,19 +20,20 @@ use mortar_types::{Errno, Failure, Outcome};
 
 use crate::children::Children;
 
-/// How often a change begins again. Each time costs a round trip and takes another lost connection in that moment. The limit
-/// keeps a child that is dead, but not yet known to be, from holding a change up for ever.
+/// Limits the attempts to begin a change. Each retry costs a round trip and needs another connection to be lost at that
+/// moment. Without a limit, a child that is dead but not yet reported down would block a change for ever.
 const TRIES_MAX: u32 = 8;
 
-/// How often a change has begun.
+/// Counts the attempts to begin a change.
 ///
-/// Its lock is taken on the children that are up. When one of them is lost in that moment, even if it comes back at once, less than
-/// a quorum may be locked although a quorum is up. Nothing has been sent yet, so locking again cannot do anything twice.
+/// The lock of a change is taken on the children that are up. If one of them is lost at that moment, however briefly,
+/// less than a quorum may be locked although a quorum is up. The change has not been sent yet, so a retry cannot apply
+/// it twice.
 #[derive(Default)]
 pub(crate) struct Tries(u32);
 impl Tries {
-    /// Lets a change that could not begin try again, unless a child refused it or too few are up. Otherwise fails with
-    /// `failure`.
+    /// Returns `Ok` if a change that could not begin should be retried. Returns `failure` if a child refused the
+    /// change, too few children are up, or the attempts are used up.
     pub(crate) fn again(&mut self, children: &Children, failure: Failure) -> Outcome<()> {
         self.0 += 1;
         let again = failure.errno == Errno::ENOTCONN && self.0 < TRIES_MAX && children.is_quorum(children.up());

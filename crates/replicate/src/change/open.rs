@@ -33,7 +33,7 @@ impl Opens {
         let (gfid, flags) = (request.gfid, request.flags);
         let inode = self.inodes.get(gfid);
         if flags & (O_ACCMODE | O_TRUNC) == O_WRONLY && self.locks.may_keep() && !inode.data.is_contended() {
-            // The lock's answer tells which copies are good, so a split-brain shows in the write.
+            // The reply to the lock tells which copies are good, so a split-brain is reported by the write instead.
             self.lock_ahead(&inode);
         } else {
             match self.copies.known(ctx, &inode, None).await {
@@ -41,7 +41,8 @@ impl Opens {
                 Ok(known) if known.readable.data.is_empty() && self.copies.chosen(gfid).is_empty() => {
                     return Err(Errno::EIO.into());
                 }
-                // No name leads to it any more, but it may be open still, and then opens again (a change of the graph).
+                // ENOENT and ESTALE pass: an unlinked file may still be open, and is opened again when the graph
+                // changes.
                 Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Err(failure),
                 Ok(_) | Err(_) => {}
             }
@@ -74,8 +75,8 @@ impl Opens {
         Ok(reply.into())
     }
 
-    /// Asks for the data lock beside the OPEN when a file is opened only to write, because the write will need it. Nothing waits for
-    /// the lock, and it is given back like any other that is not used.
+    /// Requests the data lock in parallel with a write-only OPEN, because the write will need it. No task waits for the
+    /// lock, and it is given back like any other idle lock.
     fn lock_ahead(&self, inode: &Arc<Inode>) {
         if !inode.data.is_free() {
             return;

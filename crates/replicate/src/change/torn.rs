@@ -1,10 +1,10 @@
 //! Appends that a power cut has torn.
 //!
-//! A file system may bring the new size of a file to the disk before the bytes that were appended, if these share a block with older
-//! ones. After a power cut the file then ends in zeros that nobody wrote. An application on the same host would have ended, too, and
-//! would repair its file. Here it lives on and appends to the zeros. So a client remembers from where on a file has grown since
-//! its last sync, and when a brick is back after a power cut it cuts off what is nothing but zeros there: nobody was told that
-//! these bytes are safe.
+//! A file system may write the new size of a file to disk before the appended bytes, if these share a block with older
+//! bytes. After a power cut the file then ends in zeros that were never written. A local application would have died
+//! too, and would repair its file on restart. On a client it lives on and appends after the zeros. So a client
+//! remembers the offset from which a file has grown since its last sync. When a brick returns from a power cut, the
+//! client truncates the file there if only zeros follow: these bytes were never reported as durable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +16,19 @@ use mortar_types::{ChildSet, Context, Fd, Gfid, SubvolId};
 use crate::children::Children;
 use crate::locks::{LockCall, Locked, Locker, Target};
 
-/// The largest block of a file system. Beyond the block that has older bytes, contents come before the size.
+/// The largest block size of a file system. Only the block that holds older bytes can be torn: for later blocks, the
+/// contents reach the disk before the size.
 const BLOCK_BYTES_MAX: u32 = 64 << 10;
 
-/// A healer that was quicker holds the lock for a moment. It is not waited for on the brick: the healer may wait for a lock of this client.
+/// Limits the attempts to get the lock, which a healer may hold for a moment. The client polls instead of waiting on
+/// the brick, because the healer may be waiting for a lock of this client.
 const LOCK_TRIES: usize = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// How a file has grown since its last sync.
 #[derive(Clone, Debug)]
 pub(crate) struct Grown {
-    /// Its size before the first append.
+    /// The size of the file before the first unsynced append.
     pub(crate) from: u64,
     /// The copies that may have the appends, each with the session of its disk.
     pub(crate) made: Sessions,
@@ -52,12 +54,14 @@ impl Mender {
         Self { children: Arc::clone(children), locker: Locker::new(Arc::clone(children)) }
     }
 
-    /// Mends those copies in `there` that have lost their power since. Returns what is known of the others.
+    /// Mends the copies in `there` that have lost power since the appends. Returns the record for the remaining copies,
+    /// or `None` if no copy remains.
     pub(crate) async fn mend(&self, gfid: Gfid, grown: Grown, there: ChildSet) -> Option<Grown> {
         let has_lost_power = |id: SubvolId| grown.made[id].is_some_and(|made| made != self.children.disk_session(id));
         let torn = there.filter(has_lost_power);
         let mended = torn.or(grown.mended);
-        // A copy that was mended may not count as there yet: it waits for the one that returns now.
+        // Cut earlier mended copies again, even outside `there`: such a copy may be waiting for the one that returns
+        // now.
         let cut = self.children.with_contents(if torn.is_empty() { torn } else { mended });
         self.children.each(cut, |id| self.cut_zeros(id, gfid, grown.from)).await;
         let made = grown.made.map(|id, made| made.filter(|_| !torn[id]));
@@ -77,7 +81,7 @@ impl Mender {
 
     async fn cut_zeros(&self, id: SubvolId, gfid: Gfid, from: u64) {
         let call = LockCall { gfid, target: Target::Data, owner: self.locker.new_owner(), fd: None };
-        // A client that keeps the lock for longer works with the file as it is.
+        // If another client keeps the lock for longer, it is using the file as it is: leave the file alone.
         let Some(locked) = self.lock(&call, id).await else { return };
         let (ctx, child) = (Context::internal(Context::default().pid), self.children.get(id));
         let read = Read { gfid, fd: Fd::ANONYMOUS, offset: from, size: BLOCK_BYTES_MAX, flags: 0, xdata: None };

@@ -1,12 +1,12 @@
 //! Changes that bricks have answered and may not have on their disks yet.
 //!
-//! A brick whose host loses its power comes back without them and does not know. Its clients do: when a brick is back with another
-//! session of its disk ([`mortar_types::Fops::disk_session`]), they accuse it of every change that it had answered lately and that
-//! was not synced, before they ask anything of it. When a directory is synced while a brick is away that had changed names
-//! there, the brick is accused at once: this client may be gone when it returns.
+//! A brick whose host loses power comes back without these changes and does not know it. Its clients do know. When a
+//! brick returns with a new disk session ([`mortar_types::Fops::disk_session`]), they accuse it of every recent
+//! unsynced change that it had answered, before they use it again. If a directory is synced while a brick that changed
+//! names in it is away, the brick is accused immediately: this client may be gone when the brick returns.
 //!
-//! Also remembers changes with an unknown outcome, made when no brick was left to take a mark: some copies may have them and
-//! others not. They are marked dirty when all bricks are there again.
+//! This module also remembers changes whose outcome is unknown and that no brick was left to mark: some copies may have
+//! them and others not. They are marked dirty when all bricks are up again.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -30,13 +30,13 @@ use crate::fds::{Fds, OpenFd};
 /// and dirty pages have been written (`vm.dirty_expire_centisecs`).
 const COMMITTED_AFTER: Duration = Duration::from_secs(60);
 
-/// Inodes remembered, some 200 bytes each.
+/// Limits the number of remembered inodes, about 200 bytes each.
 const INODES_MAX: usize = 65_536;
 
 /// Remembered inodes that are checked whenever a change is noted.
 const LOOKS: usize = 2;
 
-/// Inodes marked at a time.
+/// Limits how many inodes are marked concurrently.
 const MARKED_AT_ONCE: usize = 32;
 
 struct Entry {
@@ -50,7 +50,8 @@ impl Entry {
         Self { changes: Changes::default(), grown: None, last }
     }
 
-    /// `lost`: when children were lost that have not been told yet. What was on their way to their disks then, is so for ever.
+    /// Whether the entry can be dropped: it is empty, or all bricks have committed its changes. `lost`: when each child
+    /// was lost that has not been accused yet. A change that was uncommitted at that time stays so.
     fn is_done(&self, now: Instant, lost: &HashMap<SubvolId, Instant>) -> bool {
         if now.saturating_duration_since(self.last) <= COMMITTED_AFTER {
             return self.changes.is_nothing() && self.grown.is_none();
@@ -68,12 +69,12 @@ impl Entry {
 #[derive(Default)]
 struct State {
     inodes: HashMap<Gfid, Entry>,
-    /// The same inodes, each once. The first is checked next.
+    /// The keys of `inodes`, each once. The first is checked next for expiry.
     order: VecDeque<Gfid>,
-    /// Shared by most changes, which the same children make in the same sessions.
+    /// The most recent `Sessions`. Most changes share it, because the same children make them in the same sessions.
     sessions: Option<Arc<Sessions>>,
     doubts: HashMap<Gfid, Doubt>,
-    /// When children were lost that have not been told what they may have forgotten.
+    /// When each child was lost, until it is back and has been accused of what it may have forgotten.
     lost: HashMap<SubvolId, Instant>,
     /// Some child has forgotten changes, and no child was up on which that could be recorded.
     is_owed: bool,
@@ -94,7 +95,7 @@ struct Memory {
 }
 
 impl State {
-    /// Checks a few inodes. As this runs for each change that is noted, all get their turn.
+    /// Checks a few inodes and drops the expired ones. This runs for each noted change, so every inode gets its turn.
     fn forget_old(&mut self, now: Instant) {
         for _ in 0..LOOKS {
             let Some(gfid) = self.order.pop_front() else { return };
@@ -142,7 +143,7 @@ impl Memory {
         });
     }
 
-    /// The file is synced, or removed.
+    /// Forgets the appends to a file, because they are synced.
     fn forget_grown(&self, gfid: Gfid) {
         if let Some(entry) = self.state.lock().inodes.get_mut(&gfid) {
             entry.grown = None;
@@ -170,7 +171,7 @@ impl Memory {
         state.is_owed = false;
         let State { inodes, lost, .. } = &mut *state;
         let mut all: Vec<(Gfid, Entry)> = inodes.drain().filter(|(_, entry)| !entry.is_done(now, lost)).collect();
-        // A simulated run repeats step for step.
+        // A fixed order keeps simulated runs reproducible.
         all.sort_unstable_by_key(|(gfid, _)| *gfid);
         all
     }
@@ -211,9 +212,10 @@ pub(crate) struct Unsynced {
     changelogs: Arc<Changelogs>,
     memory: Memory,
     mender: Mender,
-    /// Held while a child that is back is accused. The changes taken from the memory for that are recorded nowhere else.
+    /// Write-locked while a returned child is being accused. During that time, the changes taken out of `memory` are
+    /// recorded nowhere else, so syncs must wait.
     accusing: tokio::sync::RwLock<()>,
-    /// The bricks' indexes name the entries that a copy missed (`granular-entry-heal`).
+    /// Whether the bricks' indexes list the names that a copy missed (`granular-entry-heal`).
     names_are_indexed: bool,
 }
 
@@ -255,12 +257,12 @@ impl Unsynced {
         self.memory.forget_grown(gfid);
     }
 
-    /// A child is gone. From now on it brings nothing to its disk.
+    /// Notes when a child went down. Its changes do not count as committed by time that passes after this moment.
     pub(crate) fn child_is_lost(&self, id: SubvolId) {
         self.memory.state.lock().lost.entry(id).or_insert_with(Instant::now);
     }
 
-    /// A child that is back has been told what it may have forgotten.
+    /// Notes that a returned child has been accused of what it may have forgotten.
     pub(crate) fn child_is_told(&self, id: SubvolId) {
         self.memory.state.lock().lost.remove(&id);
     }
@@ -269,7 +271,7 @@ impl Unsynced {
         changes.forgotten(now, self.children.arbiters)
     }
 
-    /// Notes a change with an unknown outcome of which no brick could take note.
+    /// Notes a change whose outcome is unknown and that no brick could mark.
     pub(crate) fn doubt(&self, gfid: Gfid, what: What<'_>) {
         self.memory.doubt(gfid, what);
     }
@@ -283,8 +285,9 @@ impl Unsynced {
         self.memory.has_doubts()
     }
 
-    /// A file's contents and attributes are on the disks of the children in `synced`; other copies that missed the contents are
-    /// accused of that. Returns when the children that may have forgotten attributes are accused, too.
+    /// Notes that a file's contents and attributes are on the disks of the children in `synced`. Copies that missed the
+    /// contents are accused already. Before it returns, this also accuses the children that may have forgotten
+    /// attributes.
     pub(crate) async fn note_synced(&self, gfid: Gfid, synced: ChildSet) {
         let _nobody_is_being_accused = self.accusing.read().await;
         self.memory.forget_grown(gfid);
@@ -351,8 +354,8 @@ impl Unsynced {
         self.memory.state.lock().is_owed
     }
 
-    /// Accuses children that are back with another session of their disks, `id` the last of them, of the changes that they may
-    /// have forgotten.
+    /// Accuses the children that have returned with a new disk session of the changes that they may have forgotten.
+    /// `id` is the child that has just returned.
     pub(crate) async fn accuse_returned(&self, id: SubvolId) {
         let _accusing = self.accusing.write().await;
         // The child that is back may accuse others: it has the changes of its current session.
@@ -425,7 +428,7 @@ impl Unsynced {
         let lost = forgotten.names.iter().map(|(_, lost)| lost).chain([&forgotten.more_names]);
         let (accused, kept) =
             lost.fold((ChildSet::NONE, ChildSet::NONE), |(by, kept), lost| (by.or(lost.by), kept.or(lost.kept)));
-        // The counter of contents asks for a comparison of all names.
+        // A non-zero data counter on a directory makes the heal compare all names.
         let pending = self.changelogs.clean().map(|id, clean| if accused[id] { Changelog([1, 0, 1]) } else { *clean });
         let witnesses = witnesses.and(kept).minus(accused);
         if witnesses.is_empty() {
@@ -460,7 +463,7 @@ impl Unsynced {
                 let marked =
                     self.changelogs.mark(gfid, up, ChildSet::NONE, slot, Changelog::in_slot(slot, 1), None).await;
                 if self.changelogs.must_be_recorded(&marked).is_err() {
-                    // They have gone again.
+                    // Bricks are down again: retry when they are back.
                     self.doubt(gfid, what);
                 }
             }
@@ -476,7 +479,7 @@ impl Unsynced {
     }
 }
 
-/// A child that could not do it fails all; one that is away or lacks the directory does not.
+/// The combined reply to an FSYNCDIR. It fails if any child failed, except one that is away or lacks the directory.
 fn synced_everywhere(mut replies: Replies) -> Outcome<Reply> {
     let failed = replies.iter_mut().find_map(|(_, reply)| match reply {
         Some(Err(failure)) if !matches!(failure.errno, Errno::ENOTCONN | Errno::ENOENT | Errno::ESTALE) => {

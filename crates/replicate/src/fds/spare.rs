@@ -1,7 +1,8 @@
 //! Files that stay open on the bricks for a moment after they were closed here.
 //!
-//! Programs open a shared log or database for each entry, and opening and closing it on every copy takes more calls than the change. So while a file is
-//! contended, the next open of the same kind by the same user gets the fds of the last one, which the bricks have allowed a moment ago.
+//! Programs open a shared log or database for each entry, and opening and closing it on every copy takes more calls
+//! than the change itself. So while a file is contended, an open with the same flags by the same user reuses the fds of
+//! the previous one, which the bricks permitted a moment ago.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,21 +13,21 @@ use mortar_types::{Context, Fd, Gfid};
 
 use super::{Fds, OpenFd};
 
-/// For so long after the bricks have opened a file, they are believed to allow it again.
+/// How long after the bricks have permitted an open they are assumed to permit it again.
 const SPARE_FOR: Duration = Duration::from_millis(500);
-/// Files at a time.
+/// Limits the number of files that have spares.
 const FILES_MAX: usize = 256;
-/// Of each file: the kernel may tell of a close after the next open.
+/// Limits the spares of one file. One is not enough: the kernel may report a close after the next open.
 const SPARES_MAX: usize = 4;
 
-/// An open file that may serve again.
+/// An open file that can be reused.
 pub(super) struct Spare {
     open: Arc<OpenFd>,
     is_in_use: bool,
 }
 
 impl Fds {
-    /// Lets a file that the bricks have just opened serve again when it has been closed.
+    /// Makes a file that the bricks have just opened reusable after it is closed.
     pub(crate) fn keep_spare(self: &Arc<Self>, fd: Fd) {
         let Ok(Some(open)) = self.get(fd) else { return };
         let (gfid, mut spares) = (open.inode.gfid, self.spares.lock());
@@ -38,7 +39,7 @@ impl Fds {
         if spares.len() < SPARES_MAX {
             spares.push(Spare { open, is_in_use: true });
         }
-        // All go when the time of the first one is over.
+        // The timer of the first spare drops all spares of the file.
         if spares.len() > 1 {
             return;
         }
@@ -51,7 +52,7 @@ impl Fds {
         });
     }
 
-    /// Opens the file without asking the bricks, if that is possible.
+    /// Opens the file by reusing a spare, without asking the bricks. `None` if no matching spare is free.
     pub(crate) fn open_spare(&self, ctx: &Context, gfid: Gfid, flags: u32) -> Option<Fd> {
         let mut spares = self.spares.lock();
         let spare = spares.get_mut(&gfid)?.iter_mut().find(|Spare { open, is_in_use }| {
@@ -64,7 +65,7 @@ impl Fds {
         Some(fd)
     }
 
-    /// The caller of an open has closed the file.
+    /// Makes a spare available again after its user has closed it.
     pub(super) fn return_spare(&self, open: &Arc<OpenFd>) {
         let mut spares = self.spares.lock();
         let mut spares = spares.get_mut(&open.inode.gfid).into_iter().flatten();
@@ -73,13 +74,13 @@ impl Fds {
         }
     }
 
-    /// The next open of the file asks the bricks, and the next close tells them.
+    /// Drops the spares of a file: its next open and close go to the bricks.
     pub(crate) fn drop_spare(&self, gfid: Gfid) {
         let spare = self.spares.lock().remove(&gfid);
         drop(spare);
     }
 
-    /// The same for all files.
+    /// Drops the spares of all files.
     pub(crate) fn drop_spares(&self) {
         let spares = std::mem::take(&mut *self.spares.lock());
         drop(spares);

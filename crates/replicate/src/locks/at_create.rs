@@ -20,13 +20,14 @@ pub(crate) struct Bundle {
     inode: Arc<Inode>,
     call: LockCall,
     asked: SubvolMap<Option<u64>>,
-    /// The children that made the file with lock and mark.
+    /// The children that created the file with the lock and the mark.
     locked: ChildSet,
     installed: bool,
 }
 
 impl KeptLocks {
-    /// Makes a CREATE for writing ask for the lock and the mark, too, unless it leaves the file closed.
+    /// Adds a request for the data lock and the dirty mark to a CREATE for writing. `None` if nothing was added, for
+    /// example because the CREATE leaves the file closed.
     pub(crate) fn bundle_create(
         self: &Arc<Self>,
         inodes: &Inodes,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time after the first contention. A healer comes once and goes; another client comes again and again.
+/// How long the first contention lasts. It is short because a healer comes only once; another client keeps coming.
 const FIRST: Duration = Duration::from_millis(500);
 
-/// The time doubles whenever other clients are back soon after it.
+/// The period in which a lock counts as contended. It doubles whenever contention returns soon after its end.
 #[derive(Default)]
 pub(crate) struct Contention {
     until: Option<Instant>,
@@ -19,7 +19,7 @@ impl Contention {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Another client wants the directory. The time never exceeds `most`.
+    /// Records that another client wants the lock. The period never exceeds `most`.
     pub(crate) fn begin(&mut self, most: Duration) {
         let now = Instant::now();
         self.lasts = match self.until {

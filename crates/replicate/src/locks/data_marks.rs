@@ -1,7 +1,8 @@
 //! The dirty mark on a file's contents, which stands while their lock is kept.
 //!
-//! Our own bricks take and give back lock and mark in one message. A change of contents itself never travels with its lock:
-//! where one brick grants the lock and another does not, it would be made on some bricks without the lock on all.
+//! Mortar's bricks take the lock and raise the mark in one message, and undo both in one. A change of contents never
+//! travels with its lock request: if only some bricks granted the lock, they would make the change without the lock
+//! being held on all.
 
 use std::sync::Arc;
 
@@ -75,7 +76,8 @@ impl DataMarks {
         if cleared.done != *clear && !matches!(cleared.errno, Some(Errno::ENOENT | Errno::ESTALE)) {
             let layer = &self.children.layer;
             if cleared.errno == Some(Errno::ENOTCONN) {
-                // So it is with every file at work when a brick ends, which is in the log already.
+                // Only debug: this happens to every file in use when a brick goes down, and that event is already
+                // logged.
                 tracing::debug!(gfid = %inode.gfid, %layer, "a dirty mark stays until a heal");
             } else {
                 tracing::warn!(gfid = %inode.gfid, errno = ?cleared.errno, %layer, "a dirty mark stays until a heal");
@@ -96,7 +98,7 @@ impl DataMarks {
                 self.children.get(id).call(&ctx, request.into())
             })
             .await;
-        // Removed meanwhile: there is nothing to make durable.
+        // A copy on which the file was removed meanwhile counts as flushed.
         replies.select(|_, reply| match reply {
             Some(Ok(_)) => true,
             Some(Err(failure)) => matches!(failure.errno, Errno::ENOENT | Errno::ESTALE),
@@ -121,7 +123,8 @@ impl DataMarks {
         let unheeded = marked.minus(granted);
         if errnos.contains(&Errno::EAGAIN) || !unheeded.is_empty() {
             self.unmark_and_unlock(call, granted).await;
-            // Another brick than the one that took compounds, met in the moment of its coming back.
+            // These bricks raised the mark but ignored the lock: they have just come back as bricks that take no
+            // compounds.
             if !unheeded.is_empty() {
                 self.changelogs.move_counters(call.gfid, fd, unheeded, &self.changelogs.lowering(), None).await;
             }
@@ -146,7 +149,7 @@ impl DataMarks {
         self.locker.unlock(call, held.minus(unlocked)).await;
     }
 
-    /// The xdata with which moving the counters on `targets` gives the lock back, too.
+    /// The xdata that makes an xattrop on `targets` also release the lock. `None` if they take no compounds.
     pub(crate) fn unlock_xdata(&self, call: &LockCall, targets: ChildSet) -> Option<Dict> {
         if !self.children.takes_compounds(targets) {
             return None;

@@ -1,7 +1,8 @@
 //! Order among this client's own operations on one inode.
 //!
-//! The bricks do not keep two operations apart that use the same kept lock, so each brick could apply them in another order. A
-//! gate lets operations on disjoint ranges or names run at the same time and queues overlapping ones, first come first served.
+//! The bricks do not serialise two operations that share a kept lock, so each brick could apply them in a different
+//! order. A gate lets operations on disjoint ranges or names run concurrently and queues overlapping ones, first come
+//! first served.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// What an operation needs for itself.
+/// The range or name that an operation needs exclusively.
 pub(crate) trait Claim: Send + 'static {
     fn overlaps(&self, other: &Self) -> bool;
 }
@@ -118,7 +119,8 @@ impl<C: Claim> Gate<C> {
     }
 
     fn leave(self: &Arc<Self>, id: u64) {
-        // Passes of callers that gave up waiting: dropping one leaves again, so it must happen after unlocking.
+        // Passes of callers that gave up waiting. Dropping a pass calls `leave` again, so drop them after unlocking the
+        // queue.
         let mut given_up = Vec::new();
         let mut queue = self.queue.lock();
         debug_assert!(

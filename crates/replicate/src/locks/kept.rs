@@ -34,7 +34,7 @@ use name_lock::OwnLock;
 
 /// Locks kept at most. Beyond that, each is given back after its operation. A brick holds as many for this client.
 const KEPT_MAX: usize = 8_192;
-/// Idle locks are given back together, so that a brick gets one message for many files.
+/// Idle timers are rounded up to this interval, so that many locks are given back in one message to a brick.
 const TOGETHER: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,9 +62,9 @@ pub(crate) struct Grant {
     granted: ChildSet,
     refused: Refused,
     taken_at: Instant,
-    /// What stands on the bricks under this lock (contents only).
+    /// The state of the dirty mark and of the changes made under this lock (data locks only).
     pub(crate) burst: Mutex<Burst>,
-    /// What is known of the directory's names (names only).
+    /// The cache of the directory's names (entry locks only).
     pub(crate) names: Names,
 }
 
@@ -99,7 +99,8 @@ impl Grant {
         still_locked(children, self.granted, &self.asked)
     }
 
-    /// Whether it can serve another operation: no child that could take part lacks the lock, and it is not too old.
+    /// Whether the lock can serve another operation: every child that is up was asked for it, some child still holds
+    /// it, and it is not too old.
     fn is_fresh(&self, children: &Children, age_max: Duration) -> bool {
         let asked_all = children.ids().all(|id| !children.is_up(id) || self.asked[id] == Some(children.lock_epoch(id)));
         asked_all && !self.valid(children).is_empty() && self.taken_at.elapsed() < age_max
@@ -110,8 +111,8 @@ impl Grant {
         self.refused.errno
     }
 
-    /// Those of `missed` that should have had the change. Where the inode is gone already, another client is removing it; and a
-    /// brick that missed that the inode was made is accused of that.
+    /// Those of `missed` that should have had the change: all but the children that lack the inode. There, either
+    /// another client is removing the inode, or the brick missed its creation and is already accused of that.
     pub(crate) fn to_blame(&self, missed: ChildSet) -> ChildSet {
         missed.minus(self.refused.gone)
     }
@@ -138,12 +139,12 @@ struct State {
     phase: Phase,
     /// Operations under way under the lock.
     users: usize,
-    /// Another client wants it, or it is of no further use.
+    /// Set when the lock is to be given back: another client wants it, or it is of no further use.
     give_back: bool,
     last_used: Instant,
-    /// A timer watches for idleness.
+    /// Whether a timer task is running that gives the lock back when it is idle.
     watched: bool,
-    /// While this is on, names are locked one by one, and a brick may make the changes of contents.
+    /// While the lock is contended, names are locked one by one, and changes may go to the lead.
     contention: Contention,
 }
 
@@ -175,7 +176,7 @@ impl Kept {
         Self { state: Mutex::new(state), changed: Notify::new() }
     }
 
-    /// Another client has the lock, and needs it for a while.
+    /// Records that another client holds or wants the lock. It then counts as contended for at most `most`.
     pub(crate) fn contend(&self, most: Duration) {
         self.state.lock().contention.begin(most);
     }
@@ -213,7 +214,7 @@ pub(crate) struct KeptLocks {
     pub(crate) children: Arc<Children>,
     pub(crate) locker: Arc<Locker>,
     pub(crate) marks: DataMarks,
-    /// `None`: every lock is given back after its operation (`cluster.eager-lock off`).
+    /// `false`: every lock is given back after its operation (`cluster.eager-lock off`).
     keeps: bool,
     times: Times,
     started: Instant,
@@ -369,7 +370,7 @@ impl KeptLocks {
         self.keeps && self.count.load(Ordering::Relaxed) <= KEPT_MAX
     }
 
-    /// The last user of a lock is gone: gives it back, now or when it has been idle.
+    /// Called when the last user of a lock is gone. Gives the lock back now, or starts the idle timer.
     fn rest(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, state: &mut State) {
         if !self.may_keep() {
             state.give_back = true;
@@ -383,7 +384,7 @@ impl KeptLocks {
         }
     }
 
-    /// Another client wants the lock.
+    /// Handles a brick's notice that another client wants the lock.
     pub(crate) fn contention(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind) {
         inode.kept(kind).contend(self.times.contended_max);
         self.give_back(inode, kind);
@@ -428,7 +429,8 @@ impl KeptLocks {
             LockKind::Data => self.marks.finish(inode, grant).await,
             LockKind::Metadata | LockKind::Entry => ChildSet::NONE,
         };
-        // Also where it may be lost: an unlock of nothing is refused without harm, a forgotten lock would stay.
+        // Also unlock where the lock may be lost: a needless unlock is refused without harm, but a forgotten lock would
+        // stay.
         self.locker.unlock(&grant.call, grant.granted.and(self.children.up()).minus(unlocked)).await;
     }
 
@@ -492,15 +494,16 @@ impl KeptLocks {
         self.lock_once(call, among).await.map(NameLock::Own)
     }
 
-    /// Keeps other clients from moving directories into others. Two could otherwise move two directories into each other, each
-    /// first on another brick. Clients of GlusterFS do not take it.
+    /// Takes the lock that keeps other clients from moving directories to other parents. Without it, two clients could
+    /// move two directories into each other, each starting on a different brick. GlusterFS's clients do not take this
+    /// lock.
     pub(crate) async fn hold_directory_moves(self: &Arc<Self>) -> Outcome<OwnLock> {
         let owner = self.locker.new_owner();
         let call = LockCall { gfid: Gfid::ROOT, target: Target::DirectoryMove, owner, fd: None };
         self.lock_once(call, self.children.everybody()).await
     }
 
-    /// Contents and attributes: their locks are never refused for contention.
+    /// Like [`Self::hold`], for data and metadata locks, which are never refused for contention.
     pub(crate) async fn hold_inode(
         self: &Arc<Self>,
         inode: &Arc<Inode>,

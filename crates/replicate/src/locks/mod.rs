@@ -1,8 +1,8 @@
 //! Locks on the bricks: taking and giving back one lock on all children.
 //!
-//! All children are asked at once first, and one after the other when another client has the lock somewhere. That order (child 0
-//! first, waiting at each) keeps clients from waiting for each other in a circle; every client of the volume follows it
-//! (`afr/afr-lk-common.c`).
+//! All children are first asked concurrently, without waiting. If another client has the lock on any of them, they are
+//! asked one after the other. That order (child 0 first, waiting at each) prevents deadlocks between clients; every
+//! client of the volume follows it (`afr/afr-lk-common.c`).
 //!
 //! * [`kept`]: locks that this client keeps between its operations, as [`contention`] allows;
 //! * [`data_marks`]: the dirty mark that stands while the lock on a file's contents is kept;
@@ -41,7 +41,7 @@ pub(crate) enum Target {
     Data,
     /// The attributes of an inode.
     Metadata,
-    /// A name in a directory; `None` all of them.
+    /// A name in a directory; `None` means all names.
     Entry(Option<Bytes>),
     /// Moving directories into others.
     DirectoryMove,
@@ -53,7 +53,7 @@ pub(crate) struct LockCall {
     pub(crate) gfid: Gfid,
     pub(crate) target: Target,
     pub(crate) owner: LkOwner,
-    /// For an unlinked file the brick finds the inode by the open file only.
+    /// The open file, if any. A brick finds an unlinked inode only through its fd.
     pub(crate) fd: Option<Arc<OpenFd>>,
 }
 
@@ -98,7 +98,7 @@ fn entrylk(gfid: Gfid, name: Option<Bytes>, domain: Bytes, step: Step) -> Reques
 pub(crate) struct Locked {
     /// The children that granted the lock.
     pub(crate) granted: ChildSet,
-    /// Why others did not: the most telling errno.
+    /// The most significant errno of the children that refused.
     pub(crate) errno: Option<Errno>,
     /// The children that no longer have the inode.
     pub(crate) gone: ChildSet,
@@ -130,8 +130,8 @@ impl Locker {
         LkOwner::from_u64(self.next_owner.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Asks all of `targets` at once, without waiting. Where another client has the lock, returns `None` after giving back what
-    /// was granted.
+    /// Asks all of `targets` concurrently, without waiting for the lock. If another client has the lock on any of them,
+    /// gives back what was granted and returns `None`.
     pub(crate) async fn try_lock(&self, call: &LockCall, targets: ChildSet) -> Option<Locked> {
         let ctx = context(&call.owner);
         let replies =
@@ -172,7 +172,7 @@ impl Locker {
         }
     }
 
-    /// Failures do not matter: a brick drops the locks of a connection that ends.
+    /// Unlocks on `held`. Failures are ignored: a brick drops the locks of a connection that ends.
     pub(crate) async fn unlock(&self, call: &LockCall, held: ChildSet) {
         let ctx = context(&call.owner);
         self.children.each(held, |id| self.children.get(id).call(&ctx, call.request(self, id, Step::Unlock))).await;

@@ -7,7 +7,8 @@ use crate::all_children::first_success;
 use crate::children::Children;
 use crate::fds::Fds;
 
-/// An unlock must reach every child, with a quorum or without: a lock that stays would keep all clients waiting.
+/// Passes a lock request to the children. An unlock goes to every child, even without a quorum: a lock that stays would
+/// block all clients.
 pub(crate) async fn pass_lock(children: &Children, fds: &Fds, ctx: &Context, request: Request) -> Outcome<Reply> {
     let fd = fds.of(&request)?;
     let (attempt, waits, unlocks) = as_attempt(&request);
@@ -37,7 +38,7 @@ pub(crate) async fn pass_lock(children: &Children, fds: &Fds, ctx: &Context, req
     outcome
 }
 
-/// The request without waiting, whether it would wait, whether it unlocks.
+/// Returns the non-blocking form of the request, whether the original would wait, and whether it is an unlock.
 fn as_attempt(request: &Request) -> (Request, bool, bool) {
     let mut attempt = request.clone();
     let mut waits = false;

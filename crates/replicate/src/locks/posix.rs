@@ -23,12 +23,12 @@ pub(crate) struct PosixLocks {
     fds: Arc<Fds>,
     inodes: Arc<Inodes>,
     book: Mutex<Book>,
-    /// Unlocks share it; taking a lock again on a child that has come up holds it alone. So no lock is taken again that was just
-    /// given back.
+    /// Read-locked by unlocks, write-locked while a lock is restored on a child that has come up. This keeps a lock
+    /// that was just released from being restored.
     order: tokio::sync::RwLock<()>,
 }
 
-/// What the children have said to a request that went to one after the other.
+/// The combined replies to a request that went to one child after the other.
 struct InTurn {
     /// The children where it succeeded.
     taken: ChildSet,
@@ -49,12 +49,12 @@ impl PosixLocks {
         self.book.lock().is_empty()
     }
 
-    /// The file is closed, and its locks are gone.
+    /// Forgets the locks that were taken through `fd`, which is being closed.
     pub(crate) fn released(&self, gfid: mortar_types::Gfid, fd: mortar_types::Fd) {
         let mut book = self.book.lock();
         if !book.through(gfid, fd).is_empty() {
             book.release(gfid, fd);
-            // The bricks give them back when they close the file.
+            // The bricks release these locks when they close the file, so it must not stay open as a spare.
             self.fds.drop_spare(gfid);
         }
     }
@@ -98,7 +98,7 @@ impl PosixLocks {
         }
         if sets {
             self.book.lock().set(request.gfid, request.fd, &as_held(&request));
-            // Children that have come up since the first one was asked.
+            // Also take the locks on children that came up while this request ran.
             for id in self.children.ids().filter(|id| !up[*id] && self.children.is_up(*id)) {
                 self.lock_again(id).await;
             }
@@ -179,7 +179,7 @@ impl PosixLocks {
             let Ok(open) = self.fds.get(fd) else { continue };
             let request = Lk { gfid, fd, cmd: LockCmd::Set, kind: flock.kind, flock, xdata: None };
             if let Err(failure) = self.fds.send_one(&ctx, request.into(), id, open.as_ref(), None).await {
-                // Another client may have it here while it waits for it on another child.
+                // Another client may hold the lock on this child while it waits for the lock on another child.
                 tracing::debug!(%gfid, child = id.0, errno = %failure.errno, "a lock is not held by a child that came up");
             }
         }

@@ -18,20 +18,22 @@ use crate::fds::{Fds, OpenFd};
 use crate::healer::Healer;
 use crate::inode::{Inode, Inodes, Known};
 
-/// How long a copy stays distrusted before a change without asking again. Bounds the cost of asking while a heal goes on.
+/// How long a change relies on a cached accusation before the bricks are asked again. Limits the cost of asking while a
+/// heal runs.
 const DISTRUST_LASTS: Duration = Duration::from_millis(100);
 
-/// How long the result of a lookup is believed without asking again. Bounds how old a read may be when another client alone has
-/// lost a copy. As long as a mount believes attributes (`attribute-timeout`), after which it asks anyway.
+/// How long the result of a lookup is cached. Limits how stale a read can be when only another client has lost a copy.
+/// Equal to the time for which a mount caches attributes (`attribute-timeout`), after which it asks anyway.
 pub(crate) const BELIEVED_FOR: Duration = Duration::from_secs(1);
 
-/// How long it is believed at most while a brick is late with its answer: about as long as it takes to give such a brick up.
+/// The longest time that the result of a lookup is used while a brick is slow to answer a new one: about as long as it
+/// takes to give such a brick up.
 const BELIEVED_AT_MOST: Duration = Duration::from_secs(2);
 
-/// How long reads wait for that answer before they go on with what is known.
+/// How long a read waits for a new lookup before it goes on with the cached result.
 const ANSWER_WAIT: Duration = Duration::from_millis(50);
 
-/// What an inode is called, for the healer; null and empty where that is unknown.
+/// The parent and name of an inode, for the healer; null and empty if unknown.
 #[derive(Clone, Copy)]
 pub(crate) struct Place<'a> {
     pub(crate) parent: Gfid,
@@ -87,8 +89,8 @@ impl Copies {
         let generation = self.children.generation();
         let mut xdata = Dict::new();
         self.ask(&mut xdata, false);
-        // Whoever has found a file by its name uses it to the end, though another client removes or replaces it meanwhile. Bricks keep such files
-        // for a moment.
+        // An application that has found a file by name must be able to finish with it, even if another client removes
+        // or replaces the file meanwhile. Bricks keep such files for a moment.
         xdata.set(keys::UNLINKED_LOOKUP, Value::Int(1));
         let gfid = inode.gfid;
         let lookup =
@@ -126,7 +128,7 @@ impl Copies {
             && !has_lost.is_empty()
             && self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await.and(among).is_empty()
         {
-            // Removed, and a stale copy would go on showing names in it.
+            // The directory was removed. A stale copy would go on showing names in it.
             return Err(Errno::ESTALE.into());
         }
         let known = self.interpret(
@@ -144,8 +146,8 @@ impl Copies {
         Ok(known)
     }
 
-    /// For a file that was unlinked while it is open, so that only the open file leads to it. The answers to `fstat` replace those in
-    /// `replies`.
+    /// Asks about a file that was unlinked while open, which only its fd still reaches. The answers to `fstat` replace
+    /// those in `replies`.
     async fn ask_through_open_file(
         &self,
         ctx: &Context,
@@ -161,7 +163,8 @@ impl Copies {
                 replies[id] = Some(Ok(LookupReply { stat: stat.stat, postparent, xdata: stat.xdata.clone() }));
             }
         }
-        // Such a copy ends with its brick, and its accusations against the others with it: too few may all be stale.
+        // An unlinked copy, and its accusations of the others, are lost when its brick stops. So fewer copies than a
+        // quorum may all be stale.
         let left = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
         if !left.is_empty() && !self.children.is_quorum(left) {
             return Err(Errno::EIO.into());
@@ -199,8 +202,8 @@ impl Copies {
         }
     }
 
-    /// A change of a file that comes after one of its names hides which copy has missed the name. Where copies disagree all the same, the
-    /// directories tell.
+    /// Narrows `known.readable.latest` if its copies have different link counts. That happens when a later change of
+    /// the file hides which copy missed a link or unlink; the counters of the parent directories then decide.
     pub(crate) async fn settle_names(&self, gfid: Gfid, replies: &Replies, known: &mut Known) {
         let links = |id: SubvolId| Some(replies[id].as_ref()?.as_ref().ok()?.stat.nlink);
         let latest: ChildSet = replies.ids().filter(|id| known.readable.latest[*id] && links(*id).is_some()).collect();
@@ -214,8 +217,8 @@ impl Copies {
         }
     }
 
-    /// Puts the questions of a lookup into its xdata. It never asks to give an object without gfid one: a heal does that, under
-    /// locks.
+    /// Adds this layer's questions to the xdata of a lookup. It never asks a brick to assign a gfid to an object that
+    /// has none: that must be done under locks.
     pub(crate) fn ask(&self, xdata: &mut Dict, named: bool) {
         xdata.remove(keys::GFID_REQ);
         self.changelogs.keys.request(xdata);

@@ -5,7 +5,7 @@
 use mortar_logic::recent::RecentNames;
 use mortar_types::{FileType, Gfid, Iatt};
 
-/// Names per generation, about 100 bytes each.
+/// Limits the names in each generation of the table, about 100 bytes each.
 const NAMES_MAX: usize = 8_192;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct Hint {
 }
 
 impl Hint {
-    /// `None` for attributes of no kind of file.
+    /// `None` if the attributes have no valid file type.
     pub(crate) fn of(stat: &Iatt) -> Option<Self> {
         Some(Self { gfid: stat.gfid, kind: stat.file_type()? })
     }

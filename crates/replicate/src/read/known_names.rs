@@ -4,8 +4,8 @@
 //! other one, as before each create, mkdir and rename, is answered without asking the bricks. The set is never too small: own
 //! new names are added before the bricks are asked to make them, and names are removed only when they are gone from all copies.
 //!
-//! The knowledge belongs to one grant of the lock and ends with it. A brick that cannot be reached may take the lock away
-//! unnoticed; the age up to which a grant is used bounds that ([`crate::Options::keep_age_max`]).
+//! The set belongs to one grant of the lock and is dropped with it. An unreachable brick may revoke the lock unnoticed;
+//! the maximum age of a grant limits that risk ([`crate::Options::keep_age_max`]).
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -20,32 +20,33 @@ use super::Reader;
 use crate::inode::Inode;
 use crate::locks::kept::{Grant, KeptLocks};
 
-/// Names known at most, 8 bytes each.
+/// Limits the names cached for one directory, 8 bytes each.
 const NAMES_MAX: usize = 65_536;
 
 /// The size of one READDIR's reply, in bytes on the wire.
 const PAGE_BYTES: u32 = 64 * 1024;
 
-/// A directory is listed after this many lookups of absent names under one grant ...
+/// How many lookups of absent names under one grant are needed before a directory is listed.
 const MISSES_MIN: u32 = 2;
 
-/// ... and a large one only after one such lookup per this many names, which is what the bricks' answer to it costs.
+/// A large directory is listed only after one lookup of an absent name per this many names: listing them costs the
+/// bricks about as much as one lookup.
 const NAMES_PER_MISS: usize = 64;
 
-/// What is known under one grant.
+/// The hashes of the names that a directory may have, valid under one grant of its entry lock.
 pub(crate) struct Names {
     hasher: RandomState,
     state: Mutex<State>,
 }
 
 enum State {
-    /// So many absent names were looked up. `own`: names that own changes may have made; a change that is under way may reach
-    /// the brick after the listing.
+    /// Not listed yet. `misses`: how many absent names were looked up. `own`: names that this client may have created;
+    /// a change that is under way may reach the brick after the listing.
     Unknown {
         misses: u32,
         own: HashSet<u64>,
     },
-    /// The directory is being listed. Holds own new names already.
+    /// The directory is being listed. The set already includes this client's new names.
     Coming(HashSet<u64>),
     Known(HashSet<u64>),
     /// The names cannot be learnt under this grant.
@@ -81,13 +82,14 @@ impl Names {
 
     /// Removes a name that is gone from every copy. To be called before any client may make it again.
     pub(crate) fn is_gone(&self, name: &[u8]) {
-        // A listing under way may still bring it.
+        // While a listing is under way the name stays: the listing may still return it.
         if let State::Known(names) = &mut *self.state.lock() {
             names.remove(&self.hasher.hash_one(name));
         }
     }
 
-    /// Counts a name that the bricks did not have. Returns whether to list the directory now, which had `expected` names before.
+    /// Counts a lookup of an absent name. Returns whether to list the directory now. `expected`: the number of names at
+    /// its last listing.
     fn missed(&self, expected: usize) -> bool {
         let mut state = self.state.lock();
         let State::Unknown { misses, own } = &mut *state else { return false };
@@ -108,7 +110,8 @@ impl Names {
         names.len() <= NAMES_MAX
     }
 
-    /// Ends the listing. Returns how many names there are, or how many were found when there are too many.
+    /// Ends the listing. Returns how many names there are, or how many were found if there are too many. `None` if the
+    /// listing failed.
     fn settle(&self, complete: bool) -> Option<usize> {
         let mut state = self.state.lock();
         let State::Coming(names) = &mut *state else { return None };
@@ -130,7 +133,7 @@ impl KnownNames {
         self.locks.held(&parent.entry).is_some_and(|grant| grant.names.is_absent(name))
     }
 
-    /// The bricks had no such name. After a few of these the directory is listed in the background.
+    /// Counts a lookup of a name that the bricks did not have. After a few, lists the directory in the background.
     pub(crate) fn missed(&self, parent: &Arc<Inode>) {
         let Some(grant) = self.locks.held(&parent.entry) else { return };
         if grant.names.missed(parent.names_count.load(Ordering::Relaxed)) {
@@ -198,7 +201,7 @@ mod tests {
         let names = Names::default();
         listed(&names, &["a"]);
         names.may_come(b"mine");
-        // Removed before the listing passed it by: it may come up yet.
+        // The listing may already have read the removed name, so it still counts as present.
         names.is_gone(b"a");
         names.settle(true);
         assert!(!names.is_absent(b"mine") && !names.is_absent(b"a"));

@@ -21,14 +21,14 @@ use crate::fds::{Fds, OpenFd};
 /// Names remembered per open directory, 8 bytes each. A longer listing fails when its child is lost.
 const SEEN_MAX: usize = 500_000;
 
-/// Where an open directory's listing stands.
+/// The progress of the listing of an open directory.
 #[derive(Default)]
 pub(crate) struct Listing {
     /// The child whose offsets the caller has.
     child: Option<SubvolId>,
     /// Hashes of the names given out since the start.
     seen: HashSet<u64>,
-    /// Began again at another child: what was seen is left out.
+    /// Set when the listing has restarted at another child. Names in `seen` are then skipped.
     moved: bool,
 }
 
@@ -89,7 +89,8 @@ impl Listings {
         };
         *self.copies.inodes.get(gfid).listed.lock() = Some(Instant::now());
         while let Some(next) = self.tidy(gfid, open.as_deref(), &mut reply) {
-            // Everything on this page was known: the caller would take an empty one for the end.
+            // All entries of this page were filtered out. Fetch the next one: the caller would take an empty page for
+            // the end.
             set_offset(&mut request, next);
             reply = self.fds.send_one(ctx, request.clone(), child, open.as_ref(), None).await?;
         }
@@ -99,7 +100,8 @@ impl Listings {
         Ok(reply)
     }
 
-    /// Lists from a good child other than `lost`, and returns which one it is. Starts at the beginning when `lost` had begun.
+    /// Lists from a good child other than `lost`, and returns the reply with that child. Restarts at offset 0 if a
+    /// child was lost.
     async fn list_elsewhere(
         &self,
         ctx: &Context,
@@ -111,17 +113,19 @@ impl Listings {
         let inode = self.copies.inodes.get(gfid);
         let known = match self.copies.is_nothing_pending(self.children.generation()) {
             Some(true) => self.copies.known(ctx, &inode, open).await?,
-            // Names that others removed must not come back for as long as what is remembered is believed elsewhere.
+            // Some heal may be pending, so ask the bricks: the cache could choose a stale copy that lists removed
+            // names.
             _ => self.copies.refresh(ctx, &inode, open).await?,
         };
         let mut untried = known.readable.data;
         if untried.is_empty() {
-            // An arbiter that has missed none has all names.
+            // An informed arbiter has all names.
             untried = known.readable.informed;
         }
         if untried.is_empty() {
             if self.children.quorum.is_configured() && self.children.up() != self.children.everybody() {
-                // The copy that is away may have names that these have missed, and what they list would look complete.
+                // The copy that is away may have names that the others have missed, and their listing would look
+                // complete.
                 return Err(Errno::EIO.into());
             }
             // Names that differ are united by a heal; until then one side is shown.
@@ -137,7 +141,7 @@ impl Listings {
         let mut asked_again = false;
         loop {
             let Some(child) = self.reader.choose(untried, gfid, ctx, FileType::Directory) else {
-                // All that were good are gone. What was remembered may be older than a heal of another copy.
+                // All copies cached as good are down. Ask again: another copy may have been healed since.
                 if asked_again || last.errno != Errno::ENOTCONN {
                     return Err(last);
                 }
@@ -203,7 +207,7 @@ impl Listings {
         }
         let generation = self.children.generation();
         if self.copies.is_nothing_pending(generation).is_none() {
-            // Its replies are what is wanted; without them every entry is looked at.
+            // This lookup also reports whether heals are pending. If it fails, every entry is checked below.
             drop(self.copies.refresh(ctx, &self.copies.inodes.get(dir), open).await);
         }
         if self.copies.is_nothing_pending(generation) == Some(true) && !is_arbiter {

@@ -1,4 +1,4 @@
-//! Lookup on all children, and what it teaches about an inode's copies.
+//! Lookup on all children, and caching which copies of the inode are good.
 
 use std::sync::Arc;
 
@@ -26,15 +26,15 @@ pub(crate) type Replies = all_children::Replies<LookupReply>;
 
 /// What the children have said to one lookup.
 struct Survey {
-    /// The children that are asked, and those of them that are asked for the contents.
+    /// The children that are asked; `bearers` holds those that are also asked for the contents.
     up: ChildSet,
     bearers: ChildSet,
     generation: u64,
-    /// When they were asked first.
+    /// When the first request was sent.
     asked: Instant,
     replies: Replies,
     reports: SubvolMap<rules::Report>,
-    /// The copies whose word on the name counts. `None`: that is not known.
+    /// The informed copies of the parent, whose replies about the name count. `None` if they are unknown.
     parent_readable: Option<ChildSet>,
 }
 
@@ -63,8 +63,8 @@ impl Lookups {
         found
     }
 
-    /// Gives an inode of which no copy knows a gfid this one: what lay in a brick's folder before the volume was made, or what a
-    /// crash left of a creation. Whether some copy has it now.
+    /// Assigns `gfid` to an inode that has none on any copy: a file that was in the brick's directory before the volume
+    /// was created, or the remains of a crashed creation. Returns whether some copy has the gfid now.
     async fn adopt(&self, ctx: &Context, request: &Lookup, gfid: Gfid) -> bool {
         let everybody = self.children.everybody();
         let (parent, name) = (self.copies.inodes.get(request.parent), &request.name);
@@ -74,7 +74,7 @@ impl Lookups {
         let ctx = Context::internal(ctx.pid);
         let look = |xdata| Lookup { name: name.clone(), xdata: Some(xdata), ..*request };
         let shown = look(Dict::new().with(keys::GFIDLESS_LOOKUP, Value::Int(1)));
-        // One that is away may know the gfid.
+        // All copies must be up: one that is away may have a gfid for the inode.
         let shown = typed(self.children.broadcast(&ctx, self.children.up(), &shown.into()).await);
         let nameless = rules::without_gfid(&shown.map(|_, reply| report(reply.as_ref())));
         if nameless.is_empty() || self.children.up() != everybody {
@@ -101,11 +101,11 @@ impl Lookups {
         }
         let mut survey = self.ask_copies(ctx, request, parent.as_ref(), up).await;
         self.clear_up_doubts(ctx, request, parent.as_ref(), &mut survey).await?;
-        // A kept lock of our own is no change under way.
+        // This client's own kept lock does not mean that a change is under way.
         let entry_locked =
             parent.as_ref().is_none_or(|parent| parent.entry.is_free()) && is_any_entry_locked(&survey.replies);
         let judged = rules::judge(&survey.reports, survey.parent_readable, self.children.quorum, entry_locked);
-        // An inode that nobody knows by a gfid gets one first: no heal can do anything with it.
+        // Do not report an inode without a gfid (ENODATA): it cannot be healed until it gets one.
         if judged.suspect && judged.decision != Decision::Fail(Errno::ENODATA) {
             self.copies.healer.suspect(request.gfid, request.parent, &request.name);
         }
@@ -163,7 +163,7 @@ impl Lookups {
                 }
             }
             None if is_contradictory => {
-                // The copies that lack the inode may have seen it go, and one that was away has it still.
+                // The copies that lack the inode may have removed it while a copy that still has it was away.
                 let said = self.copies.changelogs.reports(&survey.replies);
                 let informed = self.copies.changelogs.find_informed(request.gfid, &said).await;
                 survey.parent_readable = Some(informed).filter(|informed| !informed.is_empty());
@@ -173,8 +173,9 @@ impl Lookups {
         Ok(())
     }
 
-    /// A contradiction may be just a change on its way, so this asks again while this client does not change the name. If another
-    /// client's change shows, or the name leads to two inodes, it takes the name's lock, so that no client changes it.
+    /// Repeats a lookup whose replies contradict each other, which may only be due to a change in progress. This
+    /// client's own changes of the name wait meanwhile. If another client's change is visible, or the name leads to two
+    /// inodes, the name is also locked on the bricks.
     async fn ask_between_changes(
         &self,
         ctx: &Context,
@@ -196,7 +197,7 @@ impl Lookups {
             survey.parent_readable = Some(self.copies.refresh(ctx, parent, None).await?.readable.informed);
             survey.replies = self.ask_all(ctx, survey.up, request, survey.bearers).await;
             survey.reports = survey.replies.map(|_, reply| report(reply.as_ref()));
-            // Without the lock, the second look may have met the next change.
+            // Without the lock, the second lookup may have met another change. Then repeat it with the lock.
             if locked || !rules::is_gfid_mismatch(&survey.reports) {
                 return Ok(());
             }
@@ -233,16 +234,15 @@ impl Lookups {
         let suits = |id: &SubvolId| good[*id] && known.readable.latest[*id];
         let bearer = if bearers.len() == 1 { bearers.first().filter(suits) } else { None };
         let from = bearer.or_else(|| self.reader.choose_latest(good, gfid, ctx, &known));
-        // A split-brain can still be looked at: from the first copy there is.
+        // A lookup also succeeds in a split-brain: it uses the first copy that has the inode.
         let from = from.or_else(|| among.first()).ok_or(Errno::EIO)?;
         if !request.name.is_empty() {
             self.hints.note(request.parent, &request.name, Hint { gfid, kind });
         }
-        // Layers above cache the contents, so they must be those of all copies. Here the copies disagree, if only for a
-        // moment.
+        // The layers above cache the contents, so drop them if no copy is good or the copies disagree, however briefly.
         let contents_doubtful = good.is_empty() || suspect;
         if suspect {
-            // Perhaps only until another client's change has reached all: not to be remembered.
+            // Do not cache a disagreement: it may last only until another client's change has reached all copies.
             inode.forget();
         } else {
             inode.learn(known);
@@ -251,7 +251,8 @@ impl Lookups {
             .and_then(|readable| self.reader.choose(readable, request.parent, ctx, FileType::Directory))
             .and_then(|id| replies[id].as_ref()?.as_ref().ok().map(|reply| reply.postparent));
         let mut reply = replies[from].take().unwrap_or(Err(Errno::EIO.into()))?;
-        // A smaller size may be older than `told`, which is known only with the gfid in the replies.
+        // Only record growth. A smaller size may be older than `told`, which could be read only after the replies had
+        // given the gfid.
         if kind == FileType::Regular && reply.stat.size > told {
             inode.told_size.tell(reply.stat.size, told);
         }
@@ -265,14 +266,15 @@ impl Lookups {
         Ok(reply.into())
     }
 
-    /// Whether the first copy lacks a name that is probably about to be made in a shared directory, and its word is enough: no copy is accused of
-    /// having missed names there. It is the first copy for all directories, so that a file which is being moved is found in one of them.
+    /// Whether the first copy alone shows that a name is absent. Tried for a name that is probably about to be created
+    /// in a shared directory, if no copy is accused of missing names there. All directories use the same copy, so that
+    /// a file which is being moved is found in one of them.
     async fn is_absent_on_first(&self, ctx: &Context, parent: &Arc<Inode>, request: &Lookup) -> bool {
         let everybody = self.children.everybody();
         let is_new = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::UNCACHED_NAME))
 && parent.led.lock().is_some_and(|at| at.elapsed() < BELIEVED_FOR)
 && self.hints.get(request.parent, &request.name).is_none()
-// Another copy may have listed a name that is on its way to this one.
+// A recent listing from another copy may have shown a name that has not reached the first copy yet.
 && parent.listed.lock().is_none_or(|at| at.elapsed() >= BELIEVED_FOR);
         if !is_new || self.children.up() != everybody {
             return false;
@@ -291,19 +293,20 @@ impl Lookups {
         let gfid = request.gfid;
         let inode = self.copies.inodes.get(gfid);
         let known = || inode.known(self.children.generation());
-        // Also in a split-brain a directory is shown, as lookups show everything: nobody could reach what is below it otherwise.
+        // A directory in split-brain can still be stat'ed, as it can be looked up. Otherwise everything below it would
+        // be unreachable.
         let is_dir = |known: &Known| known.kind == FileType::Directory;
         let is_good = |known: &Known| !known.readable.both().is_empty();
         if known().is_none_or(|known| known.learnt.elapsed() >= BELIEVED_FOR || is_dir(&known) && !is_good(&known)) {
             let (parent, name, xdata) = (Gfid::NULL, bytes::Bytes::new(), request.xdata.clone());
             let found = self.lookup(ctx, Lookup { gfid, parent, flags: 0, name, xdata }).await;
             match found {
-                // A lookup shows copies that are not good, too.
+                // A lookup also succeeds when no copy is good, so check that one is.
                 Ok(Reply::LookupReply(found)) if known().is_some_and(|known| is_good(&known) || is_dir(&known)) => {
                     return Ok(StatReply { stat: found.stat, xdata: found.xdata }.into());
                 }
-                // It does not find a directory that was removed while somebody had it open or stood in it; bricks know those
-                // for a while.
+                // A lookup does not find a removed directory that a process still has open or uses as its working
+                // directory. Bricks answer STAT for such a directory for a while.
                 Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
                     if let Ok(Reply::StatReply(reply)) = self.children.tell_all(ctx, &request.clone().into()).await
                         && reply.stat.is_dir()

@@ -1,9 +1,9 @@
 //! Reads: from one good copy, and from the next one as well when that fails or is late.
 //!
 //! * [`copies`]: which copies of an inode are good, and when the bricks are asked again;
-//! * [`lookup`], [`list`]: names; [`known_names`], [`hints`], [`pending`]: what saves asking for them;
+//! * [`lookup`], [`list`]: names; [`known_names`], [`hints`], [`pending`]: caches that save requests for names;
 //! * [`told_size`]: copies that are behind while a file grows;
-//! * [`split_brain`]: what a user can ask and say of a file in split-brain.
+//! * [`split_brain`]: the xattrs with which a user inspects and resolves a split-brain.
 
 pub(crate) mod copies;
 pub(crate) mod hints;
@@ -55,7 +55,7 @@ impl Reader {
         read_child::choose(&policy, readable, &gfid, ctx.pid.0, is_dir, &self.children.load())
     }
 
-    /// As [`Self::choose`], but a copy that missed a link or an unlink only where no other one is left.
+    /// Like [`Self::choose`], but takes a copy that missed a link or an unlink only if no other is left.
     pub(crate) fn choose_latest(
         &self,
         readable: ChildSet,
@@ -86,7 +86,7 @@ impl Reader {
         let known = self.copies.known(ctx, &inode, fd).await?;
         let told = inode.told_size.get();
         let reply = match self.read_at(ctx, gfid, fd, &request, &known, told).await {
-            // All that were good are gone. What was remembered may be older than a heal of another copy.
+            // All copies cached as good are down. Ask again: another copy may have been healed since.
             Err(failure) if failure.errno == Errno::ENOTCONN => {
                 let again = self.copies.refresh(ctx, &inode, fd).await.map_err(|_| failure)?;
                 self.read_at(ctx, gfid, fd, &request, &again, told).await?
@@ -116,12 +116,12 @@ impl Reader {
         if untried.is_empty() {
             return Err(Errno::EIO.into());
         }
-        // Where the listing of a directory is believed, so is the absence of a name.
+        // A copy that is good enough to list a directory is also believed when it says that a name is absent.
         let decides_absence = matches!(request, Request::Lookup(_));
         let is_short = |reply: &Reply| end_of_file(request, reply).is_some_and(|end| end < told);
         let mut short = None;
         let mut last = Errno::ENOTCONN.into();
-        // Healers and movers can wait, and shall not read twice.
+        // Healers and movers can wait, so their slow reads are not repeated on a second copy.
         let hurries = !ctx.pid.is_internal();
         let mut asked = FuturesUnordered::new();
         let mut next = self.choose_latest(untried, gfid, ctx, known);
@@ -131,7 +131,7 @@ impl Reader {
             asked.push(self.ask_one(ctx, request.clone(), child, fd));
             let late = tokio::time::sleep(self.children.late_after(child));
             tokio::pin!(late);
-            // Until another one is to be asked as well: one has failed, or this one is late.
+            // Wait until another copy must be asked too: one has failed or is too short, or this one is late.
             while next.is_none() {
                 tokio::select! {
                     biased;
@@ -150,7 +150,7 @@ impl Reader {
                         Some(Err(failure)) => return Err(failure),
                         None => return short.ok_or(last),
                     },
-                    // Not a copy that has missed a name, which may answer first.
+                    // Skip copies that have missed a name: their stale reply could arrive first.
                     () = &mut late, if hurries && !late.is_elapsed() => {
                         next = self.choose(untried.and(known.readable.latest), gfid, ctx, known.kind);
                     }

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::lookup::Replies;
 
-/// How long the bricks' word about their indexes is believed. It adds to the age of the attributes that are believed because of
-/// it. Asking again costs a listing one round trip.
+/// How long the reported state of the indexes is cached. This time adds to the age of the attributes that are trusted
+/// because of it. Asking again costs a listing one round trip.
 const BELIEVED_FOR: Duration = Duration::from_millis(100);
 
 /// What is known of the bricks' indexes.

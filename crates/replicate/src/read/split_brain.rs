@@ -1,4 +1,4 @@
-//! What a user can ask and say of a file in split-brain, by xattrs that GlusterFS has for it (`afr-common.c`):
+//! The xattrs with which a user inspects and resolves a split-brain, as in GlusterFS (`afr-common.c`):
 //!
 //! * `replica.split-brain-status` tells what is in split-brain and which copies there are;
 //! * `replica.split-brain-choice`, set to a copy's name, lets this mount read that copy for five minutes; `none` ends it;
@@ -29,7 +29,7 @@ const FINALIZE: &str = "replica.split-brain-heal-finalize";
 /// How long a choice lasts, in minutes.
 pub(crate) const TIMEOUT_DEFAULT: u64 = 5;
 
-/// In what the copies of a file differ so that none can be chosen automatically.
+/// Which parts of a file differ between the copies so that no copy can be chosen automatically.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SplitBrain {
     pub data: bool,
@@ -101,7 +101,7 @@ impl SplitBrains {
             }
             self.choose_copy(gfid, choice);
         } else if let Some(value) = dict.get(FINALIZE) {
-            // The other copies' contents go.
+            // Only root may do this: it discards the contents of the other copies.
             if ctx.uid != 0 {
                 return Err(Errno::EPERM.into());
             }
@@ -115,12 +115,12 @@ impl SplitBrains {
 
     fn choose_copy(&self, gfid: Gfid, choice: Option<SubvolId>) {
         let lasts = Duration::from_secs(self.choice_minutes.load(Ordering::Relaxed).saturating_mul(60));
-        // A time beyond all clocks is as good as none.
+        // If the deadline overflows, the choice never expires.
         let until = Instant::now().checked_add(lasts);
         let inode = self.inodes.get(gfid);
         *inode.choice.lock() = choice.map(|child| (child, until));
         inode.forget();
-        // What is kept above is the other copy's.
+        // The layers above may have cached data from another copy.
         let (stat, none) = (Iatt { gfid, ..Iatt::default() }, Iatt::default());
         self.upwards.tell(Upcall::CacheInvalidation {
             gfid,

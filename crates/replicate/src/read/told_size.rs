@@ -1,13 +1,13 @@
-//! A file never gets shorter for a client unless somebody truncates it.
+//! Keeps a file from appearing to shrink unless it is truncated.
 //!
-//! Another client's write reaches the copies one after the other, and reads may go to any good copy. So a copy that has less than the layers above
-//! were told is believed only when no other good copy has more.
+//! Another client's write reaches the copies one after the other, and reads may go to any good copy. So a copy that is
+//! shorter than the size already reported to the layers above is believed only if no other good copy is longer.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mortar_types::{Reply, Request};
 
-/// The size of a file that the layers above have heard of.
+/// The size of a file as reported to the layers above.
 #[derive(Default)]
 pub(crate) struct ToldSize(AtomicU64);
 
@@ -16,7 +16,7 @@ impl ToldSize {
         self.0.load(Ordering::SeqCst)
     }
 
-    /// The layers above are about to hear of this size. `before`: [`Self::get`] when the bricks were asked.
+    /// Records a size that is about to be reported. `before`: the value of [`Self::get`] when the bricks were asked.
     pub(crate) fn tell(&self, size: u64, before: u64) {
         if size >= before {
             self.0.fetch_max(size, Ordering::SeqCst);
@@ -26,7 +26,7 @@ impl ToldSize {
         }
     }
 
-    /// This client truncates the file.
+    /// Resets the size, because this client truncates the file.
     pub(crate) fn forget(&self) {
         self.0.store(0, Ordering::SeqCst);
     }

@@ -14,7 +14,7 @@ fn compounds(replicas: usize) -> Volume {
     volume
 }
 
-/// Holds the entry lock of the root already.
+/// A client that already holds the entry lock of the root.
 async fn warm(volume: &Volume) -> Client {
     let client = volume.client();
     client.look_at(Gfid::ROOT).await;
@@ -89,7 +89,7 @@ async fn an_append_to_an_old_file_takes_two_round_trips() {
     let client = warm(&volume).await;
     idle().await;
     volume.clear_logs();
-    // Each way.
+    // The delay applies in each direction.
     volume.bricks.iter().for_each(|brick| brick.set_delay(|| ROUND_TRIP / 2));
     let before = tokio::time::Instant::now();
     let file = (gfid, client.open(gfid, 1).await.unwrap());
@@ -98,7 +98,7 @@ async fn an_append_to_an_old_file_takes_two_round_trips() {
     let mut kinds = both(&volume.kinds());
     kinds.sort_unstable();
     assert_eq!(kinds, ["OPEN", "WRITE", "XATTROP"], "the lock comes beside the OPEN");
-    // What is known with the lock is enough for an fdatasync to stay one.
+    // The reply to the lock shows that no copy is accused, so an fdatasync is not upgraded to an fsync.
     client.fop(Fsync { gfid, fd: file.1, datasync: 1, xdata: None }).await.unwrap();
     for brick in &volume.bricks {
         let log = brick.take_log();
@@ -130,7 +130,7 @@ async fn a_file_only_read_or_already_there_brings_no_lock() {
     let name = Bytes::from_static(b"r");
     let create = Create { parent: Gfid::ROOT, flags: 0, mode: 0o644, umask: 0, name, xdata: None };
     client.fop(create).await.unwrap();
-    // Without O_EXCL the bricks open it, under its own gfid.
+    // Without O_EXCL the bricks open the existing file, which has another gfid than the requested one.
     client.create(Gfid::ROOT, "r").await.unwrap();
     for brick in &volume.bricks {
         assert_eq!(brick.locks_count(), 1, "the entry lock alone");

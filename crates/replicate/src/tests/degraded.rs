@@ -375,7 +375,7 @@ async fn a_listing_goes_on_when_its_child_dies() {
     client.layer.quiesce().await;
     let fd = client.fop(Opendir { gfid: Gfid::ROOT, xdata: None }).await.unwrap().fd;
     let list = async |offset| {
-        // Room for two.
+        // Room for two entries.
         let size = 2 * (200 + 1);
         client.fop(Readdirp { gfid: Gfid::ROOT, fd, offset, size, xdata: None }).await.unwrap().entries
     };
@@ -467,7 +467,7 @@ async fn a_copy_healed_a_while_ago_takes_a_change_that_the_other_dies_of() {
     }
 }
 
-/// Seen in the simulation: the heal of the directory skipped the name, and the file was missing for ever.
+/// Otherwise the heal of the directory would skip the name, and the file would stay missing.
 #[tokio::test(start_paused = true)]
 async fn a_refused_change_leaves_the_name_to_the_heal_that_waits_for_it() {
     let volume = Volume::new(2);
@@ -480,7 +480,7 @@ async fn a_refused_change_leaves_the_name_to_the_heal_that_waits_for_it() {
     assert!(volume.bricks[0].indexed_names(Gfid::ROOT).contains(&"missed".into()));
 }
 
-/// Seen in the simulation: both copies accused, in a volume that never had fewer than a quorum.
+/// Otherwise both copies would be accused, although the volume never lost its quorum.
 #[tokio::test(start_paused = true)]
 async fn a_stale_copy_does_not_accuse_the_good_one_that_is_lost_after_a_write() {
     for arbiters in [0, 1] {
@@ -515,7 +515,7 @@ async fn a_removed_directory_that_is_open_can_be_looked_at_for_longer_than_copie
     }
 }
 
-/// It keeps no contents: there is nothing to copy, and nothing that it misses.
+/// An arbiter keeps no contents, so it has nothing to copy and misses nothing.
 #[tokio::test(start_paused = true)]
 async fn an_arbiter_that_copies_nothing_is_not_accused() {
     let volume = Volume::new(3);
@@ -577,7 +577,8 @@ async fn a_file_that_is_opened_late_is_closed_though_nobody_waited_for_it() {
     assert_eq!(volume.bricks[1].take_kinds(), [FopKind::Open, FopKind::Release]);
 }
 
-/// How long a write and a new name wait when the second brick is lost after these were silent, and is back two seconds later; what it is accused of.
+/// Makes the bricks in `silent` silent, with the second brick down for two seconds. Returns how many seconds a write
+/// and a create wait, and whether that brick is accused of missing each.
 async fn after_silence(silent: &[usize]) -> (u64, [bool; 2]) {
     let (volume, client, file) = degraded(async |client| client.file("a").await).await;
     silent.iter().for_each(|brick| volume.bricks[*brick].was_silent());
@@ -595,7 +596,7 @@ async fn after_silence(silent: &[usize]) -> (u64, [bool; 2]) {
     (waited, [is_accused(&["a"]), is_accused(&[])])
 }
 
-/// Another host may have lost the first brick instead.
+/// Another client may have lost the first brick instead: going on without one could cause a split-brain.
 #[tokio::test(start_paused = true)]
 async fn a_brick_that_was_lost_in_a_short_outage_of_the_network_is_waited_for() {
     assert_eq!(after_silence(&[0, 1]).await, (2, [false, false]));

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Both bricks were sent the same requests.
+/// Asserts that both bricks got the same requests, and returns them.
 pub(super) fn both(kinds: &[Vec<&'static str>]) -> Vec<&'static str> {
     assert_eq!(kinds[0], kinds[1]);
     kinds[0].clone()
@@ -113,7 +113,7 @@ async fn a_rename_of_a_known_file_is_one_request_and_of_a_directory_locks_the_ta
     assert_eq!(volume.bricks[1].at(&["t"]).unwrap().gfid, source);
 }
 
-/// No kernel asks for this, but one that does not know yet that another client has moved the name.
+/// A kernel sends such a rename only if it does not know yet that another client has moved the name.
 #[tokio::test(start_paused = true)]
 async fn a_name_cannot_replace_its_own_directory() {
     for clients in [1, 2] {
@@ -296,14 +296,14 @@ async fn a_late_read_is_answered_by_another_child() {
     let file = client.file("a").await;
     client.write(file, 0, "data").await.unwrap();
     for late in [0, 1] {
-        // Known to be good everywhere.
+        // After this read, all copies are cached as good.
         client.read(file).await.unwrap();
         volume.bricks[late].set_delay(|| Duration::from_secs(20));
         let start = tokio::time::Instant::now();
         assert_eq!(client.read(file).await.unwrap(), "data");
         assert!(start.elapsed() < Duration::from_millis(300), "{:?}", start.elapsed());
         volume.bricks[late].set_delay(|| Duration::ZERO);
-        // What was asked first is not waited for.
+        // Let the late request finish, which the read did not wait for.
         tokio::time::sleep(Duration::from_secs(30)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Clients that change the same things, and the brick that does it for them.
+//! Clients that change the same inodes, and the lead that makes the changes for them.
 
 use mortar_fakes::Fault;
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
@@ -18,7 +18,7 @@ async fn append(client: &Client, file: (Gfid, Fd), text: &str) {
     client.write(file, 0, text).await.unwrap();
 }
 
-/// A file that both have open for appending, and have taken from each other.
+/// A file that both clients have open for appending, and whose lock they have taken from each other.
 async fn log([one, two]: &[Client; 2]) -> [(Gfid, Fd); 2] {
     let gfid = one.file("log").await.0;
     let files = [
@@ -93,7 +93,7 @@ async fn names_that_two_clients_change_in_a_directory_are_made_by_a_brick() {
     two.rename((Gfid::ROOT, "new"), (Gfid::ROOT, "old")).await.unwrap();
     assert_eq!(one.lookup(Gfid::ROOT, "old").await.unwrap().stat.gfid, file.0);
     assert_eq!(one.read(file).await.unwrap(), "text");
-    // It stays open when it has no name any more.
+    // The file stays open after its last name is removed.
     idle().await;
     two.unlink(Gfid::ROOT, "old").await.unwrap();
     idle().await;

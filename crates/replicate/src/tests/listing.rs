@@ -41,7 +41,7 @@ async fn a_listing_does_not_vouch_for_a_copy_that_missed_a_write() {
     volume.bricks[1].set_up(true);
     let reader = volume.client_with(reads_second);
     assert_eq!(listed_size(&reader, "a").await, None);
-    // Looked up, it is still known to be bad there.
+    // After a lookup, the copy on brick 1 is known to be bad, so the entry is still not trusted.
     assert_eq!(reader.lookup(Gfid::ROOT, "a").await.unwrap().stat.size, 11);
     assert_eq!(listed_size(&reader, "a").await, None);
 }
@@ -106,7 +106,7 @@ async fn names_are_listed_from_the_arbiter_where_the_copies_in_reach_have_missed
     assert_eq!(listed_size(&client, "b").await, None);
 }
 
-/// Each of the two has made a name that the other one lacks.
+/// Each of the first two bricks has a name that the other one lacks.
 #[tokio::test(start_paused = true)]
 async fn names_are_not_listed_while_the_only_copy_that_has_all_is_away() {
     let volume = Volume::new(3);
@@ -126,7 +126,7 @@ async fn names_are_not_listed_while_the_only_copy_that_has_all_is_away() {
     assert_eq!(client.fop(list).await.unwrap_err().errno, Errno::EIO);
 }
 
-/// Has asked for absent names often enough, and its kept lock of the root is new.
+/// A client with a fresh kept lock on the root, which has looked up enough absent names to list the root.
 async fn knowing(volume: &Volume) -> Client {
     let client = volume.client();
     client.mkdir(Gfid::ROOT, "warm").await.unwrap();

@@ -126,7 +126,7 @@ async fn a_refused_change_keeps_the_name_of_an_older_miss_in_the_index() {
     assert_eq!(volume.bricks[0].indexed_names(Gfid::ROOT), ["d"]);
 }
 
-/// Ends when the bricks are worked with again.
+/// Cuts the power of `bricks`, and returns when clients use them again.
 async fn lose_power(volume: &Volume, bricks: &[usize]) {
     bricks.iter().for_each(|brick| volume.bricks[*brick].set_up(false));
     for brick in bricks {
@@ -184,7 +184,7 @@ async fn a_name_that_one_brick_synced_is_compared_if_the_accusation_was_not_sync
     }
 }
 
-/// The lost brick may have made the name, and a heal must not prefer it to the one that the caller was told of.
+/// The lost brick may have created the name, and a heal must not prefer its inode to the one that caused the EEXIST.
 #[tokio::test(start_paused = true)]
 async fn a_brick_that_is_lost_while_the_other_one_refuses_a_name_is_accused() {
     let volume = Volume::new(2);
@@ -217,7 +217,7 @@ async fn what_all_bricks_were_asked_as_they_died_is_marked_when_they_are_back() 
     assert_eq!(volume.bricks[1].indexed_names(Gfid::ROOT), [Bytes::from("a"), Bytes::from("b")]);
 }
 
-/// One brick made the change and the other died of it. The first was lost before it could record that.
+/// One brick made the change and the other died during it. The first was lost before it could record that.
 #[tokio::test(start_paused = true)]
 async fn a_miss_that_nobody_could_record_is_marked_when_all_are_back() {
     const RECORDS: [FopKind; 2] = [FopKind::Xattrop, FopKind::Fxattrop];
@@ -261,7 +261,7 @@ async fn a_miss_that_nobody_could_record_is_marked_when_all_are_back() {
     }
 }
 
-/// Two full disks refuse a change. The copy that made it must tell, or nobody would look for the difference.
+/// Two full disks refuse a change. The copy that made it must be marked, or no heal would look for the difference.
 #[tokio::test(start_paused = true)]
 async fn a_change_that_too_few_copies_made_is_marked_at_once_or_when_all_are_back() {
     for (kind, can_record) in
@@ -343,7 +343,7 @@ async fn only_who_has_a_change_accuses_who_may_have_forgotten_it() {
     assert_eq!(volume.counters(0, &[], PENDING[1]), "00000000 00000000 00000001");
 }
 
-/// A brick that dies of a sync is accused, and the accusation must last as long as what was synced.
+/// A brick that dies during a sync is accused, and the accusation must be as durable as the synced data.
 #[tokio::test(start_paused = true)]
 async fn who_has_missed_a_sync_is_accused_on_disk_before_it_is_answered() {
     let volume = Volume::new(2);
@@ -453,7 +453,8 @@ async fn with_unsynced_zeros() -> (Volume, Client, (Gfid, Fd)) {
     (volume, client, file)
 }
 
-/// The disks got the size that an append gave the file, and zeros instead of its contents: here a sync behind the client's back.
+/// The disks have the size after an append, but zeros instead of its contents. The test simulates this by syncing zeros
+/// without the client's knowledge.
 #[tokio::test(start_paused = true)]
 async fn zeros_that_a_power_cut_leaves_at_the_end_of_a_file_are_cut_off() {
     for (loses_power, left) in [(true, "12"), (false, "12\0\0")] {
@@ -567,7 +568,7 @@ async fn a_name_that_one_of_two_equal_copies_has_exists() {
     }
 }
 
-/// The client that had appended is gone, and each disk has kept another part of what nobody had synced.
+/// The client that had appended is gone, and each disk has kept a different amount of the unsynced data.
 #[tokio::test(start_paused = true)]
 async fn a_copy_that_a_power_cut_left_shorter_misses_the_next_write_until_it_is_healed() {
     let volume = Volume::new(2);

@@ -66,7 +66,7 @@ impl Volume {
         self.bricks[brick].counter(path, key).unwrap_or_else(|| "-".to_owned())
     }
 
-    /// No lock, no dirty mark and no accusation is left, and the copies are the same.
+    /// Asserts that no lock, dirty mark or accusation is left, and that the copies are equal.
     pub(super) fn assert_clean(&self, paths: &[&[&str]]) {
         for brick in &self.bricks {
             assert_eq!(brick.locks_count(), 0, "locks left");
@@ -172,7 +172,7 @@ impl Client {
         self.fop(Rename { old_parent: old.0, new_parent: new.0, old_name, new_name, xdata: None }).await
     }
 
-    /// As the kernel does before it changes names in a directory.
+    /// Looks an inode up by gfid, as the kernel does before it changes names in a directory.
     pub(super) async fn look_at(&self, gfid: Gfid) {
         let (parent, name) = (Gfid::NULL, Bytes::new());
         self.fop(Lookup { gfid, parent, flags: 0, name, xdata: None }).await.unwrap();
@@ -192,7 +192,7 @@ impl Client {
     }
 }
 
-/// Longer than locks are kept unused.
+/// Sleeps until idle locks have been given back.
 pub(super) async fn idle() {
     tokio::time::sleep(Duration::from_millis(1_500)).await;
 }

@@ -53,7 +53,7 @@ async fn what_is_given_back_while_a_child_is_away_is_not_taken_there_again() {
     }
 }
 
-/// The connections would take the lock again when they are back.
+/// The unlock must work without a quorum, or the connections would take the lock again when they are back.
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_lock_can_be_given_back() {
     let volume = Volume::new(3);

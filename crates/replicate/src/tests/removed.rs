@@ -1,4 +1,4 @@
-//! Names of files that a brick has missed the coming or going of.
+//! Names whose creation or removal a brick has missed.
 
 use super::*;
 

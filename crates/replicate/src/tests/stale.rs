@@ -1,13 +1,13 @@
-//! Copies that have missed changes and came back before they were healed: they take part, but what they say and do must not
-//! count for more than it is worth.
+//! Copies that have missed changes and came back before they were healed. They take part in operations, but their
+//! replies must not outweigh those of good copies.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use mortar_fakes::Fault;
 
-/// Three replicas; the first one misses that the file `a` was replaced, and is back. The client, the new `a`, and the empty
-/// directory `d`.
+/// Three replicas; the first one misses that the file `a` was replaced, and is back. Returns the volume, the client,
+/// the gfid of the new `a`, and that of the empty directory `d`.
 async fn replaced_while_away() -> (Volume, Client, Gfid, Gfid) {
     let volume = Volume::new(3);
     let client = volume.client();
@@ -30,7 +30,7 @@ fn names(volume: &Volume, brick: usize, path: &[&str]) -> Vec<(Bytes, Gfid)> {
 async fn a_rename_does_not_bring_a_stale_inode_into_a_good_directory() {
     let (volume, client, new, dir) = replaced_while_away().await;
     volume.bricks[2].set_up(false);
-    // One good copy and one that would move another file: no quorum for this, though one is up.
+    // One good copy and one that would move another file: a quorum is up, but no quorum can make this rename.
     assert_eq!(client.rename((Gfid::ROOT, "a"), (dir, "b")).await.unwrap_err().errno, Errno::EIO);
     for brick in 0..2 {
         assert!(names(&volume, brick, &["d"]).is_empty(), "brick {brick}");
@@ -72,7 +72,7 @@ async fn a_directory_stays_while_no_copy_knows_both_its_names_and_those_beside_i
     client.unlink(dir, "a").await.unwrap();
     client.layer.quiesce().await;
     volume.bricks[2].set_up(true);
-    // Of the directory above, only the last one has missed nothing.
+    // For the parent directory, only the last copy has missed nothing.
     let one_name = Bytes::from_static(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     volume.bricks[0].plant_xattr(Gfid::ROOT, PENDING[1], one_name.clone());
     volume.bricks[1].plant_xattr(Gfid::ROOT, PENDING[0], one_name);
@@ -101,7 +101,7 @@ async fn what_is_below_a_directory_in_split_brain_can_be_reached() {
     let client = volume.client();
     let stat = |gfid| client.fop(Stat { gfid, xdata: None });
     for _ in 0..2 {
-        // The kernel asks so before it looks for a name.
+        // The kernel stats a directory before it looks a name up in it.
         assert!(stat(dir).await.unwrap().stat.is_dir());
         client.lookup(dir, "a").await.unwrap();
         assert_eq!(stat(file).await.unwrap_err().errno, Errno::EIO);
@@ -151,7 +151,7 @@ async fn a_link_to_a_removed_file_is_refused_while_a_heal_removes_the_old_name()
     let volume = Volume::new(2);
     let client = volume.client();
     let (gfid, dir) = removed_behind_a_brick(&volume, &client).await;
-    // The heal comes while the client hears what the good copy says of the directory that the file was in.
+    // The heal happens while the client waits for the good copy's report on the file's former directory.
     let mut healer = Some(volume.bricks[0].connect() as Arc<dyn Fops>);
     volume.bricks[1].set_delay(|| Duration::from_millis(1));
     volume.bricks[1].set_plan(move |call| {
@@ -169,7 +169,8 @@ async fn a_link_to_a_removed_file_is_refused_while_a_heal_removes_the_old_name()
     assert!(matches!(volume.counters(0, &["d"], PENDING[1]).as_str(), "-" | "00000000 00000000 00000000"));
 }
 
-/// It had lost the file with the only name that it knew, while the file lived on under one that it had missed.
+/// The stale copy lost the file with the only name that it knew, while the file lived on under a name that it had
+/// missed.
 #[tokio::test(start_paused = true)]
 async fn who_has_missed_names_does_not_know_that_a_file_is_gone() {
     let volume = Volume::new(2);
@@ -313,7 +314,7 @@ async fn a_removed_directory_has_no_names_though_a_stale_copy_shows_some() {
     }
 }
 
-/// The stale copy keeps the directory, since for it there are names in it.
+/// The stale copy keeps the directory, because there it is not empty.
 #[tokio::test(start_paused = true)]
 async fn nothing_is_made_in_a_removed_directory_that_a_stale_copy_still_has() {
     let volume = Volume::new(2);
@@ -412,7 +413,7 @@ async fn linked_while_away() -> (Volume, Client, (Gfid, Fd)) {
     (volume, client, file)
 }
 
-/// It is open there, so that writes would go on, to contents that end with the brick.
+/// The file is open on that copy, so writes would go on, to contents that are lost when the brick stops.
 #[tokio::test(start_paused = true)]
 async fn who_loses_a_file_with_the_last_name_that_it_knew_is_accused_of_missing_it() {
     let (volume, client, file) = linked_while_away().await;
@@ -424,7 +425,8 @@ async fn who_loses_a_file_with_the_last_name_that_it_knew_is_accused_of_missing_
     assert_eq!(client.write(file, 0, "lost").await.unwrap_err().errno, Errno::EIO);
 }
 
-/// It would be fenced, or open a split-brain: the copy that is behind has only not heard that the other name is gone.
+/// An accusation would fence the good copy or cause a split-brain. The stale copy has only missed the removal of the
+/// other name.
 #[tokio::test(start_paused = true)]
 async fn a_stale_copy_that_still_has_a_removed_name_accuses_nobody() {
     let volume = Volume::new(2);
@@ -467,8 +469,8 @@ async fn nothing_is_made_in_a_directory_that_only_a_stale_copy_still_has() {
     assert!(matches!(volume.counters(0, &["d"], PENDING[1]).as_str(), "-" | "00000000 00000000 00000000"));
 }
 
-/// One brick takes the new name first, and the other one the removal of the old name, which is the last one there. Each client would
-/// accuse a good copy, of which the pool gives up only one.
+/// One brick gets the link first; the other first gets the unlink of the old name, which is the last name there. Each
+/// client would accuse a good copy, and the pool fences only one of the two.
 #[tokio::test(start_paused = true)]
 async fn a_link_and_the_removal_of_the_last_name_at_once_leave_the_copies_alike() {
     let volume = Volume::new(2);

@@ -5,14 +5,14 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// With bricks of our own, with GlusterFS's, and with both kinds.
+/// Runs a seed with Mortar's bricks, with GlusterFS's, and with both kinds.
 async fn run(seed: u64, replicas: usize, kill: bool) {
     for compounds in [|_| true, |_| false, |at| at > 0] {
         run_with(seed, replicas, kill, compounds).await;
     }
 }
 
-/// Tells which run it was when something in it panics.
+/// Prints the parameters of the run if it panics.
 struct Told(String);
 
 impl Drop for Told {

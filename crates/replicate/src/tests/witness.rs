@@ -1,4 +1,4 @@
-//! Working without a brick by leave of the witness.
+//! Working without a brick, with the permission of the witness.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::Volume;
 use crate::Witness;
 
-/// Agrees to everything, and remembers what.
+/// A witness that grants every fence and records the fenced children.
 #[derive(Default)]
 struct Agreeing(Mutex<Vec<SubvolId>>);
 
@@ -54,7 +54,7 @@ async fn a_brick_that_fails_a_write_is_given_up_before_the_write_is_acknowledged
     assert_eq!(*witness.0.lock(), [SubvolId(0)]);
 }
 
-/// The other brick is fenced: it has missed changes, and this one must not be given up.
+/// A witness that refuses every fence, as the pool does when the other brick is already fenced.
 struct Refusing;
 
 #[async_trait]

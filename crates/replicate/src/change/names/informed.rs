@@ -1,9 +1,9 @@
 //! Which copies know all names of the directories of a change, before and after it.
 //!
-//! A copy that has missed names does other things than the good ones: it makes a name that exists already, misses one that is to be
-//! removed, or moves another inode under the new name, into a directory where no copy is in doubt. What is remembered of a
-//! directory may be older than another client's accusation, so it only tells when to ask; what counts is what the bricks say
-//! under the directory's lock.
+//! A copy that has missed names behaves differently from the good ones: it creates a name that already exists, lacks a
+//! name that is to be removed, or renames a different inode into a directory whose copies are all good. The cached
+//! state of a directory may be older than another client's accusation, so it only decides when to ask the bricks. Their
+//! replies under the directory's lock are what counts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,8 @@ pub(crate) struct Informed {
 }
 
 impl Informed {
-    /// The copies that know all names of every directory of the change, as far as is remembered. `None` where it is not.
+    /// The copies that know all names of every directory of the change, according to the cache. `None` if one of the
+    /// directories is not cached.
     pub(crate) fn remembered(&self, plan: &Plan) -> Option<ChildSet> {
         let generation = self.children.generation();
         let informed = |parent| self.copies.inodes.get(parent).known(generation).map(|known| known.readable.informed);
@@ -33,8 +34,9 @@ impl Informed {
         parents.try_fold(first, |all, one| Some(all.and(one?)))
     }
 
-    /// The same before names are taken away: asks the bricks unless they have said it lately. A copy with old names would remove or
-    /// replace a file that has another name by now, perhaps the only good one.
+    /// Like [`Self::remembered`], but asks the bricks first unless the cache is recent. Used before a change takes
+    /// names away: a copy with stale names would remove or replace a file that has another name by now, and that may be
+    /// the only good copy of the file.
     pub(crate) async fn lately(&self, plan: &Plan) -> Option<ChildSet> {
         let generation = self.children.generation();
         let is_lately = |parent| {
@@ -54,8 +56,8 @@ impl Informed {
         self.remembered(plan)
     }
 
-    /// Whether one of the directories is gone that the copies in `targets` still have. `refused`: why others gave no lock; they have
-    /// none to give for a directory that they do not have.
+    /// Whether a directory of the change was removed although the copies in `targets` still have it. `refused`: the
+    /// errno with which other copies refused the lock. A brick cannot lock a directory that it does not have.
     pub(crate) async fn is_removed(&self, plan: &Plan, targets: ChildSet, refused: Option<Errno>) -> bool {
         if !refused.is_some_and(is_gone) {
             return false;
@@ -69,10 +71,11 @@ impl Informed {
         false
     }
 
-    /// Whether enough of `targets` know all names of the directories that the change removes, while a child is away. Otherwise the few that
-    /// do would remove theirs, and with it the marks that the others miss removals: names would come back. One of them must also know
-    /// the names where the directory is, or the refusal of a copy that takes it for full would count for more than the removal. `places`:
-    /// the copies that know those, as the bricks said with their marks.
+    /// Whether enough of `targets` know all names in the directories that the change removes (the victims). Otherwise,
+    /// while a child is away, the few informed copies would remove a victim, and with it the record that the others
+    /// missed removals in it: removed names would come back. One of these copies must also know the names of the
+    /// parent, or a stale copy's ENOTEMPTY would outweigh the removal. `places`: for each parent, its informed copies,
+    /// as reported when the dirty mark was raised.
     pub(crate) async fn know_victims(&self, plan: &Plan, targets: ChildSet, places: &[ChildSet]) -> bool {
         let is_whole = targets.len() == self.children.len();
         let know_places = places.iter().copied().fold(self.children.everybody(), ChildSet::and);
@@ -91,9 +94,9 @@ impl Informed {
         true
     }
 
-    /// Those of `targets` on which the names of the change stand for the same as on an informed copy: what is moved, removed or
-    /// replaced must be the same everywhere. It must also have as many names. On a copy that has missed a name, the file would
-    /// lose its last one and its contents, which perhaps no other copy has.
+    /// Those of `targets` on which the names of the change lead to the same inodes, with the same link counts, as on an
+    /// informed copy. Every copy must move, remove or replace the same inode. On a copy that has missed a link, the
+    /// file would lose its last name and its contents, which perhaps no other copy has.
     pub(crate) async fn with_same_names(&self, plan: &Plan, targets: ChildSet, informed: ChildSet) -> ChildSet {
         let Some(model) = informed.and(targets).first() else {
             return ChildSet::NONE;
@@ -113,8 +116,9 @@ impl Informed {
         same
     }
 
-    /// The copies that a new name goes to. After a power cut an informed copy may have the name although another one lacks it. Only that copy is
-    /// asked then, and refuses: on the other one the name would be made and taken back, and could be listed in between.
+    /// The copies that a request for a new name is sent to. After a power cut, one informed copy may have the name
+    /// while another lacks it. Then only the copies that have it get the request, and refuse it. On the others the name
+    /// would be created and undone, and could be listed in between.
     pub(crate) async fn for_new_name(&self, request: &Request, targets: ChildSet) -> ChildSet {
         let (Some((parent, name)), None) = request.made_and_removed() else { return targets };
         if !self.children.may_be_uneven() || targets.len() < 2 {
@@ -131,8 +135,9 @@ impl Informed {
         if targets.minus(informed).is_empty() { having } else { targets }
     }
 
-    /// Whether copies that missed the removal of a name do not have it, and lack no other names as far as the bricks say. Where no quorum
-    /// decides, to accuse them all the same would take away names that they alone have kept in a power cut.
+    /// Whether the copies in `missed`, which did not perform a removal, lack the name anyway and are not accused of
+    /// missing others. Always `false` with a quorum. Without one, accusing such a copy would make the heal remove names
+    /// that only this copy has kept through a power cut.
     pub(crate) async fn have_missed_nothing(&self, plan: &Plan, missed: ChildSet) -> bool {
         if self.children.quorum.is_configured() || !missed.minus(self.children.up()).is_empty() {
             return false;
@@ -149,10 +154,11 @@ impl Informed {
         true
     }
 
-    /// The informed copies, where they decide what the replies to a change mean. A child that came back without names that others
-    /// have reports "done" where they report "exists"; to accuse those would turn a plain refusal into a split-brain. So after
-    /// such replies the bricks are asked, under the lock. `marked`: what they have said already. `know_file`: what was found of the file
-    /// that gets a new name.
+    /// The informed copies, whose replies decide the outcome of a change; `None` if they are unknown. A child that came
+    /// back without some names reports success where the others report EEXIST. Accusing the others would turn a plain
+    /// refusal into a split-brain, so after such replies the bricks are asked, under the lock. `marked`: the informed
+    /// copies as reported when the dirty mark was raised. `know_file`: for a LINK, the copies that know the file's
+    /// names, if already found.
     pub(crate) async fn after(
         &self,
         plan: &Plan,
@@ -173,8 +179,8 @@ impl Informed {
                 each.push(changelogs.informed_of(*parent).await);
             }
         }
-        // A copy that has missed names may lack the file because it lost the last name that the copy knew, and may take a directory
-        // for empty that is not.
+        // A copy that has missed names may lack the linked file, because the last name that this copy knew was removed.
+        // It may also take a directory for empty that is not.
         let link = if let Request::Link(link) = request { Some(link.gfid) } else { None };
         let link = link.filter(|_| know_file.is_none());
         let mut add = |informed: ChildSet| {
@@ -196,7 +202,8 @@ impl Informed {
     }
 }
 
-/// What a name leads to on one child (NULL: nothing), and how many names that file has. `None` when the child does not say.
+/// The gfid that a name leads to on one child (NULL if the name is absent), and the file's link count. `None` if the
+/// child gave no usable reply.
 fn named(reply: Option<&Outcome<Reply>>) -> Option<(Gfid, u32)> {
     match reply? {
         Ok(Reply::LookupReply(reply)) if reply.stat.is_dir() => Some((reply.stat.gfid, 0)),

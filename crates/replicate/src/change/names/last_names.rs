@@ -1,7 +1,8 @@
 //! Names that are the last ones of a file on some copies only.
 //!
-//! A copy that has missed another name of a file loses the contents with the last name that it knew. Where the file is still open,
-//! the contents stay for as long as the brick lives, and changes would go on there, on contents that no name leads to.
+//! A copy that has missed one name of a file loses the contents when the last name that it knows is removed. If the
+//! file is still open there, the contents stay while the brick process lives, and further changes would go to contents
+//! that no name leads to.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ pub(crate) struct LastNames {
 }
 
 impl LastNames {
-    /// What the name leads to that a change takes away.
+    /// The inode whose name an UNLINK removes or a RENAME replaces, if there is a hint for that name.
     pub(crate) fn removed(&self, request: &Request) -> Option<Hint> {
         match request {
             Request::Unlink(unlink) => self.hints.get(unlink.parent, &unlink.name),
@@ -51,8 +52,9 @@ impl LastNames {
         }
     }
 
-    /// Accuses copies that lost `removed` with the last name that they knew of missing the file: on the copies that have other names
-    /// of it, and before the caller hears that the name is gone. Under the lock of the contents, so that writers look again.
+    /// Accuses the copies on which the file `removed` lost its last name while other copies still have a name for it.
+    /// The accusation is recorded on those other copies before the caller gets its reply. It is made under the data
+    /// lock, so that writers check the copies again.
     pub(crate) async fn accuse_emptied(&self, removed: Option<Hint>, replies: &Replies) -> Outcome<()> {
         let names = replies.map(|_, reply| match reply {
             Some(Ok(reply)) => reply.xdata()?.get_u64(keys::GET_LINK_COUNT),
@@ -67,14 +69,14 @@ impl LastNames {
         let told = replies.iter().find_map(|(_, reply)| told(reply.as_ref()?)).and_then(|stat| Hint::of(&stat));
         let Some(Hint { gfid, kind: FileType::Regular }) = removed.or(told) else { return Ok(()) };
         let inode = self.inodes.get(gfid);
-        // Even if the lock cannot be had, because a brick was just lost, the mark informs every later client.
+        // If locking fails because a brick was just lost, go on: the mark still informs every later client.
         let hold = self.locks.hold_inode(&inode, LockKind::Data, None).await;
-        // The hint may be old.
+        // The hint may be stale, so check which copies have the file.
         let reports = self.changelogs.reports_of(gfid).await;
         let emptied = emptied.filter(|id| reports[id] == Report::Absent);
         let keeping = keeping.filter(|id| matches!(reports[id], Report::Present(_)));
-        // The other name may also be one that was removed, which the copies that have it missed, or one that another client is just
-        // making: that client is told that the file is gone.
+        // The remaining name may be one whose removal its copies missed. Or another client is just creating it, and
+        // will get the error that the file is gone. In both cases the copies without the file have missed nothing.
         let emptied = match emptied.is_empty() || keeping.is_empty() {
             true => emptied,
             false => emptied.and(self.changelogs.missed_by(gfid, &reports).await),
@@ -94,8 +96,8 @@ impl LastNames {
     }
 }
 
-/// Asks the bricks how many names a file had before one is taken away, and which file it was unless that is known: a brick does not
-/// say which file a rename has replaced.
+/// Asks the bricks to report the link count of the file that loses a name. If `removed` is unknown, also asks for the
+/// file's attributes: the reply to a rename does not otherwise say which file was replaced.
 pub(crate) fn ask_names(request: &mut Request, removed: Option<Hint>) {
     if matches!(request, Request::Unlink(_) | Request::Rename(_)) {
         let xdata = request.xdata_mut().get_or_insert_default();

@@ -1,4 +1,4 @@
-//! Changes of names that a brick makes for this client, and what this client notes of them ([`crate::change::led`]).
+//! Changes of names that the lead makes for this client, and what this client records of them ([`crate::change::led`]).
 
 use bytes::Bytes;
 use mortar_logic::replicate::unsynced::What;
@@ -10,7 +10,7 @@ use crate::locks::gate::Name;
 use crate::read::hints::Hint;
 
 impl NameChanges {
-    /// `None`: this client is to make the change itself.
+    /// Sends the change to the lead if its directory is contended. `None`: this client must make the change itself.
     pub(super) async fn led(&self, ctx: &Context, request: &mut Request) -> Option<Outcome<Reply>> {
         let (made, removed) = request.made_and_removed();
         let comes_alone = request.xdata().is_none_or(|xdata| !xdata.contains(keys::FIRST_CONTENTS));
@@ -60,7 +60,7 @@ impl NameChanges {
             let (gfid, fd) = (created.stat.gfid, created.fd);
             self.leads.close(ctx, gfid, fd).await;
             let inode = self.inodes.get(gfid);
-            // What is written next goes the same way.
+            // Send the following writes to the lead as well.
             inode.data.contend(self.contended_max);
             created.fd = self.fds.register_closed(ctx, inode, create.flags);
         }

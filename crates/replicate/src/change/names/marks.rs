@@ -16,7 +16,7 @@ use crate::changelogs::Changelogs;
 use crate::children::Children;
 use crate::inode::Inodes;
 
-/// The marks that stand before a change, with a set for each directory.
+/// The dirty marks raised before a change. Each vector has one set of copies for each place of the plan.
 pub(crate) struct Raised {
     pub(crate) at: Vec<ChildSet>,
     /// The copies that have the mark and are not accused of having missed names.
@@ -30,7 +30,7 @@ pub(crate) struct NameMarks {
     pub(crate) inodes: Arc<Inodes>,
     pub(crate) changelogs: Arc<Changelogs>,
     pub(crate) unsynced: Arc<Unsynced>,
-    /// The bricks' indexes name the entries that a copy missed (`granular-entry-heal`).
+    /// Whether the bricks' indexes list the names that a copy missed (`granular-entry-heal`).
     pub(crate) names_are_indexed: bool,
 }
 
@@ -47,7 +47,7 @@ impl NameMarks {
                 false => self.changelogs.find_informed(parent, &marked.reports()).await,
             };
             if informed == self.children.everybody() {
-                // Healed, if it was doubted: the next change needs no mark.
+                // No copy is accused. Drop a cached accusation, so that the next change needs no mark.
                 self.inodes.get(parent).forget();
             }
             raised.informed.push(informed);
@@ -59,7 +59,8 @@ impl NameMarks {
         refused
     }
 
-    /// Takes the marks back when the change does not begin. The names stay in the index, where one may be for an older miss.
+    /// Lowers the dirty marks of a change that does not begin. The names stay in the index, because an earlier missed
+    /// change may need them there.
     pub(crate) async fn lower(&self, plan: &Plan, marked: &[ChildSet]) {
         let (lower, nobody) = (Changelog::in_slot(Slot::Entry, 1).negated(), ChildSet::NONE);
         for ((parent, _), at) in plan.places.iter().zip(marked).filter(|(_, at)| !at.is_empty()) {
@@ -67,14 +68,16 @@ impl NameMarks {
         }
     }
 
-    /// Accuses copies that made a change which informed ones refused, before the caller hears of the refusal.
+    /// Accuses the copies that made a change which the informed copies refused. Must finish before the caller gets the
+    /// refusal.
     pub(crate) async fn accuse_strayed(&self, plan: &Plan, refusal: &Refusal, is_marked: bool) -> Outcome<()> {
         let lower = if is_marked { Changelog::in_slot(Slot::Entry, 1).negated() } else { Changelog::CLEAN };
         for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE) {
             self.inodes.get(parent).distrust_data(refusal.strayed);
             let recorded =
                 self.changelogs.mark(parent, refusal.witnesses, refusal.strayed, Slot::Entry, lower, xdata).await;
-            // With a directory that they have seen removed everything goes that strays in it.
+            // A witness that no longer has the directory counts as recorded: the heal removes the directory, and the
+            // stray name with it.
             if !recorded.is_recorded() {
                 self.doubt_names(plan);
                 return Err(Errno::EIO.into());
@@ -83,7 +86,7 @@ impl NameMarks {
         Ok(())
     }
 
-    /// Has a heal compare the name after a refusal that is not certain.
+    /// Leaves a dirty mark after a refusal that is not certain, so that a heal compares the name.
     pub(crate) async fn doubt_refused(
         &self,
         plan: &Plan,
@@ -96,7 +99,7 @@ impl NameMarks {
         self.settle(plan, &verdict, marked, replies).await
     }
 
-    /// Records which copies missed the change, before the caller hears of it.
+    /// Records which copies missed the change. Must finish before the caller gets its reply.
     pub(crate) async fn settle(
         &self,
         plan: &Plan,
@@ -113,8 +116,8 @@ impl NameMarks {
                 for ((parent, xdata), at) in
                     self.marked_places(plan, keys::XATTROP_ENTRY_DELETE).into_iter().zip(marked)
                 {
-                    // Some copy may have missed an older change of the name, unless it is right everywhere now: its heal
-                    // needs the name in the index.
+                    // Keep the name in the index unless every copy made this change: a copy may have missed an earlier
+                    // change of the name, and its heal needs the entry.
                     let xdata = xdata.filter(|_| verdict.done == self.children.everybody());
                     self.changelogs.mark(parent, *at, nobody, Slot::Entry, lower, xdata).await;
                 }

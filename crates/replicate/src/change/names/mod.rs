@@ -52,7 +52,7 @@ use undo::Undo;
 pub(crate) struct Plan {
     /// The names that it changes, each with its directory.
     places: Vec<(Gfid, Bytes)>,
-    /// Directories that it removes. No client may make names in them meanwhile.
+    /// Directories that the change removes. No client may create names in them meanwhile.
     victims: Vec<Gfid>,
     /// The kind of inode that it makes.
     makes: Option<NewInode>,
@@ -64,7 +64,7 @@ struct Begun {
     locks: Vec<(Gfid, NameLock)>,
     /// The copies that the change goes to: a quorum.
     targets: ChildSet,
-    /// Why other children are left out.
+    /// The errno that explains why children are missing from `targets`.
     refused: Option<Errno>,
     /// The copies with the dirty mark, for each place. Empty when no mark was raised.
     marked: Vec<ChildSet>,
@@ -73,7 +73,7 @@ struct Begun {
 }
 
 impl Begun {
-    /// What is known of the names of `dir`.
+    /// The caches of the names of `dir` that belong to the kept locks of this change.
     fn names_of(&self, dir: Gfid) -> impl Iterator<Item = &Names> {
         self.locks.iter().filter(move |(gfid, _)| *gfid == dir).filter_map(|(_, lock)| lock.names())
     }
@@ -88,7 +88,7 @@ pub(crate) struct NameChanges {
     pub(crate) locks: Arc<KeptLocks>,
     pub(crate) unsynced: Arc<Unsynced>,
     pub(crate) leads: Arc<Leads>,
-    /// How long the locks of a directory may be another client's.
+    /// The longest time for which a lock counts as contended after another client has wanted it.
     contended_max: Duration,
     /// Skip the dirty mark while every child takes part (`cluster.optimistic-change-log`).
     pub(crate) is_optimistic: bool,
@@ -177,7 +177,7 @@ impl NameChanges {
         outcome
     }
 
-    /// Whether it may take a directory into another one.
+    /// Whether the request may move a directory to another parent.
     fn moves_directory(&self, request: &Request) -> bool {
         let Request::Rename(rename) = request else { return false };
         let source = self.hints.get(rename.old_parent, &rename.old_name);
@@ -261,7 +261,7 @@ impl NameChanges {
         let removed = self.last_names.removed(&request);
         ask_names(&mut request, removed);
         let sent_along = send_first_contents(&mut request, self.children.takes_compounds(targets));
-        // A file that comes with its contents is mostly complete: whoever writes more takes the lock then.
+        // A file that is created with its contents is usually complete. A later write takes the data lock itself.
         let mut bundle =
             if sent_along.is_some() { None } else { self.locks.bundle_create(&self.inodes, &mut request, targets) };
         let sessions = self.children.disk_sessions();
@@ -280,7 +280,7 @@ impl NameChanges {
         let good = good.filter(|good| !good.is_empty() || self.children.quorum.is_configured());
         fail_other_gfids(&mut replies, good);
         let informed = good.unwrap_or_else(|| self.children.everybody());
-        // What a rename has done in doubt cannot be taken back.
+        // An uncertain refusal is honoured only for a new name, which can be undone. A rename cannot.
         let can_undo = matches!(request.made_and_removed(), (Some(_), None));
         let refusal = refusal::find(&outcomes(&replies), informed, self.children.quorum);
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_certain || can_undo) {
@@ -309,7 +309,7 @@ impl NameChanges {
         self.note_removed_name(&request, begun, &verdict, &replies);
         let mut reply = answer(replies, verdict.answer)?;
         if let Some(mut sent) = sent_along {
-            // With a copy away, an fsync of its own takes the notes of that to the disks.
+            // If a copy missed the change, a separate fsync must bring the accusations to the disks.
             sent.is_synced &= verdict.done == self.children.everybody();
             if let (true, Reply::CreateReply(reply)) = (sent.is_synced, &reply) {
                 self.unsynced.note_synced(reply.stat.gfid, verdict.done).await;
@@ -322,7 +322,7 @@ impl NameChanges {
         Ok(reply)
     }
 
-    /// Informed copies have refused the change. Records which other copies have made it, and takes it back there.
+    /// Handles a change that informed copies refused: records which other copies made it, and undoes it there.
     async fn record_refusal(
         &self,
         ctx: &Context,
@@ -450,7 +450,7 @@ impl NameChanges {
         }
     }
 
-    /// Keeps hints and what is known of a new inode up to date.
+    /// Updates the hints, and caches which copies of a new inode are good.
     fn note_names(&self, request: &Request, verdict: &Verdict, replies: &Replies) {
         let (made, removed) = request.made_and_removed();
         if let (Request::Unlink(_), Some((parent, name))) = (request, &removed)
@@ -480,8 +480,8 @@ impl NameChanges {
     }
 }
 
-/// Files that a CREATE opened on bricks and that the caller may not get. The fds that are not taken are closed when this is dropped,
-/// or the bricks would keep files without names until the client goes.
+/// The fds that a CREATE opened on the bricks and that the caller may never get. Dropping this closes the fds that were
+/// not taken. Otherwise the bricks would keep unlinked files until the client disconnects.
 struct OpenedByCreate {
     owner: Arc<Fds>,
     opener: Context,
@@ -519,7 +519,7 @@ fn directory(hint: Option<Hint>) -> Vec<Gfid> {
     hint.filter(|hint| hint.kind == FileType::Directory).map(|hint| hint.gfid).into_iter().collect()
 }
 
-/// A kept lock covers every name of its directory.
+/// Whether `locks` includes the kept lock of the directory `gfid`, which covers all of its names.
 fn joins_kept(locks: &[(Gfid, NameLock)], gfid: Gfid) -> bool {
     locks.iter().any(|(locked, lock)| *locked == gfid && matches!(lock, NameLock::Kept(_)))
 }
@@ -536,8 +536,8 @@ const fn makes_inode(request: &Request) -> bool {
     matches!(request.effect(), mortar_types::Effect::Creates)
 }
 
-/// Whether a change removes, moves or replaces what a name stands for. Where that is not the same everywhere, it could remove the
-/// only good copy and fail.
+/// Whether a change removes, moves or replaces the inode behind a name. If the name leads to different inodes on the
+/// copies, such a change could remove the only good copy and still fail.
 pub(crate) const fn takes_away(request: &Request) -> bool {
     matches!(request, Request::Rename(_) | Request::Unlink(_) | Request::Rmdir(_))
 }

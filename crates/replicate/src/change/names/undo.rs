@@ -1,7 +1,7 @@
 //! New names that only stale copies have made.
 //!
-//! A copy that has missed names makes one that exists already. While the copies that refused are there, they are believed, but a heal
-//! may come too late: once they are gone, nothing tells a refused name from an acknowledged one.
+//! A copy that has missed names may create a name that already exists. While the copies that refused the name are up,
+//! they are believed. But a heal may come too late: once they are down, a refused name looks like an acknowledged one.
 //!
 //! Stale copies also keep a file that was removed elsewhere until a heal has seen that it is gone. A client that still knows its gfid
 //! could give it a name there, and no other copy would have its contents any more.
@@ -27,13 +27,14 @@ enum Fate {
     Gone,
     /// The copies without it have missed it.
     Missed,
-    /// The copies that have it have missed names. These have not.
+    /// The copies that have the file have missed names. Holds the informed copies.
     KnownBy(ChildSet),
 }
 
 impl Undo {
-    /// Removes the new name that `request` has made on the copies in `strayed`, while the name is still locked. They stay accused:
-    /// they lack what made the others refuse. A failure here, and what a rename has done, is left to the heal.
+    /// Removes the new name that `request` has made on the copies in `strayed`, while the name is still locked. These
+    /// copies stay accused: they lack the entry that made the others refuse. Renames, and failures here, are left to
+    /// the heal.
     pub(crate) async fn take_back_refused(
         &self,
         ctx: &Context,
@@ -42,7 +43,8 @@ impl Undo {
         strayed: ChildSet,
     ) {
         let (Some((parent, name)), None) = request.made_and_removed() else { return };
-        // A CREATE may have opened what was there, perhaps the only copy.
+        // Undo only where the reply has the requested gfid: a CREATE may have opened an existing file, perhaps its only
+        // copy.
         let wanted = match request {
             Request::Link(link) => Some(link.gfid),
             _ => request.xdata().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)),
@@ -80,14 +82,15 @@ impl Undo {
         replies
     }
 
-    /// Removes a name that some copies have made for a file that others no longer have: another client has removed the name that was the
-    /// last one there, and the file is gone. Not if the others have missed the file, or if most have it. `replies` become what they would
-    /// have been without the new name.
+    /// Undoes a LINK that some copies made for a file that the others no longer have, because another client removed
+    /// its last name there. The link stays if the others have only missed the file, or if a quorum made the link.
+    /// `replies` are changed to what they would have been without the new name.
     ///
     /// A client that dies before this leaves the name, and a file that no heal can mend.
     ///
-    /// Returns the copies that know the file's names if those that have it do not. The change is to be refused for that. They cannot be found
-    /// a second time: a heal may meanwhile remove the old name from the stale copies, which is what tells.
+    /// Returns the informed copies if the copies that have the file are not among them; the change must then be
+    /// refused. This cannot be found out a second time: a heal may meanwhile remove the old name from the stale copies,
+    /// and that name is the evidence.
     pub(crate) async fn take_back_if_lost(
         &self,
         ctx: &Context,

@@ -30,7 +30,7 @@ impl NameLock {
         }
     }
 
-    /// What is known of the directory's names under the lock.
+    /// The cache of the directory's names. `None` unless this is the kept lock.
     pub(crate) fn names(&self) -> Option<&Names> {
         match self {
             Self::Kept(hold) => Some(&hold.grant.names),
@@ -38,7 +38,7 @@ impl NameLock {
         }
     }
 
-    /// Why some children refused it.
+    /// The errno with which some children refused the lock.
     pub(crate) fn refused(&self) -> Option<Errno> {
         match self {
             Self::Kept(hold) => hold.grant.refused(),

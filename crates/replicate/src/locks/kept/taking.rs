@@ -30,12 +30,14 @@ impl KeptLocks {
         }
     }
 
-    /// Whether a lock is used without the children in `lacking`. A brick that has fenced this client is healthy, and may be the only good copy.
+    /// Whether the lock may be used without the children in `lacking`. It may not if they are awaited, or if a brick
+    /// has fenced this client: that brick is healthy and may be the only good copy.
     fn is_enough(&self, lacking: ChildSet, refused: Option<Errno>) -> bool {
         refused != Some(Belief::FENCED) && !self.children.are_awaited(lacking)
     }
 
-    /// After a fence the whole change begins again.
+    /// Waits for the missing children before locking again. Fails if a brick has fenced this client, so that the whole
+    /// change starts again.
     async fn before_another_try(&self, refused: Option<Errno>) -> Outcome<()> {
         if refused == Some(Belief::FENCED) {
             return Err(Belief::FENCED.into());
@@ -63,7 +65,7 @@ impl KeptLocks {
             return Ok(Some(Grant::new(call, asked, granted, refused, burst)));
         }
         if kind == LockKind::Data && self.children.takes_compounds(targets) {
-            // Another client has it.
+            // `lock_and_mark` failed although the bricks take compounds, so another client has the lock.
             inode.data.contend(self.times.contended_max);
         }
         let locked = match self.locker.try_lock(&call, targets).await {
