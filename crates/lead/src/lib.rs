@@ -1,9 +1,9 @@
-//! The replica set that a brick belongs to, in the brick's process.
+//! The lead: a client of a brick's own replica set that runs in the brick's process.
 //!
 //! Clients that write to the same file at the same moment would take its lock from each other for every write. So they send their writes to one of
 //! the bricks, which makes them on all copies as one client that keeps the lock (`docs/adr/0018-*`).
 //!
-//! It connects to the bricks when the first change comes, and leaves them when none has come for a while.
+//! The lead connects to the bricks when the first change arrives, and disconnects when none has arrived for a while.
 #![forbid(unsafe_code)]
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,23 +19,24 @@ use mortar_volume::graph::{Graph, GraphError, GraphOptions, WaitError};
 use mortar_wire::volfile::{ParseError, Volfile};
 use tokio::time::Instant;
 
-/// How long the bricks may take to let it in.
+/// How long the lead waits for its connections to the bricks.
 const CONNECTS_WITHIN: Duration = Duration::from_secs(3);
-/// Without changes for so long, it leaves them: clients that are there keep others from being alone.
+/// The lead disconnects after this long without changes, because a connected client keeps others from being the sole
+/// client.
 const IDLE: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Which replica set it is.
+/// Identifies the lead's replica set.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Where volfiles come from.
     pub server: Endpoint,
     pub volume: String,
-    /// What volfiles call the brick that it works for, such as `imap0-client-0`.
+    /// The name of the lead's own brick in volfiles, such as `imap0-client-0`.
     pub brick: String,
 }
 
-/// Why it cannot make changes now.
+/// Why the lead cannot make changes now.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]
@@ -50,13 +51,13 @@ enum Error {
     Wait(#[from] WaitError),
 }
 
-/// The replica set.
+/// Makes changes on all copies of the replica set on behalf of clients.
 pub struct Lead {
     options: Options,
     set: ArcSwapOption<Graph>,
     is_starting: AtomicBool,
     began: Instant,
-    /// When the last change came: milliseconds since the beginning.
+    /// When the last change arrived, in milliseconds since `began`.
     used: AtomicU64,
     me: Weak<Self>,
 }
@@ -86,7 +87,8 @@ impl Lead {
         });
     }
 
-    /// Makes changes until there are none for a while, or the volume changes: then the next one begins anew.
+    /// Connects, and stays connected until the lead is idle or the volfile changes. The next change then connects
+    /// again.
     async fn serve(&self) -> Result<(), Error> {
         let Options { server, volume, brick } = &self.options;
         let asked = getspec::Options::new(vec![server.clone()], format!("shd/{volume}"));
@@ -118,7 +120,7 @@ impl Lead {
     }
 }
 
-/// The section of the brick's replica set, and what it stands on.
+/// Reduces a volfile to the section of the brick's replica set and the sections of its subvolumes.
 fn set_of(volfile: Volfile, brick: &str) -> Result<Volfile, Error> {
     let is_set = |section: &&mortar_wire::volfile::VolfileVolume| {
         section.kind == "cluster/replicate" && section.subvolumes.iter().any(|name| name == brick)
@@ -130,7 +132,7 @@ fn set_of(volfile: Volfile, brick: &str) -> Result<Volfile, Error> {
 
 #[async_trait]
 impl Fops for Lead {
-    /// ENOTCONN: nothing was done, or it is not known whether it was.
+    /// Fails with ENOTCONN if nothing was done or the outcome is unknown.
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let now = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.used.store(now, Ordering::Relaxed);
@@ -138,7 +140,7 @@ impl Fops for Lead {
             self.start();
             return Err(Errno::ENOTCONN.into());
         };
-        // While one is away, each client judges for itself which copies it may go on with.
+        // While a brick is away, each client decides itself which copies it may go on with.
         if !graph.bricks().iter().all(|brick| brick.is_up()) {
             return Err(Errno::ENOTCONN.into());
         }
