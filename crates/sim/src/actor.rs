@@ -34,9 +34,9 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 /// Second links get names of their own, so that a rename never meets another link of its inode, which POSIX makes a no-op.
 const LINK_NAMES: [&str; 2] = ["l0", "l1"];
 const DIR_NAMES: [&str; 2] = ["x", "y"];
-/// Files that an actor keeps open.
+/// Limits the files that an actor keeps open.
 const FDS_MAX: usize = 3;
-/// Actors begin again at different times.
+/// After a rest, each actor waits a random time below this, so that actors resume at different times.
 const RESTED_MS: u64 = 3_000;
 const O_CREAT_EXCL_RDWR: u32 = 0o302;
 
@@ -46,11 +46,11 @@ pub struct Stage {
     pub net: Net,
     pub history: History,
     pub trace: Trace,
-    /// Operations that took longest: ms, and which.
+    /// The slowest operation since `bounded_from`: its duration in ms, and its description.
     pub slowest: Arc<Mutex<(u64, String)>>,
-    /// From this moment on (ms) operations have a bound.
+    /// Operations that begin at or after this time (ms) have a time limit.
     pub bounded_from: Arc<Mutex<Option<u64>>>,
-    /// The first change that failed for no reason that its caller knows.
+    /// The first change that failed with an errno other than an ordinary refusal or ESTALE.
     pub first_error: Arc<Mutex<Option<String>>>,
     /// The change that each actor waits for.
     pub under_way: Arc<Mutex<BTreeMap<String, String>>>,
@@ -88,11 +88,11 @@ pub struct Actor {
     pub writes_log: bool,
     /// Writes many files in a row.
     pub bursts: bool,
-    /// It does nothing in this time (ms).
+    /// The period (ms) in which the actor does nothing.
     pub rests: Range<u64>,
-    /// The same before and after an operation: all bricks could answer.
+    /// If this gives the same value before and after an operation, all bricks were reachable throughout.
     pub steadiness: Option<Steadiness>,
-    /// The directory that its client mounts, as others know it.
+    /// The real gfid of the directory that the actor's client mounts as its root.
     home: Gfid,
     dirs: Vec<Gfid>,
     files: Vec<Gfid>,
@@ -102,7 +102,7 @@ pub struct Actor {
     log: Option<log::Log>,
 }
 
-/// Tells an uninterrupted time from the next; `None` while a brick is away.
+/// Returns a number that identifies the current period without interruption; `None` while a brick is away.
 pub type Steadiness = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
 
 impl Actor {
@@ -212,7 +212,7 @@ impl Actor {
         }
     }
 
-    /// The directory `home` is where all clients work; `is_mounted`: by this one, as its root.
+    /// Makes the actor work in the directory `home`. `is_mounted`: the actor's client has mounted `home` as its root.
     pub fn settle_in(&mut self, home: Gfid, is_mounted: bool) {
         if is_mounted {
             self.home = home;
@@ -223,13 +223,13 @@ impl Actor {
 
     /// Makes a directory in the volume's root, which others may mount.
     pub async fn make_home(mut self, name: &'static str) -> Option<Gfid> {
-        // A mount answers such a change itself when it has seen a few.
+        // A mount answers a mkdir itself only after it has seen a few.
         for name in ["w0", "w1", "w2", "w3"] {
             self.make_dir(Gfid::ROOT, Bytes::from_static(name.as_bytes())).await?;
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
         let home = self.make_dir(Gfid::ROOT, Bytes::from_static(name.as_bytes())).await?;
-        // Who mounts a directory that a power cut has taken away waits for it for ever.
+        // Sync the name: a client that mounts a directory which a power cut has removed would wait for ever.
         let opened = self.fops.fop(&self.ctx(), Opendir { gfid: Gfid::ROOT, xdata: None }).await.ok()?;
         let fsync = Fsyncdir { gfid: Gfid::ROOT, fd: opened.fd, datasync: 0, xdata: None };
         self.sync(Gfid::ROOT, fsync.into()).await;
@@ -266,7 +266,7 @@ impl Actor {
         Bytes::from_static(names[self.rng.index(names.len())].as_bytes())
     }
 
-    /// A directory as others know it.
+    /// The real gfid of a directory: translates the root of a mounted folder.
     fn place(&self, gfid: Gfid) -> Gfid {
         if gfid.is_root() { self.home } else { gfid }
     }
@@ -282,7 +282,7 @@ impl Actor {
         self.stage.history.begin(&self.name, writes)
     }
 
-    /// Notes how a change ended; whether it was acknowledged.
+    /// Records how a change ended. Returns whether it was acknowledged.
     fn end<T>(&self, begun: Begun, outcome: &Outcome<T>, known: impl FnOnce(&T) -> Option<Value>) -> bool {
         let errno = outcome.as_ref().err().map(|failure| failure.errno);
         let fact = errno.map_or(0, |errno| u64::from(errno.0.unsigned_abs()));
@@ -429,7 +429,7 @@ impl Actor {
         "fsync"
     }
 
-    /// FSYNC or FSYNCDIR, and what it says of the changes before.
+    /// Sends an FSYNC or FSYNCDIR, and records in the history whether earlier changes are now durable or may be lost.
     async fn sync(&self, gfid: Gfid, request: Request) {
         let began = self.stage.history.tick();
         match self.fops.call(&self.ctx(), request).await {
@@ -448,7 +448,8 @@ impl Actor {
         let began = self.stage.history.tick();
         let size = (BLOCKS * BLOCK_BYTES as u64) as u32;
         let outcome = self.fops.fop(&self.ctx(), Read { gfid, fd, offset: 0, size, flags: 0, xdata: None }).await;
-        // Of a file that moved and then lost its last name, who has it open reads what it was when it moved.
+        // Ignore reads of a file that was migrated and then lost its last name: an open fd still reads the contents
+        // from the time of the migration.
         let is_lost = |stat: &Iatt| self.steadiness.is_some() && stat.nlink == 0;
         if let Some(reply) = outcome.ok().filter(|reply| !is_lost(&reply.stat)) {
             self.stage.trace.step(&[33, reply.data.len() as u64], || {
@@ -487,7 +488,7 @@ impl Actor {
     async fn unlink(&mut self) -> &'static str {
         let parent = self.dir();
         let name = if self.rng.chance(70) { self.name_of(&NAMES) } else { self.name_of(&LINK_NAMES) };
-        // A refusal is noted.
+        // `unlink_name` has already recorded a refusal in the history.
         let _refused = self.unlink_name(parent, name).await;
         "unlink"
     }
@@ -531,7 +532,7 @@ impl Actor {
 
     async fn rmdir(&mut self) -> &'static str {
         let (parent, name) = (self.dir(), self.name_of(&DIR_NAMES));
-        // A refusal is noted.
+        // `rmdir_name` has already recorded a refusal in the history.
         let _refused = self.rmdir_name(parent, name).await;
         "rmdir"
     }
@@ -581,7 +582,7 @@ impl Actor {
     }
 }
 
-/// The blocks of a file's contents; what is not there is 0.
+/// The number in each block of a file's contents; 0 for a missing block.
 pub fn numbers(data: &[u8]) -> Vec<u64> {
     let block = |at: u64| {
         let start = at as usize * BLOCK_BYTES;
@@ -591,7 +592,7 @@ pub fn numbers(data: &[u8]) -> Vec<u64> {
     (0..BLOCKS).map(block).collect()
 }
 
-/// Errors that mean: nothing was done, and nothing will be.
+/// Whether an errno means that the change was not made and never will be.
 const fn is_refusal(errno: Errno) -> bool {
     matches!(
         errno,

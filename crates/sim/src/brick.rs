@@ -16,15 +16,15 @@ use parking_lot::Mutex;
 use crate::lead::Lead;
 use crate::link::LinkOptions;
 
-/// What clients of GlusterFS 10 say.
+/// The op-version that clients of GlusterFS 10 announce.
 const OP_VERSION: u32 = 100_000;
-/// So few that promises are taken back for want of room, too.
+/// Limits the inodes with promises. It is small, so that promises are also recalled for lack of room.
 const PROMISES_MAX: usize = 64;
-/// So soon that clients are alone between each other's operations.
+/// Short enough that a client becomes the sole client between the operations of other clients.
 const ALONE_AFTER: Duration = Duration::from_millis(200);
-/// So soon that each client claims what it changes.
+/// Short enough that each client claims the inodes that it changes.
 const APART_AFTER: Duration = Duration::from_millis(20);
-/// A client takes a silent brick for gone after so long.
+/// How long clients take to notice that a silent brick is gone.
 const FOUND_OUT_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Brick {
@@ -37,13 +37,13 @@ pub struct Brick {
     make_lead: Mutex<Option<MakeLead>>,
 }
 
-/// Makes what a new process has to make changes on all copies.
+/// Creates the lead for a new brick process.
 type MakeLead = Box<dyn FnMut() -> Arc<Lead> + Send>;
 
 struct Process {
     locks: Arc<Locks>,
     promises: Arc<CacheInvalidation>,
-    /// What to do for each client when the process dies.
+    /// The connected clients, which are notified when the process dies.
     sessions: BTreeMap<ClientId, Session>,
     lead: Option<Arc<Lead>>,
 }
@@ -60,7 +60,7 @@ struct Session {
 type Closed = Arc<dyn Fn(ClientId) + Send + Sync>;
 
 impl Process {
-    /// Who is to be told.
+    /// Disconnects all clients, and returns their sessions so that the caller can notify them.
     fn end(self) -> BTreeMap<ClientId, Session> {
         if let Some(lead) = &self.lead {
             lead.end();
@@ -82,7 +82,7 @@ impl Brick {
         Arc::new(brick)
     }
 
-    /// What one client is known by, whichever of its connections it uses.
+    /// A new id for a client, which stays the same across its connections.
     pub fn new_mount(&self) -> u64 {
         self.next_mount.fetch_add(1, Ordering::Relaxed)
     }
@@ -108,7 +108,7 @@ impl Brick {
         }
     }
 
-    /// From now on each of its processes makes changes on all copies for clients.
+    /// Gives the running process, and every later process of this brick, a lead made by `make`.
     pub fn leads(&self, mut make: impl FnMut() -> Arc<Lead> + Send + 'static) {
         let mut process = self.process.lock();
         if let Some(process) = process.as_mut() {
@@ -117,7 +117,7 @@ impl Brick {
         *self.make_lead.lock() = Some(Box::new(make));
     }
 
-    /// The run is over: the lead knows the brick, and each would keep the other.
+    /// Ends the brick after a run. This breaks the reference cycle between the brick and its lead.
     pub fn retire(&self) {
         *self.make_lead.lock() = None;
         self.kill(false);
@@ -127,14 +127,15 @@ impl Brick {
         self.process.lock().as_ref().and_then(|process| process.lead.clone())
     }
 
-    /// The process ends at once; `power_cut`: its host too.
+    /// Kills the process immediately. With `power_cut`, its host loses power too.
     pub fn kill(&self, power_cut: bool) {
         let Some(process) = self.process.lock().take() else { return };
         self.disk.stop(power_cut);
         process.end().into_iter().for_each(|(client, session)| (session.closed)(client));
     }
 
-    /// Its host has no power from now on, whatever else starts the process. Nobody tells clients so: they find out.
+    /// Cuts the host's power: the process cannot start until [`Self::restore_power`]. Clients are not notified; they
+    /// notice after a timeout.
     pub fn cut_power(&self) {
         self.has_power.store(false, Ordering::Relaxed);
         let process = self.process.lock().take();
@@ -151,10 +152,10 @@ impl Brick {
         self.start();
     }
 
-    /// What a client will be called, and the directory of the path that its first message asks for.
+    /// Assigns an id to a new client, and resolves the path that it wants to mount.
     ///
     /// # Errors
-    /// ENOENT: it is not there. ENOTCONN: nobody listens.
+    /// ENOENT if the path does not exist. ENOTCONN if the brick is not running.
     pub async fn find(&self, path: &str) -> Result<(ClientId, Root), Errno> {
         let promises = self.process.lock().as_ref().map(|process| Arc::clone(&process.promises));
         let promises = promises.ok_or(Errno::ENOTCONN)?;
@@ -164,8 +165,8 @@ impl Brick {
         Ok((client, Root::find(&stack, client, path).await?))
     }
 
-    /// Begins a client's session. How many changes had been done when the brick was last in touch with the mount; `None` when nobody
-    /// listens. `closed` is called when the brick ends it.
+    /// Begins a client's session. Returns how many changes had been done when the brick was last in touch with the
+    /// mount, or `None` if the brick is not running. `closed` is called when the brick ends the session.
     pub fn connect(
         &self,
         sink: Arc<dyn UpcallSink>,
@@ -190,7 +191,7 @@ impl Brick {
         Some(since)
     }
 
-    /// A mount that connects anew does not use its last connection any more.
+    /// Ends the earlier sessions of a mount that connects again.
     fn end_connections_before(&self, mount: u64) {
         let old: Vec<ClientId> = {
             let process = self.process.lock();
@@ -200,7 +201,7 @@ impl Brick {
         old.into_iter().for_each(|client| self.disconnect(client));
     }
 
-    /// The brick gives a client up, which hears of it when it can.
+    /// Disconnects a client from the brick's side. The client finds out when the network allows.
     pub fn expel(&self, client: ClientId) {
         let session = self.process.lock().as_ref().and_then(|process| process.sessions.get(&client).cloned());
         if let Some(session) = session {

@@ -18,7 +18,7 @@ pub struct Faults {
     pub scenario: Scenario,
     pub set: FaultSet,
     pub bricks: Vec<Arc<Brick>>,
-    /// Per client (healer last), per brick.
+    /// The connections, indexed by client (healers last) and then by brick.
     pub links: Vec<Vec<Arc<Link>>>,
     pub clients: Vec<Client>,
     pub stage: Stage,

@@ -1,19 +1,21 @@
-//! What clients asked and heard, and whether a volume could have answered so ([`check`]).
+//! The requests and replies that clients saw, and whether a correct volume could have replied so ([`check`]).
 //!
-//! Every name, every block and every attribute is a register. A read (also the state at the end) may answer a write that
-//! had begun before the read ended, unless another write was acknowledged that began after the first was acknowledged and
-//! ended before the read began. A write whose outcome is unknown may come true at any time later.
+//! Every name, block and attribute is a register. A read (the final state counts as one) may return the value of any
+//! write that began before the read ended. The exception is a write that was superseded: another acknowledged write
+//! began after its acknowledgement and ended before the read began. A write whose outcome is unknown may take effect at
+//! any later time.
 //!
-//! A client may answer a change before the bricks have it. Such a change may be lost with its client, with the power of all bricks before
-//! anybody has synced it, or where an fsync reports that it failed: then the register may have an older value, but the change never
-//! comes after one that others made later. While the client has no way to the bricks, others need not see it.
+//! A client may answer a change before the bricks have it. Such a change may be lost if its client dies, if all bricks
+//! lose power before it is synced, or if an fsync reports a failure. The register may then have an older value, but the
+//! change never overwrites a later one of another client. While the client cannot reach the bricks, other clients need
+//! not see the change.
 //!
-//! A file that has lost its last name is there for those who have it open, until all bricks have lost their power. After that, a brick that
-//! was away when it was removed may still show what it had.
+//! A file that has lost its last name stays readable through open fds, until all bricks have lost power. After that, a
+//! brick that missed the removal may still show its old contents.
 //!
-//! Contents are read from one copy. When connections break or disks fail, it may miss what another client has written for
-//! as long as the reader believes what it heard of the copies last ([`History::new`]); its own client's writes it never
-//! misses.
+//! Contents are read from one copy. When connections break or disks fail, a read may miss another client's writes for
+//! as long as the reader caches which copies are good ([`History::new`]). A read never misses the writes of its own
+//! client.
 
 mod check;
 #[cfg(test)]
@@ -30,14 +32,15 @@ use parking_lot::Mutex;
 use crate::actor::log::lines;
 use crate::net::Net;
 
-/// Who reads the state at the end.
+/// The name of the reader of the final state.
 pub const THE_END: &str = "the end";
 
-/// When a write of unknown outcome ended.
+/// The end time of a write whose outcome is unknown.
 const NEVER: u64 = u64::MAX;
-/// A client that has a way to the bricks sends changes on by then.
+/// A connected client sends an answered change to the bricks within this time.
 const ON_ITS_WAY_MS: u64 = 2_000;
-/// A client that is back has had its changes done after so long, or hears from fsync that they failed: it connects anew, perhaps twice.
+/// Within this time after its return, a client's changes are done, or fsync reports that they failed. It allows for
+/// connecting again, perhaps twice.
 const CATCHES_UP_MS: u64 = 6_000;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,7 +49,7 @@ pub enum Register {
     Name(Gfid, Bytes),
     /// Eight bytes of a file.
     Block(Gfid, u64),
-    /// How often a line is in a log to which everybody appends.
+    /// How often a line occurs in the shared log.
     Line(Gfid, u64),
     Mode(Gfid),
     /// `user.k`.
@@ -54,7 +57,7 @@ pub enum Register {
 }
 
 impl Register {
-    /// The file that it belongs to; a name belongs to none.
+    /// The file that the register belongs to; `None` for a name.
     const fn file(&self) -> Option<Gfid> {
         match self {
             Self::Name(..) => None,
@@ -62,8 +65,8 @@ impl Register {
         }
     }
 
-    /// Whether an fsync of `gfid` brings the register to the disks, when it has this value. That of a file takes along the name that the file
-    /// has, as the journals of the bricks' file systems do.
+    /// Whether an fsync of `gfid` makes this value of the register durable. The fsync of a file includes the file's
+    /// name, as in the journals of the bricks' file systems.
     fn is_synced_with(&self, value: Value, gfid: Gfid) -> bool {
         match self {
             Self::Name(dir, _) => *dir == gfid || value == Value::Inode(gfid),
@@ -95,11 +98,11 @@ struct Access {
     began: u64,
     ended: u64,
     who: String,
-    /// It may be missing, although it was acknowledged.
+    /// The write may be lost although it was acknowledged.
     may_be_lost: bool,
-    /// Others need not see it before this time, ms.
+    /// Other clients need not see the write before this time, in ms.
     late_until: u64,
-    /// It is done only where there is nothing.
+    /// The write succeeds only if the name is absent.
     is_exclusive: bool,
 }
 
@@ -115,27 +118,27 @@ struct Accesses {
     reads: Vec<Access>,
 }
 
-/// A time in which a client stood still.
+/// A period in which a client was paused.
 struct Pause {
     client: String,
     from: u64,
     from_ms: u64,
-    /// ms; `None` while it lasts.
+    /// The end of the pause in ms; `None` while it lasts.
     until: Option<u64>,
 }
 
 #[derive(Default)]
 struct Inner {
     clock: u64,
-    /// When each moment was, ms of virtual time.
+    /// The virtual time in ms of each moment (tick of `clock`).
     times: Vec<u64>,
     stale_ms: u64,
     registers: BTreeMap<Register, Accesses>,
     kept: BTreeSet<Gfid>,
-    /// By client and inode: what was answered before this moment, the bricks have on their disks.
+    /// For each client and inode: the changes answered before this moment are on the bricks' disks.
     synced: BTreeMap<(String, Gfid), u64>,
     dead: BTreeSet<String>,
-    /// Clients without a way to the bricks.
+    /// Clients that cannot reach the bricks.
     cut_off: BTreeSet<String>,
     /// When each client has answered its last change, ms.
     answered: BTreeMap<String, u64>,
@@ -159,19 +162,19 @@ pub struct Begun {
 }
 
 impl Begun {
-    /// It is done only where there is nothing yet.
+    /// Marks the write as one that succeeds only if the name is absent.
     pub fn exclusive(self) -> Self {
         Self { is_exclusive: true, ..self }
     }
 
-    /// It may have succeeded and done nothing.
+    /// Sets whether the write may succeed without any effect.
     pub fn perhaps_nothing(self, may_be_nothing: bool) -> Self {
         Self { may_be_nothing, ..self }
     }
 }
 
 impl History {
-    /// `stale_ms`: how old contents may be that another client than the reader's has written.
+    /// `stale_ms`: for how long a read of contents may miss the write of another client.
     pub fn new(net: &Net, stale_ms: u64) -> Self {
         let inner = Inner { stale_ms, ..Inner::default() };
         Self { inner: Arc::new(Mutex::new(inner)), net: Some(net.clone()) }
@@ -181,7 +184,7 @@ impl History {
         self.net.as_ref().map_or(0, Net::now_ms)
     }
 
-    /// The next moment: begins and ends of operations are in one order.
+    /// Returns the next moment. Moments put the beginnings and ends of all operations in one order.
     pub fn tick(&self) -> u64 {
         let now = self.now_ms();
         let mut inner = self.inner.lock();
@@ -190,7 +193,8 @@ impl History {
         inner.clock
     }
 
-    /// Writes that may take effect from now on; unknown until [`Self::acknowledge`].
+    /// Records writes that may take effect from now on. Their outcome is unknown until [`Self::acknowledge`] or
+    /// [`Self::refuse`].
     pub fn begin(&self, who: &str, writes: Vec<(Register, Value)>) -> Begun {
         let began = self.tick();
         let mut inner = self.inner.lock();
@@ -205,7 +209,7 @@ impl History {
         Begun { writes, is_exclusive: false, may_be_nothing: false }
     }
 
-    /// They took effect, with these values where the answer told more.
+    /// Records that the writes took effect. `known` replaces [`Value::AnyInode`] if the reply named the inode.
     pub fn acknowledge(&self, begun: Begun, known: Option<Value>) {
         let (ended, now) = (self.tick(), self.now_ms());
         if begun.may_be_nothing {
@@ -228,17 +232,17 @@ impl History {
         }
     }
 
-    /// Whether an application on the client has been told in this moment that a change is done.
+    /// Whether the client has acknowledged a change to an application within the last millisecond.
     pub fn has_just_answered(&self, who: &str) -> bool {
         self.inner.lock().answered.get(who).is_some_and(|answered| self.now_ms() <= answered + 1)
     }
 
-    /// They were refused: they never take effect.
+    /// Records that the writes were refused and never take effect.
     pub fn refuse(&self, begun: Begun) {
         let mut inner = self.inner.lock();
         for (register, at) in begun.writes {
             if let Some(write) = inner.registers.get_mut(&register).and_then(|all| all.writes.get_mut(at)) {
-                // Before everything, with a value that nothing answers.
+                // A write that never begins cannot explain any read.
                 (write.began, write.ended, write.value) = (NEVER, NEVER, Value::Absent);
             }
         }
@@ -253,7 +257,7 @@ impl History {
         inner.registers.entry(register).or_default().reads.push(Access::new(who, value, began, ended));
     }
 
-    /// Somebody read a log: each line is in it or is not.
+    /// Records a read of a log: for each line, how often it occurs.
     pub fn read_log(&self, who: &str, log: Gfid, data: &[u8], began: u64) {
         let mut counts: BTreeMap<u64, u64> = self.lines_of(log).into_iter().map(|line| (line, 0)).collect();
         for line in lines(data) {
@@ -265,8 +269,8 @@ impl History {
         }
     }
 
-    /// A listing did not have the name. One that is being replaced meanwhile may have been on neither side (readdir(3): whether
-    /// a listing has what changes meanwhile is not said).
+    /// Records that a listing lacked the name. This is ignored if the name changed during the listing: readdir(3) does
+    /// not specify whether such a name is listed.
     pub fn miss(&self, who: &str, register: Register, began: u64) {
         let ended = self.tick();
         let mut inner = self.inner.lock();
@@ -279,14 +283,14 @@ impl History {
         }
     }
 
-    /// An fsync of a file or directory that began then has succeeded.
+    /// Records the success of an fsync of a file or directory that began at the moment `began`.
     pub fn synced(&self, who: &str, gfid: Gfid, began: u64) {
         let mut inner = self.inner.lock();
         let synced = inner.synced.entry((client(who).to_owned(), gfid)).or_default();
         *synced = began.max(*synced);
     }
 
-    /// An fsync has reported an error: what its client was answered since the last one may have failed.
+    /// Records a failed fsync: the client's changes of `gfid` since its last successful fsync may be lost.
     pub fn failed(&self, who: &str, gfid: Gfid) {
         let mut inner = self.inner.lock();
         let since = inner.synced.get(&(client(who).to_owned(), gfid)).copied().unwrap_or(0);
@@ -297,7 +301,8 @@ impl History {
         }
     }
 
-    /// A client is gone. What it was answered since its last fsync may be lost, and what it saw of that has never been.
+    /// Records the death of a client. Its unsynced changes may be lost, and its reads since the last fsync are
+    /// discarded, because they may have seen such changes.
     pub fn die(&self, who: &str) {
         let mut inner = self.inner.lock();
         inner.dead.insert(who.to_owned());
@@ -315,7 +320,7 @@ impl History {
         self.inner.lock().dead.contains(client(who))
     }
 
-    /// All bricks have lost their power: what nobody has synced may be lost.
+    /// Records that all bricks have lost power: every unsynced change may be lost.
     pub fn lose_power(&self) {
         let moment = self.tick();
         let mut inner = self.inner.lock();
@@ -323,12 +328,13 @@ impl History {
         inner.lose(|_| true);
     }
 
-    /// Whether a file may have two names because each brick has gone back to one side of a rename.
+    /// Whether all bricks have lost power in this run. A file may then have two names, because each brick may have kept
+    /// a different side of a rename.
     pub fn has_lost_power(&self) -> bool {
         self.inner.lock().lost_power.is_some()
     }
 
-    /// A client has no way to the bricks from now on, and answers changes all the same.
+    /// Records that a client cannot reach the bricks from now on, but still answers changes.
     pub fn cut_off(&self, who: &str) {
         let now = self.now_ms();
         let mut inner = self.inner.lock();
@@ -341,7 +347,7 @@ impl History {
         }
     }
 
-    /// It has one again.
+    /// Records that a client reaches the bricks again.
     pub fn is_back(&self, who: &str) {
         let until = self.now_ms() + CATCHES_UP_MS;
         let mut inner = self.inner.lock();
@@ -353,14 +359,14 @@ impl History {
         }
     }
 
-    /// A client stands still from now on.
+    /// Records that a client is paused from now on.
     pub fn pause(&self, who: &str) {
         let (from, from_ms) = (self.tick(), self.now_ms());
         self.cut_off(who);
         self.inner.lock().pauses.push(Pause { client: who.to_owned(), from, from_ms, until: None });
     }
 
-    /// It goes on.
+    /// Records that a paused client runs again.
     pub fn resume(&self, who: &str) {
         self.is_back(who);
         let now = self.now_ms();
@@ -370,7 +376,7 @@ impl History {
         }
     }
 
-    /// When clients stood still: which one, from when to when, ms.
+    /// All pauses: the client, and the period in ms.
     pub fn pauses(&self) -> Vec<(String, Range<u64>)> {
         let inner = self.inner.lock();
         let pause = |pause: &Pause| (pause.client.clone(), pause.from_ms..pause.until.unwrap_or(NEVER));
@@ -401,12 +407,12 @@ impl History {
         unsynced
     }
 
-    /// Nobody will ever remove the file's last name.
+    /// Declares that no actor will remove the file's last name.
     pub fn keep(&self, gfid: Gfid) {
         self.inner.lock().kept.insert(gfid);
     }
 
-    /// Somebody may do so from now on.
+    /// Undoes [`Self::keep`]: the file's last name may be removed from now on.
     pub fn let_go(&self, gfid: Gfid) {
         self.inner.lock().kept.remove(&gfid);
     }
@@ -426,7 +432,7 @@ impl History {
         names.collect()
     }
 
-    /// Lines that somebody ever wanted to append to a log.
+    /// All lines that any actor has tried to append to a log.
     fn lines_of(&self, log: Gfid) -> Vec<u64> {
         let inner = self.inner.lock();
         let in_log = inner.registers.range(Register::Line(log, 0)..=Register::Line(log, u64::MAX));
@@ -435,14 +441,14 @@ impl History {
         lines.collect()
     }
 
-    /// The first answer that no order of the operations explains.
+    /// Fails with the first reply that no order of the operations explains.
     pub fn check(&self) -> Result<(), String> {
         self.inner.lock().check()
     }
 }
 
 impl Inner {
-    /// What some clients were answered and have not synced may be missing from now on.
+    /// Marks the unsynced writes of the clients that `of` selects as possibly lost.
     fn lose(&mut self, of: impl Fn(&str) -> bool) {
         let Self { registers, synced, .. } = self;
         for (register, accesses) in registers {
@@ -454,7 +460,7 @@ impl Inner {
     }
 }
 
-/// What was written before this moment, an fsync of some client has brought to the disks.
+/// The moment before which writes of this value were made durable by an fsync of a client that `by` selects.
 fn synced_until(
     synced: &BTreeMap<(String, Gfid), u64>,
     by: impl Fn(&str) -> bool,
@@ -465,7 +471,7 @@ fn synced_until(
     with.map(|(_, until)| *until).max().unwrap_or(0)
 }
 
-/// `c1` of `c1.0`: actors of one client see what it knows.
+/// The client of an actor: `c1` for `c1.0`. The actors of one client share its caches.
 fn client(who: &str) -> &str {
     who.split('.').next().unwrap_or(who)
 }

@@ -1,4 +1,4 @@
-//! The kernel above a mount: it believes names and contents until they are recalled, or for as long as bricks promise.
+//! The kernel above a mount. It caches names and contents until they are recalled or the bricks' promise expires.
 //!
 //! [`Kernel::above`] puts it, and the mount's own cache of small files, on top of a client's layers.
 
@@ -18,9 +18,9 @@ use mortar_volume::write_behind::WriteBehind;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Changes of a file that may be on their way, in bytes.
+/// The write-behind window: how many bytes of a file's changes may be outstanding.
 const WINDOW_BYTES: usize = 64;
-/// A mount's threads take a moment to tell the kernel what to forget.
+/// The delay with which a mount's threads invalidate the kernel's caches.
 const TELLING: Duration = Duration::from_millis(1);
 
 pub(crate) struct Kernel {
@@ -31,14 +31,14 @@ pub(crate) struct Kernel {
 #[derive(Default)]
 struct Caches {
     known: Mutex<Known>,
-    /// An answer that was overtaken by a change is not kept.
+    /// Recent changes. A reply that a change has overtaken is not cached.
     changes: Arc<Changes>,
 }
 
 #[derive(Default)]
 struct Known {
     names: HashMap<(Gfid, Bytes), Told<Outcome<Reply>>>,
-    /// By inode, offset and size.
+    /// Replies to reads, by inode, offset and size.
     contents: HashMap<Gfid, HashMap<(u64, u32), Told<Reply>>>,
 }
 
@@ -62,7 +62,7 @@ impl Kernel {
         Arc::new(Self { volume, caches })
     }
 
-    /// Waits until the bricks have all that was answered.
+    /// Waits until the bricks have every change that was answered.
     pub(crate) async fn all_done(&self) {
         self.volume.all_done().await;
     }
@@ -76,7 +76,7 @@ impl Kernel {
         let what = self.volume.call(ctx, request.into()).await;
         let stat = match &what {
             Ok(Reply::LookupReply(reply)) => reply.stat,
-            // A missing name goes with any recall of its directory.
+            // A cached ENOENT is invalidated by any recall of its directory.
             Err(failure) if failure.errno == Errno::ENOENT => Iatt { gfid: key.0, ..Iatt::default() },
             _ => return what,
         };
@@ -121,7 +121,7 @@ impl Caches {
         }
     }
 
-    /// The brick will not tell what else appears in the directory.
+    /// Drops the cached ENOENTs of a directory, because the brick will not report further new names in it.
     fn forget_missing(&self, directory: Gfid) {
         self.known.lock().names.retain(|(parent, _), told| *parent != directory || told.what.is_ok());
     }
@@ -161,7 +161,7 @@ impl Fops for Kernel {
     }
 }
 
-/// Hears what to forget.
+/// Receives recalls and invalidates the caches.
 struct Ear(Weak<Caches>);
 
 impl UpcallSink for Ear {

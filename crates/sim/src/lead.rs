@@ -16,17 +16,18 @@ use crate::trace::Trace;
 
 /// The lead's number among the clients.
 pub(crate) const LEADING: usize = 7;
-/// Clients that do it themselves come rarely.
+/// How long a lock of the lead counts as contended. It is short because clients rarely bypass the lead.
 const CONTENDED_FOR: Duration = Duration::from_millis(50);
 
-/// It lives as long as the brick's process.
+/// A lead. It lives as long as its brick's process.
 pub struct Lead {
     links: Vec<Arc<Link>>,
     set: Arc<Replicate>,
 }
 
 impl Lead {
-    /// Has the first of a replica set's `bricks` lead, whenever it runs. `clients`: how they connect.
+    /// Makes the first of a replica set's `bricks` the lead, whenever it runs. `clients`: the link options of the
+    /// clients, from which the lead's are derived.
     pub(crate) fn install(
         replicas: Replicas,
         bricks: &[Arc<Brick>],
@@ -51,12 +52,12 @@ impl Lead {
         });
     }
 
-    /// Gives back the locks that it keeps.
+    /// Gives back the lead's kept locks.
     pub async fn quiesce(&self) {
         self.set.quiesce().await;
     }
 
-    /// The brick's process ends.
+    /// Ends the lead's connections, because the brick's process ends.
     pub fn end(&self) {
         self.links.iter().for_each(Link::end);
     }

@@ -25,11 +25,11 @@ use crate::plant::Plant;
 use crate::standstill::Standstill;
 use crate::trace::Trace;
 
-/// A silent peer is given up after so long.
+/// How long a peer may be silent before the connection is given up.
 const SUSPECT_MS: u64 = 1_000;
-/// How often a peer is looked at within that time.
+/// How often a silent peer is checked within [`SUSPECT_MS`].
 const TICKS: u64 = 8;
-/// A brick ends the connection of a host that acknowledges nothing after so long (`mortar_brick`'s `SILENT_AT_MOST`).
+/// After this time a brick ends the connection of a host that acknowledges nothing (`mortar_brick`'s `SILENT_AT_MOST`).
 const SILENT_MS_MAX: u64 = 5_000;
 
 /// How a link behaves.
@@ -39,12 +39,12 @@ pub struct LinkOptions {
     pub compounds: bool,
     /// The client has caches, and the brick promises to recall what they hold.
     pub promises: bool,
-    /// The client has the first brick make what others change as well.
+    /// The client sends contended changes to the lead, which is the first brick.
     pub leads: bool,
-    /// It heals or moves files.
+    /// The client is a healer or a mover.
     pub is_healer: bool,
-    /// Requests that were in the socket when the client gave the connection up reach the brick when the network is back
-    /// before the brick has noticed.
+    /// Requests that were in the socket when the client gave the connection up still reach the brick, if the network
+    /// returns before the brick notices the disconnect.
     pub late_delivery: bool,
     /// The client mounts this directory of the volume; empty: all of it.
     pub folder: &'static str,
@@ -55,7 +55,7 @@ pub struct Link {
     name: String,
     client: usize,
     brick: Arc<Brick>,
-    /// As the brick knows it.
+    /// The id under which the brick knows this client across connections.
     mount: u64,
     to: Pipe,
     from: Pipe,
@@ -68,7 +68,7 @@ pub struct Link {
     /// The brick did not find the directory that the client mounts.
     has_missed_folder: AtomicBool,
     standing: Standing,
-    /// The client's.
+    /// Whether the client is paused.
     standstill: Standstill,
     fence: Mutex<Arc<Fence>>,
     losses: Losses,
@@ -172,7 +172,7 @@ impl Link {
         self.from.flow();
     }
 
-    /// The client stands still: nothing leaves it, and it hears nothing. `with_host`: nor does its host acknowledge anything.
+    /// Pauses the client: it sends and receives nothing. `with_host`: its host does not acknowledge packets either.
     pub fn stand_still(self: &Arc<Self>, with_host: bool) {
         self.note(5, || format!("the client stands still, with its host: {with_host}"));
         self.standstill.set(true);
@@ -207,7 +207,7 @@ impl Link {
         self.from.discard();
         self.went_down();
         let Some(session) = session else { return };
-        // The brick hears of it at once, or by its own keepalive when the network is silent.
+        // The brick notices immediately, or through its own keepalive if the network is silent.
         let wait = if silent { self.state.lock().rng.between(200, 6_000) } else { 1 };
         let brick = Arc::clone(&self.brick);
         tokio::spawn(async move {
@@ -272,14 +272,15 @@ impl Link {
                 wait = link.state.lock().rng.between(50, 1_500);
             }
             link.state.lock().connecting = false;
-            // It may have broken in the very moment.
+            // The connection may have broken again while `connecting` was still set.
             if !link.state.lock().up && !link.ended.load(Ordering::Relaxed) {
                 link.connect_later(50);
             }
         });
     }
 
-    /// One attempt: a session, the files opened again on it, and only then up.
+    /// One attempt to connect: begins a session, reopens the files, and only then reports the link up. Returns whether
+    /// it succeeded.
     async fn connect(self: &Arc<Self>) -> bool {
         let (session, root) = match self.brick.find(self.options.folder).await {
             Ok(found) => found,
@@ -295,7 +296,7 @@ impl Link {
             if let Some(link) = weak.upgrade() {
                 let target = Arc::clone(&link);
                 link.from.send(move || {
-                    // What an earlier connection brings is not read any more.
+                    // Ignore upcalls from an earlier connection.
                     if target.state.lock().session == Some(session) {
                         target.hear(session, upcall);
                     }
@@ -355,7 +356,7 @@ impl Link {
                 None => true,
             };
             if closed {
-                // Closed while it was opened again.
+                // The file was closed while it was being reopened.
                 let release = Release { gfid: file.gfid, fd: reply.fd, xdata: None };
                 drop(self.exchange(&Context::default(), release.into()).await);
             }
@@ -372,7 +373,7 @@ impl Link {
         true
     }
 
-    /// An upcall of the brick. It is told when what it recalls is believed no more.
+    /// Handles an upcall of the brick. A recall is acknowledged when the layers above have dropped what it recalls.
     fn hear(self: &Arc<Self>, session: ClientId, upcall: Upcall) {
         match upcall {
             Upcall::Recall { id, what, .. } if what.iter().any(Recalled::is_fenced) => {
@@ -402,7 +403,7 @@ impl Link {
         }
     }
 
-    /// Tells one connection from the next; `None` while it is down.
+    /// The id of the current connection; `None` while the link is down.
     pub fn session(&self) -> Option<u64> {
         let state = self.state.lock();
         state.session.filter(|_| state.up).map(|session| session.0)
@@ -428,7 +429,7 @@ impl Link {
         receiver.await.unwrap_or_else(|_| Err(Errno::ENOTCONN.into()))
     }
 
-    /// At the brick.
+    /// Handles a request that arrives at the brick.
     fn arrive(self: &Arc<Self>, session: ClientId, call: u64, ctx: Context, request: Request) {
         let kind = request.kind();
         let facts = [10, u64::from(kind.number()), self.brick.id as u64, self.client as u64, call];
@@ -438,7 +439,7 @@ impl Link {
         tokio::spawn(async move {
             let outcome = running.await;
             if !link.brick.has_session(session) {
-                // What it has opened since the end of its connection.
+                // Close the files that the request opened after its connection had ended.
                 link.brick.disk.close_all_of(session);
                 return;
             }
@@ -447,7 +448,7 @@ impl Link {
         });
     }
 
-    /// Back at the client.
+    /// Handles a reply that arrives at the client.
     fn answered(&self, session: ClientId, call: u64, kind: FopKind, outcome: Outcome<Reply>) {
         let errno = outcome.as_ref().err().map_or(0, |failure| failure.errno.0);
         let facts = [11, u64::from(kind.number()), self.brick.id as u64, call, u64::from(errno.unsigned_abs())];
@@ -457,7 +458,7 @@ impl Link {
             return;
         }
         if let Some(waiter) = state.calls.remove(&call) {
-            // Nobody may wait any more.
+            // The caller may have stopped waiting.
             let _gone = waiter.send(outcome);
         }
     }
@@ -471,7 +472,7 @@ impl Link {
     }
 }
 
-/// Tells the brick, when it is dropped, that nothing recalled is believed any more.
+/// Acknowledges a recall to the brick when it is dropped.
 struct Answer {
     link: Weak<Link>,
     session: ClientId,
@@ -485,7 +486,7 @@ impl Drop for Answer {
         };
         let xdata = Some(Dict::new().with(keys::RECALLED, Value::Uint(self.id)));
         let answer = Ipc { op: keys::IPC_RECALLED, xdata }.into();
-        // A brick that does not hear it goes on after a second.
+        // If the acknowledgement is lost, the brick goes on after a second.
         tokio::spawn(async move { drop(link.exchange(&Context::default(), answer).await) });
     }
 }

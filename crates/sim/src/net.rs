@@ -45,7 +45,7 @@ struct Queue {
     jobs: HashMap<u64, Job>,
     next: u64,
     rng: Rng,
-    /// One message in a hundred of any link takes up to so many ms more.
+    /// One message in a hundred, on any link, is delayed by up to this many ms.
     spike_ms: u64,
 }
 
@@ -115,7 +115,7 @@ impl Net {
                     if let Some(job) = job {
                         job();
                     }
-                    // What the delivery set off runs before the next one.
+                    // Let the tasks that this delivery woke run before the next delivery.
                     tokio::task::yield_now().await;
                 }
             }
@@ -132,7 +132,7 @@ pub struct Pipe {
 struct PipeState {
     last_due: u64,
     stalled: bool,
-    /// The client at one end stands still.
+    /// The client at one end is paused.
     held: bool,
     kept: Vec<Job>,
 }
@@ -165,7 +165,7 @@ impl Pipe {
         self.state.lock().stalled = true;
     }
 
-    /// Flows again.
+    /// Ends a stall.
     pub fn flow(&self) {
         self.state.lock().stalled = false;
         self.send_kept();
@@ -177,7 +177,7 @@ impl Pipe {
         self.send_kept();
     }
 
-    /// What was kept comes now, unless there still is a reason to keep it.
+    /// Sends the queued messages, unless the pipe is still stalled or held.
     fn send_kept(&self) {
         let kept = std::mem::take(&mut self.state.lock().kept);
         for job in kept {
@@ -185,7 +185,7 @@ impl Pipe {
         }
     }
 
-    /// The connection has ended: what is kept never comes.
+    /// Drops the queued messages, because the connection has ended.
     pub fn discard(&self) {
         self.state.lock().kept.clear();
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortar_types::fop::{AckReply, DictReply, EntryReply, LockType, ReadReply, WriteReply};
 use mortar_types::{Dict, Iatt, Reply, Request, keys};
 
-/// Distribute's word with a change that it repeats at the target of a copy.
+/// The xdata key with which distribute marks a change that it repeats on the target of a migration.
 const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
 
 /// A bug that every client of a simulation has.
@@ -20,16 +20,16 @@ pub enum Plant {
     UnprovenCopy,
     /// What clients write to a file that is being copied is not repeated at the target.
     UnrepeatedWrite,
-    /// Link files are never made: nothing leads from where a name lies to where its file is.
+    /// Link files are never made: nothing leads from the subvolume that a name hashes to, to the one with the file.
     LostLinkto,
-    /// A client says that it has forgotten what was recalled, and goes on believing it.
+    /// A client acknowledges a recall but keeps using its cache.
     UnheardRecall,
     /// A client does not say that it had lost touch with the brick when it answered a change.
     UnsaidLoss,
 }
 
 impl Plant {
-    /// Whether it is a mover's; others are clients'.
+    /// Whether the bug is planted in movers instead of clients.
     pub const fn is_of_movers(self) -> bool {
         matches!(self, Self::UnprovenCopy)
     }
@@ -48,7 +48,7 @@ impl Plant {
         })
     }
 
-    /// The false answer, and whether the request is sent all the same.
+    /// The false reply to `request`, and whether the request is still sent. `None` if the bug does not affect it.
     pub fn answer(self, request: &Request) -> Option<(Reply, bool)> {
         match (self, request) {
             (Self::DroppedPreOp, Request::Xattrop(r)) => {

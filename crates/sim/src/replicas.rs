@@ -1,4 +1,4 @@
-//! One replica set of a simulation: what its clients and its healer are told, and what must hold of its bricks in the end.
+//! One replica set of a simulation: the options of its clients and its healer, and the final checks of its bricks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -46,7 +46,7 @@ impl Replicas {
         self.bricks().map(|at| format!("v-client-{at}")).collect()
     }
 
-    /// What a client's replicate layer is told; drawn, so that runs differ in it.
+    /// The options of a client's replicate layer. Some are random, so that runs differ.
     pub(crate) fn options(self, rng: &mut Rng) -> Options {
         let mut options = Options::new(self.name(), self.keys());
         options.quorum = self.scenario.quorum();
@@ -75,7 +75,8 @@ impl Replicas {
         }
     }
 
-    /// The copies are equal, nothing is marked, nothing parked. Files without names end with the applications that have them open.
+    /// Checks that the copies are equal and that nothing is marked or parked. Unlinked files are skipped: they end with
+    /// the applications that have them open.
     pub(crate) fn compare(self, set: &ReplicaSet, trees: &[Tree]) -> Result<(), String> {
         let (parking, first) = (set.parking_gfid(), self.bricks().start);
         let model = &trees[0];
@@ -116,10 +117,10 @@ pub(crate) fn handles(links: &[Arc<Link>]) -> Vec<Arc<dyn Fops>> {
     links.iter().map(|link| Arc::new(LinkHandle(Arc::clone(link))) as Arc<dyn Fops>).collect()
 }
 
-/// A heal daemon's work, until it is `over`.
+/// Heals at random intervals, as a heal daemon does, until `over` is set.
 pub(crate) async fn heal_now_and_then(set: Arc<ReplicaSet>, mut rng: Rng, over: Arc<AtomicBool>) {
     let progress = Progress::default();
-    // As the heal daemon does: bricks that it has not seen may have come back a moment ago.
+    // Wait as the heal daemon does: a brick seen for the first time may have just returned from a power cut.
     set.is_ready().await;
     while !over.load(Ordering::Relaxed) {
         let wait = rng.between(200, 2_500);
@@ -164,7 +165,7 @@ fn facts(node: &Node, with_data: bool) -> String {
     format!("mode {:o} links {} size {size} data {data:?} xattrs {xattrs:?} names {entries:?}", node.mode, node.nlink)
 }
 
-/// Every inode has as many names as it says, a directory exactly one.
+/// Checks that every inode has as many names as its link count says, and a directory exactly one.
 fn check_names(id: usize, tree: &Tree) -> Result<(), String> {
     let mut counts: BTreeMap<Gfid, u32> = BTreeMap::new();
     for node in tree.nodes.values() {

@@ -1,4 +1,4 @@
-//! One run: clients at work among faults, then quiet, heal, and the questions.
+//! One run: clients work while faults happen, then the faults end, the copies are healed and the checks run.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,24 +34,24 @@ const RECOVERY_MS: u64 = 10_000;
 const OPERATION_MS_MAX: u64 = 10_000;
 /// No run takes longer, faults included.
 const RUN_MS_MAX: u64 = 400_000;
-/// Between operations on a contended file: about as long as one takes.
+/// The longest pause between operations on a contended file: about as long as one operation takes.
 const CONTENDED_PAUSE_MS: u64 = 20;
-/// In some runs with caches, everybody rests for so long that clients believe nothing any more: the first to come back is alone with
-/// directories.
+/// In some runs with caches, all actors rest during this period, so that all promises expire. The first client to
+/// resume is then the sole client of directories.
 const REST_MS: Range<u64> = 3_000..26_000;
 /// Clients that begin to connect later than this may not have all bricks when their layers stop waiting for them.
 const CONNECTS_WITHIN_MS: u64 = 1_000;
 /// The directory that clients mount, where some do.
 const HOME: &str = "home";
 
-/// How long a client believes what it heard of the copies of a file (`replicate`'s `BELIEVED_AT_MOST`).
+/// How long a client caches which copies of a file are good (`replicate`'s `BELIEVED_AT_MOST`).
 const STALE_MS: u64 = 2_000;
 
 /// What became of a run.
 pub struct Report {
     pub hash: u64,
     pub steps: u64,
-    /// The first broken promise.
+    /// The first check that failed.
     pub failure: Option<String>,
     pub lines: Vec<String>,
 }
@@ -129,13 +129,13 @@ impl Play {
         let mut links = Vec::new();
         let mut clients = Vec::new();
         for client in 0..clients_count {
-            // The first one has all of the volume.
+            // The first client mounts the whole volume.
             let folder = if setup.folders && client > 0 { HOME } else { "" };
             let options = LinkOptions { folder, ..link_options };
             let own: Vec<Arc<Link>> =
                 bricks.iter().map(|brick| Link::new(client, brick, &net, rng.fork(), trace, options)).collect();
             if !folder.is_empty() {
-                // Until the directory has been made.
+                // Pause the client until the directory that it mounts exists.
                 own.iter().for_each(|link| link.stand_still(false));
             }
             let options = mortar_replicate::Options { asks_leads: setup.leads, ..replicas.options(&mut rng) };
@@ -182,12 +182,12 @@ impl Play {
                 home = actor.make_home(HOME).await.ok_or("error: the directory to be mounted is not made")?;
                 self.links[1..self.clients.len()].iter().flatten().for_each(|link| link.go_on());
                 if self.stage.net.now_ms() > CONNECTS_WITHIN_MS {
-                    // Their layers have waited for the bricks since the run began, and would go on with the first one that answers.
-                    // A real mount begins to wait only now.
+                    // The other clients' layers have waited for the bricks since the run began, and would go on with
+                    // the first one that answers. A real mount begins to wait only now.
                     self.wait_for_links().await?;
                 }
                 if self.rng.chance(50) {
-                    // Nobody believes anything of the volume's root any more.
+                    // Let all promises about the volume's root expire.
                     tokio::time::sleep(3 * PROMISED_FOR).await;
                 }
             }
@@ -215,7 +215,7 @@ impl Play {
             }
         }
         tokio::time::sleep(Duration::from_millis(rests.end)).await;
-        // With changes on their way, where it answers them itself.
+        // In some runs a client dies, possibly with changes that it has answered but not yet sent.
         let dies = (self.setup.caches && self.rng.chance(25)).then(|| self.rng.index(self.clients.len()));
         let dying = dies.map(|client| {
             let (links, stage, wait) = (self.links[client].clone(), self.stage.clone(), self.rng.below(FAULTS_MS));
@@ -272,7 +272,7 @@ impl Play {
         self.stage.history.check().map_err(|text| format!("history: {text}"))
     }
 
-    /// Between operations: so that about two thirds of them meet faults.
+    /// The longest pause between operations, chosen so that about two thirds of them meet faults.
     fn pause_ms(&self) -> u64 {
         let pause = 2 * (FAULTS_MS + RECOVERY_MS) / self.setup.operations.max(1) as u64;
         if self.setup.contended { CONTENDED_PAUSE_MS } else { pause }
@@ -303,7 +303,7 @@ impl Play {
                 continue;
             }
             if node.nlink == 0 {
-                // Only who has it open could read it.
+                // An unlinked file can be read only through an open fd.
                 continue;
             }
             read(Register::Mode(*gfid), Value::Number((node.mode & 0o7777).into()));
@@ -319,7 +319,7 @@ impl Play {
         }
     }
 
-    /// A client that knows nothing sees what is on the disks.
+    /// Checks that a new client, with empty caches, sees what is on the disks.
     async fn ask_a_new_client(&mut self, tree: &Tree) -> Result<(), String> {
         let options = LinkOptions { plant: None, promises: false, ..self.link_options };
         let links: Vec<Arc<Link>> = self

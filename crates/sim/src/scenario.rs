@@ -40,7 +40,7 @@ impl Scenario {
         Self::ALL.into_iter().find(|scenario| scenario.name() == text)
     }
 
-    /// Copies of a file.
+    /// The number of copies of a file.
     pub const fn bricks(self) -> usize {
         match self {
             Self::Distribute => 1,
@@ -49,7 +49,7 @@ impl Scenario {
         }
     }
 
-    /// Replica sets, each with files of its own.
+    /// The number of replica sets.
     pub const fn sets(self) -> usize {
         match self {
             Self::TwoByTwo | Self::TwoByThree => 2,
@@ -84,13 +84,13 @@ pub struct Setup {
     pub operations: usize,
     /// All actors work on the contents of one file, without long pauses.
     pub contended: bool,
-    /// Clients are mounts, with the caches of a mount and of its kernel, which live on the bricks' promises.
+    /// Clients are mounts, with the caches of a mount and of its kernel, which rely on the bricks' promises.
     pub caches: bool,
     /// On each client, one more application appends to a log that all share, and another one writes many files in a row.
     pub busy: bool,
     /// All clients but the first mount a directory that the first one has made a moment ago, and all work there.
     pub folders: bool,
-    /// What several clients change, they have the first brick of its replica set make.
+    /// Clients send contended changes to the lead, which is the first brick of each replica set.
     pub leads: bool,
     pub with_text: bool,
 }
@@ -104,11 +104,11 @@ pub struct FaultSet {
     pub disk: bool,
     pub spikes: bool,
     pub late_delivery: bool,
-    /// Clients stand still.
+    /// Clients are paused.
     pub pause: bool,
     /// All bricks lose their power at the same moment.
     pub blackout: bool,
-    /// Nobody reaches any brick.
+    /// No client reaches any brick.
     pub outage: bool,
 }
 
@@ -151,7 +151,7 @@ impl FaultSet {
         self.disk || self.pause || self.blackout
     }
 
-    /// Whether one client can find a copy wanting that another one believes to be good.
+    /// Whether one client can lose a copy that another client still believes to be good.
     pub const fn may_lose_copies(self) -> bool {
         self.kill || self.cuts_power() || self.partition || self.disk || self.late_delivery || self.outage
     }

@@ -6,8 +6,8 @@
 //!  healers (per set) → ReplicaSet → Link ────────────┴→ Net → brick sessions → Locks → Disk
 //! ```
 //!
-//! No operation waits for ever. Without faults none fails for a reason that its caller does not know, and no client gives up a
-//! brick. In the end all clients remove everything at once, and nothing is left.
+//! No operation waits for ever. Without faults, none fails except with an ordinary refusal, and no client gives up a
+//! brick. In the end all clients remove everything concurrently, and nothing is left.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,15 +39,16 @@ use crate::witness::Pool;
 const FAULTS_MS: u64 = 8_000;
 /// After the faults: for connections to come back and for bricks to notice dead clients.
 const RECOVERY_MS: u64 = 10_000;
-/// No operation takes longer once faults are over and connections are back; a whole tree is one.
+/// The time limit of an operation once faults are over and connections are back. Making or removing a whole tree counts
+/// as one operation.
 const OPERATION_MS_MAX: u64 = 10_000;
-/// Actors that work for so long after the faults wait for something that does not come.
+/// Actors that still work this long after the faults count as hung.
 const WORK_MS_MAX: u64 = 60_000;
 /// How long all clients may take to remove everything.
 const REMOVAL_MS_MAX: u64 = 30_000;
-/// How long a client believes what it heard of the copies of a file (`replicate`'s `BELIEVED_AT_MOST`).
+/// How long a client caches which copies of a file are good (`replicate`'s `BELIEVED_AT_MOST`).
 const STALE_MS: u64 = 2_000;
-/// Owners of the healers' connections and of the client that asks at the end, as the trace tells them.
+/// The number in the trace of the first healer; `ASKING` is that of the client that checks the volume at the end.
 const HEALING: usize = 10;
 const ASKING: usize = 8;
 
@@ -56,7 +57,7 @@ struct Client {
     links: Vec<Arc<Link>>,
     sets: Vec<Arc<Replicate>>,
     volume: Arc<dyn Fops>,
-    /// Where the client is a mount.
+    /// The kernel and mount above the client's layers, in runs with caches.
     mount: Option<Arc<Kernel>>,
 }
 
@@ -78,7 +79,7 @@ struct Play {
     rng: Rng,
 }
 
-/// Plays the seed to its end; the first broken promise.
+/// Runs the seed to its end. The error describes the first check that failed.
 pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let mut rng = Rng::new(setup.seed);
     let net = Net::start(rng.fork());
@@ -157,7 +158,7 @@ impl Play {
         let mut actor = Actor::new(format!("c{at}.{thread}"), volume, self.rng.fork(), self.stage.clone(), number);
         actor.clock_skew = self.rng.below(20) as i64 - 10;
         actor.grows_trees = thread > 0;
-        // What a listing does not show is not there, whoever is away.
+        // A listing must be complete even while bricks are away.
         actor.steadiness = Some(Arc::new(|| Some(0)));
         actor
     }
@@ -230,7 +231,7 @@ impl Play {
         self.check_calm()
     }
 
-    /// Where nothing breaks, nothing fails and nobody is given up.
+    /// Checks that in a run without faults no change failed and no brick was fenced.
     fn check_calm(&self) -> Result<(), String> {
         if self.setup.faults.is_any() {
             return Ok(());
@@ -241,7 +242,7 @@ impl Play {
         self.stage.first_error.lock().clone().map_or(Ok(()), |error| Err(format!("error: {error}")))
     }
 
-    /// Fails with what everybody waits for when `work` takes longer.
+    /// Runs `work`. If it takes longer than `ms`, fails with the list of the changes that actors wait for.
     async fn within(&self, ms: u64, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
         let ended = tokio::time::timeout(Duration::from_millis(ms), work).await;
         ended.unwrap_or_else(|_| Err(format!("hang: {:?}", self.stage.under_way.lock().values().collect::<Vec<_>>())))
@@ -257,7 +258,8 @@ impl Play {
         Err("bound: a connection does not come back".to_owned())
     }
 
-    /// Clients give back what they keep, and the copies of each set become equal.
+    /// Makes clients finish their changes and give back their locks, heals each set, and checks that its copies are
+    /// equal.
     async fn settle(&self, clients: &[Client], healers: &[Healer]) -> Result<(), String> {
         join_all(clients.iter().filter_map(|client| client.mount.as_ref()).map(|mount| mount.all_done())).await;
         join_all(clients.iter().flat_map(|client| &client.sets).map(|set| set.quiesce())).await;
@@ -272,7 +274,7 @@ impl Play {
         Ok(())
     }
 
-    /// A client that knows nothing finds everything, and that is what the others have made.
+    /// Checks that a new client finds every file, and that the history explains what it sees.
     async fn check_tree(&mut self) -> Result<(), String> {
         let client = self.client(ASKING);
         self.wait_for(std::slice::from_ref(&client.links)).await?;
@@ -289,7 +291,7 @@ impl Play {
         self.sets().map(|replicas| Side { name: format!("set {}", replicas.number), tree: tree(&replicas) }).collect()
     }
 
-    /// `rm -rf` of everything by all clients at once: nobody has anything to say.
+    /// Runs `rm -rf` of everything on all clients concurrently. Fails if any of them reports an error.
     async fn remove_everything(&mut self, clients: &[Client]) -> Result<(), String> {
         let actors: Vec<Actor> = clients.iter().enumerate().map(|(at, client)| self.actor(client, at, 9)).collect();
         let removed = actors.into_iter().map(|mut actor| async move { actor.empty(Gfid::ROOT).await });

@@ -1,9 +1,11 @@
-//! Clients that stand still: their process is stopped, or their host paused, and they go on later with what they believed.
+//! Clients that stand still: their process is stopped or their host paused, and they resume later with stale caches.
 //!
-//! What a client sends and hears meanwhile waits in its connections ([`crate::link::Link::stand_still`]), and its applications neither
-//! ask nor hear anything ([`Applications`]). So its layers may go on by themselves, and nobody can tell.
+//! Meanwhile a client's messages wait in its connections ([`crate::link::Link::stand_still`]), and its applications
+//! neither send requests nor get replies ([`Applications`]). Its layers keep running, but that is invisible from
+//! outside.
 //!
-//! A client that stands still delays the others by about a second, once, whatever it holds for itself ([`Delays`]).
+//! A client that stands still delays the others by about a second, once, whatever locks and promises it holds
+//! ([`Delays`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use tokio::sync::watch;
 
 use crate::history::History;
 
-/// An operation that took longer has waited for somebody.
+/// An operation that takes longer than this is recorded as delayed.
 const WAITED_MS: u64 = 700;
 /// What an application may wait for one client that stands still: a second for each of two bricks that are asked one after the other.
 const DELAY_MS_MAX: u64 = 2_500;
@@ -34,12 +36,12 @@ impl Standstill {
     }
 
     pub async fn end(&self) {
-        // The sender lives as long as this does.
+        // This cannot fail: `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|stands_still| !stands_still).await;
     }
 }
 
-/// A client's volume as its applications have it.
+/// A client's volume as its applications see it: calls block while the client stands still.
 pub(crate) struct Applications {
     pub(crate) volume: Arc<dyn Fops>,
     pub(crate) standstill: Standstill,
@@ -85,7 +87,7 @@ impl Delays {
         }
     }
 
-    /// Whether one client that stood still has kept somebody else waiting for too long. Nothing else may have gone wrong.
+    /// Fails if a client that stood still delayed another client for too long. Valid only in runs without other faults.
     pub(crate) fn check(&self, history: &History) -> Result<(), String> {
         let delays = self.0.lock();
         let pauses = history.pauses();

@@ -22,7 +22,7 @@ impl Trace {
         Self(Arc::new(Mutex::new(Inner { hash: Xxh64::new(0), lines, steps: 0 })))
     }
 
-    /// One step: `facts` tell steps apart, `text` is made only for a reader.
+    /// Records one step. `facts` go into the hash; `text` is called only if the text is kept.
     pub fn step(&self, facts: &[u64], text: impl FnOnce() -> String) {
         let mut inner = self.0.lock();
         inner.steps += 1;

@@ -10,7 +10,7 @@ use mortar_types::{Context, Errno, Fd, Fops, Gfid, Iatt, Pid};
 use crate::actor::{BLOCKS, numbers};
 use crate::history::{History, Register, THE_END, Value};
 
-/// A listing of so many pages has lost its way.
+/// A listing with more pages than this counts as endless.
 const PAGES_MAX: usize = 500;
 
 #[derive(Default)]
@@ -42,13 +42,13 @@ impl Tree {
             }
         }
         for gfid in history.kept().into_iter().filter(|gfid| !self.files.contains_key(gfid)) {
-            // A file that nobody has removed has lost its last name.
+            // A file that no actor removed has lost its last name. This read makes the check fail.
             read(Register::Mode(gfid), Value::Absent);
         }
     }
 }
 
-/// Lists every directory, looks every name up and reads every file. Nobody may be changing anything.
+/// Lists every directory, looks every name up and reads every file. No change may be in progress.
 pub(crate) async fn walk(fops: &dyn Fops) -> Result<Tree, String> {
     let mut tree = Tree::default();
     let mut waiting = vec![Gfid::ROOT];

@@ -67,7 +67,7 @@ impl Pool {
         Arc::new(OfPair { pool: Arc::clone(self), replicas, client })
     }
 
-    /// Who wanted to work without which brick first, if anybody ever did.
+    /// Describes the first request for a fence; `None` if there was none.
     pub(crate) fn first_asked(&self) -> Option<String> {
         self.first_asked.lock().clone()
     }
@@ -76,7 +76,7 @@ impl Pool {
         apply(&mut self.state.lock(), command).map(drop).map_err(|_| Errno::EROFS)
     }
 
-    /// The healer's part: a brick that misses nothing any more may be worked with alone again.
+    /// Lifts the fences of `bricks` once they are healed, as the healer does.
     pub(crate) async fn lift(&self, bricks: &[Arc<Brick>]) {
         let is_healed = || bricks.iter().all(|brick| brick.is_running() && brick.disk.indexed() == 0);
         let fenced: Vec<String> = {

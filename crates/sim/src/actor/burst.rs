@@ -1,4 +1,4 @@
-//! An application that writes many files in a row, as who unpacks an archive or marks all mails as read.
+//! An application that writes many files in a row, like one that unpacks an archive or marks all mails as read.
 
 use mortar_fakes::disk::BLOCK_BYTES;
 use mortar_types::fop::{Open, Write};
@@ -7,7 +7,7 @@ use mortar_types::open_flags::O_RDWR;
 use super::{Actor, BLOCKS, NAMES};
 use crate::history::{Register, Value};
 
-/// So many that a mount begins to collect them before it sends them on.
+/// Writes per burst: enough that a mount begins to batch them.
 const WRITES: u64 = 24;
 
 impl Actor {

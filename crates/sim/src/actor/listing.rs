@@ -9,11 +9,12 @@ use mortar_types::{Errno, Gfid};
 use super::Actor;
 use crate::history::Value;
 
-/// A listing of so many pages has lost its way.
+/// A listing with more pages than this counts as endless.
 const PAGES_MAX: usize = 200;
 
 impl Actor {
-    /// What it shows must be so; what it does not show must not be there, where every brick could answer all the time.
+    /// Lists a directory and records each entry as a read. If all bricks were reachable throughout, also records the
+    /// names that are not listed as absent.
     pub(super) async fn list(&mut self) -> &'static str {
         let gfid = self.dir();
         let steadiness = || self.steadiness.as_ref().and_then(|steadiness| steadiness());
@@ -27,7 +28,7 @@ impl Actor {
         for entry in entries {
             let name = entry.entry.name;
             if !names.insert(name.clone()) {
-                // No write explains it.
+                // No write matches `Value::Twice`, so the check of the history fails.
                 self.stage.history.read("a listing with a name twice", self.name_in(gfid, name), Value::Twice, began);
             } else if !entry.stat.gfid.is_null() {
                 read(name, Value::Inode(entry.stat.gfid));

@@ -1,4 +1,4 @@
-//! An application that appends lines to a log to which those of all hosts append.
+//! An application that appends lines to a log which the applications of all hosts share.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{Actor, Stage};
 use crate::history::{Register, Value};
 
 const NAME: &[u8] = b"log";
-/// More lines than anybody writes.
+/// The size of a read of the log: more than any run writes.
 const READ_BYTES: u32 = 1 << 20;
 
 /// The log, open for appending.
@@ -21,7 +21,8 @@ const READ_BYTES: u32 = 1 << 20;
 pub(super) struct Log {
     gfid: Gfid,
     fd: Fd,
-    /// Where it ended when it was opened or read last. A kernel sends that with each write, and the brick knows better.
+    /// The end of the log as this actor last saw it. A kernel sends this offset with each write; the brick appends at
+    /// the real end.
     end: u64,
 }
 
@@ -64,7 +65,7 @@ impl Actor {
         if found.is_none_or(|(found, _)| found == gfid) {
             self.end(begun, &outcome, |_| None);
         } else {
-            // Somebody else was faster, and it was opened.
+            // Another actor created the log first, so this CREATE only opened it.
             self.stage.history.refuse(begun);
         }
         self.log = found.map(|(gfid, fd)| Log { gfid, fd, end: 0 });
@@ -106,12 +107,12 @@ impl Actor {
         "read"
     }
 
-    /// An application on a client that wants to know what became of all changes.
+    /// An actor that finds out at the end of a run what became of its client's changes.
     pub(crate) fn who_asks(client: usize, volume: Arc<dyn Fops>, stage: &Stage) -> Self {
         Self::new(format!("c{client}.end"), volume, Rng::new(0), stage.clone(), 0)
     }
 
-    /// Syncs all that its client has changed, so that it hears what has failed.
+    /// Syncs everything that the actor's client has changed, so that failed changes are reported.
     pub(crate) async fn sync_everything(&mut self) {
         let client = self.name.split('.').next().unwrap_or_default();
         for (gfid, is_dir) in self.stage.history.unsynced(client) {
@@ -131,7 +132,8 @@ impl Actor {
             Ok(opened) => opened,
             Err(failure) => {
                 if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) {
-                    // The directory is gone, and with it the way to hear what has failed in it.
+                    // The directory is gone, so no fsync can report failed changes in it. Assume that they may have
+                    // failed.
                     self.stage.history.failed(&self.name, self.place(gfid));
                 }
                 return "opendir";

@@ -1,5 +1,5 @@
-//! An application that delivers mail: names that nobody else uses, made complete before they get their last name. So what
-//! the volume has at the end is known name by name.
+//! An application that delivers mail. It uses names that no other actor uses, and completes each file before it gives
+//! it the final name. So the final contents of the volume are known name by name.
 
 use bytes::Bytes;
 use mortar_types::fop::{Create, Fsync, Read, Rename, Unlink, Write};
@@ -78,7 +78,7 @@ impl Actor {
         self.end(begun, &outcome, |_| None);
     }
 
-    /// The letter is forgotten when nobody can say which name it has.
+    /// Renames a letter. If that fails, the actor forgets the letter, because its name may be unknown.
     async fn rename_letter(&mut self, letter: Letter, parent: Gfid, name: Bytes) {
         let Letter { gfid, parent: old_parent, name: old_name } = letter.clone();
         let writes = vec![

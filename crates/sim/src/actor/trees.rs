@@ -29,7 +29,7 @@ impl Actor {
         }
     }
 
-    /// A directory with two in it, and so on; a file here and there.
+    /// Makes a tree in which each directory has two subdirectories, and some have a file.
     fn make_tree(&mut self, parent: Gfid, name: Bytes, depth: u64) -> BoxFuture<'_, ()> {
         async move {
             let gfid = match self.make_dir(parent, name.clone()).await {
@@ -69,7 +69,7 @@ impl Actor {
         "rename"
     }
 
-    /// `rm -rf`, with what it would say: others may remove the same things at the same time.
+    /// `rm -rf`. Returns its error messages; entries that other actors remove concurrently are no error.
     pub fn remove_tree(&mut self, parent: Gfid, name: Bytes) -> BoxFuture<'_, Vec<String>> {
         async move {
             let mut said = Vec::new();
@@ -108,7 +108,7 @@ impl Actor {
     }
 }
 
-/// A mount tells both as ENOENT, which `rm -f` expects.
+/// Whether the errno is ENOENT or ESTALE. A mount reports both as ENOENT, which `rm -f` ignores.
 const fn is_gone(errno: Errno) -> bool {
     matches!(errno, Errno::ENOENT | Errno::ESTALE)
 }

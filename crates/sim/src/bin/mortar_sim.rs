@@ -14,7 +14,7 @@ use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 use parking_lot::Mutex;
 
-/// Failures told in full; more are counted.
+/// Limits the failures that are printed in full; further ones are only counted.
 const TOLD_MAX: usize = 20;
 
 struct Arguments {
@@ -71,7 +71,7 @@ fn main() -> Result<ExitCode> {
     Ok(if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// Which promise is broken.
+/// The kind of a failure: the text before its first colon.
 fn kind(failure: &str) -> &str {
     failure.split(':').next().unwrap_or_default()
 }
@@ -82,7 +82,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     }
     let mut setup = Setup { seed, with_text: false, ..arguments.setup };
     if arguments.shrink {
-        // Fewer operations are another run, but often fail the same way and are easier to read.
+        // With fewer operations the run is different, but it often fails the same way and is easier to read.
         let kind = kind(failure);
         for operations in [5, 10, 15, 20, 30] {
             let smaller = Setup { operations, ..setup };

@@ -1,4 +1,4 @@
-//! Faults that strike all bricks at once, and clients as a whole. Each kind goes its own way beside the others.
+//! Faults that hit all bricks together, or a whole client. Each kind runs in its own task beside the other faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,19 +14,19 @@ use crate::brick::Brick;
 use crate::link::Link;
 use crate::standstill::{Applications, Standstill};
 
-/// What all hosts hang on goes out for all of them within so long, ms.
+/// A failure of shared power or network reaches all hosts within this many ms.
 const SPREAD_MS: u64 = 100;
 
-/// How long a fault waits for the worst moment, ms.
+/// How long a pause waits for the worst moment, just after a change was answered, in ms.
 const ANSWER_MS_MAX: u64 = 2_000;
 
 /// A client as faults see it.
 #[derive(Clone)]
 pub struct Client {
-    /// As the history knows it.
+    /// The client's name in the history.
     pub name: String,
     pub links: Vec<Arc<Link>>,
-    /// Where its applications wait.
+    /// Blocks the client's applications while the client is paused.
     pub standstill: Standstill,
 }
 
@@ -36,25 +36,26 @@ impl Client {
         Self { name: format!("c{at}"), links: links.to_vec(), standstill: Standstill::default() }
     }
 
-    /// Its volume as its applications have it.
+    /// Wraps the client's volume, so that applications block while the client is paused.
     pub(crate) fn applications(&self, volume: Arc<dyn Fops>) -> Arc<dyn Fops> {
         Arc::new(Applications { volume, standstill: self.standstill.clone() })
     }
 }
 
-/// What the faults of this file need, and each its own chance.
+/// The state of one fault task, with its own random generator.
 struct Everywhere {
     bricks: Vec<Arc<Brick>>,
     clients: Vec<Client>,
     links: Vec<Arc<Link>>,
     stage: Stage,
     rng: Rng,
-    /// Nothing begins after this moment, ms.
+    /// No fault begins after this time, in ms.
     until: u64,
 }
 
 impl Faults {
-    /// Faults that end before the others are ended, and the pauses of clients, which may last longer.
+    /// Starts the fault tasks. Returns those that must end before the other faults are ended, and the pauses of
+    /// clients, which may last longer.
     pub(super) fn everywhere(&mut self, until: u64) -> (JoinSet<()>, JoinSet<()>) {
         let (mut short, mut long) = (JoinSet::new(), JoinSet::new());
         if self.set.blackout {
@@ -82,7 +83,7 @@ impl Faults {
 }
 
 impl Everywhere {
-    /// Waits for up to so long; whether there is still time for a fault.
+    /// Waits a random time below `ms`. Returns whether a fault may still begin.
     async fn wait(&mut self, ms: u64) -> bool {
         sleep(Duration::from_millis(self.rng.below(ms))).await;
         self.stage.net.now_ms() < self.until
@@ -115,7 +116,7 @@ impl Everywhere {
         self.clients.iter().for_each(|client| self.stage.history.is_back(&client.name));
     }
 
-    /// Nobody reaches any brick for some seconds, as when a switch restarts.
+    /// Cuts all connections for some seconds, again and again, as when a switch restarts.
     async fn outages(mut self) {
         while self.wait(4_000).await {
             let lasts = self.rng.between(300, 6_000);
@@ -136,7 +137,8 @@ impl Everywhere {
         }
     }
 
-    /// Mostly, until an application on the client has just been told that a change is done: the bricks may not have it yet.
+    /// In most cases, waits until the client has just acknowledged a change to an application: the bricks may not have
+    /// that change yet.
     async fn wait_for_an_answer(&mut self, client: &str) {
         let tries = if self.rng.chance(75) { ANSWER_MS_MAX } else { 0 };
         for _ in 0..tries {
@@ -147,7 +149,7 @@ impl Everywhere {
         }
     }
 
-    /// One client after the other stands still, for seconds or minutes.
+    /// Pauses one client after the other, for seconds or minutes.
     async fn pauses(mut self) {
         while self.wait(3_000).await {
             let lasts = match self.rng.below(10) {

@@ -1,4 +1,5 @@
-//! Who adds and removes bricks, by the rules of the pool: a removal is committed when its job has left nothing behind.
+//! The admin, who adds and removes bricks by the rules of the pool: a removal is committed when its job has left
+//! nothing behind.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use super::config::{BRICKS_MAX, Config, NODES, World, node_of};
 use super::process::{Part, Shelf};
 use crate::link::LinkOptions;
 
-/// A removal that still leaves something behind, so often after the last fault, will never be done.
+/// A removal counts as stuck after this many attempts without faults that still left files behind.
 const REMOVALS_MAX: u32 = 6;
 
 pub(super) struct Admin {
     pub(super) world: World,
-    /// The volume's configuration; whoever follows hears of each change in his own time.
+    /// The volume's configuration. Each client learns of a change after its own delay.
     pub(super) volume: watch::Sender<Config>,
     pub(super) rng: Rng,
     pub(super) link_options: LinkOptions,
@@ -106,7 +107,7 @@ impl Admin {
         Ok(())
     }
 
-    /// A job of all `nodes`, to its end.
+    /// Runs a rebalance job on all `nodes` to its end.
     pub(super) async fn job(&mut self, mode: Mode, nodes: &[usize]) -> Result<Vec<Progress>, String> {
         let task = Uuid::from_bytes(self.rng.gfid().0);
         let level = match self.rng.below(3) {

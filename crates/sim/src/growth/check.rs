@@ -1,4 +1,4 @@
-//! What must hold of the bricks when nobody changes anything.
+//! Invariants of the bricks while no change is in progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ fn data_names(tree: &Tree) -> impl Iterator<Item = ((Gfid, &Bytes), &Node)> {
     })
 }
 
-/// A brick that leaves takes no file with it.
+/// Checks that a brick which is being removed holds no files.
 pub(crate) fn is_empty(brick: usize, tree: &Tree) -> Result<(), String> {
     match data_names(tree).next() {
         Some(((dir, name), node)) => Err(format!("removal: {dir}/{name:?} ({}) is left on brick {brick}", node.gfid)),
@@ -43,7 +43,7 @@ pub(crate) fn is_empty(brick: usize, tree: &Tree) -> Result<(), String> {
     }
 }
 
-/// Every file of any brick is found under its name, with what is on the brick.
+/// Checks that a client finds every file of every brick under its name, with the same gfid.
 pub(crate) fn everything_is_found(sides: &[Side], seen: &walk::Tree) -> Result<(), String> {
     for side in sides {
         for ((dir, name), node) in data_names(&side.tree) {
@@ -56,7 +56,8 @@ pub(crate) fn everything_is_found(sides: &[Side], seen: &walk::Tree) -> Result<(
     Ok(())
 }
 
-/// Every directory is on every brick, in one place, and its layout gives every hash to exactly one of them.
+/// Checks that every directory is on every brick under the same name, and that its layout gives every hash to exactly
+/// one brick. Returns the layouts.
 pub(crate) fn layouts(sides: &[Side]) -> Result<BTreeMap<Gfid, Layout>, String> {
     let dirs: BTreeSet<Gfid> = sides
         .iter()
@@ -87,8 +88,8 @@ pub(crate) fn layouts(sides: &[Side]) -> Result<BTreeMap<Gfid, Layout>, String> 
     Ok(layouts)
 }
 
-/// After a rebalance that had the volume for itself: every file is once where its name lies, unless it has several names;
-/// nothing is left of a move, and link files lead to their files.
+/// Checks the result of an undisturbed rebalance: every file is on one brick only, which is the one its name hashes to
+/// unless it has several names, and no marks of a migration are left.
 pub(crate) fn everything_is_in_place(
     sides: &[Side],
     layouts: &BTreeMap<Gfid, Layout>,

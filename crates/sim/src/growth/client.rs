@@ -13,7 +13,8 @@ use super::mount::Mount;
 use crate::actor::{Actor, Stage};
 use crate::link::LinkOptions;
 
-/// A client hears of a change of the volume at most so much later: before a rebalance begins to change layouts.
+/// The longest delay before a client learns of a change of the volume. It ends before a rebalance begins to change
+/// layouts.
 const HEARS_MS_MAX: u64 = 900;
 
 pub(super) struct Client {
@@ -28,7 +29,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Works to its end; the mount that is left then.
+    /// Runs the client's applications to their end, and returns the last mount.
     pub(super) async fn run(mut self) -> Result<Arc<Mount>, String> {
         let mut incarnation = 0;
         loop {

@@ -1,4 +1,4 @@
-//! The volume as the pool has it, and everybody's stack made from it.
+//! The volume's configuration in the pool, and the layers that each process builds from it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::link::{Link, LinkHandle, LinkOptions};
 use crate::net::Net;
 use crate::trace::Trace;
 
-/// Hosts with bricks; bricks are dealt out in turn.
+/// The number of hosts with bricks. Bricks are assigned to them round-robin.
 pub(super) const NODES: usize = 2;
 /// Bricks that a run may ever have.
 pub(super) const BRICKS_MAX: usize = 6;
 
 pub(super) const CLIENTS_MAX: usize = 3;
 
-/// A volfile's worth: which bricks, and which of them are leaving.
+/// What a volfile says: the bricks, and which of them are being removed.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Config {
     pub(super) version: u64,
@@ -38,13 +38,13 @@ pub(super) struct World {
     pub(super) bricks: Arc<Vec<Arc<Brick>>>,
     pub(super) net: Net,
     pub(super) trace: Trace,
-    /// Distribute's, the same for everybody.
+    /// The options of distribute, the same in all processes.
     pub(super) options: Options,
     /// The connections of each process that lives.
     pub(super) processes: Arc<Mutex<Vec<Connections>>>,
-    /// Told when the node's rebalance is to die.
+    /// Notified to kill the rebalance process of a node.
     pub(super) movers: Arc<[Notify; NODES]>,
-    /// Told when the client is to die.
+    /// Notified to kill a client.
     pub(super) clients: Arc<[Notify; CLIENTS_MAX]>,
     /// Bricks that have left the volume for good.
     pub(super) removed: Arc<Mutex<BTreeSet<usize>>>,
@@ -91,7 +91,7 @@ impl World {
         self.trace.step(&[fact, about as u64], || format!("{:>7} {}", self.net.now_ms(), text()));
     }
 
-    /// Connects a process; `owner` tells its lines in the trace.
+    /// Connects a process to all bricks. `owner` identifies its lines in the trace.
     pub(super) fn connect(&self, owner: usize, rng: &mut Rng, options: LinkOptions) -> Connections {
         let link = |brick| Link::new(owner, brick, &self.net, rng.fork(), &self.trace, options);
         let connections = Connections { links: self.bricks.iter().map(link).collect() };
@@ -99,7 +99,7 @@ impl World {
         connections
     }
 
-    /// The process has died: nothing more comes from it.
+    /// Ends all connections of a process that has died.
     pub(super) fn disconnect(&self, connections: &Connections) {
         let is_same = |other: &Connections| Arc::ptr_eq(&other.links[0], &connections.links[0]);
         self.processes.lock().retain(|other| !is_same(other));

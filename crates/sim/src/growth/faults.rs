@@ -1,4 +1,4 @@
-//! What befalls bricks, clients and movers, drawn from the seed.
+//! The faults that hit bricks, clients and movers, drawn from the seed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// Lets faults happen for a while, ends them all, and says that it is calm.
+    /// Injects faults for `for_ms`, then ends them all and sets `is_calm`.
     pub(super) async fn run(mut self, for_ms: u64) {
         let until = self.world.net.now_ms() + for_ms;
         while self.world.net.now_ms() < until {

@@ -1,6 +1,6 @@
-//! A mount that changes over to another graph while applications go on, as `mortar_volume::switch` does: operations under
-//! way end first, open files are opened again, a listing that has begun goes on in the old graph. A layer that finds signs of a
-//! newer volfile makes it fetch that at once.
+//! A mount that switches to another graph while applications go on, as `mortar_volume::switch` does: running operations
+//! end first, open files are opened again, and a listing that has begun goes on in the old graph. When a layer finds
+//! signs of a newer volfile, the mount fetches it immediately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ const CREATING_FLAGS: u32 = 0o100 | 0o200 | 0o1000;
 pub(super) struct Mount {
     world: World,
     pub(super) connections: Connections,
-    /// Write-locked while it changes over.
+    /// The current graph. Write-locked during a switch.
     graph: RwLock<Arc<Graph>>,
     files: Mutex<Files>,
-    /// Where the newest volfile is to be had.
+    /// The source of the newest volfile.
     volume: watch::Receiver<Config>,
 }
 
@@ -39,7 +39,7 @@ struct Files {
 #[derive(Clone)]
 struct File {
     gfid: Gfid,
-    /// `None`: a directory.
+    /// The flags of the open; `None` for a directory.
     flags: Option<u32>,
     graph: Arc<Graph>,
     fd: Fd,
@@ -52,7 +52,7 @@ impl Mount {
         Arc::new(Self { world: world.clone(), connections, graph, files: Mutex::default(), volume })
     }
 
-    /// Changes over to the volume as it is by now.
+    /// Switches to a graph for `config`, unless that is the current one.
     pub(super) async fn take(&self, config: Config) {
         let mut graph = self.graph.write().await;
         if graph.config != config {
@@ -60,7 +60,8 @@ impl Mount {
         }
     }
 
-    /// The same value before and after an operation: it had every brick all the time. `None`: one is away.
+    /// A value that stays the same while the graph and all its connections are unchanged. `None` while a brick is away
+    /// or the graph is being switched.
     pub(super) fn steadiness(&self) -> Option<u64> {
         let graph = self.graph.try_read().ok()?;
         let links = graph.config.bricks.iter().map(|brick| self.connections.links[*brick].session());
@@ -122,7 +123,7 @@ impl Mount {
         file.graph.layer.call(ctx, request).await
     }
 
-    /// Where an fd is open; a file that is open in an older graph is opened in this one.
+    /// The open file behind `fd`. A file that is open in an older graph is opened again in `graph`.
     async fn binding(&self, graph: &Arc<Graph>, ctx: &Context, fd: Fd) -> Outcome<File> {
         let file = self.files.lock().open.get(&fd.0).cloned().ok_or(Errno::EBADF)?;
         let Some(flags) = file.flags.filter(|_| !Arc::ptr_eq(&file.graph, graph)) else { return Ok(file) };
@@ -131,7 +132,7 @@ impl Mount {
         let old = self.files.lock().open.insert(fd.0, now.clone());
         if let Some(old) = old {
             let release = Release { gfid: old.gfid, fd: old.fd, xdata: None };
-            // Nobody waits for it.
+            // The result of the release does not matter.
             drop(old.graph.layer.fop(ctx, release).await);
         }
         Ok(now)

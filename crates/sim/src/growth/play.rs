@@ -1,4 +1,4 @@
-//! One run: clients at work while bricks come and go, then quiet, and the questions.
+//! One run: clients work while bricks come and go, then the faults end and the checks run.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,10 +30,10 @@ const FAULTS_MS: u64 = 9_000;
 const RECOVERY_MS: u64 = 10_000;
 /// No operation takes longer once faults are over and connections are back.
 const OPERATION_MS_MAX: u64 = 10_000;
-/// Owners of the clients that ask at the end, as the trace tells them.
+/// The number in the trace of the clients that check the volume at the end.
 const ASKING: usize = 8;
 
-/// Plays the seed to its end; the first broken promise.
+/// Runs the seed to its end. The error describes the first check that failed.
 pub async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let mut rng = Rng::new(setup.seed);
     let net = Net::start(rng.fork());
@@ -165,7 +165,7 @@ impl End {
         seen
     }
 
-    /// What it remembers must not mislead it.
+    /// Checks that a client which worked through the run sees the same names as a new one, despite its caches.
     async fn ask_an_old_client(&self, mount: &Arc<Mount>, seen: &walk::Tree) -> Result<(), String> {
         for ((dir, name), gfid) in &seen.names {
             let found = walk::look_up(&**mount, *dir, name).await;

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::config::{Config, Connections, World, node_uuid};
 use crate::link::LinkOptions;
 
-/// Tells the movers' lines in the trace from the clients'.
+/// The first mover's number in the trace, which sets movers apart from clients.
 const OWNER: usize = 20;
 
 /// A node's checkpoint, on a disk that loses nothing.
@@ -49,7 +49,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Works until the part is done, whatever dies.
+    /// Runs the part to its end, and restarts the process whenever it is killed.
     pub(super) async fn run(self, world: World, mut rng: Rng) -> Progress {
         loop {
             let connections = world.connect(OWNER + self.node, &mut rng, self.link_options);

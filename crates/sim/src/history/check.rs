@@ -6,11 +6,11 @@ use mortar_types::Gfid;
 
 use super::{Access, Accesses, Inner, NEVER, Register, THE_END, Value, client};
 
-/// A client that goes on hears by then what it must not believe any more.
+/// Within this time after a pause, a client learns which of its caches are stale.
 const WAKES_UP_MS: u64 = 1_000;
 
 impl Inner {
-    /// The first answer that no order explains.
+    /// Fails with the first reply that no order of the operations explains.
     pub(super) fn check(&self) -> Result<(), String> {
         let gone = self.gone_with_power();
         for (register, accesses) in &self.registers {
@@ -49,7 +49,7 @@ impl Inner {
             }
         }
         for (file, write) in named {
-            // Nobody gives a new name to a file that has none.
+            // A link of unknown outcome that began after the last name was removed cannot have succeeded.
             let is_vain = |removed: &u64| write.ended == NEVER && write.began > *removed;
             if !removed.get(&file).is_some_and(is_vain) {
                 removed.remove(&file);
@@ -58,7 +58,7 @@ impl Inner {
         removed.into_keys().collect()
     }
 
-    /// Writes of other clients that were acknowledged before this moment must be seen.
+    /// The moment before which the acknowledged writes of other clients must be visible to `read`.
     fn others_until(&self, register: &Register, read: &Access) -> u64 {
         let mut until = read.began;
         if matches!(register, Register::Block(..) | Register::Line(..)) && read.who != THE_END {
@@ -105,7 +105,7 @@ impl Inner {
     }
 }
 
-/// Two that made the same name at the same time, each where there was none, and nobody took it away in between.
+/// Finds two exclusive creations of one name that both succeeded although the name was not removed in between.
 fn two_winners(accesses: &Accesses) -> Option<(&Access, &Access)> {
     let made: Vec<&Access> = accesses
         .writes
@@ -133,8 +133,8 @@ fn describe(register: &Register, accesses: &Accesses, what: &str) -> String {
     text
 }
 
-/// Whether nobody has given this name. Where a client or a brick is cut off while a directory is replaced, two directories may be left with one
-/// name, and one of them gets its gfid as a part of its name.
+/// Whether the volume, not an actor, chose this name. If a client or a brick is cut off while a directory is replaced,
+/// two directories may be left with one name, and one of them gets its gfid appended to the name.
 pub(super) fn is_own_name(register: &Register, value: Value) -> bool {
     match (register, value) {
         (Register::Name(_, name), Value::Inode(gfid)) => is_with_gfid(name, gfid),

@@ -127,7 +127,7 @@ fn done(history: &History, who: &str, number: u64) {
     history.acknowledge(begun, None);
 }
 
-/// Whether this may be read now.
+/// Whether the history allows `who` to read `number` now.
 fn may_read(history: &History, who: &str, number: u64) -> bool {
     history.read(who, BLOCK, Value::Number(number), history.tick());
     let is_right = history.check().is_ok();

@@ -1,4 +1,4 @@
-//! What the layers above see of a connection: fds of its own, which outlive it.
+//! A connection as the layers above see it. It has its own fds, which stay valid across reconnects.
 
 use std::sync::Arc;
 
@@ -30,7 +30,8 @@ impl Link {
         Ok(())
     }
 
-    /// Opens a file again that the brick did not have when the session began, as `client::brick::files` does: without an fd it would not append.
+    /// Reopens an `O_APPEND` file that the brick did not have when the session began, as `client::brick::files` does.
+    /// Without an fd, a write would not append.
     async fn open_for_appending(self: &Arc<Self>, fd: Fd) -> Outcome<()> {
         let file = self.state.lock().fds.get(&fd.0).copied();
         let appends = |file: &OpenFile| file.wire.is_none() && file.flags.is_some_and(|flags| flags & O_APPEND != 0);
@@ -71,7 +72,7 @@ impl Fops for LinkHandle {
         if !link.state.lock().up {
             let closed = closing.and_then(|fd| link.state.lock().fds.remove(&fd.0));
             if let Some(OpenFile { gfid, wire: Some(fd), .. }) = closed {
-                // Opened again already, on a connection that nobody else may use yet.
+                // The file is already reopened on a connection that is not reported up yet: close it there.
                 let (link, release) = (Arc::clone(link), Release { gfid, fd, xdata: None });
                 tokio::spawn(async move { drop(link.exchange(&Context::default(), release.into()).await) });
             }

@@ -40,7 +40,7 @@ fn all_bricks_lose_their_power_at_once() {
     check(0..10, Setup { scenario: Scenario::Replicate3, ..ALONE }, "blackout");
 }
 
-/// A part of a tree's removal or of its making may be lost, on each brick another one.
+/// Each brick may lose a different part of the creation or removal of a tree.
 #[test]
 fn all_bricks_of_two_replica_sets_lose_their_power_at_once() {
     check(0..6, Setup { scenario: Scenario::TwoByTwo, operations: 20, ..ALONE }, "blackout");
@@ -52,7 +52,7 @@ fn what_was_answered_while_no_brick_could_be_reached_is_done() {
     check(0..10, Setup { scenario: Scenario::Replicate3, ..MOUNTS }, "outage");
 }
 
-/// It delays the others once, and overwrites nothing that they have done since.
+/// The paused client delays the others once, and overwrites nothing that they have done since.
 #[test]
 fn a_client_stands_still_and_goes_on() {
     check(0..20, MOUNTS, "pause");
@@ -70,7 +70,7 @@ fn many_writes_in_a_row_and_a_log_of_all_hosts() {
     check(0..6, Setup { busy: true, ..MOUNTS }, "kill");
 }
 
-/// A lone write, or a heal, meets a copy that is shorter although nobody accuses it.
+/// A single write, or a heal, meets a copy that is shorter although it is not accused.
 #[test]
 fn a_copy_that_a_power_cut_has_shortened_gets_no_zeros() {
     let three = Setup { scenario: Scenario::Replicate3, ..MOUNTS };

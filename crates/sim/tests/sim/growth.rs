@@ -28,27 +28,37 @@ fn a_volume_grows_and_shrinks_while_clients_work() {
     check(0..8, "none");
 }
 
-/// 12, 14, 33: a name was made again while its file was elsewhere. 19, 101: a link file's old names came back as names of the
-/// file. 67: an old layout led to link files in wrong places. 111: an open file was read where it had been before it moved.
-/// 201: a new mode got lost in a move. 188, 787: what a moved file had left open became a link file that looked like a file.
-/// 346, 485: a rename found no link file to move, and its new name stayed hidden, or went on meaning the replaced file.
-/// 1131: a file that stayed kept the marks of a move. 1861: a second name was not found where its file had been.
+/// What each seed guards against:
+/// * 12, 14, 33: a name is created again while its file is on another brick.
+/// * 19, 101: a link file's old names come back as names of the file.
+/// * 67: an old layout leads to link files in wrong places.
+/// * 111: an open file is read on the brick that it has left.
+/// * 201: a new mode is lost in a migration.
+/// * 188, 787: the open remains of a migrated file become a link file that looks like a file.
+/// * 346, 485: a rename finds no link file to move, and its new name stays hidden or still leads to the replaced file.
+/// * 1131: a file that is not migrated keeps the marks of a migration.
+/// * 1861: a second name is not found on the brick that its file has left.
 #[test]
 fn what_was_broken_once() {
     check([12, 14, 19, 33, 67, 101, 111, 201, 188, 346, 485, 787, 1131, 1861], "none");
 }
 
-/// 19: a removed file came back from a move that was cut off. 28: a write was acknowledged where the file had left. 74: a link
-/// file of a rename that was cut off kept the file from moving. 318: as 1861. 1163: a new mode was set where the file had been.
-/// 2347: a name that a dead mover had left was not looked for, and the removed file came back. 2959: a renamed file kept the
-/// pointer of a move that was cut off. 5242: a file that others had moved on was copied anew from what it had left behind. 5837:
-/// a file that a rename had replaced while its brick was away came back under its name.
+/// What each seed guards against:
+/// * 19: a removed file comes back from an interrupted migration.
+/// * 28: a write is acknowledged by the brick that the file has left.
+/// * 74: a link file from an interrupted rename keeps the file from migrating.
+/// * 318: a second name is not found on the brick that its file has left.
+/// * 1163: a new mode is set on the brick that the file has left.
+/// * 2347: a name that a dead mover left is not looked for, and the removed file comes back.
+/// * 2959: a renamed file keeps the pointer of an interrupted migration.
+/// * 5242: a file that others have migrated further is copied again from its remains.
+/// * 5837: a file that a rename replaced while its brick was away comes back under its name.
 #[test]
 fn what_was_broken_once_when_something_died() {
     check([19, 28, 74, 318, 1163, 2347, 2959, 5242, 5837], "kill");
 }
 
-/// 1387: as 2959 with `kill`.
+/// Seed 1387 guards against a renamed file that keeps the pointer of an interrupted migration.
 #[test]
 fn what_was_broken_once_when_something_was_cut_off() {
     check([1387], "partition");

@@ -30,8 +30,9 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
 
 #[test]
 fn the_same_seed_is_the_same_run_step_for_step() {
-    // Distribute draws lock owners by chance, which no lock's order depends on; its seeds are in growth.rs.
-    // After a power cut, clients go through what they remember in the order of a hash table. A pause lets a brick tell clients in one.
+    // Left out because they are not reproducible: distribute, which draws random lock owners (no lock's order depends
+    // on them; its seeds are in growth.rs); power cuts, after which clients go through what they remember in hash table
+    // order; and pauses, after which a brick notifies clients in such an order.
     let faults = FaultSet { power_cut: false, blackout: false, pause: false, outage: false, ..FaultSet::ALL };
     for scenario in [Scenario::Replicate2, Scenario::Replicate3, Scenario::Arbiter] {
         for seed in 0..5 {
@@ -76,7 +77,7 @@ fn two_copies_of_which_one_loses_its_power() {
     check(Scenario::Replicate2, 0..60, "kill,power-cut");
 }
 
-/// What a mount and its kernel believe is recalled before another client's change is answered.
+/// What a mount and its kernel cache is recalled before another client's change is answered.
 #[test]
 fn caches_show_every_change() {
     for (scenario, faults) in [
@@ -93,7 +94,7 @@ fn caches_show_every_change() {
     }
 }
 
-/// What several clients change is made by a brick, which may die in the middle of it.
+/// The lead makes contended changes, and may die in the middle of one.
 #[test]
 fn a_brick_makes_changes_for_all() {
     let faults = FaultSet::parse("kill").expect("a list of faults");
@@ -114,51 +115,54 @@ fn three_copies_with_sick_disks() {
     }
 }
 
-/// A seed at which a bug was found that is mended.
+/// Runs a regression seed.
 fn check_found(scenario: Scenario, seed: u64, faults: &str) {
     let faults = FaultSet::parse(faults).expect("a list of faults");
     assert_eq!(run(&Setup { operations: 40, ..setup(scenario, seed, faults) }).failure, None);
 }
 
-/// One copy lacked the directory, another the file that was to be moved there: the third did it alone, and the contents that it
-/// replaced were nowhere else.
+/// One copy lacks the target directory, another the file that is to be moved there. The third must not rename alone:
+/// the contents that it would replace are nowhere else.
 #[test]
 fn a_rename_that_only_one_copy_can_do_replaces_nothing() {
     check_found(Scenario::Arbiter, 302_051, "kill");
 }
 
-/// Only one copy had ever been away. It still had a directory that was removed meanwhile, and let files be made there.
+/// Only one copy is ever away. It still has a directory that was removed meanwhile, and must not allow files to be
+/// created there.
 #[test]
 fn one_copy_that_was_away_splits_nothing() {
     check_found(Scenario::Replicate2, 404_132, "kill");
 }
 
-/// A copy that had missed a link lost the file with the last name that it knew, while the file was open there: writes went on to it.
+/// A copy that missed a link loses the file with the last name that it knows, while the file is open there. Writes must
+/// not go on to that copy.
 #[test]
 fn contents_do_not_go_with_a_name_that_is_the_last_one_on_one_copy() {
     check_found(Scenario::Arbiter, 422_601, "kill");
 }
 
-/// A file that had lost its last name on one copy was open there, and a heal made it anew: writes went on to the old one.
+/// A file loses its last name on one copy while it is open there, and a heal creates it again. Writes must go to the
+/// new file.
 #[test]
 fn who_has_a_file_open_writes_to_the_healed_one() {
     check_found(Scenario::Replicate2, 523_509, "partition");
 }
 
-/// A reader had gone on elsewhere when the brick opened the file for it.
+/// A reader has already moved on to another copy when the brick opens the file for it.
 #[test]
 fn a_removed_file_is_not_kept_open_for_nobody() {
     check_found(Scenario::Replicate2, 400_880, "partition");
 }
 
-/// Each copy had missed something of one of a rename's two directories, and a stale one moved another file.
+/// Each copy has missed a change in one of a rename's two directories. A stale copy must not move a different file.
 #[test]
 fn a_rename_that_no_copy_can_judge_moves_nothing_else() {
     check_found(Scenario::Arbiter, 423_094, "kill");
 }
 
-/// A rename locked its second name on a brick that had just come back, where somebody held it who waited for the first name
-/// on another brick.
+/// A rename must not lock its second name on a brick that has just come back: another client may hold it there while it
+/// waits for the first name on another brick.
 #[test]
 fn two_names_are_not_waited_for_in_a_circle() {
     check_found(Scenario::Replicate3, 200, "partition");
@@ -183,7 +187,7 @@ fn copies_that_are_all_accused_keep_their_names_and_lines() {
     }
 }
 
-/// A seed at which the bug is found, and the promise that it breaks; without the bug the same seed is green.
+/// Checks that the seed passes without the planted bug, and with it fails the check named by `promise`.
 fn check_plant(plant: Plant, seed: u64, operations: usize, faults: &str, promise: &str) {
     let faults = FaultSet::parse(faults).expect("a list of faults");
     let sound = Setup { contended: true, operations, ..setup(Scenario::Replicate2, seed, faults) };

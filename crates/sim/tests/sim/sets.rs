@@ -24,7 +24,7 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
     }
 }
 
-/// Who removed a directory waited for another client that made or removed names in it, and that one waited back.
+/// A client that removes a directory and another that changes names in it must not deadlock.
 #[test]
 fn clients_that_remove_the_same_trees_do_not_wait_for_each_other() {
     check(Scenario::TwoByTwo, 0..8, "none");
