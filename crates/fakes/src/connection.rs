@@ -1,4 +1,4 @@
-//! One client's way to a brick in memory.
+//! One client's connection to a brick in memory.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,14 +22,14 @@ pub struct Connection {
 /// A call that has arrived.
 struct Arrived {
     locks: Arc<Locks>,
-    /// Ends with the brick's process.
+    /// Closed when the brick's process ends.
     process: watch::Receiver<()>,
     fault: Fault,
-    /// Each way.
+    /// The delay in each direction.
     delay: Option<Duration>,
 }
 
-/// The brick's upcalls for a connection.
+/// Passes the brick's upcalls to a connection.
 struct Relay(Weak<Connection>);
 
 impl UpcallSink for Relay {
@@ -68,7 +68,7 @@ impl Connection {
         Ok(Arrived { locks, process, fault, delay: state.delay.as_mut().map(|delay| delay()) })
     }
 
-    /// Our own bricks lock also what they do not have.
+    /// `false` for a lock on an inode that a GlusterFS brick does not have. Mortar's bricks also lock missing inodes.
     fn finds_what_is_to_be_locked(&self, request: &Request) -> bool {
         let gfid = match request {
             Request::Inodelk(r) if r.kind != LockType::Unlock => r.gfid,
@@ -128,7 +128,7 @@ impl Fops for Connection {
         let call = Call { client: self.client, request };
         let Arrived { locks, mut process, fault, delay } = self.arrive(&call)?;
         tokio::select! {
-            // What waited for a lock does nothing more when the brick dies.
+            // Check for the brick's death first, so that a call which waited for a lock does nothing afterwards.
             biased;
             _ = process.changed() => Err(Errno::ENOTCONN.into()),
             outcome = self.perform(ctx, call.request, &locks, fault, delay) => outcome,

@@ -26,7 +26,7 @@ pub use connection::Connection;
 use disk::{Disk, Node};
 use rng::Rng;
 
-/// What clients of GlusterFS 10 say.
+/// The op-version that clients of GlusterFS 10 announce.
 const OP_VERSION: u32 = 100_000;
 
 /// What a fault plan says to one request.
@@ -61,13 +61,13 @@ pub struct Brick {
 }
 
 struct State {
-    /// `None` while it is down.
+    /// `None` while the brick is down.
     process: Option<Process>,
-    /// It is one of our own bricks, and takes the keys of compounds.
+    /// Whether the brick acts as one of Mortar's, which take compounds.
     compounds: bool,
     /// When its clients found it silent.
     silent: Option<tokio::time::Instant>,
-    /// What makes changes on all copies for clients.
+    /// The lead, which makes changes on all copies for clients.
     set: Option<Arc<dyn Fops>>,
     connections: Vec<Arc<Connection>>,
     log: Vec<Call>,
@@ -77,7 +77,7 @@ struct State {
     delay: Option<Delay>,
 }
 
-/// What ends with the brick's process.
+/// The state that is lost with the brick's process.
 struct Process {
     locks: Arc<Locks>,
     /// Calls under way end when it is dropped.
@@ -126,13 +126,13 @@ impl Brick {
         connection
     }
 
-    /// Has `set` make changes on all copies for clients that ask for it.
+    /// Makes `set` the lead of this brick: it gets the changes that clients send to the lead.
     pub fn lead(&self, set: Arc<dyn Fops>) {
         self.state.lock().set = Some(set);
     }
 
-    /// Stops or starts it. Stopping drops all locks; calls under way and later ones fail with ENOTCONN. Clients have their
-    /// files open again as soon as it is back.
+    /// Stops or starts the brick. Stopping drops all locks; running and later calls fail with ENOTCONN. The clients'
+    /// files are open again as soon as the brick is back.
     pub fn set_up(&self, up: bool) {
         let connections = {
             let mut state = self.state.lock();
@@ -150,12 +150,12 @@ impl Brick {
         }
     }
 
-    /// Makes it one of our own bricks, which take compounds, or one of GlusterFS's, as it is at first.
+    /// Makes the brick act as one of Mortar's, which take compounds, or as one of GlusterFS's (the default).
     pub fn set_compounds(&self, takes: bool) {
         self.state.lock().compounds = takes;
     }
 
-    /// Its clients have just found it silent.
+    /// Makes the connections report that the brick was silent just now.
     pub fn was_silent(&self) {
         self.state.lock().silent = Some(tokio::time::Instant::now());
     }
@@ -174,7 +174,7 @@ impl Brick {
         self.state.lock().plan = None;
     }
 
-    /// How long every request waits before it is handled. `None`: it is answered at once.
+    /// Sets a function that gives the delay of each request, which applies in both directions.
     pub fn set_delay(&self, delay: impl FnMut() -> std::time::Duration + Send + 'static) {
         self.state.lock().delay = Some(Box::new(delay));
     }
@@ -235,7 +235,8 @@ impl Brick {
     }
 }
 
-/// As a client can ask, with the one fop that the disk answers at once for any inode, be it gone.
+/// Counts the locks on an inode by asking as a client does. It uses FSYNCDIR, which the disk answers immediately for
+/// any inode, even a removed one.
 fn count_locks(locks: &Locks, gfid: Gfid) -> usize {
     const COUNTS: [&str; 3] = [keys::INODELK_COUNT, keys::ENTRYLK_COUNT, keys::POSIXLK_COUNT];
     let asked = COUNTS.into_iter().fold(Dict::new(), |dict, key| dict.with(key, Value::Int(1)));

@@ -1,5 +1,5 @@
-//! Real bricks of this process, in temporary directories, and connections to them that can be cut, at once or after a
-//! number of fops, and that log the fops.
+//! Real bricks of this process, in temporary directories, and connections to them. A connection logs its fops and can
+//! be cut, immediately or after a number of fops.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -65,7 +65,7 @@ pub fn empty_brick(volume_id: Gfid) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("brick");
     std::fs::create_dir(&root).unwrap();
-    // Not by umask: a store in another test's thread clears it for the whole process.
+    // Set the mode explicitly: a store in another test's thread clears the umask of the whole process.
     std::fs::set_permissions(&root, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let flags = rustix::fs::XattrFlags::empty();
     rustix::fs::lsetxattr(&root, "trusted.glusterfs.volume-id", &volume_id.0, flags).unwrap();
@@ -81,9 +81,9 @@ pub struct Connection {
     compounds: AtomicBool,
     /// The connection is cut after this many more fops.
     fops_left: AtomicI64,
-    /// The next one of this kind is performed, and the connection cut before the answer.
+    /// The next fop of this kind is performed, and the connection is cut before its reply.
     unanswered: Mutex<Option<FopKind>>,
-    /// What happens after so many more fops.
+    /// A number of fops, and the work that runs after that many more.
     interposed: Mutex<Option<(usize, BoxFuture<'static, ()>)>>,
     sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     log: Mutex<Vec<FopKind>>,
@@ -134,7 +134,7 @@ impl Connection {
         }
     }
 
-    /// It takes them from now on, as our own bricks do.
+    /// Makes the connection take compounds from now on, as Mortar's bricks do.
     pub fn take_compounds(&self) {
         self.compounds.store(true, Ordering::SeqCst);
     }
@@ -143,17 +143,17 @@ impl Connection {
         self.fops_left.store(fops, Ordering::SeqCst);
     }
 
-    /// Has `work`, as that of another client, done after so many more fops and before the next one.
+    /// Runs `work`, such as another client's operation, after `fops` more fops and before the next one.
     pub fn interpose(&self, fops: usize, work: impl Future<Output = ()> + Send + 'static) {
         *self.interposed.lock() = Some((fops, Box::pin(work)));
     }
 
-    /// Has the next fop of the kind done without an answer: the connection breaks in between.
+    /// Cuts the connection after the next fop of this kind is performed and before its reply.
     pub fn cut_before_answer_to(&self, kind: FopKind) {
         *self.unanswered.lock() = Some(kind);
     }
 
-    /// The fops that went over it since the last time.
+    /// The fops that went over the connection since the last call.
     pub fn take_log(&self) -> Vec<&'static str> {
         self.take_kinds().into_iter().map(FopKind::label).collect()
     }
@@ -171,7 +171,7 @@ impl Connection {
 }
 
 impl Connection {
-    /// One fop, also of those that come in one message: the brick may die between any two.
+    /// Performs one fop, which may be part of a compound: the connection can break between any two.
     async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let due = self.interposed.lock().take_if(|(fops, _)| std::mem::replace(fops, fops.saturating_sub(1)) == 0);
         if let Some((_, work)) = due {

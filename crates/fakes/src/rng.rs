@@ -22,7 +22,7 @@ impl Rng {
         Self(self.next())
     }
 
-    /// Below `end`, which must not be 0.
+    /// A random number below `end`, which must not be 0.
     pub const fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }

@@ -1,5 +1,5 @@
-//! What distribute asks of a brick beyond plain fops: the guards of its creations and removals, the xattrs that an entry is
-//! born with, link files that give way.
+//! What distribute needs of a brick beyond plain fops: guards on creations and removals, xattrs that a new entry is
+//! created with, and replacing link files.
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
@@ -59,7 +59,8 @@ impl State {
         }
     }
 
-    /// An internal MKNOD for an inode that is here already gives it another name.
+    /// The gfid of an existing file, if `xdata` is that of an internal MKNOD for it. Such a MKNOD adds a name to the
+    /// file.
     pub(super) fn is_second_name(&self, xdata: Option<&Dict>) -> Option<Gfid> {
         let xdata = xdata.filter(|xdata| xdata.contains(keys::INTERNAL_FOP))?;
         let gfid = xdata.get_gfid(keys::GFID_REQ)?;
@@ -80,7 +81,7 @@ impl State {
         if is_refused { Err(Errno::EBUSY) } else { Ok(()) }
     }
 
-    /// Joined by colons; `None` for a directory.
+    /// All paths of a file, joined by colons; `None` for a directory.
     pub(super) fn paths_of(&self, gfid: Gfid) -> Option<String> {
         self.tree.get(gfid).ok().filter(|node| !node.is_dir())?;
         let names = self.tree.nodes.iter().flat_map(|(dir, node)| node.entries.iter().map(move |entry| (dir, entry)));
@@ -95,7 +96,7 @@ impl State {
         self.fds.values().filter(|open| open.gfid == gfid).count() as u64
     }
 
-    /// A link file that stands where a real name must go is removed.
+    /// Removes a link file at this name, if `xdata` asks to replace it.
     pub(super) fn give_way(&mut self, parent: Gfid, name: &Bytes, xdata: Option<&Dict>) -> Result<(), Errno> {
         if xdata.is_some_and(|xdata| xdata.contains(keys::FORCE_REPLACE))
             && let Ok(gfid) = self.tree.child(parent, name)
@@ -107,7 +108,7 @@ impl State {
         Ok(())
     }
 
-    /// A file of this gfid that lives on only because it is open makes room for a new one; its fds stay with it.
+    /// Frees `gfid` for a new file if it belongs to an unlinked open file. That file and its fds move to a random gfid.
     pub(super) fn make_room(&mut self, gfid: Gfid) {
         if self.tree.get(gfid).is_ok_and(|node| node.nlink == 0)
             && let Some(node) = self.tree.nodes.remove(&gfid)

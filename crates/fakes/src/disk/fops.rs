@@ -42,7 +42,7 @@ impl State {
                 if let Some(gfid) = self.is_second_name(xdata) {
                     return self.link(gfid, r.parent, &r.name, time);
                 }
-                // Nor is one made anew that only lives on because it is open.
+                // Refuse a gfid that is in use, even by a file that exists only because it is open.
                 if xdata.and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)).is_some_and(|gfid| self.tree.is_file(gfid)) {
                     return Err(Errno::EEXIST);
                 }
@@ -196,7 +196,7 @@ impl State {
         ack()
     }
 
-    /// Inodes without names go when nobody has them open.
+    /// Drops those of the inodes that have no name and are not open.
     pub(super) fn forget(&mut self, gfids: &[Gfid]) {
         for gfid in gfids {
             let nameless = self.tree.get(*gfid).is_ok_and(|node| node.nlink == 0);
@@ -211,7 +211,7 @@ impl State {
         self.tree.get(gfid).or_else(|errno| self.removed_dirs.get(&gfid).map(|node| &**node).ok_or(errno))
     }
 
-    /// The attributes before and after.
+    /// Writes `data`, and returns the attributes before and after.
     fn write(&mut self, gfid: Gfid, offset: u64, data: &[u8], time: Timespec) -> Result<(Iatt, Iatt), Errno> {
         let node = self.tree.get_mut(gfid)?;
         let pre = node.iatt();
@@ -227,7 +227,7 @@ impl State {
         let size = if self.is_arbiter { 0 } else { size };
         self.change(gfid, |node| {
             node.data.resize(at(size), 0);
-            // Where a file ends is in the journal.
+            // A truncation is journalled, so it also shortens the synced contents.
             node.synced.truncate(at(size));
             (node.mtime, node.ctime) = (time, time);
         })
@@ -256,7 +256,7 @@ pub(super) fn at(offset: u64) -> usize {
     usize::try_from(offset).unwrap_or(usize::MAX)
 }
 
-/// The contents there, as far as they go.
+/// The contents in the range, cut off at the end of the file.
 fn range(node: &Node, offset: u64, size: u32) -> &[u8] {
     let start = at(offset).min(node.data.len());
     let end = start.saturating_add(size as usize).min(node.data.len());

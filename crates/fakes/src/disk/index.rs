@@ -1,4 +1,5 @@
-//! The index of a disk in memory, by the rules of `mortar_brick::index`: an entry comes before its reason and goes after.
+//! The index of a disk in memory, by the rules of `mortar_brick::index`: an entry is added before its counter is
+//! raised, and removed after the counter is cleared.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -89,7 +90,7 @@ impl State {
         if removed { Ok(()) } else { Err(Errno::ENOENT) }
     }
 
-    /// XATTROP ADD_ARRAY with the index around it.
+    /// XATTROP ADD_ARRAY, including the updates of the index.
     pub(super) fn add_arrays(&mut self, gfid: Gfid, dict: &Dict, xdata: Option<&Dict>) -> Result<Dict, Errno> {
         self.tree.get(gfid)?;
         self.remember();
@@ -124,7 +125,7 @@ impl State {
         Ok(reply)
     }
 
-    /// Enters an inode or takes it out, by what its xattrs say.
+    /// Adds an inode to the index or removes it, according to its counters.
     pub(super) fn index_anew(&mut self, gfid: Gfid) {
         let Ok(node) = self.tree.get(gfid) else { return };
         let stands = |is_dirty: bool| {

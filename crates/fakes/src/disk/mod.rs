@@ -23,7 +23,8 @@ use crate::rng::Rng;
 
 pub use tree::{Node, Tree};
 
-/// States kept for a power cut; older ones count as written back, as a kernel does after some seconds.
+/// Limits the states that a power cut can go back to. Older ones count as written back, as a kernel does after some
+/// seconds.
 const STATES_MAX: usize = 48;
 /// Bytes of a block that is written or lost as a whole.
 pub const BLOCK_BYTES: usize = 8;
@@ -33,16 +34,16 @@ pub const BLOCK_BYTES: usize = 8;
 pub struct Sickness {
     /// Changes that need space fail with ENOSPC.
     pub full: bool,
-    /// So many of a hundred fops fail with EIO.
+    /// The percentage of fops that fail with EIO.
     pub eio_percent: u64,
-    /// Every fop takes up to so many ms more.
+    /// Every fop is delayed by up to this many ms.
     pub slow_ms: u64,
 }
 
 pub struct Disk {
     name: String,
     state: Mutex<State>,
-    /// As long as the process lives.
+    /// Remembers changes that must be made only once. It is reset when the process ends.
     done: Mutex<Arc<Done>>,
 }
 
@@ -64,15 +65,15 @@ struct State {
     fds: BTreeMap<i64, Opened>,
     next_fd: i64,
     virtual_gfids: [Gfid; 3],
-    /// Directories that are gone: a process may still stand in one, and ask for its attributes.
+    /// Removed directories. A process may still have one as its working directory, and ask for its attributes.
     removed_dirs: BTreeMap<Gfid, Arc<Node>>,
     sickness: Sickness,
     rng: Rng,
     /// The brick's clock, for changes that bring no time.
     clock: i64,
-    /// Whose fop is performed.
+    /// The client whose fop is being performed.
     client: ClientId,
-    /// Counts processes: a fop of an older one does nothing more.
+    /// Counts the brick's processes. A fop that an earlier process began fails with ENOTCONN.
     process: u64,
     /// Counts power cuts.
     session: u32,
@@ -224,7 +225,7 @@ impl State {
         Timespec::new(self.clock, 0)
     }
 
-    /// The state before a change, for a power cut.
+    /// Saves the current state as one that a power cut can go back to.
     fn remember(&mut self) {
         if !self.keeps_earlier {
             return;
@@ -235,7 +236,7 @@ impl State {
         self.earlier.push_back(self.tree.clone());
     }
 
-    /// Everything so far is on the platter, but for other files' contents.
+    /// Commits the journal: everything except unsynced file contents is now durable.
     fn commit(&mut self) {
         self.earlier.clear();
     }
@@ -276,7 +277,7 @@ impl State {
     }
 }
 
-/// Closing does not touch the disk.
+/// Whether the request only closes a file, which does not touch the disk and so cannot fail with EIO.
 const fn is_harmless(request: &Request) -> bool {
     matches!(request, Request::Release(_) | Request::Releasedir(_) | Request::Flush(_))
 }

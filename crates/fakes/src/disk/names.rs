@@ -1,4 +1,4 @@
-//! Names in directories: found, made, given away, removed, listed.
+//! Names in directories: lookup, create, link, rename, remove and list.
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto::{self, Phase};
@@ -12,7 +12,7 @@ use super::State;
 use super::fops::at;
 use super::tree::Node;
 
-/// What an entry of a listing counts for beside its name, as in `mortar_brick::store`.
+/// The bytes that a directory entry takes in a reply besides its name, as in `mortar_brick::store`.
 const ENTRY_BYTES: usize = 32;
 const ENTRY_PLUS_BYTES: usize = 200;
 
@@ -88,7 +88,7 @@ impl State {
         Ok(EntryReply { stat, preparent, postparent, xdata: None }.into())
     }
 
-    /// Also a file without names, which is open: a heal brings it back by an internal MKNOD.
+    /// Adds a name to a file. This also works for an unlinked open file, which a heal restores by an internal MKNOD.
     pub(super) fn link(&mut self, gfid: Gfid, parent: Gfid, name: &Bytes, time: Timespec) -> Result<Reply, Errno> {
         let preparent = self.tree.dir(parent)?.iatt();
         self.remember();
@@ -157,11 +157,11 @@ impl State {
     }
 
     pub(super) fn readdirp(&self, gfid: Gfid, offset: u64, size: u32, xdata: Option<&Dict>) -> Result<Reply, Errno> {
-        // Other layers ask for nothing that a listing must have.
+        // Only distribute, which asks for the linkto xattr, needs xattrs in a listing.
         let xdata = xdata.filter(|xdata| xdata.contains(keys::XATTR_DHT_LINKTO));
         let answers = |stat: &Iatt| {
             let mut answers = self.answers(self.tree.get(stat.gfid).ok()?, xdata);
-            // As our bricks do.
+            // Like Mortar's bricks, leave out the linkto xattr of a file that is not being migrated.
             if linkto::phase(stat) == Phase::Resting && !xdata?.contains(keys::LIST_XATTR) {
                 answers.remove(keys::XATTR_DHT_LINKTO);
             }

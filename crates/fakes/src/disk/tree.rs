@@ -15,7 +15,7 @@ pub struct Node {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Names; 1 for a directory.
+    /// The number of names; 1 for a directory.
     pub nlink: u32,
     pub data: Vec<u8>,
     /// The contents that are on the platter.
@@ -23,7 +23,7 @@ pub struct Node {
     pub target: Bytes,
     pub xattrs: BTreeMap<String, Bytes>,
     pub entries: BTreeMap<Bytes, Gfid>,
-    /// Where a directory is.
+    /// The parent and name of a directory.
     pub place: Option<(Gfid, Bytes)>,
     pub atime: Timespec,
     pub mtime: Timespec,
@@ -110,7 +110,7 @@ impl Tree {
         self.nodes.get_mut(&gfid).map(Arc::make_mut).ok_or(Errno::ESTALE)
     }
 
-    /// Whether it is here, with or without names, and no directory.
+    /// Whether the inode exists, with or without names, and is not a directory.
     pub fn is_file(&self, gfid: Gfid) -> bool {
         self.get(gfid).is_ok_and(|node| !node.is_dir())
     }
@@ -130,7 +130,7 @@ impl Tree {
     }
 
     pub fn insert(&mut self, parent: Gfid, name: &Bytes, mut node: Node) -> Result<(), Errno> {
-        // A directory that was removed while open is nothing any more, unlike a file.
+        // A removed directory does not block its gfid while it is still open. An unlinked open file does.
         let is_there = self.nodes.get(&node.gfid).is_some_and(|old| old.nlink > 0 || !old.is_dir());
         if self.living_dir(parent)?.entries.contains_key(name) || is_there {
             return Err(Errno::EEXIST);
@@ -156,7 +156,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Takes a name away. Answers inodes that lost their last name.
+    /// Removes a name. Returns the inodes that lost their last name.
     pub fn remove(&mut self, parent: Gfid, name: &Bytes, dir: bool, tree: bool) -> Result<Vec<Gfid>, Errno> {
         let gfid = self.child(parent, name)?;
         let node = self.get(gfid)?;
@@ -211,7 +211,7 @@ impl Tree {
         Ok((gfid, gone))
     }
 
-    /// `/a/b` of a directory.
+    /// The path of a directory, such as `/a/b`.
     pub fn path(&self, gfid: Gfid) -> Option<String> {
         let (mut at, mut names) = (gfid, Vec::new());
         while at != Gfid::ROOT {
