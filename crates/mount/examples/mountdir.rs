@@ -1,5 +1,5 @@
-//! Mounts a brick's directory without any network: `mountdir BRICK DIRECTORY`. What the adapter and the store do together
-//! can be tried (pjdfstest, rates) before bricks and volumes come into it. Ends with umount(8).
+//! Mounts a brick's directory without any network: `mountdir BRICK DIRECTORY`. This tests the FUSE adapter and the
+//! store together (pjdfstest, throughput), without brick servers or volumes. Ends with umount(8).
 
 use std::path::Path;
 use std::sync::Arc;

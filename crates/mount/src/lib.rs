@@ -1,15 +1,15 @@
 //! The FUSE client: mounts a volume, or any [`mortar_types::Fops`], as a file system of the kernel's.
 //!
-//! The adapter only translates ([`bridge`]): node ids and handles to gfids and fds, requests to fops, failures to errno.
-//! What a volume is, and where it lives, it does not know.
+//! The adapter only translates ([`bridge`]): node ids and handles to gfids and fds, requests to fops, failures to
+//! errno. It does not know how a volume is built or where its bricks are.
 //!
 //! ```text
 //!   command           the command lines of mount(8)'s and umount(8)'s helpers, and of `glusterfs`
 //!     process         starts the mount, reads the kernel's requests, ends it
-//!       options       what the mount was told
-//!       invalidate    has the kernel forget what other clients have changed
+//!       options       the mount options
+//!       invalidate    invalidates what other clients have changed in the kernel's caches
 //!       bridge        a request of the kernel becomes fops; their outcome becomes its answer
-//!         caches      what is remembered of names and directories
+//!         caches      cached names and attributes of directories
 //!         locks       the file locks of this mount's processes
 //!         nodes       the inodes that the kernel knows, with their names, sizes and open files
 //!         host        the mount point, other mounts, the groups of processes

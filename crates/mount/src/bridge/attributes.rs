@@ -16,7 +16,8 @@ use crate::kernel::abi::fattr;
 use crate::kernel::reply::Body;
 use crate::kernel::request;
 
-/// A later question for the attributes of a new file may belong to another call than the one that made it.
+/// How long after a CREATE a GETATTR of the same thread counts as part of that open(2). A later one may belong to
+/// another system call.
 const OPEN_RETURNS_WITHIN: Duration = Duration::from_millis(10);
 
 pub(super) async fn getattr(
@@ -27,8 +28,8 @@ pub(super) async fn getattr(
     handle: Option<request::HandleId>,
 ) -> Result<Response> {
     let Inode { node, gfid, known } = inode;
-    // Where a file is open, the open file is asked, even for stat(2): a brick that missed the removal of the file's last name
-    // would show it as it was, and the others find it by its open files only.
+    // If the file is open, use its fd, even for stat(2): a brick that missed the removal of the file's last name would
+    // return stale attributes, and the other bricks find the file only by its fd.
     let file = match handle {
         Some(handle) => known.handles.file(handle),
         None => inode.any_open(),
@@ -52,7 +53,7 @@ pub(super) async fn getattr(
     };
     let stat = match opened.filter(|stat| *stat != Err(Errno::EBADF) || handle.is_some()) {
         Some(stat) => stat?,
-        // Not open, or closed meanwhile: the caller did not name the file that was asked.
+        // The file is not open, or the borrowed fd was closed meanwhile. The caller did not name that fd.
         None => match call.ask(Stat { gfid, xdata: None }).await {
             Ok(reply) => reply.stat,
             Err(errno) => call.fstat(gfid, inode.open_file(errno)?.fd).await?,
@@ -116,7 +117,7 @@ async fn truncate(call: Call<'_>, inode: Inode<'_>, fd: Option<Fd>, offset: u64)
     if is_led(reply.xdata.as_ref()) { call.fstat(gfid, fd).await } else { Ok(reply.post) }
 }
 
-/// `valid`: which fields of `stat` are meant.
+/// Sets attributes and returns the new ones. `valid`: which fields of `stat` to set.
 pub(super) async fn set_fields(
     call: Call<'_>,
     inode: Inode<'_>,
@@ -135,8 +136,9 @@ pub(super) async fn set_fields(
     Ok(call.ask(Fsetattr { gfid, fd, stat, valid, xdata: None }).await?.post)
 }
 
-/// Everything of a SETATTR but the size. "Now" carries this client's clock, so that all copies get the same time, and still
-/// says that it is "now", which more callers may set than a time of their choice.
+/// Converts a SETATTR, except for its size, to attributes and `setattr_valid` bits. "Now" carries this client's clock,
+/// so that all copies get the same time. It is still marked as "now", because more callers are permitted to set the
+/// current time than a time of their choice.
 fn changes(change: &request::Setattr, now: Timespec) -> (Iatt, i32) {
     let mut stat = Iatt { mode: change.mode & 0o7777, uid: change.uid, gid: change.gid, ..Iatt::default() };
     let mut valid = 0;

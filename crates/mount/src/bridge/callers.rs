@@ -1,4 +1,4 @@
-//! Who asks: the kernel's words about a caller, and what it does not say.
+//! The identity of a request's caller: what the kernel's header says, and the groups that it leaves out.
 
 use mortar_types::{Context, LkOwner, Pid, TraceId};
 
@@ -6,7 +6,7 @@ use super::config::Config;
 use crate::host::groups::GroupCache;
 use crate::kernel::request::{Header, Operation};
 
-/// What must be known of callers beside what their requests say.
+/// Builds the [`Context`] of a request.
 pub(super) struct Callers {
     groups: GroupCache,
     /// See [`Config::no_root_squash`].
@@ -18,7 +18,7 @@ impl Callers {
         Self { groups: GroupCache::new(config.gid_timeout), no_root_squash: config.no_root_squash }
     }
 
-    /// Who asks for the operation; nobody in particular where that makes no difference.
+    /// The caller's context for the operation, or the default context if the caller makes no difference.
     pub(super) fn context(&self, header: &Header, operation: &Operation, trace: TraceId) -> Context {
         if ignores_caller(operation) {
             return Context::default();
@@ -27,7 +27,7 @@ impl Callers {
             pid: if self.no_root_squash {
                 Pid::NO_ROOT_SQUASH
             } else {
-                // The kernel names no process of another pid namespace (a container's), yet one waits.
+                // The kernel sends pid 0 for a process of another pid namespace. A process still waits, so use 1.
                 Pid(header.pid.cast_signed().max(1))
             },
             uid: header.uid,
@@ -40,7 +40,7 @@ impl Callers {
     }
 }
 
-/// Whether the answer is the same whoever asks, so that nothing needs to be found out about the caller.
+/// Whether the result is the same for every caller, so that the caller's identity need not be read.
 const fn ignores_caller(operation: &Operation) -> bool {
     matches!(
         operation,

@@ -1,4 +1,4 @@
-//! Which requests change what, for entries that were fetched before and are shown after.
+//! What each request changes. Prefetched entries are checked against these changes before the kernel gets them.
 
 use mortar_logic::changes::Change;
 use mortar_types::Gfid;
@@ -7,7 +7,7 @@ use mortar_types::open_flags::O_TRUNC;
 use crate::kernel::request::Operation;
 use crate::nodes::{NodeId, Place};
 
-/// The name that an operation on `parent` makes.
+/// The name that an operation on `parent` creates, if any.
 pub(super) fn made_by(parent: NodeId, operation: &Operation) -> Option<Place> {
     match operation {
         Operation::Create { name, .. }
@@ -22,7 +22,8 @@ pub(super) fn made_by(parent: NodeId, operation: &Operation) -> Option<Place> {
     }
 }
 
-/// What an operation on `node` changes in names and attributes, `None` for most. `gfid`: that of a node that the kernel knows.
+/// The names and attributes that an operation on `node` changes; `None` if it changes none, or a directory of it is
+/// unknown. `gfid` maps a node id to its gfid.
 pub(super) fn change_by(node: u64, operation: &Operation, gfid: impl Fn(u64) -> Option<Gfid>) -> Option<Change> {
     let inode = |gfid: Option<Gfid>| Some(Change { inodes: [gfid, None, None], ..Change::default() });
     let own = || gfid(node);
@@ -42,7 +43,7 @@ pub(super) fn change_by(node: u64, operation: &Operation, gfid: impl Fn(u64) -> 
         | Operation::Rmdir { name } => {
             let parent = own()?;
             let names = [Some((parent, name.clone())), None];
-            // A file that loses a name, or one that CREATE met and truncated, may be listed under another.
+            // A file that loses a name, or that CREATE found and truncated, may be listed under another name.
             Some(Change { inodes: [Some(parent), None, None], names, links: true })
         }
         Operation::Link { old_node, name } => {

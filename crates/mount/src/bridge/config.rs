@@ -1,4 +1,4 @@
-//! What users may choose about the translation.
+//! The mount options that affect the bridge.
 
 use std::time::Duration;
 
@@ -9,25 +9,25 @@ use super::kernel_attr::InodeNumbers;
 /// When the page cache is by-passed (option `direct-io-mode`).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum DirectIo {
-    /// As the application opens the file.
+    /// Only if the application opens the file with O_DIRECT, or for appending.
     #[default]
     Asked,
     /// Always.
     Always,
 }
 
-/// What users may choose about the translation.
+/// The mount options that affect the bridge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
     pub attribute_timeout: Duration,
     pub entry_timeout: Duration,
-    /// How long the kernel may believe that a name does not exist.
+    /// How long the kernel may cache that a name does not exist.
     pub negative_timeout: Duration,
-    /// How long the kernel may believe all that at least while the bricks promise to recall it.
+    /// The minimum cache timeout for attributes and names while the bricks promise to recall them.
     pub promised_timeout: Duration,
-    /// How long a caller's supplementary groups are believed.
+    /// How long a caller's supplementary groups are cached.
     pub gid_timeout: Duration,
-    /// Inodes that the kernel may know; with more, it is told to forget files. 0: no limit.
+    /// The most inodes that the kernel should cache; above this, the mount invalidates names of files. 0: no limit.
     pub nodes_max: usize,
     pub direct_io: DirectIo,
     /// Cached data survives an open; needs automatic invalidation by mtime.
@@ -38,13 +38,13 @@ pub struct Config {
     pub acl: bool,
     /// `security.selinux` is served.
     pub selinux: bool,
-    /// Bricks are asked not to take root for nobody (`server.root-squash`).
+    /// Asks the bricks not to map root to the anonymous user (`server.root-squash`).
     pub no_root_squash: bool,
 }
 
 impl Config {
-    /// For how long something told by a brick may be believed: layers below keep what they were told as well, and open files because of it
-    /// of which the bricks hear later.
+    /// The longest time for which this mount may rely on a brick's reply. It exceeds the kernel's timeouts because the
+    /// layers below cache replies too, and open files from their cache before the bricks hear of it.
     pub fn believes(&self) -> Duration {
         let longest = self.attribute_timeout.max(self.entry_timeout).max(self.negative_timeout);
         longest.max(PROMISED_FOR) + PROMISED_FOR

@@ -1,4 +1,4 @@
-//! What applications asked of the mount: requests of the kernel by kind, their times, and how much was read and written.
+//! The mount's metrics: the kernel's requests by kind, their latencies, and the bytes read and written.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// A request has been answered.
+    /// Counts a request that has been answered.
     pub(crate) fn count(&self, opcode: u32, began: Option<Instant>, answer: &Answer) {
         if let (opcode::READ, Answer::Data(data)) = (opcode, answer) {
             self.traffic.reads.count(data.len());
@@ -26,7 +26,7 @@ impl Counters {
         self.traffic.writes.count(bytes);
     }
 
-    /// `inodes`: how many the kernel knows.
+    /// The current values. `inodes`: how many inodes the kernel knows.
     pub(crate) fn read(&self, inodes: usize) -> Counted {
         let values = vec![
             names::MOUNT_INODES.value(inodes as u64),

@@ -16,8 +16,8 @@ use crate::kernel::abi::fopen;
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::{NodeId, NodeTable};
 
-/// The most that one READDIR(PLUS) is answered with: the kernel may ask for a mebibyte, and until it has the answer its
-/// caller does nothing.
+/// The largest answer to one READDIR(PLUS). The kernel may ask for a mebibyte, and the application is idle until the
+/// whole answer has arrived.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response> {
@@ -25,8 +25,8 @@ pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response
     let (nodes, caller) = (&known.nodes, (call.ctx.uid, call.ctx.gid));
     let recalls = nodes.recalls(node);
     let flags = listing_flags(nodes, node, known.trust.now().promised);
-    // The kernel has a listing, and the volume hears of this one when more is asked. It checks ACLs, too, so it has to have said
-    // yes to the same caller.
+    // The kernel has a cached listing, so the OPENDIR is deferred until the kernel asks for entries. OPENDIR also
+    // checks ACLs, so it is deferred only if the volume has already allowed it for the same caller.
     let fd = if flags & fopen::KEEP_CACHE != 0 && nodes.would_open_for(node, caller) {
         None
     } else {
@@ -38,8 +38,8 @@ pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response
     Ok(Response { answer: Answer::Body(Body::opened(handle, flags)), grant: Grant::Dir(handle) })
 }
 
-/// Where recalls are promised the kernel keeps listings. It takes names without attributes from one that it has, so a listing
-/// serves for half of the time only for which the attributes that came with it are believed.
+/// The cache flags for an OPENDIR. While the bricks promise recalls, the kernel caches listings. A cached listing gives
+/// it names without attributes, so the listing is reused for only half the timeout of the attributes that came with it.
 fn listing_flags(nodes: &NodeTable, node: NodeId, promised: Duration) -> u32 {
     if promised.is_zero() {
         0
@@ -50,7 +50,7 @@ fn listing_flags(nodes: &NodeTable, node: NodeId, promised: Duration) -> u32 {
     }
 }
 
-/// The volume's fd of an open directory, which it opens now if it has not yet.
+/// The volume's fd of an open directory. Sends the OPENDIR now if it was deferred.
 async fn dir_fd(call: Call<'_>, dir: &DirHandle) -> Result<Fd> {
     let open = || async { Ok(call.ask(Opendir { gfid: dir.gfid, xdata: None }).await?.fd) };
     dir.fd.get_or_try_init(open).await.copied()
@@ -59,7 +59,7 @@ async fn dir_fd(call: Call<'_>, dir: &DirHandle) -> Result<Fd> {
 pub(super) async fn fsyncdir(call: Call<'_>, dir: &DirHandle, datasync: bool) -> Result<Response> {
     let fd = match dir_fd(call, dir).await {
         Ok(fd) => fd,
-        // Removed while it was open: there is nothing to bring to the disk.
+        // The directory was removed while it was open: there is nothing to sync.
         Err(Errno::ENOENT | Errno::ESTALE) => return Ok(Response::empty()),
         Err(errno) => return Err(errno),
     };
@@ -69,7 +69,7 @@ pub(super) async fn fsyncdir(call: Call<'_>, dir: &DirHandle, datasync: bool) ->
 
 /// Closes a directory in the background.
 pub(super) fn release(volume: &Volume, dir: Arc<DirHandle>) {
-    // Nobody waits for what was asked ahead.
+    // Dropping the listing cancels its prefetch.
     drop(std::mem::take(&mut *dir.listing.lock()));
     let Some(fd) = dir.fd.get().copied() else { return };
     let fops = Arc::clone(&volume.fops);
@@ -85,13 +85,14 @@ pub(super) fn release(volume: &Volume, dir: Arc<DirHandle>) {
 #[derive(Clone, Copy)]
 pub(super) struct Wanted {
     pub(super) offset: u64,
-    /// The most bytes that it takes.
+    /// The most bytes that the answer may have.
     pub(super) size: u32,
-    /// With attributes.
+    /// True for READDIRPLUS, whose entries have attributes.
     pub(super) plus: bool,
 }
 
-/// `inode`: the directory, as it was opened. `changes`: what entries fetched ahead are compared with.
+/// Answers a READDIR(PLUS). `inode`: the directory, as it was opened. `changes`: the recent changes that prefetched
+/// entries are checked against.
 pub(super) async fn readdir(
     call: Call<'_>,
     inode: Inode<'_>,
@@ -99,7 +100,7 @@ pub(super) async fn readdir(
     changes: &Arc<Changes>,
     wanted: Wanted,
 ) -> Result<Response> {
-    // Taken, not borrowed: a second reader of the same open directory asks for itself.
+    // Taken, not borrowed: a concurrent reader of the same open directory fetches its own entries.
     let mut listing = std::mem::take(&mut *dir.listing.lock());
     let result = match dir_fd(call, dir).await {
         Ok(fd) => give(call, inode, fd, changes, &mut listing, wanted).await,
@@ -112,8 +113,8 @@ pub(super) async fn readdir(
     Ok(Response { answer: Answer::Body(page.body), grant })
 }
 
-/// Answers with what is at hand from the offset on, and asks ahead for the rest. Waits for the volume only when there is nothing at
-/// hand.
+/// Fills an answer with the entries that have arrived from `offset` on, and prefetches the next ones. Waits for the
+/// volume only if no entry has arrived.
 async fn give(
     call: Call<'_>,
     inode: Inode<'_>,
@@ -124,7 +125,7 @@ async fn give(
 ) -> Result<Page> {
     let (volume, timeout) = (call.volume, inode.known.trust.now().attributes);
     let question = |offset| Question { ctx: call.ctx.clone(), gfid: inode.gfid, fd, offset, plus };
-    // Attributes that nobody may believe are not worth fetching before they are asked for.
+    // With a timeout of zero, prefetched attributes would be stale before they are used.
     let ahead = !(plus && timeout.is_zero());
     let mut page = Page::new((size as usize).min(ANSWER_BYTES_MAX), plus);
     let here = listing.take_here(offset, plus, timeout);
@@ -156,10 +157,10 @@ async fn give(
 /// An answer to READDIR(PLUS) being filled.
 struct Page {
     body: Body,
-    /// The most bytes of it.
+    /// The most bytes that `body` may have.
     limit: usize,
     plus: bool,
-    /// The nodes in it, of each of which the kernel counts a lookup.
+    /// The nodes in `body`. The kernel counts one lookup for each.
     lookups: Vec<NodeId>,
 }
 
@@ -168,8 +169,8 @@ impl Page {
         Self { body: Body::with_capacity(limit), limit, plus, lookups: Vec::new() }
     }
 
-    /// Moves as many entries as fit from the portion to the answer. What may have changed since the portion was asked is
-    /// given without attributes, so that the kernel looks it up.
+    /// Moves as many entries as fit from the portion to the answer. An entry that may have changed since the portion
+    /// was requested goes without attributes, so that the kernel looks it up.
     fn fill(&mut self, Inode { node, gfid: dir, known }: Inode<'_>, portion: &mut Portion) {
         let Portion { entries, offset: at, watch, asked, .. } = portion;
         let look = watch.as_ref().filter(|_| self.plus).map(Watch::look).filter(|look| !look.is_quiet());

@@ -1,4 +1,4 @@
-//! From an operation to the part that performs it, with what that needs and no more.
+//! Hands each operation to the function that performs it, with only the parts of the bridge that it needs.
 
 use mortar_types::{Errno, Pid, TraceId};
 

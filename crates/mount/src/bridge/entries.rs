@@ -1,4 +1,4 @@
-//! Names: the makers of new inodes, link, rename, removal; what a symlink holds.
+//! Operations on names: mknod, mkdir, symlink, link, rename, unlink and rmdir. Also readlink.
 
 use std::time::Instant;
 
@@ -18,7 +18,7 @@ const TARGET_BYTES_MAX: u32 = 4096;
 /// `RENAME_NOREPLACE` of renameat2(2).
 const RENAME_NOREPLACE: u32 = 1;
 
-/// A name that fits a directory entry. The kernel lets through up to 1024 bytes.
+/// Returns the name, or ENAMETOOLONG if it does not fit a directory entry. The kernel lets through up to 1024 bytes.
 pub(super) fn checked(name: Bytes) -> Result<Bytes> {
     if name.len() > mortar_types::EntryName::BYTES_MAX {
         return Err(Errno::ENAMETOOLONG);
@@ -26,12 +26,13 @@ pub(super) fn checked(name: Bytes) -> Result<Bytes> {
     Ok(name)
 }
 
-/// Whether a brick has made the change on all copies. None of them will recall what its reply (`xdata`) tells.
+/// Whether a lead made the change on all copies. No brick will then recall the attributes in its reply. `xdata`: that
+/// of the reply.
 pub(super) fn is_led(xdata: Option<&Dict>) -> bool {
     xdata.is_some_and(|xdata| xdata.contains(keys::LEAD))
 }
 
-/// What a reply tells of a new inode, for this moment only if no brick will recall it. `xdata`: the reply's.
+/// The entry of a new inode, with timeouts of zero if no brick will recall it. `xdata`: that of the reply.
 pub(super) fn believed(entry: Entry, xdata: Option<&Dict>) -> Entry {
     match is_led(xdata) {
         true => Entry { entry_valid: Validity::default(), attr_valid: Validity::default(), ..entry },
@@ -53,8 +54,9 @@ pub(super) struct Names<'a> {
 }
 
 impl Names<'_> {
-    /// Takes the attributes of a directory after a change, unless some brick may not recall them: bricks that had no part in the change have
-    /// told this mount once that the directory is shared. `xdata`: the reply's.
+    /// Caches a directory's attributes after a change, unless some brick may not recall them: a lead made the change,
+    /// or the directory is shared. Bricks that had no part in the change report only once that it is shared. `xdata`:
+    /// that of the reply.
     pub(super) fn learn(self, directory: Gfid, stat: &Iatt, xdata: Option<&Dict>) {
         let (nodes, unknown) = (&self.parent.known.nodes, Iatt::default());
         let is_shared = nodes.find(directory).is_some_and(|node| nodes.is_shared(node, Instant::now()));
@@ -95,7 +97,7 @@ impl Names<'_> {
         self.made(&name, &reply.stat, &reply.postparent, reply.xdata.as_ref())
     }
 
-    /// A name was made. `parent`: the directory's attributes after it.
+    /// Builds the answer for a newly created name. `parent`: the directory's attributes after the change.
     fn made(self, name: &Bytes, stat: &Iatt, parent: &Iatt, xdata: Option<&Dict>) -> Result<Response> {
         self.learn(self.parent.gfid, parent, xdata);
         Ok(Response::entry(&believed(self.parent.known.entry(self.parent.node, name, stat)?, xdata)))
@@ -118,8 +120,9 @@ impl Names<'_> {
         Ok(Response::empty())
     }
 
-    /// `new`: the place to move to, and the gfid of its directory. The wire's RENAME has no flags. RENAME_NOREPLACE is made of fops that refuse an
-    /// existing name atomically; EXCHANGE and WHITEOUT cannot be, and get EINVAL as from every file system without them.
+    /// Moves `name` to `place`, whose directory has the gfid `new_parent`. The wire's RENAME has no flags.
+    /// RENAME_NOREPLACE is built from fops that refuse an existing name atomically. EXCHANGE and WHITEOUT cannot be
+    /// built that way, and get EINVAL as on every file system without them.
     pub(super) async fn rename(self, name: Bytes, place: Place, new_parent: Gfid, flags: u32) -> Result<Response> {
         let (name, new) = (checked(name)?, (new_parent, checked(place.name.clone())?));
         match flags {
@@ -143,8 +146,9 @@ impl Names<'_> {
         Ok(())
     }
 
-    /// A file gets its new name by LINK, which fails on an existing one, and loses the old one; a crash in between
-    /// leaves both names, and no data is lost. A directory is renamed over an empty one that MKDIR just made.
+    /// Implements RENAME_NOREPLACE. A file gets its new name by LINK, which fails if that name exists, and then loses
+    /// the old one; a crash in between leaves both names, and no data is lost. A directory is renamed over an empty one
+    /// that MKDIR has just made.
     async fn rename_aside(self, name: Bytes, new: (Gfid, Bytes)) -> Result<()> {
         let (parent, call) = (self.parent.gfid, self.call);
         let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
@@ -157,7 +161,7 @@ impl Names<'_> {
         let xdata = self.parent.known.fresh_gfid();
         call.ask(Mkdir { parent: new.0, mode: 0o700, umask: 0, name: new.1.clone(), xdata }).await?;
         match self.rename_over(name, new.clone()).await {
-            // Somebody else put something into the directory that we made: the name is taken.
+            // Another caller put something into the directory that we made: the name is taken.
             Err(Errno::ENOTEMPTY | Errno::EEXIST) => Err(Errno::EEXIST),
             Err(failure) => {
                 let rmdir = Rmdir { parent: new.0, flags: 0, name: new.1, xdata: None };

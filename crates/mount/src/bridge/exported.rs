@@ -1,5 +1,6 @@
-//! Inodes that the kernel has forgotten and needs again: the file handles of an NFS server outlive its cache, and the mount. They
-//! hold a node's id and generation. The kernel looks up `.` in such a node, and `..` to find the directories above it.
+//! Lookups of inodes that the kernel has forgotten and needs again. The file handles of an NFS server outlive the
+//! kernel's cache and the mount. They hold a node's id and generation. The kernel looks up `.` in such a node, and `..`
+//! to find the directories above it.
 
 use std::time::Instant;
 
@@ -12,7 +13,7 @@ use super::response::{Response, Result};
 use super::volume::Call;
 use crate::nodes::NodeId;
 
-/// `gfid`: the node's, while the kernel holds lookups of it.
+/// Looks up `.` or `..` in `node`. `gfid`: the node's gfid, if it is still in the node table.
 pub(super) async fn lookup(
     call: Call<'_>,
     known: &Inodes,

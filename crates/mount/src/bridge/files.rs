@@ -23,7 +23,7 @@ const FALLOC_FL_ZERO_RANGE: u32 = 0x10;
 const SEEK_DATA: u32 = 3;
 const SEEK_HOLE: u32 = 4;
 
-/// Longest copy asked in one fop: what a brick does within a breath.
+/// The most bytes copied by one fop, so that a brick finishes it quickly.
 const COPY_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) async fn read(
@@ -37,20 +37,20 @@ pub(super) async fn read(
     let asked = Instant::now();
     let mut data = call.ask(request).await?.data;
     if data.len() < size as usize {
-        // The kernel takes the end of a short read for that of the file, if it knew a longer one.
+        // The kernel takes the end of a short read as the end of the file, if it had cached a larger size.
         let end = offset + data.len() as u64;
         nodes.with_size(file.node, |size| size.tell(end.min(size.bytes()), asked, Instant::now()));
     }
-    // More than was asked would be refused by the kernel as a whole.
+    // The kernel would refuse the whole answer if it were longer than requested.
     data.truncate(size as usize);
     Ok(Response::answer(Answer::Data(data)))
 }
 
-/// Whether the volume itself has to bring a write to the disks. `flags`: the file's, and O_DSYNC or O_SYNC for a single synchronous write
-/// (`RWF_DSYNC`).
+/// The sync flags for the volume's WRITE: nonzero if the write itself must reach the disks. `flags`: the file's open
+/// flags, plus O_DSYNC or O_SYNC for a single synchronous write (`RWF_DSYNC`).
 ///
-/// After a synchronous write through its page cache, the kernel sends an FSYNC. It sends none where the cache is by-passed and nobody
-/// waits within the call (libaio, io_uring), nor for files that always by-pass it.
+/// After a synchronous write through its page cache, the kernel sends an FSYNC. It sends none for an asynchronous
+/// direct write (libaio, io_uring), nor for files that always bypass the cache.
 const fn sync_flags(direct_io: DirectIo, file: &FileHandle, flags: u32) -> u32 {
     match direct_io {
         DirectIo::Asked if flags & O_DIRECT == 0 && !file.appends => 0,
@@ -58,7 +58,7 @@ const fn sync_flags(direct_io: DirectIo, file: &FileHandle, flags: u32) -> u32 {
     }
 }
 
-/// The pair of flags: those of open(2), and the kernel's own.
+/// Answers a WRITE. `flags`: those of open(2). `write_flags`: the kernel's `FUSE_WRITE_*`.
 pub(super) async fn write(
     call: Call<'_>,
     nodes: &NodeTable,
@@ -73,14 +73,14 @@ pub(super) async fn write(
     let fd = if file.is_at_end && flags & O_APPEND == 0 { Fd::ANONYMOUS } else { file.fd };
     let request = Write { gfid: file.gfid, fd, offset, flags: sync_flags(direct_io, file, flags), data, xdata: None };
     let written = call.ask(request).await;
-    // Before the new size counts, and also after a failure: a part may have been written.
+    // Drop cached pages before the new size is recorded, and also after a failure: a part may have been written.
     if flags & O_DIRECT != 0 {
         pages.drop_written(nodes, file.node, offset..end).await;
     } else if file.appends && write_flags & abi::WRITE_CACHE == 0 {
         pages.drop_appended(nodes, file.node, offset).await;
     }
     let (written, mut stat) = written.map(|reply| (reply.written, reply.post))?;
-    // What was appended lies at the end that the file had by then.
+    // An append went to the real end of the file, so the size in the reply counts.
     let (end, bytes) =
         (offset.saturating_add(written.into()), if file.appends && fd == file.fd { stat.size } else { 0 });
     nodes.with_size(file.node, |size| size.written(call.ctx.pid, end, bytes, Instant::now()));
@@ -111,7 +111,7 @@ pub(super) async fn fallocate(
         0 => call.ask(Fallocate { gfid, fd, flags: mode, offset, size, xdata: None }).await?.post,
         FALLOC_FL_PUNCH_HOLE if keep_size => call.ask(Discard { gfid, fd, offset, size, xdata: None }).await?.post,
         FALLOC_FL_ZERO_RANGE => {
-            // The wire's ZEROFILL grows the file; one that must not grow is zeroed up to its end.
+            // The wire's ZEROFILL grows the file, so with KEEP_SIZE it zeroes only up to the current end.
             let size = if keep_size {
                 let end = call.fstat(gfid, fd).await?.size;
                 size.min(end.saturating_sub(offset))

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use mortar_types::Gfid;
 
-/// So many share a folder: few folders for many files, none so large that it gets slow.
+/// How many gfids share a folder: many files need few folders, and no folder is so large that it gets slow.
 const FOLDER_ENTRIES: u32 = 1024;
 
-/// Where the gfids of one mount come from.
+/// Generates the gfids of one mount.
 #[derive(Debug)]
 pub struct Gfids {
-    /// The folder's two bytes, above how many gfids it has.
+    /// High 16 bits: the current folder's two bytes. Low 16 bits: how many gfids were generated for it.
     folder: AtomicU32,
 }
 
@@ -31,7 +31,7 @@ fn new_folder() -> u32 {
 }
 
 impl Gfids {
-    /// A gfid that nobody else has.
+    /// A new, unique gfid.
     pub fn fresh(&self) -> Gfid {
         let folder = self.folder.fetch_add(1, Ordering::Relaxed);
         if folder & 0xffff >= FOLDER_ENTRIES {

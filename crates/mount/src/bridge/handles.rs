@@ -16,15 +16,15 @@ use crate::nodes::FileHandle;
 #[derive(Debug)]
 pub struct DirHandle {
     pub gfid: Gfid,
-    /// The volume's fd; none as long as the kernel lists the directory from its own cache.
+    /// The volume's fd; unset as long as the kernel lists the directory from its own cache.
     pub fd: OnceCell<Fd>,
     /// [`NodeTable::recalls`](crate::nodes::NodeTable::recalls) when it was opened.
     pub recalls: u32,
-    /// Entries on their way to the kernel.
+    /// Entries that were fetched and that the kernel has not read yet.
     pub listing: Mutex<Listing>,
 }
 
-/// A handle by its number.
+/// What a handle number stands for.
 #[derive(Clone, Debug)]
 enum Handle {
     File(Arc<FileHandle>),

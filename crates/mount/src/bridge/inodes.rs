@@ -1,4 +1,4 @@
-//! The inodes that the kernel knows and has open, and what it is told of them.
+//! The inodes that the kernel knows or has open, and the entries and attributes that are sent to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,14 +23,14 @@ use crate::nodes::{FileHandle, NodeId, NodeTable, Place};
 pub(super) struct Inodes {
     pub(super) nodes: NodeTable,
     pub(super) handles: HandleTable,
-    /// How long the kernel may believe what it is told of them.
+    /// How long the kernel may cache names and attributes.
     pub(super) trust: Trust,
     pub(super) numbers: InodeNumbers,
     /// The kernel has a write-back cache, and appends at offsets of its own.
     pub(super) writes_back: bool,
-    /// The kernel maps files that by-pass its cache (Linux 6.6).
+    /// Whether the kernel can mmap files that bypass its page cache (Linux 6.6).
     maps_all: AtomicBool,
-    /// For new ones.
+    /// Generates the gfids of new inodes.
     gfids: Gfids,
 }
 
@@ -57,17 +57,18 @@ impl Inodes {
         self.entry_at(Some(Place { parent, name: name.clone() }), stat, Instant::now())
     }
 
-    /// `asked`: since when the attributes may be as they are.
+    /// Builds an entry with the current timeouts; counts a lookup. `asked`: when `stat` was requested.
     pub(super) fn entry_at(&self, place: Option<Place>, stat: &Iatt, asked: Instant) -> Result<Entry> {
         self.told(place, stat, asked, &self.trust.now())
     }
 
-    /// The same for what was asked before anybody wanted to know it. `left`: how long it may still be believed.
+    /// Builds an entry from cached or prefetched attributes; counts a lookup. `left`: what remains of their timeouts.
     pub(super) fn entry_ahead(&self, parent: NodeId, name: &Bytes, stat: &Iatt, left: &Timeouts) -> Result<Entry> {
         self.told(Some(Place { parent, name: name.clone() }), stat, Instant::now(), left)
     }
 
-    /// Attributes that a write is changing are told for this moment only.
+    /// Builds an entry and counts a lookup. If the size in `stat` cannot be given to the kernel
+    /// ([`NodeTable::tell_along`]), the attributes get a timeout of zero.
     fn told(&self, place: Option<Place>, stat: &Iatt, asked: Instant, valid: &Timeouts) -> Result<Entry> {
         if stat.gfid.is_null() || stat.file_type().is_none() {
             return Err(Errno::EIO);
@@ -78,7 +79,7 @@ impl Inodes {
         let node = self.nodes.looked_up(stat.gfid, stat.mode, place, now + entries);
         let mut stat = *stat;
         let is_true = self.nodes.tell_along(node, &mut stat, asked);
-        // The kernel makes the root itself, and gives it none.
+        // The kernel creates the root inode itself, with generation 0.
         let generation = if node == NodeId::ROOT { 0 } else { stat.gfid.generation().into() };
         let attributes = if is_true { valid.attributes } else { Duration::ZERO };
         Ok(Entry {
@@ -98,7 +99,7 @@ impl Inodes {
         self.handles.dir(handle).ok_or(Errno::EBADF)
     }
 
-    /// The handle of a file that the volume has opened. `flags`: open(2)'s.
+    /// Registers a file that the volume has opened, and returns its handle. `flags`: those of open(2).
     pub(super) fn open(&self, node: NodeId, gfid: Gfid, fd: Fd, flags: u32) -> HandleId {
         let (writes, appends) = (flags & O_ACCMODE != 0, self.appends_directly(flags));
         let is_at_end = flags & O_APPEND != 0 && !self.writes_back;
@@ -112,7 +113,7 @@ impl Inodes {
             created: Mutex::default(),
         });
         if let Some(first) = self.nodes.any_open(node).and_then(|first| self.handles.file(first)) {
-            // The question that it was kept for may now go to this handle.
+            // The GETATTR that these attributes were kept for may now go to the new handle.
             *first.created.lock() = None;
         }
         if flags & O_TRUNC != 0 {
@@ -122,8 +123,8 @@ impl Inodes {
         handle
     }
 
-    /// Whether what is written to a file that is opened with these flags must by-pass the kernel's cache. That sends one write(2) as several
-    /// requests, between which others could append.
+    /// Whether writes to a file opened with these flags must bypass the page cache. The cache splits one write(2) into
+    /// several requests, between which other clients could append.
     pub(super) fn appends_directly(&self, flags: u32) -> bool {
         let is_mappable = flags & O_ACCMODE == O_WRONLY || self.maps_all.load(Ordering::Relaxed);
         flags & O_APPEND != 0 && flags & O_ACCMODE != 0 && is_mappable && !self.writes_back
@@ -133,7 +134,7 @@ impl Inodes {
         self.maps_all.store(maps_all, Ordering::Relaxed);
     }
 
-    /// Takes back [`Self::open`]; the volume still has the file open.
+    /// Undoes [`Self::open`]. Returns the file, which is still open on the volume; `None` for an unknown handle.
     pub(super) fn close(&self, handle: HandleId) -> Option<Arc<FileHandle>> {
         let file = self.handles.remove_file(handle)?;
         self.nodes.released(file.node, handle);
@@ -154,8 +155,8 @@ impl Inode<'_> {
         self.known.nodes.any_open(self.node).and_then(|handle| self.known.handles.file(handle))
     }
 
-    /// An open file, for an operation whose inode lost its last name: `gone` is how the attempt by gfid failed, and comes back
-    /// when there is no open file.
+    /// An open file to retry an operation with, if the inode has lost its last name. `gone` is the error of the attempt
+    /// by gfid. It is returned if it means something else, or if there is no open file.
     pub(super) fn open_file(&self, gone: Errno) -> Result<Arc<FileHandle>> {
         if !matches!(gone, Errno::ENOENT | Errno::ESTALE) {
             return Err(gone);
@@ -163,7 +164,7 @@ impl Inode<'_> {
         self.any_open().ok_or(gone)
     }
 
-    /// The answer that tells its attributes, also when the reply left its gfid out.
+    /// An answer with the inode's attributes. Fills in the gfid if the volume's reply left it out.
     pub(super) fn attributes(&self, stat: &Iatt, valid: Duration) -> Response {
         let stat = Iatt { gfid: if stat.gfid.is_null() { self.gfid } else { stat.gfid }, ..*stat };
         Response::body(Body::attributes(valid.into(), &attr(&stat, self.known.numbers)))

@@ -23,7 +23,7 @@ impl InodeNumbers {
         self.shown(gfid.ino())
     }
 
-    /// An inode number that came without its gfid.
+    /// Converts a raw inode number, for entries that came without a gfid.
     pub const fn shown(self, ino: u64) -> u64 {
         match self {
             Self::Wide => ino,

@@ -1,12 +1,12 @@
-//! Entries of an open directory between the volume and the kernel: while the kernel and the application are busy with
-//! one portion the volume is asked for the next ones.
+//! Prefetches the entries of an open directory: while the kernel and the application work on one portion, the next
+//! portions are requested from the volume.
 //!
 //! ```text
 //!   volume --READDIRP--> coming (asked or arrived, two portions) --> here (being given) --READDIRPLUS--> kernel
 //! ```
 //!
-//! A portion serves the one offset where it begins; any other offset (a seek, a rewind) drops what is held. Attributes
-//! age: see [`Portion::is_fresh`] and [`mortar_logic::changes`].
+//! A portion is used only for the offset at which it begins; any other offset (a seek, a rewind) drops the held
+//! portions. Prefetched attributes go stale: see [`Portion::is_fresh`] and [`mortar_logic::changes`].
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -23,48 +23,48 @@ use super::response::Result;
 use super::volume::Volume;
 use mortar_logic::changes::{Changes, Watch};
 
-/// What the first READDIR(P) of a listing asks, bytes on the wire: little, because somebody waits for it.
+/// Wire bytes requested by the first READDIR(P) of a listing: few, because the application waits for it.
 const FIRST_BYTES: u32 = 16 * 1024;
-/// What every other one asks: enough that the round trip is paid by few entries, little enough that the brick, this
-/// client and the application work at the same time on a directory of a thousand files.
+/// Wire bytes requested by every later READDIR(P): enough that a round trip costs little per entry, and few enough that
+/// the brick, this client and the application work concurrently on a directory of a thousand files.
 const PORTION_BYTES: u32 = 48 * 1024;
-/// Portions on their way or waiting, beside the one that is being given: with a single one the volume would have nothing to
-/// do while a portion is taken apart here and given.
+/// The most portions in flight or queued, besides the one that the kernel is reading. With only one, the volume would
+/// be idle while a portion is decoded and passed to the kernel.
 const AHEAD_MAX: usize = 2;
-/// Entries that waited longer are asked again even where attributes may be older: somebody paused in a listing.
+/// Older entries are fetched again even if the attribute timeout is longer: the application paused in the listing.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Entries that the volume gave in one reply.
 #[derive(Debug)]
 pub struct Portion {
     pub(super) entries: VecDeque<DirentPlus>,
-    /// The offset that continues where `entries` begins.
+    /// The directory offset at which `entries` begins.
     pub(super) offset: u64,
     /// Nothing follows `entries`.
     pub(super) eof: bool,
     /// The entries have attributes.
     plus: bool,
-    /// When they were asked: nothing in them is older.
+    /// When the entries were requested. No data in them is older.
     pub(super) asked: Instant,
-    /// What changed since; `None` once there is nothing left that a change could concern.
+    /// The changes since `asked`; `None` once no entries are left.
     pub(super) watch: Option<Watch>,
 }
 
 impl Portion {
-    /// Whether it may be given to the kernel that asks for attributes or does not (`plus`) and believes them for
+    /// Whether the portion may still be given to the kernel. `plus`: the kernel wants attributes, which it caches for
     /// `attribute_timeout`.
     fn is_fresh(&self, plus: bool, attribute_timeout: Duration) -> bool {
         let age_max = if plus && !self.entries.is_empty() { AGE_MAX.min(attribute_timeout) } else { AGE_MAX };
         (self.plus || !plus) && self.asked.elapsed() < age_max
     }
 
-    /// Where the listing goes on after the last entry.
+    /// The offset at which the listing continues after the last entry.
     fn end(&self) -> u64 {
         self.entries.back().map_or(self.offset, |entry| entry.entry.offset)
     }
 }
 
-/// Whom to ask, for what.
+/// The parameters of one READDIR(P) to the volume.
 #[derive(Clone, Debug)]
 pub(super) struct Question {
     pub(super) ctx: Context,
@@ -97,8 +97,8 @@ impl Question {
         Ok(Portion { entries, offset, eof, plus, asked, watch: Some(watch) })
     }
 
-    /// Asks for one portion after the other while there is room for them. A failure is not passed on: who needs the portion
-    /// asks once more, and that failure is the one that counts.
+    /// Requests one portion after another while the channel has room. A failure is not passed on: the reader that needs
+    /// the portion requests it again and reports that result.
     async fn ask_on(mut self, volume: Arc<dyn Fops>, changes: Arc<Changes>, portions: mpsc::Sender<Portion>) {
         while let Ok(room) = portions.reserve().await {
             let Ok(portion) = self.clone().ask(Arc::clone(&volume), Arc::clone(&changes)).await else { return };
@@ -112,15 +112,15 @@ impl Question {
     }
 }
 
-/// The portions after the one that is being given. Dropping it stops the asking.
+/// The prefetched portions that follow the current one. Dropping this cancels the prefetch.
 #[derive(Debug)]
 struct Coming {
-    /// Where the next of them begins.
+    /// The offset at which the next portion begins.
     offset: u64,
     plus: bool,
-    /// Closed after the last one, and after a failure.
+    /// Closed after the last portion, and after a failure.
     portions: mpsc::Receiver<Portion>,
-    /// `None` when nothing is left to ask.
+    /// The prefetching task; `None` if the prefetch finished without one.
     asking: Option<AbortHandle>,
 }
 
@@ -132,25 +132,24 @@ impl Drop for Coming {
     }
 }
 
-/// Where an open directory's listing stands.
+/// The fetched and prefetched entries of one open directory.
 #[derive(Debug, Default)]
 pub struct Listing {
     here: Option<Portion>,
     coming: Option<Coming>,
-    /// Portions got too old before they were asked for: they are not worth fetching ahead.
+    /// Set when a prefetched portion went stale before it was read. Nothing more is prefetched then.
     is_slow: bool,
 }
 
 impl Listing {
-    /// The portion at hand that goes on at `offset`, if there is one that may still be shown.
+    /// Takes the current portion if it continues at `offset` and is still fresh.
     pub(super) fn take_here(&mut self, offset: u64, plus: bool, attribute_timeout: Duration) -> Option<Portion> {
         let here = self.here.take().filter(|here| here.offset == offset && here.is_fresh(plus, attribute_timeout))?;
-        // At an end the volume is asked again only by a reader who starts over; at the end of a portion, always.
+        // An empty portion is of use only at the end of the directory, and not for a reader that starts over.
         (!here.entries.is_empty() || here.eof && offset != 0).then_some(here)
     }
 
-    /// The portion that was asked ahead for `offset`; `None` when none was, it came to nothing, or it got too old. Waits
-    /// for its reply.
+    /// Waits for the portion that was prefetched for `offset`. `None` if there is none, it failed, or it is stale.
     pub(super) async fn take_coming(
         &mut self,
         offset: u64,
@@ -168,12 +167,12 @@ impl Listing {
         Some(portion)
     }
 
-    /// Whether the portion at `offset` is there without waiting.
+    /// Whether the portion at `offset` can be taken without waiting.
     pub(super) fn has_arrived(&self, offset: u64) -> bool {
         self.coming.as_ref().is_some_and(|coming| coming.offset == offset && !coming.portions.is_empty())
     }
 
-    /// Asks for what follows `portion`, unless nothing does. Returns when the question is on its way.
+    /// Starts to prefetch what follows `portion`, if anything does. Returns once the first request is sent.
     pub(super) async fn ask_ahead(
         &mut self,
         portion: &Portion,
@@ -190,8 +189,7 @@ impl Listing {
         let question = Question { offset, ..question };
         let (sender, portions) = mpsc::channel(AHEAD_MAX);
         let mut asking = Box::pin(question.ask_on(Arc::clone(&volume.fops), Arc::clone(changes), sender));
-        // The first step, which sends the question, is taken here: a new task would wait until this one, which has an
-        // answer to write, is done.
+        // Poll once here to send the request: a new task would not run until this task has written its answer.
         let asking = match poll_fn(|context| Poll::Ready(asking.as_mut().poll(context))).await {
             Poll::Ready(()) => None,
             Poll::Pending => Some(volume.background.spawn(asking).abort_handle()),
@@ -199,7 +197,7 @@ impl Listing {
         self.coming = Some(Coming { offset, plus, portions, asking });
     }
 
-    /// Keeps what was not given.
+    /// Keeps the entries that the kernel has not been given yet.
     pub(super) fn put_back(&mut self, mut portion: Portion) {
         if portion.entries.is_empty() {
             // A directory may stay open for long after its end was read.

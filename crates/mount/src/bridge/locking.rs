@@ -1,8 +1,8 @@
 //! File locks: fcntl(2) and flock(2), tests, and waits that can be interrupted.
 //!
-//! Linux keeps the two apart: a process may hold both on one file, also through different descriptors. Bricks know only
-//! ranges, so a flock is a lock of the last byte that a file could have, and ranges of fcntl end before it. What other
-//! clients lock as the whole file still excludes both.
+//! Linux keeps the two kinds apart: a process may hold both on one file, also through different descriptors. Bricks
+//! know only ranges, so a flock is sent as a lock of the last byte that a file could have, and ranges of fcntl end
+//! before that byte. A whole-file lock of another client still conflicts with both kinds.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::nodes::FileHandle;
 /// Signals that the caller of a waiting request was interrupted.
 pub type Interrupted = oneshot::Receiver<()>;
 
-/// How often it is looked for locks that are to go back to the bricks.
+/// How often the sweeper looks for kept locks that must be released on the bricks.
 const SWEEP: Duration = Duration::from_millis(100);
 /// The last byte that fcntl(2) locks on a brick.
 const LAST_OF_RANGES: u64 = END - 1;
@@ -39,7 +39,7 @@ impl Locks {
         Arc::new(Self { volume, book: LockBook::default(), kept: KeptLocks::default() })
     }
 
-    /// Who is in the way of a lock.
+    /// F_GETLK: answers with the lock that conflicts with the given one, if any.
     pub(super) async fn test(&self, ctx: &Context, file: &FileHandle, lock: &Lock) -> Result<Response> {
         self.book.closes_ended(file.gfid).await;
         self.kept.wait_settled(file.gfid).await;
@@ -63,11 +63,11 @@ impl Locks {
         let Some(interrupted) = interrupted.filter(|_| wait) else {
             return self.lock(ctx, file, &lock, wait).await;
         };
-        // The wait goes on without its caller when that is interrupted: the brick cannot be told, so a grant that
-        // comes later has to be met and given back.
+        // The request must outlive an interrupted caller: it cannot be cancelled on the brick, so a later grant has to
+        // be received and unlocked.
         let (locks, context, waiting) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
         let mut grant = Box::pin(async move { locks.ask_for(&context, &waiting, &lock, true).await });
-        // Most are granted at once, and need no task.
+        // Most locks are granted immediately, and need no task.
         if let std::task::Poll::Ready(granted) = futures::poll!(grant.as_mut()) {
             granted?;
             self.book.granted(file.gfid, &lock);
@@ -98,8 +98,9 @@ impl Locks {
         self.book.has(gfid)
     }
 
-    /// Every close(2) flushes. The bricks only have to hear of it when the process has POSIX locks, which it loses. What has failed after it was
-    /// answered is known here, and whoever wrote is told: by a request in nobody's name, which goes no further.
+    /// Answers FLUSH, which every close(2) sends. The bricks need it only if the process has POSIX locks, which it
+    /// loses. A file open for writing is otherwise flushed without a lock owner: that request stays in this client, and
+    /// reports changes that failed after they were answered.
     pub(super) async fn flush(&self, ctx: &Context, file: &FileHandle, owner: u64) -> Result<Response> {
         if self.book.take(file.gfid, owner) {
             self.kept.forget_owner(file.gfid, owner);
@@ -112,11 +113,11 @@ impl Locks {
         Ok(Response::empty())
     }
 
-    /// Closes a file in the background, after the locks that were asked for through `handle`: the application's close(2) has returned
-    /// already.
+    /// Closes a file in the background, after releasing the locks that were requested through `handle`. The
+    /// application's close(2) has already returned.
     pub(super) fn close(self: &Arc<Self>, handle: HandleId, file: Arc<FileHandle>) {
         let locks = Arc::clone(self);
-        // Locks of open file descriptions end with the last close, and no flush tells of it.
+        // Locks of open file descriptions end with the last close, and no FLUSH releases them.
         let owners = self.book.owners_through(handle);
         let gives_locks_back = !owners.is_empty();
         if gives_locks_back {
@@ -137,24 +138,24 @@ impl Locks {
         });
     }
 
-    /// Another client asks for a lock on the inode.
+    /// Releases the kept lock of the inode, because another client asks for a lock on it.
     pub(super) async fn recall(&self, gfid: Gfid) {
         self.settle(self.kept.recall(gfid, Instant::now())).await;
     }
 
-    /// A brick may have forgotten its permissions.
+    /// Releases all kept locks, because a brick may have forgotten that it allowed them to stay.
     pub(super) async fn recall_all(&self) {
         self.settle_due(self.kept.sweep(Instant::now(), true).0).await;
     }
 
-    /// Locks or unlocks, and keeps the book.
+    /// Locks or unlocks, and records the result in the lock book.
     async fn lock(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: &Lock, wait: bool) -> Result<()> {
         self.ask_for(ctx, file, lock, wait).await?;
         self.book.granted(file.gfid, lock);
         Ok(())
     }
 
-    /// Answers from here where the bricks have the lock still, and otherwise asks them.
+    /// Answers locally if the bricks still hold the lock, and otherwise asks them.
     async fn ask_for(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: &Lock, wait: bool) -> Result<()> {
         let (given_back, asking) = loop {
             match self.kept.ask(file.gfid, lock, Instant::now()) {
@@ -182,7 +183,7 @@ impl Locks {
         }
     }
 
-    /// Tells the bricks of a lock that its process has given back.
+    /// Unlocks on the bricks a kept lock that its process has already released.
     async fn settle(&self, given_back: Option<Last>) {
         let Some(Last { lock, file, .. }) = given_back else { return };
         let unlock = Lock { kind: LockType::Unlock.raw(), ..lock };
@@ -191,7 +192,7 @@ impl Locks {
         }
     }
 
-    /// Unlocks what was granted to nobody, except what the owner has locked again meanwhile.
+    /// Unlocks a lock that was granted after its caller was interrupted, except ranges that the owner locked again.
     async fn give_back(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: Lock) {
         for range in self.book.unheld(file.gfid, &lock) {
             let unlock = Lock { kind: LockType::Unlock.raw(), start: range.start, end: range.end, ..lock };
@@ -210,7 +211,7 @@ impl Locks {
     }
 }
 
-/// Gives back what no process uses, until nothing is left.
+/// Periodically releases kept locks that no process uses. Ends when none is left.
 async fn sweep(locks: Weak<Locks>) {
     loop {
         tokio::time::sleep(SWEEP).await;
@@ -223,7 +224,7 @@ async fn sweep(locks: Weak<Locks>) {
     }
 }
 
-/// The bytes that a lock takes on a brick.
+/// Maps a lock to the byte range that it takes on a brick.
 fn on_brick(lock: Lock) -> Lock {
     if lock.flock {
         return Lock { start: END, end: END, ..lock };
@@ -231,7 +232,7 @@ fn on_brick(lock: Lock) -> Lock {
     Lock { start: lock.start.min(LAST_OF_RANGES), end: lock.end.min(LAST_OF_RANGES), ..lock }
 }
 
-/// What the kernel is told of a lock on a brick that is in the way of `wanted`.
+/// Converts a brick's lock that conflicts with `wanted` to the kernel's form.
 fn from_brick(found: &Flock, wanted: &Lock) -> Lock {
     let end = if found.len == 0 { END } else { found.start.saturating_add(found.len - 1) };
     let end = if end >= LAST_OF_RANGES { END } else { end };

@@ -1,4 +1,4 @@
-//! Lookups of names: answered from what was fetched ahead, or by the volume.
+//! Lookups of names: answered from cached or prefetched entries, or by the volume.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::caches::shared_names::Sighting;
 use crate::kernel::reply::{Body, Entry, Validity};
 use crate::nodes::Place;
 
-/// `thread`: who asks, as the kernel says.
+/// Answers a LOOKUP. `thread`: the calling thread, as the kernel's header names it.
 pub(super) async fn lookup(
     call: Call<'_>,
     thread: Pid,
@@ -52,7 +52,7 @@ pub(super) async fn lookup(
     let ticket = was_shared.then(|| memory.shared_names.ask(gfid, &name));
     let outcome = call.ask(request).await;
     if let Some(ticket) = ticket {
-        // No change is noted while the look lasts.
+        // No change can be recorded while `look` is held.
         let look = watch.look();
         let found = outcome.as_ref().ok().map(|reply| &reply.stat).filter(|stat| !look.is_stale(gfid, &name, stat));
         memory.shared_names.learn(ticket, found, asked);
@@ -67,7 +67,7 @@ pub(super) async fn lookup(
             }
             let entry = known.entry_at(Some(place), &reply.stat, asked)?;
             let entry = match watch.look().is_stale(gfid, &name, &reply.stat) {
-                // Right when it was read, and recalled before the kernel could hear of it.
+                // The reply was correct when it was read, but was recalled before it reached the kernel.
                 true => Entry { entry_valid: Validity::default(), attr_valid: Validity::default(), ..entry },
                 false => entry,
             };
@@ -92,7 +92,8 @@ fn answer_missing(
     let Inode { node, gfid, known } = parent;
     let timeout = known.trust.now().missing;
     let may_stay = !timeout.is_zero() && !was_shared;
-    // In this order: a recall either finds the name there, or has shared the directory, or shows in the watch.
+    // The order matters: a concurrent recall finds the name in `missing`, or has marked the directory as shared, or
+    // shows in the watch.
     let is_believed = may_stay && memory.missing.tell(node, name, Instant::now(), timeout);
     if !is_believed
         || known.nodes.is_shared(node, Instant::now())
@@ -104,7 +105,8 @@ fn answer_missing(
     Ok(Response::body(Body::entry(&nothing)))
 }
 
-/// What a name in a shared directory leads to, if the bricks have promised to recall it, and how long the kernel may believe the attributes.
+/// The cached attributes for a name in a shared directory, and what remains of their timeouts. `None` if the name is
+/// not cached, the bricks' promise to recall it has ended, or it names a file that has changed.
 fn remembered(memory: &Memory, parent: Gfid, name: &Bytes, trust: Timeouts) -> Option<(Iatt, Timeouts)> {
     let Sighting { stat, asked, is_current } = memory.shared_names.find(parent, name)?;
     if asked.elapsed() >= trust.promised {
@@ -112,7 +114,7 @@ fn remembered(memory: &Memory, parent: Gfid, name: &Bytes, trust: Timeouts) -> O
     }
     let (stat, age) = match (is_current, stat.is_dir()) {
         (true, _) => (stat, asked.elapsed()),
-        // Mostly a part of a path. One copy tells the attributes, where a lookup asks all.
+        // Usually a component of a path. A GETATTR that follows asks one copy, whereas a lookup asks all.
         (false, true) => {
             memory.directories.find(stat.gfid, Instant::now(), trust.attributes).unwrap_or((stat, Duration::MAX))
         }

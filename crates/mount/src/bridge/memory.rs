@@ -1,4 +1,4 @@
-//! What the mount remembers of names and attributes, and has to forget when they change.
+//! The mount's caches of names and attributes, and their invalidation.
 
 use std::sync::Arc;
 
@@ -13,23 +13,23 @@ use crate::host::submounts::Submounts;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// What entries fetched ahead must be compared with.
+    /// The recent changes that prefetched entries are checked against.
     pub(crate) changes: Arc<Changes>,
-    /// What is known of directories changed here.
+    /// The attributes of directories that this mount has changed.
     pub(crate) directories: Directories,
-    /// The names that the kernel believes are not there.
+    /// The names that the kernel has cached as missing.
     pub(crate) missing: Missing,
-    /// The names that the kernel is not to believe.
+    /// The names in shared directories, which the kernel must not cache.
     pub(crate) shared_names: SharedNames,
-    /// The names that the kernel has yet to forget.
+    /// The files with a recalled name that the kernel has not dropped yet.
     pub(crate) late_names: LateNames,
-    /// The names that the kernel must not drop.
+    /// The names that lead to mount points, which the kernel must not drop.
     pub(crate) submounts: Submounts,
 }
 
 impl Memory {
-    /// Another client changes this. Entries fetched ahead are not the kernel's yet, and must not bring back what it is about to
-    /// forget.
+    /// Invalidates what another client changes. This includes prefetched entries: they would otherwise bring stale data
+    /// back into the kernel after its invalidation.
     pub(crate) fn recall(&self, recalled: &Recalled) {
         if recalled.is_everything() {
             self.changes.note_all();
@@ -42,9 +42,10 @@ impl Memory {
         self.changed(&Change { inodes: [Some(recalled.gfid), None, None], names, links: false });
     }
 
-    /// This mount or another client has made a change, or may have.
+    /// Records a change that this mount or another client has made, or may have made.
     pub(crate) fn changed(&self, change: &Change) {
-        // In this order: a lookup either sees the change in its watch, or has left its answer where it is dropped next.
+        // The order matters: a concurrent lookup either sees the change in its watch, or has already cached its result
+        // in `shared_names`, where the next line drops it.
         self.changes.note(change.clone());
         self.shared_names.changed(change);
     }

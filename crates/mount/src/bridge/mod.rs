@@ -1,18 +1,18 @@
-//! The translation itself: a request of the kernel becomes fops, their outcome becomes its answer.
+//! Translates each request of the kernel to fops, and their results to its answer.
 //!
-//! [`Bridge`] has the parts of a mount. `dispatch` gives an operation to the function that performs it, together with the parts that
-//! this one needs:
+//! [`Bridge`] owns the parts of a mount. `dispatch` hands an operation to the function that performs it, together with
+//! the parts that this function needs:
 //!
-//! | part | knows |
+//! | part | holds |
 //! |---|---|
-//! | `Volume` | whom to ask, and the work that no caller waits for; with a caller it is a `Call` |
-//! | `Callers` | what requests leave out about who sends them |
-//! | `Inodes` | nodes and open files, and how long the kernel may believe what it is told of them (`Trust`) |
-//! | `Memory` | what changed lately, and what the kernel believes that has to be taken back |
+//! | `Volume` | the volume's `Fops` and the background tasks; with a caller's context it is a `Call` |
+//! | `Callers` | what requests leave out about their callers, such as groups |
+//! | `Inodes` | nodes and open files, and how long the kernel may cache their names and attributes (`Trust`) |
+//! | `Memory` | recent changes, cached names, and what has to be invalidated in the kernel |
 //! | `Locks` | file locks of this mount's processes |
 //! | `Walker` | entries fetched ahead of lookups |
-//! | `Pages` | the kernel, where its own cache has to be told |
-//! | `Settling` | what the volume has answered before the bricks have it |
+//! | `Pages` | the FUSE device, to invalidate the kernel's pages and attributes |
+//! | `Settling` | the layer that answers changes before the bricks have them |
 //!
 //! Nothing here waits except for the volume; no lock is held while it does.
 
@@ -109,17 +109,17 @@ impl Bridge {
         }
     }
 
-    /// Tells whose caches the answers go to.
+    /// Sets the FUSE device through which the kernel's caches are invalidated.
     pub fn attach(&self, kernel: Arc<Device>) {
         self.pages.attach(kernel);
     }
 
-    /// Tells whether the kernel maps files that by-pass its cache.
+    /// Sets whether the kernel can mmap files that bypass its page cache.
     pub(crate) fn map_all(&self, maps_all: bool) {
         self.inodes.map_all(maps_all);
     }
 
-    /// Tells which part of the volume answers changes before the bricks have them.
+    /// Sets the layer of the volume that answers changes before the bricks have them.
     pub fn attach_ahead(&self, ahead: Arc<dyn Ahead>) {
         self.settling.attach(ahead);
     }
@@ -128,17 +128,17 @@ impl Bridge {
         &self.inodes.nodes
     }
 
-    /// What has to be forgotten when others change it.
+    /// The caches to invalidate when other clients make changes.
     pub(crate) const fn memory(&self) -> &Memory {
         &self.memory
     }
 
-    /// Another client asks for a lock on the inode.
+    /// Releases the kept lock of the inode, because another client asks for a lock on it.
     pub(crate) async fn recall_lock(&self, gfid: Gfid) {
         self.locks.recall(gfid).await;
     }
 
-    /// A brick may have forgotten which locks may stay.
+    /// Releases all kept locks, because a brick may have forgotten that it allowed them to stay.
     pub(crate) async fn recall_locks(&self) {
         self.locks.recall_all().await;
     }
@@ -148,7 +148,7 @@ impl Bridge {
         self.counters.read(self.inodes.nodes.count())
     }
 
-    /// Answers a request. `interrupted` is there for requests that may wait for somebody else's lock.
+    /// Answers a request. `interrupted` is given for requests that may wait for another owner's lock.
     pub async fn respond(&self, request: Request, interrupted: Option<Interrupted>) -> Response {
         let Request { header, operation } = request;
         let (began, trace) = (Operations::begin(), trace::begin());
@@ -181,7 +181,7 @@ impl Bridge {
             return Response::failed(Errno::ESTALE);
         }
         let held = match operation {
-            // Of the directory that is removed or replaced only the name is known.
+            // The directory that is removed or replaced is known only by name, so any directory may be locked.
             Operation::Rmdir { .. } | Operation::Rename { .. } => Some(Gfid::NULL),
             _ if change.is_none() && place != Inside::Nothing => nodes.gfid(node),
             _ => None,
@@ -194,15 +194,15 @@ impl Bridge {
         if let (Some(made), Ok(_)) = (made, &outcome) {
             self.memory.missing.made(&made);
         }
-        // Failed or not: part of it may be done.
+        // Also after a failure: a part of the change may have been made.
         if let Some(change) = change {
             self.memory.changed(&change);
         }
         outcome.unwrap_or_else(|errno| self.fail(errno, node, place, thread))
     }
 
-    /// Notes how the thread goes on along its path. Returns true if it opens a file by a name that another host has taken away, so that
-    /// it has to look the path up again.
+    /// Records the thread's progress in resolving a path. Returns true if it opens a file by a name that another host
+    /// has removed, so that it has to look the path up again.
     fn opens_by_late_name(&self, operation: &Operation, node: NodeId, thread: Pid) -> bool {
         let nodes = &self.inodes.nodes;
         let found_again = match operation {
@@ -223,7 +223,7 @@ impl Bridge {
         let nodes = &self.inodes.nodes;
         let is_gone = matches!((errno, place), (Errno::ESTALE, _) | (Errno::ENOENT, Inside::Nothing));
         if is_gone && let Some(gfid) = nodes.gfid(node) {
-            // The kernel looks the name up once more, perhaps before the recall is here.
+            // The kernel looks the name up once more, perhaps before the recall has arrived.
             self.memory.shared_names.forget(gfid);
             if place == Inside::Nothing {
                 nodes.repeats_path(node, thread);
@@ -231,7 +231,7 @@ impl Bridge {
         }
         Response::failed(match errno {
             Errno::ESTALE => place.gone(|| nodes.tell_stale(node)),
-            // Another file may have its name by now.
+            // Another file may have the node's name by now.
             Errno::ENOENT if place == Inside::Nothing => Errno::ESTALE,
             errno => errno,
         })
@@ -249,7 +249,7 @@ impl Bridge {
         }
     }
 
-    /// Takes back what an answer granted that the kernel did not receive.
+    /// Undoes the grant of an answer that the kernel did not receive.
     pub fn revoke(&self, grant: Grant) {
         let forget = |node| self.inodes.nodes.forget(node, 1);
         match grant {
@@ -265,8 +265,8 @@ impl Bridge {
         }
     }
 
-    /// Closes what is open and waits for the work that nobody waited for. To be called when the mount is gone: umount(8)
-    /// does not wait for the kernel's last RELEASE, which may be lost with the mount.
+    /// Closes all open handles and waits for the background tasks. To be called when the mount is gone: umount(8) does
+    /// not wait for the kernel's last RELEASE, which may be lost with the mount.
     pub async fn finish(&self) {
         let (files, directories) = self.inodes.handles.all();
         files.into_iter().for_each(|handle| self.release(handle));
@@ -287,7 +287,7 @@ impl Bridge {
     }
 }
 
-/// The path that an operation is about, as far as the kernel has been told of it.
+/// The path that an operation is about, as far as the node table knows it.
 fn described(nodes: &NodeTable, header: &Header, operation: &Operation) -> String {
     let mut path = nodes.path(NodeId(header.node));
     if let Some(name) = operation.name() {
@@ -302,9 +302,10 @@ fn described(nodes: &NodeTable, header: &Header, operation: &Operation) -> Strin
 /// Which errors of an operation would mislead the kernel.
 #[derive(Clone, Copy)]
 struct ErrorRules {
-    /// The operation reaches a removed file through any open one, which its owner may close meanwhile.
+    /// On a removed file the operation uses any open handle, whose owner may close it meanwhile.
     may_borrow: bool,
-    /// ENOSYS tells the kernel never to ask again. For this operation it then has a way of its own; an fsync would succeed without being done.
+    /// Whether ENOSYS may be passed on. It makes the kernel never send the operation again, which is safe only where
+    /// the kernel has a fallback: an fsync would succeed without being done.
     may_be_unknown: bool,
 }
 
@@ -339,7 +340,7 @@ impl ErrorRules {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Inside {
     Names,
-    /// Of an open directory: the kernel does not walk a path again for it.
+    /// Reads an open directory. The kernel does not resolve a path again for that.
     Listing,
     Nothing,
 }
@@ -362,9 +363,9 @@ impl Inside {
         }
     }
 
-    /// What the kernel is told of a directory that the volume does not know any more. ESTALE has it walk the path again, where
-    /// another directory may have the name by now. When it comes back to the same node all the same, its caller has the removed
-    /// directory open, in which no name is found: what `rm -rf` on two hosts expects.
+    /// The error for a directory that the volume no longer knows. ESTALE makes the kernel resolve the path again, where
+    /// another directory may have the name by now. If it comes back to the same node (`was_told`), its caller has the
+    /// removed directory open and gets ENOENT, as `rm -rf` on two hosts expects.
     fn gone(self, was_told: impl FnOnce() -> bool) -> Errno {
         match self {
             Self::Listing => Errno::ENOENT,

@@ -1,4 +1,4 @@
-//! Files being opened and made, and which caches lie between them and the application.
+//! OPEN and CREATE, and how the kernel may cache the opened file.
 
 use std::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::kernel::abi::{self, fopen};
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::{Created, NodeId};
 
-/// What is told, or asked, when a file is opened.
+/// The parts of the bridge that an OPEN uses.
 pub(super) struct Opening<'a> {
     pub(super) config: &'a Config,
     pub(super) pages: &'a Pages,
@@ -31,7 +31,7 @@ pub(super) struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// `flags`: open(2)'s; `open_flags`: the kernel's own.
+    /// Answers an OPEN. `flags`: those of open(2). `open_flags`: the kernel's `FUSE_OPEN_*`.
     pub(super) async fn open(&self, call: Call<'_>, inode: Inode<'_>, flags: u32, open_flags: u32) -> Result<Response> {
         let Inode { node, gfid, known } = inode;
         let request = Open { gfid, flags: volume_flags(flags, self.config.writeback_cache), xdata: None };
@@ -49,7 +49,7 @@ impl Opening<'_> {
         let mut cache_flags = cache_flags(self.config, known.appends_directly(flags));
         if flags & (O_ACCMODE | O_TRUNC) == 0 {
             self.walker.note_opened(|| known.nodes.parent(node));
-            // Closing what was only read has nothing to report, and no locks to give back but those of this file.
+            // Closing a read-only file has no errors to report, so only locks on the file need a FLUSH.
             if !self.locks.has(gfid) {
                 cache_flags |= fopen::NO_FLUSH;
             }
@@ -58,7 +58,7 @@ impl Opening<'_> {
     }
 }
 
-/// The pairs are the flags of open(2) and those of the kernel, and mode and umask.
+/// Answers a CREATE. `flags`: those of open(2). `open_flags`: the kernel's `FUSE_OPEN_*`.
 pub(super) async fn create(
     names @ Names { call, parent, .. }: Names<'_>,
     config: &Config,
@@ -77,7 +77,7 @@ pub(super) async fn create(
         xdata,
     };
     let mut reply = call.ask(request).await?;
-    // Another client was faster, and its file is truncated.
+    // Another client created the file first, so this request has truncated that client's file.
     if open_flags & abi::OPEN_KILL_SUIDGID != 0 && fresh != Some(reply.stat.gfid) {
         let file = (reply.stat.gfid, reply.fd);
         let cleared = set_id::clear(call, file.0, Some(file.1), &reply.stat).await;
@@ -95,7 +95,7 @@ pub(super) async fn create(
     Ok(Response { answer: Answer::Body(body), grant: Grant::Created(node, handle) })
 }
 
-/// Nobody gets a file of which a part of the opening failed: it is closed.
+/// Closes the file if `outcome`, a later step of opening it, has failed: the kernel will never get its handle.
 async fn or_close<T>(call: Call<'_>, (gfid, fd): (Gfid, Fd), outcome: Result<T>) -> Result<T> {
     if outcome.is_err() {
         // If this fails as well, the bricks close the file with the connection.
@@ -104,9 +104,9 @@ async fn or_close<T>(call: Call<'_>, (gfid, fd): (Gfid, Fd), outcome: Result<T>)
     outcome
 }
 
-/// The flags that the volume opens with. O_DIRECT by-passes what this client caches; brick connections take it off,
-/// since the bricks' disks would put their alignment rules on the application. With the kernel's write-back cache the kernel
-/// reads pages that it writes to, and appends at offsets of its own.
+/// The flags that the volume opens with. O_DIRECT bypasses this client's caches; brick connections remove it, since the
+/// bricks' disks would impose their alignment rules on the application. With its write-back cache, the kernel reads
+/// pages that it writes to, and chooses the offsets of appends itself.
 const fn volume_flags(flags: u32, writeback_cache: bool) -> u32 {
     let kept = flags & (O_ACCMODE | O_EXEC | O_APPEND | O_TRUNC | O_SYNC | O_DIRECT);
     if !writeback_cache {
@@ -126,8 +126,7 @@ const fn cache_flags(config: &Config, appends_directly: bool) -> u32 {
     }
 }
 
-/// An inode that the volume does not know is stale. ESTALE rather than ENOENT: the kernel then looks the name up once more before it
-/// believes it.
+/// Turns ENOENT into ESTALE, so that the kernel looks the name up once more before the call fails.
 const fn stale(errno: Errno) -> Errno {
     if errno.0 == Errno::ENOENT.0 { Errno::ESTALE } else { errno }
 }

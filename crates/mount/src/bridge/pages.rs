@@ -1,4 +1,4 @@
-//! Contents and attributes that the kernel keeps itself, where no brick tells when they change.
+//! Invalidates the kernel's cached pages and attributes in the cases that no brick recalls.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -12,14 +12,15 @@ use super::volume::Volume;
 use crate::kernel::device::Device;
 use crate::nodes::{NodeId, NodeTable};
 
-/// The kernel has pages wait for a write that it could not do directly as a whole: perhaps the one that waits for them.
+/// The longest wait for dropping pages after a direct write. The kernel makes pages wait for a write that it could not
+/// do entirely as direct I/O, and that may be the very write that is waiting here.
 const DIRECT_TIMEOUT: Duration = Duration::from_millis(200);
-/// Pages that are being read or written are free again by then, unless a brick has stalled.
+/// The longest wait for pages that are being read or written. It is reached only if a brick has stalled.
 const PAGES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Threads that may wait for pages at a time. The reads that hold those pages need threads, too.
 const THREADS_MAX: usize = 64;
 
-/// The kernel behind the mount, once there is one.
+/// The FUSE device, once it is attached, and the permits for threads that wait in it.
 pub(super) struct Pages {
     kernel: OnceLock<Arc<Device>>,
     threads: Arc<Semaphore>,
@@ -37,16 +38,17 @@ impl Pages {
         let _ = self.kernel.set(kernel);
     }
 
-    /// A file was opened or locked: bricks that promise nothing are asked for its attributes before the kernel believes what
-    /// it has. With another size or time it drops the contents, too.
+    /// Called when a file is opened or locked. Unless the bricks promise recalls, invalidates the cached attributes, so
+    /// that the kernel fetches them again. If size or mtime has changed, it drops the contents too.
     pub(super) fn check(&self, volume: &Volume, node: NodeId) {
         if !volume.fops.promises() {
             self.forget_attributes(node);
         }
     }
 
-    /// Prepares the kernel for the answer to a GETATTR of `thread`, so that all bytes which `stat` speaks of can be read ([`crate::nodes::size`]). Whether the
-    /// kernel may believe the answer. `is_written`: this mount is changing the file.
+    /// Prepares the kernel for the answer to a GETATTR of `thread`, so that all bytes up to the size in `stat` can be
+    /// read ([`crate::nodes::size`]). Returns whether the kernel may cache the answer. `is_written`: this mount is
+    /// changing the file.
     pub(super) async fn prepare(
         &self,
         inode: Inode<'_>,
@@ -57,10 +59,10 @@ impl Pages {
     ) -> bool {
         let (node, nodes, bytes) = (inode.node, &inode.known.nodes, stat.size);
         let is_in_use = inode.any_open().is_some() || nodes.was_read(node);
-        // A kernel with a write-back cache takes no sizes but its own.
+        // A kernel with a write-back cache ignores the sizes in answers.
         let before = nodes.with_size(node, |size| size.bytes()).filter(|_| is_in_use && !inode.known.writes_back);
         if let Some(before) = before.filter(|before| *before < bytes) {
-            // Others may have written anywhere.
+            // Other clients may have written anywhere in the file.
             let from = if is_written { before } else { 0 };
             self.drop_pages(node, from..u64::MAX, PAGES_TIMEOUT).await;
         }
@@ -76,22 +78,24 @@ impl Pages {
         is_newest
     }
 
-    /// After a write that by-passed the kernel's cache, and before its answer: what others have read meanwhile may be from before the
-    /// write, and of asynchronous ones (io_submit(2)) the kernel does not think itself.
+    /// Drops the cached pages of a direct write, before it is answered. Pages that other processes read meanwhile may
+    /// hold the old data, and after an asynchronous write (io_submit(2)) the kernel does not drop them itself.
     pub(super) async fn drop_written(&self, nodes: &NodeTable, node: NodeId, range: Range<u64>) {
         if nodes.was_read(node) {
             self.drop_pages(node, range, DIRECT_TIMEOUT).await;
         }
     }
 
-    /// The same after an append, which comes to lie at `offset` or, where others append as well, behind it.
+    /// Drops the cached pages from `offset` on after an append. Its data is at `offset` or, if other writers append as
+    /// well, later in the file.
     pub(super) async fn drop_appended(&self, nodes: &NodeTable, node: NodeId, offset: u64) {
         if nodes.was_read(node) {
             self.drop_pages(node, offset..u64::MAX, PAGES_TIMEOUT).await;
         }
     }
 
-    /// The kernel also ignores the answers to all questions for attributes that are under way. Waits for nothing.
+    /// Invalidates the cached attributes. The kernel then also ignores the answers to GETATTRs in flight. Does not
+    /// block.
     fn forget_attributes(&self, node: NodeId) {
         if let Some(kernel) = self.kernel.get() {
             // ENOENT: nothing is cached.
@@ -105,7 +109,7 @@ impl Pages {
         self.wait_for(limit, move |kernel| kernel.invalidate_inode(node.0, range.start.cast_signed(), length)).await;
     }
 
-    /// Gives the kernel an order for which it locks pages.
+    /// Runs a notification for which the kernel locks pages on a blocking thread, and waits at most `limit` for it.
     async fn wait_for(&self, limit: Duration, order: impl FnOnce(&Device) -> Result<(), Errno> + Send + 'static) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
         let ordered = async {

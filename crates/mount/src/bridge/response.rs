@@ -1,4 +1,4 @@
-//! Answers to the kernel, and what each of them gives it to keep.
+//! Answers to the kernel, and the references (lookups, handles) that each answer grants.
 
 use mortar_types::Errno;
 
@@ -6,10 +6,10 @@ use crate::kernel::reply::{Answer, Body, Entry};
 use crate::kernel::request::HandleId;
 use crate::nodes::NodeId;
 
-/// What an operation comes to.
+/// The result of an operation.
 pub(super) type Result<T> = std::result::Result<T, Errno>;
 
-/// What an answer gives the kernel to keep; taken back when the answer does not reach it.
+/// The references that an answer gives the kernel. They are revoked if the answer does not reach it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Grant {
     Nothing,
@@ -33,7 +33,7 @@ impl Response {
         Self::answer(Answer::empty())
     }
 
-    /// The request came to nothing.
+    /// An error answer.
     pub const fn failed(errno: Errno) -> Self {
         Self::answer(Answer::Error(for_kernel(errno)))
     }
@@ -46,7 +46,7 @@ impl Response {
         Self::answer(Answer::Body(body))
     }
 
-    /// A node under a name, of which the kernel counts a lookup.
+    /// An answer with an entry. The kernel counts one lookup of its node.
     pub(super) fn entry(entry: &Entry) -> Self {
         Self { answer: Answer::Body(Body::entry(entry)), grant: Grant::Lookup(NodeId(entry.node)) }
     }

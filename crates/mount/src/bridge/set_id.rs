@@ -1,5 +1,5 @@
-//! The set-user-id and set-group-id bits, which a change by an ordinary user takes away. The bricks write as root, for whom no
-//! kernel does it.
+//! Clears the set-user-id and set-group-id bits when an ordinary user changes a file. The bricks write as root, so
+//! their kernels do not clear them.
 
 use mortar_types::fop::{Fsetattr, Setattr, Stat, setattr_valid};
 use mortar_types::{Context, Fd, FileType, Gfid, Iatt};
@@ -31,7 +31,8 @@ pub(super) async fn clear(call: Call<'_>, gfid: Gfid, fd: Option<Fd>, stat: &Iat
     Ok(Some(post))
 }
 
-/// Clears the bits after a change of which the kernel does not say who may keep them, as it does of writes.
+/// Clears the bits unless the caller is root. For changes where the kernel does not say whether the caller may keep
+/// them, as it does for writes.
 pub(super) async fn clear_for_others(call: Call<'_>, file: &FileHandle, post: &Iatt) -> Result<()> {
     if call.ctx.uid != 0 {
         clear(call, file.gfid, Some(file.fd), post).await?;

@@ -1,4 +1,4 @@
-//! Waiting for what the volume has answered before the bricks have it.
+//! Waits for changes that the volume has answered before the bricks have them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,14 +11,14 @@ use mortar_volume::write_behind::WriteBehind;
 use super::response::{Response, Result};
 use super::volume::{Call, Volume};
 
-/// Who asks for the free space, or unmounts, waits no longer than this for bricks that are there and do not get done.
+/// The longest time that statfs(2) or umount(8) waits for bricks that are connected but slow.
 const SETTLES_WITHIN: Duration = Duration::from_secs(10);
-/// And this long for bricks of which none can be reached.
+/// The longest time that statfs(2) or umount(8) waits while the volume is down.
 const AWAY_MAX: Duration = Duration::from_secs(5);
-/// Between two looks whether there are any.
+/// How often the wait checks whether the volume is up.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// What answers changes early.
+/// A layer that answers changes before the bricks have them.
 #[async_trait]
 pub trait Ahead: Send + Sync {
     /// Waits until the bricks have done all that was answered.
@@ -42,10 +42,11 @@ impl Settling {
         self.0.get_or_init(|| ahead);
     }
 
-    /// Waits until all is done that was answered before, unless nobody is there to do it.
+    /// Waits until the bricks have made all changes that were answered earlier. Gives up after a timeout.
     ///
-    /// For STATFS: what was written takes space. And umount(8) asks for it before it unmounts, while the kernel tells a FUSE file system of
-    /// its end only when nobody waits any more.
+    /// STATFS needs this because written data takes space. Also, umount(8) sends a STATFS before it unmounts, which is
+    /// the last chance to make it wait: the kernel reports the unmount to a FUSE file system only when umount(8) no
+    /// longer waits.
     pub(super) async fn settle(&self, volume: &Volume) {
         let Some(ahead) = self.0.get() else { return };
         let mut done = ahead.all_done();
@@ -68,7 +69,7 @@ pub(super) async fn sync_all(call: Call<'_>) -> Result<Response> {
     let fd = call.ask(Opendir { gfid, xdata: None }).await?.fd;
     let everything = Dict::new().with(keys::SYNC_ALSO, Value::ptr(Vec::new()));
     let synced = call.ask(Fsyncdir { gfid, fd, datasync: 0, xdata: Some(everything) }).await;
-    // Bricks close at the latest with the connection.
+    // If this fails, the bricks close the directory when the connection ends.
     let _ = call.ask(Releasedir { gfid, fd, xdata: None }).await;
     synced.map(|_| Response::empty())
 }

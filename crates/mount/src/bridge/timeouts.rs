@@ -1,4 +1,4 @@
-//! How long the kernel may believe what it is told.
+//! How long the kernel may cache names and attributes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use mortar_types::Fops;
 use super::config::Config;
 use crate::kernel::release;
 
-/// How long the kernel may believe what it is told, as the user chose or as it is granted now.
+/// The kernel's cache timeouts, either as the user chose them or as they apply now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Timeouts {
     pub(super) attributes: Duration,
-    /// Names and where they lead.
+    /// The timeout of names that exist.
     pub(super) entries: Duration,
-    /// Names that are not there.
+    /// The timeout of names that do not exist.
     pub(super) missing: Duration,
-    /// All of it, at least, while the bricks promise to recall it.
+    /// The minimum timeout of attributes and names while the bricks promise to recall them.
     pub(super) promised: Duration,
 }
 
@@ -32,25 +32,25 @@ impl From<&Config> for Timeouts {
 }
 
 impl Timeouts {
-    /// What is granted of the user's choice. `is_promised`: whether every brick promises to recall what the kernel is told.
+    /// The timeouts that apply, given the user's choice. `is_promised`: whether every brick promises recalls.
     fn granted(self, is_promised: bool) -> Self {
         let promised = if is_promised { self.promised } else { Duration::ZERO };
         Self {
             attributes: self.attributes.max(promised),
             entries: self.entries.max(promised),
-            // Half of the time: while this mount keeps the lock of a directory, a layer below knows that a name is not there without
-            // asking the bricks, which count from when they were asked last.
+            // Only half: while this mount keeps a directory's lock, a layer below answers that a name is missing
+            // without asking the bricks, whose promise counts from when they were last asked.
             missing: self.missing.max(promised / 2),
             promised,
         }
     }
 
-    /// For a name and the attributes that came with it.
+    /// The timeout of a name together with its attributes: the shorter of the two.
     pub(super) fn both(&self) -> Duration {
         self.attributes.min(self.entries)
     }
 
-    /// What is left of them for an answer that is `age` old.
+    /// What remains of the timeouts for a reply that is `age` old.
     pub(super) const fn after(self, age: Duration) -> Self {
         Self {
             attributes: self.attributes.saturating_sub(age),
@@ -61,12 +61,13 @@ impl Timeouts {
     }
 }
 
-/// What the timeouts depend on: the user's choice, and the bricks, which may promise at one time and not at another.
+/// Computes the timeouts from the user's choice and the bricks' promises, which can begin and end at any time.
 #[derive(Clone)]
 pub(super) struct Trust {
     volume: Arc<dyn Fops>,
     chosen: Timeouts,
-    /// Whether the kernel forgets a missing name when a brick recalls it. If not, a promise is of no use for such names.
+    /// Whether the kernel can invalidate a name that it has cached as missing. If not, promises do not extend the
+    /// timeout of such names.
     forgets_missing: bool,
 }
 

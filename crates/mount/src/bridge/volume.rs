@@ -1,4 +1,4 @@
-//! Calls to the volume: for a caller, or for nobody who waits.
+//! Calls to the volume, on behalf of a caller or in the background.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use super::response::Result;
 #[derive(Clone)]
 pub(super) struct Volume {
     pub(super) fops: Arc<dyn Fops>,
-    /// Finished before the mount ends.
+    /// The background tasks. The mount waits for them before it ends.
     pub(super) background: TaskTracker,
 }
 
-/// A caller who has the volume asked.
+/// The volume, with the context of the caller on whose behalf requests are sent.
 #[derive(Clone, Copy)]
 pub(super) struct Call<'a> {
     pub(super) volume: &'a Volume,
@@ -33,7 +33,7 @@ impl Volume {
         Call { volume: self, ctx }
     }
 
-    /// Waits for the work that nobody waited for.
+    /// Waits for the background tasks.
     pub(super) async fn finish(&self) {
         self.background.close();
         self.background.wait().await;
@@ -41,7 +41,7 @@ impl Volume {
 }
 
 impl<'a> Call<'a> {
-    /// The same for another caller, or for what the caller may not do itself.
+    /// A call with another context, such as root's for what the caller is not permitted to do.
     pub(super) const fn asked_by(self, ctx: &'a Context) -> Self {
         Self { ctx, ..self }
     }

@@ -11,7 +11,7 @@ use super::volume::Call;
 use crate::kernel::reply::{Answer, Body};
 
 const SELINUX: &str = "security.selinux";
-/// As bricks list it.
+/// The name under which bricks list the SELinux label.
 const SELINUX_KEPT: &str = "trusted.glusterfs.selinux";
 const CAPABILITY: &str = "security.capability";
 
@@ -46,10 +46,10 @@ impl From<&Config> for Served {
 }
 
 impl Served {
-    /// Refuses what the mount does not serve without asking the volume: the kernel asks for labels and ACLs at every turn.
+    /// Refuses what the mount does not serve, without asking the volume: the kernel often asks for labels and ACLs.
     fn gettable(self, key: &str, is_root: bool) -> Result<()> {
         match key {
-            // Bricks of GlusterFS clear other users' locks for whoever may read the file.
+            // Bricks of GlusterFS let any user who may read the file clear other users' locks.
             _ if !is_root && key.starts_with(CLEAR_LOCKS_PREFIX) => Err(Errno::EPERM),
             keys::XATTR_ACL_ACCESS | keys::XATTR_ACL_DEFAULT if !self.acl => Err(Errno::EOPNOTSUPP),
             SELINUX if !self.selinux => Err(Errno::ENODATA),
@@ -100,8 +100,8 @@ impl Xattrs<'_> {
     pub(super) async fn get(&self, name: &Bytes, size: u32) -> Result<Response> {
         let key = &*key::of_bytes(name);
         self.served.gettable(key, self.call.ctx.uid == 0)?;
-        // Before the first write the kernel asks whether there are capabilities to take away. A brick's kernel does that itself, and
-        // nobody can run a file that is open for writing.
+        // Before the first write the kernel asks whether there are capabilities to remove. A brick's kernel removes
+        // them itself, and a file that is open for writing cannot be executed.
         if key == CAPABILITY && size == 0 && self.inode.any_open().is_some_and(|file| file.writes) {
             return Err(Errno::ENODATA);
         }
@@ -146,13 +146,13 @@ impl Xattrs<'_> {
         }
     }
 
-    /// An ACL may have changed who can list the directory.
+    /// Invalidates the cached listing: the xattr may be an ACL that changes which users can list the directory.
     fn recall_listing(&self) {
         self.inode.known.nodes.recall_listing(self.inode.node);
     }
 }
 
-/// The answer of a value for a caller with `size` bytes of room; 0 asks how much is needed.
+/// The answer for a value and a caller's buffer of `size` bytes. A size of 0 asks for the value's length.
 fn sized(value: Bytes, size: u32) -> Result<Response> {
     let length = u32::try_from(value.len()).map_err(|_| Errno::E2BIG)?;
     match size {

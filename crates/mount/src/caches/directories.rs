@@ -1,12 +1,13 @@
-//! What a directory's attributes are after this mount changed names in it.
+//! Caches a directory's attributes after this mount has changed names in it.
 //!
-//! The kernel forgets a directory's attributes with every change of its names and asks for them before the next path through
-//! it, one round trip for each file made, moved or removed. The reply to the change has brought them already. They are handed
-//! out for as long as the kernel would have believed them, counted from before the change was sent: nobody sees anything older
-//! than without this memory.
+//! The kernel invalidates a directory's attributes with every change of its names, and asks for them before it next
+//! resolves a path through it: one round trip for each file created, moved or removed. The reply to the change already
+//! has these attributes. They are served for as long as the kernel would have cached them, counted from before the
+//! change was sent, so no application sees older data than without this cache.
 //!
-//! Only a change that ran alone in its directory tells what it looks like afterwards. An answer that came before that of the bricks
-//! tells the new times alone, and how many directories came or went (`mortar_volume::write_behind`); the rest is as it was.
+//! Only a change that overlapped no other change in its directory gives reliable attributes. A reply that
+//! `mortar_volume::write_behind` gave before the bricks' has only the new times and the change of the link count; the
+//! other attributes stay as they were.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use mortar_types::{Gfid, Iatt};
 use parking_lot::Mutex;
 
-/// Directories remembered; with more, old ones make room.
+/// The most directories cached. At this limit, those without a change in progress are dropped.
 const KNOWN_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -27,7 +28,7 @@ struct Known {
     /// When the last change began.
     begun: Instant,
     stat: Option<Iatt>,
-    /// What it was before the change under way.
+    /// The attributes before the change in progress.
     before: Option<Iatt>,
 }
 
@@ -35,14 +36,16 @@ struct Known {
 #[derive(Debug, Default)]
 pub struct Directories {
     known: Mutex<HashMap<Gfid, Known>>,
-    /// Counts the beginnings and ends of changes, of anybody: attributes asked for before one of them may be outdated.
+    /// Counts the beginnings and ends of changes, by any client. Attributes requested before the last increment may be
+    /// stale.
     changes: AtomicU64,
-    /// Directories that the kernel may have locked for a request that changes nothing in them: a lookup, a listing, their removal.
-    /// Null: one whose name alone is known.
+    /// Directories that the kernel may have locked for a request that changes nothing in them (a lookup, a listing,
+    /// their removal), with the number of such requests. The null gfid stands for a directory that is known only by
+    /// name.
     held: Mutex<HashMap<Gfid, usize>>,
 }
 
-/// One such request, until this is dropped.
+/// Marks a directory as possibly locked by the kernel, until this is dropped.
 #[derive(Debug)]
 pub struct Held<'a> {
     directories: &'a Directories,
@@ -80,13 +83,14 @@ impl Directories {
         Held { directories: self, gfid }
     }
 
-    /// Whether the kernel may have locked the directory for such a request.
+    /// Whether the kernel may have locked the directory for a request that changes nothing in it.
     pub fn may_be_held(&self, gfid: Gfid) -> bool {
         let held = self.held.lock();
         held.contains_key(&gfid) || held.contains_key(&Gfid::NULL)
     }
 
-    /// A change is about to be sent. What is named twice counts once; other inodes than directories do no harm.
+    /// Records that a change is about to be sent. Duplicate gfids count once; gfids of other inodes than directories do
+    /// no harm.
     pub fn change(&self, mut gfids: [Option<Gfid>; 3], now: Instant) -> Changing<'_> {
         for at in 1..gfids.len() {
             if gfids[..at].contains(&gfids[at]) {
@@ -111,7 +115,7 @@ impl Directories {
         directory.before = directory.stat.take().filter(|_| directory.alone);
     }
 
-    /// The change under way has brought the attributes after it.
+    /// Stores the attributes from the reply to the change in progress.
     pub fn learn(&self, gfid: Gfid, stat: &Iatt) {
         if let Some(directory) = self.known.lock().get_mut(&gfid).filter(|directory| directory.alone) {
             directory.stat = match directory.before {
@@ -121,19 +125,19 @@ impl Directories {
                     let nlink = before.nlink.wrapping_add(stat.nlink);
                     Some(Iatt { mtime: stat.mtime, ctime: stat.ctime, nlink, ..before })
                 }
-                // Some fops of GlusterFS's bricks leave them out.
+                // GlusterFS's bricks leave the attributes out of some replies.
                 _ => None,
             };
         }
     }
 
-    /// To be remembered before a directory's attributes are asked for.
+    /// The change counter. Read it before requesting a directory's attributes, and pass it to [`Self::note`].
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// The attributes of a directory, asked for at `asked`. `changes`: [`Self::changes`] at that time. Beside a change they may be
-    /// from before it.
+    /// Caches a directory's attributes, requested at `asked`. `changes`: [`Self::changes`] at that time. They are not
+    /// cached if a change overlapped the request, since they may be from before that change.
     pub fn note(&self, stat: &Iatt, asked: Instant, changes: u64) {
         if !stat.is_dir() {
             return;
@@ -155,7 +159,7 @@ impl Directories {
         }
     }
 
-    /// Somebody else changed it.
+    /// Invalidates a directory that another client has changed.
     pub fn forget(&self, gfid: Gfid) {
         let mut known = self.known.lock();
         self.changes.fetch_add(1, Ordering::Relaxed);
@@ -167,15 +171,15 @@ impl Directories {
         }
     }
 
-    /// A directory was moved or removed, which changes its own attributes, and only its name is known: those in which no
-    /// change is under way are forgotten.
+    /// Invalidates all directories without a change in progress. For a directory that was moved or removed: that
+    /// changes its own attributes, and only its name is known.
     pub fn forget_resting(&self) {
         let mut known = self.known.lock();
         self.changes.fetch_add(1, Ordering::Relaxed);
         known.retain(|_, directory| directory.under_way > 0);
     }
 
-    /// Anything may have changed.
+    /// Invalidates all directories.
     pub fn forget_all(&self) {
         let mut known = self.known.lock();
         self.changes.fetch_add(1, Ordering::Relaxed);

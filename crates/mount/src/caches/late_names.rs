@@ -1,7 +1,7 @@
-//! Files that the kernel still finds by a name that another host has taken from them.
+//! Files that the kernel still finds by a name that another host has removed.
 //!
-//! The kernel cannot forget a name while it has locked the directory, and the other host's change does not wait for that
-//! ([`crate::invalidate`]). An OPEN of such a file is answered with ESTALE, upon which the kernel looks the path up again.
+//! The kernel cannot drop a name while it has locked the directory, and the other host's change does not wait for that
+//! ([`crate::invalidate`]). An OPEN of such a file is answered with ESTALE, so that the kernel looks the path up again.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::nodes::NodeId;
 
-/// Lives until the kernel has forgotten the names of one recall. It holds the threads that had their ESTALE: the kernel tries again
-/// only once, and the file may have another name.
+/// Lives until the kernel has dropped the names of one recall. Holds the threads that already got ESTALE for a node.
+/// They must not get a second one: the kernel retries only once, and the file may have another name.
 #[derive(Debug, Default)]
 pub(crate) struct Forgetting(Mutex<HashSet<(NodeId, Pid)>>);
 
@@ -31,7 +31,8 @@ impl LateNames {
         }
     }
 
-    /// Whether the thread may have come by such a name, and has not been sent back yet.
+    /// Returns true if the thread may have found the node by a removed name and has not got ESTALE for it yet. Records
+    /// that the thread gets it now.
     pub(crate) fn is_late(&self, node: NodeId, thread: Pid) -> bool {
         let forgetting = self.0.lock().get(&node).and_then(Weak::upgrade);
         forgetting.is_some_and(|forgetting| forgetting.0.lock().insert((node, thread)))

@@ -1,7 +1,8 @@
-//! Names that the kernel was told are not there.
+//! The names that the kernel has cached as missing.
 //!
-//! A brick tells of the first name that appears in a directory, and not of the next ones. Then all such names of the directory have to go, as when a
-//! brick forgets the directory or all its promises, and the kernel has no list of them.
+//! A brick reports only the first name that appears in a directory. All missing names of that directory must then be
+//! invalidated, as when a brick forgets the directory or all its promises. The kernel cannot list them, so the mount
+//! does.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -11,10 +12,10 @@ use parking_lot::Mutex;
 
 use crate::nodes::{NodeId, Place};
 
-/// Names believed at once. More are answered, and looked up again the next time.
+/// The most names that the kernel may cache as missing. Further names get a plain ENOENT, which is not cached.
 const NAMES_MAX: usize = 8192;
 
-/// What the kernel may still believe.
+/// The names that the kernel may still have cached as missing.
 #[derive(Debug, Default)]
 pub struct Missing {
     told: Mutex<Told>,
@@ -22,9 +23,9 @@ pub struct Missing {
 
 #[derive(Debug, Default)]
 struct Told {
-    /// When it heard of each for the last time.
+    /// When each name was last reported as missing.
     names: HashMap<Place, Instant>,
-    /// The same, oldest first. Some may have been told again since.
+    /// The reports, oldest first. A name appears once for each report.
     order: VecDeque<(Instant, Place)>,
 }
 
@@ -41,7 +42,8 @@ impl Told {
 }
 
 impl Missing {
-    /// The kernel is about to be told that there is no such name, and to believe that for `believed_for`. `false`: it must not.
+    /// Records that the kernel is about to cache the name as missing for `believed_for`. Returns false if the table is
+    /// full; the kernel must not cache the name then.
     pub fn tell(&self, parent: NodeId, name: &Bytes, now: Instant, believed_for: Duration) -> bool {
         let mut told = self.told.lock();
         told.drop_older(now, believed_for);
@@ -54,23 +56,24 @@ impl Missing {
         has_room
     }
 
-    /// Whether the kernel may believe that there is no such name.
+    /// Whether the kernel may have cached the name as missing.
     pub fn contains(&self, place: &Place) -> bool {
         self.told.lock().names.contains_key(place)
     }
 
-    /// The names, which the kernel is about to forget.
+    /// Removes and returns all names. The caller invalidates them in the kernel.
     pub fn take(&self) -> impl Iterator<Item = (NodeId, Bytes)> {
         std::mem::take(&mut *self.told.lock()).names.into_keys().map(|place| (place.parent, place.name))
     }
 
-    /// The names in one directory. They stay here, so that a recall of one of them waits while the kernel is forgetting them.
+    /// The names in one directory. They stay in the table, so that a recall of one of them waits while the kernel is
+    /// invalidating them.
     pub fn names_in(&self, parent: NodeId) -> Vec<Bytes> {
         let told = self.told.lock();
         told.names.keys().filter(|place| place.parent == parent).map(|place| place.name.clone()).collect()
     }
 
-    /// The kernel has made the name itself.
+    /// Removes a name that this mount has created.
     pub fn made(&self, place: &Place) {
         self.told.lock().names.remove(place);
     }

@@ -1,7 +1,8 @@
-//! Where names lead in directories that other clients change, too.
+//! Caches the names of shared directories, which other clients change too.
 //!
-//! The kernel believes none of these names, because it would need the directory's lock to forget one. So it asks for each part of every path, and
-//! the mount answers from here, where a recall takes effect at once. Bricks recall a name with its inode.
+//! The kernel caches none of these names, because it would need the directory's lock to invalidate one. So it looks up
+//! each component of every path, and the mount answers from this cache, where a recall takes effect immediately. Bricks
+//! recall a name together with its inode.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -11,7 +12,7 @@ use mortar_logic::changes::Change;
 use mortar_types::{Gfid, Iatt};
 use parking_lot::Mutex;
 
-/// Names remembered; with more, all are forgotten.
+/// The most names cached. At this limit the cache is cleared.
 const NAMES_MAX: usize = 8192;
 
 type Name = (Gfid, Bytes);
@@ -29,7 +30,7 @@ struct Tables {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Slot {
-    /// The volume is being asked, last by the lookup of this number.
+    /// A lookup is in flight. Holds the number of the latest one.
     Asking(u64),
     Leads(Gfid),
 }
@@ -54,7 +55,7 @@ impl SharedNames {
         tables.by_inode.get(gfid).map(|(_, sighting)| *sighting)
     }
 
-    /// The volume is about to be asked.
+    /// Records that a lookup of the name is about to be sent.
     pub(crate) fn ask(&self, parent: Gfid, name: &[u8]) -> Ticket {
         let (tables, name) = (&mut *self.0.lock(), (parent, Bytes::copy_from_slice(name)));
         if tables.by_name.len() >= NAMES_MAX {
@@ -66,8 +67,9 @@ impl SharedNames {
         Ticket(name, tables.lookups)
     }
 
-    /// The volume has answered. Of two lookups of a name that overlap, either may have the newer answer, so none is kept. Nor is a file with several
-    /// names: this mount could remove another one without knowing whose it was.
+    /// Caches the result of a lookup. If two lookups of a name overlap, either may have the newer result, so neither is
+    /// cached. Nor is a file with several names: this mount could remove another of its names without knowing which
+    /// inode that affects.
     pub(crate) fn learn(&self, Ticket(name, number): Ticket, found: Option<&Iatt>, asked: Instant) {
         let mut tables = self.0.lock();
         let was_alone = tables.forget_name(&name) == Some(Slot::Asking(number));
@@ -79,7 +81,8 @@ impl SharedNames {
         }
     }
 
-    /// A directory keeps its name, owner and mode while names in it change. After any other change an inode is looked up again.
+    /// Invalidates what a change affects. A directory keeps its name, owner and mode while names in it change, so only
+    /// its attributes are marked as stale. After any other change an inode is looked up again.
     pub(crate) fn changed(&self, change: &Change) {
         let mut tables = self.0.lock();
         for name in change.names.iter().flatten() {
@@ -94,7 +97,7 @@ impl SharedNames {
         }
     }
 
-    /// The inode may have lost its name.
+    /// Drops the name of an inode that may have lost it.
     pub(crate) fn forget(&self, gfid: Gfid) {
         self.0.lock().forget_inode(gfid);
     }

@@ -1,4 +1,5 @@
-//! The words of `glusterfs` as a client: `glusterfs --volfile-server=S --volfile-id=V MOUNT`, or `-f VOLFILE MOUNT`.
+//! The arguments of `glusterfs` as a client: `glusterfs --volfile-server=S --volfile-id=V MOUNT`, or
+//! `-f VOLFILE MOUNT`.
 //!
 //! Names follow GlusterFS 10's `glusterfsd.c: gf_options`. Mount scripts, systemd units and containers call it directly, and
 //! so does mount.fuse(8) as `glusterfs SOURCE DIRECTORY -o OPTIONS`.
@@ -47,7 +48,7 @@ const FLAGS: [&str; 22] = [
     "no-root-squash",
 ];
 
-/// Values that are taken and mean nothing here.
+/// Options with a value that are accepted and ignored.
 const IGNORED: [&str; 10] = [
     "socket-file",
     "run-id",
@@ -61,7 +62,7 @@ const IGNORED: [&str; 10] = [
     "volume-name",
 ];
 
-/// What the words name, before it is put together.
+/// The parsed arguments, before they become [`Options`].
 #[derive(Default)]
 struct Words<'a> {
     servers: Vec<&'a str>,
@@ -73,7 +74,7 @@ struct Words<'a> {
     foreground: bool,
 }
 
-/// Reads the words after `glusterfs`.
+/// Parses the arguments after `glusterfs`.
 pub fn parse(words: &[String]) -> Result<Asked, HelperError> {
     let mut found = Words::default();
     let mut rest = words.iter().map(String::as_str);
@@ -129,7 +130,7 @@ impl<'a> Words<'a> {
         }
     }
 
-    /// `None`: there is no such option.
+    /// Stores an option with a value. Returns `None` if there is no such option.
     fn value(&mut self, name: &'a str, value: &'a str) -> Option<()> {
         match name {
             "volfile-server" => self.servers.push(value.trim_start_matches('[').trim_end_matches(']')),

@@ -1,5 +1,5 @@
-//! The words of mount(8)'s helper: `mount.glusterfs SOURCE DIRECTORY [-V] [-h] [-nsfv] [-o OPTION,…]`, and of
-//! `mortar mount`, which has the same and `--foreground`. With `-f` everything is checked and nothing mounted.
+//! The arguments of mount(8)'s helper, `mount.glusterfs SOURCE DIRECTORY [-V] [-h] [-nsfv] [-o OPTION,…]`, and of
+//! `mortar mount`, which also has `--foreground`. With `-f` everything is checked and nothing mounted.
 //!
 //! Grammar and messages follow GlusterFS 10's `mount.glusterfs.in`. Helpers must be linked under `mount.TYPE` for the types
 //! that users write (`glusterfs`, `mortar`) and under `mount.fuse.TYPE` for `mount -o remount`, where mount(8) takes the
@@ -15,7 +15,7 @@ use crate::host::mount_table::{is_own_mount, mounted_source};
 use crate::options::source::{self, Source};
 use crate::options::{Face, OptionError, Options};
 
-/// What a helper was asked.
+/// What the helper's arguments ask for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Asked {
     Mount(Box<Options>),
@@ -46,7 +46,8 @@ impl From<OptionError> for HelperError {
     }
 }
 
-/// Reads the words after the helper's `name`, which also tells the face: `mount.mortar`, or anything else for GlusterFS's.
+/// Parses the arguments after the helper's `name`. The name selects the [`Face`]: Mortar's if it ends in `mortar`,
+/// otherwise GlusterFS's.
 pub fn parse(name: &str, words: &[String]) -> Result<Asked, HelperError> {
     let mut positional: Vec<&str> = Vec::new();
     let mut lists: Vec<&str> = Vec::new();
@@ -59,7 +60,7 @@ pub fn parse(name: &str, words: &[String]) -> Result<Asked, HelperError> {
             "-o" => lists.push(rest.next().ok_or_else(|| HelperError::new(1, usage(name)))?),
             "-f" | "--fake" => dry_run = true,
             "-n" | "-s" | "-v" => {}
-            // These come with values.
+            // Ignored, together with their values.
             "-t" | "-N" => drop(rest.next()),
             "--foreground" | "--no-daemon" => foreground = true,
             _ => match word.strip_prefix("-o") {
@@ -94,7 +95,7 @@ fn options(name: &str, source: &str, directory: &str, lists: &[&str]) -> Result<
     })?;
     let mut options = Options::new(face, parsed, source, directory);
     let words = || lists.iter().flat_map(|list| list.split(',')).filter(|word| !word.is_empty());
-    // First, because it decides which words are taken.
+    // Set first, because it decides which other options are accepted.
     options.remount = words().any(|word| word == "remount");
     for word in words() {
         match word.split_once('=') {
@@ -106,7 +107,7 @@ fn options(name: &str, source: &str, directory: &str, lists: &[&str]) -> Result<
     Ok(options)
 }
 
-/// Does what a helper was asked with `options`: mounts, or changes a mount that is there.
+/// Mounts, or remounts an existing mount, as `options` say.
 pub fn mount(name: &str, options: &Options) -> Result<(), HelperError> {
     if !options.remount {
         check_directory(name, &options.directory)?;
@@ -127,10 +128,10 @@ pub fn mount(name: &str, options: &Options) -> Result<(), HelperError> {
     })
 }
 
-/// Volumes mounted over each other on one directory; more dead ones are not taken away.
+/// The most dead mounts, stacked on one directory, that are removed.
 const STACKED_MAX: usize = 16;
 
-/// Takes away volumes whose process has died: the kernel answers ENOTCONN for them, and nobody can use them again.
+/// Detaches mounts whose process has died: the kernel answers ENOTCONN for them, and they can never be used again.
 fn take_away_dead_mounts(directory: &Path) -> Result<(), HelperError> {
     for _ in 0..STACKED_MAX {
         // The kernel still knows the attributes of a mount that has just died; opening asks its process.
@@ -168,7 +169,7 @@ fn place_of(directory: &Path) -> PathBuf {
     }
 }
 
-/// What speaks against mounting there, apart from the volume. A dead mount of a volume does not: it is taken away.
+/// Checks that a volume can be mounted on the directory. A dead mount of a volume there is detached first.
 pub fn check_directory(name: &str, directory: &Path) -> Result<(), HelperError> {
     take_away_dead_mounts(directory)?;
     if !directory.is_dir() {

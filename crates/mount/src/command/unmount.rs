@@ -1,8 +1,8 @@
 //! umount(8)'s helper: `umount.fuse.glusterfs DIRECTORY [-flnrv] [-t TYPE] [-N NAMESPACE]`.
 //!
-//! A FUSE mount goes away at once, and what its process has answered and not sent is on its way for a moment longer. umount(8) asks most
-//! mounts for their free space first, which a volume tells when all is sent. It does not with `-c`, as systemd calls it; then it has this helper,
-//! which asks.
+//! A FUSE mount disappears immediately, while its process may still be sending changes that it has already answered.
+//! umount(8) usually calls statfs(2) first, which a volume answers only when all changes are sent. With `-c`, as
+//! systemd calls it, umount(8) skips that call. It does run this helper, which makes the call.
 
 use std::path::PathBuf;
 
@@ -13,20 +13,20 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::command::helper::HelperError;
 
-/// What umount(8) wants.
+/// The arguments from umount(8).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Unmount {
     directory: PathBuf,
     lazy: bool,
     force: bool,
-    /// Where it is busy, it becomes read-only.
+    /// `-r`: remount read-only if the mount is busy.
     or_read_only: bool,
-    /// Of another mount namespace, its file.
+    /// `-N`: the file of the mount namespace in which to unmount.
     namespace: Option<PathBuf>,
 }
 
 impl Unmount {
-    /// Reads the words after the helper's `name`.
+    /// Parses the arguments after the helper's `name`.
     pub fn parse(name: &str, words: &[String]) -> Result<Self, HelperError> {
         let usage = || HelperError::new(1, format!("Usage: {name} <mountpoint> [-flnrv] [-t <type>] [-N <namespace>]"));
         let (mut asked, mut directory) = (Self::default(), None);
@@ -56,7 +56,8 @@ impl Unmount {
         Ok(asked)
     }
 
-    /// Unmounts when all is sent, and lazily or by force at once. Must be called while the process has no other threads.
+    /// Unmounts after all changes are sent; a lazy or forced unmount does not wait. Must be called while the process
+    /// has no other threads.
     pub fn run(&self) -> Result<(), HelperError> {
         let failed = |errno: Errno| {
             let reason = match errno {
@@ -75,7 +76,7 @@ impl Unmount {
         flags.set(UnmountFlags::DETACH, self.lazy);
         flags.set(UnmountFlags::FORCE, self.force);
         if flags.is_empty() {
-            // Its process may have died, and the mount can be taken off all the same.
+            // Errors are ignored: the mount's process may have died, and it can still be unmounted.
             let _ = statvfs(&self.directory);
         }
         match unmount(&self.directory, flags) {

@@ -1,5 +1,5 @@
-//! Supplementary groups of callers. FUSE does not carry them, so they are read from `/proc/PID/status`, kept for a short
-//! while, and not read at all for root, whom no brick asks.
+//! Supplementary groups of callers. FUSE does not carry them, so they are read from `/proc/PID/status` and cached
+//! briefly. They are not read for root, whose groups no brick checks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ struct Known {
     until: Instant,
 }
 
-/// Groups by caller, believed for a fixed time (option `gid-timeout`).
+/// Groups by caller, cached for a fixed time (option `gid-timeout`).
 #[derive(Debug)]
 pub struct GroupCache {
     validity: Duration,
@@ -30,7 +30,7 @@ pub struct GroupCache {
 }
 
 impl GroupCache {
-    /// Over this many callers the aged ones, or else all, are dropped.
+    /// The most callers cached. At this limit the expired entries are dropped, or all if none has expired.
     const CALLERS_MAX: usize = 1024;
     pub fn new(validity: Duration) -> Self {
         Self { validity, known: Mutex::default(), none: Arc::new([]) }

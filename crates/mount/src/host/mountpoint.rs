@@ -1,4 +1,4 @@
-//! Attaching the device to a directory, and taking it off again.
+//! Mounts the FUSE device on a directory, and unmounts it.
 
 use std::ffi::CString;
 use std::io;
@@ -12,7 +12,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::kernel::device::Device;
 
-/// What mount(2) is told.
+/// The arguments of mount(2).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attachment {
     /// Shown as the device: the source as typed.
@@ -49,8 +49,8 @@ pub enum Error {
     Nul,
 }
 
-/// A mount that we made. It stays when this value is dropped: the kernel outlives a crash of ours, and an admin's umount
-/// is told apart from it.
+/// A mount that this process made. Dropping this value does not unmount it: the mount outlives a crash of the process,
+/// which can thus be told apart from an admin's umount.
 #[derive(Clone, Debug)]
 pub struct Mounted {
     directory: PathBuf,
@@ -94,7 +94,7 @@ impl Mounted {
         &self.directory
     }
 
-    /// Takes the mount off; `lazy`: open files keep it alive until they are closed.
+    /// Unmounts. With `lazy`, open files keep the mount alive until they are closed.
     pub fn unmount(&self, lazy: bool) -> io::Result<()> {
         let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
         Ok(unmount(self.directory.as_path(), flags)?)

@@ -1,4 +1,4 @@
-//! What is mounted below a volume, in whichever container.
+//! Finds what is mounted below a volume, in any mount namespace.
 //!
 //! When the kernel drops a name, it takes away all mounts on it and below it (`d_invalidate` in Linux's `fs/dcache.c`).
 
@@ -12,14 +12,15 @@ use parking_lot::Mutex;
 
 use crate::host::mount_table::is_own_kind;
 
-/// The tables are read again after so many times as long as the last reading took, which is long on a host with hundreds of containers.
+/// The mount tables are cached for this many times as long as reading them took. Reading is slow on a host with
+/// hundreds of containers.
 const REST_FACTOR: u32 = 20;
 
 pub(crate) type Names = HashSet<Vec<u8>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Submounts {
-    /// The last reading, and until when it serves.
+    /// The names that were last read, and when they expire.
     read: Mutex<Option<(Arc<Names>, Instant)>>,
 }
 

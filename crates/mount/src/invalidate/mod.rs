@@ -1,10 +1,12 @@
-//! News from the volume for the kernel's caches: what other clients changed is forgotten here at once.
+//! Handles the volume's upcalls: invalidates what other clients have changed in the kernel's caches.
 //!
-//! The other client's change is answered when the kernel has forgotten ([`RecallGuard`]). For names and pages the kernel takes
-//! locks, which it also holds while a request of this mount in the same directory or file is under way. That request may itself
-//! wait for the other client. So the kernel is asked only for names that it may believe, of which there are none where several clients
-//! change names ([`NodeTable::is_shared`](crate::nodes::NodeTable::is_shared)), and only for pages that it may have. It is told on threads
-//! of their own, and where a request is in the way, the answer does not wait for its end. Attributes need no lock, and are forgotten first.
+//! The other client's change is answered once the kernel has invalidated ([`RecallGuard`]). To invalidate names and
+//! pages the kernel takes locks, which it also holds while a request of this mount in the same directory or file is in
+//! progress. That request may itself wait for the other client. So the mount invalidates only pages and names that the
+//! kernel may have cached; it caches no names of shared directories
+//! ([`NodeTable::is_shared`](crate::nodes::NodeTable::is_shared)). The notifications run on separate threads, and if a
+//! request of this mount blocks one, the recall is answered without waiting for it. Attributes need no lock, and are
+//! invalidated first.
 
 mod names;
 
@@ -33,29 +35,31 @@ mod up {
     pub(super) const EXPLICIT_LOOKUP: u32 = 0x1000;
 }
 
-/// Orders under way at once; a burst of more is cheaper answered by forgetting everything.
+/// The most orders in progress at a time. In a larger burst it is cheaper to invalidate everything.
 const ORDERS_MAX: usize = 4096;
 /// Threads that may wait for the kernel's locks at a time. The mount needs others for its own work.
 const THREADS_MAX: usize = 64;
-/// How often it is looked whether a request of this mount is in the way.
+/// How often an order checks whether a request of this mount blocks it.
 const LOOK: Duration = Duration::from_millis(1);
-/// A request that changes nothing in a directory may leave it unlocked: it is in the way only when forgetting takes so long.
+/// A request that changes nothing in a directory may leave it unlocked, so it counts as blocking a step only when the
+/// step takes this long.
 const HELD_AFTER: Duration = Duration::from_millis(5);
-/// A request in another directory is in the way when a process waits for it that holds this one: to remove a directory, the kernel locks
-/// that and the one that it is in. Which processes wait for which cannot be seen from here, but such a circle would last for ever, and
-/// forgetting a name hardly ever takes as long as this.
+/// After this long, a request in any directory counts as blocking a step. A process that holds the step's directory may
+/// wait for that request: to remove a directory, the kernel locks both it and its parent. The mount cannot see which
+/// process waits for which, but such a deadlock would last for ever, and invalidating a name hardly ever takes this
+/// long.
 const HELD_BEHIND_AFTER: Duration = Duration::from_millis(50);
 
-/// Hears the volume.
+/// Receives the volume's upcalls.
 pub struct Invalidator {
     device: Arc<Device>,
-    /// Its session keeps it, and the bridge keeps the volume that keeps this.
+    /// Weak, because the bridge owns the volume, and the volume owns this sink.
     bridge: Weak<Bridge>,
     load: Arc<Mutex<Load>>,
     threads: Arc<Semaphore>,
-    /// The mount's: a volume may tell of changes from any thread.
+    /// The mount's runtime. Upcalls may arrive on any thread.
     runtime: Handle,
-    /// The kernel can doubt a name without dropping it.
+    /// Whether the kernel can expire a name without dropping it.
     expires: bool,
 }
 
@@ -63,12 +67,12 @@ pub struct Invalidator {
 #[derive(Default)]
 struct Load {
     under_way: usize,
-    /// Those that found no room.
+    /// The recalls that arrived while [`ORDERS_MAX`] orders were in progress.
     overflow: Vec<RecallGuard>,
 }
 
 impl Load {
-    /// Whether the order may begin; otherwise its answer waits until everything is forgotten.
+    /// Returns true if the order may begin. Otherwise its recall is answered after everything has been invalidated.
     fn begin(&mut self, release: &RecallGuard) -> bool {
         if self.under_way >= ORDERS_MAX {
             self.overflow.push(release.clone());
@@ -78,7 +82,8 @@ impl Load {
         true
     }
 
-    /// An order has ended. The answers that wait for everything to be forgotten, which is then the caller's next order.
+    /// Ends an order. If recalls have overflowed, returns their guards: the caller must then invalidate everything, as
+    /// its next order.
     fn end(&mut self) -> Option<Vec<RecallGuard>> {
         if self.overflow.is_empty() {
             self.under_way -= 1;
@@ -141,13 +146,13 @@ impl UpcallSink for Invalidator {
             }
             Upcall::Down => tracing::warn!("the volume is not available"),
             Upcall::Up => tracing::info!("the volume is available"),
-            // Locks and leases are matters between layers below.
+            // The layers below handle these locks and leases.
             Upcall::InodelkContention { .. } | Upcall::EntrylkContention { .. } | Upcall::RecallLease { .. } => {}
         }
     }
 }
 
-/// What the kernel forgets only when it has locked an inode: its pages, or a name in it.
+/// An invalidation for which the kernel has to lock an inode: of its pages, or of a name in it.
 struct Step {
     inode: Gfid,
     node: NodeId,
@@ -160,7 +165,7 @@ impl Step {
     }
 }
 
-/// What is left of a recall when the attributes are forgotten. Several threads may take steps of it.
+/// The steps of a recall that remain after the attributes are invalidated. Several threads may perform them.
 struct Order {
     bridge: Weak<Bridge>,
     steps: Vec<Step>,
@@ -169,7 +174,7 @@ struct Order {
 }
 
 impl Order {
-    /// Has the kernel forget the attributes.
+    /// Invalidates the recalled attributes, and collects the remaining steps.
     fn new(device: &Device, bridge: &Arc<Bridge>, what: &[Recalled], expires: bool) -> Arc<Self> {
         let mut steps = Vec::new();
         for recalled in what {
@@ -193,7 +198,7 @@ impl Order {
         Arc::new(Self { bridge, steps, taken: AtomicUsize::new(0), forgetting: Arc::default() })
     }
 
-    /// Lets the names of [`Way::ExpireTwice`] expire again in a while. Nobody waits for that.
+    /// Expires the names of [`Way::ExpireTwice`] again after [`TAKEN_WITHIN`], in the background.
     fn repeat_later(&self, device: &Arc<Device>, threads: &Arc<Semaphore>) {
         let again = |step: &Step| match &step.name {
             Some((name, Way::ExpireTwice)) => Some(Step { name: Some((name.clone(), Way::Expire)), ..*step }),
@@ -231,7 +236,8 @@ impl Order {
         if recalled.flags & (up::SIZE | up::TIMES | Recalled::FORGET) != 0 && nodes.drops_pages(node) {
             steps.push(Step { inode: recalled.gfid, node, name: None });
         }
-        // Before the missing names are looked at: a lookup either has its name among them, or finds the directory shared.
+        // Mark the directory before reading the missing names: a concurrent lookup either has its name among them, or
+        // finds the directory shared.
         let becomes_shared = recalled.name.is_some() && nodes.share(node, now);
         if let Some(name) = &recalled.name {
             let place = Place { parent: node, name: name.clone() };
@@ -243,8 +249,8 @@ impl Order {
             let missing = missing.names_in(node).into_iter();
             steps.extend(missing.map(|name| Step::drop_name(recalled.gfid, node, name)));
         }
-        // The kernel does not know the node: it has dropped it, or is about to take it from an answer that it has just
-        // received. Then it holds the directory, and forgetting the name waits for that.
+        // `is_unknown`: the kernel has dropped the node, or is about to create it from an answer that it has just
+        // received. In that case it holds the directory's lock, and dropping the name waits for it.
         let doubt = match recalled.flags {
             flags if is_unknown || flags & up::RENAME != 0 => Doubt::Gone,
             flags if flags & up::NLINK != 0 => Doubt::Links,
@@ -258,7 +264,7 @@ impl Order {
         }
     }
 
-    /// Ends when every step is done, or waits for nothing but requests of this mount.
+    /// Returns when every step is done or is blocked only by requests of this mount.
     async fn perform(self: &Arc<Self>, device: &Arc<Device>, bridge: &Bridge, threads: &Arc<Semaphore>) {
         self.repeat_later(device, threads);
         let directories = &bridge.memory().directories;
@@ -268,7 +274,7 @@ impl Order {
                 tokio::spawn(Arc::clone(self).perform_apart(Arc::clone(device), Arc::clone(threads), thread));
                 return;
             }
-            // Beyond all steps until the thread has taken one: another thread may be held up at the first.
+            // `usize::MAX` until the thread has taken a step: another thread may be blocked at the first one.
             let at = Arc::new(AtomicUsize::new(usize::MAX));
             let (order, device) = (Arc::clone(self), Arc::clone(device));
             let own = Arc::clone(&at);
@@ -277,15 +283,16 @@ impl Order {
                 drop(thread);
             });
             tokio::select! {
-                // It has taken all that were left.
+                // The thread has performed all remaining steps.
                 _ = steps => return,
-                // Its thread stays behind, and another one takes the other steps.
+                // The thread stays blocked, and a new thread takes the remaining steps.
                 () = self.is_held_up(&at, bridge) => {}
             }
         }
     }
 
-    /// The recall is about to be answered. Threads that still wait for the kernel keep the order until they end.
+    /// Called just before the recall is answered. If threads still wait for the kernel, records the files whose names
+    /// are not dropped yet as late names. The record lasts until those threads end.
     fn leave_behind(self: Arc<Self>, bridge: &Bridge, what: &[Recalled]) {
         if Arc::strong_count(&self) == 1 {
             return;
@@ -299,7 +306,7 @@ impl Order {
         }
     }
 
-    /// `at`: where the thread is, for [`Self::is_held_up`].
+    /// Performs steps until none is left. Stores the index of the current one in `at`, for [`Self::is_held_up`].
     fn take_steps(&self, device: &Device, at: &AtomicUsize) {
         loop {
             let next = self.taken.fetch_add(1, Ordering::Relaxed);
@@ -320,7 +327,7 @@ impl Order {
         }
     }
 
-    /// Returns when the step that a thread is at waits for a request of this mount.
+    /// Returns when the step with the index `at` is blocked by a request of this mount.
     async fn is_held_up(&self, at: &AtomicUsize, bridge: &Bridge) {
         let (mut step, mut since) = (at.load(Ordering::Relaxed), Instant::now());
         loop {

@@ -1,37 +1,38 @@
-//! How the kernel is to forget the name of an inode that was recalled.
+//! Chooses how the kernel invalidates a name of a recalled inode.
 //!
-//! A name that the kernel *drops* takes all mounts on it and below it along. One that *expires* is looked up again, and stays with its mounts if it
-//! leads where it did. But a thread that has just been told the name again makes it valid when it wakes up, without a lock, and so perhaps after the
-//! expiry (`fuse_dentry_revalidate` in Linux's `fs/fuse/dir.c`). Only dropping is proof against that.
+//! *Dropping* a name also removes all mounts on it and below it. A name that *expires* is looked up again, and keeps
+//! its mounts if it leads to the same inode. But a thread whose lookup of the name has just been answered marks the
+//! name valid when it wakes up, without a lock, and so perhaps after the expiry (`fuse_dentry_revalidate` in Linux's
+//! `fs/fuse/dir.c`). Only dropping is safe from that race.
 
 use std::time::Duration;
 
-/// A thread has taken the answer to its lookup within this time.
+/// A thread is assumed to have processed the answer to its lookup within this time.
 pub(super) const TAKEN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Why a name is in doubt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Doubt {
-    /// The inode has moved, or the kernel has not taken it yet.
+    /// The inode has moved, or the kernel has not yet processed the answer that names it.
     Gone,
     /// The inode has got or lost a name, perhaps this one.
     Links,
-    /// Nothing is known to have changed, but a brick will not tell of changes any more.
+    /// Nothing is known to have changed, but a brick will no longer report changes.
     Unwatched,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Way {
     Drop,
-    /// A name that leads to a mount point is believed until its time ends.
+    /// Drops the name, unless it leads to a mount point; such a name stays cached until its timeout.
     DropUnlessMounted,
     Expire,
-    /// Now, and again after [`TAKEN_WITHIN`].
+    /// Expires the name now, and again after [`TAKEN_WITHIN`].
     ExpireTwice,
 }
 
 impl Way {
-    /// `age`: how long ago the kernel was told the name. `expires`: whether the kernel can let a name expire.
+    /// `age`: how long ago the name was sent to the kernel. `expires`: whether the kernel can expire a name.
     pub(super) fn of(doubt: Doubt, age: Duration, expires: bool) -> Self {
         match doubt {
             Doubt::Links | Doubt::Unwatched if expires && age >= TAKEN_WITHIN => Self::Expire,

@@ -107,16 +107,16 @@ pub mod fattr {
 pub mod fopen {
     pub const DIRECT_IO: u32 = 1 << 0;
     pub const KEEP_CACHE: u32 = 1 << 1;
-    /// Of a directory: the kernel may keep its listing.
+    /// For a directory: the kernel may cache its listing.
     pub const CACHE_DIR: u32 = 1 << 3;
-    /// Its closing is told only when the last descriptor has gone, and nobody waits for that.
+    /// close(2) sends no FLUSH. Only the last close sends a RELEASE, for which the application does not wait.
     pub const NO_FLUSH: u32 = 1 << 5;
 }
 
-/// Of open(2), by this machine's number.
+/// The flag of open(2), with its value on this architecture.
 pub const O_DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 
-/// Of the notification INVAL_ENTRY.
+/// A flag of INVAL_ENTRY: expire the name instead of dropping it.
 pub const EXPIRE_ONLY: u32 = 1 << 0;
 pub const GETATTR_FH: u32 = 1 << 0;
 pub const LK_FLOCK: u32 = 1 << 0;
@@ -127,10 +127,10 @@ pub const READ_LOCKOWNER: u32 = 1 << 1;
 pub const FSYNC_FDATASYNC: u32 = 1 << 0;
 pub const OPEN_KILL_SUIDGID: u32 = 1 << 0;
 pub const RELEASE_FLOCK_UNLOCK: u32 = 1 << 1;
-/// With a new access ACL the set-group-id bit goes: its caller is not in the file's group.
+/// Setting the access ACL must clear the set-group-id bit, because the caller is not in the file's group.
 pub const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
 
-/// `FUSE_NOTIFY_*`: what we tell the kernel unasked; the code travels in the error field of a reply with unique 0.
+/// `FUSE_NOTIFY_*`: notifications to the kernel. The code is sent in the error field of a reply with unique 0.
 pub mod notify {
     pub const INVAL_INODE: i32 = 2;
     pub const INVAL_ENTRY: i32 = 3;

@@ -1,7 +1,7 @@
 //! `/dev/fuse`: one file per mount, from which requests are read and to which replies and notifications are written.
 //!
-//! Reads do not block (the caller waits for readiness); writes never block in the kernel. A reply may be refused with
-//! ENOENT: the request was aborted or its caller killed, which is nobody's fault.
+//! Reads do not block (the caller waits for readiness); replies never block in the kernel. A reply may be refused with
+//! ENOENT, which is not an error: the request was aborted or its caller killed.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -15,7 +15,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::kernel::abi;
 use crate::kernel::reply::{self, Answer};
 
-/// What reading the device brought.
+/// The result of reading the device.
 #[derive(Debug)]
 pub enum Received {
     Message(Bytes),
@@ -39,7 +39,7 @@ impl Device {
         Ok(Self { file })
     }
 
-    /// Reads one request into `buffer`, which must hold the longest message ([`ReadBuffer::BYTES`]).
+    /// Reads one request into `buffer`, which must hold the longest message (see [`ReadBuffer::new`]).
     pub fn receive(&self, buffer: &mut ReadBuffer) -> io::Result<Received> {
         loop {
             return match rustix::io::read(&self.file, spare_capacity(buffer.emptied())) {
@@ -54,8 +54,8 @@ impl Device {
         }
     }
 
-    /// Sends the answer to the request `unique`. `false`: the kernel no longer wants it, so what it grants (a lookup, an
-    /// open file) was not received.
+    /// Sends the answer to the request `unique`. Returns false if the kernel did not take it, so that what it grants (a
+    /// lookup, an open file) must be revoked.
     pub fn reply(&self, unique: u64, answer: &Answer) -> bool {
         let sent = match answer {
             Answer::None => return true,
@@ -68,7 +68,7 @@ impl Device {
             Err(Errno::ENOENT | Errno::ENODEV) => false,
             Err(errno) => {
                 tracing::warn!(unique, %errno, "the kernel refused a reply");
-                // A request without any answer hangs its caller for good; an error it can take.
+                // A request without an answer hangs its caller for ever, so send an error, which the kernel accepts.
                 let _ = self.send(-Errno::EIO.0, unique, &[]);
                 false
             }
@@ -84,14 +84,14 @@ impl Device {
         self.send(abi::notify::INVAL_INODE, 0, &body.0)
     }
 
-    /// Tells the kernel to drop a name. With it go all mounts on it and below it, and getcwd(3) fails for processes that work there until the name is
-    /// looked up again. The same warning as for [`Self::invalidate_inode`].
+    /// Makes the kernel drop a name. That removes all mounts on it and below it, and getcwd(3) fails for processes that
+    /// work there until the name is looked up again. May block like [`Self::invalidate_inode`].
     pub fn invalidate_entry(&self, parent: u64, name: &[u8]) -> Result<(), Errno> {
         self.notify_entry(parent, name, 0)
     }
 
-    /// Tells the kernel to look a name up again before it uses it, and to keep it if it leads where it did. Only for kernels that offer
-    /// `HAS_EXPIRE_ONLY`. The same warning as for [`Self::invalidate_inode`].
+    /// Makes the kernel look a name up again before it uses it, and keep it if it leads to the same inode. Only for
+    /// kernels that offer `HAS_EXPIRE_ONLY`. May block like [`Self::invalidate_inode`].
     pub fn expire_entry(&self, parent: u64, name: &[u8]) -> Result<(), Errno> {
         self.notify_entry(parent, name, abi::EXPIRE_ONLY)
     }
@@ -104,10 +104,12 @@ impl Device {
         self.send(abi::notify::INVAL_ENTRY, 0, &body.0)
     }
 
-    /// Makes a file at least `size` bytes long for the kernel, whatever else is under way. The same warning as for [`Self::invalidate_inode`].
+    /// Raises the kernel's cached size of a file to at least `size`, regardless of requests in progress. May block like
+    /// [`Self::invalidate_inode`].
     ///
-    /// Only a STORE of the last byte does that. `fuse_notify_store` raises the size before it copies the data, so the byte is withheld: it would have to be
-    /// read from a brick, and could be outdated when it comes into the kernel's page.
+    /// Only a STORE of the last byte does that. `fuse_notify_store` raises the size before it copies the data, so the
+    /// byte itself is withheld: it would have to be read from a brick, and could be stale when it reaches the kernel's
+    /// page.
     pub fn lengthen(&self, node: u64, size: u64) -> Result<(), Errno> {
         let Some(last) = size.checked_sub(1) else { return Ok(()) };
         let mut body = reply::Body::with_capacity(24);
@@ -139,8 +141,8 @@ impl AsRawFd for Device {
     }
 }
 
-/// The buffer that messages are read into. Short messages are copied out of it; a long write leaves in it, so that its
-/// payload is never copied.
+/// The buffer that messages are read into. Short messages are copied out of it; a long write takes the whole buffer, so
+/// that its payload is never copied.
 #[derive(Debug)]
 pub struct ReadBuffer {
     bytes: Vec<u8>,

@@ -16,8 +16,8 @@ pub struct InitRequest {
 }
 
 impl InitRequest {
-    /// `None` when it is no INIT, or one of a kernel without `SETXATTR_EXT` (Linux 5.13), the newest of the structures and flags that we
-    /// count on.
+    /// Returns `None` if the message is not an INIT, or if the kernel lacks `SETXATTR_EXT` (Linux 5.13), the newest
+    /// feature that the mount requires.
     pub fn parse(message: &Bytes) -> Option<Self> {
         let mut cursor = Cursor { message, at: 0 };
         let (_, header) = header(&mut cursor)?;
@@ -35,7 +35,7 @@ impl InitRequest {
     }
 }
 
-/// What of the behaviour is the user's choice.
+/// The INIT settings that come from the mount options.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wishes {
     pub acl: bool,
@@ -62,8 +62,9 @@ pub struct InitReply {
 
 const PAGE_BYTES: u32 = 4096;
 
-/// Always wanted; see `fuse.h` for each. HANDLE_KILLPRIV_V2 spares a GETXATTR of `security.capability` before every
-/// write. EXPORT_SUPPORT has file handles of NFS servers outlive the kernel's cache. DONT_MASK hands over the umask, because default ACLs replace it and only the brick knows them.
+/// Flags that are always requested; see `fuse.h` for each. HANDLE_KILLPRIV_V2 saves a GETXATTR of `security.capability`
+/// before every write. EXPORT_SUPPORT lets file handles of NFS servers outlive the kernel's cache. DONT_MASK passes the
+/// umask on, because default ACLs replace it and only the brick knows them.
 const ALWAYS: u64 = f::ASYNC_READ
     | f::POSIX_LOCKS
     | f::FLOCK_LOCKS

@@ -2,10 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-/// These answer ENOENT when they are told to forget a missing name, and go on believing it (Linux commit c9ba789dad15, mended by c12bbaf7c2d1).
+/// These releases answer ENOENT when a missing name is invalidated, and keep it cached (Linux commit c9ba789dad15,
+/// fixed by c12bbaf7c2d1).
 const KEEP_MISSING_NAMES: RangeInclusive<(u32, u32)> = (6, 19)..=(7, 1);
 
-/// Whether this kernel forgets a missing name when it is told to.
+/// Whether this kernel can invalidate a name that it has cached as missing.
 pub(crate) fn forgets_missing_names() -> bool {
     forgets_missing_names_in(&rustix::system::uname().release().to_string_lossy())
 }

@@ -24,15 +24,15 @@ pub struct Attr {
 }
 
 impl Attr {
-    /// How long the kernel may believe them. Set-id bits go with a change of contents by another user; the kernel leaves that to
-    /// us and would go on showing the old mode.
+    /// How long the kernel may cache these attributes: not at all for a file with set-id bits. The mount clears those
+    /// bits when another user changes the contents, and the kernel would keep showing the old mode.
     const fn validity(&self, valid: Validity) -> Validity {
         let has_set_id = matches!(FileType::from_mode(self.mode), Some(FileType::Regular)) && self.mode & 0o6000 != 0;
         if has_set_id { Validity { sec: 0, nsec: 0 } } else { valid }
     }
 }
 
-/// How long the kernel may believe something.
+/// A cache timeout in the kernel's form.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Validity {
     pub sec: u64,
@@ -200,7 +200,7 @@ impl Body {
         body
     }
 
-    /// `fuse_dirent`, when it fits below `limit` bytes of body.
+    /// Appends a `fuse_dirent`. Returns false, and appends nothing, if the body would exceed `limit` bytes.
     pub fn push_dirent(&mut self, limit: usize, ino: u64, offset: u64, kind: u32, name: &[u8]) -> bool {
         if self.0.len() + padded(DIRENT_BYTES + name.len()) > limit {
             return false;
@@ -209,7 +209,7 @@ impl Body {
         true
     }
 
-    /// `fuse_direntplus`, when it fits below `limit` bytes of body.
+    /// Appends a `fuse_direntplus`. Returns false, and appends nothing, if the body would exceed `limit` bytes.
     pub fn push_direntplus(
         &mut self,
         limit: usize,

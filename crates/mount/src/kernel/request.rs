@@ -1,6 +1,6 @@
 //! Requests of the kernel, parsed: header and operation, names and payloads as slices of the message they came in.
 //!
-//! The kernel is trusted to be the kernel, not to be right: every field is bounds-checked and a malformed message is an
+//! The kernel's messages are not assumed to be well-formed: every field is bounds-checked and a malformed message is an
 //! error, never a panic.
 
 use bytes::Bytes;
@@ -118,14 +118,14 @@ pub enum Operation {
         offset: u64,
         size: u32,
         lock_owner: Option<u64>,
-        /// The file's, as of open(2).
+        /// The file's open(2) flags.
         flags: u32,
     },
     Write {
         fh: HandleId,
         offset: u64,
         write_flags: u32,
-        /// The file's, as of open(2).
+        /// The file's open(2) flags.
         flags: u32,
         lock_owner: Option<u64>,
         data: Bytes,
@@ -214,7 +214,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The name below the node that it is about, where it has one.
+    /// The name in the request's directory that the operation is about, if any.
     pub const fn name(&self) -> Option<&Bytes> {
         match self {
             Self::Lookup { name }
@@ -391,7 +391,7 @@ fn operation(code: u32, cursor: &mut Cursor<'_>) -> Option<Operation> {
         }
         opcode::SETXATTR => {
             let (size, flags) = (cursor.u32()?, cursor.u32()?);
-            // Only there because INIT agreed on SETXATTR_EXT.
+            // This field exists because INIT agreed on SETXATTR_EXT.
             let kill_sgid = cursor.u32()? & abi::SETXATTR_ACL_KILL_SGID != 0;
             cursor.skip(4)?;
             Operation::Setxattr { flags, kill_sgid, name: cursor.name()?, value: cursor.bytes(size as usize)? }
@@ -435,7 +435,7 @@ fn operation(code: u32, cursor: &mut Cursor<'_>) -> Option<Operation> {
 fn batch_forget(cursor: &mut Cursor<'_>) -> Option<Operation> {
     let count = cursor.u32()? as usize;
     cursor.skip(4)?;
-    // The count is the kernel's word; what is really there bounds the allocation.
+    // Check the count against the message's length before allocating.
     let present = (cursor.message.len() - cursor.at) / 16;
     if count > present {
         return None;

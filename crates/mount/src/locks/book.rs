@@ -1,8 +1,8 @@
-//! The book of file locks that this mount asked for: whose locks a close must drop, and what an interrupted wait may leave
-//! behind.
+//! Records the file locks that this mount has requested: which owners' locks a close must release, and which ranges to
+//! unlock after an interrupted wait.
 //!
-//! The locks themselves are the bricks'. The book only has to be complete: an owner is noted before its lock is asked
-//! for, so a close in the meantime still drops it.
+//! The bricks hold the locks. The book only has to be complete: an owner is recorded before its lock is requested, so a
+//! close in the meantime still releases it.
 
 use std::collections::HashMap;
 
@@ -33,7 +33,7 @@ struct Owned {
 #[derive(Debug, Default)]
 pub struct LockBook {
     owners: Mutex<HashMap<(Gfid, u64), Owned>>,
-    /// Files that were closed and whose locks are being given back, and how often.
+    /// For each inode, the number of closed files whose locks are still being released.
     closing: Mutex<HashMap<Gfid, usize>>,
     closed: Notify,
 }
@@ -41,7 +41,7 @@ pub struct LockBook {
 /// The end of a lock "to the end of the file" (Linux `OFFSET_MAX`).
 pub const END: u64 = i64::MAX as u64;
 
-/// A request on everything of a file.
+/// A lock request for the whole file.
 pub const fn whole_file(kind: LockType, owner: u64) -> Lock {
     Lock { fh: HandleId(0), owner, start: 0, end: END, kind: kind.raw(), pid: 0, flock: false }
 }
@@ -72,13 +72,13 @@ impl LockBook {
         }
     }
 
-    /// Forgets an owner; whether it may have had locks.
+    /// Forgets an owner. Returns whether it may have had locks.
     pub fn take(&self, gfid: Gfid, owner: u64) -> bool {
         let mut owners = self.owners.lock();
         !owners.is_empty() && owners.remove(&(gfid, owner)).is_some()
     }
 
-    /// Forgets the owners that locked through a handle which is being closed for good.
+    /// Removes and returns the owners that locked through a handle, at its last close.
     pub fn owners_through(&self, handle: HandleId) -> Vec<u64> {
         let mut owners = self.owners.lock();
         let mut found = Vec::new();
@@ -92,7 +92,7 @@ impl LockBook {
         found
     }
 
-    /// The locks of a closed file are about to be given back.
+    /// Records that the locks of a closed file are about to be released.
     pub fn begin_close(&self, gfid: Gfid) {
         *self.closing.lock().entry(gfid).or_default() += 1;
     }
@@ -121,8 +121,8 @@ impl LockBook {
         }
     }
 
-    /// The parts of a range that its owner does not hold: what to unlock when a lock is granted that nobody waits for
-    /// any more. Its owner may have locked some of it again meanwhile, and the bricks merge the locks of an owner.
+    /// The parts of a range that its owner does not hold: what to unlock when a lock is granted after its wait was
+    /// interrupted. The owner may have locked some of it again meanwhile, and the bricks merge the locks of an owner.
     pub fn unheld(&self, gfid: Gfid, lock: &Lock) -> Vec<Range> {
         let mut rest = vec![Range { start: lock.start, end: lock.end }];
         if let Some(owned) = self.owners.lock().get(&(gfid, lock.owner)) {

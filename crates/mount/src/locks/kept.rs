@@ -1,10 +1,10 @@
-//! File locks that applications have given back and the bricks still have: a process that locks, works and unlocks again and
-//! again sends no message for it.
+//! File locks that applications have released but the bricks still hold: a process that repeatedly locks, works and
+//! unlocks sends no messages for that.
 //!
-//! Only an unlock of exactly what was locked last on the inode is put off, and any other request for a lock on the inode is made
-//! after it. So the bricks always have what they would have without this, or one lock more. They allow that with the lock
-//! ([`mortar_types::keys::LOCK_MAY_STAY`]) and recall it when another client asks. A request of this mount that waits for the lock
-//! is no reason for a recall: while one is under way, nothing is put off.
+//! Only an unlock of exactly the inode's last granted lock is deferred, and it is sent before any other lock request on
+//! the inode. So the bricks always hold the locks of the applications, and at most one more. They permit this when they
+//! grant the lock ([`mortar_types::keys::LOCK_MAY_STAY`]) and recall it when another client asks. A waiting request of
+//! this same mount causes no recall, so no unlock is deferred while a request is in flight.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,9 +19,10 @@ use tokio::sync::Notify;
 use crate::kernel::request::Lock;
 use crate::nodes::FileHandle;
 
-/// How long nothing is put off after a recall: clients that take turns would only wait for each other's answers.
+/// How long no unlock is deferred after a recall: clients that take turns would only wait for each other's answers.
 const REST: Duration = Duration::from_secs(1);
-/// A lock that no process has taken again for so long goes back to the bricks: if this mount is stopped, others would wait for it.
+/// A kept lock that is unused for this long is released on the bricks: if this mount's process were stopped, other
+/// clients would wait for it.
 const UNUSED_FOR: Duration = Duration::from_millis(100);
 
 /// The last lock that was granted on an inode.
@@ -37,15 +38,15 @@ pub struct Last {
 #[derive(Debug, Default)]
 struct Inode {
     last: Option<Last>,
-    /// Requests to the bricks under way.
+    /// The number of lock requests in flight to the bricks.
     asking: usize,
     recalled: Option<Instant>,
-    /// The bricks are being told that the last lock was given back. A new one must not overtake that.
+    /// Whether the deferred unlock is in flight. A new lock request must not overtake it.
     is_settling: bool,
 }
 
 impl Inode {
-    /// Takes out what the bricks must be told before anything else.
+    /// Forgets the last lock. Returns it if its unlock was deferred; the caller must send that unlock first.
     fn settle(&mut self) -> Option<Last> {
         self.last.take().filter(|last| last.given_back.is_some())
     }
@@ -59,15 +60,15 @@ impl Inode {
 /// How a request for a lock is answered.
 #[derive(Debug)]
 pub enum Way<'a> {
-    /// From here.
+    /// Locally, without a message.
     Alone,
-    /// By the bricks, after this lock was given back there.
+    /// By the bricks, after the deferred unlock of this lock, if any, has been sent.
     Bricks(Option<Last>, Asking<'a>),
-    /// When the lock before it was given back ([`KeptLocks::wait_settled`]).
+    /// Not yet: ask again when the unlock in flight is done ([`KeptLocks::wait_settled`]).
     Later,
 }
 
-/// A lock that the bricks are told to be given back. Until this is dropped, other requests for locks on the inode wait.
+/// A deferred unlock that is being sent. Until this is dropped, other lock requests on the inode wait.
 #[derive(Debug)]
 pub struct Settling<'a> {
     locks: &'a KeptLocks,
@@ -84,7 +85,7 @@ impl Drop for Settling<'_> {
     }
 }
 
-/// A request to the bricks, until it is dropped.
+/// Counts a lock request as in flight to the bricks, until this is dropped.
 #[derive(Debug)]
 pub struct Asking<'a> {
     locks: &'a KeptLocks,
@@ -105,7 +106,7 @@ impl Drop for Asking<'_> {
 pub struct KeptLocks {
     inodes: Mutex<HashMap<Gfid, Inode>>,
     is_swept: AtomicBool,
-    /// Told each time that a [`Settling`] ends.
+    /// Notified each time that a [`Settling`] ends.
     settled: Notify,
 }
 
@@ -114,7 +115,7 @@ fn is_same(a: &Lock, b: &Lock) -> bool {
 }
 
 impl KeptLocks {
-    /// A lock is asked for, given back or tested.
+    /// Decides how a request to lock or unlock is answered.
     pub fn ask(&self, gfid: Gfid, lock: &Lock, now: Instant) -> Way<'_> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.entry(gfid).or_default();
@@ -136,19 +137,20 @@ impl KeptLocks {
         Way::Bricks(inode.settle(), Asking { locks: self, gfid, since: now })
     }
 
-    /// The bricks have granted it, and allow that it stays.
+    /// Records a lock that the bricks have granted with permission to keep it.
     pub fn granted(&self, asking: &Asking<'_>, lock: &Lock, file: &Arc<FileHandle>) {
         debug_assert_eq!(file.gfid, asking.gfid, "a lock is kept under the inode of its file");
         let mut inodes = self.inodes.lock();
         let Some(inode) = inodes.get_mut(&asking.gfid) else { return };
-        // A recall that was sent after the permission may have been faster.
+        // A recall that was sent after the permission may have overtaken it.
         if inode.recalled.is_none_or(|at| at + REST < asking.since) {
             let until = asking.since + PROMISED_FOR;
             inode.last = Some(Last { lock: *lock, file: Arc::clone(file), until, given_back: None });
         }
     }
 
-    /// A process asks who is in the way of its lock: nobody who has given his back.
+    /// For F_GETLK: returns the lock that another owner has released only locally, if any. The caller must unlock it on
+    /// the bricks first, or they would report it as held.
     pub fn settle_others(&self, gfid: Gfid, owner: u64) -> Option<Last> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.get_mut(&gfid)?;
@@ -156,7 +158,7 @@ impl KeptLocks {
         if is_others { inode.settle() } else { None }
     }
 
-    /// Another client asks for a lock on the inode.
+    /// Records that another client asks for a lock on the inode. Returns the lock that must now be unlocked, if any.
     pub fn recall(&self, gfid: Gfid, now: Instant) -> Option<Last> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.entry(gfid).or_default();
@@ -164,7 +166,7 @@ impl KeptLocks {
         inode.settle()
     }
 
-    /// The process closes a file, and with it gives back all its locks on the inode.
+    /// Forgets the owner's last lock when its process closes the file, which releases all its locks on the inode.
     pub fn forget_owner(&self, gfid: Gfid, owner: u64) {
         if let Some(inode) = self.inodes.lock().get_mut(&gfid)
             && inode.last.as_ref().is_some_and(|last| last.lock.owner == owner)
@@ -173,7 +175,7 @@ impl KeptLocks {
         }
     }
 
-    /// Waits until the bricks know what [`Self::sweep`] has named of the inode.
+    /// Waits until the unlock that [`Self::sweep`] has returned for the inode is done.
     pub async fn wait_settled(&self, gfid: Gfid) {
         loop {
             let settled = self.settled.notified();
@@ -186,12 +188,13 @@ impl KeptLocks {
         }
     }
 
-    /// Whether the caller is to call [`Self::sweep`] from time to time from now on, until nothing is left.
+    /// Returns true if the caller must start a task that calls [`Self::sweep`] periodically until nothing is left.
     pub fn needs_sweeper(&self) -> bool {
         !self.is_swept.swap(true, Ordering::Relaxed)
     }
 
-    /// What the bricks must be told by now; all of it when a connection has ended. Whether there is something left to look after.
+    /// Returns the deferred unlocks that are due, and whether more sweeps are needed. With `all` (a connection has
+    /// ended), every deferred unlock is due.
     pub fn sweep(&self, now: Instant, all: bool) -> (Vec<Settling<'_>>, bool) {
         let mut inodes = self.inodes.lock();
         let mut due = Vec::new();
@@ -240,7 +243,7 @@ mod tests {
         Lock { fh: HandleId(1), owner, start: 0, end: 9, kind: kind.raw(), pid: 0, flock: false }
     }
 
-    /// Locks and unlocks through the bricks' permission.
+    /// Takes a lock that the bricks permit to keep.
     fn locked_once(locks: &KeptLocks, now: Instant) {
         let wanted = lock(LockType::Write, 5);
         let Way::Bricks(None, asking) = locks.ask(GFID, &wanted, now) else { panic!("the bricks must be asked") };

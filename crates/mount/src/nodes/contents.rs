@@ -1,6 +1,7 @@
-//! What the kernel has of a file's contents: a size, and pages.
+//! Tracks what the kernel caches of a file's contents: a size, and pages.
 //!
-//! A page at the end of a file has zeros behind that end. So before the kernel hears of another size than it has pages for, it must drop them.
+//! The last page of a file is filled with zeros after the end. So the kernel must drop its pages before it gets another
+//! size.
 
 use std::time::Instant;
 
@@ -10,7 +11,8 @@ use super::{NodeId, NodeTable};
 use crate::nodes::size::Size;
 
 impl NodeTable {
-    /// The kernel is about to be told these attributes, asked for at `asked`. Whether it may take their size; see [`Size::tell`].
+    /// Records attributes, requested at `asked`, that are about to be sent to the kernel. Returns whether the kernel
+    /// may cache their size; see [`Size::tell`].
     pub(crate) fn tell(&self, id: NodeId, stat: &Iatt, asked: Instant) -> bool {
         let mut table = self.table.lock();
         let Some(node) = table.node(id) else { return true };
@@ -18,8 +20,9 @@ impl NodeTable {
         !stat.is_regular() || node.size.get_or_insert_default().tell(stat.size, asked, Instant::now())
     }
 
-    /// The same for attributes that come along with another answer, before which no pages are dropped. Where that would be needed, `stat` gets the
-    /// size that the kernel knows. Whether it is left as it was; otherwise the kernel has to ask.
+    /// Like [`Self::tell`], for attributes in another answer than that to GETATTR, before which no pages are dropped.
+    /// If pages would have to be dropped, `stat` gets the size that the kernel already has. Returns true if `stat` is
+    /// unchanged; otherwise the kernel must not cache it.
     pub(crate) fn tell_along(&self, id: NodeId, stat: &mut Iatt, asked: Instant) -> bool {
         let mut table = self.table.lock();
         let Some(node) = table.node(id) else { return true };
@@ -34,12 +37,12 @@ impl NodeTable {
         std::mem::replace(&mut stat.size, size.bytes()) == size.bytes()
     }
 
-    /// Looks at what is known of a file's size, or changes it.
+    /// Runs `work` on the tracked size of a file. `None` if the node is unknown or has no tracked size.
     pub(crate) fn with_size<T>(&self, id: NodeId, work: impl FnOnce(&mut Size) -> T) -> Option<T> {
         self.table.lock().node(id)?.size.as_mut().map(work)
     }
 
-    /// The kernel reads pages of the node, or keeps its listing.
+    /// Records that the kernel is caching pages of the node, or its listing.
     pub(crate) fn cached(&self, id: NodeId) {
         if let Some(node) = self.table.lock().node(id) {
             (node.cached, node.was_read) = (true, true);
@@ -51,7 +54,8 @@ impl NodeTable {
         self.table.lock().node(id).is_some_and(|node| node.was_read)
     }
 
-    /// The kernel is about to drop the pages of the node; whether it may have any. It waits for those that are being read now.
+    /// Records that the node's pages are about to be dropped, and returns whether the kernel may have any. Dropping
+    /// them waits for pages that are being read.
     pub(crate) fn drops_pages(&self, id: NodeId) -> bool {
         self.table.lock().node(id).is_some_and(|node| std::mem::take(&mut node.cached))
     }

@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use super::{NodeId, NodeTable};
 
-/// For so long after another client has changed names in a directory, the kernel is to believe none of its names: there will be more such
-/// changes, and each would wait until the kernel has forgotten the name.
+/// How long a directory counts as shared after another client has changed names in it. The kernel caches none of its
+/// names in that time: more such changes are likely, and each would wait for the kernel to drop a name.
 pub(super) const SHARED_FOR: Duration = Duration::from_secs(3);
 
 impl NodeTable {
-    /// Another client has changed names in the directory. Whether it was not shared until now.
+    /// Marks the directory as shared, because another client has changed names in it. Returns true if it was not
+    /// shared.
     pub fn share(&self, id: NodeId, now: Instant) -> bool {
         let before = self.table.lock().node(id).and_then(|node| node.shared.replace(now));
         before.is_none_or(|shared| now.saturating_duration_since(shared) >= SHARED_FOR)
@@ -21,7 +22,8 @@ impl NodeTable {
         shared.is_some_and(|shared| now.saturating_duration_since(shared) < SHARED_FOR)
     }
 
-    /// Whether the kernel has a listing of the directory that is younger than `age_max`. Otherwise one begins now.
+    /// Whether the kernel has a listing of the directory that is younger than `age_max`. If not, records that a new
+    /// listing begins now.
     pub fn was_listed(&self, id: NodeId, now: Instant, age_max: Duration) -> bool {
         let mut table = self.table.lock();
         let Some(node) = table.node(id) else { return false };
@@ -32,32 +34,33 @@ impl NodeTable {
         is_young
     }
 
-    /// The volume has opened the directory for this user and group.
+    /// Records that the volume has opened the directory for this user and group.
     pub fn opened_for(&self, id: NodeId, caller: (u32, u32)) {
         if let Some(node) = self.table.lock().node(id) {
             node.opened_for = Some(caller);
         }
     }
 
-    /// Whether the volume would open the directory for this user and group, as far as it did so last time.
+    /// Whether the volume last opened the directory for this user and group, and so would again.
     pub fn would_open_for(&self, id: NodeId, caller: (u32, u32)) -> bool {
         self.table.lock().node(id).is_some_and(|node| node.opened_for == Some(caller))
     }
 
-    /// The volume said that the directory has changed: the kernel's listing is not to be used again.
+    /// Records that the directory has changed, so that the kernel's cached listing is not used again.
     pub fn recall_listing(&self, id: NodeId) {
         if let Some(node) = self.table.lock().node(id) {
             (node.listed, node.opened_for, node.recalls) = (None, None, node.recalls.wrapping_add(1));
         }
     }
 
-    /// How often that was said; to be remembered before a listing begins.
+    /// How often [`Self::recall_listing`] was called. Read it before a listing begins, for [`Self::listed_since`].
     pub fn recalls(&self, id: NodeId) -> u32 {
         self.table.lock().node(id).map_or(0, |node| node.recalls)
     }
 
-    /// A part of a listing is about to reach the kernel, which may keep it. If the directory was recalled since the listing began, it
-    /// may be the old one, and comes too late to be forgotten with the recall.
+    /// Called before a part of a listing goes to the kernel. If the directory was recalled since the listing began,
+    /// marks the kernel's listing as not reusable: the part may be stale, and arrives too late for the recall to drop
+    /// it.
     pub fn listed_since(&self, id: NodeId, recalls: u32) {
         if let Some(node) = self.table.lock().node(id).filter(|node| node.recalls != recalls) {
             node.listed = None;

@@ -29,7 +29,7 @@ use crate::kernel::request::HandleId;
 use crate::nodes::size::Size;
 pub use open_files::{Created, FileHandle};
 
-/// Nodes for which the table always has room.
+/// The spare capacity, in nodes, that the table tolerates before it compacts itself.
 const KEPT_ROOM: usize = 4096;
 
 /// The kernel's number of a node. The root is 1.
@@ -39,7 +39,7 @@ pub struct NodeId(pub u64);
 impl NodeId {
     pub const ROOT: Self = Self(ROOT_ID);
 
-    /// 0 means no node, and 1 is the root.
+    /// The node id for a gfid. Avoids 0, which means no node, and 1, which is the root.
     const fn of(gfid: Gfid) -> Self {
         let number = gfid.number();
         if number > ROOT_ID { Self(number) } else { Self(u64::MAX - number) }
@@ -58,27 +58,27 @@ struct Node {
     gfid: Gfid,
     /// Lookups that the kernel has not forgotten.
     lookups: u64,
-    /// Where the kernel has found it, the last one last.
+    /// The names under which the kernel has found the node, oldest first.
     places: SmallVec<[Place; 1]>,
     /// Permission bits as last reported: whether a write must clear set-user-id bits is decided by them.
     mode: u32,
-    /// Of a regular file.
+    /// For a regular file: its size as the kernel knows it.
     size: Option<Size>,
-    /// Of a directory: when a listing was begun that the kernel keeps.
+    /// For a directory: when the listing that the kernel caches began.
     listed: Option<Instant>,
-    /// Of a directory: the user and group for whom the volume opened it last.
+    /// For a directory: the user and group for which the volume last opened it.
     opened_for: Option<(u32, u32)>,
     /// How often the volume said that the directory had changed.
     recalls: u32,
-    /// Of a directory: when another client changed names in it for the last time.
+    /// For a directory: when another client last changed names in it.
     shared: Option<Instant>,
     /// Handles of open files on this node, for operations that come without one after the last name is gone.
     open: Vec<HandleId>,
-    /// The kernel has been told that the volume does not know it any more.
+    /// Whether the kernel got ESTALE for the node since it last looked it up.
     told_stale: bool,
-    /// The kernel has read pages since it was last ordered to drop them.
+    /// Whether the kernel has read pages since they were last invalidated.
     cached: bool,
-    /// It has ever read any.
+    /// Whether the kernel has ever read pages of the node.
     was_read: bool,
 }
 
@@ -105,12 +105,12 @@ impl Node {
 #[derive(Debug, Default)]
 struct Table {
     nodes: HashMap<NodeId, Node>,
-    /// The root, and inodes whose own id another one has.
+    /// The ids that do not follow from the gfid: the root's, and those of inodes whose id was already taken.
     odd: HashMap<Gfid, NodeId>,
     names: Names,
-    /// Threads that look all names of a path up again.
+    /// The threads that are resolving a path again after an ESTALE.
     repeating: HashMap<Pid, Repeating>,
-    /// All that are no directories, the longest known first. Some may be gone, or be in it twice.
+    /// The nodes that are not directories, oldest first. May hold forgotten nodes and duplicates.
     files: VecDeque<NodeId>,
 }
 
@@ -118,9 +118,9 @@ struct Table {
 #[derive(Debug)]
 pub struct NodeTable {
     table: Mutex<Table>,
-    /// With more, the kernel is to forget some. 0: no limit.
+    /// Above this many nodes, the mount makes the kernel forget some. 0: no limit.
     limit: usize,
-    /// It knows more.
+    /// Notified when the kernel knows more nodes than `limit`.
     surplus: Notify,
 }
 
@@ -134,13 +134,13 @@ impl NodeTable {
         Self { table: Mutex::new(table), limit, surplus: Notify::new() }
     }
 
-    /// The node of a gfid that the kernel is about to be told, with one lookup more. `until`: when it stops believing that the node is in this
-    /// place.
+    /// Counts a lookup of a gfid that is about to be sent to the kernel, and returns its node. `until`: when the
+    /// kernel's cached name `place` expires.
     pub fn looked_up(&self, gfid: Gfid, mode: u32, place: Option<Place>, until: Instant) -> NodeId {
         let mut table = self.table.lock();
         let id = table.looked_up(gfid, mode);
         if let Some(place) = place {
-            // A copy: what came with a listing would keep all of it.
+            // Copy the name: a slice of a listing would keep the listing's whole buffer alive.
             let place = Place { name: Bytes::copy_from_slice(&place.name), ..place };
             table.tell_name(id, place, until);
         }
@@ -164,8 +164,8 @@ impl NodeTable {
         self.table.lock().node(id).map_or(0, |node| node.mode)
     }
 
-    /// Notes that the kernel is told of a node that the volume does not know any more; whether it was told before, and has not
-    /// looked the node up since.
+    /// Records that the kernel gets ESTALE for a node that the volume no longer knows. Returns true if it already got
+    /// one and has not looked the node up since.
     pub fn tell_stale(&self, id: NodeId) -> bool {
         self.table.lock().node(id).is_some_and(|node| std::mem::replace(&mut node.told_stale, true))
     }
@@ -242,7 +242,7 @@ impl Table {
         self.forget_names_of(id, &places);
         self.nodes.remove(&id);
         self.odd.remove(&gfid);
-        // A mount that has seen a large tree gives the room back.
+        // Free memory after the kernel has forgotten a large tree.
         if self.nodes.capacity() > 4 * self.nodes.len() + KEPT_ROOM {
             self.nodes.shrink_to(2 * self.nodes.len());
             self.names.shrink_to(2 * self.nodes.len());

@@ -1,7 +1,7 @@
-//! Under which names the kernel knows nodes, and until when it believes that.
+//! Under which names the kernel knows nodes, and until when it caches them.
 //!
-//! To forget a name, the kernel needs the lock of its directory, which others may hold for long. So it is asked only for names that it
-//! may still believe.
+//! To drop a name, the kernel needs the lock of its directory, which other requests may hold for long. So the mount
+//! invalidates only names that the kernel may still have cached.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -13,25 +13,26 @@ use smallvec::SmallVec;
 
 use super::{NodeId, Place, Table};
 
-/// Names remembered of one node. Of one with more, the kernel believes the older ones until their time ends.
+/// The most names tracked for one node. Older names cannot be invalidated, and stay cached until their timeout.
 const PLACES_MAX: usize = 8;
-/// A rename(2) that has found the old name looks for the new one within this time.
+/// A rename(2) that has found the old name is assumed to look up the new one within this time.
 const RENAMED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Threads that may be at it, and some that have ended before.
+/// The most threads whose path resolution is tracked, including threads that have ended.
 const REPEATING_MAX: usize = 4096;
 
-/// A call that has looked its path up again asks for the file within this time. A later request of its thread belongs to another call.
+/// A system call that has resolved its path again sends its request for the file within this time. A later request of
+/// its thread belongs to another call.
 const GOES_ON_WITHIN: Duration = Duration::from_millis(200);
 
-/// Directories of a path that is looked up again.
+/// The most components tracked of a path that is resolved again.
 const FOUND_MAX: usize = 64;
 
 /// Where names lead, by their directory and hash.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     leads: HashMap<(NodeId, u64), Told>,
-    /// What each thread has found last, if it has asked for nothing else since: perhaps the old name of a rename(2).
+    /// Each thread's last lookup result, if it has made no other request since: perhaps the old name of a rename(2).
     found: HashMap<Pid, Finding>,
     hasher: RandomState,
 }
@@ -48,22 +49,23 @@ struct Finding {
 #[derive(Clone, Copy, Debug)]
 struct Told {
     node: NodeId,
-    /// When the kernel was told.
+    /// When the name was last sent to the kernel.
     at: Instant,
-    /// Until when the kernel believes it.
+    /// Until when the kernel caches the name.
     until: Instant,
-    /// Until when a thread may have found it without asking.
+    /// Until when a thread may have found the name in the kernel's cache, without a LOOKUP.
     unasked_until: Option<Instant>,
 }
 
-/// A thread that was told to look its names up again, which the kernel does once. For rename(2) it looks up the old name before the new one.
+/// A thread that got ESTALE and is resolving its paths again, which the kernel does only once. For rename(2) it looks
+/// up the old name before the new one.
 #[derive(Debug)]
 pub(super) struct Repeating {
-    /// The name that was doubted.
+    /// The name for which the thread got ESTALE.
     place: Place,
-    /// What it has found since.
+    /// The inodes that the thread has found since.
     found: SmallVec<[Gfid; 4]>,
-    /// The name came first, and may be the old one of a rename(2).
+    /// Whether `place` was looked up first, so that it may be the old name of a rename(2).
     is_old: bool,
 }
 
@@ -72,11 +74,12 @@ impl Repeating {
         Self { place, found: SmallVec::new(), is_old: false }
     }
 
-    /// The thread finds an inode under a name. Whether that is the last one that counts, and whether it has found the same inode under another name.
+    /// Records that the thread finds an inode under a name. Returns whether this lookup ends the retry, and whether the
+    /// thread has found the same inode under another name.
     fn meet(&mut self, gfid: Gfid, place: &Place) -> (bool, bool) {
         let (is_doubted, has_moved) = (self.place == *place, self.found.contains(&gfid));
         if is_doubted && (self.is_old || self.found.is_empty()) {
-            // Perhaps twice: the kernel looks up a name that it knows, and again if that has changed.
+            // This may happen twice: the kernel revalidates a cached name, and looks it up again if it has changed.
             (self.is_old, self.found) = (true, SmallVec::from_slice(&[gfid]));
             return (false, false);
         }
@@ -94,10 +97,10 @@ impl Names {
         self.leads.get(&self.key(place.parent, &place.name))
     }
 
-    /// Notes what the thread finds. Whether the last thing that it found was the same inode under another name.
+    /// Records the thread's lookup result. Returns true if its previous result was the same inode under another name.
     fn finds_again(&mut self, thread: Pid, finding: Finding) -> bool {
         if self.found.len() >= REPEATING_MAX {
-            // The older half: mostly threads that have ended.
+            // Drop the older half, which is mostly from threads that have ended.
             let mut times: Vec<Instant> = self.found.values().map(|found| found.at).collect();
             let middle = *times.select_nth_unstable(REPEATING_MAX / 2).1;
             self.found.retain(|_, found| found.at > middle);
@@ -111,7 +114,7 @@ impl Names {
 }
 
 impl Table {
-    /// The kernel is about to hear that the name leads to this node, and believes it until then.
+    /// Records that the kernel is about to cache the name for this node until `until`.
     pub(super) fn tell_name(&mut self, id: NodeId, place: Place, until: Instant) {
         let key = self.names.key(place.parent, &place.name);
         let earlier = || self.names.leads.get(&key).filter(|told| told.node == id)?.unasked_until;
@@ -133,7 +136,7 @@ impl Table {
         debug_assert!(node.places.len() <= PLACES_MAX, "the names of a node are bounded");
     }
 
-    /// The kernel does not believe any more that the name leads anywhere. Until when it did.
+    /// Removes a name that the kernel no longer caches. Returns its node and its expiry, if the name was tracked.
     pub(super) fn forget_name(&mut self, parent: NodeId, name: &Bytes) -> Option<(NodeId, Instant)> {
         let Told { node: id, until, .. } = self.names.leads.remove(&self.names.key(parent, name))?;
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -142,7 +145,7 @@ impl Table {
         Some((id, until))
     }
 
-    /// The node of these names is gone.
+    /// Removes the names of a node that the kernel has forgotten.
     pub(super) fn forget_names_of(&mut self, id: NodeId, places: &[Place]) {
         for place in places {
             let key = self.names.key(place.parent, &place.name);
@@ -176,12 +179,13 @@ impl Table {
             if is_over {
                 self.repeating.remove(&thread);
             }
-            // It had another name a moment ago, and so there was a moment without this one.
+            // If the inode had another name a moment ago, this name did not exist at that moment: ENOENT is correct.
             return if has_moved && names <= 1 { Err(Errno::ENOENT) } else { Ok(()) };
         }
         let Some(id) = self.find(gfid) else { return Ok(()) };
         let others = self.other_names(id, place, now);
-        // The kernel tries link(2) and mkdir(2) only once, so nobody gets ESTALE who cannot have found another name.
+        // The kernel does not retry link(2) and mkdir(2), so a thread gets ESTALE only if it may have found another
+        // name.
         let is_unasked = |place| {
             self.names.get(place).and_then(|told| told.unasked_until).is_some_and(|until| now < until + RENAMED_WITHIN)
         };
@@ -190,7 +194,7 @@ impl Table {
             return Ok(());
         }
         for other in others {
-            // A name that the kernel believes has yet to be recalled.
+            // Keep a name that the kernel still caches: its recall has to find it.
             if !self.believes(&other, now) {
                 self.forget_name(other.parent, &other.name);
             }
@@ -210,7 +214,7 @@ impl Table {
         if self.repeating.len() >= REPEATING_MAX {
             self.repeating.clear();
         }
-        // Processes of other containers may have no number here.
+        // Threads of other pid namespaces all have pid 0, and cannot be told apart.
         if thread != Pid(0) {
             self.repeating.insert(thread, Repeating::of(place));
         }
@@ -243,7 +247,7 @@ impl Table {
         }
     }
 
-    /// The names of a node, other than this one, that a rename(2) under way may have found.
+    /// The names of a node, other than `than`, that a rename(2) in progress may have found.
     fn other_names(&self, id: NodeId, than: &Place, now: Instant) -> Vec<Place> {
         let is_recent = |place: &&Place| self.names.get(place).is_some_and(|told| now < told.until + RENAMED_WITHIN);
         let places = self.nodes.get(&id).into_iter().flat_map(|node| &node.places);

@@ -19,14 +19,14 @@ pub struct FileHandle {
     pub writes: bool,
     /// The bricks write at the end of the file, whatever the offset.
     pub is_at_end: bool,
-    /// Opened for appending, past the kernel's cache.
+    /// Opened for appending, bypassing the kernel's page cache.
     pub appends: bool,
-    /// Of a file that a lead has made, until the kernel has asked for it.
+    /// For a file that a lead has created: its attributes, until the kernel's next GETATTR.
     pub created: Mutex<Option<Box<Created>>>,
 }
 
-/// The attributes of a new file that no brick will recall, so that the kernel must not keep them. It asks for them again before open(2) returns
-/// (`may_open`), and within the same call they are still right.
+/// The attributes of a new file that no brick will recall, so that the kernel must not cache them. The kernel asks for
+/// them again before open(2) returns (`may_open`), and within that call they are still correct.
 #[derive(Debug)]
 pub struct Created {
     pub thread: Pid,
@@ -43,7 +43,7 @@ impl NodeTable {
         }
     }
 
-    /// Takes back [`Self::opened`].
+    /// Undoes [`Self::opened`].
     pub fn released(&self, id: NodeId, handle: HandleId) {
         if let Some(node) = self.table.lock().node(id) {
             node.open.retain(|known| *known != handle);

@@ -1,9 +1,10 @@
 //! The size of a file as the kernel knows it, while writes of this host and of others make the file grow.
 //!
-//! The kernel gives the answer to GETATTR to its caller in any case, but takes the size for itself only if nothing else has changed the inode since
-//! it asked (`fuse_change_attributes`). And it takes the end of a write only when the writing thread runs again. A caller that has heard of more bytes
-//! than the kernel knows cannot read them, and dies of SIGBUS where it has mapped them. [`Size`] says when the kernel has to be told first, and which
-//! answers it must not take because newer ones have overtaken them.
+//! The kernel always passes the answer to GETATTR to its caller, but caches the size only if nothing else has changed
+//! the inode since it asked (`fuse_change_attributes`). And it extends the size for a write only when the writing
+//! thread runs again. A caller that sees a larger size than the kernel has cached cannot read the extra bytes, and gets
+//! SIGBUS if it has mapped them. [`Size`] says when the kernel's size has to be raised first, and which answers it must
+//! not cache because newer ones have overtaken them.
 
 use std::cmp::Ordering;
 use std::time::Instant;
@@ -12,9 +13,9 @@ use mortar_types::Pid;
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Size {
-    /// By the newest answer, and all writes that were answered.
+    /// The size according to the newest reply and all answered writes.
     bytes: u64,
-    /// The kernel certainly lets so many bytes be read. Never above `bytes`.
+    /// How many bytes the kernel certainly lets applications read. Never above `bytes`.
     readable: u64,
     /// When `bytes` rose last, and when it fell.
     grown: Option<Instant>,
@@ -24,7 +25,7 @@ pub(crate) struct Size {
 }
 
 impl Size {
-    /// Of an inode that the kernel is about to make with this size.
+    /// The state for an inode that the kernel is about to create with this size.
     pub(crate) fn new(bytes: u64) -> Self {
         Self { bytes, readable: bytes, ..Self::default() }
     }
@@ -33,7 +34,8 @@ impl Size {
         self.bytes
     }
 
-    /// Takes a size that was asked for at `asked`, unless something newer has moved the size the other way since. Whether it did.
+    /// Records a size that was requested at `asked`. Returns false, and ignores it, if something newer has moved the
+    /// size in the other direction since.
     pub(crate) fn tell(&mut self, bytes: u64, asked: Instant, now: Instant) -> bool {
         let is_newer = |at: Option<Instant>| at.is_some_and(|at| at >= asked);
         match bytes.cmp(&self.bytes) {
@@ -46,7 +48,7 @@ impl Size {
         true
     }
 
-    /// The file was given this size, and the kernel is about to hear of it.
+    /// Records that the file was truncated to this size, which the kernel is about to get.
     pub(crate) fn truncated(&mut self, bytes: u64, now: Instant) {
         if bytes > self.bytes {
             self.grown = Some(now);
@@ -55,8 +57,8 @@ impl Size {
         (self.shrunk, self.written) = (Some(now), None);
     }
 
-    /// A write of `thread` is about to be answered. For the kernel it ends at `end`; the file has `bytes` at least, which is more where others
-    /// append, too.
+    /// Records a write of `thread` that is about to be answered. For the kernel it ends at `end`. The file has at least
+    /// `bytes`, which is larger if other writers append too.
     pub(crate) fn written(&mut self, thread: Pid, end: u64, bytes: u64, now: Instant) {
         if bytes.max(end) > self.bytes {
             (self.bytes, self.grown) = (bytes.max(end), Some(now));
@@ -64,14 +66,14 @@ impl Size {
         self.written = Some((thread, end));
     }
 
-    /// The file is not open any more, so every write has returned.
+    /// Records that the file is no longer open, so every write has returned.
     pub(crate) fn closed(&mut self) {
         if let Some((_, end)) = self.written.take() {
             self.readable = self.readable.max(end);
         }
     }
 
-    /// Whether the kernel has to be told that the file has `bytes` before `thread` may hear of it.
+    /// Whether the kernel's size has to be raised to `bytes` before `thread` may see that size.
     pub(crate) fn must_lengthen(&self, bytes: u64, thread: Pid) -> bool {
         debug_assert!(self.readable <= self.bytes, "the kernel knows no more bytes than it was told");
         // Threads of other PID namespaces have no number here.
@@ -79,7 +81,7 @@ impl Size {
         self.readable < bytes && bytes <= self.bytes && !has_written
     }
 
-    /// The kernel was told so, at `begun` or later.
+    /// Records that the kernel's size was raised to `bytes`, at `begun` or later.
     pub(crate) fn lengthened(&mut self, bytes: u64, begun: Instant) {
         if self.shrunk.is_none_or(|at| at < begun) {
             self.readable = self.readable.max(bytes.min(self.bytes));

@@ -2,12 +2,13 @@
 
 use super::{NodeTable, Place, Table};
 
-/// With too many nodes, the kernel is told to forget this part more than it must.
+/// When there are too many nodes, their number is reduced to `limit - limit / SPARE_PART`.
 const SPARE_PART: usize = 16;
 
 impl NodeTable {
-    /// Waits until the kernel knows more nodes than it should, and tells where files are that it should forget: those that it has known longest.
-    /// Not open ones, whose names processes may want to see, nor directories, which may be somebody's working directory.
+    /// Waits until the kernel knows more nodes than the limit, and returns the names of the oldest files for it to
+    /// drop. Skips open files, whose names processes may want to see, and directories, which may be working
+    /// directories.
     pub async fn surplus(&self) -> Vec<Place> {
         self.surplus.notified().await;
         self.table.lock().longest_known(self.limit - self.limit / SPARE_PART)
@@ -15,7 +16,8 @@ impl NodeTable {
 }
 
 impl Table {
-    /// Files beyond `wanted` nodes. They stay in the table until the kernel has forgotten them.
+    /// The names of the oldest files to drop so that `wanted` nodes remain. The nodes stay in the table until the
+    /// kernel has forgotten them.
     fn longest_known(&mut self, wanted: usize) -> Vec<Place> {
         let (count, mut places) = (self.nodes.len().saturating_sub(wanted), Vec::new());
         for _ in 0..self.files.len() {

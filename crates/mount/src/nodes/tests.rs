@@ -114,11 +114,11 @@ fn a_name_is_believed_for_its_time_and_leads_to_one_node() {
 fn a_call_that_had_its_estale_gets_no_second_one() {
     let nodes = NodeTable::new(Gfid::ROOT, 0);
     let (find, file) = (|name| find(&nodes, name, 1, Pid(7)), NodeId::of(gfid(1)));
-    // From a lookup, and then the file is opened.
+    // The ESTALE comes from a lookup, and then the file is opened.
     assert_eq!([find("new"), find("cur"), find("cur")], [Ok(()), Err(Errno::ESTALE), Ok(())]);
     nodes.asks_attributes(file, Pid(7));
     assert_eq!([nodes.ends_path(Pid(7)), nodes.ends_path(Pid(7))], [Some(gfid(1)), None]);
-    // From an OPEN, and then the name leads to a file that the kernel knows by another one.
+    // The ESTALE comes from an OPEN, and then the name leads to a file that the kernel knows by another name.
     let replaced = nodes.looked_up(gfid(2), 0, Some(place("counter")), Instant::now());
     nodes.looked_up(gfid(1), 0, Some(place("next")), Instant::now() + Duration::from_secs(10));
     nodes.repeats_path(replaced, Pid(7));
@@ -150,7 +150,7 @@ fn a_thread_that_cannot_have_found_the_old_name_gets_the_new_one() {
     assert_eq!(find(&nodes, "lock", 1, Pid(10)), Ok(()));
 }
 
-/// A lookup in a shared directory finds an inode that has so many names.
+/// Simulates a lookup in a shared directory that finds an inode with `names` links.
 fn find(nodes: &NodeTable, name: &'static str, names: u32, thread: Pid) -> Result<(), Errno> {
     nodes.check_names(gfid(1), &place(name), names, thread)?;
     nodes.looked_up(gfid(1), 0, Some(place(name)), Instant::now());
@@ -191,7 +191,7 @@ fn open_files_are_found_by_their_node() {
 }
 
 proptest! {
-    /// Against the obvious: a map from gfid to its count of lookups.
+    /// Compares the table with a simple model: a map from gfid to its count of lookups.
     #[test]
     fn counts_agree_with_a_plain_map(steps in proptest::collection::vec((0_u8..6, any::<bool>()), 0..200)) {
         let nodes = NodeTable::new(Gfid::ROOT, 0);

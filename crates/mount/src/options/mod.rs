@@ -1,5 +1,5 @@
-//! What a mount was told: one set of options behind the three grammars ([`crate::command::helper`], [`crate::command::glusterfs_args`] and
-//! `mortar mount`), named as mount.glusterfs names them.
+//! The mount options, named as mount.glusterfs names them. All three command lines produce them:
+//! [`crate::command::helper`], [`crate::command::glusterfs_args`] and `mortar mount`.
 
 pub mod source;
 
@@ -39,7 +39,7 @@ impl Face {
     }
 }
 
-/// An option that cannot be taken.
+/// Why an option is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OptionError {
     #[error("Invalid option: {0}")]
@@ -52,7 +52,7 @@ pub enum OptionError {
     BackupServers,
 }
 
-/// Everything that a mount can be told.
+/// All options of a mount.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
     pub face: Face,
@@ -74,14 +74,14 @@ pub struct Options {
     pub log_file: Option<PathBuf>,
     pub log_level: Level,
     pub process_name: Option<String>,
-    /// What this mount has otherwise than the volume.
+    /// `xlator-option`: layer options that this mount overrides in the volfile.
     pub layer_options: Vec<LayerOption>,
     pub oom_score_adj: Option<i32>,
     pub pid_file: Option<PathBuf>,
     /// Stay in the foreground and log to stderr.
     pub foreground: bool,
-    /// Threads of the runtime: reading the device, the bricks' connections and all between share them. One is quickest for
-    /// an application that waits for each answer; more serve many at once.
+    /// The number of runtime threads, shared by the FUSE device, the bricks' connections and all layers between. One is
+    /// fastest for an application that waits for each answer; more help with many concurrent requests.
     pub threads: usize,
     /// How long the mount may take to come up.
     pub wait: Duration,
@@ -89,11 +89,11 @@ pub struct Options {
     pub fetch_attempts: u32,
     /// An fstab line for the time when the network is up (`_netdev`): the servers may be booting, too, and are waited for.
     pub at_boot: bool,
-    /// Check the words and the directory, and mount nothing.
+    /// Check the options and the directory, and mount nothing.
     pub dry_run: bool,
     /// Change a mount that is there instead of making one.
     pub remount: bool,
-    /// What is to be said about options that are taken and not followed.
+    /// Warnings to print about options that are accepted but not applied.
     pub warnings: Vec<String>,
     /// Options that change nothing here.
     without_effect: Vec<String>,
@@ -153,7 +153,7 @@ impl Options {
         }
     }
 
-    /// Options whose meaning depends on others; to be called after the last [`Self::set`].
+    /// Resolves the options whose meaning depends on others. To be called after the last [`Self::set`].
     pub fn complete(&mut self) {
         let backups = if self.backups.is_empty() {
             self.backup.take().into_iter().collect()
@@ -218,7 +218,7 @@ impl Options {
                     _ => &mut self.config.attribute_timeout,
                 };
                 *timeout = parsed.seconds()?;
-                // Somebody's choice, also where more is promised.
+                // An explicit timeout applies even if the bricks promise a longer one.
                 self.config.promised_timeout = Duration::ZERO;
             }
             "negative-timeout" => self.config.negative_timeout = parsed.seconds()?,
@@ -249,7 +249,7 @@ impl Options {
                 self.wait = parsed.seconds()?;
                 self.wait_is_given = true;
             }
-            // Taken for fstab lines that have them; what they tune does not exist here or tunes itself.
+            // Accepted so that existing fstab lines work. What they tune does not exist here or tunes itself.
             "volume-name"
             | "volume-id"
             | "volfile-check"
@@ -266,7 +266,7 @@ impl Options {
             | "halo-max-latency"
             | "halo-max-replicas"
             | "halo-min-replicas" => self.without_effect.push(key.to_owned()),
-            // What /proc/mounts shows of us, handed back by mount(8) on a remount.
+            // Options that /proc/mounts shows for this mount, which mount(8) passes back on a remount.
             "user_id" | "group_id" | "max_read" | "rootmode" | "fd" | "blksize" if self.remount => {}
             _ => return Err(OptionError::UnknownWithValue(key.to_owned())),
         }
@@ -315,9 +315,10 @@ impl Options {
     }
 }
 
-/// How long a mount may take to come up when nothing is said.
+/// How long a mount may take to come up, unless `mount-timeout` is given.
 const WAIT: Duration = Duration::from_secs(30);
-/// After a power cut the servers boot, too. systemd gives up on a mount after 90 seconds (`DefaultTimeoutStartSec`).
+/// How long a mount with `_netdev` may take to come up: after a power cut the servers boot, too. systemd gives up on a
+/// mount after 90 seconds (`DefaultTimeoutStartSec`).
 const WAIT_AT_BOOT: Duration = Duration::from_secs(75);
 
 /// Longest read and write of one request. GlusterFS's bridge has 128 KiB; its bricks take more from libgfapi.
@@ -349,13 +350,13 @@ fn kernel_flag(word: &str) -> Option<(MountFlags, bool)> {
         "exec" => (MountFlags::NOEXEC, false),
         "nosuid" => (MountFlags::NOSUID, true),
         "suid" => (MountFlags::NOSUID, false),
-        // Ours unmounts when it ends; there is no flag for it.
+        // The mount's process unmounts when it ends anyway; there is no flag for this.
         "auto_unmount" => (MountFlags::empty(), true),
         _ => return None,
     })
 }
 
-/// An option's value on its way to a type.
+/// An option whose value is to be parsed.
 struct Parsed<'a> {
     key: &'a str,
     value: &'a str,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// The port of the management daemon.
 pub const PORT: u16 = 24007;
 
-/// Longest server name that is not passed over (`mount.glusterfs: HOST_NAME_MAX`).
+/// Longer server names are skipped (`mount.glusterfs: HOST_NAME_MAX`).
 const SERVER_BYTES_MAX: usize = 63;
 
 /// Where the volume is described.
@@ -18,7 +18,7 @@ pub enum Source {
     File(PathBuf),
 }
 
-/// Why a source is none.
+/// Why a source cannot be parsed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0:?} names no server and volume; write it as SERVER:/VOLUME")]
@@ -59,7 +59,7 @@ impl Source {
         }
     }
 
-    /// Snapshots cannot be written to.
+    /// Whether the source is a snapshot, which cannot be written to.
     pub fn is_snapshot(&self) -> bool {
         matches!(self, Self::Volume { volfile_id, .. } if volfile_id.starts_with("/snaps/"))
     }

@@ -1,5 +1,5 @@
-//! A mount's control socket: what it counts, the bricks it reaches, its slow operations. The node's daemon gathers that where there
-//! is one; `mortar top`, `mortar trace` and `mortar metrics` ask the mounts themselves.
+//! A mount's control socket, which reports its metrics, its connections to bricks and its slow operations. The node's
+//! daemon collects these if it runs; `mortar top`, `mortar trace` and `mortar metrics` ask the mounts directly.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Answers until the result is dropped. A mount serves as well without it, as where the folder cannot be written.
+    /// Serves the socket until the result is dropped. `None` if it cannot be created, for example in a folder that
+    /// cannot be written; the mount works without it.
     pub(crate) fn answer(self) -> Option<Server> {
         let path = socket();
         let served = std::fs::create_dir_all(MOUNTS_DIR).and_then(|()| serve(&path, Arc::new(self)));

@@ -8,21 +8,21 @@ use crate::host::submounts::Names;
 use crate::kernel::device::Device;
 use crate::nodes::Place;
 
-/// The kernel is told to forget files no more often than that.
+/// The pause between two rounds of dropping files from the kernel's cache.
 const FORGETS_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) async fn forget(device: Arc<Device>, bridge: Arc<Bridge>) {
     loop {
         let files = bridge.nodes().surplus().await;
         let (device, bridge) = (Arc::clone(&device), Arc::clone(&bridge));
-        // The kernel locks their directory, which a request to this mount may hold.
+        // This blocks: the kernel locks each file's directory, which a request to this mount may hold.
         let forgetting = move || forget_all(&device, &files, &bridge.memory().submounts.names());
         let _ = tokio::task::spawn_blocking(forgetting).await;
         tokio::time::sleep(FORGETS_EVERY).await;
     }
 }
 
-/// With the name of a file, the kernel would also take away what is mounted on it.
+/// Drops the names of `files`, except those in `mounted_on`: dropping a name would also remove a mount on it.
 fn forget_all(device: &Device, files: &[Place], mounted_on: &Names) {
     for file in files.iter().filter(|file| !mounted_on.contains(&file.name[..])) {
         // The kernel answers ENOENT for what it has already dropped.

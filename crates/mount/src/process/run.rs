@@ -1,4 +1,5 @@
-//! A mount from its options to its end: into the background, up to a serving volume, unmounted by umount(8) or a signal.
+//! The life of a mount's process: it forks into the background, connects to the volume, mounts and serves it, and ends
+//! on umount(8) or a signal.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Write};
@@ -60,7 +61,7 @@ pub enum Error {
     Refresh(io::Error),
     #[error("cannot {what}: {error}")]
     System { what: &'static str, error: io::Error },
-    /// What the background process said before it ended.
+    /// The error that the background process reported before it ended.
     #[error("{0}")]
     Background(String),
 }
@@ -111,13 +112,13 @@ pub fn run(options: &Options) -> Result<(), Error> {
     }
 }
 
-/// What the background process reports through the pipe when it serves; otherwise its last words.
+/// What the background process writes to the pipe once the mount is up. Any other line is an error message.
 const UP: &str = "up\n";
 
 /// The parent's side: waits for the child's report.
 fn wait_for(report: PipeReader) -> Result<(), Error> {
     let mut said = String::new();
-    // A line, not all: the child keeps its end for last words.
+    // Read one line, not to the end: the child keeps the pipe open for an error message.
     BufReader::new(report).read_line(&mut said).map_err(system("hear from the mount's process"))?;
     match said.as_str() {
         UP => Ok(()),
@@ -126,10 +127,10 @@ fn wait_for(report: PipeReader) -> Result<(), Error> {
     }
 }
 
-/// The child's side: never returns to the caller's caller, whose work the parent does.
+/// The child's side. Never returns, because the parent continues the caller's work.
 ///
-/// It stays in the caller's process group until the volume is mounted: under autofs (`x-systemd.automount`) everybody else
-/// who looks at the directory waits for this mount.
+/// The child stays in the caller's process group until the volume is mounted: under autofs (`x-systemd.automount`) a
+/// process of any other group that looks at the directory waits for this mount.
 fn background(options: &Options, report: PipeWriter) -> ! {
     let _ = std::env::set_current_dir("/");
     observe(options);
@@ -141,7 +142,7 @@ fn background(options: &Options, report: PipeWriter) -> ! {
         Ok(()) => std::process::exit(0),
         Err(error) => {
             tracing::error!(%error, "the mount ends");
-            // Nobody reads any more when the mount was up.
+            // If the mount was up, the parent has ended and this write fails.
             let _ = writeln!(words, "{error}");
             std::process::exit(1)
         }
@@ -156,7 +157,7 @@ struct Ready {
 impl Ready {
     fn tell(&mut self) {
         let Some(mut parent) = self.parent.take() else { return };
-        // Before the parent ends: a terminal that is closed next must not end the mount.
+        // Before the parent ends: closing the terminal afterwards must not end the mount.
         let _ = rustix::process::setsid();
         let _ = parent.write_all(UP.as_bytes());
         if let Ok(null) = File::options().read(true).write(true).open("/dev/null") {
@@ -183,16 +184,16 @@ fn serve(options: &Options, ready: Ready) -> Result<(), Error> {
         std::fs::write(path, format!("{}\n", std::process::id())).map_err(system("write the pid file"))?;
     }
     if options.face == Face::Glusterfs {
-        // What `pidof` and `killall` of scripts look for.
+        // Scripts look for this name with `pidof` and `killall`.
         let _ = rustix::thread::set_name(c"glusterfs");
     }
-    // Counts for the threads that are started from here on.
+    // Threads that are started after this inherit the setting.
     if let Err(error) = mortar_sys::daemon::serve_file_system() {
         tracing::debug!(%error, "the kernel is not told that this process serves a file system");
     }
     let runtime = crate::process::runtime::build(options.threads).map_err(system("start threads"))?;
     let ended = runtime.block_on(serve_until_unmounted(options, ready));
-    // A blocked lock of a volume that is gone must not keep an unmounted process.
+    // A lock request that is blocked on a lost volume must not keep the process alive after the unmount.
     runtime.shutdown_timeout(Duration::from_secs(1));
     if let Some(path) = &options.pid_file {
         let _ = std::fs::remove_file(path);
@@ -246,7 +247,7 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    // Busy: it goes away from the name space now and ends with its last user.
+    // If the mount is busy, detach it now; it ends with its last user.
     if mounted.unmount(false).is_err() {
         mounted.unmount(true).map_err(system("unmount"))?;
     }
@@ -256,8 +257,8 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     Ok(result?)
 }
 
-/// Gives back what the replicate layers hold, so that no dirty mark is left for the healer. A brick that does not answer
-/// may not keep the process: its marks are healed when it returns.
+/// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer. A brick
+/// that does not answer must not keep the process alive: its marks are healed when it returns.
 async fn quiesce(switch: &Switch) {
     for set in switch.graph().replica_sets() {
         if tokio::time::timeout(QUIESCE_LIMIT, set.layer.quiesce()).await.is_err() {
@@ -272,12 +273,12 @@ fn attachment(options: &Options) -> Attachment {
         flags |= MountFlags::RDONLY;
     }
     Attachment {
-        // As it is written: `mount -a` compares the texts, and would mount the volume again.
+        // The source as it was typed: `mount -a` compares the texts, and would otherwise mount the volume again.
         source: options.source_text.clone(),
         subtype: options.face.subtype().to_owned(),
         flags,
         allow_other: true,
-        // With ACLs the kernel checks them, and permission bits by them.
+        // With ACL support the kernel checks the permission bits anyway.
         default_permissions: !options.config.acl,
         max_read: TRANSFER_BYTES_MAX,
         further: options.further.clone(),
@@ -352,7 +353,7 @@ impl Volume {
         self.top().fop(&Context::default(), lookup).await.map(drop).map_err(|failure| failure.errno)
     }
 
-    /// Takes up changes of the volume for as long as it is served. A mount of a volfile on disk hears of none.
+    /// Applies new volfiles for as long as the volume is served. A mount of a volfile on disk gets none.
     async fn follow(self) {
         match self.server {
             Some(server) => self.switch.follow(server).await,
@@ -368,10 +369,11 @@ fn heal_on_access(sets: &[ReplicaSet]) {
     }
 }
 
-/// Between two attempts to find a server.
+/// The pause between two attempts to reach a server.
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// Asks for the volume as often as the options say. At boot the servers are waited for; one that answers no is believed.
+/// Fetches the volfile, with as many attempts as the options say. At boot it retries until the mount timeout. A
+/// server's refusal is final.
 async fn volfile_server(
     asked: &getspec::Options,
     options: &Options,
@@ -396,7 +398,7 @@ async fn volfile_server(
     }
 }
 
-/// Waits for the bricks. At boot a brick that does not run is about to be started.
+/// Waits for the bricks. At boot it also waits for a brick that is not running, which is about to be started.
 async fn wait_up(graph: &Graph, options: &Options, begun: Instant) -> Result<(), WaitError> {
     loop {
         let left = options.wait.saturating_sub(begun.elapsed());
@@ -407,8 +409,8 @@ async fn wait_up(graph: &Graph, options: &Options, begun: Instant) -> Result<(),
     }
 }
 
-/// Changes a mount that is there: read-only or not, and the kernel's flags; and has it take up the newest volfile. It
-/// follows changes anyway: who remounts after a change of the volume can rely on it from then on.
+/// Changes the read-only state and the kernel's flags of an existing mount, and makes it load the newest volfile. A
+/// mount follows changes anyway, but after a remount an admin can rely on the change being in effect.
 fn remount(options: &Options) -> Result<(), Error> {
     let directory = options.directory.canonicalize().unwrap_or_else(|_| options.directory.clone());
     let found = mount_table::mounted_source(&directory).ok_or_else(|| Error::NotMounted(directory.clone()))?;
@@ -420,7 +422,7 @@ fn remount(options: &Options) -> Result<(), Error> {
     mount_remount(directory.as_path(), flags, c"").map_err(|error| Error::Remount(error.into()))?;
     let mut answer = [0; 16];
     match rustix::fs::getxattr(&directory, keys::REFRESH, &mut answer[..]) {
-        // A mount of a volfile on disk.
+        // The errors come from a mount of a volfile on disk, which has nothing to refresh.
         Ok(_) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NODATA) => Ok(()),
         Err(error) => Err(Error::Refresh(error.into())),
     }

@@ -53,7 +53,7 @@ impl Running {
         let forgetting = AbortOnDropHandle::new(tokio::spawn(node_limit::forget(device, Arc::clone(&bridge))));
         let serving = tokio::spawn(session.serve());
         let (at, bytes) = (mounted.clone(), wishes.transfer_bytes_max);
-        // Asks the mount itself for its device number, so not from a thread that has to answer.
+        // This stats the mount itself for its device number, so it must not run on a thread that answers requests.
         tokio::task::spawn_blocking(move || at.set_read_ahead(bytes));
         Ok(Self { mounted, bridge, serving, _forgetting: forgetting })
     }
@@ -66,7 +66,7 @@ impl Running {
         &self.bridge
     }
 
-    /// Waits until the kernel has unmounted and the work behind is done.
+    /// Waits until the kernel has unmounted and the background tasks are done.
     pub async fn ended(self) -> Result<(), Error> {
         match self.serving.await {
             Ok(ended) => Ok(ended?),

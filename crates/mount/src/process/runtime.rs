@@ -1,6 +1,7 @@
-//! The mount's threads: they stay awake for a moment when requests come in close succession ([`mortar_logic::busy_poll`]).
+//! The mount's threads. They busy-poll briefly before they sleep when requests come in close succession
+//! ([`mortar_logic::busy_poll`]).
 //!
-//! Only idle processor time is spent: while it looks, a thread yields to every other that can run.
+//! Only idle processor time is spent: while it polls, a thread yields to every other thread that can run.
 
 use std::cell::Cell;
 use std::io;
@@ -30,18 +31,18 @@ pub(crate) fn build(threads: usize) -> io::Result<Runtime> {
     Ok(runtime)
 }
 
-/// What the threads of one runtime know of their waits.
+/// The busy-polling state that the threads of one runtime share.
 #[derive(Default)]
 struct Lookout {
-    /// Where work comes from: events, and tasks woken by other threads. Without it every thread sleeps at once.
+    /// What is polled: I/O events, and tasks woken by other threads. If unset, threads sleep without polling.
     source: OnceLock<(EventQueue, RuntimeMetrics)>,
-    /// One thread looks at a time; what it finds is for all.
+    /// Whether a thread is polling. One thread polls for all.
     is_looking: AtomicBool,
     window: Mutex<Window>,
 }
 
 thread_local! {
-    /// When this thread began to wait, if it was the one to look, and the longest time that another thread then took.
+    /// If this thread polled: when it began to wait, and the longest time that one of its yields took.
     static WAITING: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
 }
 

@@ -27,13 +27,13 @@ use mortar_types::Errno;
 /// What wakes the reader: a request, or the end of the mount, which the device reports as an error only.
 const EVENTS: Interest = Interest::READABLE.add(Interest::ERROR);
 
-/// So many requests are taken while others wait for the thread.
+/// The reader yields to the thread's other tasks after this many requests.
 const REQUESTS_AT_ONCE: u32 = 16;
 
 /// How long unmounting waits for releases and the like.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
 
-/// Requests that wait for a lock and can be interrupted, by their unique number.
+/// Requests that wait for a lock and can be interrupted, by their `unique`.
 #[derive(Debug, Default)]
 struct Waiting {
     by_unique: Mutex<HashMap<u64, oneshot::Sender<()>>>,
@@ -115,7 +115,7 @@ impl Session {
         Ok(session)
     }
 
-    /// Whether the kernel can doubt a name without dropping it (Linux 6.2).
+    /// Whether the kernel can expire a name without dropping it (Linux 6.2).
     pub(crate) const fn expires_names(&self) -> bool {
         self.offered & init_flags::HAS_EXPIRE_ONLY != 0
     }
@@ -181,8 +181,8 @@ impl Session {
             }
         }
         .boxed();
-        // The first step here: what is at hand is answered without a task, and what must be asked of the bricks is on
-        // its way before another request is looked at. The task polls again and so misses nothing.
+        // Poll once here: a request that needs no brick is answered without a task, and any other is sent to the bricks
+        // before the next one is read. The task polls again, so no wakeup is lost.
         if answering.poll_unpin(&mut Context::from_waker(Waker::noop())).is_pending() {
             tokio::spawn(answering);
         }

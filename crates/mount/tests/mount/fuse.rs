@@ -1,4 +1,4 @@
-//! The adapter behind a real kernel, over a volume in memory.
+//! The adapter behind a real kernel, over a volume of one local brick.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{IoSlice, Read, Seek, SeekFrom, Write};
@@ -14,7 +14,7 @@ use rustix::io::ReadWriteFlags;
 
 use crate::support::TestMount;
 
-/// Whether it comes true within a second.
+/// Whether `condition` becomes true within a second.
 fn soon(mut condition: impl FnMut() -> bool) -> bool {
     (0..100).any(|_| {
         std::thread::sleep(Duration::from_millis(10));
@@ -169,7 +169,8 @@ fn direct_io_reads_what_was_written() {
     assert_eq!(back, vec![7; 4096]);
 }
 
-/// Through the page cache the kernel sends an FSYNC, where that is by-passed only the write itself says it.
+/// After a write through the page cache the kernel sends an FSYNC. With direct I/O only the write's flags ask for the
+/// sync.
 #[test]
 fn a_single_synchronous_write_reaches_the_disk() {
     for direct_io in [DirectIo::Asked, DirectIo::Always] {
@@ -185,7 +186,7 @@ fn a_single_synchronous_write_reaches_the_disk() {
     }
 }
 
-/// As databases and qemu write. Nobody waits within the call, and the kernel sends no FSYNC.
+/// Databases and qemu write this way: the call is asynchronous, and the kernel sends no FSYNC.
 #[test]
 fn a_synchronous_write_that_nobody_waits_for_within_the_call_reaches_the_disk() {
     let Some(mount) = TestMount::new() else { return };
@@ -273,11 +274,11 @@ fn locks_exclude_and_end_with_the_last_close() {
     let refused = rustix::fs::flock(&second, FlockOperation::NonBlockingLockShared);
     assert_eq!(refused, Err(rustix::io::Errno::AGAIN));
     drop(first);
-    // Not at once: a process that another test starts at this moment has the file open until it executes.
+    // Not immediately: a process that another test forks at this moment has the file open until it executes.
     assert!(soon(|| rustix::fs::flock(&second, FlockOperation::NonBlockingLockShared).is_ok()));
 }
 
-/// As on Linux's own file systems: mail programs hold both at once.
+/// As on Linux's own file systems: mail programs hold both kinds at the same time.
 #[test]
 fn flock_and_fcntl_locks_are_apart() {
     let Some(mount) = TestMount::new() else { return };
@@ -319,7 +320,7 @@ fn a_close_without_locks_and_a_read_cost_no_needless_fop() {
     mount.volume.take_calls();
     file.write_all(b"y").unwrap();
     file.write_all(b"z").unwrap();
-    // A release may come late; it is nobody's wait.
+    // A release runs in the background and may come late.
     let calls: Vec<_> = mount.volume.take_calls().into_iter().filter(|kind| *kind != FopKind::Release).collect();
     assert_eq!(calls, [FopKind::Write, FopKind::Write]);
 }
@@ -398,7 +399,7 @@ fn a_write_by_another_user_clears_set_user_id() {
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777);
 }
 
-/// For these the kernel does not say that the bits must go.
+/// For fallocate(2) the kernel does not say that the set-id bits must be cleared.
 #[test]
 fn changes_of_space_by_another_user_clear_set_user_id_at_once() {
     if !mortar_testkit::needs::met("fallocate", &[mortar_testkit::needs::Need::Program("fallocate", "util-linux")]) {

@@ -27,7 +27,7 @@ fn open(directory: &Path) -> Dir {
     Dir::new(rustix::fs::open(directory, flags, Mode::empty()).unwrap()).unwrap()
 }
 
-/// The next name that is no dot.
+/// The next name other than `.` and `..`.
 fn next(dir: &mut Dir) -> Option<String> {
     loop {
         let name = dir.read()?.unwrap().file_name().to_str().unwrap().to_owned();
@@ -114,7 +114,7 @@ fn what_the_kernel_has_listed_is_listed_again_without_the_volume() {
     assert_eq!(list(), 50);
     // The first listing is closed in the background.
     assert!(mount.volume.take_calls().iter().all(|call| *call == FopKind::Releasedir));
-    // An xattr may be an ACL: the volume says again who can list.
+    // An xattr may be an ACL, so the volume must check the permission to list again.
     rustix::fs::setxattr(&directory, "user.k", b"v", XattrFlags::empty()).unwrap();
     assert_eq!(list(), 50);
     assert!(mount.volume.take_calls().contains(&FopKind::Opendir));
@@ -151,7 +151,7 @@ fn a_listing_goes_on_wherever_it_is_told_to() {
             std::iter::from_fn(|| dir.read()).map(|entry| entry.unwrap().file_name().to_owned()).collect();
         assert_eq!(follows, names[at + 1..], "after entry {at}");
     }
-    // The same through one descriptor, in the middle of its listing.
+    // Seek on a descriptor that is in the middle of its listing.
     let mut dir = open(&directory);
     for _ in 0..300 {
         next(&mut dir);
@@ -169,7 +169,7 @@ fn a_tree_is_removed_while_it_is_listed() {
     next(&mut dir);
     let status = Command::new("rm").arg("-rf").arg(&directory).status().unwrap();
     assert!(status.success() && !directory.exists());
-    // What the other had fetched may still come, once each; nothing of it exists.
+    // Entries that `dir` had prefetched may still come, once each, but none of them exists.
     let counts = counted(rest(&mut dir));
     assert!(counts.values().all(|count| *count == 1));
     for name in counts.keys() {
@@ -217,7 +217,7 @@ fn two_threads_share_one_open_directory() {
 /// Files in the tests of what was fetched ahead: the first answer holds less than half of them.
 const FILES: u32 = 200;
 
-/// A listing that is begun, and the names that it has not shown, which are on their way.
+/// A listing in progress, and the names that it has not returned yet, which are being prefetched.
 struct Begun {
     dir: Dir,
     directory: PathBuf,
@@ -229,7 +229,7 @@ impl Begun {
         let mut dir = open(&directory);
         let seen: Vec<_> = (0..20).map(|_| next(&mut dir).unwrap()).collect();
         let begun = Self { dir, directory, unseen: Vec::new() };
-        // The kernel asks for attributes only while somebody makes use of them.
+        // The kernel uses READDIRPLUS only while the application uses the attributes.
         seen.iter().for_each(|name| drop(fs::metadata(begun.path(name))));
         std::thread::sleep(Duration::from_millis(20));
         let all = (0..FILES).map(|number| format!("file-{number:05}"));
@@ -257,7 +257,7 @@ fn what_was_written_meanwhile_is_not_unwritten_by_the_listing() {
     let directory = mount.path("dir");
     fill(&directory, FILES);
     let mut begun = Begun::new(directory);
-    // All that the volume told before these writes says that the files are empty.
+    // All entries that were prefetched before these writes say that the files are empty.
     for name in &begun.unseen {
         File::options().append(true).open(begun.path(name)).unwrap().write_all(b"12345").unwrap();
     }
@@ -338,7 +338,7 @@ fn a_listing_that_pauses_shows_no_old_attributes() {
     std::thread::sleep(Duration::from_millis(1100));
     let mut begun = Begun::new(directory);
     std::thread::sleep(Duration::from_millis(1100));
-    // Behind the mount's back: only age can tell.
+    // Changed directly on the brick: the mount gets no recall, so only the timeout helps.
     let brick = mount.volume.directory().join("dir");
     begun.unseen.iter().for_each(|name| fs::write(brick.join(name), "elsewhere").unwrap());
     // The kernel's own buffer, filled before, ages too.

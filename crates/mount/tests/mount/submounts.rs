@@ -1,4 +1,4 @@
-//! What is mounted below a volume stays there when the mount has to doubt its names.
+//! What is mounted below a volume stays there when the mount invalidates its names.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;

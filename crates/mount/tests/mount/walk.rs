@@ -14,7 +14,7 @@ use crate::support::TestMount;
 
 const FILES: usize = 300;
 
-/// A mount with files that the kernel does not know yet, and will believe for so long.
+/// A mount with files that the kernel does not know yet, and will cache for `timeout`.
 fn mount_with_files(timeout: Duration) -> Option<TestMount> {
     let config = Config { attribute_timeout: timeout, entry_timeout: timeout, ..Config::default() };
     let mount = TestMount::with(config)?;
@@ -76,7 +76,7 @@ fn a_write_after_the_listing_was_fetched_is_shown() {
     assert_eq!(fs::symlink_metadata(file(&mount, 100)).unwrap().size(), 15);
 }
 
-/// Its removal is a change of the other name's file, which it does not name.
+/// Removing one name changes the link count under the file's other name, which the request does not mention.
 #[test]
 fn a_name_removed_after_the_listing_was_fetched_counts_for_the_files_other_name() {
     let Some(mount) = mount_with_files(LONG) else { return };

@@ -1,11 +1,12 @@
-//! Directories whose files are looked up one after the other: a listing fetched meanwhile answers the lookups to come.
+//! Detects a *walk*, in which the files of a directory are looked up one after another, and answers the later lookups
+//! from a prefetched listing.
 //!
 //! A lookup costs a round trip to every replica, an entry of a listing a fraction of that. So when several lookups miss
-//! in one directory, portions of its listing are fetched in the background, no more than a few entries for each lookup
-//! that was made, and lookups are answered from them: with what is left of the time for which the kernel may believe
-//! attributes, counted from when the portion was asked. An answer is given once; who looks the name up again (after
-//! ESTALE, say) asks the volume. What this mount changed since, and what the volume said that others changed, is not
-//! answered from here (see [`mortar_logic::changes`]), nor are directories, whose lookup does more than tell attributes.
+//! in one directory, portions of its listing are fetched in the background, at most a few entries for each lookup that
+//! was made. Lookups are answered from them with what remains of the attribute timeout, counted from when the portion
+//! was requested. Each entry is used once; a second lookup of the name (after ESTALE, say) goes to the volume. Entries
+//! that this mount or another client has changed since are not used (see [`mortar_logic::changes`]). Nor are
+//! directories, whose lookup does more than return attributes.
 //!
 //! ```text
 //!   Idle --lookups--> Fetching --portion--> Idle ... --end--> Listed --timeout--> Idle
@@ -28,12 +29,12 @@ use self::table::{Asked, Place, Walks, Wanted};
 use super::timeouts::{Timeouts, Trust};
 use super::volume::Volume;
 
-/// What a portion asks, bytes on the wire.
+/// Wire bytes requested for one portion.
 const PORTION_BYTES: u32 = 48 * 1024;
-/// The same when contents come with the entries.
+/// Wire bytes requested for one portion that includes the contents of small files.
 const CONTENTS_BYTES: u32 = 256 * 1024;
 
-/// Fetches ahead, and answers from what it has.
+/// Prefetches listings, and answers lookups from them.
 pub(super) struct Walker {
     volume: Volume,
     trust: Trust,
@@ -42,12 +43,12 @@ pub(super) struct Walker {
 }
 
 impl Walker {
-    /// `changes`: where all is noted that outdates entries.
+    /// `changes`: the recent changes that prefetched entries are checked against.
     pub(super) fn new(volume: Volume, trust: Trust, changes: Arc<Changes>) -> Arc<Self> {
         Arc::new(Self { volume, trust, changes, walks: Walks::default() })
     }
 
-    /// What a walk has at hand of a name that is looked up, and how long that may still be believed.
+    /// The prefetched attributes for a name and what remains of their timeouts; `None` if there is no fresh entry.
     pub(super) fn find(self: &Arc<Self>, ctx: &Context, dir: Gfid, name: &Bytes) -> Option<(Iatt, Timeouts)> {
         let timeouts = self.trust.now();
         let (found, wanted) = self.walks.find(dir, name, Instant::now(), timeouts.both())?;
@@ -57,7 +58,7 @@ impl Walker {
         Some((found.stat, timeouts.after(found.age)))
     }
 
-    /// The volume found a file in `dir`: perhaps it is time to fetch ahead.
+    /// Records that the volume answered the lookup of a file in `dir`, and starts a prefetch if one is due.
     pub(super) fn walk_on(self: &Arc<Self>, ctx: &Context, dir: Gfid) {
         let believed_for = self.trust.now().both();
         if believed_for.is_zero() {
@@ -65,7 +66,7 @@ impl Walker {
         }
         let wanted = self.walks.missed(dir, Instant::now(), believed_for);
         if self.walks.needs_sweeper() {
-            // Not waited for at the unmount, which closes all that is open.
+            // Not a background task of the volume: the unmount closes all that is open, and need not wait for it.
             tokio::spawn(sweep(Arc::downgrade(self)));
         }
         if let Some(wanted) = wanted {
@@ -73,7 +74,8 @@ impl Walker {
         }
     }
 
-    /// A file was opened for reading: contents are worth fetching where its name was found. `dir`: finds out where that was.
+    /// Records that a file was opened for reading, so that prefetches in its directory include contents. `dir` returns
+    /// that directory.
     pub(super) fn note_opened(&self, dir: impl FnOnce() -> Option<Gfid>) {
         if self.walks.is_empty() {
             return;
@@ -99,7 +101,7 @@ impl Walker {
         };
         let asked = Asked { at: Instant::now(), watch: self.changes.watch() };
         let (size, xdata) = match wanted.contents {
-            // How small a file must be for it, the layer below knows that keeps the contents.
+            // The layer below that caches contents fills in the size limit.
             true => (CONTENTS_BYTES, Some(Dict::new().with(keys::CONTENT, Value::Uint(0)))),
             false => (PORTION_BYTES, None),
         };
@@ -120,12 +122,12 @@ impl Walker {
     }
 
     async fn close(&self, gfid: Gfid, fd: Fd) {
-        // Nobody waits for it, and a brick that is gone has closed it.
+        // No caller waits for the result, and a brick that is gone has already closed the directory.
         let _ = self.volume.asked_by(&Context::default()).ask(Releasedir { gfid, fd, xdata: None }).await;
     }
 }
 
-/// Looks after the walks until there are none.
+/// Periodically drops expired entries and walks. Ends when no walk is left.
 async fn sweep(walker: Weak<Walker>) {
     while let Some(walker) = walker.upgrade() {
         let (closed, more) = walker.walks.sweep(Instant::now(), walker.trust.now().both());

@@ -1,33 +1,33 @@
-//! When it is time to fetch ahead in one directory, and how much the lookups in it have paid for.
+//! Decides when to prefetch in one directory. Each lookup there earns a budget of entries.
 
 use std::time::{Duration, Instant};
 
-/// Lookups in a directory, each within [`PACE`] of the one before, that make a walk.
+/// How many lookups in a directory, each within [`PACE`] of the previous one, start a walk.
 pub(super) const LOOKUPS_MIN: u64 = 3;
-/// Lookups further apart than this have nothing to do with each other.
+/// Lookups further apart than this do not belong to one walk.
 pub(super) const PACE: Duration = Duration::from_millis(200);
-/// Entries fetched for every lookup of the walk: one costs about a twentieth of a lookup.
+/// How many entries may be fetched for each lookup of the walk. An entry costs about a twentieth of a lookup.
 pub(super) const ENTRIES_PER_LOOKUP: u64 = 8;
-/// After so many entries, fewer than one answer for this many lookups shows that the wrong files are listed.
+/// After this many entries, a walk is useless if it answered fewer than one in `LOOKUPS_PER_ANSWER_MAX` lookups.
 pub(super) const JUDGED_AFTER: u64 = 2048;
 const LOOKUPS_PER_ANSWER_MAX: u64 = 8;
-/// How long a directory is left alone then.
+/// How long nothing is prefetched in a directory after its walk was found useless.
 pub(super) const USELESS_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
     Idle,
     Fetching,
-    /// All of it was asked for, at this time at the earliest.
+    /// The whole directory was fetched. Holds the time at which the listing began.
     Listed(Instant),
     Useless(Instant),
 }
 
-/// How the lookups in a directory follow each other, and what came of fetching ahead of them.
+/// The timing of the lookups in a directory, and how useful prefetching has been there.
 #[derive(Debug)]
 pub(super) struct Pace {
     pub(super) stage: Stage,
-    /// Of the walk so far.
+    /// The lookups of this walk so far.
     lookups: u64,
     answered: u64,
     fetched: u64,
@@ -37,15 +37,15 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// A first file was looked up.
+    /// The state after the first lookup in a directory.
     pub(super) const fn new(now: Instant) -> Self {
         Self { stage: Stage::Idle, lookups: 1, answered: 0, fetched: 0, opened: false, last: now }
     }
 
-    /// A file was looked up.
+    /// Counts a lookup.
     fn counts(&mut self, now: Instant) {
         if now.saturating_duration_since(self.last) > PACE {
-            // What was fetched was paid for by the lookups before.
+            // After a pause the counts start over: the earlier lookups have paid for what was fetched.
             (self.lookups, self.answered, self.fetched) = (0, 0, 0);
             self.opened = false;
         }
@@ -53,18 +53,18 @@ impl Pace {
         self.lookups += 1;
     }
 
-    /// An entry fetched ahead answered a lookup.
+    /// Counts a lookup that a prefetched entry answered.
     pub(super) fn answered(&mut self, now: Instant) {
         self.counts(now);
         self.answered += 1;
     }
 
-    /// An entry was fetched ahead.
+    /// Counts a prefetched entry.
     pub(super) const fn fetched(&mut self) {
         self.fetched += 1;
     }
 
-    /// Counts a lookup that the volume answered. Whether it is time to fetch; see [`Self::is_due`].
+    /// Counts a lookup that the volume answered. Returns whether it is time to fetch; see [`Self::is_due`].
     pub(super) fn missed(&mut self, now: Instant, believed_for: Duration) -> bool {
         self.counts(now);
         if let Stage::Listed(begun) | Stage::Useless(begun) = self.stage {
@@ -78,7 +78,7 @@ impl Pace {
         self.is_due(now)
     }
 
-    /// Whether it is time to fetch, which the caller then does.
+    /// Returns whether it is time to fetch. If so, the stage becomes `Fetching` and the caller must fetch.
     pub(super) fn is_due(&mut self, now: Instant) -> bool {
         if self.stage != Stage::Idle {
             return false;

@@ -25,9 +25,9 @@ pub(super) struct Walks {
 #[derive(Debug, Default)]
 struct Inner {
     walks: HashMap<Gfid, Walk>,
-    /// Entries in all of them.
+    /// The number of entries in all walks.
     held: usize,
-    /// Somebody looks after walks that are over.
+    /// Whether a sweeper task is running.
     swept: bool,
 }
 
@@ -35,7 +35,7 @@ struct Inner {
 #[derive(Debug)]
 struct Walk {
     pace: Pace,
-    /// Where the listing goes on; its directory is open.
+    /// Where the listing continues; `Some` while the directory is open.
     place: Option<Place>,
     entries: HashMap<Bytes, Ahead>,
 }
@@ -48,14 +48,14 @@ pub(super) struct Place {
     pub(super) begun: Instant,
 }
 
-/// An entry that nobody has asked for yet.
+/// A prefetched entry that no lookup has used yet.
 #[derive(Debug)]
 struct Ahead {
     stat: Iatt,
     portion: Arc<Asked>,
 }
 
-/// When a portion was asked, and what changed since.
+/// When a portion was requested, and the changes since then.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) at: Instant,
@@ -87,8 +87,8 @@ impl Walk {
 }
 
 impl Walks {
-    /// Answers a lookup of `name` in `dir` from what is at hand, if it may be believed for some time yet; and what to fetch
-    /// ahead now, if anything.
+    /// Takes the prefetched entry for `name` in `dir`; `None` if there is none or it is stale. Also returns what to
+    /// fetch next, if a fetch is due.
     pub(super) fn find(
         &self,
         dir: Gfid,
@@ -110,11 +110,11 @@ impl Walks {
         Some((Found { stat, age }, is_due.then(|| walk.next())))
     }
 
-    /// The volume found a file in `dir`. What to fetch ahead now, if anything.
+    /// Records that the volume answered the lookup of a file in `dir`. Returns what to fetch now, if anything.
     pub(super) fn missed(&self, dir: Gfid, now: Instant, believed_for: Duration) -> Option<Wanted> {
         let mut inner = self.inner.lock();
         if !inner.walks.contains_key(&dir) {
-            // The first look costs no more than this.
+            // The first lookup in a directory only registers it.
             if inner.walks.len() < WALKS_MAX {
                 inner.walks.insert(dir, Walk::new(now));
             }
@@ -127,7 +127,7 @@ impl Walks {
         walk.pace.missed(now, believed_for).then(|| walk.next())
     }
 
-    /// A file in `dir` was opened for reading.
+    /// Records that a file in `dir` was opened for reading.
     pub(super) fn opened(&self, dir: Gfid) {
         if let Some(walk) = self.inner.lock().walks.get_mut(&dir) {
             walk.pace.opened = true;
@@ -138,8 +138,8 @@ impl Walks {
         self.inner.lock().walks.is_empty()
     }
 
-    /// Takes a portion. `next`: where the listing goes on, `None` at its end. The open directory, when nobody needs it
-    /// any more.
+    /// Stores a fetched portion. `next`: where the listing continues, `None` at its end. Returns the directory's fd if
+    /// it is no longer needed and the caller must close it.
     pub(super) fn fetched(
         &self,
         dir: Gfid,
@@ -165,21 +165,20 @@ impl Walks {
         next.is_none().then_some(place.fd)
     }
 
-    /// The listing could not be had, or not gone on with: its directory is the caller's to close.
+    /// Records that opening or reading the directory failed. The caller closes the directory.
     pub(super) fn failed(&self, dir: Gfid, now: Instant) {
         if let Some(walk) = self.inner.lock().walks.get_mut(&dir) {
             (walk.pace.stage, walk.place) = (Stage::Useless(now), None);
         }
     }
 
-    /// Whether the caller is to call [`Self::sweep`] from time to time from now on.
+    /// Returns true if the caller must start a task that calls [`Self::sweep`] periodically.
     pub(super) fn needs_sweeper(&self) -> bool {
         let mut inner = self.inner.lock();
         !inner.walks.is_empty() && !std::mem::replace(&mut inner.swept, true)
     }
 
-    /// Drops what is over: entries that nobody may believe any more, walks that nobody goes on with. The directories to
-    /// close, and whether there is something left to look after.
+    /// Drops expired entries and idle walks. Returns the directories to close, and whether any walk is left.
     pub(super) fn sweep(&self, now: Instant, believed_for: Duration) -> (Vec<(Gfid, Fd)>, bool) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
@@ -188,7 +187,7 @@ impl Walks {
         inner.walks.retain(|dir, walk| {
             walk.entries.retain(|_, ahead| now.saturating_duration_since(ahead.portion.at) < believed_for);
             let stays = walk.pace.is_remembered(now, believed_for);
-            // Nobody goes on with it soon. While a portion is fetched the fetcher has it.
+            // Close the directory of a walk that will not continue soon. A walk that is fetching always stays.
             if !stays || matches!(walk.pace.stage, Stage::Useless(_)) {
                 closed.extend(walk.place.take().map(|place| (*dir, place.fd)));
             }

@@ -22,9 +22,9 @@ use tokio::sync::Notify;
 const O_RDWR: u32 = 2;
 
 pub(crate) struct Volume {
-    /// The mount's.
+    /// The mount's connection to the brick.
     connection: Arc<Connection>,
-    /// For what the tests change themselves.
+    /// A second connection, for changes that tests make as another client.
     other: Arc<dyn Fops>,
     runtime: Handle,
     directory: tempfile::TempDir,
@@ -33,7 +33,7 @@ pub(crate) struct Volume {
     pub(crate) lacks_fsync: AtomicBool,
     /// Writes that are to be on the disk when they are answered.
     synchronous_writes: AtomicUsize,
-    /// The MKDIR of `slow` has begun, and it may end.
+    /// The first is notified when the MKDIR of `slow` has begun; the second lets it finish.
     slow: (Notify, Notify),
 }
 
@@ -57,7 +57,7 @@ impl Volume {
         }))
     }
 
-    /// From now on the mount may believe what it was told until it is recalled.
+    /// Makes the volume promise recalls from now on.
     pub(crate) fn promise(&self) {
         self.promises.store(true, Ordering::Relaxed);
     }
@@ -67,7 +67,7 @@ impl Volume {
         self.directory.path()
     }
 
-    /// What the mount has asked for since the last look.
+    /// The fops that the mount has sent since the last call.
     pub(crate) fn take_calls(&self) -> Vec<FopKind> {
         self.connection.take_kinds()
     }
@@ -147,7 +147,7 @@ impl Fops for Volume {
             Request::Write(write) if write.flags & O_DSYNC != 0 => {
                 self.synchronous_writes.fetch_add(1, Ordering::Relaxed);
             }
-            // As over a network: what is asked ahead is under way for a while.
+            // As over a network: a prefetch is in flight for a while.
             Request::Readdir(_) | Request::Readdirp(_) => tokio::time::sleep(Duration::from_millis(1)).await,
             _ => {}
         }
