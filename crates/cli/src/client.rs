@@ -26,7 +26,7 @@ pub enum CallError {
     /// This node's daemon cannot reach the member that was to answer.
     #[error("{0}")]
     MemberAway(String),
-    /// The daemon refused, in its words.
+    /// The daemon refused, with its own message.
     #[error(transparent)]
     Refused(#[from] mortar_api::Error),
     /// The connection broke or the answer is not what the API promises.
@@ -47,7 +47,7 @@ impl Client {
         Self { socket: socket.to_owned(), timeout, member: None }
     }
 
-    /// Another member answers, by way of this daemon.
+    /// Makes this daemon forward calls to `member`, if one is given.
     #[must_use]
     pub fn answered_by(self, member: Option<String>) -> Self {
         Self { member, ..self }

@@ -1,4 +1,4 @@
-//! From words to a command: what the admin means, checked as far as words alone can tell.
+//! Parses the arguments into a command, and checks it as far as that is possible without the daemon.
 
 mod words;
 
@@ -111,7 +111,7 @@ pub enum Command {
         limit: usize,
     },
     PoolStatus,
-    /// Live.
+    /// `mortar top`, which refreshes its screen.
     PoolTop {
         volume: Option<String>,
     },
@@ -127,7 +127,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// As with `force` at its end, where that only overrides warnings.
+    /// Sets `force` on the commands where it only overrides warnings.
     pub(crate) fn insist(&mut self) {
         match self {
             Self::VolumeCreate(create) => create.force = true,
@@ -141,7 +141,7 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GetState {
     pub folder: PathBuf,
-    /// `None`: named by the time.
+    /// The file's name; `None` for a name with the current time.
     pub file: Option<String>,
     pub content: StateContent,
 }
@@ -151,7 +151,7 @@ pub enum StateContent {
     Usual,
     /// With the bricks' clients.
     Detail,
-    /// Every option of every volume, and nothing else of them.
+    /// Only the name and all options of each volume.
     VolumeOptions,
 }
 
@@ -180,18 +180,18 @@ pub enum HealView {
 #[derive(Debug)]
 pub enum Asked {
     Command(Command),
-    /// A volume that does not exist yet; nobody is asked.
+    /// `mortar plan`: a volume that does not exist yet. No daemon is asked.
     Plan(Planned),
     Help(Topic),
-    /// A code of `mortar status`, or all.
+    /// `mortar explain`: one code of `mortar status`, or `None` for all codes.
     Explain(Option<String>),
     Role(Box<Top>),
 }
 
-/// Words that are no command.
+/// Why the words are not a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Misuse {
-    /// The word at `position` fits nothing there.
+    /// The word at `position` is not a known subcommand there.
     UnknownWord { word: String, position: usize },
     /// The words end in the middle of a command.
     Incomplete,
@@ -218,7 +218,7 @@ const ROLES: [&str; 15] = [
     "man",
 ];
 
-/// Reads the words after the program's name. `roles`: whether the binary's own roles are among the words.
+/// Parses the words after the program's name. `roles`: whether the commands that only `mortar` has are accepted.
 pub fn parse(words: &[String], roles: bool) -> Result<Asked, Misuse> {
     if let [first, rest @ ..] = words
         && first == "volume"
@@ -233,7 +233,7 @@ pub fn parse(words: &[String], roles: bool) -> Result<Asked, Misuse> {
         Err(error) => return Err(misuse(words, roles, &error)),
     };
     match command_of(top) {
-        // Words that GlusterFS has not.
+        // Commands that GlusterFS does not have.
         Ok(
             Asked::Role(_)
             | Asked::Plan(_)
@@ -245,7 +245,7 @@ pub fn parse(words: &[String], roles: bool) -> Result<Asked, Misuse> {
     }
 }
 
-/// Finds where the words leave the grammar, as GlusterFS counts positions.
+/// Finds the first word that does not fit the grammar. Positions are counted as in GlusterFS.
 fn misuse(words: &[String], roles: bool, error: &clap::Error) -> Misuse {
     let mut command = Words::command();
     command.build();
@@ -269,7 +269,7 @@ fn misuse(words: &[String], roles: bool, error: &clap::Error) -> Misuse {
     }
 }
 
-/// The subcommand that `word` names, in full or by a prefix that is no other's.
+/// The subcommand that `word` names, in full or by an unambiguous prefix.
 fn subcommand(command: &clap::Command, word: &str, roles: bool) -> Option<clap::Command> {
     let known = |name: &str| roles || !ROLES.contains(&name);
     if let Some(exact) = command.get_subcommands().find(|sub| sub.get_name() == word && known(sub.get_name())) {

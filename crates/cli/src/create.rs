@@ -20,7 +20,7 @@ struct Counts {
     redundancy: Option<u32>,
 }
 
-/// From the volume's name and the words after it.
+/// Parses the volume's name and the words after it.
 pub fn parse(name: &str, words: &[String]) -> Result<Create, CreateError> {
     check_name(name)?;
     let (words, force) = match words.split_last() {
@@ -78,13 +78,13 @@ pub fn brick(word: &str) -> Result<BrickRef, CreateError> {
         return refuse(format!("{word}: the brick path must not contain \".\" or \"..\""));
     }
     let path = path.split('/').filter(|part| !part.is_empty()).fold(String::new(), |whole, part| whole + "/" + part);
-    // Both are written: fd00::1:/srv/gfs and [fd00::1]:/srv/gfs.
+    // Both forms are accepted: fd00::1:/srv/gfs and [fd00::1]:/srv/gfs.
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     Ok(BrickRef { host: host.to_owned(), path })
 }
 
 impl Counts {
-    /// Takes one option and its value from the front; how many words, or `None` where the bricks begin.
+    /// Parses one option at the front of `words`. Returns how many words it used, or `None` where the bricks begin.
     fn take(&mut self, words: &[String]) -> Result<Option<usize>, CreateError> {
         let Some(word) = words.first() else { return Ok(None) };
         let value = words.get(1).map(String::as_str);

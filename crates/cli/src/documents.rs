@@ -7,7 +7,7 @@ use clap::CommandFactory;
 
 use crate::grammar::{Completed, Words};
 
-/// What `gluster` has of the commands.
+/// The top-level commands that `gluster` has too.
 const OF_GLUSTER: [&str; 5] = ["peer", "pool", "volume", "get-state", "system::"];
 
 /// The completion script of a shell.
@@ -26,7 +26,7 @@ pub fn completions(shell: clap_complete::Shell, name: Completed) -> Vec<u8> {
     out
 }
 
-/// Writes `mortar.1`, `mortar-volume.1`, `mortar-volume-create.1` … into `folder`; which files.
+/// Writes `mortar.1`, `mortar-volume.1`, `mortar-volume-create.1` … into `folder`, and returns their paths.
 pub fn man_pages(folder: &Path) -> io::Result<Vec<PathBuf>> {
     std::fs::create_dir_all(folder)?;
     let mut command = Words::command();

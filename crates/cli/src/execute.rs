@@ -53,7 +53,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// What the admin should know although it worked.
+    /// The warnings that came with a successful answer.
     pub fn warnings(&self) -> &[String] {
         match self {
             Self::Changed(changed) => &changed.warnings,
@@ -65,8 +65,8 @@ impl Answer {
     }
 }
 
-/// `heal-count replica BRICK` finds its brick in the answer by name, and only the daemon knows all names of a host. A brick that it
-/// does not know stays as it was typed.
+/// Replaces the brick's host in `heal-count replica BRICK` by the name that the daemon lists. That command finds its
+/// brick in the answer by name, and only the daemon knows all names of a host. An unknown brick stays as it was typed.
 pub async fn with_brick_as_listed(client: &Client, command: &Command) -> Command {
     let mut command = command.clone();
     if let Command::HealCount { name, replica: Some(brick) } = &mut command {
@@ -95,7 +95,7 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
         }
         Command::PoolReplaceNode(replace) => Answer::ReplacedNode(client.call(&replace).await?),
         Command::PoolSave { .. } => Answer::Saved(client.call(&Save {}).await?),
-        // Of an upgrade this is the first step; crate::upgrade takes the others.
+        // For an upgrade this is only the first step; `crate::upgrade` does the rest.
         Command::PoolVersions | Command::PoolUpgrade => Answer::Versions(client.call(&Versions {}).await?),
         Command::VolumeCreate(create) => Answer::Changed(client.call(&create).await?),
         Command::VolumeStart { name, force } => Answer::Changed(client.call(&Start { name, force }).await?),
@@ -128,7 +128,7 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
         Command::VolumeTop { name, brick, limit, .. } => {
             Answer::Top(client.call(&Top { volume: name, brick, limit }).await?)
         }
-        // Of the live one this is the first half; crate::top goes on.
+        // For `mortar top` this is only the first request; `crate::top` does the rest.
         Command::PoolStatus | Command::PoolTop { .. } => Answer::Pool(Box::new(client.call(&GetStatus {}).await?)),
         Command::HealInfo { name, .. } | Command::HealCount { name, .. } => {
             Answer::Pending(client.call(&HealInfo { volume: name }).await?)
@@ -139,12 +139,12 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
             client.call(&rotate).await?;
             Answer::Done
         }
-        // Also an answer to whether the daemon runs.
+        // There is nothing to sync; the call only checks that the daemon runs.
         Command::VolumeSync => {
             client.call(&Names {}).await?;
             Answer::Done
         }
-        // What it asks for goes into a file (`crate::state`).
+        // `crate::state` makes the requests and writes the file.
         Command::GetState(_) => Answer::Done,
         Command::Getspec { name } => Answer::Text(client.call(&GetSpec { volfile_id: name }).await?),
     })

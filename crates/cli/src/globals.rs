@@ -24,9 +24,9 @@ pub struct Globals {
     pub timeout: Duration,
     /// `--remote-host=HOST`: the member that answers, by way of this node's daemon.
     pub member: Option<String>,
-    /// `--wignore`: what GlusterFS warns of, such as two bricks of a set on one host, is wanted.
+    /// `--wignore`: go ahead despite GlusterFS's warnings, such as two bricks of a set on one host.
     pub careless: bool,
-    /// `--watch`: shown anew every few seconds.
+    /// `--watch`: refresh the output every few seconds.
     pub watch: bool,
     /// What `--version` and the like ask for instead of a command.
     pub instead: Option<Instead>,
@@ -41,7 +41,7 @@ pub enum Instead {
     PrintStatedumpdir,
 }
 
-/// An option that nobody knows.
+/// An unknown option.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unrecognized option {0}")]
 pub struct UnknownOption(pub String);
@@ -71,7 +71,7 @@ impl Globals {
         }
     }
 
-    /// These options and those among `words`: a line of the shell may have some of its own.
+    /// Like [`Self::extract`], starting from these options: a line of the shell may add its own.
     pub fn extended(mut self, words: Vec<String>) -> Result<(Self, Vec<String>), UnknownOption> {
         let mut rest = Vec::with_capacity(words.len());
         let mut words = words.into_iter();

@@ -234,7 +234,8 @@ pub enum Volume {
     Verify { name: String },
     #[command(hide = true, override_usage = "volume help")]
     Help { surplus: Vec<String> },
-    // GlusterFS's further words: known, so that abbreviations mean what they mean there, and answered with a sentence.
+    // GlusterFS's other commands. They are declared so that abbreviations mean the same as in GlusterFS; those that are
+    // not served are answered with a message.
     #[command(hide = true)]
     Quota(Unserved),
     #[command(hide = true)]

@@ -1,8 +1,8 @@
 //! The command line: one grammar, two faces.
 //!
-//! `mortar …` shows tables and says what to do next; `gluster …` answers in GlusterFS's words, XML and exit codes, so that
-//! scripts go on working. Both ask the daemon over its API and nothing else. Parsing, asking and wording are apart:
-//! [`grammar`] and [`command`] make a [`Command`], [`execute`] asks, [`face`] words the result without I/O.
+//! `mortar …` shows tables and says what to do next; `gluster …` answers with GlusterFS's text, XML and exit codes, so
+//! that scripts keep working. Both use only the daemon's API. The steps are separate: [`grammar`] and [`command`] parse
+//! a [`Command`], [`execute`] calls the daemon, and [`face`] formats the result without I/O.
 #![forbid(unsafe_code)]
 
 pub mod client;

@@ -2,10 +2,10 @@
 
 use mortar_logic::capacity::{self, Brick, Capacity, Copies};
 
-/// More bricks than a volume of GlusterFS was ever seen with; a slip of the pen shall not fill the memory.
+/// The most bricks in a plan: more than any known GlusterFS volume has. It keeps a typo from filling the memory.
 const BRICKS_MAX: usize = 4096;
 
-/// A volume to be.
+/// A planned volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Planned {
     pub copies: Copies,
@@ -56,7 +56,7 @@ fn bricks_of(list: &str) -> Result<Vec<Brick>, String> {
         if host == Some("") {
             return Err(format!("{word}: no host before the colon"));
         }
-        // Hosts that are not named are as many as there are bricks.
+        // Each brick without a host name gets a host of its own.
         let (count, size) = match (host, size.split_once('x')) {
             (None, Some((count, size))) => {
                 (count.parse().map_err(|_| format!("{word}: {count} is no number of bricks"))?, size)

@@ -44,7 +44,7 @@ impl TopBy {
         }
     }
 
-    /// What of the file counts.
+    /// The value by which the file is ranked.
     pub fn of(self, file: &FileCount) -> f64 {
         match self {
             Self::Open => file.opens as f64,

@@ -1,4 +1,4 @@
-//! Questions before commands that cannot be taken back (GlusterFS `cli/src/cli.c: cli_get_user_answer`).
+//! Confirmation prompts before commands that cannot be undone (GlusterFS `cli/src/cli.c: cli_get_user_answer`).
 
 use std::io::{BufRead, Write};
 

@@ -44,7 +44,7 @@ pub async fn run(face: Face, words: Vec<String>) -> Next {
     asked(face, &globals, words).await
 }
 
-/// A line of the shell.
+/// Performs one line of the `gluster` shell.
 pub(crate) async fn perform_words(face: Face, globals: &Globals, words: Vec<String>) -> Output {
     let (globals, words) = match globals.clone().extended(words) {
         Ok(extended) => extended,
@@ -110,7 +110,7 @@ fn is_role(word: &str) -> bool {
     )
 }
 
-/// A role's words are plain clap: its options, its help, its complaints.
+/// Parses a role's arguments with clap alone, including its options, help and error messages.
 fn role(words: &[String]) -> Next {
     use clap::Parser;
     let args = std::iter::once("mortar".to_owned()).chain(words.iter().cloned());
@@ -152,10 +152,10 @@ fn instead_of_command(face: Face, instead: Instead, words: &[String]) -> Output 
     }
 }
 
-/// Cursor to the top, and nothing below it.
+/// Moves the cursor to the top and clears the screen.
 pub(crate) const CLEAR: &str = "\x1b[H\x1b[2J";
 
-/// A comparison reads the whole volume.
+/// The minimum timeout of `volume verify`, which reads the whole volume.
 const VERIFY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 3600);
 
 async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
@@ -189,14 +189,14 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
     if *command == Command::PoolStatus {
         output.code = match &result {
             Ok(Answer::Pool(status)) => face::pool_status::exit_code(status),
-            // Monitoring must not take a node without its daemon for a warning.
+            // Exit as for an error, not a warning, when the daemon does not answer: monitoring reads the code.
             _ => 2,
         };
     }
     output
 }
 
-/// Shows the pool's state anew until somebody ends it.
+/// Shows the pool's status repeatedly until the user interrupts it.
 async fn watch_status(globals: &Globals) -> Output {
     const EVERY: std::time::Duration = std::time::Duration::from_secs(2);
     loop {
@@ -209,11 +209,11 @@ async fn watch_status(globals: &Globals) -> Output {
     }
 }
 
-/// Writes the file anew, readable by its owner only: it holds keys and passwords.
+/// Replaces the file with one that only its owner can read: it holds keys and passwords.
 fn saved_to(file: &std::path::Path, saved: &Saved) -> Output {
     use std::os::unix::fs::OpenOptionsExt as _;
     let written = serde_json::to_vec_pretty(saved).map_err(std::io::Error::other).and_then(|text| {
-        // A file that others can read already is not written into.
+        // Remove an existing file first: other users may be able to read it.
         match std::fs::remove_file(file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -231,7 +231,7 @@ fn saved_to(file: &std::path::Path, saved: &Saved) -> Output {
     }
 }
 
-/// `watch` in the place of `status`, for jobs that move files; whether it was there.
+/// Replaces a final `watch` by `status`, for jobs that move files. Also returns whether it did.
 fn watched(mut words: Vec<String>) -> (Vec<String>, bool) {
     let moves_files = words.get(1).is_some_and(|word| matches!(&word[..], "rebalance" | "remove-brick"));
     let last = words.last_mut().filter(|last| moves_files && *last == "watch");
@@ -239,7 +239,7 @@ fn watched(mut words: Vec<String>) -> (Vec<String>, bool) {
     (words, watches)
 }
 
-/// Shows a job's status anew every second until it has ended.
+/// Shows a job's status every second until the job has ended.
 async fn watch(globals: &Globals, command: &Command) -> Output {
     const EVERY: std::time::Duration = std::time::Duration::from_secs(1);
     let client = Client::new(&globals.socket, globals.timeout).answered_by(globals.member.clone());
@@ -270,7 +270,7 @@ pub fn word(face: Face, format: Format, command: &Command, result: &Result<Answe
         (Format::Text, Face::Gluster) => gluster::render(command, result),
         (Format::Xml, _) => xml::render(command, result),
     };
-    // GlusterFS's answers, which scripts read, have no place for them.
+    // Warnings go to stderr: GlusterFS's output, which scripts read, has no place for them.
     for warning in result.iter().flat_map(Answer::warnings) {
         output.stderr.push_str(&format!("Note: {warning}\n"));
     }

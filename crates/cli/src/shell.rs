@@ -41,9 +41,9 @@ pub(crate) async fn run(globals: &Globals) -> Output {
     }
 }
 
-/// A line's words: apart by blanks, or whole between quotes. A `#` begins a note.
+/// Splits a line into words at blanks outside quotes. A `#` at the start of a word begins a comment.
 fn words(line: &[u8]) -> Result<Vec<String>, &'static str> {
-    // What Windows's programs put before the first line.
+    // Skip the byte order mark that Windows programs put before the first line.
     let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
     if line.contains(&0) || line.starts_with(b"\xff\xfe") {
         return Err("the commands are not in UTF-8; save them so");

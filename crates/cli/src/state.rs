@@ -18,7 +18,7 @@ use crate::face::{Output, gluster};
 /// The lowest port of GlusterFS's bricks.
 const BASE_PORT: u16 = 49152;
 
-/// What is written.
+/// The data for the state file.
 struct Known {
     members: Members,
     options: Vec<OptionValue>,
@@ -70,7 +70,7 @@ async fn ask(client: &Client, content: StateContent) -> Result<Known, CallError>
         } else if described.volume.state == State::Started {
             let clients = content == StateContent::Detail;
             let status = Status { name: Some(name.clone()), brick: None, detail: true, clients };
-            // A volume may be stopped between two questions, and most have no job.
+            // Ignore errors: a volume may be stopped between two requests, and most volumes have no job.
             described.status = client.call(&status).await.ok().and_then(|mut found| found.pop());
             described.job = client.call(&GetStatus { volume: name }).await.ok();
         }
@@ -125,7 +125,7 @@ fn text(known: &Known, content: StateContent) -> String {
     text
 }
 
-/// Lines that begin alike.
+/// Writes lines whose keys share a prefix.
 struct Section<'a> {
     text: &'a mut String,
     prefix: String,
@@ -160,7 +160,7 @@ fn volume(section: &mut Section<'_>, described: &Described, local: uuid::Uuid, c
         }
         let of_status = status.iter().flat_map(|status| &status.processes);
         let is_it = |process: &&Process| process.peer_id == brick.host_uuid && process.path == brick.at.path;
-        // A node tells of its own bricks only how they are.
+        // A node reports the state of its own bricks only.
         if let Some(process) = of_status.filter(|_| brick.host_uuid == local).find(is_it) {
             process_lines(section, &key, process, content);
         }

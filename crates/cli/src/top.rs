@@ -1,4 +1,5 @@
-//! `mortar top`: who keeps the volumes busy now. Rates of clients and files are differences between two questions.
+//! `mortar top`: which bricks, clients and files are busy now. The rates of clients and files are differences between
+//! two samples.
 
 use std::collections::HashMap;
 use std::io::IsTerminal as _;
@@ -17,17 +18,18 @@ use crate::globals::{Format, Globals};
 use crate::run::{CLEAR, print};
 
 const EVERY: Duration = Duration::from_secs(2);
-/// Files asked for by each count; more than are shown, so that one that becomes busy is there already.
+/// How many files are requested for each counter: more than are shown, so that a file that becomes busy already has an
+/// earlier sample.
 const FILES: usize = 50;
 
-/// What was told at one moment.
+/// The daemon's counters at one moment.
 struct Look {
     at: Instant,
     status: PoolStatus,
     tops: Vec<(String, Vec<BrickTop>)>,
 }
 
-/// Shows the volume, or all, until somebody ends it; once, when nobody looks on.
+/// Shows one volume, or all, until the user interrupts it. Prints only once unless text goes to a terminal.
 pub(crate) async fn run(globals: &Globals, volume: Option<&str>) -> Output {
     let client = Client::new(&globals.socket, globals.timeout).answered_by(globals.member.clone());
     let is_live = std::io::stdout().is_terminal() && globals.format == Format::Text;
@@ -80,7 +82,7 @@ fn between(before: &Look, now: &Look) -> Live {
         let earlier = before.status.volumes.iter().find(|other| other.name == volume.name);
         for client in &volume.clients {
             let known = earlier.and_then(|volume| volume.clients.iter().find(|other| other.process == client.process));
-            // One that has just come has no rate yet.
+            // A new client has no rate yet.
             let Some(known) = known else { continue };
             clients.push(ClientRate {
                 volume: volume.name.clone(),
@@ -114,7 +116,7 @@ fn between(before: &Look, now: &Look) -> Live {
     Live { volumes: now.status.volumes.clone(), clients, files }
 }
 
-/// Reads of all copies together, writes of the one that had most.
+/// Merges the bricks' counters by path: reads are summed; opens and writes, which reach every copy, take the maximum.
 fn by_path(bricks: &[BrickTop]) -> HashMap<&str, FileCount> {
     let mut files: HashMap<&str, FileCount> = HashMap::new();
     for file in bricks.iter().filter_map(|brick| brick.files.as_ref()).flatten() {

@@ -1,8 +1,8 @@
 //! `mortar pool upgrade`: leads a pool through an upgrade, one process after the other, while its volumes are in use.
 //!
-//! The packages are installed by the admin, node by node; bricks and healers go on with the old program meanwhile. Here each
-//! of them is started anew, a brick only when its volume has nothing to heal, so that another copy is whole. It can be
-//! interrupted and repeated at any point.
+//! The admin installs the packages node by node, while bricks and healers keep running the old program. This command
+//! restarts each of these processes. It restarts a brick only when its volume has nothing to heal, so that another copy
+//! is complete. It can be interrupted and repeated at any point.
 
 use std::io::{Write as _, stderr, stdin, stdout};
 use std::time::Duration;
@@ -16,24 +16,25 @@ use crate::face::{Output, pool_status};
 use crate::prompt::{self, Reply};
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// A process that was started anew must be back by then.
+/// How long a restarted process may take to come back.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 /// What an upgrade does next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Step {
-    /// For the admin, in words.
+    /// The admin has to act; holds the instruction.
     Install(String),
     Renew {
         node: NodeVersion,
         process: Outdated,
     },
-    /// From the pool's version to this one.
+    /// Raise the pool's version to this one.
     Raise(u32),
     Done,
 }
 
-/// Decides by what the nodes say. Healers come before bricks: a brick's absence is then healed by the new program.
+/// The next step, given the nodes' versions. Healers restart before bricks, so that the new program heals what a brick
+/// misses during its restart.
 fn next(versions: &PoolVersions) -> Step {
     let newest = versions.nodes.iter().map(|node| node.knows).max().unwrap_or(versions.pool);
     for node in &versions.nodes {
@@ -141,7 +142,7 @@ fn has_copies(volume: &Volume) -> bool {
     matches!(volume.layout, Layout::Replicate { .. })
 }
 
-/// Waits until the node no longer names the process as outdated.
+/// Waits until the node no longer lists the process as outdated. Returns false after [`START_LIMIT`].
 async fn is_renewed(client: &Client, node: &NodeVersion, process: &Outdated) -> Result<bool, CallError> {
     let begun = std::time::Instant::now();
     while begun.elapsed() < START_LIMIT {

@@ -1,4 +1,4 @@
-//! What the words behind a command's name mean.
+//! Parses the arguments that follow a command's name.
 
 use mortar_api::heal::{Action, Rule};
 use mortar_api::pool::ReplaceNode;
@@ -111,7 +111,7 @@ fn rotate_logs(words: &[String]) -> Result<RotateLogs, String> {
     }
 }
 
-/// `kind {blocked|granted|all} {inode [range]|entry [basename]|posix [range]}`, as bricks are told it.
+/// Converts `kind {blocked|granted|all} {inode [range]|entry [basename]|posix [range]}` to the form that bricks take.
 fn locks(words: &[String]) -> Result<String, String> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
@@ -125,13 +125,13 @@ fn locks(words: &[String]) -> Result<String, String> {
     }
 }
 
-/// A command of GlusterFS's that this version does not have: said plainly, nothing is done.
+/// The error for a GlusterFS command that this version does not have, with what to do instead.
 fn unserved<T>(name: &str, instead: &str) -> Result<T, String> {
     let version = env!("CARGO_PKG_VERSION");
     Err(format!("{name}: GlusterFS has this command, Mortar {version} does not serve it. Instead: {instead}."))
 }
 
-/// Where GlusterFS writes it, and where monitoring looks.
+/// The default folder of `get-state`: where GlusterFS writes the file and monitoring looks for it.
 const STATE_FOLDER: &str = "/var/run/gluster";
 
 /// `[<daemon>] [odir DIR] [file NAME] [detail|volumeoptions]`.
@@ -194,7 +194,7 @@ fn status(words: &[String]) -> Result<Command, String> {
     Ok(Command::VolumeStatus { name, brick, view })
 }
 
-/// A brick as written; a word that is no brick is passed on so that the daemon says that the volume has none such.
+/// Parses a brick. An invalid one is passed on, so that the daemon reports that the volume has no such brick.
 pub(crate) fn named_brick(word: &str) -> BrickRef {
     create::brick(word).unwrap_or_else(|_| BrickRef { host: word.to_owned(), path: String::new() })
 }

@@ -99,7 +99,7 @@ pub(super) fn shown(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     status.nodes.iter().filter(|node| node.progress.state != State::NotStarted)
 }
 
-/// The whole's state: what a node has that is not done, if one has.
+/// The state of the whole job: the first of in progress, paused, failed, stopped and completed that any node has.
 pub(crate) fn overall(status: &Status) -> State {
     let has = |state| shown(status).any(|node| node.progress.state == state);
     [State::InProgress, State::Paused, State::Failed, State::Stopped, State::Completed]

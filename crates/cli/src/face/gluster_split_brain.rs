@@ -7,11 +7,11 @@ use mortar_logic::calendar::CivilTime;
 
 use super::Output;
 
-/// The exit code where the file is not there (`EINVAL`), and where it was not settled.
+/// The exit code when the file does not exist (`EINVAL`).
 const NOT_FOUND: u8 = 22;
 const FAILED: u8 = 1;
 
-/// What became of one file that was named.
+/// The result for one named file.
 pub(super) fn one(rule: &Rule, settled: &[Settled]) -> Output {
     let mut text = String::new();
     let mut code = 0;
@@ -29,7 +29,7 @@ pub(super) fn one(rule: &Rule, settled: &[Settled]) -> Output {
     Output { stdout: text, stderr: String::new(), code }
 }
 
-/// What became of all entries of a brick.
+/// The results for all entries of a brick.
 pub(super) fn all(rule: &Rule, settled: &[Settled]) -> String {
     let mut text = String::new();
     for entry in settled {

@@ -60,7 +60,7 @@ const fn online(process: &Process) -> &'static str {
     if process.online { "Y" } else { "N" }
 }
 
-/// `only`: processes of this kind alone.
+/// The table of processes. `only`: list only processes of this kind.
 fn processes(volume: &VolumeStatus, only: Option<ProcessKind>) -> String {
     let mut text = format!(
         "Status of volume: {}\n{:<NAME_WIDTH$} TCP Port  RDMA Port  Online  Pid\n{RULE}\n",
@@ -138,7 +138,7 @@ fn detail(volume: &VolumeStatus) -> String {
     text
 }
 
-/// GlusterFS shows the C library's statistics, of which a process of Mortar knows what it holds.
+/// The mallinfo(3) fields that GlusterFS shows. A Mortar process knows only the bytes that it holds; the rest is 0.
 pub(super) fn mallinfo(held: u64) -> [(&'static str, u64); 10] {
     let names =
         ["arena", "ordblks", "smblks", "hblks", "hblkhd", "usmblks", "fsmblks", "uordblks", "fordblks", "keepcost"];

@@ -6,7 +6,7 @@ use mortar_logic::terminal_text::visible;
 use super::table::{row, table};
 use super::units::{bytes, micros, short};
 
-/// Lines of each table; more do not fit a screen.
+/// The most lines of each table; more do not fit a screen.
 const LINES: usize = 12;
 
 /// What keeps the volumes busy.
@@ -36,7 +36,7 @@ pub struct FileRate {
     pub written_per_s: f64,
 }
 
-/// The busiest first.
+/// The tables of bricks, clients and files. Clients and files come busiest first.
 pub fn render(live: &Live) -> String {
     let speed = |per_s: f64| format!("{}/s", bytes(per_s));
     let count = |per_s: f64| short(per_s.round());

@@ -35,7 +35,7 @@ pub fn render(command: &Command, result: &Result<Answer, CallError>) -> Output {
     match result {
         Ok(answer) => {
             let mut output = success(command, answer);
-            // What grows a volume says what it has to say itself.
+            // The output of growth commands already includes their warnings.
             if !matches!(command, Command::Growth(_)) {
                 output.stdout.push_str(&notes(answer.warnings()));
             }
@@ -112,7 +112,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
         (Command::PoolStatus, Answer::Pool(status)) => pool_status::render(status),
         (Command::Growth(growth), answer) => plain_growth::success(growth, answer)
             .map_or_else(|| gluster::render(command, &Ok(answer.clone())), Output::out),
-        // Where GlusterFS's words say all there is to say, they serve here too.
+        // All other commands use GlusterFS's text.
         _ => gluster::render(command, &Ok(answer.clone())),
     }
 }

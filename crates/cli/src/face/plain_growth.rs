@@ -10,7 +10,7 @@ use super::volume_words::human_size;
 use crate::execute::Answer;
 use crate::growth::Growth;
 
-/// The answer and what to do next; `None` where GlusterFS's words serve.
+/// The answer and what to do next; `None` where GlusterFS's text is used.
 pub(super) fn success(growth: &Growth, answer: &Answer) -> Option<String> {
     let text = match (growth, answer) {
         (Growth::Add(add), Answer::Changed(changed)) => {

@@ -10,7 +10,7 @@ use super::plain_growth::clock;
 use super::table::{row, table};
 use super::volume_words::human_size;
 
-/// Names with why they were not settled, if so, and what else can be tried.
+/// Lists each name as settled, or with the reason why not and what to try. `is_named`: the admin named one file.
 pub(super) fn settled(volume: &str, settled: &[Settled], is_named: bool) -> Output {
     let mut text = String::new();
     let mut failed = false;
@@ -19,7 +19,7 @@ pub(super) fn settled(volume: &str, settled: &[Settled], is_named: bool) -> Outp
             text.push_str(&format!("{}: settled\n", entry.name));
             continue;
         };
-        // Of all that is pending, what is not in split-brain heals by itself.
+        // When all entries of a brick are settled, skip those not in split-brain: they heal by themselves.
         if !is_named && failure.kind == SettleFailureKind::NotInSplitBrain {
             continue;
         }
@@ -69,7 +69,7 @@ pub(super) fn verified(volume: &str, verified: &Verified) -> Output {
     Output { stdout: text, stderr: String::new(), code: 1 }
 }
 
-/// How far the heal is: by node, by brick, and of each large file under way.
+/// The progress of the heal: by node, by brick, and for each large file that is being healed.
 pub(super) fn progress(nodes: &[NodeProgress]) -> String {
     let mut rows =
         vec![row(&["NODE", "STATE", "HEALED", "COPIED", "LEFT", "SIZE", "NOT HEALED", "RATE", "RUN", "ETA"])];

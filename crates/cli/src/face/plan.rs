@@ -86,7 +86,7 @@ fn sets(capacity: &Capacity) -> String {
     table(&rows)
 }
 
-/// What an admin should know before buying.
+/// Warnings about the plan that an admin should read before buying hardware.
 fn notes(planned: &Planned) -> Vec<String> {
     let mut notes = Vec::new();
     let sets = &planned.capacity.sets;

@@ -1,4 +1,4 @@
-//! `mortar status` and `mortar explain`: the screen for three in the morning.
+//! The output of `mortar status` and `mortar explain`, meant to be read quickly during an outage.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ use super::Output;
 use super::table::{row, table};
 use super::units::{bytes, micros, seconds, short};
 
-/// Exit code by the gravest finding, as monitoring programs take it.
+/// The exit code for the most severe finding, as monitoring programs expect it.
 pub fn exit_code(status: &PoolStatus) -> u8 {
     match status.worst() {
         Some(Severity::Error) => 2,
@@ -47,7 +47,7 @@ fn verdict(status: &PoolStatus) -> String {
     format!("{verdict} (as {} sees it)\n", visible(&status.by))
 }
 
-/// What is wrong, who suffers, what is being done, and the commands, each on a line of its own to be copied.
+/// A finding as text: what is wrong, its effect, what is being done, and each remedy's command on its own line.
 fn told(finding: &Finding, now_ms: u64) -> String {
     let Finding { code, severity, what, effect, doing, remedies, since_ms, .. } = finding;
     let since = since_ms.map(|since| now_ms.saturating_sub(since) / 1000);
@@ -161,7 +161,7 @@ pub fn explain(code: Option<&str>) -> Output {
     }
 }
 
-/// Paragraphs for a terminal.
+/// Wraps paragraphs for a terminal.
 fn wrapped(text: &str) -> String {
     const WIDTH: usize = 100;
     let mut out = String::new();
@@ -185,7 +185,7 @@ fn wrapped(text: &str) -> String {
     out
 }
 
-/// The nodes with their programs, and what is to be done next.
+/// A table of the nodes with their program versions and outdated processes, and the pool's version.
 pub fn pool_versions(versions: &PoolVersions) -> String {
     let mut rows = vec![row(&["HOST", "MORTAR", "KNOWS", "STILL RUN AN OLDER ONE"])];
     for node in &versions.nodes {

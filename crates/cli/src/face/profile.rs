@@ -73,14 +73,14 @@ pub(super) fn average(operation: &Operation) -> f64 {
     operation.total_ns as f64 / operation.count.max(1) as f64
 }
 
-/// Size, reads and writes of each slot.
+/// The block size of each histogram slot, with its number of reads and writes.
 pub(super) fn sizes(counted: &Counted) -> impl Iterator<Item = (usize, u64, u64)> {
     const SLOTS: usize = 32;
     let of = |sizes: &[u64], at: usize| sizes.get(at).copied().unwrap_or(0);
     (0..SLOTS).map(move |at| (1 << at, of(&counted.read_sizes, at), of(&counted.write_sizes, at)))
 }
 
-/// The first files by what is asked.
+/// The `limit` files with the highest values of `by`, highest first. Files with a value of zero are left out.
 pub(super) fn ordered(by: TopBy, files: &[FileCount], limit: usize) -> Vec<&FileCount> {
     let mut files: Vec<&FileCount> = files.iter().filter(|file| by.of(file) > 0.0).collect();
     files.sort_by(|one, other| by.of(other).total_cmp(&by.of(one)).then_with(|| one.path.cmp(&other.path)));

@@ -127,7 +127,7 @@ fn failed(command: &Command, why: &str) -> Output {
     }
 }
 
-/// GlusterFS's "str form": which operation, and a sentence.
+/// The document of `peer probe`: a head and one sentence, as in GlusterFS's "str form".
 fn probed_document(host: &str, probed: Probed) -> Output {
     let (errno, text) = match probed {
         Probed::Added => (0, "success".to_owned()),

@@ -30,7 +30,7 @@ impl Element {
         Self { name, attributes: Vec::new(), text: Some(text.to_string()), children }
     }
 
-    /// `indent` `None`: inside mixed content.
+    /// Writes the element. `indent`: its depth, or `None` inside mixed content, which is not indented.
     fn write(&self, out: &mut String, indent: Option<usize>) {
         let pad = indent.map(|depth| "  ".repeat(depth)).unwrap_or_default();
         let end = if indent.is_some() { "\n" } else { "" };

@@ -1,5 +1,5 @@
-//! The `gluster` face against outputs of GlusterFS 10.3: for each golden record, the answer that GlusterFS's daemon gave is
-//! built by hand, and wording it must give the same bytes, streams and exit code.
+//! The `gluster` face against outputs of GlusterFS 10.3. For each golden record, the test builds the answer that
+//! GlusterFS's daemon gave; formatting it must give the same bytes, streams and exit code.
 
 use crate::golden_records::{self, Check, words};
 use mortar_api::Freshness;

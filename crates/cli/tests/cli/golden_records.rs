@@ -8,7 +8,7 @@ use mortar_cli::face::{Output, gluster};
 use mortar_cli::run::{Face, word};
 use mortar_cli::{Command, Globals};
 
-/// The record of `file` whose command line is `line`; the one after `earlier` others of the same line.
+/// The record of `file` whose command line is `line`, skipping `earlier` records with the same line.
 pub(crate) fn golden(file: &str, line: &str, earlier: usize) -> Output {
     let text = std::fs::read_to_string(format!("{}/tests/golden/{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let start = format!("$ {line}\n");
