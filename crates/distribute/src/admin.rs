@@ -1,4 +1,4 @@
-//! What rebalance and the command line ask of the layer: layouts anew, where a name lies, the volume's space.
+//! Requests of rebalance and the command line: new layouts, the location of a name, the volume's free space.
 
 use std::sync::Arc;
 
@@ -25,9 +25,9 @@ use crate::steps::own_requests::{internal, internal_xdata};
 #[derive(Clone)]
 pub struct Located {
     pub gfid: Gfid,
-    /// `None` in a layout's hole.
+    /// The subvolume where the name belongs. `None` if its hash falls into a hole of the layout.
     pub hashed: Option<Arc<dyn Fops>>,
-    /// `None`: a directory, which is everywhere.
+    /// The subvolume that has the data. `None` for a directory, which is on all subvolumes.
     pub cached: Option<Arc<dyn Fops>>,
 }
 
@@ -92,7 +92,7 @@ impl Distribute {
         self.dispatch.admin.settle(ctx, dir, commit_hash).await
     }
 
-    /// What a subvolume has left, as of the last second. `None`: it does not say.
+    /// The free space of a subvolume, cached for up to a second. `None` if the subvolume has never reported it.
     pub async fn usage(&self, at: SubvolId) -> Option<Usage> {
         let set = self.members.set();
         let subvol = set.iter().find(|(id, _)| *id == at).map(|(_, subvol)| Arc::clone(subvol))?;
@@ -118,7 +118,7 @@ impl Distribute {
     }
 }
 
-/// Changes of layouts, and what concerns the whole volume.
+/// Serves changes of layouts, and requests that concern the whole volume.
 pub(crate) struct Admin {
     pub(crate) members: Arc<Members>,
     pub(crate) memories: Arc<Memories>,
@@ -129,7 +129,7 @@ pub(crate) struct Admin {
 impl Admin {
     async fn fix_layout(&self, ctx: &Context, gfid: Gfid) -> Outcome<bool> {
         let root = internal(ctx);
-        // Makes it where it is missing.
+        // Reading the directory also makes it on subvolumes where it is missing.
         let dir = self.directories.read(&root, gfid).await?;
         let set = Arc::clone(&dir.set);
         if !set.all_up() {
@@ -177,7 +177,8 @@ impl Admin {
         written
     }
 
-    /// The volume's size must not shrink with a subvolume that is away.
+    /// Sums the space of all subvolumes. One that is down counts with its last known size, so the volume does not
+    /// shrink.
     pub(super) async fn statfs(&self, ctx: &Context, request: &Statfs) -> Outcome<Reply> {
         let set = self.members.set();
         // Only the root is sure to be everywhere.
@@ -204,7 +205,7 @@ impl Admin {
     }
 }
 
-/// Positions are subvolumes' own business.
+/// Shows the subvolumes by their names.
 impl std::fmt::Debug for Located {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = |fops: &Option<Arc<dyn Fops>>| fops.as_ref().map(|fops| fops.name().to_owned());

@@ -85,7 +85,7 @@ impl Dispatch {
             Request::Entrylk(ref r) => self.files.on_any(ctx, r.gfid, request).await,
             Request::Ipc(request) => self.admin.ipc(ctx, &request).await,
             Request::CopyFileRange(request) => self.files.copy_file_range(ctx, request).await,
-            // Layers above never send it.
+            // The layers above never send ICREATE.
             Request::Icreate(_) => Err(Errno::ENOSYS.into()),
             other => self.files.call(ctx, other).await,
         }

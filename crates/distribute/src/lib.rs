@@ -87,8 +87,8 @@ impl Distribute {
         Arc::new(Self { name, members, memories, directories, events, dispatch, runtime })
     }
 
-    /// Works with other subvolumes or options from now on. Subvolumes that stay are those handed in again. Files open on others
-    /// stay open there until they are closed. Requests under way finish with the old set.
+    /// Replaces the subvolumes and options. A subvolume keeps its state if the same `Arc` is passed again. Files that
+    /// are open on removed subvolumes stay open there until they are closed. Running requests finish with the old set.
     pub fn reconfigure(&self, subvolumes: Vec<Arc<dyn Fops>>, options: Options) {
         let old = self.members.set();
         let known = |fops: &Arc<dyn Fops>| {
@@ -149,7 +149,7 @@ impl Fops for Distribute {
     }
 
     fn sole(&self) -> Sole {
-        // `min` asks all, also behind one that says no.
+        // `min` does not stop early: every subvolume must be called, because the call makes it ask its bricks.
         self.members.set().iter().map(|(_, subvol)| subvol.fops.sole()).min().unwrap_or_default()
     }
 

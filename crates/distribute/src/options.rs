@@ -16,7 +16,7 @@ pub struct Options {
     pub limits: Limits,
     /// A name that is not where it should be is believed not to exist when layout and volume agree on a commit hash.
     pub lookup_optimize: bool,
-    /// Without that, all subvolumes are asked (`lookup-unhashed`).
+    /// Where `lookup_optimize` is off, a name that its hashed subvolume lacks is searched on all (`lookup-unhashed`).
     pub lookup_unhashed: bool,
     /// Layouts in proportion to the subvolumes' sizes (`weighted-rebalance`).
     pub weighted: bool,
@@ -24,9 +24,9 @@ pub struct Options {
     pub spread: Option<usize>,
     /// Layouts start by the directory's gfid, not its path (`randomize-hash-range-by-gfid`).
     pub by_gfid: bool,
-    /// What of a name is hashed (`rsync-hash-regex`, `extra-hash-regex`).
+    /// Which part of a name is hashed (`rsync-hash-regex`, `extra-hash-regex`).
     pub names: NameHash,
-    /// Copies also where a client writes (`force-migration`).
+    /// A rebalance also moves files that a client is writing (`force-migration`).
     pub force_migration: bool,
     /// Locks move with a file (`lock-migration`).
     pub lock_migration: bool,
@@ -70,7 +70,7 @@ impl Options {
         let names = NameHash::new(section.option("rsync-hash-regex"), section.option("extra-hash-regex"))
             .map_err(|error| OptionsError::BadPattern { volume: section.name.clone(), error })?;
         let lookup_unhashed = match section.option("lookup-unhashed").map(str::to_ascii_lowercase).as_deref() {
-            // Which directories have misplaced names is not remembered: all may.
+            // `auto` counts as on: the layer does not remember which directories have misplaced names.
             None | Some("auto") => true,
             Some(_) => read.flag("lookup-unhashed", true)?,
         };

@@ -18,7 +18,7 @@ pub(super) async fn call(child: &Arc<Subvol>, ctx: &Context, mut request: Reques
             let xdata = mkdir.xdata.get_or_insert_default();
             xdata.set(keys::XATTR_DHT, Value::Ptr(Bytes::from_static(&WHOLE_RING)));
         }
-        // Layouts are not the users' to change.
+        // Users must not change layouts.
         change if !ctx.pid.is_internal() && changes_layout(change) => return Err(Errno::EPERM.into()),
         _ => {}
     }

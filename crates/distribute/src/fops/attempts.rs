@@ -1,4 +1,4 @@
-//! Looking again when another client was faster.
+//! Retries of an operation that lost a race with another client.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ const ATTEMPTS_MAX: u32 = 64;
 const PATIENT_FROM: u32 = 4;
 const PATIENCE: Duration = Duration::from_millis(1);
 
-/// The attempts of an operation that others may overtake.
+/// Counts the attempts of an operation that can lose races with other clients.
 #[derive(Default)]
 pub(crate) struct Attempts(u32);
 

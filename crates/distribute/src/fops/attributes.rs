@@ -1,5 +1,6 @@
-//! Attributes and xattrs: of a file where it is, of a directory on all subvolumes, with one that keeps what counts
-//! (`dht-inode-write.c` dht_setattr, `dht-common.c` dht_dir_common_set_remove_xattr).
+//! Attributes and xattrs. A file has them on its one subvolume. A directory has them on all subvolumes, and the values
+//! on its metadata subvolume (mds) are authoritative (`dht-inode-write.c` dht_setattr, `dht-common.c`
+//! dht_dir_common_set_remove_xattr).
 
 use std::sync::Arc;
 
@@ -86,12 +87,12 @@ impl Attributes {
         let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.set_file(ctx, request.gfid, request.valid, request.into()).await;
         };
-        // Times are the latest of all; the rest counts where it is kept.
+        // A directory's times are the latest of all subvolumes. Its owner and mode are those on the mds.
         let kept = request.valid & (setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID) != 0;
         let keeper = if kept { keeper_of_changes(&dir)? } else { keeper(&dir)? };
         let first = dir.set.get(keeper).fop(ctx, request.clone()).await?;
         let replies = dir.set.broadcast(ctx, |id| id != keeper, &request).await;
-        // One that missed it is given the keeper's by the next lookup.
+        // A subvolume that missed the change gets the keeper's attributes from the next lookup.
         Ok(merged(first, &replies).into())
     }
 
@@ -102,7 +103,7 @@ impl Attributes {
                 self.setattr(ctx, Setattr { gfid, stat, valid, xdata }).await
             }
             Ok(Known::File(_)) => self.set_file(ctx, request.gfid, request.valid, request.into()).await,
-            // Without a name, only the open file leads to the inode.
+            // The file has no name left, so only the open fd leads to the inode.
             Err(failure) if failure.errno == Errno::ESTALE => self.files.call(ctx, request.into()).await,
             Err(failure) => Err(failure),
         }
@@ -127,7 +128,7 @@ impl Attributes {
         *mode |= COPYING_MARKS;
         let reply = self.files.call(ctx, request).await?;
         let Known::File(at) = self.lookups.whereabouts(ctx, gfid).await? else { return Ok(reply) };
-        // The move may have ended in that moment, and the marks with it.
+        // The move may have ended meanwhile. Then the mode must not keep the marks.
         let has_ended =
             !Arc::ptr_eq(&at, &source) || look_at(&root, &at, gfid).await.is_ok_and(|reply| !is_marked(&reply));
         if has_ended {
@@ -139,9 +140,9 @@ impl Attributes {
         Ok(reply)
     }
 
-    /// Returns `at` if the file is being copied from there. Also finds out whether the file has moved away: then what is
-    /// left at `at` must keep its mode, which informs clients that have the file open, and all clients once it is a link
-    /// file again.
+    /// Returns `at` if the file is being copied from there. If the file has already moved away, remembers its new
+    /// subvolume: the inode left at `at` must keep its mode, by which clients that have it open learn of the move, and
+    /// by which all clients recognise a link file.
     async fn source_of_copy(&self, root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
         let has_moved = match look_at(root, at, gfid).await {
             Ok(reply) if linkto::phase(&reply.stat) == Phase::Copying && is_marked(&reply) => {
@@ -205,7 +206,7 @@ impl Attributes {
             let Some(Ok(reply)) = reply else { continue };
             any = true;
             let listed = reply.dict.iter().flat_map(Dict::iter);
-            // What others have left of these is out of date.
+            // For xattrs that the mds keeps, the values on other subvolumes may be stale.
             let counts = listed.filter(|(key, _)| id == keeper || !is_kept_by_mds(key));
             all.extend(counts.map(|(key, value)| (key.to_owned().into(), value.clone())));
         }
@@ -268,7 +269,8 @@ impl Attributes {
     }
 }
 
-/// Changes the mds first, which is marked until the others have followed.
+/// Changes a directory's xattrs on its keeper first, then on the other subvolumes. `kept`: the mds keeps these xattrs;
+/// it is then marked until all others have the change.
 async fn change_dir_xattrs(ctx: &Context, dir: &Dir, kept: bool, request: Request) -> Outcome<Reply> {
     let set = &dir.set;
     let keeper = if kept { keeper_of_changes(dir)? } else { keeper(dir)? };
@@ -294,7 +296,7 @@ async fn change_dir_xattrs(ctx: &Context, dir: &Dir, kept: bool, request: Reques
         )
         .await;
     let missed = replies.iter().any(|(_, reply)| match reply {
-        // Removed there already.
+        // ENODATA: the xattr is already removed on that subvolume.
         Some(Err(failure)) => failure.errno != Errno::ENODATA,
         _ => false,
     });
@@ -309,7 +311,7 @@ async fn mark_mds(root: &Context, mds: &Arc<Subvol>, gfid: Gfid, by: i32) -> Out
     mds.fop(root, Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: internal_xdata() }).await.map(drop)
 }
 
-/// What one subvolume knows and the others do not: the name of a directory's entry that differs in case only, or an inode.
+/// The reply to a query that only one subvolume can answer: a name that differs only in case, or an inode by number.
 fn found_anywhere(mut replies: Replies<DictReply>) -> Outcome<Reply> {
     let is_missing = |errno: &Errno| matches!(*errno, Errno::ENODATA | Errno::ENOENT | Errno::ESTALE);
     // The name is missing only if every subvolume says so.
@@ -318,7 +320,7 @@ fn found_anywhere(mut replies: Replies<DictReply>) -> Outcome<Reply> {
     found.map(Reply::from).ok_or_else(|| failed.unwrap_or(Errno::ENODATA).into())
 }
 
-/// Whether an xattr list of a request touches the keys that other layers answer with text of their own.
+/// The key of the reply if `name` is a pathinfo xattr, to which each layer adds its own text. Otherwise `None`.
 const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
     match name {
         b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
@@ -327,10 +329,11 @@ const fn pathinfo_key(name: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Where a change of what the mds keeps is made first. It counts there alone: when the mds misses it, it is lost.
+/// The subvolume that gets a change of owner, mode or user xattrs first. Only the mds is authoritative for them, so a
+/// change that the mds misses is lost.
 fn keeper_of_changes(dir: &Dir) -> Outcome<SubvolId> {
     match dir.mds {
-        // The root has no mds, so a subvolume that missed a change could not be told from the others.
+        // The root has no mds, so nothing would show later which subvolume missed the change.
         _ if dir.gfid.is_root() && !dir.set.all_up() => Err(Errno::ENOTCONN.into()),
         Some(mds) if !dir.gfid.is_root() => Ok(mds),
         _ => keeper(dir),

@@ -21,22 +21,22 @@ use crate::steps::{former_names, links};
 const O_CREAT: u32 = 0o100;
 const O_EXCL: u32 = 0o200;
 
-/// How often a change is tried again because the layout was not what it was thought to be.
+/// The most attempts of a change that fails because the cached layout is stale.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Where a new file goes.
 struct Spot {
     dir: Arc<Dir>,
     hashed: SubvolId,
-    /// Another one when the hashed one is full or leaves.
+    /// The subvolume that gets the data. Differs from `hashed` when that one is full or is being removed.
     at: SubvolId,
     _held: Option<Held>,
 }
 
-/// What a CREATE at one subvolume came to.
+/// The result of a CREATE on one subvolume.
 enum Created {
     New(CreateReply),
-    /// The name is there, perhaps elsewhere.
+    /// The name exists already, perhaps with its data on another subvolume.
     Exists,
     /// A link file of the name was opened instead of a file.
     Pointer(CreateReply, Arc<Subvol>),
@@ -78,10 +78,10 @@ impl NewFiles {
             let Some(spot) = self.spot(ctx, dir, &name).await? else { continue };
             let created = self.create_at(ctx, &spot, request.clone(), gfid).await;
             let at = Arc::clone(spot.dir.set.get(spot.at));
-            // What follows may take locks.
+            // Release the layout lock: the steps below may take other locks.
             drop(spot);
             match created {
-                // Another one may have room.
+                // The next attempt may find another subvolume with free space.
                 Err(failure) if failure.errno == Errno::ENOSPC => {
                     at.note_full();
                     last = failure;
@@ -132,7 +132,8 @@ impl NewFiles {
         Ok(Created::New(reply))
     }
 
-    /// A link file was opened at `at`, or what looks like one: it is kept only if it is the file.
+    /// CREATE has opened an inode at `at` that looks like a link file. Keeps the fd if that inode is the real file;
+    /// otherwise closes it and opens the real file.
     async fn open_pointed(
         &self,
         ctx: &Context,
@@ -149,7 +150,8 @@ impl NewFiles {
         self.open_existing(ctx, parent, name, request.flags, None).await
     }
 
-    /// CREATE of a name that is there: as OPEN, unless it must be new. `own`: the gfid that this very request has given it, perhaps.
+    /// CREATE of an existing name: opens the file, or fails with EEXIST under O_EXCL. `own`: the gfid with which an
+    /// earlier attempt of this request may have made the file; such a file counts as new.
     async fn open_existing(
         &self,
         ctx: &Context,
@@ -230,7 +232,7 @@ impl NewFiles {
         Err(final_failure(last))
     }
 
-    /// LINK: the new name's pointer first, then the name beside the data.
+    /// LINK: first makes a link file where the new name belongs, then the hard link on the subvolume with the data.
     pub(crate) async fn link(&self, ctx: &Context, request: Link) -> Outcome<Reply> {
         let (gfid, parent, name) = (request.gfid, request.new_parent, request.new_name.clone());
         let root = internal(ctx);
@@ -246,7 +248,7 @@ impl NewFiles {
                 return Err(Errno::EEXIST.into());
             }
             let pointed = !Arc::ptr_eq(hashed, &cached);
-            // The file must not move away between its pointer and its new name.
+            // The file must not move between the making of the link file and of the hard link.
             let mut asks = vec![Ask::migrate(Arc::clone(&cached), gfid)];
             asks.extend(Ask::namespace(hashed, parent, &name));
             let held = match self.locker.lock(asks).await {
@@ -293,7 +295,7 @@ impl NewFiles {
     ) -> Outcome<Option<Iatt>> {
         match looked {
             Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
-                // A mover that died may have left it here, and a new name would lead to what is left instead of the file.
+                // A mover that died may have left an old copy here. A new name must lead to the real file instead.
                 if let Some(now) = former_names::has_come_to(root, set, &reply.stat, reply.xdata.as_ref()).await {
                     self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
                     return Ok(None);
@@ -308,12 +310,12 @@ impl NewFiles {
         }
     }
 
-    /// Where a new name goes. `None`: the layout is not `dir`'s any more.
+    /// Chooses the subvolume for a new name. `None`: the layout in `dir` is stale.
     async fn spot(&self, ctx: &Context, dir: Arc<Dir>, name: &Bytes) -> Outcome<Option<Spot>> {
         let hashed = dir.home_of(name)?;
         let set = Arc::clone(&dir.set);
         if set.is_decommissioned(hashed) {
-            // The layout may be changed just now: looked at while it stays.
+            // A rebalance may be changing the layout right now, so read it under its lock.
             let [layout, _] = Ask::namespace(set.get(hashed), dir.gfid, name);
             let held = self.locker.lock([layout]).await?;
             let now = self.directories.read_locked(ctx, dir.gfid).await?;
@@ -337,7 +339,7 @@ async fn roomiest(dir: &Dir, hashed: SubvolId) -> SubvolId {
     space::choose(hashed, &usages.map(|_, usage| usage.flatten()), &set.options.limits)
 }
 
-/// The link file of a file that is about to be made elsewhere.
+/// Makes the link file for a file that is about to be made on another subvolume than its hashed one.
 async fn point(ctx: &Context, spot: &Spot, parent: Gfid, name: &Bytes, gfid: Gfid) -> Outcome<()> {
     let set = &spot.dir.set;
     let stat = Iatt { gfid, uid: ctx.uid, gid: ctx.gid, ..Iatt::default() };

@@ -1,4 +1,5 @@
-//! MKDIR and RMDIR: on the hashed subvolume the name is decided, the others follow (`dht-common.c` dht_mkdir, dht_rmdir).
+//! MKDIR, RMDIR and RENAME of directories. The hashed subvolume decides whether a name exists, and the others follow
+//! (`dht-common.c` dht_mkdir, dht_rmdir).
 
 use std::sync::Arc;
 
@@ -84,7 +85,7 @@ impl DirectoryChanges {
                     drop(held);
                 }
                 Err(failure) if failure.errno == Errno::EEXIST => {
-                    // What follows may take the lock.
+                    // Release the name's lock first: the lookup in `made_before` may take it.
                     drop(held);
                     return self.made_before(ctx, parent, &name, own).await;
                 }
@@ -115,7 +116,8 @@ impl DirectoryChanges {
         Err(if last.errno == Errno::ENODATA { Errno::EIO.into() } else { last })
     }
 
-    /// MKDIR of a name that is there. `own`: the gfid that this very request has given it, perhaps.
+    /// MKDIR of an existing name: fails with EEXIST, unless the directory has the gfid `own`, which means that an
+    /// earlier attempt of this request made it.
     async fn made_before(&self, ctx: &Context, parent: Gfid, name: &Bytes, own: Option<Gfid>) -> Outcome<Reply> {
         let Some(own) = own else { return Err(Errno::EEXIST.into()) };
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
@@ -126,8 +128,8 @@ impl DirectoryChanges {
         Ok(shown_entry(EntryReply { stat, preparent: postparent, postparent, xdata: None }).into())
     }
 
-    /// What a new directory is marked with (`dht_mkdir_hashed_cbk`): the volume's commit hash, so that missing names are
-    /// believed to be missing.
+    /// The commit hash for a new directory (`dht_mkdir_hashed_cbk`). It is the volume's, so that lookups of missing
+    /// names ask only the hashed subvolume.
     async fn new_commit(&self, root: &Context, set: &Subvols) -> u32 {
         if !set.options.lookup_optimize {
             return COMMIT_INVALID;
@@ -139,7 +141,7 @@ impl DirectoryChanges {
         let mut attempts = Attempts::default();
         while attempts.next().await.is_some() {
             match self.rmdir_once(ctx, request.clone()).await {
-                // A lookup, which the next attempt begins with, mends that.
+                // The next attempt begins with a lookup, which heals the directory and rereads the layout.
                 Err(failure) if failure.errno == Errno::EAGAIN => {}
                 outcome => return outcome,
             }
@@ -147,12 +149,13 @@ impl DirectoryChanges {
         Err(Errno::EBUSY.into())
     }
 
-    /// EAGAIN: a subvolume has the directory elsewhere, or the parent's layout has changed.
+    /// One attempt of RMDIR. EAGAIN: a subvolume has the directory under another name, or the parent's layout has
+    /// changed.
     async fn rmdir_once(&self, ctx: &Context, request: Rmdir) -> Outcome<Reply> {
         let (parent, name) = (request.parent, request.name.clone());
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
         let entry = self.lookups.find(ctx, &lookup).await.map_err(|failure| match failure.errno {
-            // It was removed while it was looked at.
+            // The directory was removed during the lookup.
             Errno::ESTALE if !failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::OUTDATED)) => {
                 Errno::ENOENT.into()
             }
@@ -195,7 +198,8 @@ impl DirectoryChanges {
         })
     }
 
-    /// Whether the name belongs elsewhere by now than `dir` says, so that other clients lock it there. The caller holds the name's lock.
+    /// Whether the layout in `dir` is stale for this name, so that other clients may lock the name on another
+    /// subvolume. The caller holds the name's lock.
     async fn has_left_home(&self, ctx: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
         match self.directories.stays_in_place(&internal(ctx), dir, name).await {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
@@ -235,7 +239,8 @@ impl DirectoryChanges {
         last
     }
 
-    /// A directory that was removed on some subvolumes only is made again there, once the name is free.
+    /// Restores a directory that was removed on some subvolumes only, by a background lookup that waits for the name's
+    /// lock.
     fn restore_later(&self, ctx: &Context, parent: Gfid, name: Bytes, gfid: Gfid) {
         self.memories.inodes.remove(&gfid);
         let (lookups, root) = (Arc::clone(&self.lookups), internal(ctx));
@@ -248,7 +253,8 @@ impl DirectoryChanges {
     /// Renames the directory `gfid`.
     ///
     /// # Errors
-    /// ESTALE: it is elsewhere on some subvolume, or missing there. After a lookup, which mends that, it can be tried again.
+    /// ESTALE: some subvolume has the directory under another name, or lacks it. The caller can retry after a lookup,
+    /// which heals that.
     pub(crate) async fn rename(
         &self,
         ctx: &Context,
@@ -284,7 +290,7 @@ impl DirectoryChanges {
         drop(held);
         self.memories.names.remove(&old);
         self.memories.names.insert(new, Hint { gfid, cached: None });
-        // It knows its place by its old name.
+        // The cached directory still has its old parent and name.
         self.memories.inodes.remove(&gfid);
         if let Some(other) = replaced {
             self.memories.inodes.remove(&other);
@@ -314,8 +320,8 @@ async fn rename_everywhere(
         Some(Err(failure)) if !gone(failure.errno) => Some(failure.clone()),
         _ => None,
     });
-    // A subvolume that does not have it yet gets it by the next lookup, under the new name. One that has it, but not its parents,
-    // must get those first: its files would stay behind.
+    // A subvolume that lacks the directory gets it from the next lookup, under the new name. A subvolume that has the
+    // directory but lacks a parent must get that parent first, or its files would stay under the old name.
     let lacks = |id| matches!(&replies[id], Some(Err(failure)) if gone(failure.errno));
     let stays_behind = may_have_directory(set, lacks, gfid).await;
     let failed = failed.or_else(|| stays_behind.then(|| Errno::ESTALE.into()));
@@ -339,7 +345,7 @@ async fn rename_everywhere(
     Ok(merged_rename(first, &replies))
 }
 
-/// One answer from the replies of all subvolumes that have renamed a directory.
+/// Merges the replies of all subvolumes that have renamed a directory.
 fn merged_rename(first: RenameReply, replies: &Replies<RenameReply>) -> RenameReply {
     let mut answer = first;
     for (_, reply) in replies.iter() {
@@ -359,8 +365,8 @@ fn merged_rename(first: RenameReply, replies: &Replies<RenameReply>) -> RenameRe
     answer
 }
 
-/// Whether one of the subvolumes that `lack` a directory's name has the directory all the same, under another one. One that does not answer
-/// may have it.
+/// Whether a subvolume that lacks the directory's name (`lack`) has the directory under another name. Also true if such
+/// a subvolume does not answer.
 async fn may_have_directory(set: &Subvols, lack: impl Fn(SubvolId) -> bool, gfid: Gfid) -> bool {
     let root = &Context::internal(Context::default().pid);
     let errnos = set.each(lack, |_, subvol| async move { Some(look_at(root, &subvol, gfid).await.err()?.errno) }).await;

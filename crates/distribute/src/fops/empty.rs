@@ -1,4 +1,4 @@
-//! Whether a directory is empty, and what may be in the way of its removal although no client sees it.
+//! Checks whether a directory is empty, and removes hidden leftovers that would block its removal.
 
 use std::sync::Arc;
 
@@ -16,28 +16,29 @@ use crate::steps::links;
 use crate::steps::lock::Ask;
 use crate::steps::own_requests::{internal, internal_xdata};
 
-/// What one READDIRP of an emptiness check asks, bytes.
+/// The reply size of one READDIRP of an emptiness check, in bytes.
 const LIST_BYTES: u32 = 64 * 1024;
 
-/// Empties directories of what no client sees.
+/// Checks that directories are empty, and removes entries that no client sees.
 pub(crate) struct Empties {
     pub(crate) lookups: Arc<Lookups>,
     pub(crate) directories: Arc<Directories>,
 }
 
 impl Empties {
-    /// Removes empty directories in `parent` that no listing shows, because the subvolume that decides on their name does not have them:
-    /// a client was cut off while it removed or moved them. Those with files are made there, and listed from then on. Returns
-    /// whether any has gone, also by another client that removes `parent` at the same time. Ends at the first entry that listings show,
-    /// since `parent` stays then.
+    /// Removes empty directories in `parent` that no listing shows because their hashed subvolume lacks them: a client
+    /// was cut off while it removed or moved them. Such a directory with files is made on its hashed subvolume instead,
+    /// and is listed from then on. Returns whether any was removed, perhaps by another client that removes `parent`
+    /// concurrently. Stops at the first entry that listings show, since `parent` stays then.
     pub(crate) async fn remove_unlisted(&self, ctx: &Context, parent: Gfid) -> Outcome<bool> {
         self.remove_directories(&internal(ctx), parent, true).await
     }
 
-    /// `is_listed`: `parent` itself is, so that what is listed in it can be found.
+    /// `is_listed`: listings show `parent` itself, so users can reach its visible entries.
     async fn remove_directories(&self, root: &Context, parent: Gfid, is_listed: bool) -> Outcome<bool> {
         match self.remove_directories_in(root, parent, is_listed).await {
-            // Another client has removed `parent` or something in it. That says nothing of the directory that the caller is to remove.
+            // Another client has removed `parent` or an entry in it. The directory that the caller wants to remove may
+            // still exist, so this error must not reach the caller.
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(true),
             outcome => outcome,
         }
@@ -61,7 +62,8 @@ impl Empties {
                     return Ok(false);
                 }
                 let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
-                // Where `parent` itself is missing, so is what was in it.
+                // ESTALE means that the hashed subvolume lacks `parent` itself. Only ENOENT shows that the name is
+                // missing.
                 let is_found = match dir.hashed(&name) {
                     Some(home) => home == at || !is_missing(&dir.set.get(home).fop(root, lookup.clone()).await),
                     None => false,
@@ -138,7 +140,8 @@ impl Empties {
             if link.leads_to_file(root, set, parent).await? {
                 return Err(Errno::ENOTEMPTY.into());
             }
-            // Another client may be about to give its file this name: the link file comes first, and both under this lock.
+            // Another client may be giving its file this name. It makes the link file first, then the name at the data,
+            // both under this lock.
             let _held = self.directories.locker.lock(Ask::namespace(at, parent, &link.name)).await?;
             if link.leads_to_file(root, set, parent).await? {
                 return Err(Errno::ENOTEMPTY.into());
@@ -205,7 +208,8 @@ async fn first_page(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<Vec
     Ok(entries)
 }
 
-/// An entry with its attributes. A replica set leaves the gfid out where it does not know which copy is right. `None`: it is gone.
+/// Looks up the attributes of an entry that was listed without a gfid, as a replica set does when it does not know
+/// which copy is good. `None`: the entry no longer exists.
 async fn complete(root: &Context, at: &Arc<Subvol>, parent: Gfid, entry: DirentPlus) -> Outcome<Option<DirentPlus>> {
     if !entry.stat.gfid.is_null() {
         return Ok(Some(entry));

@@ -22,13 +22,14 @@ use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
 use crate::steps::own_requests::internal;
 
-/// How often a file is followed in one request.
+/// The most subvolumes that one request tries while it follows a moving file.
 const HOPS_MAX: usize = 4;
 
-/// With a change made at the target: the copier must not overwrite it (`dht-common.h` GF_PROTECT_FROM_EXTERNAL_WRITES).
+/// Sent with a change that is repeated at the target, so that the mover does not overwrite it (`dht-common.h`
+/// GF_PROTECT_FROM_EXTERNAL_WRITES).
 const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
 
-/// Requests about files.
+/// Serves requests on files.
 pub(crate) struct Files {
     pub(crate) members: Arc<Members>,
     pub(crate) memories: Arc<Memories>,
@@ -92,7 +93,7 @@ impl Files {
                         if is_other {
                             continue;
                         }
-                        // A brick there has missed the removal.
+                        // The lookup found the file only because a brick of this subvolume has missed its removal.
                         return self.finish(ctx, gfid, &at, &request, outcome);
                     }
                     self.moves.keep_link(ctx, gfid, &at, reply, &request).await;
@@ -176,7 +177,7 @@ impl Files {
         at.call(ctx, request).await
     }
 
-    /// What the layer changes in an answer.
+    /// Prepares a reply for the caller: hides the marks of a move and this layer's xattrs, and registers a new fd.
     pub(crate) fn finish(
         &self,
         ctx: &Context,
@@ -204,7 +205,7 @@ impl Files {
         Ok(reply)
     }
 
-    /// Makes a change at the target of a copy that is under way. A target that is gone means a move given up.
+    /// Repeats a change at the target of a running move. A missing target is no error: the move was abandoned.
     async fn repeat_at_target(
         &self,
         ctx: &Context,
@@ -230,7 +231,8 @@ impl Files {
         }
     }
 
-    /// Between two files of one subvolume; otherwise callers copy themselves.
+    /// Copies between two files of one subvolume. Otherwise fails with EXDEV, and the application reads and writes
+    /// instead.
     pub(crate) async fn copy_file_range(&self, ctx: &Context, request: CopyFileRange) -> Outcome<Reply> {
         let (Known::File(source), Known::File(target)) = (
             self.lookups.whereabouts(ctx, request.gfid_in).await?,
@@ -245,7 +247,7 @@ impl Files {
         }
         for gfid in [request.gfid_in, request.gfid_out] {
             let stat = look_at(&internal(ctx), &source, gfid).await?.stat;
-            // Moves are not followed here.
+            // This fop does not follow a moving file.
             if linkto::phase(&stat) != Phase::Resting {
                 return Err(Errno::EXDEV.into());
             }
@@ -260,7 +262,7 @@ impl Files {
         Ok(target.fop(ctx, request).await?.into())
     }
 
-    /// A fop on a file where it is, on a directory at its keeper.
+    /// Sends a fop to a file's subvolume, or to a directory's keeper.
     pub(crate) async fn on_any(&self, ctx: &Context, gfid: Gfid, request: Request) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, gfid).await? {
             Known::File(_) => self.call(ctx, request).await,
@@ -268,7 +270,7 @@ impl Files {
         }
     }
 
-    /// What is not about contents works on a directory too, at its keeper.
+    /// Sends a file fop that names a directory to the directory's keeper. Fops that do not touch contents work there.
     pub(crate) async fn on_directory_as_file(&self, ctx: &Context, gfid: Gfid, mut request: Request) -> Outcome<Reply> {
         let dir = self.directories.get(ctx, gfid).await?;
         let at = dir.set.get(keeper(&dir)?);
@@ -312,13 +314,13 @@ const fn is_repeated(request: &Request) -> bool {
     is_content(request) || matches!(request.effect(), Effect::Xattrs) || matches!(request, Request::Fsync(_))
 }
 
-/// Whether the request changes the contents of one file. A copy uses two files, and has a way of its own.
+/// Whether the request changes the contents of one file. COPY_FILE_RANGE uses two files and is handled separately.
 const fn is_content(request: &Request) -> bool {
     matches!(request.kind().effect(), Effect::Contents) && !matches!(request, Request::CopyFileRange(_))
 }
 
-/// An append as it is to be made at the target: where it went at the source. The copier may have brought it over already, and
-/// to append it again would double it. `None`: the request is no append.
+/// Turns an append into a write for the target, at the offset where the data went at the source. The mover may have
+/// copied that data already, so a second append would duplicate it. `None`: the request is not an append.
 fn append_in_place(request: &Request, open: Option<&OpenFd>, reply: &Reply) -> Option<Request> {
     let (Request::Write(write), Reply::WriteReply(done)) = (request, reply) else { return None };
     let open = open.filter(|open| open.appends())?;
@@ -327,7 +329,7 @@ fn append_in_place(request: &Request, open: Option<&OpenFd>, reply: &Reply) -> O
     Some(Write { fd: Fd::ANONYMOUS, offset, flags, ..write.clone() }.into())
 }
 
-/// Whether the reply contains the attributes that show a file's phase only on request.
+/// Whether the request must ask in its xdata for the attributes that show the phase of a move: its reply has none.
 const fn asks_for_stat(request: &Request) -> bool {
     matches!(request.effect(), Effect::Xattrs)
 }

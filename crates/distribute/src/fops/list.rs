@@ -1,4 +1,4 @@
-//! Listings: one subvolume after the other, each name once (`dht-common.c` dht_readdirp_cbk, dht_opendir).
+//! Directory listings: one subvolume after the other, each name once (`dht-common.c` dht_readdirp_cbk, dht_opendir).
 //!
 //! Link files are left out, and so are directories where they do not belong. A file that moves during the listing would
 //! be listed twice or not at all. So names are remembered with the subvolume that gave them, and where files may be
@@ -8,8 +8,9 @@
 //! that was removed. A subvolume that does not answer is asked again in the second round, after the others. If it is
 //! still away, the listing fails there.
 //!
-//! A power cut may take a directory from the subvolume where it belongs and leave it on others, with files that were synced there. Then it
-//! is made anew where it belongs before the listing ends. Without files it is the rest of a removal, and stays hidden.
+//! A power cut may lose a directory on its hashed subvolume and leave it on others, with files that were synced there.
+//! The directory is then made again on the hashed subvolume before the listing ends. One without files is the leftover
+//! of a removal, and stays hidden.
 
 use std::sync::Arc;
 
@@ -90,7 +91,7 @@ impl Listings {
         }
         let dir = self.listed_dir(ctx, gfid, &open).await?;
         let set = &open.set;
-        // Two rounds: legs 0..n, then n..2n.
+        // A leg is one pass over one subvolume. The first round has legs 0..n, the second n..2n.
         let legs = 2 * set.len();
         let (mut leg, mut place) = resume_at(&open, request.offset, legs);
         let mut xdata = request.xdata.unwrap_or_default();
@@ -107,7 +108,7 @@ impl Listings {
             }
             let page = match page(ctx, &open, id, place, size, &xdata).await {
                 Ok(page) => page,
-                // Only an open directory can remember until the second round what is missing.
+                // Retry in the second round. That needs a real fd, which remembers the subvolumes that were skipped.
                 Err(failure)
                     if failure.errno == Errno::ENOTCONN && !is_second_round && !fd.is_anonymous() && set.any_up() =>
                 {
@@ -152,7 +153,8 @@ impl Listings {
         Ok(open.ok_or(Errno::EBADF)?)
     }
 
-    /// Has directories with files made where they belong that were found on other subvolumes only. The second round lists them.
+    /// Heals directories that contain files and were seen only outside their hashed subvolume. The second round lists
+    /// them.
     async fn bring_home(&self, open: &OpenFd, dir: &Arc<Dir>) {
         let (missing, unlisted) = {
             let mut listing = open.listing.lock();
@@ -165,7 +167,7 @@ impl Listings {
             }
             let lookup = Lookup { parent: dir.gfid, name, xdata: ask(None), ..nameless(Gfid::NULL) };
             for (_, subvol) in open.set.iter() {
-                // Mostly somebody has just removed it.
+                // The usual cause of a failure is that a client has just removed the directory.
                 let Ok(found) = subvol.fop(&root, lookup.clone()).await else { continue };
                 if found.stat.is_dir() && has_files(&root, &open.set, found.stat.gfid).await {
                     open.listing.lock().again |= self.lookups.find_everywhere(&root, &lookup, dir, None).await.is_ok();
@@ -207,7 +209,7 @@ impl Listings {
         Ok(AckReply { xdata: None }.into())
     }
 
-    /// RELEASE and RELEASEDIR, also of fds from the time of the only subvolume.
+    /// RELEASE and RELEASEDIR, also of fds that were passed through while the layer had only one subvolume.
     pub(crate) async fn release(&self, ctx: &Context, fd: Fd, request: Request) -> Outcome<Reply> {
         if !self.fds.release(fd)
             && !is_own(fd)
@@ -230,7 +232,7 @@ fn resume_at(open: &OpenFd, after: u64, legs: usize) -> (usize, u64) {
     }
 }
 
-/// One page of a subvolume's listing. It is empty if the directory is not there yet, or not any more.
+/// One page of a subvolume's listing. The page is empty if the subvolume lacks the directory.
 async fn page(
     ctx: &Context,
     open: &OpenFd,
@@ -267,7 +269,7 @@ async fn without_former_names_in(ctx: &Context, set: &Subvols, parent: Gfid, pag
     futures::future::join_all(judged).await.into_iter().flatten().collect()
 }
 
-/// What callers see of a page.
+/// Filters a page for the caller: drops link files, repeated names, and directories outside their hashed subvolume.
 fn shown(
     ctx: &Context,
     open: &OpenFd,
@@ -313,7 +315,7 @@ fn shown(
     shown
 }
 
-/// The rest of a listing that began at the only subvolume.
+/// Continues a listing that began while the layer had only one subvolume, with that subvolume's own offsets.
 async fn list_raw(ctx: &Context, open: &OpenFd, mut request: Readdirp) -> Outcome<(Vec<DirentPlus>, bool)> {
     let home = open.home().ok_or(Errno::EBADF)?;
     request.fd = open.at(&home).await?;

@@ -53,7 +53,8 @@ impl Moves {
         now
     }
 
-    /// The subvolume that a file's link xattr names there; `None` when it has none, so is what it seems.
+    /// The subvolume that the file's link xattr at `at` names, or the one with the file if `at` no longer has it.
+    /// `None` if there is neither: the marks in the mode are then the file's own bits.
     pub(crate) async fn link_target(
         &self,
         ctx: &Context,
@@ -73,7 +74,7 @@ impl Moves {
         }
     }
 
-    /// Where a file is that is not at `at` any more; `None` when it is nowhere else.
+    /// The new subvolume of a file that is no longer at `at`. `None` if no other subvolume has the file.
     pub(crate) async fn moved_away(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>) -> Outcome<Option<Arc<Subvol>>> {
         if self.members.set().len() <= 1 {
             return Ok(None);
@@ -82,7 +83,8 @@ impl Moves {
         Ok(self.find_file(ctx, gfid).await?.filter(|now| !Arc::ptr_eq(now, at)))
     }
 
-    /// Fails while it may be on a subvolume that does not answer.
+    /// The subvolume that has the file under some name; `None` if none has. Fails while the file may be on a subvolume
+    /// that does not answer.
     async fn find_file(&self, ctx: &Context, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
         match self.lookups.whereabouts_of_named(ctx, gfid).await {
             Ok(Known::File(now)) => Ok(Some(now)),
@@ -100,13 +102,13 @@ impl Moves {
         }
         let root = internal(ctx);
         if !look_at(&root, at, gfid).await.is_ok_and(|reply| is_marked(&reply)) {
-            // Its own bits.
+            // No move is running: the bits were part of the file's own mode.
             return;
         }
         if let Err(failure) = links::set_mode(&root, at, gfid, mode | COPYING_MARKS).await {
             tracing::warn!(%gfid, errno = %failure.errno, "a file being moved lost its mark");
         }
-        // The mover may have given up in that moment.
+        // The mover may have given up meanwhile. Then the marks must be removed again.
         if look_at(&root, at, gfid).await.is_ok_and(|reply| !is_marked(&reply))
             && let Err(failure) = links::set_mode(&root, at, gfid, mode).await
         {
@@ -114,8 +116,8 @@ impl Moves {
         }
     }
 
-    /// Repeats at the target of a move what was set at `at`, if the target is the file already: a mover that resumes the
-    /// move of one that died takes the target's attributes.
+    /// Repeats a SETATTR at the target of a move if the target has already become the file: a mover that resumes an
+    /// interrupted move takes the target's attributes.
     pub(crate) async fn set_at_copy(&self, root: &Context, at: &Arc<Subvol>, change: Setattr) -> Outcome<()> {
         let Ok(here) = look_at(root, at, change.gfid).await else { return Ok(()) };
         let set = self.members.set();
@@ -123,7 +125,7 @@ impl Moves {
         set.get(target).fop(root, change).await.map(drop)
     }
 
-    /// The same for everything that a request has set except the mode, which contains the marks.
+    /// Calls [`Self::set_at_copy`] for all attributes that `request` has set except the mode, which contains the marks.
     pub(crate) async fn set_owner_at_copy(
         &self,
         ctx: &Context,
@@ -143,7 +145,8 @@ impl Moves {
         self.set_at_copy(&internal(ctx), at, Setattr { gfid, stat, valid, xdata: None }).await
     }
 
-    /// A mode that was meant for the file has gone to the link file that it had just become: that must not look like a file.
+    /// Restores the mode of a link file after a chmod that was meant for the file has reached it just after a move.
+    /// With another mode, clients would take the link file for the real one.
     pub(crate) async fn keep_link(
         &self,
         ctx: &Context,
@@ -161,7 +164,8 @@ impl Moves {
     }
 }
 
-/// Whether a move has marked the file, wherever it stands: a link xattr beside a mode that may be the file's own.
+/// Whether the inode has a link xattr, which a move sets. The mode alone does not show a move: it may be the file's
+/// own.
 pub(crate) fn is_marked(reply: &LookupReply) -> bool {
     reply.xdata.as_ref().is_some_and(|xdata| linkto::named(xdata).is_some())
 }

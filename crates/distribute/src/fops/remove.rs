@@ -1,4 +1,4 @@
-//! UNLINK: the data first, then what points to it (`dht-common.c` dht_unlink).
+//! UNLINK: removes the data first, then the link file (`dht-common.c` dht_unlink).
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::steps::own_requests::internal;
 /// What an unlink at one subvolume removed.
 enum Removed {
     File(Box<Gone>),
-    /// Only what pointed to the file, which has moved to `data`.
+    /// Only a link file. The real file has moved to `data`.
     Link {
         gfid: Gfid,
         data: Arc<Subvol>,
@@ -30,7 +30,7 @@ enum Removed {
 
 struct Gone {
     reply: ChangeReply,
-    /// What it was, when the brick says.
+    /// The attributes of the removed inode, if the brick returned them.
     victim: Option<Iatt>,
 }
 
@@ -76,7 +76,7 @@ impl Removals {
                 return Err(Errno::EISDIR.into());
             };
             match self.unlink_name(ctx, gfid, &cached, &request).await {
-                // What is remembered was wrong: the file has moved, or is another one.
+                // The cached location was stale: the file has moved, or the name leads to another file now.
                 Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => last = failure,
                 Ok(Removed::Link { gfid, data }) => moved_to = Some(Hint { gfid, cached: Some(data) }),
                 Ok(Removed::File(gone)) => {
@@ -121,7 +121,7 @@ impl Removals {
             && matches!(removed, Removed::File(_))
             && let Err(failure) = links::unlink_link(&root, hashed, parent, name, false).await
         {
-            // The next lookup finds it stale.
+            // The next lookup sees that the link file leads nowhere, and removes it.
             tracing::debug!(%parent, errno = %failure.errno, "a link file stays behind");
         }
         Ok(removed)
@@ -152,7 +152,8 @@ impl Removals {
         remove_copies(&internal(ctx), &dir, name, victim).await
     }
 
-    /// Where the file is that was perhaps only pointed to.
+    /// The subvolume that has the data of `gfid`, asked after an unlink has removed what may have been only a link
+    /// file.
     async fn elsewhere(&self, ctx: &Context, gfid: Gfid) -> Option<Arc<Subvol>> {
         let set = self.members.set();
         let replies = look_everywhere(&internal(ctx), &set, &nameless(gfid), None).await;
@@ -162,11 +163,11 @@ impl Removals {
     }
 }
 
-/// Takes the name from the file wherever it still has it. The file, `was`, has just been removed or renamed where it was
-/// found.
+/// Removes `name` on every subvolume where it still leads to the file `was`, which the caller has just removed or
+/// renamed on one subvolume.
 ///
 /// # Errors
-/// It was on its way, and a subvolume that may have the other end does not answer: the name may come back.
+/// The file was being moved, and a subvolume that may have the other copy does not answer: the name may come back.
 pub(crate) async fn remove_copies(root: &Context, dir: &Dir, name: &Name, was: &Iatt) -> Outcome<()> {
     let lookup = Lookup { parent: name.0, name: name.1.clone(), ..nameless(Gfid::NULL) };
     let replies = look_everywhere(root, &dir.set, &lookup, None).await;

@@ -1,7 +1,7 @@
 //! RENAME of anything but directories (`dht-rename.c`).
 //!
-//! Both names are kept still by locks, looked at again, and then changed by the steps of
-//! [`mortar_logic::distribute::rename`]. At every step the file is found under one of its names.
+//! A rename locks both names, looks them up again, and then changes them by the steps of
+//! [`mortar_logic::distribute::rename`]. After every step, a lookup finds the file under one of its names.
 
 use std::sync::Arc;
 
@@ -32,11 +32,11 @@ struct Pair {
     new_dir: Arc<Dir>,
 }
 
-/// What a look under the locks found.
+/// The files of both names, as looked up under the locks.
 struct Sides {
     source: LookupReply,
     source_cached: Arc<Subvol>,
-    /// `None`: nothing has the new name.
+    /// The file that the rename replaces, and its subvolume. `None`: the new name is free.
     target: Option<(LookupReply, Arc<Subvol>)>,
 }
 
@@ -115,8 +115,8 @@ impl Renames {
         Err(last)
     }
 
-    /// What a name is: gfid and, unless it is a directory, where. From memory unless `fresh`: it is looked at again
-    /// under the locks.
+    /// The gfid of a name and, for a file, its subvolume; `None` if the name does not exist. Uses the cache unless
+    /// `fresh`, which is safe because the name is looked up again under the locks.
     async fn glance(
         &self,
         ctx: &Context,
@@ -134,7 +134,8 @@ impl Renames {
         }
     }
 
-    /// `None`: under the locks things were not as they had seemed.
+    /// One attempt to rename a file. `None`: the names or layouts changed before they were locked, so the caller
+    /// retries.
     async fn rename_file(
         &self,
         ctx: &Context,
@@ -236,7 +237,8 @@ impl Renames {
                 }
                 Err(failure) if fatal => {
                     undo(&root, pair, &done, &failure).await;
-                    // A file without a pointer has the name: an unlink is half-way, or was interrupted. Or it is new.
+                    // A file that the lookup did not see has the new name. Either it is new, or it has no link file
+                    // because an unlink is running or was interrupted.
                     let unseen = matches!(failure.errno, Errno::EEXIST | Errno::EBUSY);
                     return if unseen { Ok(None) } else { Err(failure) };
                 }
@@ -330,7 +332,7 @@ impl Run<'_> {
     }
 }
 
-/// Both names again, under the locks. `None`: not what the locks were taken for.
+/// Looks up both names again, under the locks. `None`: they no longer lead to the files that were locked.
 async fn look_at_sides(
     root: &Context,
     pair: &Pair,
@@ -403,8 +405,8 @@ async fn same_file(root: &Context, pair: &Pair, sides: &Sides) -> Outcome<Rename
     })
 }
 
-/// RENAME at one subvolume. Where the data is not, it moves the old name's link file, which replaces what has the new name
-/// in one step. A name whose place has changed may have no link file there yet.
+/// RENAME on one subvolume. On a subvolume without the data it renames the old name's link file, which replaces the new
+/// name atomically. After a change of the layout that link file may be missing, and is made first.
 async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Sides) -> Outcome<RenameReply> {
     let renamed = at.fop(ctx, request.clone()).await;
     let is_pointer = !Arc::ptr_eq(at, &sides.source_cached);
@@ -416,7 +418,7 @@ async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Si
     at.fop(ctx, request.clone()).await
 }
 
-/// Takes back what was made before the rename could not be done.
+/// Undoes the steps in `done` after a later step of the rename has failed.
 async fn undo(root: &Context, pair: &Pair, done: &[Step], failure: &Failure) {
     let set = &pair.old_dir.set;
     for step in done.iter().rev() {
@@ -428,13 +430,13 @@ async fn undo(root: &Context, pair: &Pair, done: &[Step], failure: &Failure) {
             Step::HardLink { at } => {
                 drop(links::unlink_part(root, set.get(at), pair.new.0, &pair.new.1).await);
             }
-            // Only a pointer went: a lookup makes it again.
+            // Only a link file was removed, and a lookup makes it again.
             Step::Unlink { .. } | Step::Rename { .. } => {}
         }
     }
 }
 
-/// The two halves of a rename in the terms of the whole.
+/// Builds the reply of a rename that was done as a link and an unlink.
 const fn as_renamed(linked: &EntryReply, unlinked: &ChangeReply) -> RenameReply {
     RenameReply {
         stat: linked.stat,

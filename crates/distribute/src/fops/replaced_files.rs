@@ -19,7 +19,7 @@ use crate::steps::ask::{ask, nameless};
 use crate::steps::links;
 use crate::steps::lock::{Ask, Locker};
 
-/// How often a subvolume is looked for that was away.
+/// How often to check whether a subvolume is up again.
 const EVERY: Duration = Duration::from_millis(200);
 
 /// A replaced file, and where it still has the name.
@@ -48,7 +48,8 @@ impl Replacements {
         }
     }
 
-    /// There are never many: a rename begins with a lock there, which fails while the subvolume is away.
+    /// Starts a task that removes the old name when its subvolume is up again. There are never many such tasks: a
+    /// rename first takes a lock on that subvolume, which fails while the subvolume is down.
     pub(crate) fn remove_later(self: &Arc<Self>, root: &Context, replaced: Replaced) {
         let (replacements, root) = (Arc::downgrade(self), root.clone());
         self.runtime.spawn(async move {
@@ -70,7 +71,7 @@ impl Replacements {
         });
     }
 
-    /// Only while another file has the name: this one may have got it back.
+    /// Removes the old name only if it now belongs to another file: the replaced file may have got the name back.
     async fn remove_replaced(&self, root: &Context, replaced: &Replaced) -> Outcome<()> {
         let Replaced { parent, name, gfid, at } = replaced;
         let lookup = Lookup { parent: *parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
@@ -84,7 +85,7 @@ impl Replacements {
         let _held = self.locker.lock(asks).await?;
         let (here, there) = tokio::join!(at.fop(root, lookup.clone()), hashed.fop(root, lookup));
         let here = here?;
-        // Where the link file is missing, the lookup above has it made.
+        // If the link file was missing, the lookup above has made it, so a retry can succeed.
         if !there.is_ok_and(|there| there.stat.gfid == now) {
             return Err(Errno::EAGAIN.into());
         }

@@ -1,4 +1,4 @@
-//! Directories as all subvolumes see them: asked together, judged, remembered.
+//! Reads a directory on all subvolumes concurrently, checks the replies, and caches the result.
 
 mod complete;
 
@@ -27,12 +27,13 @@ pub(crate) const XATTR_COMMIT_HASH: &str = "trusted.glusterfs.dht.commithash";
 /// A layout read longer ago does not prove that a name is missing: another client or a rebalance may have changed it.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The name beside `name` of what shares it with something else.
+/// The name `NAME.GFID`, for an inode that shares `name` with another inode.
 pub(crate) fn own_name(name: &Bytes, gfid: Gfid) -> Bytes {
     Bytes::from([&name[..], b".", gfid.to_string().as_bytes()].concat())
 }
 
-/// Gives what has another one's name on a subvolume its [`own_name`], so that people find it. `None`: it still has the old one.
+/// Renames an inode that shares its name with another one to its [`own_name`], so that people find it. Returns the new
+/// name, or `None` if the rename failed.
 pub(crate) async fn name_apart(
     root: &Context,
     at: &Arc<Subvol>,
@@ -48,20 +49,20 @@ pub(crate) async fn name_apart(
     Some(new_name)
 }
 
-/// Where a subvolume has a directory, if it has it.
+/// The parent and name of a directory on one subvolume. `None` if the subvolume lacks it or cannot tell.
 async fn place_on(root: &Context, subvol: &Arc<Subvol>, gfid: Gfid) -> Option<(Gfid, Bytes)> {
     look_at(root, subvol, gfid).await.ok()?;
     let path = path::path(root, &*subvol.fops, gfid).await?;
     path::steps(root, &*subvol.fops, gfid, &path).await.ok()??.pop()
 }
 
-/// What reading a directory mends.
+/// What is healed when a directory is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heals {
     Nothing,
-    /// The directory, if its parent is wherever it is missing.
+    /// The directory, on subvolumes that have its parent.
     Itself,
-    /// Also the parents without which it could not be made.
+    /// The directory and its missing parents.
     WithParents,
 }
 
@@ -74,7 +75,7 @@ pub(crate) struct Directories {
 }
 
 impl Directories {
-    /// The directory, from memory while nothing makes that worthless.
+    /// The directory from the cache. Reads it again if the subvolumes have changed or the cached layout is incomplete.
     pub(crate) async fn get(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         match self.memories.inodes.get(&gfid) {
             Some(Known::Dir(dir)) if dir.generation == self.members.generation() && !dir.is_overdue() => Ok(dir),
@@ -82,7 +83,7 @@ impl Directories {
         }
     }
 
-    /// The directory as it is now, healed if it needs that.
+    /// Reads the directory from all subvolumes, and heals it if necessary.
     pub(crate) async fn read(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         self.read_and(ctx, gfid, Heals::WithParents).await
     }
@@ -133,14 +134,14 @@ impl Directories {
         dir
     }
 
-    /// Whether a name that is not at its hashed subvolume may be elsewhere. This may read `dir` again, and returns the
-    /// directory that counts from then on.
+    /// Whether a name that is missing on its hashed subvolume may be on another one. May read `dir` again; the caller
+    /// must use the directory that is returned.
     pub(crate) async fn may_be_elsewhere(&self, ctx: &Context, dir: Arc<Dir>) -> Outcome<(bool, Arc<Dir>)> {
         if dir.set.len() <= 1 || !dir.set.options.lookup_optimize {
             let trust = trust(&dir, None);
             return Ok((asks_everywhere(&trust), dir));
         }
-        // Without reading anything: this one would not be trusted anyway.
+        // This layout cannot prove that a name is missing, so there is no need to read it again.
         if !trust(&dir, None).spans {
             return Ok((true, dir));
         }
@@ -158,8 +159,8 @@ impl Directories {
         Ok((asks_everywhere(&trust(&dir, Some(commit))), dir))
     }
 
-    /// Whether the name still belongs where the remembered layout says. To be called with the lock held that keeps
-    /// layouts as they are, when this one was read before. If it has changed, it is forgotten.
+    /// Whether the hashed subvolume of `name` still has the part of the layout that `dir` says. If not, `dir` is
+    /// dropped from the cache. Call this after taking the layout lock, when `dir` was read before the lock.
     pub(crate) async fn stays_in_place(&self, root: &Context, dir: &Dir, name: &Bytes) -> Outcome<bool> {
         let hashed = dir.home_of(name)?;
         let reply = look_at(root, dir.set.get(hashed), dir.gfid).await?;
@@ -171,8 +172,8 @@ impl Directories {
         Ok(stays)
     }
 
-    /// Whether a file may be elsewhere than its name says, when the caller ensures by other means that the layout is
-    /// still this one.
+    /// Whether a file may be on another subvolume than its hashed one. The caller must make sure that `dir` is not
+    /// stale.
     pub(crate) fn may_be_misplaced(&self, dir: &Dir) -> bool {
         asks_everywhere(&trust(dir, *self.memories.volume_commit.lock()))
     }
@@ -183,13 +184,13 @@ impl Directories {
         }
     }
 
-    /// Whether the name was nowhere a moment ago, with the same layout.
+    /// Whether a lookup found the name on no subvolume within [`PROOF_AGE_MAX`], with the same layout.
     pub(crate) fn was_absent(&self, dir: &Dir, name: &Bytes) -> bool {
         let absence = self.memories.absent.get(&(dir.gfid, name.clone()));
         absence.is_some_and(|seen| Some(seen.part) == dir.part_of(name) && seen.seen_at.elapsed() <= PROOF_AGE_MAX)
     }
 
-    /// The volume's commit hash, read when it is not known or old; 0 while there is none.
+    /// The volume's commit hash, or 0 if it has none. Reads it again if the cached value is missing or old.
     pub(crate) async fn current_commit(&self, root: &Context) -> Outcome<u32> {
         let known = *self.memories.volume_commit.lock();
         if known.is_none_or(|known| known.read_at.elapsed() > PROOF_AGE_MAX) {
@@ -199,7 +200,7 @@ impl Directories {
         Ok(known.and_then(|known| known.hash).unwrap_or(0))
     }
 
-    /// Whether files of the directory may be on their way: a rebalance has run since it was settled.
+    /// Whether files of the directory may be moving: a rebalance has begun since the directory was settled.
     pub(crate) fn may_be_moving(&self, dir: &Dir) -> bool {
         let commit = *self.memories.volume_commit.lock();
         let rebalanced = commit.is_none_or(|commit| commit.hash.is_some());
@@ -207,7 +208,7 @@ impl Directories {
         !trust.spans || (rebalanced && asks_everywhere(&trust))
     }
 
-    /// The directory of a change: read again after an attempt that failed because what is remembered of it was wrong.
+    /// The parent directory for a change: from the cache on the first attempt, and read again on each retry.
     pub(crate) async fn get_fresh(&self, ctx: &Context, parent: Gfid, attempt: usize) -> Outcome<Arc<Dir>> {
         if attempt > 0 { self.read(ctx, parent).await } else { self.get(ctx, parent).await }
     }
@@ -220,13 +221,14 @@ fn trust(dir: &Dir, commit: Option<VolumeCommit>) -> Trust {
         optimize: set.options.lookup_optimize,
         unhashed: set.options.lookup_unhashed,
         layout_commit: dir.layout.commit_hash(),
-        // A volume that was never rebalanced has none: 0, as directories made in it have.
+        // A volume that was never rebalanced has no commit hash. That counts as 0, which its directories have, too.
         volume_commit: commit.and_then(|commit| commit.hash).unwrap_or(0),
         spans: set.options.spread.is_some() || dir.layout.spans_exactly(|id| !set.is_decommissioned(id)),
     }
 }
 
-/// The hash that the roots of all subvolumes agree on. Roots without one do not count.
+/// The commit hash on the roots of all subvolumes, or `COMMIT_INVALID` if they differ. Roots without a hash do not
+/// count; `None` if no root has one.
 fn volume_commit(replies: &Replies<LookupReply>) -> Option<u32> {
     let of = |reply: &Option<Outcome<LookupReply>>| match reply {
         Some(Ok(reply)) => reply.xdata.as_ref()?.get_str(XATTR_COMMIT_HASH)?.trim().parse::<u32>().ok(),
@@ -237,7 +239,7 @@ fn volume_commit(replies: &Replies<LookupReply>) -> Option<u32> {
     Some(if hashes.all(|hash| hash == first) { first } else { mortar_logic::distribute::layout::COMMIT_INVALID })
 }
 
-/// Why a nameless lookup found no directory.
+/// The errno for a lookup by gfid that found no directory. `None` if some subvolume has the directory.
 fn not_a_directory(replies: &SubvolMap<Option<Outcome<LookupReply>>>) -> Option<Errno> {
     let mut other = None;
     for (_, reply) in replies.iter() {

@@ -27,7 +27,7 @@ pub(crate) struct Layouts {
 }
 
 impl Layouts {
-    /// No subvolume keeps the metadata yet. From now on the hashed one does.
+    /// Makes the hashed subvolume the mds of a directory that has none yet.
     pub(crate) async fn choose_mds(
         &self,
         root: &Context,
@@ -111,10 +111,11 @@ pub(crate) async fn heal_metadata(root: &Context, set: &Subvols, view: &View) ->
     done
 }
 
-/// Gives copies of a directory that were just made its owner, mode and times. What callers see is the latest time of all copies.
+/// Sets owner, mode and times on new copies of a directory. The times matter because callers see the latest of all
+/// copies.
 pub(crate) async fn copy_attributes(root: &Context, set: &Subvols, stat: &Iatt, to: impl Fn(SubvolId) -> bool + Copy) {
     use setattr_valid::{ATIME, GID, MODE, MTIME, UID};
-    // Where bricks keep times apart from the file system's (`features.ctime`), it is by this that they begin to.
+    // A brick that stores times in an xattr (`features.ctime`) initializes them from this request.
     let times = Mdata { atime: stat.atime, mtime: stat.mtime, ctime: stat.ctime };
     let dict = Some(Dict::new().with(keys::SET_CTIME_MDATA, Value::Mdata(times)));
     set.broadcast(root, to, &Setxattr { gfid: stat.gfid, flags: 0, dict, xdata: internal_xdata() }).await;
@@ -122,7 +123,7 @@ pub(crate) async fn copy_attributes(root: &Context, set: &Subvols, stat: &Iatt, 
     set.broadcast(root, to, &Setattr { gfid: stat.gfid, stat: *stat, valid, xdata: internal_xdata() }).await;
 }
 
-/// Copies user xattrs from the mds and marks the others as good again.
+/// Copies user xattrs from the mds to the other subvolumes, and clears the mark on the mds. Returns whether it worked.
 async fn settle_xattrs(root: &Context, set: &Subvols, gfid: Gfid, mds: SubvolId) -> bool {
     if !copy_xattrs(root, set, gfid, mds, |id| id != mds).await {
         return false;

@@ -44,7 +44,7 @@ impl Lookups {
         Ok(reply.into())
     }
 
-    /// What a name is, asked now.
+    /// Looks up a name on the subvolumes, and caches the result.
     pub(crate) async fn find(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
         let dir = self.directories.get(ctx, request.parent).await?;
         let name: Name = (request.parent, request.name.clone());
@@ -71,7 +71,7 @@ impl Lookups {
         let (place, hashed) = ((request.parent, &request.name), dir.hashed(&request.name));
         let hint = self.memories.names.get(&(request.parent, request.name.clone()));
         let (Some(at), false) = (hashed, hint.is_some_and(|hint| hint.cached.is_none())) else {
-            // All subvolumes have a say about a directory: they are asked together.
+            // The name was a directory last time, or has no hashed subvolume: ask all subvolumes concurrently.
             return self.find_everywhere(ctx, request, dir, None).await;
         };
         let asked = Lookup { xdata: ask(request.xdata.clone()), ..request.clone() };
@@ -173,14 +173,14 @@ impl Lookups {
                 Err(Errno::ENOENT.into())
             }
             Found::Unknown(errno) => Err(failure_of(replies, errno)),
-            // Link files are wrong, or seem so because a file is moving. Or another client is replacing a file by a directory. Look again
-            // while a lock keeps them as they are.
+            // Link files are wrong, or seem wrong because a file is moving; or another client is replacing a file by a
+            // directory. Look again under the name's lock.
             Found::File { .. } | Found::Nothing | Found::FileAndDirectory => self.tidy(ctx, request, dir).await,
         }
     }
 
-    /// Gives a gfid to what lay on subvolumes before the volume was made: that of the directory where another one has it, else the one
-    /// that the caller brings. `replies`: to the request, which come back as they are then.
+    /// Gives a gfid to an inode that was on the bricks before the volume was made: the gfid of the directory of that
+    /// name on another subvolume, or else the one in the request. Returns `replies`, updated if a gfid was assigned.
     async fn adopt(
         &self,
         ctx: &Context,
@@ -193,7 +193,7 @@ impl Lookups {
         let (Some(fresh), true) = (fresh, replies.iter().any(|(_, reply)| is_nameless(reply))) else { return replies };
         let (set, root) = (&dir.set, internal(ctx));
         let Ok(home) = dir.home_of(&request.name) else { return replies };
-        // Another client would choose another one.
+        // Without the lock, two clients could assign different gfids.
         let lock = Ask::namespace(set.get(home), request.parent, &request.name);
         let Ok(_held) = self.locker.lock(lock).await else { return replies };
         let mut replies = look_everywhere(ctx, set, request, None).await;
@@ -220,7 +220,7 @@ impl Lookups {
         let root = internal(ctx);
         // Without the lock nothing is repaired, but what is found is still served.
         let mut held = self.locker.lock(Ask::namespace(set.get(hashed), parent, name)).await.ok();
-        // By another layout these link files may be right.
+        // If the layout has changed, these link files may be right, so repair nothing.
         if held.is_some() && !self.directories.stays_in_place(&root, dir, name).await.unwrap_or(false) {
             held = None;
         }
@@ -289,7 +289,7 @@ impl Lookups {
         Ok(Entry { reply, cached: None })
     }
 
-    /// By gfid alone: where it is known to be, else everywhere.
+    /// Looks up a gfid: first on the subvolume where the file is cached to be, then on all subvolumes.
     pub(crate) async fn discover(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
         let gfid = request.gfid;
         let set = self.members.set();
@@ -319,8 +319,8 @@ impl Lookups {
         }
     }
 
-    /// Where an inode is, asked when it is not known. Also a file that has lost its last name and that bricks still keep: whoever has found it by that
-    /// name uses it to the end.
+    /// Where an inode is, from the cache or by a lookup. Also finds a file that has lost its last name and that the
+    /// bricks still keep: a process that found it by that name can go on using it.
     pub(crate) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
         let failure = match self.whereabouts_of_named(ctx, gfid).await {
             Err(failure) if failure.errno == Errno::ESTALE => failure,
@@ -334,7 +334,8 @@ impl Lookups {
         found.map(|(at, _)| Known::File(Arc::clone(set.get(at)))).ok_or(failure)
     }
 
-    /// The same, without looking for removed files.
+    /// Where an inode is, from the cache or by a lookup. Unlike [`Self::whereabouts`], does not search for removed
+    /// files.
     pub(crate) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
         let generation = self.members.generation();
         match self.memories.inodes.get(&gfid) {
@@ -381,9 +382,9 @@ impl Lookups {
     }
 }
 
-/// A file and a directory have one name: a client was cut off while it replaced one by the other. The subvolume where the name belongs
-/// decides; what is of the other kind elsewhere gets a name of its own, or goes if it is an empty directory. Returns directories that
-/// got another name, and are not at its home yet.
+/// Separates a file and a directory that have the same name: a client was cut off while it replaced one by the other.
+/// The kind on the hashed subvolume keeps the name. An inode of the other kind is renamed to `NAME.GFID`, or removed if
+/// it is an empty directory. Returns the renamed directories, which the caller must make on the other subvolumes.
 async fn part(root: &Context, dir: &Dir, name: &Bytes, replies: &Replies<LookupReply>) -> Vec<(Gfid, Bytes)> {
     let (set, parent) = (&dir.set, dir.gfid);
     let mut moved = Vec::new();
@@ -403,7 +404,8 @@ async fn part(root: &Context, dir: &Dir, name: &Bytes, replies: &Replies<LookupR
             continue;
         }
         let (gfid, other) = (reply.stat.gfid, own_name(name, reply.stat.gfid));
-        // The pointer first: a file without one is not found, a pointer to nothing is tidied up.
+        // Make the link file first: a file without one is not found, while a link file that leads nowhere is cleaned
+        // up.
         if let Some(pointer) = dir.hashed(&other).filter(|pointer| *pointer != id && keeps_directory)
             && let Err(failure) =
                 links::make_link(root, set.get(pointer), (parent, &other), &reply.stat, set.get(id)).await
@@ -418,7 +420,7 @@ async fn part(root: &Context, dir: &Dir, name: &Bytes, replies: &Replies<LookupR
     moved
 }
 
-/// The replies in the terms of the decision.
+/// Converts lookup replies to the input of [`everywhere`].
 pub(crate) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_types::SubvolMap<Answer> {
     replies.map(|_, reply| match reply {
         Some(Ok(reply)) if reply.stat.is_dir() => Answer::Directory { gfid: reply.stat.gfid },

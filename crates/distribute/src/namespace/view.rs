@@ -26,7 +26,7 @@ impl View {
         let gfid = at_home.or_else(|| replies.iter().find_map(|(_, reply)| directory_in(reply)))?;
         for (id, reply) in replies.iter() {
             if let Some(other) = directory_in(reply).filter(|other| *other != gfid) {
-                // What is in the other one is not served until a lookup of the name has parted them.
+                // The contents of the other directory stay hidden until a lookup of the name has separated the two.
                 tracing::warn!(%gfid, %other, subvol = id.0, "two directories of one name have different gfids");
             }
         }
@@ -67,7 +67,7 @@ impl View {
         self.has().max_by_key(rank).map(|(id, reply)| (id, reply.stat))
     }
 
-    /// The one answer.
+    /// Merges the replies of all subvolumes into one.
     pub(crate) fn answer(&self) -> Outcome<LookupReply> {
         let mut stat = Iatt::default();
         let mut postparent = Iatt::default();
@@ -90,7 +90,7 @@ impl View {
     }
 }
 
-/// The directory that a subvolume has found.
+/// The gfid in a subvolume's reply, if the reply is a directory.
 pub(crate) fn directory_in(reply: &Option<Outcome<LookupReply>>) -> Option<Gfid> {
     match reply {
         Some(Ok(reply)) if reply.stat.is_dir() => Some(reply.stat.gfid),

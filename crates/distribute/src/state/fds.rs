@@ -22,7 +22,7 @@ pub(crate) struct OpenFd {
     is_dir: bool,
     flags: u32,
     opener: Context,
-    /// The set when it was opened: offsets of a listing are about this one.
+    /// The subvolumes at the time of the open. The offsets of a listing refer to this set.
     pub(crate) set: Arc<Subvols>,
     at: Mutex<Vec<(Arc<Subvol>, Fd)>>,
     pub(crate) listing: Mutex<Listing>,
@@ -32,7 +32,7 @@ pub(crate) struct OpenFd {
 }
 
 impl OpenFd {
-    /// The fd at a subvolume; opened there now if it is not.
+    /// The fd on `subvol`. Opens the file there on first use.
     pub(crate) async fn at(&self, subvol: &Arc<Subvol>) -> Outcome<Fd> {
         if let Some(fd) = self.peek(subvol) {
             return Ok(fd);
@@ -68,13 +68,14 @@ impl OpenFd {
         self.at.lock().iter().find(|(known, _)| Arc::ptr_eq(known, subvol)).map(|(_, fd)| *fd)
     }
 
-    /// Where it was opened last.
+    /// The subvolume on which the file was opened last.
     pub(crate) fn home(&self) -> Option<Arc<Subvol>> {
         self.at.lock().last().map(|(subvol, _)| Arc::clone(subvol))
     }
 
-    /// The file was found by its gfid at a subvolume where what is open here has no name any more. Whether it has come back there as another
-    /// inode, which is open from now on. Otherwise what is open stays so: nothing else may lead to it.
+    /// Reopens the file on a subvolume where the open inode has no name left, but a lookup of the gfid succeeds.
+    /// Returns true if the file has come back there as another inode, whose fd is used from now on. Otherwise keeps the
+    /// old fd, which may be the only way to the old inode.
     pub(crate) async fn renew(&self, subvol: &Arc<Subvol>) -> bool {
         let (gfid, ctx) = (self.gfid, Context::internal(self.opener.pid));
         let flags = self.flags & !(O_CREAT | O_EXCL | O_TRUNC);
@@ -89,7 +90,7 @@ impl OpenFd {
         false
     }
 
-    /// The file has left the subvolume: should it come back, it is another inode there.
+    /// Closes the fd on a subvolume that the file has left. If the file comes back, it is another inode there.
     pub(crate) fn leave(&self, subvol: &Arc<Subvol>) {
         let mut at = self.at.lock();
         if let Some(place) = at.iter().position(|(known, _)| Arc::ptr_eq(known, subvol)) {
@@ -133,7 +134,7 @@ pub(crate) struct Fds {
     runtime: tokio::runtime::Handle,
 }
 
-/// What an fd is opened for.
+/// The arguments of [`Fds::register`]: what was opened, by which caller, and the fds on the subvolumes.
 pub(crate) struct Opened<'a> {
     pub(crate) ctx: &'a Context,
     pub(crate) gfid: Gfid,
@@ -170,8 +171,8 @@ impl Fds {
         }
     }
 
-    /// `None` for the anonymous fd, EBADF for one that is not open. One from the time of the only subvolume is taken into
-    /// the table: `dir` says what it is.
+    /// The open file behind `fd`: `None` for the anonymous fd, EBADF for one that is not open. An fd that was passed
+    /// through while the layer had only one subvolume is added to the table; `is_dir` says what it is.
     pub(crate) fn get(&self, ctx: &Context, gfid: Gfid, fd: Fd, is_dir: bool) -> Outcome<Option<Arc<OpenFd>>> {
         if fd.is_anonymous() {
             return Ok(None);
@@ -200,7 +201,7 @@ impl Fds {
 mod tests {
     use super::*;
 
-    /// Quick-read would take a file that is open for one that it has yet to open.
+    /// Otherwise quick-read would mistake an fd of this layer for one of its own, which it has yet to open.
     #[test]
     fn this_layers_numbers_are_below_those_of_layers_above() {
         for count in [0, 1, OWN - 1] {

@@ -9,10 +9,10 @@ use mortar_types::SubvolId;
 
 use crate::state::memory::Dir;
 
-/// Names remembered per open directory, 16 bytes each; beyond, one that moves may be listed twice.
+/// The most names remembered per open directory, 16 bytes each. Beyond that, a file that moves may be listed twice.
 const SEEN_MAX: usize = 500_000;
 
-/// Names of directories remembered until the subvolumes where they belong have been listed.
+/// The most directory names that are remembered until their hashed subvolumes have been listed.
 const AWAITED_MAX: usize = 65_536;
 
 /// Where an open directory's listing stands.
@@ -20,17 +20,17 @@ const AWAITED_MAX: usize = 65_536;
 pub(crate) struct Listing {
     /// The layout when the listing began: a directory's name must not change its place half-way.
     pub(crate) dir: Option<Arc<Dir>>,
-    /// Which leg gave a name, by the name's hash.
+    /// The leg (one pass over one subvolume) that listed each name, by the name's hash.
     seen: HashMap<u64, usize>,
-    /// Directories that were seen where they do not belong, and not yet where they do.
+    /// Directories that were seen on another subvolume, and not yet on their hashed one.
     awaited: HashMap<u64, Bytes>,
-    /// After this offset the next leg begins.
+    /// The last offset of the leg that has just ended, and the number of the next leg.
     pub(crate) ended: Option<(u64, usize)>,
     /// There is a second round for all subvolumes: files may be moving.
     pub(crate) again: bool,
     /// Subvolumes that did not answer, so that some of their names are not listed yet.
     pub(crate) unlisted: BTreeSet<SubvolId>,
-    /// Begun while there was one subvolume only: offsets are that one's own until the listing starts again.
+    /// The listing began while there was only one subvolume. It uses that subvolume's offsets until it restarts.
     pub(crate) is_raw: bool,
 }
 
@@ -43,7 +43,7 @@ impl Listing {
         *self = Self::default();
     }
 
-    /// A directory is listed where it belongs.
+    /// Notes a directory that was seen outside its hashed subvolume, which is expected to list it.
     pub(crate) fn awaits(&mut self, name: &Bytes) {
         let hash = hash_of(name);
         if !self.seen.contains_key(&hash) && self.awaited.len() < AWAITED_MAX {

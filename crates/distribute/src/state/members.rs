@@ -1,4 +1,4 @@
-//! What the layer works with now: its subvolumes, and what is reported upwards when they come and go.
+//! The layer's current subvolumes, and the upcalls that it sends when they go up or down.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -22,7 +22,7 @@ pub(crate) const fn is_own(fd: Fd) -> bool {
 pub(crate) struct Members {
     /// A request under way keeps the set that it began with.
     set: ArcSwap<Subvols>,
-    /// Counts what makes remembered layouts worthless: other subvolumes, or a subvolume that came back.
+    /// Increases when cached layouts become stale: the set of subvolumes changed, or a subvolume came back.
     generation: AtomicU64,
     /// The only subvolume, if there was only one at first: its fds were handed through.
     pub(crate) only: OnceLock<Arc<Subvol>>,
@@ -48,7 +48,7 @@ impl Members {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// What is remembered of directories may have changed.
+    /// Invalidates all cached directories.
     fn outdate(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
@@ -57,7 +57,8 @@ impl Members {
         self.set.load_full()
     }
 
-    /// The subvolume that gets requests as they are: the only one, unless the request has an fd of the layer's own.
+    /// The subvolume to which the request can be passed unchanged. `None` if there are several subvolumes, if the only
+    /// one was replaced, or if the request has an fd of this layer.
     pub(crate) fn hands_through<'s>(&self, set: &'s Subvols, request: &Request) -> Option<&'s Arc<Subvol>> {
         if set.len() != 1 {
             return None;
@@ -80,7 +81,7 @@ impl Events {
     pub(crate) fn follow(self: &Arc<Self>, subvol: &Arc<Subvol>) {
         let sink = ChildSink { events: Arc::downgrade(self), subvol: Arc::downgrade(subvol) };
         subvol.fops.subscribe(Arc::new(sink));
-        // It may have come or gone before.
+        // The subvolume may have gone up or down before the subscription.
         subvol.set_up(subvol.fops.is_up());
         self.upwards.tell();
     }
@@ -130,7 +131,7 @@ impl Upwards {
         self.sink.store(Some(Arc::new(Sink(sink))));
     }
 
-    /// Reports when the first subvolume comes or the last one goes.
+    /// Sends Up when the first subvolume is up, and Down when the last one is down.
     pub(crate) fn tell(&self) {
         let mut told = self.told_up.lock();
         let up = self.members.set().any_up();

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use crate::state::subvols::{Subvol, Subvols};
 
-/// Inodes and names remembered, each; at most twice as many for a moment. About 200 bytes each.
+/// The most entries of each cache; twice as many for a moment. An entry takes about 200 bytes.
 const REMEMBERED_MAX: usize = 32_768;
 
-/// How long a directory is believed of which some subvolume has said nothing.
+/// How long a directory stays cached if some subvolume did not answer its lookup.
 const UNCERTAIN_FOR: Duration = Duration::from_millis(500);
 
 /// Where an inode is.
@@ -35,7 +35,7 @@ pub(crate) struct Dir {
     pub(crate) set: Arc<Subvols>,
     pub(crate) generation: u64,
     pub(crate) read_at: Instant,
-    /// Keeps the directory's owner, mode and user xattrs.
+    /// The metadata subvolume: its copy of the directory's owner, mode and user xattrs is authoritative.
     pub(crate) mds: Option<SubvolId>,
     /// Parent and name, when it was looked up by them.
     pub(crate) place: Option<(Gfid, Bytes)>,
@@ -47,11 +47,11 @@ impl Dir {
         self.hashed(name).and_then(|id| self.layout.part(id)).copied()
     }
 
-    /// Where a name to be made or removed belongs.
+    /// The hashed subvolume of a name that is to be made or removed.
     ///
     /// # Errors
-    /// ENOTCONN: perhaps on a subvolume that does not answer. ESTALE: the directory is not everywhere, as one that is just being
-    /// removed. EIO: nowhere, the layout has a hole.
+    /// ENOTCONN: the name may belong to a subvolume that does not answer. ESTALE: some subvolume lacks the directory,
+    /// for example because it is being removed. EIO: the layout has a hole.
     pub(crate) fn home_of(&self, name: &[u8]) -> Outcome<SubvolId> {
         self.hashed(name).ok_or_else(|| {
             let found = self.layout.anomalies();
@@ -64,14 +64,15 @@ impl Dir {
         })
     }
 
-    /// Whether some subvolume may say by now what it did not say when it was asked. Replicas that are up and too few for a quorum answer
-    /// nothing, and nobody is told when they are enough. A layout with a hole may have been read while another client wrote it.
+    /// Whether the directory must be read again because its layout is incomplete. A replica set without quorum answers
+    /// nothing, and sends no upcall when it has a quorum again. A layout with a hole may have been read while another
+    /// client wrote it.
     pub(crate) fn is_overdue(&self) -> bool {
         let found = self.layout.anomalies();
         if found.is_certain() { found.is_torn() } else { self.read_at.elapsed() > UNCERTAIN_FOR }
     }
 
-    /// Where a name belongs, as far as is known.
+    /// The hashed subvolume of a name. `None` if the known parts of the layout do not cover its hash.
     pub(crate) fn hashed(&self, name: &[u8]) -> Option<SubvolId> {
         self.layout.search(self.set.options.names.of(name))
     }
@@ -91,11 +92,11 @@ pub(crate) struct Entry {
     pub(crate) cached: Option<Arc<Subvol>>,
 }
 
-/// What a name was.
+/// The cached result of the last lookup of a name.
 #[derive(Clone)]
 pub(crate) struct Hint {
     pub(crate) gfid: Gfid,
-    /// `None`: a directory.
+    /// The subvolume with the file's data. `None` for a directory.
     pub(crate) cached: Option<Arc<Subvol>>,
 }
 
@@ -106,10 +107,10 @@ pub(crate) struct VolumeCommit {
     pub(crate) read_at: Instant,
 }
 
-/// A name was nowhere.
+/// Records that a lookup found a name on no subvolume.
 #[derive(Clone)]
 pub(crate) struct Absence {
-    /// What its hashed subvolume had of the layout.
+    /// The hashed subvolume's part of the layout at the time of the lookup.
     pub(crate) part: Part,
     pub(crate) seen_at: Instant,
 }

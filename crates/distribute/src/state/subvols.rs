@@ -1,4 +1,4 @@
-//! The subvolumes of the layer at one time: which are up, how full they are, and how to ask several at once.
+//! A set of subvolumes: which are up, how full they are, and how to send requests to several concurrently.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(crate) struct Subvol {
     pub(crate) fops: Arc<dyn Fops>,
     pub(crate) name: String,
     up: AtomicBool,
-    /// What it said last about its space, and when.
+    /// The subvolume's last STATFS reply, and its time.
     space: Mutex<Option<(Instant, Statvfs)>>,
 }
 
@@ -36,7 +36,7 @@ impl Subvol {
         self.up.load(Ordering::Acquire)
     }
 
-    /// Whether it changed anything.
+    /// Records whether the subvolume is up. Returns true if that is a change.
     pub(crate) fn set_up(&self, up: bool) -> bool {
         self.up.swap(up, Ordering::AcqRel) != up
     }
@@ -49,7 +49,7 @@ impl Subvol {
         self.fops.call(ctx, request).await
     }
 
-    /// What it has left; asked now when what is known is older than a second. `None`: it does not say.
+    /// The subvolume's free space, cached for a second. If STATFS fails, the last known value; `None` if there is none.
     pub(crate) async fn usage(&self) -> Option<Usage> {
         let known = *self.space.lock();
         if let Some((at, statfs)) = known
@@ -69,7 +69,7 @@ impl Subvol {
         statfs
     }
 
-    /// It has just refused a new file for want of space.
+    /// Records that the subvolume is full, after it has refused a new file with ENOSPC.
     pub(crate) fn note_full(&self) {
         if let Some((at, statfs)) = &mut *self.space.lock() {
             *at = Instant::now();
@@ -77,7 +77,8 @@ impl Subvol {
         }
     }
 
-    /// Its space while it does not answer: as large as it was, with no room for anything.
+    /// The space to report while the subvolume is down: its last known size, with nothing free. `None` if none is
+    /// known.
     pub(crate) fn space_while_away(&self) -> Option<Statvfs> {
         let (_, statfs) = (*self.space.lock())?;
         Some(Statvfs { bfree: 0, bavail: 0, ffree: 0, favail: 0, ..statfs })
@@ -137,7 +138,7 @@ impl Subvols {
         self.all.iter().find(|(_, subvol)| subvol.is_up()).map(|(id, _)| id)
     }
 
-    /// Asks all subvolumes that `wanted` selects at once.
+    /// Runs `ask` concurrently for all subvolumes that `wanted` selects.
     pub(crate) async fn each<T, F>(
         &self,
         wanted: impl Fn(SubvolId) -> bool,
@@ -166,8 +167,8 @@ impl Subvols {
     }
 }
 
-/// The most telling errno: "not there" counts for more than "no connection", and any other errno for more than both.
-/// ENOTCONN if no subvolume was asked.
+/// The most significant errno: ENOTCONN outranks ENOENT and ESTALE, and any other errno outranks all three. ENOTCONN if
+/// there is no errno.
 pub(crate) fn worst<'a>(errnos: impl IntoIterator<Item = &'a Errno>) -> Errno {
     let rank = |errno: &Errno| match *errno {
         Errno::ENOENT | Errno::ESTALE => 1,

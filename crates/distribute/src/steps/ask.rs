@@ -8,8 +8,8 @@ use mortar_types::{Context, Dict, Gfid, Outcome, SubvolId, Value, keys};
 
 use crate::state::subvols::{Replies, Subvol, Subvols};
 
-/// Puts the layer's questions into a lookup's xdata. The gfid for a nameless object stays out: giving it is a heal's
-/// business.
+/// Adds the keys that this layer needs to a lookup's xdata. Removes the gfid proposed for an inode without one: only a
+/// heal may assign it.
 pub(crate) fn ask(xdata: Option<Dict>) -> Option<Dict> {
     let mut xdata = xdata.unwrap_or_default();
     xdata.remove(keys::GFID_REQ);
@@ -26,7 +26,7 @@ pub(crate) fn nameless(gfid: Gfid) -> Lookup {
     Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None }
 }
 
-/// A nameless look at one subvolume.
+/// Looks up a gfid on one subvolume.
 pub(crate) async fn look_at(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<mortar_types::fop::LookupReply> {
     at.fop(root, Lookup { xdata: ask(None), ..nameless(gfid) }).await
 }

@@ -9,7 +9,8 @@ use crate::state::subvols::{Replies, Subvols};
 use crate::steps::ask::{ask, nameless};
 use crate::steps::own_requests::internal;
 
-/// Where the file is now, if a mover has died after it moved it: at the source the file is still marked as being copied.
+/// The target of the move, if the inode of `stat` is still marked as being copied but the target has already become the
+/// file, as after the death of a mover. Otherwise `None`.
 pub(crate) async fn has_come_to(root: &Context, set: &Subvols, stat: &Iatt, xdata: Option<&Dict>) -> Option<SubvolId> {
     let target = linkto::copied_to(stat, xdata).and_then(|name| set.by_name(name))?;
     let copy = set.get(target).fop(root, Lookup { xdata: ask(None), ..nameless(stat.gfid) }).await.ok()?;
@@ -18,7 +19,8 @@ pub(crate) async fn has_come_to(root: &Context, set: &Subvols, stat: &Iatt, xdat
     (copy.stat.is_regular() && !is_on_its_way).then_some(target)
 }
 
-/// Whether a mover that died left this name, `at`, while the file is elsewhere: there a client may have renamed it since.
+/// Whether the name `at` is only a leftover of a dead mover: the file is on the target now, and no longer has this name
+/// there because a client has renamed it.
 pub(crate) async fn is_former_name(
     ctx: &Context,
     set: &Subvols,
@@ -27,7 +29,7 @@ pub(crate) async fn is_former_name(
     xdata: Option<&Dict>,
 ) -> bool {
     if stat.nlink > 1 {
-        // Its names may go one after the other.
+        // A file with several names may lose them one by one, so a missing name at the target proves nothing.
         return false;
     }
     let root = internal(ctx);
@@ -41,7 +43,7 @@ pub(crate) async fn is_former_name(
     }
 }
 
-/// A name that was left behind counts only if the copy has it too.
+/// Replaces the only reply with a file by ENOENT if its name is a leftover of a move ([`is_former_name`]).
 pub(crate) async fn without_former_names(
     ctx: &Context,
     set: &Subvols,

@@ -15,7 +15,7 @@ const UNLINK_ONLY_IF_LINKTO: &str = "unlink-only-if-dht-linkto-file";
 const DONT_UNLINK_FOR_OPEN_FD: &str = "dont-unlink-for-open-fd";
 const FILE_TYPE_REGULAR: u32 = 0o100_000;
 
-/// A link file under `name` at `at` for the file of `stat` at `target` (`dht-linkfile.c` dht_linkfile_create).
+/// Makes a link file at `at` that points to the file of `stat` on `target` (`dht-linkfile.c` dht_linkfile_create).
 pub(crate) async fn make_link(
     root: &Context,
     at: &Arc<Subvol>,
@@ -37,12 +37,13 @@ pub(crate) async fn make_link(
     Ok(())
 }
 
-/// If a brick already has an inode of that gfid, it gives the name to that one. It may be a link file with other names,
-/// or what is left of a file that moved away while it was open. The former may lead elsewhere; the latter may have a new
-/// mode, set by a client that had it open, and would be taken for the file.
+/// Makes sure that the inode `made` is a link file to `target`. If a brick already has an inode of that gfid, MKNOD
+/// gives the name to that inode. It may be a link file with other names, which can point elsewhere. Or it may be left
+/// from a file that moved away while it was open: a client may have changed its mode, and it would be taken for the
+/// real file.
 async fn redirect(root: &Context, at: &Arc<Subvol>, made: &Iatt, target: &Arc<Subvol>) -> Outcome<()> {
     let (gfid, is_link) = (made.gfid, linkto::may_be_link(made));
-    // The file is at the target: what is being copied here has been copied.
+    // The file is at the target already, so a mark that says "being copied" is stale.
     if !is_link && (made.nlink == 1 || linkto::phase(made) == Phase::Copying) {
         make_mode_of_link(root, at, gfid).await?;
     }
@@ -54,12 +55,12 @@ async fn redirect(root: &Context, at: &Arc<Subvol>, made: &Iatt, target: &Arc<Su
     Ok(())
 }
 
-/// Clients recognise a link file by its mode.
+/// Sets the mode by which clients recognise a link file.
 pub(crate) async fn make_mode_of_link(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<()> {
     set_mode(root, at, gfid, linkto::MODE).await
 }
 
-/// Sets a mode on our own account, with the marks and all.
+/// Sets exactly this mode, including any marks of a move, by an internal request.
 pub(crate) async fn set_mode(root: &Context, at: &Arc<Subvol>, gfid: Gfid, mode: u32) -> Outcome<()> {
     let stat = Iatt { mode, ..Iatt::default() };
     let setattr = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: internal_xdata() };
@@ -103,15 +104,15 @@ pub(crate) async fn unlink_link(
     Ok(())
 }
 
-/// Removes the link file of a name that could not be made. It stays where that is not certain, because a subvolume did not say what
-/// became of the change: a link file that leads nowhere is tidied up, a file without one is not found.
+/// Removes the link file of a name whose creation failed with `refusal`. Keeps it if the errno leaves open whether the
+/// name was made: a link file that leads nowhere is cleaned up later, but a file without one is not found.
 pub(crate) async fn take_back(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes, refusal: &Failure) {
     if !matches!(refusal.errno, Errno::ENOTCONN | Errno::EIO | Errno::ETIMEDOUT) {
         drop(unlink_link(root, at, parent, name, false).await);
     }
 }
 
-/// Removes a data name as part of a rename.
+/// Removes a name of a real file, as an internal step of a rename or an unlink.
 pub(crate) async fn unlink_part(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> Outcome<ChangeReply> {
     let xdata =
         Dict::new().with(keys::INTERNAL_FOP, Value::str("yes")).with("glusters.marker.dont-account", Value::str("yes"));

@@ -1,9 +1,9 @@
 //! Locks of distribute on the subvolumes (`dht-lock.c`), in the domains that GlusterFS's clients use.
 //!
-//! An operation first asks for all of its locks at once, without waiting. When one is refused, it gives the others back
-//! and takes all of them one by one in GlusterFS's order. Dropping them gives them back in the background.
+//! An operation first tries all of its locks concurrently, without waiting. If one is refused, it releases the others
+//! and takes all of them one by one in GlusterFS's order. Dropping the locks releases them in the background.
 //!
-//! Clients cannot wait for each other in a circle, because
+//! Clients cannot deadlock, because
 //!
 //! * an operation takes all its locks by one [`Locker::lock`], in one order for all subvolumes, and none while it has some: steps that may heal
 //!   a directory or tidy up a name come before or after;
@@ -41,7 +41,7 @@ const LOCKER: Pid = Pid(-4);
 
 #[derive(Clone, PartialEq, Eq)]
 enum What {
-    /// For writing.
+    /// A write lock on a file, against moves and renames.
     File {
         gfid: Gfid,
     },
@@ -56,7 +56,7 @@ enum What {
     DirectoryMove,
 }
 
-/// One lock on one subvolume.
+/// A request for one lock on one subvolume.
 #[derive(Clone)]
 pub(crate) struct Ask {
     subvol: Arc<Subvol>,
@@ -77,7 +77,7 @@ impl Ask {
         Self { subvol: first, what: What::DirectoryMove }
     }
 
-    /// Keeps a name and the layout that places it as they are: both at the name's hashed subvolume
+    /// The two locks that protect a name and its parent's layout, both on the name's hashed subvolume
     /// (dht_protect_namespace).
     pub(crate) fn namespace(subvol: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> [Self; 2] {
         let layout = What::Layout { gfid: parent, write: false };
@@ -182,8 +182,8 @@ impl Locker {
         Self { next_owner: AtomicU64::new(rand::rng().random::<u64>() | 1 << 63), runtime }
     }
 
-    /// Takes all of `asks`. The caller has no other lock of distribute. If it gives up half-way, the locks are taken all the same
-    /// and then given back: an unlock that overtook its lock would leave that to nobody.
+    /// Takes all of `asks`. The caller must hold no other lock of distribute. If the caller is cancelled, the locks are
+    /// still taken and then released: an unlock that overtook its lock request would leave the lock held for ever.
     pub(crate) async fn lock(&self, asks: impl IntoIterator<Item = Ask>) -> Outcome<Held> {
         let mut distinct: Vec<Ask> = asks.into_iter().collect();
         distinct.sort_by(|a, b| a.place().cmp(&b.place()));

@@ -4,7 +4,7 @@ use mortar_types::{Context, Dict, Errno, Failure, Gfid, SubvolId, Value, keys};
 
 use crate::state::memory::Dir;
 
-/// The context of the layer's own work, which is done as root whatever user caused it.
+/// The context of the layer's own requests, which run as root regardless of the user who caused them.
 pub(crate) fn internal(ctx: &Context) -> Context {
     Context { time: ctx.time, time_flags: ctx.time_flags, ..Context::internal(ctx.pid) }
 }
@@ -42,7 +42,8 @@ pub(crate) fn require_gfid(xdata: &mut Option<Dict>) -> Gfid {
     }
 }
 
-/// The brick refuses when the parent's layout there is not this one (`dht_set_parent_layout_in_dict`).
+/// Adds the cached layout to a request, so that the brick refuses the request if the parent's layout has changed
+/// (`dht_set_parent_layout_in_dict`).
 pub(crate) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
     if let Some(part) = dir.layout.part(at) {
         let xdata = xdata.get_or_insert_default();
@@ -51,7 +52,7 @@ pub(crate) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
     }
 }
 
-/// Whether a change failed because the directory is not what it was thought to be.
+/// Whether a change failed because the cached parent directory is stale.
 pub(crate) fn outdated(failure: &Failure) -> bool {
     let guarded = failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED));
     matches!(failure.errno, Errno::ESTALE | Errno::ENODATA | Errno::ENOENT) || (failure.errno == Errno::EIO && guarded)

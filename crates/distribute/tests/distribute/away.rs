@@ -1,4 +1,4 @@
-//! A subvolume that does not answer: what is on it is unreachable, which no answer may take for missing.
+//! A subvolume is down: its files are unreachable, and must never be reported as missing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,7 +46,7 @@ async fn a_listing_without_all_subvolumes_ends_with_an_error() {
     }
 }
 
-/// One dies in the middle of its part and is back before the other one's has ended; then the other way round.
+/// One subvolume goes down while it is listed and is back before the listing ends. Then the other one does the same.
 #[tokio::test]
 async fn a_listing_is_whole_when_subvolumes_come_back_before_its_end() {
     let Some((_volume, client, dir)) = filled().await else { return };
@@ -64,7 +64,7 @@ async fn a_listing_is_whole_when_subvolumes_come_back_before_its_end() {
                 }
                 let page = client.fop(Readdirp { gfid: dir, fd, offset, size: 600, xdata: None }).await;
                 let Ok(page) = page else {
-                    // An error is right as long as one is away; read again, the listing is whole.
+                    // An error is correct while a subvolume is down. A new listing from the start must be complete.
                     client.connections.iter().for_each(Connection::mend);
                     names = client.list_from(dir, fd, 0).await;
                     break;
@@ -87,7 +87,7 @@ async fn a_listing_is_whole_when_subvolumes_come_back_before_its_end() {
     }
 }
 
-/// What the mds keeps is not changed without it, and what others have missed reaches them, removals too.
+/// Metadata cannot be changed while the mds is down. Changes that other subvolumes missed reach them, removals too.
 #[tokio::test]
 async fn xattrs_removed_while_a_subvolume_was_away_do_not_live_on_there() {
     let Some((volume, client, dir)) = filled().await else { return };
@@ -127,7 +127,7 @@ async fn a_name_in_another_case_is_found_on_any_subvolume() {
     assert_eq!(ask("NONE").await.unwrap_err().errno, Errno::ENOTCONN);
 }
 
-/// Names there may not be on the disks.
+/// Names on the subvolume that is down may not be on its disks yet.
 #[tokio::test]
 async fn a_directory_is_not_synced_while_a_subvolume_is_away() {
     let Some((_volume, client, dir)) = filled().await else { return };
@@ -150,7 +150,7 @@ async fn a_volume_does_not_shrink_with_a_subvolume_that_is_away() {
     assert_eq!((without.blocks, without.bavail), (whole.blocks, whole.bavail / 2));
 }
 
-/// Says that the directory's layout is an old one, after it has made the first file or directory.
+/// A subvolume that performs its first CREATE or MKDIR, but replies as if the layout were stale.
 struct Forgetful {
     inner: Arc<Connection>,
     has_failed: AtomicBool,

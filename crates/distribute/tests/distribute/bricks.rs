@@ -39,7 +39,7 @@ impl Brick {
         Connection::new(name, &self.locks, &self.space)
     }
 
-    /// Says that so many percent are free.
+    /// Makes the brick report this percentage of free space.
     pub(crate) fn pretend_free(&self, percent: u64) {
         let statfs =
             Statvfs { bsize: 4096, frsize: 4096, blocks: 100_000, bavail: percent * 1000, ..Statvfs::default() };
@@ -88,13 +88,13 @@ impl Volume {
         Client { connections, fops: Arc::clone(&layer) as Arc<dyn Fops>, layer, ctx: Context::default() }
     }
 
-    /// On which bricks a path is data, and on which a link file.
+    /// The bricks on which a path is a real file, and those on which it is a link file.
     pub(crate) fn where_is(&self, path: &str) -> (Vec<usize>, Vec<usize>) {
         let there = |at: &usize| self.bricks[*at].mode(path).is_some();
         (0..self.bricks.len()).filter(there).partition(|at| !self.bricks[*at].is_link_file(path))
     }
 
-    /// Every name of a directory on any brick: data copies and link files.
+    /// For every name of a directory, the number of real files and of link files on all bricks.
     pub(crate) fn census(&self, dir: &str) -> BTreeMap<String, (usize, usize)> {
         let mut census = BTreeMap::new();
         for brick in &self.bricks {
@@ -128,7 +128,7 @@ impl Client {
         self.connections.iter().for_each(|connection| drop(connection.take_log()));
     }
 
-    /// The requests since the last time, without those that nobody waits for.
+    /// The requests to each brick since the last call, without those sent in the background.
     pub(crate) fn logs(&self) -> Vec<Vec<&'static str>> {
         self.connections.iter().map(|connection| connection.take_log()).collect()
     }
@@ -227,7 +227,7 @@ impl Client {
         self.try_list_from(gfid, fd, offset).await.unwrap()
     }
 
-    /// As an application sees a listing that may fail: nothing but the error then.
+    /// The names from `offset` on, sorted. If a page fails, returns only the error, as an application would.
     pub(crate) async fn try_list_from(&self, gfid: Gfid, fd: Fd, mut offset: u64) -> Outcome<Vec<String>> {
         let mut names = Vec::new();
         loop {
@@ -251,7 +251,7 @@ fn fresh() -> Option<Dict> {
     Some(Dict::new().with(mortar_types::keys::GFID_REQ, Value::Gfid(Gfid::random())))
 }
 
-/// `count` names that spread.
+/// `count` names whose hashes spread over the subvolumes.
 pub(crate) fn many(count: usize) -> Vec<String> {
     (0..count).map(|at| format!("file-{at:04}")).collect()
 }

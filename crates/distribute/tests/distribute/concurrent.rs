@@ -1,4 +1,4 @@
-//! Two clients at once on the same names: nothing is lost, nothing doubled.
+//! Two clients change the same names concurrently: no file is lost or duplicated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

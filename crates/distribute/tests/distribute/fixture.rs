@@ -1,5 +1,5 @@
-//! Bricks that GlusterFS 10.3 wrote as a 2x2 volume, once for all and in this very run: every file is found where it put it,
-//! with one lookup per name.
+//! Bricks that GlusterFS 10.3 wrote as a 2x2 volume, both from a stored fixture and during the test: every file is
+//! found with one lookup per name.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -21,7 +21,7 @@ use crate::bricks::Brick;
 
 use crate::can_run;
 
-/// Counts what a replica set is asked.
+/// Records the requests to a replica set.
 struct Counted {
     inner: Arc<dyn Fops>,
     log: Mutex<Vec<FopKind>>,
@@ -77,7 +77,7 @@ fn mount(dir: &Path) -> Option<Mounted> {
     Some(serve(bricks, "dr"))
 }
 
-/// What Mortar makes of four bricks of volume `name`.
+/// Serves four bricks as the 2x2 volume `name`.
 fn serve(bricks: Vec<Brick>, name: &str) -> Mounted {
     let mut sets = Vec::new();
     for set in 0..2 {
@@ -148,7 +148,7 @@ fn laid_out(lab: &Lab) -> String {
         })
     };
     assert!(wait::until(Duration::from_secs(30), joined), "the hosts do not join");
-    // It answers before its handshakes are through.
+    // glusterd answers before its handshakes are finished.
     std::thread::sleep(Duration::from_secs(2));
     let bricks = hosts.map(|name| format!("{name}:/srv/gfs/live")).join(" ");
     gfs1.ok(&format!("gluster --mode=script volume create live replica 2 {bricks}")).unwrap();
@@ -156,7 +156,7 @@ fn laid_out(lab: &Lab) -> String {
     let kolab = lab.host("kolab");
     let mounted = || kolab.ok("mount -t glusterfs gfs1:/live /mnt").is_ok();
     assert!(wait::until(Duration::from_secs(20), mounted), "the volume cannot be mounted");
-    // A mount is there as soon as one brick is.
+    // The mount succeeds as soon as one brick is connected. Wait for the others.
     std::thread::sleep(Duration::from_secs(4));
     let names = kolab.ok(FILL).unwrap();
     kolab.ok("umount /mnt").unwrap();
@@ -195,7 +195,7 @@ async fn a_volume_that_glusterfs_has_just_laid_out_takes_one_lookup_per_name() {
             }
             assert_eq!((stat.nlink.to_string(), stat.size.to_string()), (links.to_owned(), size.to_owned()), "{path}");
             let is_link = volume.is_link(path);
-            // Where a link file is, one more to where it points.
+            // A link file costs one more lookup, on the subvolume that it points to.
             assert_eq!(sent, vec![FopKind::Lookup; 1 + usize::from(is_link)], "{path}");
             if is_link { linked += 1 } else { plain += 1 }
         }

@@ -51,7 +51,7 @@ async fn a_second_subvolume_is_taken_in_while_files_and_listings_are_open() {
     for name in &names {
         assert_eq!(client.content(dir, name).await.unwrap(), *name);
     }
-    // The directory has come to the new one by lookup, and names go there once it has a part.
+    // A lookup makes the directory on the new subvolume. Files go there once the layout gives it a part.
     client.lookup(ROOT, "d").await.unwrap();
     assert!(volume.bricks[1].mode("d").is_some());
     assert!(client.layer.fix_layout(&client.ctx, dir).await.unwrap());
@@ -77,7 +77,7 @@ async fn a_client_with_an_old_layout_is_stopped_by_the_brick() {
     let new = volume.client();
     new.lookup(ROOT, "d").await.unwrap();
     grow(&volume, &mut old);
-    // Knows the layout from before the fix.
+    // This client caches the layout from before the fix.
     old.lookup(ROOT, "d").await.unwrap();
     assert!(new.layer.fix_layout(&new.ctx, dir).await.unwrap());
     for name in many(30) {
@@ -155,7 +155,7 @@ async fn what_lay_on_the_bricks_before_the_volume_is_taken_in() {
         std::fs::create_dir(volume.bricks[at].root.join("d")).unwrap();
         std::fs::write(volume.bricks[at].root.join(format!("d/{at}")), at.to_string()).unwrap();
     }
-    // What is younger may be under way to its gfid.
+    // A brick gives no gfid to a younger inode, because its creation may still be running.
     tokio::time::sleep(std::time::Duration::from_millis(2_100)).await;
     let (one, other) = (volume.client(), volume.client());
     let (found, same) = tokio::join!(one.lookup(ROOT, "d"), other.lookup(ROOT, "d"));
@@ -205,7 +205,7 @@ async fn a_lost_part_of_a_layout_is_given_back_to_its_brick() {
         let layouts = volume.bricks.iter().map(|brick| brick.xattr(name, "trusted.glusterfs.dht").unwrap());
         layouts.map(|layout| layout[8..].to_vec()).collect::<Vec<_>>()
     };
-    // Several: a layout that is dealt anew comes out the same for one in four.
+    // Several directories, because a layout that is assigned from scratch is the same by chance in one case of four.
     for name in many(8) {
         client.mkdir(ROOT, &name).await.unwrap();
         let before = ranges(&name);
@@ -215,7 +215,7 @@ async fn a_lost_part_of_a_layout_is_given_back_to_its_brick() {
     }
 }
 
-/// What is remembered of the places says that each is in the other, so the way up to the root has no end.
+/// The client's cache says that each directory is inside the other, so the chain of parents never reaches the root.
 #[tokio::test]
 async fn directories_that_another_client_moved_into_each_other_are_looked_up_on_a_new_subvolume() {
     if !can_run() {
@@ -239,7 +239,7 @@ async fn directories_that_another_client_moved_into_each_other_are_looked_up_on_
     assert!(volume.bricks[1].mode("inner/outer").is_some());
 }
 
-/// Clients keep each other from a name by a lock on the subvolume that the name belongs to.
+/// Clients exclude each other from a name by a lock on its hashed subvolume, so all must use the current layout.
 #[tokio::test]
 async fn a_client_with_an_old_layout_locks_a_directory_s_name_where_it_belongs_now() {
     if !can_run() {

@@ -1,4 +1,4 @@
-//! What files leave where they were: the rest of a move that was cut off, and inodes that lost their names while open.
+//! Leftovers on a file's former subvolume: from interrupted moves, and inodes that lost their names while open.
 
 use mortar_types::fop::{Fsetattr, Lookup, Mknod, Open, Removexattr, Rename, Rmdir, setattr_valid};
 use mortar_types::{Dict, Errno, FopKind, Fops, Gfid, Iatt, Value, keys};
@@ -10,7 +10,7 @@ use crate::migration::{LINKTO, Mover, start};
 const ROOT: Gfid = Gfid::ROOT;
 
 impl Mover {
-    /// Both are files now, and the source still says that it is being copied.
+    /// Stops the move when source and target are both real files, and the source is still marked as being copied.
     async fn copy_and_die(&self, name: &str) {
         self.begin(name).await;
         self.copy().await;
@@ -29,7 +29,7 @@ async fn a_removed_file_does_not_come_back_from_a_move_that_was_cut_off() {
     assert_eq!(volume.where_is("d/f"), (vec![], vec![]));
 }
 
-/// Who renames where the file is now need not know that it has left a name elsewhere.
+/// A client that renames the file at the target may not know that the source still has the old name.
 #[tokio::test]
 async fn a_name_that_a_cut_off_move_left_is_not_found_when_the_file_has_another_by_now() {
     let Some((volume, client, mover, fd)) = start().await else { return };
@@ -121,7 +121,7 @@ async fn no_write_is_acknowledged_where_the_file_has_left() {
     assert_eq!(volume.client().content(mover.dir, "f").await.unwrap(), "0Y23456789");
 }
 
-/// As after a change of the layout that leaves the files where they are.
+/// Swaps the layout's parts and leaves the files where they are, as fix-layout does.
 #[tokio::test]
 async fn a_rename_that_finds_no_link_file_to_move_makes_one() {
     if !can_run() {
@@ -147,7 +147,7 @@ async fn a_rename_that_finds_no_link_file_to_move_makes_one() {
     assert_eq!(volume.client().content(dir, &replaced).await.unwrap(), "f");
 }
 
-/// By its gfid alone nobody finds it any more.
+/// A lookup by gfid no longer finds the removed file.
 #[tokio::test]
 async fn an_open_file_that_another_client_removed_can_be_changed_through_its_descriptor() {
     let Some((volume, client, mover, fd)) = start().await else { return };
@@ -313,7 +313,7 @@ async fn what_is_in_an_unlisted_directory_is_shown_if_it_is_a_file_and_goes_if_i
     }
 }
 
-/// As when a brick dies of it: the rename is done, and the client does not hear of that.
+/// As when a brick dies just after a rename: the rename is done, but the client gets no reply.
 #[tokio::test]
 async fn a_file_is_found_whose_rename_was_done_but_not_answered() {
     if !can_run() {
@@ -391,7 +391,7 @@ async fn a_full_directory_is_refused_without_looking_at_all_that_is_in_it() {
     assert!(asked < 40, "{asked} requests");
 }
 
-/// `rm -f` takes ENOENT for success, and a mount tells ESTALE as that.
+/// The rmdir must not fail with ENOENT or ESTALE: a mount reports both as ENOENT, which `rm -f` takes for success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_goes_while_another_client_removes_what_was_left_in_it() {
     if !can_run() {

@@ -10,7 +10,7 @@ use crate::can_run;
 const ROOT: Gfid = Gfid::ROOT;
 pub(crate) const LINKTO: &str = "trusted.glusterfs.dht.linkto";
 
-/// The mover's own way to the bricks.
+/// A mover with its own connections to the bricks.
 pub(crate) struct Mover {
     pub(crate) client: Client,
     pub(crate) ctx: Context,
@@ -97,7 +97,7 @@ pub(crate) async fn start() -> Option<(Volume, Client, Mover, Fd)> {
     let dir = client.mkdir(ROOT, "d").await.unwrap();
     let (gfid, fd) = client.create(dir, "f").await.unwrap();
     client.write((gfid, fd), 0, "0123456789").await.unwrap();
-    // As a rebalance begins.
+    // A rebalance begins by setting the volume's commit hash.
     client.layer.set_volume_commit(&client.ctx, 0x5000_0001).await.unwrap();
     let source = volume.where_is("d/f").0[0];
     let mover = Mover::new(&volume, dir, gfid, source);
@@ -136,7 +136,7 @@ async fn an_append_that_the_copier_has_seen_is_not_made_twice() {
     let fd = client.fop(Open { gfid: mover.gfid, flags: O_RDWR_APPEND, xdata: None }).await.unwrap().fd;
     mover.begin("f").await;
     mover.copy().await;
-    // As when the copier comes between the write at the source and its repetition.
+    // As when the mover copies the data between the client's write at the source and its repetition at the target.
     std::fs::write(volume.bricks[mover.target()].root.join("d/f"), b"0123456789+").unwrap();
     client.write((mover.gfid, fd), 10, "+").await.unwrap();
     client.write((mover.gfid, fd), 11, "-").await.unwrap();
@@ -221,7 +221,7 @@ async fn a_name_is_not_given_twice_while_its_file_is_not_where_it_lies() {
     let Some((volume, client, mover, fd)) = start().await else { return };
     client.release((mover.gfid, fd)).await;
     mover.move_all_the_way("f").await;
-    // As when the layout has changed: an older one than the volume's.
+    // As after a change of the layout: the directory's commit hash no longer matches the volume's.
     for brick in &volume.bricks {
         let mut layout = brick.xattr("d", "trusted.glusterfs.dht").unwrap();
         layout[..4].copy_from_slice(&[0, 0, 0, 1]);

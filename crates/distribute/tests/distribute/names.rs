@@ -1,4 +1,4 @@
-//! Names: where they come to lie, what a lookup costs, what becomes of them.
+//! Names: on which subvolume they are stored, what a lookup costs, and how they are renamed and removed.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ async fn a_misplaced_file_is_found_and_gets_a_link_file() {
         client.put(dir, &name).await;
         let at = volume.where_is(&format!("d/{name}")).0[0];
         let other = 1 - at;
-        // Where a layout change would leave it.
+        // Put the file on the wrong subvolume, as a change of the layout would leave it.
         let gfid = volume.bricks[at].xattr(&format!("d/{name}"), "trusted.gfid").unwrap();
         move_by_hand(&volume, at, other, &format!("d/{name}"), &gfid);
         for brick in &volume.bricks {
@@ -84,13 +84,13 @@ async fn a_misplaced_file_is_found_and_gets_a_link_file() {
         fresh.lookup(dir, &name).await.unwrap();
         assert_eq!(fresh.logs().concat(), ["LOOKUP", "LOOKUP"], "the link file, then the file");
         assert_eq!(fresh.list(dir).await.iter().filter(|listed| **listed == name).count(), 1);
-        // Gone with its pointer.
+        // An unlink removes the file and its link file.
         fresh.unlink(dir, &name).await.unwrap();
         assert_eq!(volume.where_is(&format!("d/{name}")), (vec![], vec![]));
     }
 }
 
-/// A file from one brick to another, with its handle.
+/// Moves a file from one brick to another, with its handle.
 fn move_by_hand(volume: &Volume, from: usize, to: usize, path: &str, gfid: &[u8]) {
     let gfid = Gfid::from_slice(gfid).unwrap().to_string();
     let handle = format!(".glusterfs/{}/{}/{gfid}", &gfid[..2], &gfid[2..4]);
@@ -113,7 +113,7 @@ async fn renames_keep_the_data_where_it_is_and_leave_one_name() {
     let client = volume.client();
     let dir = client.mkdir(ROOT, "d").await.unwrap();
     let sub = client.mkdir(dir, "sub").await.unwrap();
-    // All arrangements come up: names that hash anywhere, over nothing and over files anywhere.
+    // Covers all cases: names that hash to any subvolume, with a new name that is free or is a file on any subvolume.
     for at in 0..60 {
         let (old, new) = (format!("old-{at}"), format!("new-{}", at % 20));
         let gfid = client.put(dir, &old).await;
@@ -169,7 +169,7 @@ async fn hard_links_lie_beside_the_data() {
     assert_eq!(volume.census("d").into_iter().collect::<Vec<_>>(), [("file".to_owned(), (1, 0))]);
 }
 
-/// A replica set that does not know which copy of an entry is right: it lists the name without saying whose it is.
+/// Acts like a replica set that does not know which copy of an entry is good: it lists names without gfids.
 struct Doubtful(Arc<Connection>);
 
 #[async_trait]

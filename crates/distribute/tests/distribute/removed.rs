@@ -1,4 +1,4 @@
-//! A file that is open and has lost its last name, while a brick of its replica set is back that has missed that.
+//! An open file has lost its last name, and a brick of its replica set that missed the removal is back.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ async fn it_is_read_and_written_as_it_is_where_it_stayed_open() {
     }
 }
 
-/// A mount opens a small file on the bricks only when it needs that, and another of its processes may have asked for the file since it was removed.
+/// A mount opens a small file on the bricks only when necessary. By then the file may be removed, and another process
+/// of the mount may have looked it up in vain.
 #[tokio::test]
 async fn a_removed_file_that_the_bricks_keep_can_be_opened_by_who_has_found_it() {
     if !can_run() {

@@ -21,11 +21,11 @@ use crate::steps::own_requests::{internal, internal_xdata, new_directory_xdata};
 const DEPTH_MAX: usize = 1024;
 
 impl Directories {
-    /// The directory after what could be healed was. `place`: parent and name, without which missing copies cannot be
-    /// made.
+    /// Heals as much of the directory as possible, and returns the resulting view. `place`: its parent and name,
+    /// without which missing copies cannot be made.
     ///
     /// # Errors
-    /// [`keys::OUTDATED`]: what is missing of the layout may be with subvolumes that have just been added.
+    /// [`keys::OUTDATED`]: the missing parts of the layout may be on new subvolumes that this client does not know yet.
     pub(crate) async fn heal(
         &self,
         ctx: &Context,
@@ -52,7 +52,7 @@ impl Directories {
             }
             match Box::pin(self.make_missing(&root, set, (*parent, name), gfid, heals)).await {
                 Ok(Some(healed)) => view = healed,
-                // Its name is gone, perhaps with the directory.
+                // The name no longer leads to this directory, which may have been removed.
                 Ok(None) => {
                     let replies = look_everywhere(&root, set, &nameless(gfid), None).await;
                     view = View::new(replies, None).ok_or(Errno::ESTALE)?;
@@ -71,15 +71,16 @@ impl Directories {
                 Err(failure) => tracing::debug!(%gfid, errno = %failure.errno, "a layout was not healed"),
             }
         }
-        // The root has none (`dht-common.c` dht_revalidate_cbk).
+        // The root has no mds (`dht-common.c` dht_revalidate_cbk).
         if view.mds.is_none() && !view.gfid.is_root() && set.len() > 1 && set.all_up() {
             self.layouts.choose_mds(&root, set, place, &mut view).await;
         }
         Ok(view)
     }
 
-    /// What a name leads to everywhere, after subvolumes have given up a directory that has another gfid than the one at the name's
-    /// `home`: a client was cut off while it replaced or moved the directory. The heal that follows makes the right one.
+    /// Removes or renames rivals, and returns the replies of a new lookup of the name. A rival is a directory with this
+    /// name and another gfid than on the hashed subvolume `home`: a client was cut off while it replaced or moved it.
+    /// The heal that follows makes the right directory in its place.
     pub(crate) async fn without_rivals(
         &self,
         root: &Context,
@@ -109,8 +110,8 @@ impl Directories {
         look_everywhere(root, set, &lookup, None).await
     }
 
-    /// Gives a directory with contents, which has another one's name on a subvolume, the place that it has at the name's home. If it has
-    /// none there, it gets a name of its own beside the right one, so that people find what is in it.
+    /// Moves a rival that is not empty on subvolume `at` to the parent and name that it has on `home`. If `home` lacks
+    /// it, it is renamed to `NAME.GFID`, so that people find its contents.
     async fn find_room(
         &self,
         root: &Context,
@@ -129,15 +130,15 @@ impl Directories {
         self.complete(root, set, (place.0, &place.1), gfid).await;
     }
 
-    /// Makes a directory, which has this place on some subvolumes, on the others, or moves it there.
+    /// Makes sure that all subvolumes have the directory under the parent and name `place`, by making or moving it.
     pub(crate) async fn complete(&self, root: &Context, set: &Arc<Subvols>, place: (Gfid, &Bytes), gfid: Gfid) {
         if let Err(failure) = Box::pin(self.make_missing(root, set, place, gfid, Heals::Nothing)).await {
             tracing::debug!(%gfid, errno = %failure.errno, "a directory was not made everywhere");
         }
     }
 
-    /// Makes the parents of a directory wherever they are missing, from the top down. The way up is remembered, and while other
-    /// clients move directories into each other, two may be remembered as each other's parent: it ends there.
+    /// Makes the parents of a directory wherever they are missing, from the top down. The chain of parents comes from
+    /// the cache. It can contain a cycle while other clients move directories into each other; the walk stops there.
     async fn heal_parents(&self, root: &Context, mut parent: Gfid) {
         let mut missing = Vec::new();
         while missing.len() < DEPTH_MAX && !missing.contains(&parent) {
@@ -157,8 +158,8 @@ impl Directories {
         }
     }
 
-    /// Makes the directory where it is missing, under the name's lock, or moves it there from where it was. `None`: the name is gone,
-    /// or nothing was missing any more.
+    /// Under the name's lock, makes the directory on subvolumes that lack it, or moves it from its old name there.
+    /// `None`: the name no longer leads to the directory, or nothing could be done.
     async fn make_missing(
         &self,
         root: &Context,
@@ -179,7 +180,7 @@ impl Directories {
         let elsewhere = set.each(missing, |_, subvol| async move { place_on(root, &subvol, gfid).await }).await;
         let elsewhere = elsewhere.map(|_, place| place.clone().flatten());
         if let Some((parent, name)) = &elsewhere[hashed] {
-            // It was moved, and the subvolumes that have it here have missed that.
+            // The directory was renamed, and the subvolumes that still have it under this name missed the rename.
             drop(held);
             return match heals {
                 Heals::Nothing => Ok(None),
@@ -188,7 +189,7 @@ impl Directories {
         }
         let Some((keeper, _)) = view.keeper() else { return Ok(None) };
         let stat = view.answer()?.stat;
-        // Nothing changes for those who use the directory: no time is moved by making it.
+        // A heal must be invisible to applications, so its requests carry no time.
         let timeless = &Context { time: None, time_flags: TimeFlags::default(), ..root.clone() };
         let acls = view.reply(keeper).and_then(|reply| reply.xdata.clone());
         let mut xdata = new_directory_xdata(gfid);
@@ -233,7 +234,7 @@ impl Directories {
                 member.usable &= view.reply(id).is_some();
             }
             let terms = self.layouts.terms(set, gfid, COMMIT_INVALID);
-            // Where parts are left, most names stay where their files are.
+            // `fix` keeps the surviving parts where it can, so most files stay on their hashed subvolume.
             assign::fix(&view.layout, &members, &terms).map(|_, part| Some(*part))
         } else {
             let empty = Part::empty(view_commit(&view.layout));
