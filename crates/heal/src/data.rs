@@ -34,20 +34,20 @@ pub async fn heal(session: &Session<'_>, gfid: Gfid, progress: Option<&Progress>
     result
 }
 
-/// A heal that knows its direction.
+/// A data heal whose source and sinks are decided.
 struct Heal<'a> {
     session: &'a Session<'a>,
     gfid: Gfid,
     plan: Plan,
     /// The marks that the decision was made from: exactly these are taken back.
     read: Matrix,
-    /// Sinks that have taken everything so far.
+    /// Sinks on which no request has failed so far.
     sinks: ChildSet,
     failed: Vec<(SubvolId, Error)>,
     bytes: u64,
 }
 
-/// What the first look came to.
+/// The result of the first lookup under the lock.
 enum Begun<'a> {
     /// Nothing to copy; marks, if any, are taken back.
     Settled(Healed),
@@ -88,7 +88,7 @@ impl<'a> Heal<'a> {
         result
     }
 
-    /// Under the whole lock: decide, and make the sinks as long as the source.
+    /// Chooses source and sinks, and gives the sinks the source's size. The caller holds the lock on the whole file.
     async fn begin(session: &'a Session<'a>, gfid: Gfid) -> Result<Begun<'a>, Error> {
         let set = session.set;
         let looks = session.look(gfid).await;
@@ -178,7 +178,7 @@ impl<'a> Heal<'a> {
         self.lose(failed)
     }
 
-    /// `before`: the sinks as they were before they were cut or extended.
+    /// Copies one block to the sinks that differ. `before`: the copies before the sinks were truncated or extended.
     async fn copy_block(&mut self, offset: u64, len: u64, before: &Looks) -> Result<(), Error> {
         let sinks = self.full_sinks();
         let old_size = |child| before.get(child).map_or(0, |look| look.stat.size);
@@ -226,7 +226,7 @@ impl<'a> Heal<'a> {
         self.lose(failed)
     }
 
-    /// Makes holes where the source has zeros. Returns the children that could.
+    /// Punches a hole where the source has zeros. Returns the children on which that succeeded.
     async fn punch(&self, children: ChildSet, offset: u64, size: u64) -> ChildSet {
         let request = |_| Discard { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, size, xdata: None };
         let answers = self.session.each(children, request).await;
@@ -250,7 +250,8 @@ impl<'a> Heal<'a> {
         Ok(sinks.filter(|child| matches!(&answers[child], Some(Ok(reply)) if is_equal(reply))))
     }
 
-    /// Under the whole lock again: is the source still good; times; marks.
+    /// Checks that the source is still good, copies its times, and takes back the marks. The caller holds the lock on
+    /// the whole file.
     async fn finish(mut self) -> Result<Healed, Error> {
         let looks = self.session.look(self.gfid).await;
         looks.complete()?;

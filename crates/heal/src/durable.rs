@@ -1,9 +1,9 @@
 //! A heal must survive a power cut on both sides. Once a mark is taken back, nothing else shows the difference between
 //! the copies; and a mark that comes back accuses a copy that is right by then.
 //!
-//! So the sinks are synced before marks are taken back, and the accusers after it, before the heal's lock goes. A brick's
-//! file system keeps the order of names and xattrs, and its sync of one inode brings everything that was before it. (A
-//! brick's intent log brings only the inode itself, but no inode that is accused or accuses goes there.)
+//! The sinks are therefore synced before marks are taken back, and the accusers afterwards, before the heal releases
+//! its lock. A brick's file system keeps changes of names and xattrs in order, so a sync of one inode also stores all
+//! earlier changes. (A brick's intent log stores only the inode itself, but never one that is accused or accuses.)
 
 use futures::future::join_all;
 use mortar_types::fop::{Fsync, Fsyncdir, Opendir, Releasedir};
@@ -13,7 +13,7 @@ use crate::Error;
 use crate::set::Session;
 
 impl Session<'_> {
-    /// Brings an inode, with the names of a directory, to the disks of `children`. Returns the children that failed.
+    /// Syncs a file, or a directory with its names, on `children`. Returns the children that failed.
     pub async fn sync(&self, gfid: Gfid, kind: FileType, children: ChildSet) -> Vec<(SubvolId, Error)> {
         match kind {
             FileType::Regular => {
@@ -25,7 +25,8 @@ impl Session<'_> {
                 let synced = join_all(syncs).await;
                 synced.into_iter().filter_map(|(child, synced)| Some((child, synced.err()?))).collect()
             }
-            // Nothing else can be opened without side effects: its attributes follow with the next sync of anything.
+            // Other types cannot be opened without side effects. Their attributes reach the disk with the next sync of
+            // any inode.
             _ => Vec::new(),
         }
     }
@@ -33,8 +34,8 @@ impl Session<'_> {
     async fn sync_names(&self, gfid: Gfid, child: SubvolId) -> Result<(), Error> {
         if self.set.children[child].compounds() {
             let fd = Fd::ANONYMOUS;
-            // One sync covers the files of other directories that are healed at the same time. Beside applications, the
-            // file system may have much else to write.
+            // A sync of the whole file system also covers other directories that are healed concurrently. It is used
+            // only while no application works, because then little else waits to be written.
             let together = (self.set.slots.is_alone() && self.may_heal_together())
                 .then(|| Dict::new().with(keys::SYNC_ALSO, Value::Int(1)));
             return match self.must(child, Fsyncdir { gfid, fd, datasync: 0, xdata: together }).await {
@@ -48,7 +49,7 @@ impl Session<'_> {
             Err(error) => return Err(error),
         };
         let synced = self.must(child, Fsyncdir { gfid, fd, datasync: 0, xdata: None }).await;
-        // That the brick could not close is its own affair.
+        // A failed close does not affect the sync.
         let _closed = self.call(child, Releasedir { gfid, fd, xdata: None }).await;
         synced.map(drop)
     }

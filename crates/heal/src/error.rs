@@ -11,7 +11,7 @@ pub enum Error {
     NotAllUp,
     #[error("{} on brick {}: {errno}", fop.label(), child.0)]
     Fop { child: SubvolId, fop: FopKind, errno: Errno },
-    /// Another healer (or a client that does not let go) holds the lock: the inode is in good hands.
+    /// Another healer, or a client that keeps its lock, holds the lock on the inode.
     #[error("another healer is at work on it")]
     Busy,
     /// The inode does not exist there: the directory that names it must be healed first.
@@ -27,7 +27,7 @@ pub enum Error {
     /// A moved directory must first leave its old place on the stale brick.
     #[error("the directory is still at its old place on brick {}", .0.0)]
     WaitsForMove(SubvolId),
-    /// Some names of the directory were not brought over; the first reason.
+    /// Some names of the directory were not healed. `first` is the first reason.
     #[error("{count} names of the directory are not healed, the first because: {first}")]
     Names { count: usize, first: Box<Self> },
 }

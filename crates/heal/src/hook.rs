@@ -1,4 +1,5 @@
-//! Heal on access: what a client's replicate layer finds unequal is healed in the background, a few inodes at a time.
+//! Heal on access: inodes whose copies a client's replicate layer finds different are healed in the background, a few
+//! at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// Suspects remembered for [`PAUSE`].
 const RECENT_MAX: usize = 4096;
 
-/// What is suspected.
+/// An inode or a name whose copies may differ.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Suspect {
     Inode(Gfid),
@@ -143,7 +144,7 @@ async fn heal(set: Arc<ReplicaSet>, suspect: Suspect) {
     }
 }
 
-/// The name, and what it brought.
+/// Heals a name, and then the inodes that were made for it.
 async fn heal_name(set: &ReplicaSet, parent: Gfid, name: &Bytes) -> Result<(), Error> {
     let healed = entry::heal_name(&Session::new(set), parent, name).await?;
     for gfid in healed.follow {

@@ -31,7 +31,7 @@ impl Index {
     }
 }
 
-/// The gfid behind which the child's index can be read; `None` for a brick that keeps none.
+/// The gfid of the virtual directory that lists the child's index. `None` for a brick without that index.
 async fn directory(session: &Session<'_>, child: SubvolId, index: Index) -> Result<Option<Gfid>, Error> {
     let name = Some(Bytes::from_static(index.key().as_bytes()));
     match session.call(child, Getxattr { gfid: Gfid::ROOT, name, xdata: None }).await {
@@ -41,7 +41,7 @@ async fn directory(session: &Session<'_>, child: SubvolId, index: Index) -> Resu
     }
 }
 
-/// The inodes that the index names. Its base files (`xattrop-UUID`) are no gfids.
+/// The inodes that the index lists. Its base files (`xattrop-UUID`) are skipped.
 pub async fn entries(session: &Session<'_>, child: SubvolId, index: Index) -> Result<Vec<Gfid>, Error> {
     let Some(directory) = directory(session, child, index).await? else { return Ok(Vec::new()) };
     let names = listing::names(session, child, directory).await?;
@@ -78,7 +78,7 @@ pub async fn forget(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> Resul
 /// The names of one directory that a child's index has.
 pub(crate) struct Changed {
     pub(crate) child: SubvolId,
-    /// Behind which they can be read and removed, until the brick starts anew.
+    /// The gfid of the virtual directory in which the names are read and removed. Valid until the brick restarts.
     directory: Gfid,
     pub(crate) names: Vec<Bytes>,
 }

@@ -17,16 +17,16 @@ use crate::look::{Looks, nameless};
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, index};
 
-/// Names of a directory that are looked at to tell a conflict from mere difference.
+/// The most names of a directory that are checked for conflicts.
 const NAMES_MAX: usize = 1024;
-/// How often an inode that only has a dirty mark is looked at before it counts as work.
+/// How often an inode that has only a dirty mark is checked before it is reported as needing a heal.
 const LOOKS_MAX: usize = 3;
 
 /// What one brick's indexes name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrickPending {
     pub child: SubvolId,
-    /// `false`: it did not answer and `entries` is empty.
+    /// False if the brick did not answer; `entries` is then empty.
     pub connected: bool,
     pub entries: Vec<Pending>,
 }
@@ -34,7 +34,7 @@ pub struct BrickPending {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pending {
     pub gfid: Gfid,
-    /// From the volume's root as this brick (or else another one) knows it.
+    /// The path from the volume's root, as this brick or else another one knows it.
     pub path: Option<Bytes>,
     pub verdict: Verdict,
     /// What keeps it from healing automatically, as far as a look shows.
@@ -86,7 +86,8 @@ pub(crate) async fn judge(session: &Session<'_>, gfid: Gfid) -> Option<Judgement
     let mut judged = None;
     for _ in 0..LOOKS_MAX {
         judged = judge_once(session, gfid).await;
-        // Mark and lock are not seen at one moment: a burst that began or ended in between looks like a lost one.
+        // Marks and locks are not read atomically. Writes that began or ended in between look like those of a dead
+        // client.
         if !matches!(judged, Some((Verdict::Heal, _))) {
             break;
         }
@@ -186,7 +187,7 @@ async fn inspect(session: &Session<'_>, gfid: Gfid, looks: &Looks, answered: Chi
     Ok(Inspected { kinds, why })
 }
 
-/// Why a heal cannot go on without the children that did not answer. A missing inode is no reason: its directory brings it.
+/// The error of a child that did not answer, if any. A missing inode is no error: the heal of its directory makes it.
 fn unanswered(looks: &Looks) -> Option<Error> {
     match looks.complete() {
         Ok(()) | Err(Error::MissingOn(_)) => None,

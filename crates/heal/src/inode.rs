@@ -13,14 +13,14 @@ use crate::progress::Job;
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, Healed, data, metadata, small};
 
-/// Heals an inode that an index names. Most are small files, so that way is tried first.
+/// Heals an inode that an index lists. Most are small files, so [`small`] is tried first.
 pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> Result<State, Error> {
     if set.policy != Resolve::Leave || !set.is_ready().await {
         return heal_telling(set, gfid, Scope::Changed, Some(job)).await;
     }
     let session = Session::new(set);
     if !session.is_complete() {
-        // Most that is in an index now waits for the brick that is away.
+        // While a brick is down, most entries of an index only wait for that brick. Check without locks first.
         let looks = session.look(gfid).await;
         if looks.complete().is_ok() && Need::new(&session, &looks)?.is_nothing() {
             return Ok(State::Clean);
@@ -36,13 +36,13 @@ pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> R
     }
 }
 
-/// Heals it; an error means that nothing was done. Metadata first: a file that was not there yet has neither owner nor mode
-/// of its own, and must have them before it has content.
+/// Heals an inode; an error means that nothing was done. Metadata comes first: a file that a heal has just made must
+/// get its owner and mode before it gets contents.
 pub async fn heal(set: &ReplicaSet, gfid: Gfid, scope: Scope) -> Result<State, Error> {
     heal_telling(set, gfid, scope, None).await
 }
 
-/// The same with a job, which reports progress with a large file and rests in a large directory.
+/// As [`heal`]. With a `job`, reports progress in a large file and pauses in a large directory.
 pub(super) async fn heal_telling(
     set: &ReplicaSet,
     gfid: Gfid,

@@ -44,10 +44,10 @@ pub use set::{ReplicaSet, Session};
 
 use mortar_types::Gfid;
 
-/// How an inode is after a heal was tried.
+/// The result of the heal of one inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum State {
-    /// Something was done for it; unless [`Healed::left`] says otherwise all copies are good now.
+    /// Something was changed. All copies are good now, unless [`Healed::left`] has an error.
     Healed(Healed),
     /// All copies were good.
     Clean,
@@ -58,15 +58,15 @@ pub enum State {
 /// What a heal did.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Healed {
-    /// Something on some brick was changed, be it only marks.
+    /// Something was changed on some brick, even if only marks.
     pub changed: bool,
     /// Content bytes written, over all sinks.
     pub bytes: u64,
     /// Inodes that were made on a sink: empty there, to be healed next.
     pub follow: Vec<Gfid>,
-    /// Inodes that were made on a sink with all they have.
+    /// Inodes that were made on a sink with their contents and attributes.
     pub whole: Vec<Gfid>,
-    /// What could not be done beside it, the first reason.
+    /// The first reason why a part was not healed, if any.
     pub left: Option<Error>,
 }
 

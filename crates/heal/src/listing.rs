@@ -21,7 +21,7 @@ pub(crate) async fn names(session: &Session<'_>, child: SubvolId, dir: Gfid) -> 
         Err(failure) => return Err(Error::fop(child, mortar_types::FopKind::Opendir, failure.errno)),
     };
     let names = read_all(session, child, dir, fd).await;
-    // The names are here; that the brick could not close is its own affair.
+    // A failed close does not affect the names that were read.
     let _closed = session.call(child, Releasedir { gfid: dir, fd, xdata: None }).await;
     none_if_gone(names)
 }

@@ -38,32 +38,32 @@ enum Wait {
 }
 
 impl Session<'_> {
-    /// The right to heal the content of a file: one healer at a time, without standing in clients' way.
+    /// The lock that admits one healer at a time to a file's contents. It does not block clients.
     pub fn heal_lock(&self, gfid: Gfid) -> Lock {
         Lock { gfid, domain: self.heal_domain(), part: Part::Range { start: 0, len: 0 } }
     }
 
-    /// The right to heal the names of a directory.
+    /// The lock that admits one healer at a time to a directory's names.
     pub fn entry_heal_lock(&self, gfid: Gfid) -> Lock {
         Lock { gfid, domain: self.heal_domain(), part: Part::Name(None) }
     }
 
-    /// A file's content, from `start` for `len` bytes (0: to the end), against clients.
+    /// The lock that excludes clients from `len` bytes of a file from `start` on (0: to the end).
     pub fn range_lock(&self, gfid: Gfid, start: u64, len: u64) -> Lock {
         Lock { gfid, domain: self.domain(), part: Part::Range { start, len } }
     }
 
-    /// An inode's attributes, against clients.
+    /// The lock that excludes clients from an inode's attributes.
     pub fn metadata_lock(&self, gfid: Gfid) -> Lock {
         self.range_lock(gfid, METADATA_START, 0)
     }
 
-    /// All of a file, against healers and clients.
+    /// The three locks that exclude other healers and clients from a file's contents and attributes.
     pub fn file_locks(&self, gfid: Gfid) -> [Lock; 3] {
         [self.heal_lock(gfid), self.range_lock(gfid, 0, 0), self.metadata_lock(gfid)]
     }
 
-    /// One name of a directory (`None`: all of them), against clients.
+    /// The lock that excludes clients from one name of a directory (`None`: from all names).
     pub fn name_lock(&self, gfid: Gfid, name: Option<Bytes>) -> Lock {
         Lock { gfid, domain: self.domain(), part: Part::Name(name) }
     }
@@ -110,7 +110,7 @@ impl Session<'_> {
         join_all(locks.iter().map(|lock| self.unlock(lock))).await;
     }
 
-    /// Gives it back on every child. A child that went away has dropped it already.
+    /// Releases the lock on every child. A child that disconnected has dropped it already.
     pub async fn unlock(&self, lock: &Lock) {
         self.unlock_on(self.there, lock).await;
     }
@@ -183,7 +183,7 @@ enum Attempt {
 }
 
 impl Lock {
-    /// Taking a range without waiting.
+    /// The request that takes this range lock without waiting.
     pub(super) fn try_range(&self) -> Request {
         self.inodelk(LockCmd::Set, LockType::Write).into()
     }

@@ -19,7 +19,7 @@ use crate::set::Session;
 pub struct Look {
     pub stat: Iatt,
     pub counters: Counters,
-    /// Everything the reply carried: the xattrs and the brick's own answers.
+    /// The reply's whole xdata: the stored xattrs, and the keys that the brick answers itself.
     pub xattrs: Dict,
 }
 
@@ -53,7 +53,7 @@ impl Looks {
         self.answers.iter().filter(|(_, answer)| is_missing(answer)).map(|(child, _)| child).collect()
     }
 
-    /// All answers, or why a heal cannot go on without the missing ones.
+    /// Succeeds if every child that was asked has the inode. Otherwise returns why a heal cannot continue.
     pub fn complete(&self) -> Result<(), Error> {
         for (child, answer) in self.answers.iter().filter(|(child, _)| self.asked.contains(*child)) {
             match answer {
@@ -106,7 +106,8 @@ impl Session<'_> {
         self.look_asking(gfid, self.there, Dict::new()).await
     }
 
-    /// Asks some, and for more than that: its answer is among the xattrs. Of the others nothing is known.
+    /// Asks only `children`, with extra keys in `xdata` whose answers appear among the xattrs. Other children count as
+    /// disconnected.
     pub(super) async fn look_asking(&self, gfid: Gfid, children: ChildSet, mut xdata: Dict) -> Looks {
         self.set.keys.request(&mut xdata);
         xdata.set(keys::LIST_XATTR, Value::Int(1));
@@ -131,7 +132,8 @@ impl Session<'_> {
         if is_known || self.is_complete() { Ok(direction) } else { Err(Error::NotAllUp) }
     }
 
-    /// What takes these marks back after a heal that has left `good` children right and `failed` ones wrong.
+    /// The corrections that take back the marks in `read`, after a heal that left `good` children good and `failed`
+    /// ones stale.
     pub(super) fn undo(&self, read: &Matrix, good: ChildSet, failed: ChildSet) -> SubvolMap<Option<Correction>> {
         undo_among(read, self.there, good, failed)
     }
@@ -171,13 +173,13 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// The children that take back accusations first, and the ones that follow.
+    /// Splits `children` into those that take back accusations first, and the arbiters that do it last.
     pub(super) fn in_forgiving_order(&self, children: ChildSet, slots: &[Slots]) -> [ChildSet; 2] {
         let last = children.filter(|child| self.set.is_arbiter(child) && takes_back(child, slots));
         [children.minus(last), last]
     }
 
-    /// What one child's changelog gets.
+    /// The XATTROP that applies the corrections to one child's changelog.
     pub(super) fn correction(&self, gfid: Gfid, child: SubvolId, slots: &[Slots], xdata: Option<Dict>) -> Xattrop {
         let mut pending = SubvolMap::filled(self.set.children.len(), Changelog::CLEAN);
         let mut dirty = Changelog::CLEAN;
@@ -191,7 +193,7 @@ impl Session<'_> {
         Xattrop { gfid, op: XattropOp::AddArray, dict: Some(self.set.keys.xattrop(&pending, dirty)), xdata }
     }
 
-    /// Adds nothing to the changelogs: makes each brick's index look at them and drop the inode when all are zero.
+    /// Adds zero to the changelogs, which makes each brick drop the inode from its index if all counters are zero.
     pub async fn touch_index(&self, gfid: Gfid, xdata: Option<&Dict>) {
         let zeros =
             self.set.keys.xattrop(&SubvolMap::filled(self.set.children.len(), Changelog::CLEAN), Changelog::CLEAN);
@@ -221,13 +223,14 @@ impl Session<'_> {
         failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Gives the children the model's times: setattr, which takes access and modification time as given; and to a brick that
-    /// keeps no times of the inode yet, as its answer shows, the ones to begin with (it takes the later of each).
+    /// Gives the children the model's times by SETATTR, which sets access and modification time as given. A brick whose
+    /// reply shows other times stores none for the inode yet, and gets them as initial values (it keeps the later of
+    /// each). Returns the children that failed.
     pub async fn copy_times(&self, gfid: Gfid, model: &Look, children: ChildSet) -> Vec<(SubvolId, Error)> {
         self.copy_times_and(gfid, model, children, 0).await
     }
 
-    /// The same, together with the attributes that `others` ([`setattr_valid`]) names.
+    /// As [`Self::copy_times`], and also sets the attributes that `others` ([`setattr_valid`]) selects.
     pub async fn copy_times_and(
         &self,
         gfid: Gfid,
@@ -261,7 +264,7 @@ impl Session<'_> {
         self.must(child, raise).await.map(|_| ())
     }
 
-    /// The same followed by `request`, in one message if the child takes that.
+    /// [`Self::raise_ctime`] followed by `request`, in one message if the child supports compounds.
     pub(super) async fn raise_ctime_and<F: Fop>(
         &self,
         child: SubvolId,
@@ -283,7 +286,7 @@ impl Session<'_> {
     }
 }
 
-/// What moves a change time forward to `ctime`; `None`: it is there.
+/// The request that moves a change time forward to `ctime`. `None` if the time is not earlier.
 pub(super) fn raising(theirs: &Iatt, ctime: Timespec) -> Option<Setxattr> {
     let times = Mdata { atime: theirs.atime, mtime: theirs.mtime, ctime };
     let dict = Some(Dict::new().with(keys::SET_CTIME_MDATA, Value::Mdata(times)));

@@ -1,4 +1,4 @@
-//! How far the running (or last) sweep of a replica set is; read by others at any time.
+//! The progress of a replica set's running or last sweep. Other tasks can read it at any time.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 
 use crate::{Error, State};
 
-/// Between two readings of the meters; a rate is over the last twenty.
+/// The interval between two readings of the meters. A rate covers the last twenty readings.
 const READ_EVERY_MS: u64 = 250;
 
 #[derive(Default, Debug)]
 pub struct Progress(Mutex<Inner>);
 
-/// What a sweep gives to the heal of an inode.
+/// What a sweep gives to the heal of an inode: where to report progress, and the slot that paces it.
 #[derive(Clone, Copy)]
 pub(super) struct Job<'a> {
     pub(super) progress: &'a Progress,
@@ -97,7 +97,7 @@ impl Progress {
         inner.copying.clear();
     }
 
-    /// The indexes of these children name these inodes.
+    /// Records the inodes that are pending, each with the children whose indexes list it.
     pub(super) fn expect(&self, named: &BTreeMap<Gfid, ChildSet>) {
         let mut inner = self.0.lock();
         for (gfid, children) in named {
@@ -132,7 +132,7 @@ impl Progress {
         inner.read_meters();
     }
 
-    /// This much of a large file is the same everywhere.
+    /// Records that the first `done` bytes of a large file are healed.
     pub(super) fn copied(&self, gfid: Gfid, done: u64, size: u64) {
         self.0.lock().copying.insert(gfid, Copying { gfid, done, size });
     }
@@ -156,7 +156,7 @@ impl Inner {
             self.bytes.read(0, 0);
         }
         self.read_ms = now_ms;
-        // Files under way count with what is done of them.
+        // Files that are being copied count with the bytes copied so far.
         let under_way: u64 = self.copying.values().map(|file| file.done).sum();
         self.entries.read(now_ms, self.numbers.healed_entries);
         self.bytes.read(now_ms, self.numbers.bytes_copied + under_way);

@@ -26,7 +26,7 @@ pub enum Target {
 /// Why something was not settled.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Failure {
-    /// It is not there, or cannot be looked at.
+    /// The file does not exist, or its lookup failed.
     #[error("{}", .0.text())]
     Lookup(Errno),
     #[error("File not in split-brain")]
@@ -53,7 +53,7 @@ pub struct Settled {
 /// Settles one file or directory by `rule`.
 ///
 /// # Errors
-/// [`Failure::Lookup`] when it is not there; other failures are in the answer.
+/// [`Failure::Lookup`] if the file does not exist. Other failures are in [`Settled::outcome`].
 pub async fn settle(set: &ReplicaSet, target: &Target, rule: Resolve) -> Result<Settled, Failure> {
     if !set.are_all_up() {
         return Err(Failure::Heal(Error::NotAllUp));
@@ -95,7 +95,7 @@ pub async fn settle_all(set: &ReplicaSet, child: Option<SubvolId>, rule: Resolve
     for gfid in gfids {
         match settle_inode(&session, gfid, rule).await {
             Ok(one) => settled.push(one),
-            // What another one's heal has thrown away.
+            // The heal of an earlier entry has removed this inode.
             Err(Failure::Lookup(Errno::ENOENT)) => {}
             Err(failure) => settled.push(Settled { gfid, is_directory: false, outcome: Err(failure) }),
         }
@@ -114,7 +114,7 @@ async fn settle_inode(session: &Session<'_>, gfid: Gfid, rule: Resolve) -> Resul
     Ok(Settled { gfid, is_directory, outcome })
 }
 
-/// Why the rule cannot be applied.
+/// Why the rule cannot be applied to this inode. `None` if it can.
 async fn refusal(
     session: &Session<'_>,
     gfid: Gfid,
@@ -125,7 +125,7 @@ async fn refusal(
     if is_directory && rule == Resolve::Size {
         return Some(Failure::NotForDirectories);
     }
-    // Judged by the volume's bricks alone: with the rule nothing would be in split-brain.
+    // Judge without the rule: with it, nothing would count as split-brain.
     let unruled = session.set.with_policy(Resolve::Leave);
     let verdict = info::judge(&Session::new(&unruled), gfid).await.map(|(verdict, _)| verdict);
     if !verdict.is_some_and(Verdict::is_split_brain) {
@@ -157,7 +157,7 @@ async fn heal(session: &Session<'_>, gfid: Gfid) -> Result<(), Failure> {
     }
 }
 
-/// A name that leads to two inodes: the loser goes, the winner comes to all, contents and all.
+/// Settles a name that leads to two inodes: removes the loser, and copies the winner with its contents to all children.
 async fn settle_name(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Result<(), Failure> {
     let healed = entry::heal_name(session, dir, name).await.map_err(Failure::Heal)?;
     if let Some(error) = healed.left {
@@ -174,7 +174,7 @@ async fn settle_name(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Result<(
 
 enum Found {
     Inode(Gfid),
-    /// The last name is two inodes; `gfid` is one of them.
+    /// The last name of the path leads to two inodes; `gfid` is one of them.
     Conflict {
         dir: Gfid,
         name: Bytes,
@@ -195,7 +195,7 @@ async fn find(session: &Session<'_>, path: &Bytes) -> Result<Found, Failure> {
         });
         if !agree {
             if at + 1 < names.len() {
-                // One of the directories on the way is two: that one must be settled first.
+                // A directory in the path leads to two inodes, and must be settled first.
                 return Err(Failure::Lookup(Errno::EIO));
             }
             return Ok(Found::Conflict { dir, name: name.clone(), gfid });

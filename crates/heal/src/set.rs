@@ -38,7 +38,7 @@ pub struct ReplicaSet {
     pub algorithm: Algorithm,
     /// `cluster.favorite-child-policy`.
     pub policy: Resolve,
-    /// Which bricks are back after their power was gone.
+    /// Tracks the bricks that are back after a power cut.
     pub returned: Arc<Returned>,
     /// How many inodes sweeps heal at once.
     pub slots: Arc<Slots>,
@@ -82,14 +82,14 @@ impl ReplicaSet {
         format!(".glusterfs-anonymous-inode-{}", Gfid(self.volume_id)).into()
     }
 
-    /// Its gfid on every brick: the volume's id with the first byte's lowest bit turned.
+    /// The parking directory's gfid on every brick: the volume's id with the lowest bit of the first byte flipped.
     pub fn parking_gfid(&self) -> Gfid {
         let mut bytes = self.volume_id;
         bytes[0] ^= 1;
         Gfid(bytes)
     }
 
-    /// Whether a name in the root is the healers' own.
+    /// Whether the name is the parking directory, which is never healed.
     pub fn is_private(&self, parent: Gfid, name: &[u8]) -> bool {
         parent.is_root() && name == &self.parking_name()[..]
     }
@@ -134,7 +134,7 @@ impl<'a> Session<'a> {
         self.there == self.set.all()
     }
 
-    /// With every brick, be it there or not.
+    /// A session with all bricks, whether they are up or not.
     pub fn with_pid(set: &'a ReplicaSet, pid: Pid) -> Self {
         // A brick distinguishes owners by connection and bytes, so a counter is enough within a process.
         let owner = OWNERS.fetch_add(1, Ordering::Relaxed);
@@ -146,24 +146,25 @@ impl<'a> Session<'a> {
         self.set.children[child].fop(&self.ctx, request).await
     }
 
-    /// One call to one of our own bricks, with others around it.
+    /// Sends a request with a sequence of others before and after it, in one message. Only for Mortar's bricks.
     pub(super) async fn send(&self, child: SubvolId, sequence: Sequence, mut request: Request) -> Outcome<Reply> {
         request.xdata_mut().get_or_insert_default().set(keys::SEQUENCE, sequence.encode());
         self.set.children[child].call(&self.ctx, request).await
     }
 
-    /// Has one of our own bricks do all of this, one after the other until one fails; whether none did.
+    /// Sends `requests` to one of Mortar's bricks in one message. The brick performs them in order until one fails.
+    /// Returns true if all succeeded.
     pub(super) async fn perform_all(&self, child: SubvolId, mut requests: Vec<Request>) -> bool {
         let Some(last) = requests.pop() else { return true };
         self.send(child, Sequence::before(requests), last).await.is_ok()
     }
 
-    /// As [`Self::call`], with the failure in this module's words.
+    /// As [`Self::call`], but returns a failure as an [`Error`].
     pub async fn must<F: Fop>(&self, child: SubvolId, request: F) -> Result<F::Reply, Error> {
         self.call(child, request).await.map_err(|failure| Error::fop(child, F::KIND, failure.errno))
     }
 
-    /// As [`Self::must`], with another caller than the session, whose time new inodes get.
+    /// As [`Self::must`], but with the context `ctx`, whose time new inodes get.
     pub async fn must_as<F: Fop>(&self, ctx: &Context, child: SubvolId, request: F) -> Result<F::Reply, Error> {
         let answer = self.set.children[child].fop(ctx, request).await;
         answer.map_err(|failure| Error::fop(child, F::KIND, failure.errno))
@@ -182,7 +183,7 @@ impl<'a> Session<'a> {
         Ok(steps.and_then(|mut steps| steps.pop()))
     }
 
-    /// The same kind of call to several children at once; `None` for those not asked.
+    /// Sends one kind of request to several children concurrently. The result has `None` for the other children.
     pub async fn each<F: Fop>(
         &self,
         children: ChildSet,

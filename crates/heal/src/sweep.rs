@@ -1,4 +1,4 @@
-//! Healing all that is pending: by the index, again and again while it helps, or by walking the whole tree.
+//! Heals all that is pending: from the indexes, repeated while it makes progress, or by walking the whole tree.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
@@ -17,13 +17,13 @@ use crate::small::messages;
 use crate::under_way::UnderWay;
 use crate::{Error, index, listing};
 
-/// Of more directories the order is not worth asking for.
+/// The most directories that are sorted by change time. For more, the lookups cost more than the order gains.
 const ORDERED_MAX: usize = 1024;
 
-/// Heals that may wait for their slots at once: as many as there ever are.
+/// The most inodes that are being healed or wait for a slot: as many as there can ever be slots.
 const BEGUN_MAX: usize = 256;
 
-/// What a sweep came to.
+/// The result of a sweep.
 #[derive(Clone, Default, Debug)]
 pub struct Summary {
     pub healed: usize,
@@ -44,7 +44,7 @@ pub async fn index_sweep(set: &ReplicaSet, children: ChildSet, progress: &Progre
     index_sweep_sparing(set, children, None, progress).await
 }
 
-/// The same, but spares the files that clients are working on according to `under_way`.
+/// As [`index_sweep`], but skips the files that clients are working on according to `under_way`.
 pub async fn index_sweep_sparing(
     set: &ReplicaSet,
     children: ChildSet,
@@ -68,7 +68,7 @@ async fn sweep_passes(
         if !set.is_ready().await {
             return Err(Error::NotAllUp);
         }
-        // The index of a brick that is away waits for it.
+        // The index of a brick that is down is read when the brick is back.
         let children = children.and(Session::new(set).there);
         let Named { directories, inodes } = named(set, children, under_way).await?;
         progress.expect(&inodes);
@@ -85,7 +85,7 @@ async fn sweep_passes(
 
 /// What the indexes of some children name.
 struct Named {
-    /// With names that changed.
+    /// Directories with changed names.
     directories: BTreeSet<Gfid>,
     /// All inodes, including those directories, with the children whose indexes name them.
     inodes: BTreeMap<Gfid, ChildSet>,
@@ -95,7 +95,8 @@ async fn named(set: &ReplicaSet, children: ChildSet, under_way: Option<&UnderWay
     let session = Session::new(set);
     let mut named = Named { directories: BTreeSet::new(), inodes: BTreeMap::new() };
     let mut dirty = BTreeSet::new();
-    // In the order in which a change goes from one to the other: what is accused in between is seen.
+    // Read the indexes in the order in which a failed change moves through them, so that an inode that is accused
+    // meanwhile is not missed.
     for index in [Index::Dirty, Index::EntryChanges, Index::Xattrop] {
         for child in children.iter() {
             for gfid in index::entries(&session, child, index).await? {
@@ -151,25 +152,25 @@ pub(super) async fn any_left(set: &ReplicaSet, children: ChildSet, indexes: &[In
     Ok(false)
 }
 
-/// How inodes came to be healed.
+/// How a sweep found the inodes that it heals.
 #[derive(Clone, Copy)]
 enum Found {
-    /// Something is pending, most likely.
+    /// From an index: the inode most likely needs a heal.
     ByIndex,
-    /// Most need nothing.
+    /// By walking the tree: most inodes need nothing.
     ByWalk(Scope),
 }
 
 /// What is to be healed, and in which order.
 struct Queue {
-    /// Directories whose names changed, then what they brought to a sink.
+    /// Directories whose names changed, then the inodes that their heals made on a sink.
     first: VecDeque<Gfid>,
-    /// Begun when all these directories are done: what is new in them can heal only when it has its name.
+    /// Inodes that start after all `directories` are done: a new inode can be healed only once the sink has its name.
     later: VecDeque<Gfid>,
     directories: HashSet<Gfid>,
-    /// Not plain enough to be healed with others.
+    /// Files whose heal in a batch failed. They are healed one at a time.
     single: HashSet<Gfid>,
-    /// What is in the queues; those in both are begun once.
+    /// The inodes in `first` and `later`. One that is in both starts only once.
     waiting: HashSet<Gfid>,
     running: HashSet<Gfid>,
 }
@@ -221,7 +222,7 @@ impl Queue {
         self.directories.remove(&gfid);
     }
 
-    /// It has been brought to a sink, and can heal now.
+    /// Queues an inode that was just made on a sink, and can be healed now.
     fn follow(&mut self, gfid: Gfid) {
         if !self.running.contains(&gfid) {
             self.waiting.insert(gfid);
@@ -229,7 +230,7 @@ impl Queue {
         }
     }
 
-    /// It could not be healed with others, and is to be begun again alone.
+    /// Queues an inode again, to be healed alone, after its heal in a batch failed.
     fn part(&mut self, gfid: Gfid) {
         self.running.remove(&gfid);
         self.single.insert(gfid);
@@ -237,7 +238,7 @@ impl Queue {
         self.first.push_front(gfid);
     }
 
-    /// It has been healed with something else.
+    /// Drops an inode from the queue that was healed together with its directory.
     fn forget(&mut self, gfid: Gfid) {
         self.waiting.remove(&gfid);
     }
@@ -247,7 +248,7 @@ impl Queue {
     }
 }
 
-/// Heals these inodes and those that come into being on the way, several at a time.
+/// Heals the queued inodes, and those that their heals make on sinks, several at a time.
 async fn pass(set: &ReplicaSet, mut queue: Queue, found: Found, progress: &Progress) -> Summary {
     let mut summary = Summary::default();
     let mut running = FuturesUnordered::new();
@@ -282,7 +283,7 @@ fn files_at_once(set: &ReplicaSet, found: Found) -> usize {
     }
 }
 
-/// `None`: it must be healed alone.
+/// Heals one inode, or several files in a batch. The result is `None` for a file that must be healed alone.
 async fn together_or_one(
     set: &ReplicaSet,
     gfids: Vec<Gfid>,
@@ -292,7 +293,7 @@ async fn together_or_one(
     if let [gfid] = gfids[..] {
         return vec![(gfid, Some(one(set, gfid, found, job).await))];
     }
-    // An application may have started to work since they were chosen.
+    // Check the batch size again: an application may have started to work since the files were chosen.
     let healed = if files_at_once(set, found) >= gfids.len() && set.is_ready().await {
         messages::heal(&Session::new(set), &gfids).await
     } else {
@@ -424,8 +425,8 @@ async fn entries(set: &ReplicaSet, dir: Gfid) -> Result<(Vec<Gfid>, VecDeque<Gfi
     Ok((directories, files.into()))
 }
 
-/// Removes from the children's parking directories what waits there for nothing: inodes that no good copy has any more,
-/// and second names of files that are at their place again.
+/// Cleans the children's parking directories. Removes inodes that no good copy has any more, and the parked names of
+/// files that have a proper name again.
 pub async fn empty_parking(set: &ReplicaSet) -> Result<(), Error> {
     if !set.are_all_up() {
         return Ok(());
@@ -439,7 +440,7 @@ pub async fn empty_parking(set: &ReplicaSet) -> Result<(), Error> {
             if !has_use(&session, child, gfid).await? {
                 crate::entry::throw_away_parked(&session, child, gfid).await?;
             } else {
-                // A healer that died between linking the inode into its directory and unparking it.
+                // A healer may have died between linking the inode into its directory and unparking it.
                 crate::entry::unpark_linked(&session, gfid, child).await?;
             }
         }
@@ -447,8 +448,8 @@ pub async fn empty_parking(set: &ReplicaSet) -> Result<(), Error> {
     level_parking(&session).await
 }
 
-/// Gives all children the parking directory that some have needed, so that whoever compares bricks finds them alike. It stays, because
-/// another healer may be about to use it.
+/// Makes the parking directory on all children if one has it, so that a comparison of the bricks finds them equal. It
+/// is never removed, because another healer may be about to use it.
 async fn level_parking(session: &Session<'_>) -> Result<(), Error> {
     let mut without = Vec::new();
     for child in session.there.iter() {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// How long a mark may stay before it counts as left behind.
 const CHANGE_LASTS: Duration = Duration::from_secs(2);
 
-/// When marks were seen first.
+/// When the dirty mark of each file was first seen.
 #[derive(Default)]
 pub struct UnderWay(Mutex<HashMap<Gfid, Instant>>);
 

@@ -1,8 +1,9 @@
 //! Comparing the copies of a replica set beyond what the index says: every name on every brick, and of every inode its
 //! gfid, type, mode, owner, links, size, times, xattrs and content, by checksum.
 //!
-//! Reads only, and takes no locks: what looks different is looked at again a moment later, so that changes on their way
-//! are not reported. What is found is for a person (or a full heal): leftovers of old heals, damage behind a brick's back.
+//! Only reads, and takes no locks. A difference is checked again a moment later, so that running changes are not
+//! reported. The differences need a person or a full heal: they are leftovers of old heals, or changes made directly in
+//! a brick's directory.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
@@ -23,14 +24,14 @@ use crate::{Error, listing};
 
 /// The most differences that are listed, because a person reads them.
 pub const DIFFERENCES_MAX: usize = 10_000;
-/// Names compared at once: the round trips of one hide behind those of the others, and a client's calls still get through.
+/// Names compared concurrently: enough to overlap their round trips, few enough that clients' requests get through.
 const PARALLEL_MAX: usize = 16;
-/// How often something is looked at before it counts as different.
+/// How often a difference must be seen before it is reported.
 const LOOKS_MAX: usize = 3;
-/// Between two looks.
+/// The wait before a difference is checked again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// In what a copy differs from the first one.
+/// How a copy differs from the first one.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// The name is not there.
@@ -39,15 +40,15 @@ pub enum Kind {
     Gfid,
     Mode,
     Owner,
-    /// Hard links.
+    /// The number of hard links.
     Links,
     Size,
     ModificationTime,
     /// The names of the xattrs that differ.
     Xattrs(Vec<String>),
-    /// From this offset on.
+    /// The contents differ in the block at this offset.
     Content(u64),
-    /// It could not be looked at.
+    /// The copy could not be read.
     Unreadable(Errno),
 }
 
@@ -55,7 +56,7 @@ pub enum Kind {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Difference {
     pub path: Bytes,
-    /// Of the first copy.
+    /// The gfid of the first copy.
     pub gfid: Gfid,
     pub kind: Kind,
     /// The copies that differ from the first one.
@@ -64,14 +65,14 @@ pub struct Difference {
     pub pending: bool,
 }
 
-/// What a comparison came to.
+/// The result of a comparison.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Report {
     pub names: u64,
     /// Content compared, per copy.
     pub bytes: u64,
     pub differences: Vec<Difference>,
-    /// There are more than [`DIFFERENCES_MAX`].
+    /// There are more differences than [`DIFFERENCES_MAX`].
     pub more: bool,
 }
 
@@ -113,7 +114,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Compares what a name is; the directory to go down into.
+    /// Compares a name on all children. Returns its gfid if it is a directory to descend into.
     async fn name(&self, dir: Gfid, name: &Bytes, path: &Bytes) -> Result<Option<Gfid>, Error> {
         self.report.lock().names += 1;
         let mut found = None;
@@ -165,7 +166,7 @@ impl Walk<'_> {
             }
             let looks = self.session.look(gfid).await;
             match looks.complete() {
-                // It has gone, or its name is about to.
+                // The inode was removed, or is being removed.
                 Err(Error::MissingOn(_)) => return Ok(()),
                 outcome => outcome?,
             }
@@ -223,7 +224,7 @@ impl Walk<'_> {
         Ok(found)
     }
 
-    /// The first block that differs.
+    /// The first block that differs, and on which children. `None` if the contents are equal.
     async fn compare_content(
         &self,
         gfid: Gfid,

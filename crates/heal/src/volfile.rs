@@ -18,10 +18,10 @@ use uuid::Uuid;
 
 use crate::set::ReplicaSet;
 
-/// Without the option `heal-timeout` (`cluster.heal-timeout`).
+/// The default of the option `heal-timeout` (`cluster.heal-timeout`).
 pub const HEAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
 
-/// Why a volfile section is no replica set that can be healed.
+/// Why a volfile section does not describe a replica set that can be healed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub enum Error {
     NoVolumeId { volume: String },
 }
 
-/// One replica set and what its daemon needs beside it.
+/// One replica set, with the options that the heal daemon needs for it.
 pub struct Section {
     pub set: ReplicaSet,
     /// `self-heal-daemon`.
@@ -113,7 +113,7 @@ pub fn replica_set(section: &VolfileVolume, children: SubvolMap<Arc<dyn Fops>>) 
 fn quorum(quorum: Quorum, children: usize) -> Option<usize> {
     match quorum {
         Quorum::None => None,
-        // Half of them will do where the first is among them.
+        // Exactly half of the bricks are a quorum if the first brick is among them.
         Quorum::Auto => Some(children.div_ceil(2)),
         Quorum::Fixed(count) => Some(count.min(children)),
     }

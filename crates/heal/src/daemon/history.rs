@@ -13,12 +13,12 @@ use crate::sweep::Summary;
 /// Sweeps remembered per brick, as many as GlusterFS keeps (`afr/afr-self-heald.h` AFR_STATISTICS_HISTORY_SIZE).
 const CRAWLS_MAX: usize = 50;
 
-/// Per child, oldest first.
+/// The last sweeps of each child, oldest first.
 #[derive(Default)]
 pub(super) struct History(Mutex<BTreeMap<SubvolId, VecDeque<Crawl>>>);
 
 impl History {
-    /// A sweep of what `children` know begins.
+    /// Records the start of a sweep for each of `children`.
     pub(super) fn begin(&self, children: ChildSet, full: bool) {
         let crawl = Crawl { full, began: now(), ended: None, healed: 0, split_brain: 0, failed: 0 };
         let mut history = self.0.lock();

@@ -79,7 +79,7 @@ struct Daemon {
     stop: Notify,
 }
 
-/// A volume under care. Replaced as a whole when its volfile changes.
+/// A volume that this daemon heals. Its workers are replaced when its volfile changes.
 struct Volume {
     /// The task that follows the volfile and starts the workers.
     follow: AbortHandle,
@@ -97,12 +97,12 @@ impl Drop for Volume {
 }
 
 impl Daemon {
-    /// Gets the volume's volfile, again and again until it is there, follows its changes and keeps its replica sets under
-    /// care.
+    /// Starts a task that fetches the volume's volfile, retrying until it succeeds, follows its changes, and keeps a
+    /// worker running for each replica set.
     fn watch(self: &Arc<Self>, name: String) {
         let (daemon, volume) = (Arc::clone(self), name.clone());
-        // Held until the volume is entered: the task may have its volfile before this thread goes on, and a volfile of a
-        // volume that is not entered would be dropped, with nothing healed until the next change.
+        // Hold the lock until the volume is in the map. The task may get its volfile first, and would drop the volfile
+        // of an unknown volume: nothing would be healed until the next change.
         let mut volumes = self.volumes.lock();
         let task = tokio::spawn(async move {
             let options = getspec::Options::new(vec![daemon.server.clone()], format!("shd/{volume}"));
@@ -139,7 +139,7 @@ impl Daemon {
         }
     }
 
-    /// The reason goes to the log, because the caller cannot act on it.
+    /// Replaces the volume's workers if the volfile has changed. The error is plain text, because it is only logged.
     fn load(&self, name: &str, text: &str) -> Result<(), String> {
         if self.volumes.lock().get(name).is_some_and(|volume| volume.volfile == text) {
             return Ok(());
@@ -202,7 +202,7 @@ impl Daemon {
         Reply::Progress(report::together(join_all(workers.iter().map(|worker| worker.report())).await))
     }
 
-    /// What the last sweeps of each volume came to.
+    /// The results of the last sweeps of each volume.
     fn outcomes(&self) -> Vec<HealReport> {
         let volumes = self.volumes.lock();
         let of = |(name, volume): (&String, &Volume)| {
@@ -221,7 +221,7 @@ fn unknown(volume: &str) -> Reply {
     Reply::Error { message: format!("volume {volume} is not under the care of this heal daemon") }
 }
 
-/// The control socket's side of the daemon.
+/// Answers requests on the daemon's control socket.
 struct Control(Arc<Daemon>);
 
 #[async_trait]
@@ -262,7 +262,7 @@ fn host_name() -> String {
 mod tests {
     use super::*;
 
-    /// A volfile that came before its volume was entered was once taken as done, and the node never healed.
+    /// If a volfile for an unknown volume counted as loaded, the node would never heal that volume.
     #[tokio::test]
     async fn a_volfile_of_a_volume_that_is_not_entered_is_not_taken_as_done() {
         let role = role::Options {

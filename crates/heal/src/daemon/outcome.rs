@@ -11,7 +11,7 @@ use crate::progress::Progress;
 use crate::set::{ReplicaSet, Session};
 use crate::sweep::Summary;
 
-/// Files in split-brain that are told by name.
+/// The most files in split-brain that the status lists by name.
 const NAMED_MAX: usize = 3;
 
 #[derive(Default)]
@@ -26,12 +26,12 @@ struct Left {
     split: Vec<String>,
     stuck: u64,
     why: Option<String>,
-    /// Since when nothing of what is stuck has healed.
+    /// Since when some inodes are stuck and no sweep has healed anything.
     stuck_since: Option<Instant>,
 }
 
 impl Outcome {
-    /// A sweep has ended.
+    /// Records the result of a sweep.
     pub(super) async fn note(&self, set: &ReplicaSet, summary: &Summary, progress: &Progress) {
         let is_split = |error: &Error| matches!(error, Error::SplitBrain(_));
         let split = summary.left.iter().filter(|(_, error)| is_split(error));
@@ -86,7 +86,8 @@ impl Outcome {
     }
 }
 
-/// As commands take them: the path, of a name that leads to different files the name itself.
+/// The paths of an inode in split-brain, in the form that commands accept. For a directory with names that lead to
+/// different files, the paths of those names.
 async fn names(set: &ReplicaSet, gfid: Gfid, error: &Error) -> Vec<String> {
     let session = Session::new(set);
     let mut found = None;
@@ -106,7 +107,7 @@ async fn names(set: &ReplicaSet, gfid: Gfid, error: &Error) -> Vec<String> {
     }
 }
 
-/// Of several replica sets of one volume.
+/// Merges the reports of a volume's replica sets.
 pub(super) fn together(volume: &str, reports: impl Iterator<Item = HealReport>) -> HealReport {
     let none = HealReport { volume: volume.to_owned(), runs: true, ..HealReport::default() };
     reports.fold(none, |mut total, one| {

@@ -40,7 +40,7 @@ pub(super) async fn report(set: &ReplicaSet, progress: &Progress) -> NodeProgres
     }
 }
 
-/// Of several replica sets of one node: they are healed at the same time.
+/// Merges the reports of a node's replica sets, which are healed concurrently.
 pub(super) fn together(reports: Vec<NodeProgress>) -> NodeProgress {
     reports.into_iter().fold(NodeProgress::default(), |mut total, one| {
         total.running |= one.running;
@@ -59,7 +59,7 @@ pub(super) fn together(reports: Vec<NodeProgress>) -> NodeProgress {
     })
 }
 
-/// Content per inode, by the children that know it to be pending.
+/// The average file size of the sampled inodes, each asked of a child whose index lists it.
 async fn average_bytes(session: &Session<'_>, sample: &[(Gfid, ChildSet)]) -> u64 {
     let size = |(gfid, children): &(Gfid, ChildSet)| {
         let (gfid, child) = (*gfid, children.first());
@@ -84,7 +84,8 @@ async fn describe(session: &Session<'_>, file: Copying) -> FileProgress {
     FileProgress { gfid: file.gfid.to_string(), path, bytes_done: file.done, bytes: file.size }
 }
 
-/// Seconds, by what takes longest of (what is left, its rate). `None`: something is left that does not move yet.
+/// The seconds until all is healed: the longest of the pairs (amount left, rate per second). `None` if some amount is
+/// left and its rate is still 0.
 fn eta_s(left: [(u64, u64); 2]) -> Option<u64> {
     left.into_iter()
         .filter(|(left, _)| *left > 0)

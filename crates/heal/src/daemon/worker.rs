@@ -1,4 +1,4 @@
-//! The healer of one replica set: when to sweep, and what after a sweep.
+//! The healer of one replica set: when it sweeps, and what it does after a sweep.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,12 +38,14 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// process, and then no event reports what the brick missed.
 const INDEX_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// So many times as long as a sweep took, while a brick is away. One that comes or goes ends the rest.
+/// While a brick is down, the worker rests this many times as long as the sweep took. A brick that comes up ends the
+/// rest.
 const RESTS_PER_SWEEP: u32 = 20;
 
-/// GlusterFS's clients look for a brick that has returned every 3 s, and are told to need it from the first step on.
+/// The wait before a fence is lifted. GlusterFS's clients retry a lost brick every 3 s, and must use the brick from the
+/// first step of the lifting on.
 const FOUND_WITHIN: Duration = Duration::from_secs(4);
-/// For calls that were under way when a fence was asked for the last time.
+/// Extra wait between the two steps of lifting a fence, for requests that began while a client still trusted the fence.
 const LIFT_MARGIN: Duration = Duration::from_secs(1);
 
 /// One replica set that is kept healed. Dropping the handle's task ends it. The next sweep of any healer finishes what it
@@ -106,7 +108,7 @@ impl Worker {
         report(&self.set, &self.progress).await
     }
 
-    /// Of the bricks of this node; others have none here.
+    /// The recent sweeps of this node's bricks. Bricks of other nodes are left out.
     pub(super) fn crawls(&self) -> Vec<SubvolumeCrawls> {
         let of = |(child, brick): (SubvolId, &Arc<dyn mortar_types::Fops>)| SubvolumeCrawls {
             subvolume: brick.name().to_owned(),
@@ -157,7 +159,7 @@ impl Worker {
                     RETRY_MAX.min(self.heal_timeout)
                 }
             };
-            // While a brick is away, the indexes name all that it misses, and each sweep looks at that in vain.
+            // While a brick is down, the indexes list all that it misses, and each sweep checks those inodes in vain.
             let rest = if self.set.are_all_up() { Duration::ZERO } else { begun.elapsed() * RESTS_PER_SWEEP };
             let wait = wait.max(rest.min(self.heal_timeout));
             tokio::select! {
@@ -171,7 +173,7 @@ impl Worker {
     /// steps: in between, clients that were told of a fence ask again, and what they have changed without the brick is in
     /// the indexes of the others.
     async fn lift_fences(&self, pool: &witness::Pool) {
-        // A brick that is away keeps its fence: GlusterFS's clients work without it only as long as that stands.
+        // A brick that is down keeps its fence: GlusterFS's clients work without the brick only while it is fenced.
         if !self.is_healed().await {
             return;
         }
@@ -238,7 +240,7 @@ impl Worker {
         Ok(summary)
     }
 
-    /// Bricks that came into the set, and of which the copies on this node miss nothing any more, are as good as these.
+    /// Clears the "filling" mark of new bricks that this node's copies no longer accuse of anything.
     async fn end_fillings(&self, local: ChildSet) {
         let session = Session::new(&self.set);
         let name = || Bytes::from_static(keys::FILLING.as_bytes());
@@ -266,7 +268,8 @@ impl Worker {
         }
     }
 
-    /// A sweep may have ended before the marks were made that say that a brick is new.
+    /// Whether no witness accuses a filling brick on the root. A clean sweep does not prove that: it may have ended
+    /// before the new brick was accused.
     async fn knows_of_nothing_missing(&self, session: &Session<'_>, witnesses: ChildSet, filling: ChildSet) -> bool {
         let looks = session.look(Gfid::ROOT).await;
         let accuses = |witness| {
@@ -286,7 +289,7 @@ impl Worker {
         }
     }
 
-    /// On which node each brick is, as it says itself.
+    /// The node of each brick, as the brick reports it.
     async fn homes(&self) -> Result<Vec<(SubvolId, Uuid)>, Error> {
         let session = Session::new(&self.set);
         let mut homes = Vec::new();

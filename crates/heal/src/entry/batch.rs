@@ -10,14 +10,14 @@ use mortar_types::{Dict, Errno, Fd, Gfid, SubvolId, SubvolMap, Value, keys};
 use crate::entry::names::{Found, Inode, find};
 use crate::set::Session;
 
-/// Fewer names are looked up: most directories have more entries than that would pay for.
+/// Fewer names than this are looked up one by one: most directories are too large for a listing to be cheaper.
 const NAMES_MIN: usize = 8;
 /// An entry of a listing costs a tenth of a lookup, so up to this many of them are read for each wanted name.
 const ENTRIES_PER_NAME: usize = 8;
-/// What an entry takes in a reply, about.
+/// The approximate size of one entry in a READDIRP reply.
 const ENTRY_BYTES: usize = 320;
 
-/// What is known of a directory's inodes from its other names, as long as the directory is locked.
+/// What the other names of a batch show about the directory's inodes. Valid only while the directory is locked.
 #[derive(Default)]
 pub(super) struct Beside {
     inodes: HashMap<(SubvolId, Gfid), Inode>,
@@ -25,19 +25,19 @@ pub(super) struct Beside {
 }
 
 impl Beside {
-    /// Before any of the names is taken away.
+    /// Collects the inodes of a batch's names. Call it before any of the names is removed.
     pub(super) fn found(found: &[Found]) -> Self {
         let inodes = found.iter().flat_map(|found| found.inodes.iter());
         let known = inodes.filter_map(|(child, inode)| inode.map(|inode| ((child, inode.stat.gfid), inode)));
         Self { inodes: known.collect(), ..Self::default() }
     }
 
-    /// When names have been made for inodes that have others, on these children.
+    /// Records the inodes that have just got an additional name, each with its child.
     pub(super) fn linked<'a>(linked: impl Iterator<Item = &'a (SubvolId, Gfid)>) -> Self {
         Self { linked: linked.copied().collect(), ..Self::default() }
     }
 
-    /// An inode that has another name here, on this child.
+    /// The inode, if one of the batch's names leads to it on this child.
     pub(super) fn inode(&self, child: SubvolId, gfid: Gfid) -> Option<&Inode> {
         self.inodes.get(&(child, gfid))
     }
@@ -59,7 +59,8 @@ pub(super) async fn find_all(session: &Session<'_>, dir: Gfid, names: &[Bytes], 
     join_all(names.iter().map(find)).await
 }
 
-/// Without a gfid: what is listed without its attributes, as it is where a crash has left no gfid.
+/// The inodes of a directory by name. The gfid is null for an entry that was listed without attributes, for example
+/// because a crash left it without a gfid.
 type Listing = HashMap<Bytes, Inode>;
 
 /// The whole directory as every child has it. `None` when it is too large for the number of wanted names, or a child does
@@ -81,7 +82,7 @@ async fn list(session: &Session<'_>, dir: Gfid, names: usize) -> Option<SubvolMa
     Some(listings)
 }
 
-/// `None`: a listing does not show it.
+/// What a name is on every child, from the listings. `None` if a listing has the name without a gfid.
 fn look_up(listings: &SubvolMap<Listing>, name: &Bytes) -> Option<Found> {
     let inodes = listings.map(|_, listing| listing.get(name).copied().ok_or(Errno::ENOENT));
     let tells = |inode: &Result<Inode, Errno>| inode.is_err() || inode.is_ok_and(|inode| !inode.stat.gfid.is_null());

@@ -11,28 +11,29 @@ use crate::entry::delete::{internal, is_parked, parked_name, unpark};
 use crate::entry::names::Inode;
 use crate::set::Session;
 
-/// What became of a name's creation.
+/// The result of making a name on the sinks.
 #[derive(Default)]
 pub(super) struct Created {
-    /// Something was done.
+    /// The name was made, or its inode got its gfid, on at least one child.
     pub(super) any: bool,
     /// The inode is new somewhere: empty there, to be healed next.
     pub(super) new: bool,
-    /// Children where the inode has got the name beside others.
+    /// Children that already had the inode, and where the name was added as a hard link.
     pub(super) linked: ChildSet,
     pub(super) failures: Vec<(SubvolId, Error)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Made {
-    /// The inode was there, a directory elsewhere.
+    /// The child had the directory under another name, and it was moved.
     Moved,
-    /// The inode was there and has a name more.
+    /// The child had the inode, and got the name as a hard link.
     Linked,
     New,
 }
 
-/// One name and what it is on the good copy. Before a new inode is made, `witnesses` record that it is empty.
+/// Makes one name on stale children as it is on the good copy. Before a new inode is made, `witnesses` accuse the sink
+/// of lacking its contents and attributes.
 pub(super) struct Maker<'a> {
     pub(super) session: &'a Session<'a>,
     pub(super) dir: Gfid,
@@ -69,21 +70,21 @@ impl Maker<'_> {
         match theirs {
             Some(theirs) if theirs.file_type() != Some(kind) => Err(Error::SplitBrain(crate::error::SplitBrain::Type)),
             Some(theirs) => {
-                // The times first: once the name exists, no mark shows that they were left to do.
+                // Set the times first: once the name exists, no mark would show that they are still wrong.
                 if kind == FileType::Directory {
                     self.session.raise_ctime(sink, &theirs, self.model.stat.ctime).await?;
                     self.move_here(sink).await?;
                     return Ok(Made::Moved);
                 }
                 self.link(sink, &theirs).await?;
-                // Only last names are ever parked, and this inode has had one here all the time.
+                // Only an inode's last name is ever parked, so an inode with another name in this batch is not parked.
                 if beside.is_none() {
                     unpark(self.session, gfid, sink).await?;
                 }
                 Ok(Made::Linked)
             }
             None => {
-                // Before the inode exists: from here on a crash leaves an inode that the index knows to be empty.
+                // Accuse the sink before the inode exists, so that the index lists the empty inode after a crash.
                 let slots: &[Slot] = match kind {
                     FileType::Regular => &[Slot::Metadata, Slot::Data],
                     FileType::Directory => &[Slot::Metadata, Slot::Entry, Slot::Data],
@@ -96,14 +97,14 @@ impl Maker<'_> {
         }
     }
 
-    /// The child has the inode under another name, or parked.
+    /// Adds the name as a hard link on a sink that has the inode under another name, or parked.
     async fn link(&self, sink: SubvolId, theirs: &Iatt) -> Result<(), Error> {
         let (new_parent, new_name, gfid) = (self.dir, self.name.clone(), self.model.stat.gfid);
         let request = Link { gfid, new_parent, new_name, xdata: Some(internal()) };
         self.session.raise_ctime_and(sink, theirs, self.model.stat.ctime, request).await.map(drop)
     }
 
-    /// The child has the directory elsewhere: parked, or where it was before it was moved.
+    /// Moves the directory to this name on a sink that has it parked, or still under its old name.
     async fn move_here(&self, sink: SubvolId) -> Result<(), Error> {
         let gfid = self.model.stat.gfid;
         let (old_parent, old_name) = if is_parked(self.session, sink, gfid).await? {
@@ -118,14 +119,14 @@ impl Maker<'_> {
             Rename { old_parent, new_parent: self.dir, old_name, new_name: self.name.clone(), xdata: Some(internal()) };
         match self.session.call(sink, request).await {
             Ok(_) => Ok(()),
-            // Into its own subtree: the directories between move first.
+            // The new parent is still inside this directory on the sink. The directories in between must move first.
             Err(failure) if failure.errno == Errno::EINVAL => Err(Error::WaitsForMove(sink)),
             Err(failure) => Err(Error::fop(sink, FopKind::Rename, failure.errno)),
         }
     }
 
-    /// It gets the good copy's mode and change time at once, which then need no heal. It does not get the owner, who may
-    /// have no right to make names here.
+    /// Makes the inode with the good copy's mode and change time, which then need no heal. The owner is set later,
+    /// because that user may have no right to make names in this directory.
     async fn make_new(&self, sink: SubvolId, kind: FileType) -> Result<(), Error> {
         let (parent, name, mode) = (self.dir, self.name.clone(), self.model.stat.mode);
         let xdata = Some(self.with_gfid());

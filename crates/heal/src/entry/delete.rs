@@ -14,16 +14,16 @@ use crate::set::Session;
 /// Remove the whole tree (`GF_RMDIR` flag: the brick moves it to its landfill).
 const RMDIR_WHOLE_TREE: i32 = 1;
 
-/// What the name stands for on the stale child.
+/// The inode that the name leads to on the stale child.
 #[derive(Clone, Copy)]
 pub(super) struct Victim {
     pub(super) gfid: Gfid,
     pub(super) kind: FileType,
-    /// Whether what is in a directory goes with it; `ENOTEMPTY` where it must not.
+    /// Whether a directory is removed with its contents. If not, removing a full one fails with `ENOTEMPTY`.
     pub(super) with_contents: bool,
 }
 
-/// `sources`: children whose copy of the directory is right.
+/// Removes a name on `sink`, or parks its inode if one of `sources`, the good copies of the directory, still has it.
 pub(super) async fn delete(
     session: &Session<'_>,
     dir: Gfid,
@@ -40,8 +40,8 @@ pub(super) async fn delete(
     if victim.kind == FileType::Directory || theirs.nlink <= 1 {
         return park(session, dir, name, victim.gfid, sink).await;
     }
-    // The removal changed the inode on the good copy, too, and no mark records that. So this comes first: once the name
-    // is gone, nothing shows that it was left to do.
+    // The removal changed the inode's ctime on the good copy, and no mark records that. Set it first: once the name is
+    // removed, nothing would show that the time is still wrong.
     session.raise_ctime(sink, &theirs, model.ctime).await?;
     unlink_spare(session, dir, name, victim.gfid, sink).await
 }
@@ -58,7 +58,7 @@ pub(super) async fn unlink_spare(
     match session.call(sink, Unlink { parent: dir, name: name.clone(), flags: 0, xdata }).await {
         Ok(_) => Ok(()),
         Err(failure) if failure.errno == Errno::ENOENT => Ok(()),
-        // Its other names have gone since they were counted.
+        // The file's other names were removed since they were counted, so this is the last one.
         Err(failure) if failure.errno == Errno::EBUSY => park(session, dir, name, gfid, sink).await,
         Err(failure) => Err(Error::fop(sink, FopKind::Unlink, failure.errno)),
     }
@@ -75,7 +75,7 @@ async fn remove(session: &Session<'_>, dir: Gfid, name: &Bytes, victim: Victim, 
     ignore_missing(gone)
 }
 
-/// Gives a directory that shares its name with something newer a name beside that, so that people find what is in it.
+/// Renames a directory that shares its name with a newer inode to `NAME.GFID`, so that people find its contents.
 pub(super) async fn name_apart(
     session: &Session<'_>,
     dir: Gfid,
@@ -92,7 +92,7 @@ pub(super) async fn name_apart(
     Ok(new_name)
 }
 
-/// The inode on one of `sources`.
+/// The inode's attributes on the first of `sources` that has it. `None` if none has it.
 pub(crate) async fn lives_on(session: &Session<'_>, gfid: Gfid, sources: ChildSet) -> Result<Option<Iatt>, Error> {
     for source in sources.iter() {
         if let Some(stat) = session.exists(source, gfid).await? {
@@ -107,7 +107,8 @@ pub(crate) async fn lives_on(session: &Session<'_>, gfid: Gfid, sources: ChildSe
 async fn park(session: &Session<'_>, dir: Gfid, name: &Bytes, gfid: Gfid, sink: SubvolId) -> Result<(), Error> {
     ensure_parking(session, sink).await?;
     if is_parked(session, sink, gfid).await? {
-        // A directory cannot be at two places; a file here twice has another link: this one can go.
+        // The inode is parked already, so it is a file with two links (a directory has only one name). Remove this
+        // link.
         return ignore_missing(unlink(session, dir, name, sink).await);
     }
     let request = Rename {
@@ -118,12 +119,12 @@ async fn park(session: &Session<'_>, dir: Gfid, name: &Bytes, gfid: Gfid, sink: 
         xdata: Some(internal()),
     };
     ignore_missing(session.must(sink, request).await.map(|_| ()))?;
-    // Another healer may have linked the inode into its new directory since its links were counted, and have found
-    // nothing parked then. One of the two comes last, and both look after they acted.
+    // Since the links were counted, another healer may have linked the inode into its new directory and found nothing
+    // parked. Both healers check after their change, so the later one removes the parked name.
     unpark_linked(session, gfid, sink).await
 }
 
-/// Takes a file out of the parking directory that has a proper name besides.
+/// Removes a file's name in the parking directory if the file has another name.
 pub(crate) async fn unpark_linked(session: &Session<'_>, gfid: Gfid, child: SubvolId) -> Result<(), Error> {
     match session.exists(child, gfid).await? {
         Some(stat) if !stat.is_dir() && stat.nlink > 1 => unpark(session, gfid, child).await,
@@ -184,7 +185,7 @@ async fn unlink(session: &Session<'_>, parent: Gfid, name: &Bytes, child: Subvol
     session.must(child, request).await.map(|_| ())
 }
 
-/// Another healer was faster: the name is gone, as wanted.
+/// Treats ENOENT as success: another healer has already removed the name.
 fn ignore_missing(result: Result<(), Error>) -> Result<(), Error> {
     match result {
         Err(Error::Fop { errno: Errno::ENOENT, .. }) => Ok(()),

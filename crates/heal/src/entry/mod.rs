@@ -37,9 +37,9 @@ pub(crate) use names::{Names, seen};
 /// Names healed under one lock: enough to pay for the lock, few enough that a client waiting for the directory does not
 /// notice.
 const BATCH_NAMES_MAX: usize = 64;
-/// The same when all plain changes go to a brick in one message.
+/// Names healed under one lock when all simple changes go to a brick in one message.
 const BATCH_NAMES_TOGETHER: usize = 16;
-/// The same when no application is at work: most directories are then listed only once.
+/// Names healed under one lock when no application is at work: most directories are then listed only once.
 const BATCH_NAMES_ALONE: usize = 128;
 
 /// Which names are looked at.
@@ -51,7 +51,7 @@ pub enum Scope {
     All,
 }
 
-/// Between batches the job rests.
+/// Heals the names of a directory. With a `job`, pauses between batches to leave room for applications.
 pub(super) async fn heal(
     session: &Session<'_>,
     dir: Gfid,
@@ -81,24 +81,25 @@ struct Heal<'a> {
     session: &'a Session<'a>,
     dir: Gfid,
     healed: Healed,
-    /// As far as is known.
+    /// The directory may be small enough to list in one request. False once a batch could not use a listing.
     is_small: bool,
-    /// Whether a stale child has done so far what is plain.
+    /// Simple changes are still sent together ([`plain`]). False once a stale child has failed such a message.
     is_plain: bool,
-    /// Whether what an earlier heal has made right is there, and is on every disk.
+    /// Whether some listed name was already equal on all children, as after an earlier heal. `right_is_synced`: whether
+    /// the directory has been synced on all children since.
     found_right: bool,
     right_is_synced: bool,
-    /// New files that the last names led to, still locked.
+    /// New files that the last batch copied. They are still locked on their sources.
     brought: Vec<Brought>,
-    /// Names that were given to what had another one's name. They are to be healed next.
+    /// New names (`NAME.GFID`) of directories that shared a name with another inode. They are healed next.
     apart: Vec<Bytes>,
-    /// Names that are two things at once.
+    /// Names that lead to different inodes on different children.
     conflicts: Vec<(Bytes, Conflict)>,
-    /// Where something could not be done, and why.
+    /// The children on which a change failed, with the errors.
     failed: Vec<(SubvolId, Error)>,
 }
 
-/// What the decision to heal was made from.
+/// The direction of a directory's heal, and the marks that it was derived from.
 struct Begun {
     direction: Decision,
     /// The marks read then: exactly these are taken back.
@@ -152,7 +153,7 @@ impl<'a> Heal<'a> {
         while let (Ok(()), Some(name)) = (&result, self.apart.pop()) {
             result = self.locked_batch(&lock, &names, &[name]).await;
         }
-        // Also after a failure: their sources are locked.
+        // Settle the new files even after a failure, because their sources are still locked.
         let (session, brought) = (self.session, std::mem::take(&mut self.brought));
         // Sync the accusing copies, too. Their accusations are synced again, under the lock, when they are taken back,
         // and by then nothing else should be left to sync.
@@ -175,7 +176,7 @@ impl<'a> Heal<'a> {
         }
     }
 
-    /// Brings the names to every disk. Returns the children that failed.
+    /// Syncs the directory on all children. Returns the children that failed.
     async fn sync(&self) -> Vec<(SubvolId, Error)> {
         self.session.sync(self.dir, FileType::Directory, self.session.there).await
     }
@@ -213,10 +214,10 @@ impl<'a> Heal<'a> {
         done.map(drop)
     }
 
-    /// Looks at all the names at once, then heals them. Names that only come go first: a file that moved within the
-    /// directory is linked to its new name before the old one goes, so that it need not be parked in between.
+    /// Looks up all names of a batch, then heals them. Names that are only added come first: a file that moved within
+    /// the directory is linked to its new name before the old one is removed, so it need not be parked.
     ///
-    /// `false`: only a part was done, and all are to be looked at again.
+    /// Returns false if only some changes were made, and the batch must be repeated.
     async fn batch(&mut self, names: &Names, batch: &[Bytes]) -> Result<bool, Error> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
@@ -253,8 +254,9 @@ impl<'a> Heal<'a> {
         for (name, healed) in changed.zip(came.into_iter().chain(gone)).chain(left) {
             self.note(name, healed);
         }
-        // What was healed just now leaves the index with the directory's marks, all names at once. Here are those that an
-        // earlier heal left, because it was interrupted or could not do all: they may leave when they are on every disk.
+        // Names that were healed just now leave the index together with the directory's marks. The names in `right`
+        // remain from an earlier heal that was interrupted or incomplete. They may leave the index once they are synced
+        // on all children.
         if self.right_is_synced && session.is_complete() {
             names.forget(self.session, &right).await;
         }
@@ -292,7 +294,7 @@ impl<'a> Heal<'a> {
         self.conflicts.extend(healed.conflict.map(|conflict| (name.clone(), conflict)));
     }
 
-    /// Under the lock: times and marks.
+    /// Copies the directory's times and takes back its marks. The caller holds the directory's lock.
     async fn finish(&mut self, begun: &Begun) -> Result<(), Error> {
         if !self.conflicts.is_empty() {
             return Ok(());
@@ -319,7 +321,7 @@ impl<'a> Heal<'a> {
         }
         let failed = all.filter(|child| self.has_failed(child));
         if matches!(begun.direction, Decision::Merge { .. }) && !failed.is_empty() {
-            // Of a union, an incomplete part is as good as none.
+            // A merge that failed on one child takes back no marks at all.
             return Ok(());
         }
         self.take_back(begun, all.minus(failed), failed).await
@@ -329,7 +331,7 @@ impl<'a> Heal<'a> {
         self.failed.iter().any(|(failed, _)| *failed == child)
     }
 
-    /// The marks of names, and of "needs a full crawl".
+    /// Takes back the directory's entry marks, and its data marks, which mean "needs a full crawl".
     async fn take_back(&mut self, begun: &Begun, good: ChildSet, failed: ChildSet) -> Result<(), Error> {
         let session = self.session;
         if !begun.entry.asks_for_heal(session.there) && !begun.crawl.asks_for_heal(session.there) {
@@ -359,7 +361,7 @@ impl<'a> Heal<'a> {
         self.healed.left = if self.conflicts.is_empty() {
             first.map(|first| Error::Names { count, first: Box::new(first) })
         } else if !self.session.is_complete() {
-            // An absent brick may settle it.
+            // A brick that is down may resolve the conflict when it is back.
             Some(Error::NotAllUp)
         } else {
             Some(Error::SplitBrain(SplitBrain::Names(self.conflicts)))
@@ -368,7 +370,7 @@ impl<'a> Heal<'a> {
     }
 }
 
-/// What became of a change: it is made now, unless it was `done` with others.
+/// The result of a change: `done` if it was made together with others. Otherwise makes the change now.
 async fn apply(one: One<'_>, (_, plan, found): &Change<'_>, done: Option<name::Healed>) -> name::Healed {
     match done {
         Some(done) => done,
@@ -376,12 +378,12 @@ async fn apply(one: One<'_>, (_, plan, found): &Change<'_>, done: Option<name::H
     }
 }
 
-/// With "purge the names of this directory from the index when nothing is pending any more".
+/// The xdata that makes a brick remove a directory's names from its index when nothing is pending any more.
 pub(crate) fn purge() -> Dict {
     Dict::new().with(keys::XATTROP_PURGE_INDEX, Value::Int(1))
 }
 
-/// A name that differs although no mark says so (an old crash): nothing may be deleted for it.
+/// Turns "clean" into a merge. If a name differs although no mark says so (after a crash), nothing may be deleted.
 const fn merge_if_clean(direction: Decision, all: ChildSet) -> Decision {
     match direction {
         Decision::Clean => Decision::Merge { children: all, right: all },

@@ -15,7 +15,7 @@ use crate::look::nameless;
 use crate::set::Session;
 use crate::small::new_files::Brought;
 
-/// A name, and the copies that its directory follows.
+/// One name to heal, with the direction of its directory's heal.
 #[derive(Clone, Copy)]
 pub(super) struct One<'a> {
     pub(super) session: &'a Session<'a>,
@@ -25,35 +25,35 @@ pub(super) struct One<'a> {
     pub(super) beside: &'a Beside,
 }
 
-/// What a look at the name came to.
+/// What a name needs.
 pub(super) enum Decided {
-    /// It is the same everywhere.
+    /// The name is the same on all children.
     Right,
     Heal(Plan),
-    /// Nothing can be done for it now.
+    /// The name cannot be healed now.
     Left(Healed),
 }
 
-/// What became of the name.
+/// The result of the heal of one name.
 #[derive(Default)]
 pub(super) struct Healed {
     pub(super) changed: bool,
     /// An inode that was made on a child: empty there, to be healed next.
     pub(super) follow: Option<Gfid>,
-    /// A file that was made with everything it has. It must be settled when the directory is unlocked.
+    /// A file that was made with its contents and attributes. It must be settled after the directory is unlocked.
     pub(super) whole: Option<Box<Brought>>,
-    /// Where an inode has got this name beside others.
+    /// The children on which an existing inode got this name as a hard link, with the inode's gfid.
     pub(super) linked: Vec<(SubvolId, Gfid)>,
-    /// Where something could not be done, and why.
+    /// The children on which a change failed, with the errors.
     pub(super) failures: Vec<(SubvolId, Error)>,
-    /// A name that something else has got which had this one, too. It is to be healed next.
+    /// The new name (`NAME.GFID`) of a directory that shared this name with another inode. It is healed next.
     pub(super) apart: Option<Bytes>,
-    /// It is two things at once.
+    /// Set if the name leads to different inodes on different children.
     pub(super) conflict: Option<Conflict>,
 }
 
 impl One<'_> {
-    /// Only a lost brick is an error: it ends the whole directory.
+    /// Decides what the name needs. A lost brick is an error, and ends the heal of the whole directory.
     pub(super) async fn decide(self, found: &Found) -> Result<Decided, Error> {
         let plan = match decide(self.direction, &found.seen) {
             Ok(plan) => plan,
@@ -77,8 +77,8 @@ impl One<'_> {
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
     }
 
-    /// A file that only the arbiter still names is gone: its removal was given up half-way, after it had taken the contents.
-    /// To bring it back would make an empty file of it.
+    /// Changes the plan to a removal if only the arbiter still has the file: a removal was interrupted after it had
+    /// reached the bricks with the contents. Healing the name would bring back an empty file.
     async fn without_lost_contents(&self, plan: Plan, seen: &SubvolMap<Seen>) -> Result<Plan, Error> {
         let Some(from) = plan.from.filter(|from| self.session.set.is_arbiter(*from)) else { return Ok(plan) };
         let Seen::Present { gfid, kind: FileType::Regular } = seen[from] else { return Ok(plan) };
@@ -91,8 +91,8 @@ impl One<'_> {
         Ok(Plan { delete, settles: plan.settles, ..Plan::default() })
     }
 
-    /// Where a power cut of all copies has undone a rename on some, the file has its old name there and its new one on the others. It keeps the
-    /// new one.
+    /// Changes the plan to a removal if this is the file's former name. A power cut of all copies can undo a rename on
+    /// some of them. The file then has its old name there and its new name on the others, and keeps the new one.
     async fn without_former_name(&self, plan: Plan, found: &Found) -> Result<Plan, Error> {
         let all = self.session.set.all();
         let model = plan.from.and_then(|from| found.inodes[from].as_ref()).map(|inode| inode.stat);
@@ -109,9 +109,9 @@ impl One<'_> {
         Ok(Plan { delete: all.minus(plan.create), ..Plan::default() })
     }
 
-    /// How a name is settled that leads to two inodes: by the set's policy, or by what is newer where only a power cut can have made the
-    /// difference. `None`: a person must choose. A policy never chooses between directories: what is in the other one would go with it
-    /// (GlusterFS from 11.1 on).
+    /// The plan for a name that leads to two inodes: by the set's policy, or for the newer inode where only a power cut
+    /// can have caused the difference. `None`: a person must choose. A policy never chooses between directories,
+    /// because the loser's contents would be lost (GlusterFS from 11.1 on).
     async fn settle(&self, seen: &SubvolMap<Seen>, conflict: Conflict) -> Option<Plan> {
         let policy = self.session.set.policy;
         let by_person = matches!(policy, Resolve::Child(_));

@@ -1,8 +1,7 @@
-//! The plain ones of a directory's changed names, when no application is at work: all their requests go to each stale
-//! child in one message.
+//! Simple ("plain") changes of a directory's names: all their requests go to each stale child in one message.
 //!
-//! Plain are new small files, which come with everything they have ([`new_files`]), files that were renamed within the
-//! directory, and files that are gone.
+//! A change is plain if it is a new small file, which is made with its contents and attributes ([`new_files`]), a file
+//! that was renamed within the directory, or a file that was removed.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -79,7 +78,7 @@ async fn prepare_new(session: &Session<'_>, dir: Gfid, beside: &Beside, change: 
     }
     let link = |sink| {
         let theirs = beside.inode(sink, gfid).filter(|theirs| theirs.stat.file_type() == model.stat.file_type())?;
-        // The times first: once the name exists, no mark shows that they were left to do.
+        // Set the times first: once the name exists, no mark would show that they are still wrong.
         let mut requests: Vec<Request> = raising(&theirs.stat, model.stat.ctime).into_iter().map(Into::into).collect();
         let new_name = Bytes::clone(name);
         requests.push(Link { gfid, new_parent: dir, new_name, xdata: Some(internal()) }.into());

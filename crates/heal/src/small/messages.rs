@@ -23,9 +23,10 @@ use crate::lock::Lock;
 use crate::look::{Look, Looks};
 use crate::set::{ReplicaSet, Session};
 
-/// Enough files to pay for a sync, and few enough that a client hardly notices that all of them are locked.
+/// The most files healed together: enough to pay for a sync, and few enough that a client hardly notices the locks.
 pub(super) const FILES_MAX: usize = 64;
-/// The same beside applications. A brick then syncs each file on its own, since the file system may have much else to write.
+/// The most files healed together while applications work. A brick then syncs each file separately, since the file
+/// system may have much else to write.
 const FILES_MAX_BESIDE: usize = 16;
 
 pub(crate) fn files_max(set: &ReplicaSet) -> usize {
@@ -43,7 +44,8 @@ impl Session<'_> {
     }
 }
 
-/// Heals these files, at most [`FILES_MAX`]. `None`: the heal of a file is not plain, and whatever was done may be repeated.
+/// Heals these files, at most [`FILES_MAX`]. The result is `None` for a file that needs the general heal, which may
+/// repeat whatever was done.
 pub(crate) async fn heal(session: &Session<'_>, gfids: &[Gfid]) -> Vec<Option<Healed>> {
     let locks: Vec<_> = gfids.iter().map(|gfid| session.file_locks(*gfid)).collect();
     let files = gfids.iter().zip(&locks).map(|(gfid, locks)| File { session, gfid: *gfid, locks });
@@ -74,7 +76,7 @@ impl File<'_> {
         self.session.look_asking(self.gfid, children, xdata).await
     }
 
-    /// Gives a stale file this content.
+    /// The requests that give a stale file this content.
     fn contents(&self, stale: &Look, content: &Bytes) -> Vec<Request> {
         let (gfid, size) = (self.gfid, content.len() as u64);
         let mut requests = Vec::with_capacity(2);
@@ -88,13 +90,13 @@ impl File<'_> {
         requests
     }
 
-    /// Gives a file the model's times, and those of its attributes that `others` names.
+    /// The request that gives a file the model's times, and the attributes that `others` selects.
     pub(super) fn times_and(&self, model: &Look, others: i32) -> Setattr {
         let valid = setattr_valid::ATIME | setattr_valid::MTIME | setattr_valid::CTIME | others;
         Setattr { gfid: self.gfid, stat: model.stat, valid, xdata: None }
     }
 
-    /// Moves the times that a brick keeps beside an inode to the model's, if that has any.
+    /// The request that sets the times which a brick stores in an xattr. `None` if the model has no such xattr.
     pub(super) fn kept_times(&self, model: &Look) -> Option<Setxattr> {
         let dict = Dict::new().with(keys::SET_CTIME_MDATA, Value::Mdata(model.mdata()?));
         Some(Setxattr { gfid: self.gfid, flags: 0, dict: Some(dict), xdata: None })
@@ -122,12 +124,12 @@ struct Planned<'a> {
     looks: Looks,
     plan: Plan,
     content: Bytes,
-    /// [`setattr_valid`]: what the sinks get beside the times.
+    /// The attributes that the sinks get together with the times, as [`setattr_valid`] bits.
     others: i32,
 }
 
 impl<'a> Planned<'a> {
-    /// `None`: the heal is not plain, and the file is not locked.
+    /// Locks a file and plans its heal. `None`: the file needs the general heal, and is not locked.
     async fn new(file: File<'a>) -> Option<Self> {
         let looks = file.lock_and_look(file.session.there).await;
         let Some((plan, content, others)) = Self::plan(&file, &looks).await else {
@@ -137,7 +139,8 @@ impl<'a> Planned<'a> {
         Some(Self { file, looks, plan, content, others })
     }
 
-    /// Also copies xattrs where they differ: they have an order of their own.
+    /// The plan, the content to copy, and the attributes to set with the times. Already copies xattrs that differ,
+    /// because they need their own order of requests ([`crate::metadata`]).
     async fn plan(file: &File<'_>, looks: &Looks) -> Option<(Plan, Bytes, i32)> {
         looks.complete().ok()?;
         let plan = Plan::new(file.session, looks)?;
@@ -151,7 +154,7 @@ impl<'a> Planned<'a> {
         self.plan.copy.as_ref().filter(|copy| copy.sinks.contains(sink))
     }
 
-    /// Makes a sink's copy like its source's.
+    /// The requests that make a sink's copy equal to the source's.
     fn requests(&self, sink: SubvolId) -> Vec<Request> {
         let Some(copy) = self.copy_to(sink) else { return Vec::new() };
         let (Some(model), Some(stale)) = (self.looks.get(copy.source), self.looks.get(sink)) else { return Vec::new() };
@@ -164,7 +167,8 @@ impl<'a> Planned<'a> {
         requests
     }
 
-    /// The sinks without marks. They are unlocked with the copy: a client that wants all locks waits for the others.
+    /// The sinks without marks. The message that copies the file also unlocks them: a client needs the locks of all
+    /// children, so it still waits for the others.
     fn unlocked_early(&self) -> ChildSet {
         let sinks = self.plan.copy.map_or(ChildSet::NONE, |copy| copy.sinks);
         sinks.filter(|sink| !self.plan.marks.has(sink))
@@ -199,7 +203,7 @@ async fn copy(session: &Session<'_>, files: &[&Planned<'_>]) -> bool {
 pub(super) struct Copied<'a> {
     pub(super) file: &'a File<'a>,
     pub(super) marks: &'a Marks,
-    /// Where the heal holds its locks.
+    /// The children on which the heal still holds its locks.
     pub(super) locked: ChildSet,
 }
 
@@ -237,7 +241,7 @@ async fn take_back_on(session: &Session<'_>, child: SubvolId, files: &[Copied<'_
     session.send(child, Sequence { before, after }, own).await.is_ok()
 }
 
-/// Does what comes before, brings these files to the child's disk, and does what comes after.
+/// In one message: performs `around.before`, syncs `files`, and performs `around.after`. Returns true on success.
 pub(super) async fn sync(session: &Session<'_>, child: SubvolId, files: &[Gfid], mut around: Sequence) -> bool {
     let Some((gfid, others)) = files.split_first() else { return true };
     let fsync = |xdata| Fsync { gfid: *gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata };

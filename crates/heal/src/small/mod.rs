@@ -7,8 +7,8 @@
 //! * [`messages`]: all steps for one or many files in a few messages, for Mortar's own bricks. [`new_files`] brings files together with
 //!   their names in the same way.
 //!
-//! Whatever is not plain (a lock in use, split-brain, copies that differ without a mark, a call that fails) is left to the parts.
-//! They can start over, because the marks go last.
+//! Any case that is not simple ("plain"), such as a lock in use, split-brain, copies that differ without a mark, or a
+//! failed request, is left to those general heals. They can start over, because the marks are taken back last.
 
 pub(crate) mod messages;
 pub(crate) mod new_files;
@@ -20,10 +20,10 @@ use mortar_types::Gfid;
 use crate::Healed;
 use crate::set::Session;
 
-/// Content copied whole, without comparing it first.
+/// The largest file that is copied whole, without comparing it first.
 pub(crate) const BYTES_MAX: u64 = 64 << 10;
 
-/// `None`: the heal is not plain, and whatever was done may be repeated.
+/// Heals a small file. `None`: the file needs the general heal, which may repeat whatever was done.
 pub(crate) async fn heal(session: &Session<'_>, gfid: Gfid) -> Option<Healed> {
     if session.all_compound() {
         return messages::heal(session, &[gfid]).await.pop().flatten();

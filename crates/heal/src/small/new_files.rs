@@ -7,8 +7,9 @@
 //!  directory unlocked:   sinks       sync
 //!                        sources     marks, synced; unlock
 //! ```
-//! Only when the sources accuse the sinks of having neither content nor attributes, as they do from a file's creation on. So an index
-//! names whatever a crash leaves on a sink, even half a file. The syncs are not under the directory's lock, for which clients wait.
+//! This is done only when the sources accuse the sinks of lacking both content and attributes, as they do from a file's
+//! creation on. An index therefore lists whatever a crash leaves on a sink, even half a file. The syncs run outside the
+//! directory's lock, for which clients wait.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -106,7 +107,7 @@ fn copy<'l>(
 
 fn make(file: &File<'_>, new: &NewFile<'_>, look: &Look, content: Option<&Bytes>) -> Vec<Request> {
     let (gfid, parent, name, mode) = (look.stat.gfid, new.dir, new.name.clone(), look.stat.mode);
-    // Not as an internal fop: that would take another file of this gfid for this one.
+    // Not an internal fop: the brick would then link an existing file of this gfid instead of failing.
     let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
     let mut requests: Vec<Request> = vec![Mknod { parent, dev: 0, mode, umask: 0, name, xdata }.into()];
     if let Some(data) = content.filter(|content| !content.is_empty()).cloned() {
@@ -120,7 +121,7 @@ fn make(file: &File<'_>, new: &NewFile<'_>, look: &Look, content: Option<&Bytes>
 }
 
 impl Brought {
-    /// Gives up the locks. What a sink has got of the file is healed like other files.
+    /// Releases the locks. Whatever a sink has of the file is left to the general heal.
     pub(crate) async fn give_up(&self, session: &Session<'_>) {
         File { session, gfid: self.gfid, locks: &self.locks }.unlock().await;
     }

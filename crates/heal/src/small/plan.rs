@@ -1,4 +1,4 @@
-//! What the copies of a small file need, if that is plain.
+//! The plan for the heal of a small file, for the simple cases.
 
 use bytes::Bytes;
 use mortar_logic::heal::metadata::Attributes;
@@ -18,18 +18,19 @@ pub(crate) struct Plan {
     pub(super) marks: Marks,
 }
 
-/// One copy gives the others what they lack.
+/// What is copied from one source to which sinks.
 #[derive(Clone, Copy)]
 pub(super) struct Transfer {
     pub(super) source: SubvolId,
-    /// All copies that get something, if only the source's times.
+    /// All copies that are changed, even if they get only the source's times.
     pub(super) sinks: ChildSet,
     pub(super) content_to: ChildSet,
     pub(super) attributes_to: ChildSet,
 }
 
 impl Plan {
-    /// `None`: the heal is not plain. The copies contradict each other or differ without a mark, or the file is large.
+    /// `None` if the file needs the general heal: it is large, or its copies contradict each other or differ without a
+    /// mark.
     pub(super) fn new(session: &Session<'_>, looks: &Looks) -> Option<Self> {
         let (set, all) = (session.set, session.there);
         let is_file =
@@ -68,7 +69,7 @@ impl Plan {
 }
 
 impl Transfer {
-    /// All that the source has, if its content is to be copied. `None` when the brick did not send it.
+    /// The source's content, or nothing if no sink needs it. `None` if the brick did not send it.
     pub(super) fn content(&self, source: &Look) -> Option<Bytes> {
         if self.content_to.is_empty() { Some(Bytes::new()) } else { content_of(source) }
     }
@@ -103,7 +104,8 @@ impl Marks {
         !self.are_none && corrections.any(|correction| !correction.is_zero())
     }
 
-    /// Whether the child's contents lose their dirty mark. They are synced first, also on a source: nothing else would show what a power cut takes.
+    /// Whether the child's dirty mark on the contents is taken back. The contents must be synced first, even on a
+    /// source: without the mark, nothing would show what a power cut loses.
     pub(super) fn is_dirty_on(&self, child: SubvolId) -> bool {
         let of_contents = self.corrections.iter().filter(|(slot, _)| *slot == Slot::Data);
         let mut corrections = of_contents.filter_map(|(_, corrections)| corrections[child].as_ref());
@@ -116,8 +118,8 @@ impl Marks {
     }
 }
 
-/// What of owner and mode must be set to make `found` like `wanted`, as [`setattr_valid`] bits. They can be set together with the
-/// times. `None`: there are xattrs, which have an order of their own.
+/// The [`setattr_valid`] bits of owner and mode that make `found` equal to `wanted`; they can be set together with the
+/// times. `None` if the copies differ and have xattrs, which need their own order of requests.
 pub(super) fn differing_bits(wanted: &Attributes, found: &Attributes) -> Option<i32> {
     if wanted.is_like(found) {
         return Some(0);

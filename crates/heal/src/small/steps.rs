@@ -11,7 +11,7 @@ use crate::metadata::copy_to;
 use crate::set::Session;
 use crate::{Error, Healed};
 
-/// `None`: the heal is not plain.
+/// Heals a small file. `None`: the file needs the general heal.
 pub(super) async fn heal(session: &Session<'_>, gfid: Gfid) -> Option<Healed> {
     let locks = session.file_locks(gfid);
     if !session.lock_all_at_once(&locks).await {
@@ -36,7 +36,7 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Option<Healed>
     if let Some(copy) = &copy {
         bytes = copy_content(session, gfid, copy, &looks).await?;
         let others = copy_attributes(session, gfid, copy, &looks).await?;
-        // Once for both, after everything that moves the times.
+        // Set the times once for content and attributes, after all requests that change them.
         if let Some(model) = looks.get(copy.source) {
             all_done(session.copy_times_and(gfid, model, copy.sinks, others).await)?;
         }

@@ -1,4 +1,4 @@
-//! Heal while a brick of the set is away: the others heal each other, and what they have against it stands.
+//! Heal while a brick of the set is down: the others heal each other, and keep their accusations against it.
 
 use mortar_heal::Error;
 use mortar_heal::info::info;
@@ -15,7 +15,7 @@ async fn sweep(cluster: &Cluster) -> Summary {
     index_sweep(&cluster.set(), ChildSet::all(cluster.bricks.len()), &Progress::default()).await.unwrap()
 }
 
-/// Away for everybody.
+/// Disconnects a brick from both the client and the healer.
 fn away(cluster: &Cluster, brick: usize) {
     cluster.down(brick);
     cluster.healer[brick].cut();
@@ -32,7 +32,7 @@ fn accusation(cluster: &Cluster, witness: usize, path: &str, accused: usize) -> 
     value.and_then(|value| Changelog::from_bytes(&value)).unwrap_or_default()
 }
 
-/// Three bricks, of which the third goes for long and the second has missed something before.
+/// Three bricks: the second has missed some changes and is back, and the third is down.
 async fn two_of_three(takes_compounds: bool) -> Cluster {
     let cluster = Cluster::new(3);
     if takes_compounds {
@@ -90,13 +90,13 @@ async fn a_healed_brick_can_heal_the_one_that_was_away_alone() {
     files.create("a", b"one").await.unwrap();
     files.create("d/gone", b"x").await.unwrap();
     cluster.client.replicate.quiesce().await;
-    // The third misses what the second misses too, at another time.
+    // The third brick misses these changes. The second will lack them too, once it is replaced.
     away(&cluster, 2);
     files.append("a", b" two").await.unwrap();
     files.unlink("d/gone").await.unwrap();
     files.create("d/new", b"new").await.unwrap();
     cluster.client.replicate.quiesce().await;
-    // The second is exchanged.
+    // Replace the second brick by an empty one.
     let empty = mortar_fakes::local::Brick::new(1);
     let first = mortar_fakes::local::Brick::open(&cluster.bricks[0].root, 0, mortar_fakes::local::VOLUME_ID);
     let third = mortar_fakes::local::Brick::open(&cluster.bricks[2].root, 2, mortar_fakes::local::VOLUME_ID);

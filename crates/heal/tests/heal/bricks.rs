@@ -19,11 +19,11 @@ pub(crate) struct Cluster {
     pub(crate) bricks: Vec<Brick>,
     pub(crate) client: Client,
     pub(crate) healer: Vec<Arc<Connection>>,
-    /// The children without content are the last so many.
+    /// The number of arbiters, which are the last children.
     pub(crate) arbiters: usize,
     volume: String,
     volume_id: Gfid,
-    /// Whose directories are in use here.
+    /// An earlier cluster whose temporary directories this one still uses.
     _before: Option<Box<Self>>,
 }
 
@@ -50,7 +50,7 @@ impl Cluster {
         Self { _before: Some(Box::new(before)), ..self }
     }
 
-    /// One brick's root says that another one has nothing, as the pool does for a brick that joins.
+    /// Accuses a brick of lacking everything, on the witness's root, as the pool does for a new brick.
     pub(crate) async fn accuse(&self, witness: usize, accused: usize) {
         let mut pending = SubvolMap::filled(self.bricks.len(), Changelog::CLEAN);
         pending[SubvolId(accused)] = Changelog([1; 3]);

@@ -15,7 +15,7 @@ use crate::tree::xattr;
 
 const FILE_BYTES: usize = 5 << 20;
 
-/// Writes pieces all over the file; gives back what the file must hold.
+/// Writes pieces all over the file. Returns the contents that the file must have.
 async fn scribble(client: &Client, mut content: Vec<u8>) -> Vec<u8> {
     let files = Files(&client.top);
     for round in 0..60usize {
@@ -126,7 +126,7 @@ async fn two_healers_at_once() {
     assert_healed(&cluster);
 }
 
-/// A healer that wanted the file's lock would have its client give it up, with a message to every brick.
+/// If the healer asked for the file's lock, the client would have to release it, with a message to every brick.
 #[tokio::test]
 async fn a_file_that_its_client_works_on_is_left_alone_and_one_of_a_dead_client_is_not() {
     if !crate::can_run() {
@@ -156,7 +156,7 @@ async fn a_file_that_its_client_works_on_is_left_alone_and_one_of_a_dead_client_
     assert_healed(&cluster);
 }
 
-/// Nothing but the root can tell that a new brick has missed everything.
+/// Only the marks on the root show that a new brick lacks everything.
 #[tokio::test]
 async fn a_client_works_in_old_directories_beside_a_new_brick() {
     if !crate::can_run() {

@@ -97,7 +97,7 @@ fn sha256(path: &Path) -> String {
         .to_owned()
 }
 
-/// One brick's part of a `heal info`: the entries as they were printed, with whether split-brain was said; `None`: the brick
+/// One brick's part of a `heal info`: the entries as printed, each with whether it is in split-brain. `None`: the brick
 /// was not connected.
 type Section = Option<Vec<(String, bool)>>;
 
@@ -125,7 +125,7 @@ fn gfid_of(cluster: &Cluster, brick: usize, name: &str) -> Gfid {
     Gfid::from_slice(&own_first.into_iter().find_map(on_brick).unwrap()).unwrap()
 }
 
-/// That our heal info, brick by brick, names the inodes that GlusterFS's named, and calls the same ones split.
+/// Asserts that Mortar's heal info lists the same inodes for each brick as GlusterFS's, and the same split-brains.
 async fn assert_told_alike(cluster: &Cluster, fixture: &str) {
     let real = real_info(fixture);
     let told = info(&cluster.set()).await;
@@ -174,7 +174,7 @@ async fn split_brains_are_told_as_the_real_one_tells_them() {
     let told = info(&cluster.set()).await;
     let split = told.iter().flat_map(|of_brick| &of_brick.entries).filter(|entry| entry.verdict.is_split_brain());
     for entry in split {
-        // The real one prints gfids for a brick's entries that only the other brick can place.
+        // GlusterFS prints a gfid where only the other brick knows the path. Mortar finds the path.
         assert!(entry.path.is_some() && matches!(entry.why, Some(Error::SplitBrain(_))), "{entry:?}");
     }
 }

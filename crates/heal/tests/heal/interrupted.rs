@@ -39,7 +39,8 @@ fn accuses(cluster: &Cluster, witness: usize, accused: usize) -> bool {
     value.is_some_and(|value| value.iter().any(|byte| *byte != 0))
 }
 
-/// Else the healed copy takes writes when it is alone with the arbiter, and accuses the good one, which accuses it still.
+/// Otherwise the healed copy could take writes while alone with the arbiter, and accuse the good copy, which still
+/// accuses it: a split-brain.
 #[tokio::test]
 async fn an_arbiter_does_not_forgive_before_the_good_copy_does() {
     if !crate::can_run() {
@@ -84,12 +85,12 @@ fn check(fops: i64, brick: usize, compounds: bool) {
         }
         cluster.healer[brick].cut_after(fops);
         let set = cluster.set();
-        // Fails or not, depending on how much it needed.
+        // The sweep may fail or succeed, depending on when the connection is cut.
         let _ = index_sweep(&set, ChildSet::all(2), &Progress::default()).await;
         cluster.healer[brick].mend();
         heal(&cluster).await;
-        // As the daemon does after a sweep that left nothing: a healer that dies between linking an inode into its
-        // directory and unparking it leaves its second name to this.
+        // As the daemon does after a sweep that left nothing. This removes the parked name that a healer leaves if it
+        // dies between linking an inode into its directory and unparking it.
         empty_parking(&set).await.unwrap();
         assert_healed(&cluster);
         assert_eq!(visible(&cluster.bricks[0].root), truth, "the source changed");

@@ -1,4 +1,4 @@
-//! A brick whose disk was set back to an older state, or that comes back with old contents: nobody reads them, and they lose.
+//! A brick whose disk was restored to an older state: no client reads the old contents, and a heal overwrites them.
 
 use std::path::Path;
 use std::process::Command;

@@ -68,13 +68,13 @@ async fn check_over(
     assert_eq!(visible(&cluster.bricks[0].root), truth, "the source changed");
 }
 
-/// A heal's time is that of its messages.
+/// The number of messages determines how long a heal takes.
 #[tokio::test]
 async fn a_small_file_takes_two_messages_to_each_brick() {
     if !crate::can_run() {
         return;
     }
-    // The largest that comes with the look, too.
+    // 64 KiB is the largest content that the lookup itself returns.
     for size in [5, 64 << 10] {
         let cluster = Cluster::new(2);
         let files = Files(&cluster.client.top);
@@ -117,7 +117,7 @@ async fn a_name_that_a_power_cut_took_comes_back() {
     assert_healed(&cluster);
 }
 
-/// A volume that is made over a folder with data: GlusterFS takes in what is looked up, and people rely on it.
+/// A volume is made over a directory with data. GlusterFS adopts the files that are looked up, and people rely on that.
 #[tokio::test]
 async fn what_lay_in_a_brick_before_the_volume_comes_to_all() {
     if !crate::can_run() {
@@ -126,7 +126,7 @@ async fn what_lay_in_a_brick_before_the_volume_comes_to_all() {
     let cluster = Cluster::new(2);
     std::fs::create_dir(cluster.bricks[0].root.join("old")).unwrap();
     std::fs::write(cluster.bricks[0].root.join("old/file"), "data").unwrap();
-    // What is younger may be under way to its gfid.
+    // A brick gives no gfid to a younger inode, because its creation may still be running.
     tokio::time::sleep(Duration::from_millis(2_100)).await;
     let look = async |parent, name: &'static str| {
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())));
@@ -192,7 +192,7 @@ async fn setuid_survives() {
     .await;
 }
 
-/// The kernel drops it with every change of owner, and a heal sets the owner.
+/// The kernel drops `security.capability` with every change of owner, and a heal sets the owner.
 #[tokio::test]
 async fn a_capability_that_both_have_survives() {
     let net_raw = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];

@@ -1,4 +1,4 @@
-//! Copies that each miss something of the other: recognised, told with a reason, and left alone.
+//! Split-brain: it is detected, reported with a reason, and left unchanged until a rule or a person chooses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -210,7 +210,7 @@ async fn each_command_keeps_the_copy_that_it_names() {
     }
 }
 
-/// A client that was refused has it open in its memory of the inode; nobody tells it that somebody chose.
+/// A client that got EIO has cached the split-brain, and gets no upcall when an admin settles it.
 #[tokio::test]
 async fn a_client_that_was_refused_reads_what_was_settled() {
     if !crate::can_run() {
@@ -364,7 +364,7 @@ async fn a_directory_that_the_majority_has_not_goes_if_it_is_empty_and_gets_anot
     alone.create("full/only", b"only here").await.unwrap();
     let gfid = |brick: usize, name: &str| xattr(&cluster.bricks[brick].root.join(name), "trusted.gfid").unwrap();
     let other = Gfid(gfid(0, "full").try_into().unwrap());
-    // As a client leaves it that dies over a change of this name.
+    // The dirty marks that a client leaves if it dies while it changes this name.
     for brick in 0..3 {
         mark(&cluster, brick, [0; 3], 1, "full").await;
     }
@@ -380,7 +380,7 @@ async fn a_directory_that_the_majority_has_not_goes_if_it_is_empty_and_gets_anot
     }
 }
 
-/// As a power cut of both bricks leaves it that has undone more on the first one.
+/// The state after a power cut of both bricks that has lost more changes on the first one.
 #[tokio::test]
 async fn of_two_inodes_with_one_name_the_newer_one_has_it_where_nobody_missed_a_change() {
     if !crate::can_run() {

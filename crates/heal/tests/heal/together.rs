@@ -38,10 +38,11 @@ async fn a_returned_brick_gets_all_names_of_a_directory_in_one_message_and_syncs
     assert_healed(&cluster);
     let log = cluster.healer[1].take_log();
     let count = |label| log.iter().filter(|seen| **seen == label).count();
-    // What comes along in another's message is not in the log; the last name goes in its own.
+    // The log lacks requests that travel inside another's message. The last request of a batch carries the message.
     let alone = ["MKNOD", "WRITE", "SETATTR", "LINK", "UNLINK"].map(count);
     assert_eq!(alone, [0, 0, 1, 0, 1], "SETATTR: the directory's times; {log:?}");
-    // What the names are is learnt from one listing. A changed file is looked at once, and the rest is for directories.
+    // One listing replaces the lookups of the names. Each changed file takes one lookup; the others are for
+    // directories.
     assert_eq!(count("READDIRP"), 1, "{log:?}");
     assert!(count("LOOKUP") < 12 + 12, "{log:?}");
     assert_eq!(count("FSYNC"), 2, "the new files, and then the changed ones; {log:?}");
@@ -62,7 +63,7 @@ async fn a_change_that_turns_out_not_to_be_plain_keeps_no_other_from_healing() {
     }
     cluster.client.replicate.quiesce().await;
     cluster.down(1);
-    // It is accused as a new file is, but the returned brick has it elsewhere.
+    // The file is accused like a new one, but the returned brick has it in another directory.
     files.append("a/moved", b"more").await.unwrap();
     files.chmod("a/moved", 0o100_600).await.unwrap();
     files.rename("a/moved", "b/moved").await.unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Path to what is there. The brick's own directory and the healers' parking are left out.
+/// A description of every path. The brick's `.glusterfs` and the parking directory are left out.
 pub(crate) fn snapshot(root: &Path) -> BTreeMap<String, String> {
     let mut tree = BTreeMap::new();
     walk(root, root, &mut tree);

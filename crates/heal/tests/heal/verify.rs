@@ -1,4 +1,4 @@
-//! Comparing copies beyond the index: what no mark tells of is found, and what is equal is not.
+//! Comparing copies: differences that no mark records are found, and equal copies are not reported.
 
 use mortar_heal::verify::{Kind, verify};
 use mortar_types::SubvolId;
@@ -108,7 +108,7 @@ async fn several_hard_links_deleted_together_leave_nothing_to_find() {
     assert_eq!(verify(&cluster.set()).await.unwrap().differences, []);
 }
 
-/// What such a heal of GlusterFS's leaves behind on an adopted brick: the marks say that all is well.
+/// A leftover of GlusterFS's heal on an adopted brick: an extra hard link, with no mark that shows it.
 #[tokio::test]
 async fn a_second_link_that_an_old_heal_left_is_found_on_its_brick() {
     if !crate::can_run() {
