@@ -1,4 +1,4 @@
-//! The contents: copied hole by hole, compared where attributes cannot prove that the copy is complete.
+//! Copies a file's contents, skipping holes, and compares them where attributes cannot prove that the copy is complete.
 
 use bytes::Bytes;
 use mortar_types::fop::{Read, Seek, SeekWhat, Truncate, Write};
@@ -6,7 +6,8 @@ use mortar_types::{Dict, Errno, Fd, Gfid, Value};
 
 use super::{Error, Mover, Subvolume};
 
-/// Read, written and locked at once: GlusterFS's block (`DHT_REBALANCE_BLKSIZE`). Writers wait at most for one.
+/// The bytes read and written under one lock: GlusterFS's block (`DHT_REBALANCE_BLKSIZE`). Writers wait for at most one
+/// block.
 const BLOCK_BYTES: u32 = 1024 * 1024;
 
 /// The brick refuses the write when a client has written here meanwhile, which an xattr records: the client's data is
@@ -19,17 +20,18 @@ pub(super) struct Copies<'a> {
     pub(super) gfid: Gfid,
     pub(super) source: &'a Subvolume,
     pub(super) target: &'a Subvolume,
-    /// The target, when it is open.
+    /// The fd on the target, or the anonymous fd if the move has not opened it.
     pub(super) fd: Fd,
 }
 
 impl Copies<'_> {
-    /// A whole small file.
+    /// Writes the whole content of a small file to the target.
     pub(super) async fn put(&self, content: &Bytes) -> Result<(), Error> {
         if content.is_empty() { Ok(()) } else { self.write(0, content.clone()).await }
     }
 
-    /// The first `size` bytes, holes left out; writers are held back block by block, unless they are (`stopped`).
+    /// Copies the first `size` bytes, skipping holes. Stops writers around each block, unless they are already
+    /// `stopped`.
     pub(super) async fn copy(&self, size: u64, has_holes: bool, stopped: bool) -> Result<(), Error> {
         self.resize(size).await?;
         let mut at = 0;
@@ -44,7 +46,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Compares everything and copies what differs; whether anything did. Writers must be stopped, or are not known.
+    /// Compares all blocks and copies those that differ. Returns whether any differed. The result is final only while
+    /// writers are stopped.
     pub(super) async fn mend(&self, size: u64) -> Result<bool, Error> {
         let mut differed = false;
         let mut at = 0;
@@ -93,7 +96,7 @@ impl Copies<'_> {
         Ok(self.mover.must(self.source, request).await?.offset)
     }
 
-    /// Where the next block begins.
+    /// Copies one block, with writers stopped. Returns the offset of the next block.
     async fn copy_block(&self, at: u64, end: u64, stopped: bool) -> Result<u64, Error> {
         let writers = self.source.writers.as_ref().filter(|_| !stopped);
         if let Some(writers) = writers {

@@ -25,18 +25,19 @@ use super::saved::{Place, Saved};
 use super::tally::Tally;
 use super::{Mover, Volume, visit};
 
-/// Directories worked on at once: the round trips of one are the time of another.
+/// Directories visited concurrently, so that their round trips overlap.
 const DIRECTORIES_AT_ONCE: usize = 4;
-/// Clients believe a layout that they have read for a second; from then on they know that a rebalance has begun.
+/// The wait after the volume's commit hash is set. Clients cache a layout for a second; after that they all know that a
+/// rebalance has begun.
 const CLIENTS_FOLLOW: Duration = Duration::from_millis(1500);
-/// Between two looks whether a subvolume is back.
+/// The wait before a retry, for example while a subvolume is down.
 const RETRY: Duration = Duration::from_millis(500);
-/// How often to check what other nodes have left to do, when no event reports it.
+/// How often to check for new work when no event reports it.
 const LOOK: Duration = Duration::from_millis(100);
-/// So often is the tree gone through when bricks leave and each time there was something to move.
+/// The most walks of the tree when bricks are removed. The walk is repeated as long as it has moved files.
 const ROUNDS_MAX: u32 = 5;
 
-/// What is to be done.
+/// The parameters of a rebalance job on one node.
 #[derive(Clone, Debug)]
 pub struct Job {
     pub mode: Mode,
@@ -45,7 +46,7 @@ pub struct Job {
     pub node: Uuid,
     /// Only this directory and what is below it, absolute from the volume's root.
     pub path: Option<String>,
-    /// Only counts.
+    /// Only count what would move, and change nothing.
     pub dry_run: bool,
     pub checkpoint: Arc<dyn Place>,
     /// `cluster.rebal-throttle`.
@@ -56,12 +57,12 @@ impl Job {
     /// The mark of finished directories: the same on all nodes, and different from that of any earlier job.
     pub fn commit_hash(&self) -> u32 {
         let (hash, ..) = self.task.as_fields();
-        // 0 means none, and 1 not to be trusted.
+        // A commit hash of 0 means none, and 1 means invalid.
         if hash <= COMMIT_INVALID { u32::MAX } else { hash }
     }
 }
 
-/// A job's reins and its numbers, also before it can begin.
+/// Controls a job (pause, resume, stop) and reports its progress. Exists before the job can begin.
 #[derive(Debug)]
 pub struct Desk {
     pub(super) orders: Orders,
@@ -77,7 +78,7 @@ impl Desk {
         self.tally.progress()
     }
 
-    /// Files that are under way are finished in any case.
+    /// Pauses, resumes or stops the job. Moves that have begun are always finished.
     pub fn order(&self, control: Control) {
         self.orders.give(control);
         match (self.orders.is_paused(), self.tally.progress().state) {
@@ -95,9 +96,9 @@ pub(super) struct Crawl {
     pub(super) owners: Owners,
     pub(super) slots: Arc<Slots>,
     pub(super) pending: Mutex<Pending>,
-    /// An earlier process began this part and died.
+    /// An earlier process began this node's part of the job, and left a checkpoint.
     pub(super) resumed: AtomicBool,
-    /// Something in `pending` has changed.
+    /// Notified when `pending` has changed.
     pub(super) changed: Notify,
     saved: Saved,
 }
@@ -142,7 +143,7 @@ pub async fn run(job: Job, volume: Volume, desk: Arc<Desk>) {
 }
 
 impl Crawl {
-    /// Leave to move a file, which comes when it is its turn and work is not paused; `None` when it is to end.
+    /// Waits for a free slot to move a file, and while the job is paused. `None` if the job is stopped.
     pub(super) async fn slot(&self) -> Option<Slot> {
         let orders = &self.desk.orders;
         let slot = tokio::select! {
@@ -199,7 +200,7 @@ impl Crawl {
         State::Completed
     }
 
-    /// Why the walk has ended early.
+    /// The final state of a job whose walk has ended early.
     fn interrupted(&self) -> State {
         if self.desk.orders.is_ended() { State::Stopped } else { State::Failed }
     }
@@ -208,7 +209,8 @@ impl Crawl {
         self.job.task.to_string()
     }
 
-    /// Tells all clients that files are going to move; `false` when the job is to end before.
+    /// Sets the volume's commit hash, which tells clients that files will move. Returns false if the job is stopped
+    /// first.
     async fn begin(&self) -> bool {
         loop {
             if !self.all_up().await {
@@ -230,7 +232,7 @@ impl Crawl {
         }
     }
 
-    /// Waits until every subvolume serves; `false` when the job is to end before.
+    /// Waits until every subvolume is up. Returns false if the job is stopped first.
     async fn all_up(&self) -> bool {
         let mut said = false;
         loop {
@@ -282,7 +284,7 @@ impl Crawl {
         None
     }
 
-    /// Everything that is pending; `false` when the job is to end before.
+    /// Visits all pending directories. Returns false if the job is stopped first.
     async fn walk(self: &Arc<Self>) -> bool {
         let mut workers = JoinSet::new();
         for _ in 0..DIRECTORIES_AT_ONCE {
@@ -352,7 +354,7 @@ impl Crawl {
         loop {
             let checkpoint = self.checkpoint();
             let wait = match checkpoint.counters.state {
-                // What an earlier run has left may not be read yet.
+                // Do not overwrite the checkpoint of an earlier run before it has been read.
                 State::NotStarted => LOOK,
                 _ => self.saved.store(checkpoint).await,
             };

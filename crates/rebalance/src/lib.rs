@@ -58,12 +58,12 @@ pub struct WriterLock {
 #[derive(Clone)]
 pub struct Volume {
     pub layer: Arc<Distribute>,
-    /// In the order of the layer's.
+    /// The subvolumes, in the same order as in `layer`.
     pub subvolumes: SubvolMap<Subvolume>,
 }
 
 impl Volume {
-    /// `None`: the graph distributes nothing.
+    /// The volume of a graph. `None` if the graph has no distribute layer.
     pub fn of(graph: &Graph) -> Option<Self> {
         let layer = Arc::clone(graph.distribute()?);
         let subvolumes = layer.subvolumes().into_iter().map(|fops| {
@@ -78,13 +78,13 @@ impl Volume {
         Some(Self { layer, subvolumes })
     }
 
-    /// Asks the layer as clients do.
+    /// Sends a request through the distribute layer, as clients do.
     async fn ask<F: Fop>(&self, request: F) -> Outcome<F::Reply> {
         let top: &dyn Fops = &*self.layer;
         top.fop(&Mover::new().ctx, request).await
     }
 
-    /// One that does not serve.
+    /// The first subvolume that is down, if any.
     fn away(&self) -> Option<&Subvolume> {
         self.subvolumes.iter().map(|(_, subvolume)| subvolume).find(|subvolume| !subvolume.fops.is_up())
     }
@@ -94,7 +94,7 @@ impl Volume {
     }
 }
 
-/// The one that link files call so.
+/// The subvolume with this name, as link files spell it.
 fn by_name(subvolumes: &SubvolMap<Subvolume>, name: &str) -> Option<SubvolId> {
     subvolumes.iter().find(|(_, subvolume)| subvolume.name() == name).map(|(id, _)| id)
 }
@@ -108,7 +108,7 @@ impl Subvolume {
         self.fops.name()
     }
 
-    /// What it consists of.
+    /// The bricks of the subvolume.
     pub(crate) fn bricks(&self) -> impl Iterator<Item = &Arc<dyn Fops>> {
         match &self.writers {
             Some(writers) => writers.bricks.iter(),
@@ -117,7 +117,7 @@ impl Subvolume {
     }
 }
 
-/// A name of a file, met where it should not be.
+/// A file to move, with the name under which the crawl found it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct File {
     pub parent: Gfid,
@@ -129,7 +129,7 @@ pub struct File {
 #[derive(Clone, Copy)]
 pub struct Migration<'a> {
     pub subvolumes: &'a SubvolMap<Subvolume>,
-    /// The places of the file's other names, which move with it. `None`: no lookup depends on their places.
+    /// Locates the file's other names, which move with it. With `None`, no link files are kept or made for those names.
     pub layer: Option<&'a Distribute>,
     pub file: &'a File,
     pub source: SubvolId,
@@ -138,20 +138,20 @@ pub struct Migration<'a> {
     pub target: SubvolId,
     /// Where lookups look for the name first.
     pub hashed: SubvolId,
-    /// A file with several names moves with all of them; else it stays.
+    /// Whether a file with several names is moved, with all of them. If not, such a file is skipped.
     pub with_links: bool,
     /// How long the file stays at the source after it has come to the target.
     pub overlap: Duration,
 }
 
-/// What became of a file.
+/// The result of a move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moved {
     /// It is at the target now; its size in bytes.
     Moved(u64),
-    /// There was nothing to move, only what an earlier move had left: a link file, or marks.
+    /// There was nothing to move. Only leftovers of an earlier move were cleaned up: a link file, or marks.
     Link,
-    /// It stays, and nothing of the attempt does.
+    /// The file stays at the source, and the attempt was undone.
     Skipped(SkipReason),
 }
 
@@ -212,7 +212,7 @@ pub(crate) const fn is_absent(errno: Errno) -> bool {
     matches!(errno, Errno::ENOENT | Errno::ESTALE)
 }
 
-/// Takes the file's name away at a subvolume; also fine when it is gone already.
+/// Removes the file's name on a subvolume. A name that is already missing is no error.
 pub(crate) async fn unlink(mover: &Mover, file: &File, at: &Subvolume, xdata: Dict) -> Result<(), Error> {
     let request = Unlink { parent: file.parent, name: file.name.clone(), flags: 0, xdata: Some(xdata) };
     mover.find(at, request).await.map(drop)

@@ -1,4 +1,4 @@
-//! All names of a file that has several. They are names of one inode on a brick, so they go together or not at all.
+//! Finds all names of a file with hard links. They share one inode on a brick, so they move together or not at all.
 
 use bytes::Bytes;
 use mortar_types::fop::{Getxattr, Link, Lookup};
@@ -9,7 +9,7 @@ use super::{Error, File, Mover, Subvolume};
 /// Paths of an inode from the root, joined by colons (GlusterFS: `GFID2PATH_VIRT_XATTR_KEY`).
 const PATHS: &str = "glusterfs.gfidtopath";
 
-/// The file's other names. `None` when not all `count` of them can be found, as on bricks that note none.
+/// The file's other names. `None` if not all `count` names can be found, as on bricks that do not record them.
 pub(super) async fn other_names(
     mover: &Mover,
     file: &File,
@@ -33,7 +33,8 @@ pub(super) async fn other_names(
     Ok((others.len() + 1 == count as usize).then_some(others))
 }
 
-/// Names may have colons, but only a directory's can stand before a slash: such a one makes paths that lead nowhere.
+/// Splits the joined paths at `:/`. Names may contain colons. Only a directory name that ends in one is split wrongly,
+/// and gives paths that do not exist.
 fn split(joined: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = joined;
     std::iter::from_fn(move || {
@@ -58,7 +59,7 @@ async fn find(mover: &Mover, path: &[u8], at: &Subvolume) -> Result<Option<File>
     Ok(Some(found))
 }
 
-/// Gives the file of `name`'s gfid that name at `at`. One that is there already is as good.
+/// Makes `name` as a hard link at `at`. Succeeds if the name already leads to the same file.
 pub(super) async fn link(mover: &Mover, name: &File, at: &Subvolume) -> Result<(), Error> {
     let xdata = Some(super::own_requests::internal());
     let request = Link { gfid: name.gfid, new_parent: name.parent, new_name: name.name.clone(), xdata };

@@ -17,12 +17,12 @@ const PAGE_BYTES: u32 = 128 << 10;
 pub(super) struct Entry {
     pub(super) name: Bytes,
     pub(super) stat: Iatt,
-    /// The subvolume that it names, when it is a link file.
+    /// For a link file: the subvolume that it points to.
     pub(super) link: Option<String>,
-    /// A file that says of itself that it is being copied elsewhere.
+    /// The file is marked as being copied to another subvolume.
     pub(super) is_copied: bool,
-    /// Neither, and yet it names a subvolume: it is being moved just now, or a move of it was cut off. Only
-    /// [`Listing::with_all_xattrs`] shows it: bricks of ours read the link xattr of marked files only.
+    /// The file has a link xattr but no marks in its mode: a move is starting, or was interrupted. Set only with
+    /// [`Listing::with_all_xattrs`], because Mortar's bricks otherwise read the link xattr of marked files only.
     pub(super) has_pointer: bool,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Listing<'a> {
         Ok(opened.map(|opened| Self { mover, at, dir, fd: opened.fd, next: Some(0), questions }))
     }
 
-    /// Takes more of the bricks' time.
+    /// Asks for all xattrs of each entry, which costs the bricks more time.
     pub(super) fn with_all_xattrs(mut self) -> Self {
         self.questions.set(keys::LIST_XATTR, Value::Uint(1));
         self
@@ -95,7 +95,7 @@ impl<'a> Listing<'a> {
     }
 
     pub(super) async fn close(self) {
-        // What was read is here; that the subvolume could not close is its own affair.
+        // A failed close does not affect the entries that were read.
         let _closed = self.mover.must(self.at, Releasedir { gfid: self.dir, fd: self.fd, xdata: None }).await;
     }
 }

@@ -4,9 +4,9 @@
 //! take, and `dht.entry.sync` on the name at its hashed subvolume, under which lookups make and remove link files. Both
 //! are taken without waiting, because another holder is about to change the state on which the move was decided.
 //!
-//! And one that GlusterFS's mover lacks: the writers' own lock, around each read of the source and the write of the data
-//! to the target. Without it, a block read before a client's write could reach the target after it. Together with the
-//! lock for changes of attributes, it ensures that nothing of the file changes.
+//! A move also takes a lock that GlusterFS's mover does not: the writers' own lock, around each read of the source and
+//! the write of that data to the target. Without it, a block that was read before a client's write could reach the
+//! target after that write. Together with the lock for attributes, it ensures that nothing of the file changes.
 
 use bytes::Bytes;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Flock, Inodelk, LockCmd, LockType};
@@ -53,7 +53,7 @@ impl WriterLock {
         inodelk_from(ATTRIBUTES_START, gfid, self.domain.clone(), LockCmd::Set, step.kind())
     }
 
-    /// Against movers and renames, writers, and changes of attributes.
+    /// The requests for the three locks that exclude movers and renames, writers, and changes of attributes.
     pub(super) fn all(&self, gfid: Gfid, step: Step) -> Vec<Request> {
         vec![
             inodelk(gfid, MIGRATE_DOMAIN, LockCmd::Set, step.kind()).into(),
@@ -73,7 +73,7 @@ pub(super) fn name_unlock(file: &File) -> Entrylk {
 }
 
 impl Mover {
-    /// Takes both or none. `EAGAIN` when another client has one.
+    /// Takes the file's lock and the name's lock, both or none. `EAGAIN` if another client holds one.
     pub(super) async fn lock(&self, file: &File, source: &Subvolume, hashed: &Subvolume) -> Outcome<()> {
         let on_file = inodelk(file.gfid, MIGRATE_DOMAIN, LockCmd::Set, LockType::Write);
         let (on_file, on_name) = tokio::join!(source.fops.fop(&self.ctx, on_file), self.lock_name(file, hashed));
@@ -95,7 +95,7 @@ impl Mover {
         tokio::join!(self.unlock_file(file, source), self.unlock_name(file, hashed));
     }
 
-    /// Against movers and renames that take the file from there; `EAGAIN` when one does.
+    /// Locks the file at `at` against other movers and renames. `EAGAIN` if one of them holds the lock.
     pub(super) async fn lock_file(&self, file: &File, at: &Subvolume) -> Outcome<()> {
         let request = inodelk(file.gfid, MIGRATE_DOMAIN, LockCmd::Set, LockType::Write);
         at.fops.fop(&self.ctx, request).await.map(drop)
@@ -107,7 +107,7 @@ impl Mover {
         let _ = source.fops.fop(&self.ctx, request).await;
     }
 
-    /// Against lookups that make and remove link files.
+    /// Locks the name against lookups that make and remove link files.
     pub(super) async fn lock_name(&self, file: &File, hashed: &Subvolume) -> Outcome<()> {
         hashed.fops.fop(&self.ctx, entrylk(file, EntrylkCmd::LockNonBlocking)).await.map(drop)
     }
@@ -116,7 +116,8 @@ impl Mover {
         let _ = hashed.fops.fop(&self.ctx, name_unlock(file)).await;
     }
 
-    /// Gives back [`WriterLock::all`], in one message to each brick, of which all take sequences. Harmless where they are not held.
+    /// Releases [`WriterLock::all`] in one message to each brick. All bricks must support sequences. Harmless where the
+    /// locks are not held.
     pub(super) async fn unlock_all(&self, gfid: Gfid, writers: &WriterLock) {
         let mut unlocks = writers.all(gfid, Step::Unlock);
         let after = unlocks.split_off(1);
@@ -153,7 +154,7 @@ impl Mover {
         if granted > 0 { Ok(()) } else { Err(last) }
     }
 
-    /// Harmless where the lock is not held.
+    /// Releases the lock of [`Self::stop_writers`]. Harmless where the lock is not held.
     pub(super) async fn let_write(&self, gfid: Gfid, writers: &WriterLock) {
         let unlock = |brick: &std::sync::Arc<dyn Fops>| {
             let brick = std::sync::Arc::clone(brick);

@@ -1,4 +1,4 @@
-//! What a copy of the file is now: one lookup with everything that a move must bring along.
+//! The state of a file on one subvolume, from one lookup that returns everything that a move must copy.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +23,15 @@ pub(super) const CONTENT_BYTES_MAX: u64 = 64 * 1024;
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Look {
     pub(super) stat: Iatt,
-    /// What moves along, ACLs included; nothing that belongs to the copy's own place.
+    /// The xattrs that move with the file, ACLs included. Those that describe only this copy are left out.
     pub(super) xattrs: BTreeMap<String, Bytes>,
-    /// All of it, when it is small and has no holes.
+    /// The whole content, if it was asked for and the file is small enough.
     pub(super) content: Option<Bytes>,
     /// POSIX locks are held.
     pub(super) is_locked: bool,
     /// The subvolume that the link xattr names.
     pub(super) points_to: Option<String>,
-    /// Its times where the brick keeps them apart from the file system's.
+    /// The times, if the brick stores them in an xattr.
     pub(super) mdata: Option<Value>,
     /// See [`XATTR_MODE`].
     saved_mode: Option<u32>,
@@ -49,12 +49,12 @@ impl Look {
         matches!(self.phase(), Phase::Moved)
     }
 
-    /// A mover has begun to copy it elsewhere: what marks it is not the rest of its own arrival here.
+    /// Whether a mover has begun to copy this file elsewhere, as opposed to marks that are left from its arrival here.
     pub(super) fn is_leaving(&self) -> bool {
         self.phase() == Phase::Copying && self.saved_mode.is_some()
     }
 
-    /// Neither a file nor a link file: it has no contents.
+    /// Whether the inode is not a regular file, and so has no contents to copy.
     pub(super) fn is_special(&self) -> bool {
         self.stat.file_type() != Some(FileType::Regular)
     }
@@ -67,10 +67,11 @@ impl Look {
         }
     }
 
-    /// The same when only the mode has marks, and no xattr shows a move.
+    /// The permissions without the marks of a move, even if no link xattr shows a move.
     pub(super) const fn unmarked_mode(&self) -> u32 {
         match self.saved_mode {
-            // Clients may have changed it since; they do not see the marks and cannot set them meanwhile.
+            // Clients may have changed the other bits since. They do not see the marks, and cannot set them during a
+            // move.
             Some(saved) => (self.stat.mode & 0o7777 & !linkto::COPYING_MARKS) | (saved & linkto::COPYING_MARKS),
             None => self.stat.mode & 0o4777,
         }
@@ -99,7 +100,7 @@ impl Mover {
         Ok(look.filter(|look| look.stat.gfid == file.gfid))
     }
 
-    /// Whatever has the name.
+    /// Looks up the file's name, whichever inode it leads to. `None` if the name does not exist.
     pub(super) async fn look_at_name(&self, file: &File, at: &Subvolume, content: bool) -> Result<Option<Look>, Error> {
         let mut xdata = questions();
         if content {
@@ -109,7 +110,7 @@ impl Mover {
         self.look_up(Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata: Some(xdata) }, at).await
     }
 
-    /// The inode, whatever its names are.
+    /// Looks up the inode by gfid. `None` if the subvolume lacks it.
     pub(super) async fn look_at_inode(&self, gfid: Gfid, at: &Subvolume) -> Result<Option<Look>, Error> {
         let xdata = Some(questions());
         self.look_up(Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata }, at).await
@@ -118,7 +119,7 @@ impl Mover {
     /// Takes all of the file's locks without waiting and looks at it, in one message to each of our own bricks. `None`: not all
     /// were granted, or a copy may have missed something; some locks may be held then.
     pub(super) async fn lock_and_look(&self, file: &File, at: &WriterLock) -> Option<Look> {
-        // The contents of one copy will do. Never an arbiter's, which has none and is the third of its set.
+        // One brick's contents are enough. Never read the third brick of a set: it may be an arbiter, which has none.
         let reader = usize::from(file.gfid.0[15]) % at.bricks.len().clamp(1, 2);
         let calls = at.bricks.iter().enumerate().map(|(number, brick)| {
             let mut xdata = questions().with(keys::SEQUENCE, Sequence::before(at.all(file.gfid, Step::Try)).encode());
@@ -144,7 +145,7 @@ impl Mover {
     }
 }
 
-/// Whether a copy says that any, itself too, may have missed a change (`trusted.afr.*`, all counters).
+/// Whether a copy has any changelog counter set (`trusted.afr.*`), so that some copy may have missed a change.
 fn accuses(xattrs: &Dict) -> bool {
     let mut marks = xattrs.iter().filter(|(key, _)| key.starts_with(keys::XATTR_AFR_PREFIX));
     marks.any(|(_, value)| value.as_bytes().is_none_or(|counters| counters.iter().any(|byte| *byte != 0)))
@@ -157,7 +158,7 @@ fn questions() -> Dict {
         .with(keys::XATTR_DHT_LINKTO, Value::Uint(256))
 }
 
-/// What an answer with these attributes and xattrs says.
+/// Builds a [`Look`] from the attributes and xdata of a reply.
 pub(super) fn interpret(stat: Iatt, xdata: Option<&Dict>) -> Look {
     let mut look = Look {
         stat,
@@ -182,7 +183,7 @@ pub(super) fn interpret(stat: Iatt, xdata: Option<&Dict>) -> Look {
     look
 }
 
-/// Stored xattrs, except the ones that describe this copy only.
+/// Whether an xattr moves with the file: all stored xattrs do, except those that describe only this copy.
 fn moves_along(key: &str) -> bool {
     const NAMESPACES: [&str; 4] = ["user.", "trusted.", "security.", "system.posix_acl_"];
     let own = key == keys::XATTR_MDATA

@@ -14,14 +14,15 @@
 //!  leave     at the source: mode 01000 ("phase 2"): a link file                    crash: a stale link file, which lookups
 //!  clean     name off the source                                                   and the next run clean up
 //! ```
-//! What stands in one step goes on at once where it concerns both places: a small file takes a dozen round trips.
-//! Each step may have been done on some bricks of a replica set only, and the next mover may read any of them: what it finds
-//! done it does once more on all, before it goes on.
+//! Within a step, requests to source and target are sent concurrently: a small file takes a dozen round trips. A step
+//! may have reached only some bricks of a replica set, and the next mover may read any of them. That mover therefore
+//! repeats on all bricks each step that it finds done, before it continues.
 //!
-//! So the source is the file until the target has everything on disk, and the target's mode alone says which of the two it
-//! is. GlusterFS's mover has the same marks, which its clients and ours know; what differs: writers are stopped while a block
-//! is copied, the target is synced after its flip too (a power cut that takes the flip back must find the source), and the
-//! source is not cut to nothing before its name goes, so nobody with an old fd reads zeros.
+//! The source is the file until the target has everything on disk, and the target's mode alone says which of the two is
+//! the file. GlusterFS's mover uses the same marks, which its clients and Mortar's understand. Three things differ:
+//! writers are stopped while a block is copied; the target is also synced after its flip (if a power cut undoes the
+//! flip, the source must still exist); and the source is not truncated before its name is removed, so a client with an
+//! old fd never reads zeros.
 
 mod leftover;
 
@@ -73,7 +74,7 @@ pub async fn migrate_file(migration: Migration<'_>) -> Result<Moved, Error> {
         running.let_write(),
         async {
             if !fd.is_anonymous() {
-                // What was written is on disk, or the move has failed: closing says nothing more.
+                // The data is on disk, or the move has failed, so the result of the close does not matter.
                 let _ = mover.must(target, Release { gfid: file.gfid, fd, xdata: None }).await;
             }
         },
@@ -90,7 +91,7 @@ fn lock_error(at: &Subvolume, errno: Errno) -> Error {
     Error::Fop { subvolume: at.name().to_owned(), kind: FopKind::Inodelk, errno }
 }
 
-/// Turns failures that are no errors into reasons to leave the file for a later run.
+/// Turns expected failures into reasons to skip the file, which a later run can move.
 fn skip_or_fail(error: Error) -> Result<Moved, Error> {
     let reason = match error.errno() {
         Some(Errno::EAGAIN) => SkipReason::Busy,
@@ -106,20 +107,20 @@ fn skip_or_fail(error: Error) -> Result<Moved, Error> {
 struct Move<'a> {
     mover: &'a Mover,
     migration: Migration<'a>,
-    /// The target, when this move has made it.
+    /// The fd on the target, if this move has created it. Otherwise the anonymous fd.
     fd: Fd,
     made: bool,
     /// Writers are held back now.
     stopped: bool,
-    /// The file's names beside the one that was met.
+    /// The file's other names, besides the one by which it was found.
     others: Vec<File>,
 }
 
 /// How far a move came before it failed.
 enum Failed {
-    /// The target is no file: undo.
+    /// Before the flip: the target is still a link file, and the move is undone.
     Before(Error),
-    /// The target is or may be the file: to be finished by a later run.
+    /// The target is, or may be, the file. A later run finishes the move.
     After(Error),
 }
 
@@ -150,7 +151,7 @@ impl<'a> Move<'a> {
         let Some(look) = mover.look(file, self.source(), true).await? else {
             return Ok(Moved::Skipped(SkipReason::Gone));
         };
-        // An earlier mover that began to move all names had a reason.
+        // If an earlier mover began to move the file with all its names, continue that.
         let with_links = self.migration.with_links || look.points_to.is_some();
         if look.stat.nlink > 1 && with_links && !look.is_special() && !look.is_link() {
             match links::other_names(mover, file, self.source(), look.stat.nlink).await? {
@@ -191,9 +192,10 @@ impl<'a> Move<'a> {
         }
     }
 
-    /// The link file at the target, and the source's pointer to it.
+    /// Makes the link file at the target, and sets the source's link xattr.
     async fn make_both(&mut self, look: &Look) -> Result<(), Error> {
-        // With marks of its own the pointer alone would say that the file is being copied, to where nothing is yet.
+        // Make the target first if the file's own mode has the marks: the link xattr alone would then say that the file
+        // is being copied, to a target that does not exist yet.
         if look.mode() & COPYING_MARKS == COPYING_MARKS || !self.others.is_empty() {
             self.make(look).await?;
             for name in &self.others {
@@ -206,12 +208,12 @@ impl<'a> Move<'a> {
         made.and(pointed)
     }
 
-    /// The source names the target, and remembers its mode.
+    /// Sets two xattrs on the source: the link to the target, and the mode without marks.
     async fn point(&self, mode: u32) -> Result<(), Error> {
         self.set_xattrs(self.source(), pointer(self.target(), mode)).await
     }
 
-    /// A link file at the target, empty and pointing to the source.
+    /// Makes an empty link file at the target that points to the source.
     async fn make(&mut self, look: &Look) -> Result<(), Error> {
         let file = self.file();
         let mut xdata = internal()
@@ -234,7 +236,7 @@ impl<'a> Move<'a> {
         }
     }
 
-    /// The name is at the target already: a link file, as a rule.
+    /// Reuses a name that already exists at the target. Fails unless it is a link file of this file.
     async fn take_over(&self, look: &Look) -> Result<(), Error> {
         let (mover, target) = (self.mover, self.target());
         let subvolume = || target.name().to_owned();
@@ -265,7 +267,7 @@ impl<'a> Move<'a> {
     }
 
     async fn mark_and_copy(&mut self, look: Look) -> Result<Moved, Failed> {
-        // The target has all of the file, and writers are stopped.
+        // The lookup has returned the whole content, and it is still current if writers are stopped.
         let whole = look.content.clone().filter(|_| self.stopped && !look.has_holes());
         let look = match whole {
             Some(content) => self.copy_small(look, &content).await,
@@ -280,7 +282,7 @@ impl<'a> Move<'a> {
         Ok(Moved::Moved(look.stat.size))
     }
 
-    /// Contents and xattrs go to the target while the source is marked and looked at again.
+    /// Copies contents and xattrs to the target, while concurrently marking the source and looking it up again.
     async fn copy_small(&self, look: Look, content: &Bytes) -> Result<Look, Error> {
         let copied = async {
             self.copies().put(content).await?;
@@ -309,13 +311,13 @@ impl<'a> Move<'a> {
             if was == expected || was == mode | COPYING_MARKS {
                 return Ok(());
             }
-            // A client has set another mode since it was looked at: that one is to be kept.
+            // A client has set another mode since the lookup. Keep that mode, and mark the file again.
             (expected, mode) = (mode | COPYING_MARKS, was);
             self.point(mode).await?;
         }
     }
 
-    /// Why the file stays, by the looks of it.
+    /// Why the file must not move: it has POSIX locks, or names that would stay behind. `None` if it can move.
     const fn stays(&self, look: &Look) -> Option<SkipReason> {
         if look.is_locked {
             Some(SkipReason::Locked)
@@ -326,7 +328,8 @@ impl<'a> Move<'a> {
         }
     }
 
-    /// Copies with writers at work, until a copy is known to be complete; they are stopped then, where they can be.
+    /// Copies the contents while clients may write, until the copy is known to be complete. Writers are stopped on
+    /// return, if the source has a lock for that.
     async fn copy_and_check(&mut self) -> Result<Look, Error> {
         let size_of = |look: &Look| look.stat.size;
         let mut before = self.look_again().await?;
@@ -360,7 +363,7 @@ impl<'a> Move<'a> {
         Err(lock_error(self.source(), Errno::EBUSY))
     }
 
-    /// The content is complete: onto the disk with it, and the attributes to it.
+    /// Syncs the target's complete contents, and copies the xattrs.
     async fn seal(&self, look: Look) -> Result<Look, Error> {
         self.sync().await?;
         self.dress(look, BTreeMap::new()).await
@@ -376,9 +379,9 @@ impl<'a> Move<'a> {
         }
     }
 
-    /// The target gets the xattrs; again when they change meanwhile. ACLs wait for the flip: they would change the mode by
-    /// which clients know a link file. `set`: what the target has already. Returns the source as it was when the target was
-    /// like it.
+    /// Copies the xattrs to the target, and repeats that if they change meanwhile. ACLs wait for the flip: they would
+    /// change the mode by which clients recognise a link file. `set`: the xattrs that the target has already. Returns
+    /// the last lookup of the source, whose xattrs the target now has.
     async fn dress(&self, look: Look, mut set: BTreeMap<String, Bytes>) -> Result<Look, Error> {
         let mut wanted = look;
         for _ in 0..PASSES_MAX {
@@ -396,11 +399,11 @@ impl<'a> Move<'a> {
         Err(lock_error(self.source(), Errno::EBUSY))
     }
 
-    /// The target becomes the file.
+    /// Makes the target the real file, by giving it the file's mode, owner and times.
     async fn flip(&self, look: &Look) -> Result<(), Failed> {
         let stat = Iatt { mode: look.mode(), ..look.stat };
         let Err(error) = self.flip_to(&stat).await else { return Ok(()) };
-        // The brick may still have done it.
+        // The request may have succeeded on the brick despite the error.
         match self.mover.look(self.file(), self.target(), false).await {
             Ok(Some(there)) if there.is_link() => Err(Failed::Before(error)),
             Ok(None) => Err(Failed::Before(error)),
@@ -408,9 +411,9 @@ impl<'a> Move<'a> {
         }
     }
 
-    /// All bricks of the target have the file with these attributes. A mover that finds this step done repeats it with
-    /// the attributes that are there: one that died in it may have reached one brick and not another, and neither accuses
-    /// the other.
+    /// Sets mode, owner and times on all bricks of the target. A mover that finds this step done repeats it with the
+    /// attributes that are there: a mover that died during the step may have reached only one brick, and neither brick
+    /// accuses the other.
     async fn flip_to(&self, stat: &Iatt) -> Result<(), Error> {
         let valid =
             setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
@@ -469,8 +472,8 @@ impl<'a> Move<'a> {
         Ok(())
     }
 
-    /// The source is a link file from now on. What clients have changed of its attributes since they were brought to the
-    /// target follows.
+    /// Turns the source into a link file. If clients have changed its attributes since they were copied, copies them
+    /// again.
     async fn leave(&self, look: &Look) -> Result<(), Error> {
         let stat = Iatt { mode: linkto::MODE, ..Iatt::default() };
         let request = Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata: None };
@@ -526,13 +529,13 @@ impl<'a> Move<'a> {
         }
     }
 
-    /// Takes the name away where it is a link file's.
+    /// Removes the file's name at `at`, only if it is a link file there.
     async fn unlink_link(&self, at: &Subvolume) -> Result<(), Error> {
         super::unlink(self.mover, self.file(), at, only_if_link()).await
     }
 
-    /// The same for all names. The name by which the file was found goes last: a later run finds by it what is left to
-    /// clean up.
+    /// Removes all of the file's names at `at` that are link files. The name by which the file was found is removed
+    /// last, so that a later run finds the leftovers by that name.
     async fn unlink_all(&self, at: &Subvolume) -> Result<(), Error> {
         for name in &self.others {
             super::unlink(self.mover, name, at, only_if_link()).await?;

@@ -46,18 +46,18 @@ impl Orders {
         *self.0.borrow() == Order::End
     }
 
-    /// Returns when work may go on (`true`) or is to end.
+    /// Waits while the job is paused. Returns true if work may continue, false if the job is stopped.
     pub(super) async fn go(&self) -> bool {
-        // The sender is ours: it does not go away meanwhile.
+        // `self` owns the sender, so the channel cannot close during the wait.
         self.0.subscribe().wait_for(|order| *order != Order::Wait).await.is_ok_and(|order| *order == Order::Go)
     }
 
-    /// Returns when work is to end.
+    /// Waits until the job is stopped.
     pub(super) async fn ended(&self) {
         let _ = self.0.subscribe().wait_for(|order| *order == Order::End).await;
     }
 
-    /// Sleeps; `false` at once when work is to end.
+    /// Sleeps for `time`. Returns false, and ends early, if the job is stopped.
     pub(super) async fn sleep(&self, time: Duration) -> bool {
         tokio::time::timeout(time, self.ended()).await.is_err()
     }

@@ -12,14 +12,14 @@ use super::look::{XATTR_MODE, is_acl};
 /// Guards the removal of a link file: refused when it has become a file.
 pub(super) const ONLY_IF_LINK: &str = "unlink-only-if-dht-linkto-file";
 
-/// What the source says of a file that goes to `target` and has this mode.
+/// The xattrs for the source of a move: the link to `target`, and the file's mode without marks.
 pub(super) fn pointer(target: &Subvolume, mode: u32) -> Dict {
     Dict::new()
         .with(keys::XATTR_DHT_LINKTO, linkto::value(target.name()))
         .with(XATTR_MODE, Value::ptr(Bytes::copy_from_slice(&mode.to_be_bytes())))
 }
 
-/// The bits that do not concern the mode.
+/// The xattrs that do not affect the mode: all but ACLs.
 pub(super) fn plain_xattrs(xattrs: &BTreeMap<String, Bytes>) -> Dict {
     let mut dict = Dict::new();
     for (key, value) in xattrs.iter().filter(|(key, _)| !is_acl(key)) {

@@ -25,12 +25,12 @@ pub(super) struct Owners {
 #[derive(Clone)]
 struct Known {
     at: Instant,
-    /// Which bricks were up.
+    /// Whether each brick was up when the nodes were asked for.
     up: Vec<bool>,
     nodes: Arc<SubvolMap<Vec<Option<Uuid>>>>,
 }
 
-/// The share of this node.
+/// Decides which files and directories this node is responsible for.
 #[derive(Clone)]
 pub(super) struct Share {
     node: Uuid,
@@ -73,7 +73,7 @@ impl Owners {
     }
 }
 
-/// `None`: it does not answer.
+/// The node that has this brick. `None` if the brick does not answer.
 async fn node_of(brick: &Arc<dyn Fops>) -> Option<Uuid> {
     if !brick.is_up() {
         return None;

@@ -28,7 +28,7 @@ use super::saved::CheckpointFile;
 
 /// The node's daemon may still be starting: how long until it is asked again for a volfile.
 const GETSPEC_RETRY: Duration = Duration::from_secs(1);
-/// The reply to the last request is still on its way.
+/// The wait before the process exits, so that the reply to the last request can be sent.
 const LAST_REPLY: Duration = Duration::from_millis(50);
 
 /// The command line of `mortar rebalance`.
@@ -67,7 +67,7 @@ pub async fn run(options: Options) -> Result<(), role::Error> {
     Ok(())
 }
 
-/// Returns when the process is to end.
+/// Runs the job. Returns when the job is stopped or the volume has changed; the process then ends.
 async fn work(options: Options, server: Endpoint, desk: Arc<Desk>) {
     let Some(volfiles) = volfile_server(&options, server.clone(), &desk).await else { return };
     let mut volfile = volfiles.volfile();
@@ -95,7 +95,7 @@ async fn work(options: Options, server: Endpoint, desk: Arc<Desk>) {
     drop(graph);
 }
 
-/// Asks until there is one, or until the job is to end.
+/// Connects to the volfile server, retrying until it has the volfile. `None` if the job is stopped first.
 async fn volfile_server(options: &Options, server: Endpoint, desk: &Desk) -> Option<VolfileServer> {
     let asked = getspec::Options::new(vec![server], format!("rebalance/{}", options.volume));
     loop {
@@ -124,7 +124,7 @@ fn built(options: &Options, text: &str, server: &Endpoint) -> Result<(Graph, Vol
     Ok((graph, volume, level(&volfile)))
 }
 
-/// `cluster.rebal-throttle`; what cannot be read is the default.
+/// The value of `cluster.rebal-throttle`, or the default if it is missing or invalid.
 fn level(volfile: &Volfile) -> Level {
     let section = volfile.volumes.iter().find(|section| section.kind == "cluster/distribute");
     let text = section.and_then(|section| section.option("rebal-throttle"));
@@ -132,13 +132,13 @@ fn level(volfile: &Volfile) -> Level {
 }
 
 async fn becomes_other(volfile: &mut watch::Receiver<Arc<str>>, text: &Arc<str>) {
-    // The follower ends only with the process.
+    // The task that follows the volfile ends only with the process.
     if volfile.wait_for(|now| now != text).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// The control socket's side.
+/// Answers requests on the control socket.
 struct Answers {
     desk: Arc<Desk>,
     told: Arc<Notify>,
@@ -158,7 +158,7 @@ impl Handler for Answers {
                 self.desk.order(control);
                 Reply::Ok
             }
-            // The volfile is followed anyway.
+            // Nothing to do: the process already follows changes of the volfile.
             Request::Reload => Reply::Ok,
             Request::Observe => Reply::Observed(Box::default()),
             Request::Heal { .. }

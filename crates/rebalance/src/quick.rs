@@ -1,5 +1,5 @@
-//! The move of a small file that no client is using, in six messages, each to all bricks of a side (and a look of the
-//! replicate layer's own): the steps of [`super::migrate`], several in a message.
+//! The fast move of a small file that no client is using. It packs the steps of [`super::migrate`] into six messages,
+//! each to all bricks of the source or the target. The replicate layer adds one lookup of its own.
 //!
 //! ```text
 //!  source                                                target
@@ -35,7 +35,7 @@ struct Quick<'a> {
     overlap: Duration,
 }
 
-/// A replica set of our own bricks, all of them there.
+/// A replica set that consists of Mortar's bricks, all of them up.
 struct Place<'a> {
     subvolume: &'a Subvolume,
     writers: &'a WriterLock,
@@ -48,7 +48,7 @@ impl<'a> Place<'a> {
     }
 }
 
-/// Moves the file, or leaves it to the ordinary way: `None`.
+/// Moves the file. Returns `None` if the file must be moved by [`super::migrate`] instead.
 pub(super) async fn migrate(migration: Migration<'_>) -> Option<Moved> {
     let Migration { subvolumes, file, source, target, hashed, overlap, .. } = migration;
     if source == target || target != hashed {
@@ -64,17 +64,17 @@ pub(super) async fn migrate(migration: Migration<'_>) -> Option<Moved> {
 }
 
 impl Quick<'_> {
-    /// `None`: some locks may be held.
+    /// Takes all locks and looks up the file. `None` on any failure; some locks may be held then.
     async fn lock_and_look(&self) -> Option<Look> {
         let (mover, file) = (&self.mover, self.file);
         let looked = mover.lock_and_look(file, self.source.writers);
         let (look, on_name) = tokio::join!(looked, mover.lock_name(file, self.target.subvolume));
-        // The bricks were asked directly, past the layer that knows which ones to believe. One that has lost its power
-        // meanwhile must not count.
+        // The bricks were asked directly, bypassing the replicate layer, which knows the good copies. Check again that
+        // all are up: a brick that has lost its power meanwhile must not count.
         look.filter(|_| on_name.is_ok() && self.source.subvolume.fops.compounds())
     }
 
-    /// Harmless where a lock is not held.
+    /// Releases all locks. Harmless where a lock is not held.
     async fn unlock(&self) {
         let (mover, file) = (&self.mover, self.file);
         tokio::join!(
@@ -107,7 +107,7 @@ impl Quick<'_> {
         }
         after.push(self.sync());
         after.push(self.target.writers.attributes(gfid, Step::Try).into());
-        // Not as an internal fop: that would take another file of this gfid for this one.
+        // Not an internal fop: the brick would then link an existing file of this gfid instead of failing.
         let mut xdata = Dict::new()
             .with(keys::GFID_REQ, Value::Gfid(gfid))
             .with(keys::XATTR_DHT_LINKTO, linkto::value(self.source.subvolume.name()))
@@ -168,12 +168,12 @@ impl Quick<'_> {
     }
 }
 
-/// For a change of attributes under the locks of [`Quick::lock`].
+/// The xdata for a change of attributes whose lock the mover already holds.
 fn locked(sequence: Sequence) -> Dict {
     internal().with(keys::HAS_LOCK, Value::Int(1)).with(keys::SEQUENCE, sequence.encode())
 }
 
-/// All that the file has, when nothing about it is special.
+/// The file's whole content. `None` if the file is not a small regular one without holes, locks, marks or hard links.
 fn content(look: &Look) -> Option<Bytes> {
     let is_plain = look.stat.file_type() == Some(FileType::Regular)
         && look.phase() == Phase::Resting

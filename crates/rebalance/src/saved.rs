@@ -13,16 +13,16 @@ use tokio::time::Instant;
 
 /// How often the checkpoint is written.
 const EVERY: Duration = Duration::from_secs(2);
-/// Writing checkpoints takes at most one part in this many of the time.
+/// Writing checkpoints takes at most 1/`RARER` of the time.
 const RARER: u32 = 50;
 
 /// Where the text of a checkpoint is kept.
 #[async_trait]
 pub trait Place: Send + Sync + std::fmt::Debug {
-    /// `NotFound`: nothing has been kept yet.
+    /// Reads the checkpoint. Fails with `NotFound` if none has been stored yet.
     async fn read(&self) -> io::Result<Vec<u8>>;
 
-    /// Replaces it as a whole. When this has succeeded, a crash cannot bring back the old one.
+    /// Replaces the checkpoint atomically. After success, a crash cannot bring back the old one.
     async fn replace(&self, text: Vec<u8>) -> io::Result<()>;
 }
 
@@ -60,7 +60,7 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// A job as it is kept.
+/// Loads and stores a job's checkpoint.
 #[derive(Clone, Debug)]
 pub(super) struct Saved {
     place: Arc<dyn Place>,
@@ -71,7 +71,7 @@ impl Saved {
         Self { place }
     }
 
-    /// The job as it was left; `None` when there is none that `job` can go on with.
+    /// The stored checkpoint. `None` if there is no readable one that belongs to `job`.
     pub(super) async fn load(&self, job: &str) -> Option<Checkpoint<Progress>> {
         let read = self.place.read().await.inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {

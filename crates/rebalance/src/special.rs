@@ -9,7 +9,7 @@ use super::look::Look;
 use super::own_requests::{ONLY_IF_LINK, internal};
 use super::{Error, File, Moved, Mover, Subvolume, unlink};
 
-/// Moves it. Can be repeated after a crash at any point.
+/// Moves a special file. Can be repeated after a crash at any point.
 pub(super) async fn migrate(
     mover: &Mover,
     file: &File,
@@ -24,7 +24,7 @@ pub(super) async fn migrate(
         Some(there) if there.stat.gfid != file.gfid => {
             return Err(Error::OtherFile { subvolume: target.name().to_owned() });
         }
-        // Lookups that find nothing here look everywhere until the real one is made.
+        // Remove the link file. Until the real inode is made, lookups find nothing here and ask all subvolumes.
         Some(there) if there.is_link() => {
             unlink(mover, file, target, internal().with(ONLY_IF_LINK, Value::Uint(1))).await?;
             make(mover, file, source, target, look).await?;

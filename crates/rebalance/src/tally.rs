@@ -14,7 +14,7 @@ pub(super) struct Tally(Mutex<Inner>);
 #[derive(Debug)]
 struct Inner {
     progress: Progress,
-    /// Since when the job is at work; `None` while it is not. `progress.elapsed_ms` has what was before.
+    /// When the job last started or resumed; `None` while it is not running. `progress.elapsed_ms` has the time before.
     since: Option<Instant>,
     began: Instant,
     files: Meter,
@@ -63,7 +63,7 @@ impl Tally {
         self.set_state(State::Failed);
     }
 
-    /// What waits, for people.
+    /// Sets the message for the admin: what the job waits for, or why it failed.
     pub(super) fn say(&self, message: Option<String>) {
         self.0.lock().progress.message = message;
     }
@@ -119,7 +119,7 @@ impl Tally {
         example(progress, path, why);
     }
 
-    /// The tree is gone through once more: what stays is counted anew.
+    /// Resets the counts of skipped and failed files before the tree is walked again.
     pub(super) fn begin_again(&self) {
         let progress = &mut self.0.lock().progress;
         (progress.skipped, progress.failures) = (0, 0);

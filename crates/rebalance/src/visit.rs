@@ -57,19 +57,19 @@ struct OneDirectory<'a> {
     gfid: Gfid,
 }
 
-/// What the moves of a directory's files came to.
+/// The results of the moves of a directory's files.
 #[derive(Default)]
 struct Found {
-    /// Something may go better soon.
+    /// Some file was not moved, and a retry may succeed soon.
     again: AtomicBool,
-    /// Something must leave and is locked.
+    /// Some file must leave a brick that is being removed, but an application has locked it.
     locked: AtomicBool,
 }
 
 /// The bricks whose listings are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reading {
-    /// What a replicated subvolume says, which is what one of its bricks has.
+    /// The listing of each subvolume. A replica set reads it from one of its bricks.
     Subvolumes,
     /// The listing of every brick that is up. A mover that died may have removed a name from one and not from another,
     /// and neither accuses the other. Names that only some bricks have are looked up like all others, since a healer may
@@ -91,7 +91,7 @@ impl OneDirectory<'_> {
     /// Makes sure that every subdirectory is on all subvolumes, and adds the subdirectories to the work.
     async fn expand(&self) -> Result<(), Error> {
         let mut names = self.subdirectories().await?;
-        // Each node begins elsewhere: where a directory is missing, one makes it and the others find it.
+        // Each node starts at another name, so that one node makes a missing directory and the others only find it.
         let begin = self.crawl.job.node.as_u128() % (names.len().max(1) as u128);
         names.rotate_left(begin as usize);
         let looked = names.into_iter().map(|name| async move { (self.subdirectory(&name).await, name) });
@@ -127,20 +127,20 @@ impl OneDirectory<'_> {
         Ok(names)
     }
 
-    /// Whether its links say that there is no directory in it: its name, its own `.`, and no `..` of another (`inode(7)`). File
-    /// systems that do not count them say 1.
+    /// Whether the directory has no subdirectories on this subvolume, by its link count of 2: its name and its own `.`
+    /// (`inode(7)`). File systems that do not count these links report 1.
     async fn is_leaf(&self, subvolume: &Subvolume) -> Result<bool, Error> {
         let lookup = Lookup { gfid: self.gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
         let found = Mover::new().find(subvolume, lookup).await?;
         Ok(found.is_some_and(|found| found.stat.nlink == 2))
     }
 
-    /// Its gfid; `None` when it is gone. A lookup heals: it is made where it is missing.
+    /// Looks up a subdirectory, which also makes it where it is missing. Returns its gfid, or `None` if it was removed.
     async fn subdirectory(&self, name: &Bytes) -> Result<Option<Gfid>, Error> {
         let (layer, ctx) = (&self.crawl.volume.layer, Mover::new().ctx);
         let lookup = Lookup { gfid: Gfid::NULL, parent: self.gfid, flags: 0, name: name.clone(), xdata: None };
         if self.crawl.job.dry_run {
-            // At a subvolume itself nothing is healed.
+            // Ask the subvolumes directly, because a lookup through the layer would heal.
             return self.look_without_healing(lookup).await;
         }
         let gfid = match self.crawl.volume.ask(lookup).await {
@@ -167,14 +167,14 @@ impl OneDirectory<'_> {
         Ok(None)
     }
 
-    /// The layout that counts from now on, in a dry run the one that would.
+    /// Fixes the directory's layout and returns it. A dry run only returns the layout that would be written.
     async fn lay_out(&self) -> Result<Layout, Error> {
         let (layer, ctx) = (&self.crawl.volume.layer, Mover::new().ctx);
         if self.crawl.job.dry_run {
             return self.failed(FopKind::Lookup, layer.planned_layout(&ctx, self.gfid).await);
         }
         self.failed(FopKind::Setxattr, layer.fix_layout(&ctx, self.gfid).await)?;
-        // As it was found to be right, or read anew where it was not.
+        // `fix_layout` leaves a correct layout in the cache, and drops a changed one, which is then read again.
         self.failed(FopKind::Lookup, layer.known_layout(&ctx, self.gfid).await)
     }
 
@@ -228,7 +228,7 @@ impl OneDirectory<'_> {
         misplaced
     }
 
-    /// What single bricks have and the subvolume does not list.
+    /// Starts the moves of names that single bricks have but the subvolume does not list.
     async fn spread_unlisted(
         &self,
         at: SubvolId,
@@ -249,7 +249,7 @@ impl OneDirectory<'_> {
         Ok(misplaced)
     }
 
-    /// Goes through one listing, but for the names in `but`.
+    /// Starts the moves for one listing, except for the names in `but`. Returns whether any file is misplaced.
     async fn spread_listed(
         &self,
         at: SubvolId,
@@ -289,7 +289,7 @@ impl OneDirectory<'_> {
                     continue;
                 }
                 let Some(slot) = crawl.slot().await else { return Ok(misplaced) };
-                // The moves that are finished.
+                // Reap the moves that have finished.
                 while moving.try_join_next().is_some() {}
                 moving.spawn(self.one_file(entry, at, hashed, found).go(slot));
             }
@@ -365,19 +365,20 @@ impl OneDirectory<'_> {
         Ok(true)
     }
 
-    /// Whether a process moves it, or has begun to.
+    /// Whether some process is moving the file, or would decide to move it.
     async fn is_moving(&self, entry: Entry, at: SubvolId, hashed: SubvolId) -> bool {
         entry.is_copied || matches!(self.one_file(entry, at, hashed, &Arc::default()).decide().await, Ok(Some(_)))
     }
 
-    /// Takes the pointer to another subvolume from a file that is here. `false`: not now, as when it is just being moved.
+    /// Removes a stale link xattr from a file that stays here. Returns false if that is not possible now, for example
+    /// because the file is being moved.
     async fn forget_move(&self, entry: Entry, at: SubvolId, layout: &Layout) -> bool {
         let hashed = layout.search(self.crawl.volume.layer.options().names.of(&entry.name)).unwrap_or(at);
         let forgotten = self.one_file(entry, at, hashed, &Arc::default()).migrate(at, Duration::ZERO).await;
         matches!(forgotten, Ok(Moved::Link | Moved::Skipped(SkipReason::HardLinks | SkipReason::Gone)))
     }
 
-    /// What fails leaves the directory as it is: lookups go on looking everywhere.
+    /// Marks the directory as settled. A failure is harmless: lookups then keep asking all subvolumes.
     async fn settle(&self) {
         let commit_hash = self.crawl.job.commit_hash();
         if let Err(failure) = self.crawl.volume.layer.settle(&Mover::new().ctx, self.gfid, commit_hash).await {
@@ -441,7 +442,7 @@ impl OneFile {
         drop(slot);
     }
 
-    /// Where it goes; `None`: nowhere.
+    /// The subvolume to move the file to. `None` if the file stays where it is.
     async fn decide(&self) -> Result<Option<SubvolId>, SkipReason> {
         if self.entry.link.is_some() || self.hashed == self.at {
             // Only what a move has left is cleaned away.
@@ -459,7 +460,7 @@ impl OneFile {
             cached: self.at,
             size_bytes: stat.size,
             links: stat.nlink,
-            // The mover decides, because this may change until then.
+            // The mover checks for locks itself, because they may change until then.
             is_locked: false,
         };
         let (source, target) = tokio::join!(self.usage(self.at), self.usage(self.hashed));
@@ -504,7 +505,7 @@ impl OneFile {
         let migration = Migration { subvolumes, layer, file: &file, source, target, hashed, with_links, overlap };
         let moved = migrate_file(migration).await;
         if target != hashed && matches!(moved, Ok(Moved::Moved(_))) {
-            // Where that fails, lookups find it by asking everywhere.
+            // If no link file can be made, lookups find the file by asking all subvolumes.
             self.crawl.point_to(file.parent, file.name).await;
         }
         moved
@@ -523,7 +524,7 @@ impl OneFile {
             self.found.again.store(true, Ordering::Relaxed);
         }
         match reason {
-            // Its new name, if it has one, is met on the next visit.
+            // If the file was renamed, the next visit finds its new name.
             SkipReason::Gone => {}
             // The bricks cannot be removed before the file has moved, and an application may keep a lock for any time.
             SkipReason::Locked if self.crawl.job.mode == Mode::Decommission => {

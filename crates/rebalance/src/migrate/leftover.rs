@@ -10,8 +10,8 @@ use crate::own_requests::only_if_link;
 use crate::{Error, by_name, is_absent, links, unlink};
 
 impl Move<'_> {
-    /// The move of a process that died. If the file has arrived at the target, the move is finished. Otherwise what was
-    /// made there is removed, and the move begins anew.
+    /// Resumes the move of a process that died. If the file has arrived at the target, finishes the move and returns
+    /// its result. Otherwise removes what was made at another target and returns `None`: the move starts again.
     pub(super) async fn take_up(&mut self, look: &Look) -> Result<Option<Moved>, Error> {
         let name = look.points_to.as_deref().unwrap_or_default();
         let there = by_name(self.migration.subvolumes, name);
@@ -27,8 +27,9 @@ impl Move<'_> {
         Ok(None)
     }
 
-    /// The file itself, when the one here is only what it has left. It need not be `there`, where this move went, nor have this
-    /// name: clients rename it there, and others move it on.
+    /// The subvolume that has the real file, if the source has only a leftover. That need not be `there`, the target of
+    /// the interrupted move, and the file may have another name: clients may have renamed it, and other movers moved it
+    /// on.
     async fn find_elsewhere(&self, there: SubvolId) -> Result<Option<(SubvolId, Look)>, Error> {
         let (mover, source) = (self.mover, self.migration.source);
         let (mut is_awaited, mut is_leaving) = (false, None);
@@ -43,8 +44,8 @@ impl Move<'_> {
             }
         }
         match is_leaving {
-            // Two files that a process had begun to move. The one whose target waits for it goes first; then the other
-            // one turns out to be a leftover.
+            // Two copies are both marked as being moved. The one whose target has a link file for it is moved first;
+            // the other one then turns out to be a leftover.
             Some(subvolume) if !is_awaited => Err(lock_error(subvolume, Errno::EAGAIN)),
             _ => Ok(None),
         }
@@ -55,13 +56,13 @@ impl Move<'_> {
         if self.mover.look(self.file(), self.target(), false).await?.is_some() {
             self.flip_to(&copy.stat).await?;
         } else if look.stat.nlink == 1 {
-            // It had become the file before a client gave it another name: the one here is one that it has lost.
+            // A client has renamed the file after it arrived at the target, so the name at the source is stale.
             self.set_mode(self.source(), linkto::MODE).await?;
             self.unlink_link(self.source()).await?;
             return Ok(Moved::Link);
         } else {
-            // A client that still took this for the file has given it names. Which of them were removed since cannot be
-            // found out.
+            // A client that still took the source for the file has given it names. Keep them all: there is no way to
+            // find out which were removed since.
             for name in self.others.iter().chain([self.file()]) {
                 links::link(self.mover, name, self.target()).await?;
             }
@@ -107,8 +108,8 @@ impl Move<'_> {
         self.unlink_link(self.source()).await
     }
 
-    /// The target has the inode under other names only: a client has died in a rename, and a link file has kept the old
-    /// name. The file gets this name, too.
+    /// Adds the file's name to a link file that the target has under other names only, because a client died during a
+    /// rename. Returns the state of that link file.
     pub(super) async fn adopt_link(&self) -> Result<Look, Error> {
         let (mover, file, target) = (self.mover, self.file(), self.target());
         match mover.look_at_inode(file.gfid, target).await? {
@@ -120,8 +121,8 @@ impl Move<'_> {
         there.ok_or_else(|| lock_error(target, Errno::EAGAIN))
     }
 
-    /// The link file at the target has names that the file has lost since: when it becomes the file they would be its names
-    /// again.
+    /// Removes the other names of the link file at the target. The file has lost them, and would get them back at the
+    /// flip.
     pub(super) async fn forget_other_names(&self, count: u32) -> Result<(), Error> {
         let others = links::other_names(self.mover, self.file(), self.target(), count).await?;
         for other in others.ok_or_else(|| lock_error(self.target(), Errno::EAGAIN))? {
@@ -138,12 +139,13 @@ impl Move<'_> {
                 && now.points_to.is_some()
                 && !now.is_link()
             {
-                // A client's chmod has removed the marks, or they were never set.
+                // Otherwise a client's chmod has removed the marks, or they were never set.
                 if now.phase() == Phase::Copying {
                     self.set_mode(source, now.mode()).await?;
                 }
                 self.remove_xattr(source, keys::XATTR_DHT_LINKTO).await?;
-                // A client that had taken the marks off may have put them back meanwhile, before it could see that the file stays.
+                // A client whose chmod removed the marks may have restored them before it could see that the move is
+                // undone.
                 if let Some(last) = self.mover.look(self.file(), source, false).await?
                     && linkto::phase(&last.stat) == Phase::Copying
                 {

@@ -1,5 +1,5 @@
-//! Moves that are cut off: after every single fop, the mover's connections to the source, to the target or to both break.
-//! Whatever is left, a second mover must bring to the target, complete and once.
+//! Interrupted moves: after every single fop, the mover's connections to the source, the target or both break. A second
+//! mover must then bring the file to the target, complete and without duplicates.
 
 use mortar_rebalance::{File, Moved};
 use mortar_types::fop::{Link, Rename};
@@ -18,7 +18,8 @@ enum Cut {
     Target,
     /// One brick of the source, or of the target.
     Brick(usize, usize),
-    /// The mover dies when this brick of each set has heard one fop more than the other; the next one reads from `reader`.
+    /// The mover dies when brick `ahead` of each set has got one fop more than the other. The next mover reads from
+    /// `reader`.
     Between {
         ahead: usize,
         reader: usize,
@@ -75,7 +76,7 @@ async fn rounds_on_replicas(cut: Cut, content: &[u8]) {
 async fn rounds(volume: &Volume, cut: Cut, content: &[u8]) {
     let mut complete = 0;
     for after in 0..FOPS_MAX {
-        // What one round leaves to be healed shall not excuse another.
+        // Marks from an earlier round must not hide a name that this round leaves behind.
         volume.forget_missed_names();
         if round(volume, cut, after, content).await {
             complete += 1;
@@ -90,7 +91,7 @@ async fn a_mover_that_dies_at_any_fop_loses_nothing() {
     rounds(&Volume::plain(), Cut::Mover, b"content").await;
 }
 
-/// Of two copies that nobody accuses one has had the last change and the other not.
+/// Of two copies that are not accused, only one has the mover's last change.
 #[tokio::test]
 async fn a_mover_that_dies_between_two_bricks_loses_nothing_whichever_is_read_then() {
     for (ahead, reader) in [(0, 0), (0, 1), (1, 0), (1, 1)] {

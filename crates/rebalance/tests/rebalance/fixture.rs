@@ -121,7 +121,7 @@ impl Volume {
         bricks.filter_map(|brick| self.on_brick(subvolume, brick, name)).filter(|file| !file.is_link()).collect()
     }
 
-    /// Waits until whoever wrote the file at the source has told the bricks that all have it.
+    /// Waits until the client that wrote the file has cleared its changelog marks at the source.
     pub(crate) async fn until_unmarked(&self, name: &str) {
         let marks = |file: &OnBrick| {
             let mut marks = file.xattrs.iter().filter(|(key, _)| key.starts_with("trusted.afr."));
@@ -140,7 +140,7 @@ impl Volume {
         (0..self.sets[subvolume.0].len()).filter_map(|other| self.on_brick(subvolume, other, "")).any(accuses)
     }
 
-    /// What a heal of the root's names would clear.
+    /// Clears the root's changelogs, as a heal of its names would.
     pub(crate) fn forget_missed_names(&self) {
         for brick in self.sets.iter().flatten() {
             for missing in 0..4 {
@@ -153,7 +153,7 @@ impl Volume {
         }
     }
 
-    /// The one content of a file that is at the target only, with nothing left of the move.
+    /// Asserts that the file is at the target only, with no leftovers of the move. Returns one of its equal copies.
     #[track_caller]
     pub(crate) fn assert_moved(&self, name: &str) -> OnBrick {
         for brick in (0..self.sets[0].len()).filter(|brick| !self.missed_names(SOURCE, *brick)) {
@@ -169,7 +169,7 @@ impl Volume {
         files.into_iter().next().unwrap()
     }
 
-    /// It is at the source only, as it was.
+    /// Asserts that the file is at the source only, and unchanged.
     #[track_caller]
     pub(crate) fn assert_stayed(&self, name: &str, content: &[u8], mode: u32) {
         let files = self.files(SOURCE, name);

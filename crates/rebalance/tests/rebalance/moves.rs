@@ -34,7 +34,7 @@ async fn a_small_file_arrives_with_all_it_has() {
     }
 }
 
-/// A rebalance's time is that of its messages.
+/// The number of messages determines how long a rebalance takes.
 #[tokio::test]
 async fn a_small_file_takes_seven_messages() {
     let volume = Volume::replicated();
@@ -60,7 +60,7 @@ async fn no_lock_is_left() {
     let stack = volume.stack();
     let file = stack.create("mail", b"hello", 0o640).await;
     stack.migrate(&file).await.unwrap();
-    // Another mover would be refused.
+    // A lock that was left would make this second mover fail.
     let other = volume.stack();
     let back = File { ..file.clone() };
     let migration = mortar_rebalance::migrate::Migration {
@@ -250,7 +250,7 @@ async fn a_symlink_moves() {
     }
 }
 
-/// A link file's other names are what the file was called once.
+/// The link file at the target also has a name that the file has lost since.
 #[tokio::test]
 async fn names_that_the_file_has_lost_do_not_come_back_with_it() {
     for volume in [Volume::replicated(), Volume::without_compounds(), Volume::plain()] {
@@ -271,7 +271,7 @@ async fn names_that_the_file_has_lost_do_not_come_back_with_it() {
     }
 }
 
-/// What a client leaves that dies while it renames the file.
+/// The state that a client leaves if it dies while it renames the file.
 #[tokio::test]
 async fn a_link_file_under_a_former_name_does_not_keep_the_file_from_coming() {
     for volume in [Volume::replicated(), Volume::without_compounds(), Volume::plain()] {

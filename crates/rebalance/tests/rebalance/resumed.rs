@@ -34,7 +34,7 @@ async fn go_on(stack: &Stack, node: Uuid) {
     assert_eq!((progress.state, progress.failures), (State::Completed, 0), "{progress:?}");
 }
 
-/// The one that is read has lost the name, the other has a file there, and neither accuses the other.
+/// The brick that is read has lost the name, the other brick still has the file, and neither accuses the other.
 #[tokio::test]
 async fn what_a_dead_mover_took_from_one_brick_only_leaves_the_other_too() {
     let volume = fixture::Volume::replicated();
