@@ -20,7 +20,7 @@ impl ReadOnly {
 #[async_trait]
 impl Fops for ReadOnly {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        // Internal clients (heal, rebalance) go on (`read-only-common.c: is_readonly_or_worm_enabled`).
+        // Internal clients (heal, rebalance) may still write (`read-only-common.c: is_readonly_or_worm_enabled`).
         if !ctx.is_internal() && Protection::ReadOnly.refuses(&request) {
             return Err(Errno::EROFS.into());
         }

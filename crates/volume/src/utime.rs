@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use mortar_types::fop::{Fsetattr, Setattr, setattr_valid};
 use mortar_types::{Context, Effect, Fops, Gfid, Iatt, Outcome, Reply, Request, Sole, TimeFlags, Timespec, UpcallSink};
 
-/// The layer. A caller that brings times of its own (heal) keeps them.
+/// The utime layer. If the caller sets its own time, as heal does, that time is kept.
 pub struct Utime {
     name: String,
     /// Reads move the access time (`ctime.noatime off`).
@@ -69,21 +69,22 @@ pub(crate) fn now() -> Timespec {
     SystemTime::now().into()
 }
 
-/// A clock that is behind the last change by no more than this has been read twice in one moment, or is being adjusted.
+/// A clock that is at most this far behind the last change was read twice within one tick, or is being adjusted.
 const MOMENT_NS: i64 = 10_000_000;
 
-/// The time of a change that follows one of `last`. Kernels and backups tell by it that there was another change, so it grows even where
-/// the clock does not. A clock that has been set back is followed: nothing gets a date of the future.
+/// The timestamp for a change that follows one stamped `last`. Kernels and backups detect changes by the timestamp, so
+/// it grows even if the clock does not. If the clock was set back, it is followed, so that no file gets a future date.
 pub(crate) fn after(last: Timespec, now: Timespec) -> Timespec {
     let behind_ns =
         last.sec.saturating_sub(now.sec).saturating_mul(1_000_000_000) + i64::from(last.nsec) - i64::from(now.nsec);
     if (0..=MOMENT_NS).contains(&behind_ns) { last.next() } else { now }
 }
 
-/// Bricks move times forward only, and where a clock is behind by more seconds than this, only they know how far.
+/// Bricks only move times forward. If the clock is more seconds than this behind a stored time, the result cannot be
+/// predicted.
 const BEHIND_SECONDS: i64 = 5;
 
-/// The time that bricks have for something that is changed at `time`, and had `stored` before.
+/// The time that bricks store when an inode with time `stored` is changed at `time`; `None` if it cannot be predicted.
 pub(crate) fn stored(stored: Timespec, time: Timespec) -> Option<Timespec> {
     (stored.sec <= time.sec.saturating_add(BEHIND_SECONDS)).then(|| stored.max(time))
 }
@@ -101,7 +102,8 @@ pub(crate) fn stamp(request: &Request, now: Timespec) -> Option<(Timespec, TimeF
         }
         (_, Effect::Creates) => object.or(TimeFlags::ATIME).or(parent),
         (_, Effect::Links | Effect::Removes | Effect::Renames) => TimeFlags::CTIME.or(parent),
-        // An OPEN with `O_TRUNC` is among them. GlusterFS's mount never sends one: its kernel truncates by a call of its own.
+        // This includes OPEN with `O_TRUNC`. GlusterFS's mount never sends that: its kernel truncates with a separate
+        // call.
         (_, Effect::Contents) => object,
         (_, Effect::Attributes | Effect::Xattrs) => TimeFlags::CTIME,
         (_, Effect::Reads | Effect::Marks | Effect::Unserved) => return None,
@@ -109,7 +111,7 @@ pub(crate) fn stamp(request: &Request, now: Timespec) -> Option<(Timespec, TimeF
     Some((now, flags))
 }
 
-/// Whether nothing but times is given.
+/// Whether the request sets only times, and no mode or owner.
 fn is_setting_times(request: &Request) -> bool {
     use setattr_valid::{GID, MODE, UID};
     match request {

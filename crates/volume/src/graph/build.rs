@@ -1,9 +1,9 @@
-//! Building a graph in two steps, with what a graph before it can lend.
+//! Builds a graph in two steps, and reuses what it can of the previous graph.
 //!
-//! First every section is checked and the brick connections are made; a connection to the same brick is taken over from
-//! the graph before, so that what is open and locked there stays so. Then, at a moment of the caller's choice, the
-//! layers above are put over them. A layer whose section is the same and whose children are the same objects is the
-//! same object again; any other is made anew and hears its children's upcalls from then on.
+//! The first step checks every section and makes the brick connections. A connection to the same brick is taken over
+//! from the previous graph, so its open files and locks stay. The second step, at a moment that the caller chooses,
+//! builds the layers above. A layer is reused if its section is equal and its children are the same objects. Any other
+//! layer is created anew, and receives its children's upcalls from then on.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,14 +23,14 @@ use crate::quick_read::{self, QuickRead};
 use crate::read_only::ReadOnly;
 use crate::utime::Utime;
 
-/// A graph whose bricks connect and whose layers are not there yet.
+/// A graph after the first step: its bricks are connecting, and its layers are not built yet.
 pub struct Plan {
     volfile: Volfile,
     options: GraphOptions,
     identity: Identity,
-    /// By the name of their sections.
+    /// The brick connections, by section name.
     bricks: HashMap<String, Arc<BrickClient>>,
-    /// Those of `bricks` that no graph before had.
+    /// The connections in `bricks` that were not taken over from the previous graph.
     fresh: Vec<Arc<BrickClient>>,
 }
 
@@ -64,13 +64,13 @@ impl Plan {
         if plan.bricks.is_empty() { Err(GraphError::Empty) } else { Ok(plan) }
     }
 
-    /// Waits for the bricks that are new, at most `timeout`; whether all of them serve.
+    /// Waits at most `timeout` for the new bricks. Returns true if all are up.
     pub async fn wait_new_up(&self, timeout: Duration) -> bool {
         wait::all_up(&self.fresh, timeout).await
     }
 
-    /// The replica sets of `before` that this plan has no place for as they are: their kept locks must be given back
-    /// before [`Self::finish`].
+    /// The replica sets of `before` that this plan does not reuse. Their kept locks must be released before
+    /// [`Self::finish`].
     pub fn replaced<'a>(&'a self, before: &'a Graph) -> impl Iterator<Item = &'a ReplicaSet> {
         before.replica_sets().iter().filter(|set| {
             let section = self.volfile.volume(&set.section.name);
@@ -85,7 +85,7 @@ impl Plan {
         })
     }
 
-    /// Puts the layers over the bricks. Layers of `before` that are not taken over hear nothing any more.
+    /// Builds the layers over the bricks. Layers of `before` that are not reused get no more upcalls.
     pub fn finish(self, before: Option<&Graph>) -> Result<Graph, GraphError> {
         let mut builder = Builder { plan: &self, before, layers: HashMap::new(), sets: Vec::new(), bricks: Vec::new() };
         for section in &self.volfile.volumes {
@@ -100,33 +100,33 @@ impl Plan {
     }
 }
 
-/// How long a lead locks names one by one after another client has locked one.
+/// How long a lead locks single names after another client has locked a name.
 const LEAD_CONTENDED_FOR: Duration = Duration::from_millis(50);
 
-/// The window of a volume that names none, as in GlusterFS.
+/// The default write-behind window, as in GlusterFS.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// How many bytes of a file may be answered before the bricks have them; 0: changes are waited for. The times that answers show are the
-/// client's, which only `features/utime` has the bricks store.
+/// How many bytes of a file may be answered before the bricks have them; 0 turns early answers off. Early answers need
+/// `features/utime`: they show the client's times, and only that layer has the bricks store them.
 fn window_bytes(volfile: &Volfile) -> usize {
     let section = |kind| volfile.volumes.iter().find(|section| section.kind == kind);
     let (Some(write_behind), Some(_)) = (section("performance/write-behind"), section("features/utime")) else {
         return 0;
     };
     let set = write_behind.option("cache-size").and_then(byte_size);
-    // Fractions of a byte are nothing that anybody means.
+    // The cast drops fractions of a byte.
     set.map_or(WINDOW_BYTES, |bytes| bytes as usize)
 }
 
-/// What a section has become.
+/// The layer that was built from one section.
 #[derive(Clone)]
 pub(super) struct Layer {
     pub(super) fops: Arc<dyn Fops>,
-    /// When it is a brick connection itself.
+    /// Set if the layer is a brick connection.
     brick: Option<Arc<BrickClient>>,
     set: Option<ReplicaSet>,
     pub(super) distribute: Option<Arc<Distribute>>,
-    /// What it was made from.
+    /// The section that the layer was built from.
     section: VolfileVolume,
     below: Vec<Arc<dyn Fops>>,
 }
@@ -140,9 +140,9 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Makes a checked section's layer, or takes it over.
+    /// Builds the layer for a checked section, or reuses that of the previous graph.
     fn add(&mut self, section: &VolfileVolume) -> Result<(), GraphError> {
-        // The volfile's parser has seen that each is defined before.
+        // The volfile parser has checked that each subvolume is defined earlier.
         let below: Vec<Layer> = section.subvolumes.iter().filter_map(|child| self.layers.get(child).cloned()).collect();
         let mut layer = match self.same_before(section, &below) {
             Some(layer) => layer,
@@ -195,7 +195,7 @@ impl Builder<'_> {
         let mut options = replicate::Options::from_volfile(section)?;
         options.asks_leads = !self.plan.options.leads;
         if self.plan.options.leads {
-            // Clients that do it themselves come rarely.
+            // Clients that lock for themselves, without the lead, are rare.
             options.contended_for_max = LEAD_CONTENDED_FOR;
         }
         let witness = options.witness.then(|| self.witness(section, &options)).transpose()?;
@@ -236,7 +236,7 @@ fn distribute(section: &VolfileVolume, below: &[Layer]) -> Result<Layer, GraphEr
     Ok(Layer { distribute: Some(Arc::clone(&layer)), ..Layer::new(section, layer) })
 }
 
-/// Whether both are one object.
+/// Whether both point to the same layer.
 pub(crate) fn is_same(left: &Arc<dyn Fops>, right: &Arc<dyn Fops>) -> bool {
     std::ptr::addr_eq(Arc::as_ptr(left), Arc::as_ptr(right))
 }
@@ -245,13 +245,13 @@ fn open_behind(volfile: &Volfile) -> Option<&VolfileVolume> {
     volfile.volumes.iter().find(|section| section.kind == "performance/open-behind")
 }
 
-/// Everything that can be wrong with a volfile's sections.
+/// Checks all sections of a volfile.
 pub(super) fn check_all(volfile: &Volfile, options: &GraphOptions, identity: &Identity) -> Result<(), GraphError> {
     let open_behind = open_behind(volfile);
     volfile.volumes.iter().try_for_each(|section| check(section, options, identity, open_behind))
 }
 
-/// Everything that can be wrong with a section.
+/// Checks a section's type, options and number of subvolumes.
 fn check(
     section: &VolfileVolume,
     options: &GraphOptions,
@@ -271,7 +271,7 @@ fn check(
             replicate::Options::from_volfile(section)?;
             (found > 0, "at least one")
         }
-        // heald's volfiles end in one that collects all replica sets.
+        // heald's volfiles end in a pass-through section that has all replica sets as subvolumes.
         Kind::PassThrough => (found > 0, "at least one"),
         Kind::QuickRead => {
             quick_read::Options::from_volfile(section, open_behind)?;

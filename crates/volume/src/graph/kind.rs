@@ -1,10 +1,10 @@
-//! What a section's type becomes: types whose work the layers here do in another way, or that only cache, are passed
-//! through; one that would show wrong data when left out is refused.
+//! Maps a section's type to a layer. A type is passed through if it only caches, or if another layer does its work. A
+//! type is refused if leaving it out would show wrong data.
 
 use mortar_logic::values::is_on;
 use mortar_wire::volfile::VolfileVolume;
 
-/// What a section's type becomes.
+/// The kind of layer that a section becomes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Client,
@@ -14,7 +14,7 @@ pub(super) enum Kind {
     /// Also does the work of `performance/open-behind`.
     QuickRead,
     ReadOnly,
-    /// Nothing of its own.
+    /// No layer: requests go to the first subvolume.
     PassThrough,
     NotServed(&'static str),
     Unknown,

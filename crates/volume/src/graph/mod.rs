@@ -25,26 +25,26 @@ pub(crate) use build::is_same;
 pub use overrides::{BadLayerOption, LayerOption};
 pub use wait::WaitError;
 
-/// What the process adds to the volfile.
+/// Options of a graph that come from the process instead of the volfile.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GraphOptions {
     /// What bricks show as the client's kind: `fuse`, `glustershd`.
     pub process_name: String,
-    /// What the volfile was asked by, such as `/imap0`.
+    /// The key with which the volfile was fetched, such as `/imap0`.
     pub volfile_key: String,
     /// The directory that becomes the root.
     pub subdir: Option<String>,
-    /// Instead of the volfile's `ping-timeout`; finer than its seconds.
+    /// Overrides the volfile's `ping-timeout`, and may be less than a second.
     pub ping_timeout: Option<Duration>,
-    /// Where the bricks' hosts are asked for ports, when not at 24007.
+    /// The port at which the bricks' hosts are asked for brick ports, if not 24007.
     pub glusterd_port: Option<u16>,
-    /// For who calls hundreds at a time ([`mortar_rpc::client::Options::gather`]).
+    /// Batches calls, for a process that makes hundreds at a time ([`mortar_rpc::client::Options::gather`]).
     pub gather: bool,
-    /// It is the lead itself, and makes changes for clients that change the same files ([`Fops::leads`]).
+    /// This graph belongs to a lead, which makes changes for clients that change the same files ([`Fops::leads`]).
     pub leads: bool,
-    /// How long the caches above believe a reply (`client::Options::believes`).
+    /// How long the caches above keep a reply ([`mortar_client::Options::believes`]).
     pub believes: Option<Duration>,
-    /// Options of layers that count instead of the volfile's.
+    /// Layer options that override the volfile's.
     pub layer_options: Vec<LayerOption>,
 }
 
@@ -90,9 +90,9 @@ pub enum GraphError {
 pub struct ReplicaSet {
     pub section: VolfileVolume,
     pub layer: Arc<Replicate>,
-    /// In the order of the section's subvolumes.
+    /// The brick connections, in the order of the section's subvolumes.
     pub bricks: Vec<Arc<BrickClient>>,
-    /// For heals over these connections: which bricks are back after their power was gone.
+    /// Which bricks are back after a power cut. Used by heals over these connections.
     pub returned: Arc<replicate::Returned>,
 }
 
@@ -106,7 +106,7 @@ pub struct Graph {
     options: GraphOptions,
     bricks: Vec<Arc<BrickClient>>,
     sets: Vec<ReplicaSet>,
-    /// By the name of their sections, for the graph that takes this one's place.
+    /// The layers by section name, so that the next graph can reuse them.
     layers: HashMap<String, build::Layer>,
 }
 
@@ -137,7 +137,7 @@ impl Graph {
         &self.sets
     }
 
-    /// The distribute layer, for who rebalances.
+    /// The distribute layer, if the graph has one. Rebalance needs it.
     pub fn distribute(&self) -> Option<&Arc<Distribute>> {
         self.layers.values().find_map(|layer| layer.distribute.as_ref())
     }
@@ -153,7 +153,7 @@ impl Graph {
     }
 }
 
-/// Whether a volfile could be run. Contacts nobody.
+/// Checks whether a volfile could be run, without connecting to any brick.
 pub fn check(volfile: &Volfile) -> Result<(), GraphError> {
     build::check_all(volfile, &GraphOptions::new("check", ""), &Identity::of_process("localhost"))
 }

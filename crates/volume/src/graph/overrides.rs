@@ -1,11 +1,11 @@
-//! Options of layers that one client has otherwise than its volume (`--xlator-option`).
+//! Layer options with which one client overrides its volume's (`--xlator-option`).
 
 use std::str::FromStr;
 
 use mortar_logic::wildcard::wildcard;
 use mortar_wire::volfile::Volfile;
 
-/// `LAYER.KEY=VALUE`: the option of every section of the volfile that the layer's name, which may have wildcards, fits.
+/// `LAYER.KEY=VALUE`: sets an option in every section whose name matches LAYER, which may have wildcards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LayerOption {
     layer: String,
@@ -13,7 +13,7 @@ pub struct LayerOption {
     value: String,
 }
 
-/// The text is no option of a layer.
+/// The text does not have the form `LAYER.KEY=VALUE`.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0:?} is not LAYER.KEY=VALUE")]
 pub struct BadLayerOption(String);
@@ -38,7 +38,7 @@ impl std::fmt::Display for LayerOption {
     }
 }
 
-/// The volfile as this client has it.
+/// A copy of the volfile with the options applied.
 pub(super) fn applied(options: &[LayerOption], volfile: &Volfile) -> Volfile {
     let mut own = volfile.clone();
     for option in options {

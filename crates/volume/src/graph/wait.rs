@@ -1,4 +1,4 @@
-//! Waiting for a graph to come up, and knowing when that is in vain.
+//! Waits for a graph to come up, and gives up early when waiting cannot help.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const NOT_RUNNING_GRACE: Duration = Duration::from_secs(1);
 /// Why the top of a graph is not up.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WaitError {
-    /// No brick can be reached, and waiting does not help; one of the reasons.
+    /// Waiting does not help. Holds the error of one brick.
     #[error("{0}")]
     Hopeless(ConnectError),
     #[error("the bricks did not come up within {waited:?}: {}", last_error.as_ref().map_or_else(|| "no answer yet".to_owned(), ToString::to_string))]
@@ -40,7 +40,7 @@ impl Graph {
                 let last_error = now.iter().find_map(error_of);
                 return Err(WaitError::Timeout { waited, last_error });
             }
-            // Looked at again after a short time also without a change: the grace may have passed.
+            // Check again soon even if no state changes, because the grace period may end.
             let next = (timeout - waited).min(Duration::from_millis(100));
             let changes = states.iter_mut().map(|state| Box::pin(state.changed()));
             let _ = tokio::time::timeout(next, select_all(changes)).await;
@@ -48,7 +48,7 @@ impl Graph {
     }
 }
 
-/// Waits until every one of `bricks` is up, at most `timeout`; whether they all came.
+/// Waits at most `timeout` for all `bricks`. Returns true if all came up.
 pub(super) async fn all_up(bricks: &[Arc<BrickClient>], timeout: Duration) -> bool {
     let each = bricks.iter().map(|brick| {
         let mut state = brick.state();
@@ -64,7 +64,7 @@ fn error_of(state: &State) -> Option<ConnectError> {
     }
 }
 
-/// The error of one brick when all have one that time does not cure.
+/// The error of one brick if waiting cannot help: a brick refuses this client, or all have permanent errors.
 fn hopeless(states: &[State], waited: Duration) -> Option<ConnectError> {
     let lasting = |error: &ConnectError| match error {
         ConnectError::AuthFailed { .. } | ConnectError::OtherVolume { .. } | ConnectError::WrongProgram { .. } => true,

@@ -1,5 +1,5 @@
-//! Work in the background at the pace that applications leave to it: `slots` are what such work takes for each file, and
-//! `probe` asks the bricks how many there may be ([`mortar_logic::pace`]).
+//! Paces background work so that it does not slow applications down. The work takes one of the `slots` for each file,
+//! and `probe` measures the bricks to decide how many slots there are ([`mortar_logic::pace`]).
 
 mod probe;
 mod slots;

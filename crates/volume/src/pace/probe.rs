@@ -1,5 +1,5 @@
-//! What others feel of work in the background: small questions to the bricks, again and again, and the throttle that goes by
-//! how long the answers take and by whether there are others at all.
+//! Measures how background work affects applications. The probe keeps sending small requests to the bricks, and gives
+//! the throttle their latency and whether any application is active.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -17,41 +17,42 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::slots::Slots;
 
 const EVERY: Duration = Duration::from_millis(40);
-/// Over so many rounds of answers the throttle judges.
+/// How many rounds of replies the throttle evaluates together.
 const WINDOW: usize = 25;
-/// Bricks asked in one round: all of a small volume, so that an application is met at its first requests.
+/// How many bricks are asked in one round. That covers a small volume, so an application is noticed at its first
+/// requests.
 const AT_ONCE: usize = 8;
 
-/// Asks, and gives the slots their number.
+/// Probes the bricks and sets the number of slots.
 pub struct Probe {
-    /// Who asks, to the bricks.
+    /// The identity under which the bricks are asked.
     ctx: Context,
     bricks: Vec<Arc<dyn Fops>>,
     slots: Arc<Slots>,
     throttle: Throttle,
     presence: Presence,
-    /// Since when `presence` is listened for.
+    /// The start of the times that `presence` is given.
     began: Instant,
-    /// The brick whose turn it is.
+    /// The first brick of the next round.
     next: usize,
-    /// Microseconds that the latest answers took while there was nothing to do: as many as a window has.
+    /// The latest latencies without background work, in microseconds; at most one window of them.
     quiet: VecDeque<u64>,
 }
 
 impl Probe {
-    /// The slots are the throttle's from now on.
+    /// From now on the throttle sets the number of `slots`.
     pub fn new(ctx: Context, bricks: Vec<Arc<dyn Fops>>, throttle: Throttle, slots: Arc<Slots>) -> Self {
         slots.allow(throttle.pace(), throttle.overlap());
         let (presence, began) = (Presence::new(bricks.len()), Instant::now());
         Self { ctx, bricks, slots, throttle, presence, began, next: 0, quiet: VecDeque::new() }
     }
 
-    /// Asks for as long as it is polled; `judged` hears of the throttle after each window.
+    /// Probes for as long as it is polled. Calls `judged` after each window.
     pub async fn watch(&mut self, judged: impl Fn(&Throttle)) -> Infallible {
         self.presence = Presence::new(self.bricks.len());
         self.began = Instant::now();
         let mut tick = tokio::time::interval_at(Instant::now() + EVERY, EVERY);
-        // Answers that are late say enough; asking faster afterwards would only add to it.
+        // Do not catch up after slow replies: that would only add load.
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let mut answers = Vec::with_capacity(WINDOW * AT_ONCE);
@@ -69,10 +70,10 @@ impl Probe {
         }
     }
 
-    /// Asks once, while there is nothing to do: what the answers take now is what they should take later.
+    /// Probes once while there is no background work, to learn the normal latency.
     pub async fn listen(&mut self) {
         let answers = self.ask().await;
-        // What was done just now may still be felt.
+        // Work that has just ended may still affect the latency.
         if !self.slots.were_used() {
             self.quiet.extend(answers);
             let most = WINDOW * self.bricks.len().min(AT_ONCE);
@@ -81,11 +82,11 @@ impl Probe {
         }
     }
 
-    /// One round; how many microseconds each answer took.
+    /// Probes one round of bricks. Returns the latency of each reply in microseconds.
     async fn ask(&mut self) -> Vec<u64> {
         let count = self.bricks.len();
         let turn = (0..count.min(AT_ONCE)).map(|at| (self.next + at) % count);
-        // One that is away has nothing to say.
+        // Skip bricks that are down.
         let asked: Vec<usize> = turn.filter(|at| self.bricks[*at].is_up()).collect();
         self.next += count.min(AT_ONCE);
         let heard = join_all(asked.iter().map(|at| application_idle(&self.ctx, &self.bricks[*at]))).await;
@@ -105,7 +106,8 @@ impl Probe {
     }
 }
 
-/// For how many milliseconds no application has asked the brick for anything, and how long it took to say so.
+/// Returns for how many milliseconds the brick has had no request from an application, if it tells, and the latency of
+/// its reply.
 async fn application_idle(ctx: &Context, brick: &Arc<dyn Fops>) -> (Option<u64>, Duration) {
     let begun = Instant::now();
     let name = Some(Bytes::from_static(keys::APPLICATION_IDLE.as_bytes()));
@@ -127,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// Whom no application has asked for anything for so many milliseconds, and how many it takes to say so.
+    /// A brick that reports `idle` milliseconds without an application, and needs `takes` milliseconds to reply.
     struct Brick {
         idle: AtomicU64,
         takes: AtomicU64,

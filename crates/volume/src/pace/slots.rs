@@ -1,5 +1,5 @@
-//! How many files are worked on at once: slots, whose number the throttle changes while they are in use. Who has used one may
-//! have to let it rest.
+//! Slots limit how many files are worked on concurrently. The throttle changes their number while they are in use, and
+//! may make a slot rest after each use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// As many as the newest [`Pace`] says.
+/// A pool of as many slots as the latest [`Pace`] allows.
 #[derive(Debug)]
 pub struct Slots {
     count: Mutex<Count>,
     changed: Notify,
 }
 
-/// No rest is longer: a large file may have taken minutes.
+/// The longest rest. A rest grows with the time worked, and a large file may take minutes.
 const REST_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -24,15 +24,15 @@ struct Count {
     taken: u32,
     pace: Pace,
     overlap: Duration,
-    /// Taken since the last time that somebody asked.
+    /// Whether a slot was taken since the last call of [`Slots::were_used`].
     used: bool,
 }
 
-/// Leave to work on a file.
+/// Permission to work on one file.
 #[derive(Debug)]
 pub struct Slot {
     slots: Arc<Slots>,
-    /// Since it was taken, or has rested.
+    /// When the slot was taken, or last rested.
     working_since: Mutex<Instant>,
     waited: Duration,
 }
@@ -43,7 +43,7 @@ impl Slot {
         self.slots.count.lock().overlap
     }
 
-    /// Rests as after a file: between parts of a long work, with nothing locked.
+    /// Rests as a slot does after a file. Call it between the parts of a long job, with no lock held.
     pub async fn pause(&self) {
         let worked = self.working_since.lock().elapsed();
         let factor = self.slots.count.lock().pace.rest;
@@ -53,7 +53,7 @@ impl Slot {
         }
     }
 
-    /// So much of the time was no work, and has cost nobody anything.
+    /// Subtracts time spent waiting, so that it earns no rest.
     pub fn waited(&mut self, time: Duration) {
         self.waited += time;
     }
@@ -75,12 +75,13 @@ impl Drop for Slot {
 }
 
 impl Slots {
-    /// As many as can be, for work that nobody else would feel.
+    /// The most slots, without rests: for work that disturbs no application.
     pub fn unthrottled() -> Arc<Self> {
         Self::new(Pace::at_once(PARALLEL_MAX), Duration::ZERO)
     }
 
-    /// As many, for work within an application's own client: somebody is always there.
+    /// The most slots, but with rests: for work inside a mount's own client, where an application counts as always
+    /// active.
     pub fn beside_an_application() -> Arc<Self> {
         Self::new(Pace { parallel: PARALLEL_MAX, rest: 1 }, Duration::ZERO)
     }
@@ -89,7 +90,7 @@ impl Slots {
         Arc::new(Self { count: Mutex::new(Count { taken: 0, pace, overlap, used: false }), changed: Notify::new() })
     }
 
-    /// Those taken beyond the new number are not given back before their files are done.
+    /// Sets the pace. If more slots are taken than it allows, they stay taken until their files are done.
     pub fn allow(&self, pace: Pace, overlap: Duration) {
         let was = {
             let mut count = self.count.lock();
@@ -101,7 +102,7 @@ impl Slots {
         }
     }
 
-    /// Sleeps, unless there is no need for rests any more.
+    /// Sleeps for `time`, or until the pace no longer asks for rests.
     async fn rest(&self, time: Duration) {
         let until = Instant::now() + time;
         loop {
@@ -125,7 +126,7 @@ impl Slots {
         used
     }
 
-    /// Whether nobody would feel more work at once than there are slots.
+    /// Whether the pace asks for no rests, so that extra concurrent work would disturb no application.
     pub fn is_alone(&self) -> bool {
         self.count.lock().pace.rest == 0
     }

@@ -1,8 +1,9 @@
-//! Contents of small files, and which of them may still be believed.
+//! Caches the contents and attributes of small files.
 //!
-//! A content is believed for the time that the caller says, counted from the *sending* of the request whose reply brought or confirmed it.
-//! Own changes drop it when they begin, and until they have ended nothing is kept; a reply to a request sent before the
-//! end of a change is not kept either, for it may tell of the time before. Pure: the time is an argument.
+//! An entry is valid for a time that the caller chooses, counted from the *sending* of the request whose reply brought
+//! or confirmed it. A change by this client drops the entry when it begins, and nothing is cached for the inode until
+//! it ends. The reply to a request that was sent before that end is not cached either, because it may show the old
+//! state. This module reads no clock: the time is an argument.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 
 /// What an entry costs besides its bytes.
 const ENTRY_BYTES: u64 = 512;
-/// Changes remembered at most, not counting those under way; each is some 60 bytes.
+/// The most ended changes that are remembered; each takes about 60 bytes.
 const CHANGES_MAX: usize = 4096;
 /// A change whose caller went away may reach a brick until the connection gives up on it (`network.frame-timeout`).
 const ABANDONED_FOR: Duration = Duration::from_secs(1800);
@@ -48,17 +49,17 @@ pub(super) struct Cache {
 #[derive(Default)]
 struct Inner {
     entries: HashMap<Gfid, Entry>,
-    /// By last use, oldest first.
+    /// The entries by last use, oldest first.
     order: BTreeMap<UseCount, Gfid>,
     bytes: u64,
     uses: UseCount,
     change: ChangeCount,
-    /// Replies to requests sent before this change are not kept, whatever they are about.
+    /// Replies to requests sent before this change are not cached, for any inode.
     floor: ChangeCount,
     changes: HashMap<Gfid, Change>,
-    /// When ended changes are forgotten next, if above [`CHANGES_MAX`].
+    /// The size of `changes` at which ended changes are next dropped, if it is above [`CHANGES_MAX`].
     changes_limit: usize,
-    /// Own removals of names change link counts of inodes that are not known.
+    /// Counts this client's removals of names. Each may change the link count of an inode that is not known here.
     names: RemovalCount,
 }
 
@@ -85,18 +86,18 @@ impl Cache {
         Self { bytes_max, inner: Mutex::default() }
     }
 
-    /// To be taken before a request is sent whose reply is then given to [`Self::keep`] or [`Self::confirm`].
+    /// Call it before sending a request, and pass the result to [`Self::keep`] or [`Self::confirm`] with the reply.
     pub(super) fn sent(&self, now: Instant) -> Sent {
         let inner = self.inner.lock();
         Sent { at: now, change: inner.change, names: inner.names, uses: inner.uses }
     }
 
-    /// Whether there is a content, believed or not: a reply's attributes tell whether it is current.
+    /// Whether contents are cached, even expired ones. The attributes in a reply can make those valid again.
     pub(super) fn contains(&self, gfid: Gfid) -> bool {
         self.inner.lock().entries.get(&gfid).is_some_and(|entry| entry.data.is_some())
     }
 
-    /// Takes the contents that came with `stat`.
+    /// Caches the contents that came with `stat`, unless the reply may be stale.
     pub(super) fn keep(&self, stat: &Iatt, data: &Bytes, sent: Sent) {
         if data.len() as u64 != stat.size {
             return;
@@ -106,13 +107,13 @@ impl Cache {
         if inner.is_settled(stat.gfid, sent)
             && inner.entries.get(&stat.gfid).is_none_or(|known| known.believed_from <= sent.at)
         {
-            // The bytes are a slice of a whole record: keep only them alive.
+            // Copy the bytes: a slice would keep its whole record in memory.
             inner.insert(stat, Some(Bytes::copy_from_slice(data)), sent, self.bytes_max);
         }
     }
 
-    /// A reply told the attributes: what is kept is current, or it goes. `remembers`: they are worth keeping alone, for files that
-    /// are opened while the kernel has their contents.
+    /// Renews the entry if the attributes from a reply match it, and drops it otherwise. With `remembers`, attributes
+    /// are also cached without contents, for files that are opened while the kernel has their contents.
     pub(super) fn confirm(&self, stat: &Iatt, sent: Sent, remembers: bool) {
         let mut inner = self.inner.lock();
         inner.compare(stat, sent);
@@ -136,7 +137,7 @@ impl Cache {
         }
     }
 
-    /// The contents and attributes, when they may be believed now.
+    /// The contents and attributes, if they are cached and have not expired.
     pub(super) fn read(&self, gfid: Gfid, now: Instant, timeout: Duration) -> Option<(Bytes, Iatt)> {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
@@ -150,20 +151,20 @@ impl Cache {
         Some((data, entry.stat))
     }
 
-    /// The attributes that the contents came with, when those may be believed: enough to open the file.
+    /// The cached attributes, if they have not expired. The link count may be stale, but they suffice to open the file.
     pub(super) fn peek(&self, gfid: Gfid, now: Instant, timeout: Duration) -> Option<Iatt> {
         let inner = self.inner.lock();
         inner.entries.get(&gfid).filter(|entry| entry.is_believed(timeout, now)).map(|entry| entry.stat)
     }
 
-    /// As [`Self::peek`], for who asks for the attributes: own removals of names may have changed the link count.
+    /// Like [`Self::peek`], but `None` if this client has since removed a name, which may have changed the link count.
     pub(super) fn attributes(&self, gfid: Gfid, now: Instant, timeout: Duration) -> Option<Iatt> {
         let inner = self.inner.lock();
         let entry = inner.entries.get(&gfid).filter(|entry| entry.is_believed(timeout, now))?;
         (entry.names == inner.names).then_some(entry.stat)
     }
 
-    /// An own change of the inode is about to be sent.
+    /// Records that this client is about to send a change of the inode.
     pub(super) fn begin_change(&self, gfid: Gfid) {
         let mut inner = self.inner.lock();
         inner.remove(gfid);
@@ -174,7 +175,7 @@ impl Cache {
         change.last = number;
     }
 
-    /// The change was answered.
+    /// Records that a change has got its reply.
     pub(super) fn end_change(&self, gfid: Gfid, now: Instant) {
         let mut inner = self.inner.lock();
         inner.change.0 += 1;
@@ -191,7 +192,7 @@ impl Cache {
         inner.bound_changes(now);
     }
 
-    /// The change was sent, and nobody waits for its answer.
+    /// Ends a change whose caller no longer waits for the reply. It may still reach a brick.
     pub(super) fn abandon_change(&self, gfid: Gfid, now: Instant) {
         if let Some(change) = self.inner.lock().changes.get_mut(&gfid) {
             change.abandoned_until = Some(now + ABANDONED_FOR);
@@ -199,18 +200,18 @@ impl Cache {
         self.end_change(gfid, now);
     }
 
-    /// A removal of a name begins or has ended.
+    /// Records that the removal of a name begins or has ended.
     pub(super) fn names_changed(&self) {
         self.inner.lock().names.0 += 1;
     }
 
-    /// The inode was changed.
+    /// Invalidates the inode's entry, and the replies for it that are in flight.
     pub(super) fn forget(&self, gfid: Gfid, now: Instant) {
         self.begin_change(gfid);
         self.end_change(gfid, now);
     }
 
-    /// Anything may have changed.
+    /// Invalidates all entries, and all replies that are in flight.
     pub(super) fn clear(&self) {
         let mut inner = self.inner.lock();
         inner.entries.clear();
@@ -240,7 +241,8 @@ impl Inner {
         }
     }
 
-    /// Of two replies that were under way together and disagree, either may be the newer one, and the caller has both. So none is kept.
+    /// Drops the entry if it disagrees with a reply that was in flight at the same time. Either may be the newer one,
+    /// and the caller has seen both, so neither is cached.
     fn compare(&mut self, stat: &Iatt, sent: Sent) {
         if self.entries.get(&stat.gfid).is_some_and(|entry| entry.arrived > sent.uses && !is_same(&entry.stat, stat)) {
             self.remove(stat.gfid);
@@ -250,7 +252,8 @@ impl Inner {
         }
     }
 
-    /// Makes room by forgetting what was not used for longest. What is larger than all room is not kept.
+    /// Inserts an entry, and evicts the least recently used ones to make room. An entry larger than the cache is
+    /// dropped.
     fn insert(&mut self, stat: &Iatt, data: Option<Bytes>, sent: Sent, bytes_max: u64) {
         let gfid = stat.gfid;
         self.remove(gfid);
@@ -272,7 +275,7 @@ impl Inner {
         debug_assert_eq!(self.order.len(), self.entries.len(), "each entry is listed once by its last use");
     }
 
-    /// Whether the reply to a request sent then tells of a time after all own changes of the inode.
+    /// Whether the request was sent after all of this client's changes of the inode had ended.
     fn is_settled(&self, gfid: Gfid, sent: Sent) -> bool {
         sent.change >= self.floor
             && self.changes.get(&gfid).is_none_or(|change| {
@@ -282,13 +285,13 @@ impl Inner {
             })
     }
 
-    /// Forgets old changes; requests that were under way then tell nothing any more.
+    /// Forgets ended changes if there are too many. Replies that are in flight can then no longer be cached.
     fn bound_changes(&mut self, now: Instant) {
         if self.changes.len() < self.changes_limit.max(CHANGES_MAX) {
             return;
         }
         self.changes.retain(|_, change| change.running > 0 || change.abandoned_until.is_some_and(|until| now < until));
-        // Those under way stay: many of them must not be looked at again by every change.
+        // Running changes stay. Raise the limit, so that not every change scans them again.
         self.changes_limit = 2 * self.changes.len();
         self.floor = self.change;
     }

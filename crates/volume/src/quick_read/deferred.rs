@@ -1,10 +1,12 @@
-//! Files that applications have open and the bricks have not: opened below at the first need, once.
+//! Deferred opens: files that an application has open but the bricks do not. Each is opened below once, when first
+//! needed.
 //!
-//! Such a file must not vanish when another client removes it. A brick says so beforehand to the clients that it has told about the file
-//! lately and that have not given that up since. So a file waits for [`WAITS_AT_MOST`], and no longer than until anything of it is recalled.
+//! Such a file must stay readable when another client removes it. A brick sends a recall before the removal, but only
+//! to clients that it has lately told about the file and has not recalled it from since. An open is therefore deferred
+//! for at most [`WAITS_AT_MOST`], and only until anything of the file is recalled.
 //!
-//! The layer's own fds are numbers from [`OWN`] on, which no layer below reaches by counting; all others are the child's
-//! and pass as they are.
+//! This layer's own fds start at [`OWN`], and the layers below never count that high. All other fds are the child's and
+//! pass unchanged.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -17,16 +19,17 @@ use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, PROMISED_FOR};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The first own number. Distribute's are below.
+/// The first fd number of this layer. Distribute's numbers are lower.
 const OWN: i64 = mortar_distribute::FDS_END;
-/// Opens under way at once when many files must be opened together.
+/// The most concurrent opens when many files must be opened together.
 const OPENS_MAX: usize = 64;
-/// What a brick has told may be [`PROMISED_FOR`] old when a file is opened here, and for as long again it knows whom it has told.
+/// The longest that an open is deferred. The cached attributes may already be [`PROMISED_FOR`] old at the open, and a
+/// brick remembers the client only for as long again.
 const WAITS_AT_MOST: Duration = Duration::from_secs(PROMISED_FOR.as_secs() / 2);
-/// How often it is looked whether a file has waited for so long.
+/// How often deferred opens are checked against [`WAITS_AT_MOST`].
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// An open below, shared by all who need it.
+/// An open in the layer below, shared by all requests that need it.
 type Opening = Shared<BoxFuture<'static, Outcome<Fd>>>;
 
 pub(super) const fn is_own(fd: Fd) -> bool {
@@ -51,18 +54,18 @@ pub(super) struct Fds {
 struct Table {
     last: i64,
     files: HashMap<Fd, File>,
-    /// Those of `files` that are not open below yet, by inode.
+    /// The entries of `files` that are not open below yet, by inode.
     waiting: BTreeSet<(Gfid, Fd)>,
-    /// Somebody looks how long they wait.
+    /// Whether the [`watch`] task is running.
     is_watched: bool,
-    /// Removals of names under way: what is opened now must not wait.
+    /// How many removals of names are running. No open is deferred meanwhile.
     removals: usize,
 }
 
 struct File {
     opener: Opener,
     opening: Option<Opening>,
-    /// When it was opened here, or could not be opened below.
+    /// When the open was deferred, or last failed below.
     since: Instant,
 }
 
@@ -71,7 +74,7 @@ impl Fds {
         Arc::new(Self { child, table: Mutex::default() })
     }
 
-    /// A new fd that is open nowhere; `None` while names are removed.
+    /// Defers an open and returns its fd; `None` while a name is being removed.
     pub(super) fn defer(self: &Arc<Self>, opener: Opener) -> Option<Fd> {
         let mut table = self.table.lock();
         if table.removals > 0 {
@@ -92,12 +95,12 @@ impl Fds {
         self.table.lock().files.get(&fd).map(|file| file.opener.gfid).ok_or_else(|| Errno::EBADF.into())
     }
 
-    /// Whether the bricks know nothing of it.
+    /// Whether the open of this fd is still deferred.
     pub(super) fn is_waiting(&self, fd: Fd) -> bool {
         self.table.lock().files.get(&fd).is_some_and(|file| file.opening.is_none())
     }
 
-    /// The child's fd for any fd; an own one is opened if it is not.
+    /// The child's fd for any fd. Performs the open if it is still deferred.
     pub(super) async fn resolve(self: &Arc<Self>, fd: Fd) -> Outcome<Fd> {
         if !is_own(fd) {
             return Ok(fd);
@@ -106,7 +109,7 @@ impl Fds {
         opening.await
     }
 
-    /// Takes an own fd out; what is left is to close the child's, when the opening comes to one.
+    /// Forgets an own fd. Returns its open below, if that was started: the caller must close the resulting fd.
     pub(super) fn remove(&self, fd: Fd) -> Outcome<Option<Opening>> {
         let mut table = self.table.lock();
         let file = table.files.remove(&fd).ok_or(Errno::EBADF)?;
@@ -114,8 +117,8 @@ impl Fds {
         Ok(file.opening)
     }
 
-    /// Opens those that wait for one inode, or all; `None` when there are none. What is recalled of a file while it is opened is not
-    /// believed any more, so the recall may be answered only then.
+    /// Returns a future that performs the deferred opens of one inode, or of all; `None` if there are none. After a
+    /// recall the brick no longer warns of a removal, so the recall may be answered only when the future is done.
     pub(super) fn open_waiting(self: &Arc<Self>, gfid: Option<Gfid>) -> Option<impl Future<Output = ()> + use<>> {
         let waiting: Vec<Fd> = {
             let waiting = &self.table.lock().waiting;
@@ -125,7 +128,7 @@ impl Fds {
         (!waiting.is_empty()).then(|| self.open_some(waiting))
     }
 
-    /// Whether any file goes on waiting. Begins to open those that have waited long enough.
+    /// Starts the opens that have been deferred for too long. Returns true if any file is not open below yet.
     fn open_old(self: &Arc<Self>) -> bool {
         let mut table = self.table.lock();
         let is_old = |fd: &Fd| table.files.get(fd).is_some_and(|file| file.since.elapsed() >= WAITS_AT_MOST);
@@ -143,7 +146,8 @@ impl Fds {
         opening.buffer_unordered(OPENS_MAX).for_each(|_| std::future::ready(()))
     }
 
-    /// Opens all that wait and lets none wait until the guard is dropped. A file that cannot be opened goes on waiting.
+    /// Performs all deferred opens, and defers no new ones until the guard is dropped. An open that fails stays
+    /// deferred.
     pub(super) async fn open_all(self: &Arc<Self>) -> NoneWaits {
         self.table.lock().removals += 1;
         let guard = NoneWaits(Arc::clone(self));
@@ -153,8 +157,8 @@ impl Fds {
         guard
     }
 
-    /// Begins to open, or joins who has begun; `None` for an fd that is not there. It runs in a task of its own: when
-    /// the caller goes away, the child's fd must still be known.
+    /// Starts the open below, or joins the one that has started; `None` for an unknown fd. The open runs in its own
+    /// task, so that the child's fd is recorded even if the caller goes away.
     fn open(self: &Arc<Self>, fd: Fd) -> Option<Opening> {
         let mut table = self.table.lock();
         let file = table.files.get_mut(&fd)?;
@@ -173,7 +177,7 @@ impl Fds {
         Some(opening)
     }
 
-    /// If it was refused, the next who needs it tries again.
+    /// Records the result of an open. After a failure, the next request that needs the file tries again.
     fn tried(&self, gfid: Gfid, fd: Fd, is_open: bool) {
         let mut table = self.table.lock();
         if is_open {
@@ -184,7 +188,7 @@ impl Fds {
     }
 }
 
-/// Opens what has waited long enough, until nothing waits.
+/// Performs the opens that have been deferred for too long, until no deferred open is left.
 async fn watch(fds: Weak<Fds>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;

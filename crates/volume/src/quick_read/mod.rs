@@ -1,12 +1,12 @@
 //! Small files in one round trip (GlusterFS's `performance/quick-read` and `performance/open-behind`).
 //!
-//! A lookup also brings the contents of a small file; open, read and close of it are then answered here. The bricks
-//! learn of the open file when something needs it there: a lock, a read after the contents may not be believed any more,
-//! or, before it happens, the removal of a name, after which it could not be opened. Where another client may remove the file without
-//! this one being told, they learn of it as well ([`deferred`]).
+//! A lookup also fetches the contents of a small file, and this layer then answers its open, read and close. The file
+//! is opened on the bricks only when needed: for a lock, for a read after the cache has expired, or before a name is
+//! removed, because it could not be opened afterwards. It is also opened when another client could remove it without a
+//! recall to this client ([`deferred`]).
 //!
-//! What is kept is believed until the bricks recall it or, where they promise nothing, for `cache-timeout`; by this client
-//! never across a change of its own.
+//! The cache is valid until the bricks recall it or their promise ends. With bricks that promise nothing, it is valid
+//! for `cache-timeout`. A change by this client always invalidates it.
 
 mod cache;
 mod deferred;
@@ -43,7 +43,7 @@ pub use options::Options;
 /// Inodes remembered as locked, 16 bytes each.
 const LOCKED_MAX: usize = 65_536;
 
-/// The layer.
+/// The quick-read layer.
 pub struct QuickRead {
     core: Arc<Core>,
 }
@@ -55,12 +55,12 @@ struct Core {
     names: Names,
     fds: Arc<Fds>,
     locked: Locked,
-    /// Of the child's fds those that were opened with O_DIRECT.
+    /// The child's fds that were opened with O_DIRECT.
     direct: Mutex<HashSet<Fd>>,
     sink: ArcSwapOption<Above>,
 }
 
-/// Where upcalls go on to.
+/// The layer above, to which upcalls are forwarded.
 struct Above(Arc<dyn UpcallSink>);
 
 impl QuickRead {
@@ -129,7 +129,7 @@ impl Fops for QuickRead {
 impl Core {
     async fn lookup(&self, ctx: &Context, mut request: Lookup) -> Outcome<Reply> {
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::CONTENT)) {
-            // The caller's own business.
+            // The caller asks for the contents itself, so the reply must keep them.
             return self.child.call(ctx, request.into()).await;
         }
         let sent = self.cache.sent(Instant::now());
@@ -153,8 +153,8 @@ impl Core {
         Ok(reply.into())
     }
 
-    /// A listing asked with the key of the contents brings them for small files, and the caller does not see them; how
-    /// small is decided here.
+    /// If the caller sets [`keys::CONTENT`], the listing also fetches the contents of small files. This layer sets the
+    /// size limit, caches the contents and removes them from the reply.
     async fn readdirp(&self, ctx: &Context, mut request: Readdirp) -> Outcome<Reply> {
         if let Some(xdata) = request.xdata.as_mut().filter(|xdata| xdata.contains(keys::CONTENT)) {
             if self.options.file_bytes_max == 0 {
@@ -174,18 +174,19 @@ impl Core {
         Ok(reply.into())
     }
 
-    /// Also lets go of what is kept when the name is removed.
+    /// Remembers where the name leads. This also lets a removal of the name drop the cached contents.
     fn note_name(&self, parent: Gfid, name: &Bytes, stat: &Iatt) {
         let fits = stat.is_regular() && stat.size <= self.options.file_bytes_max;
         self.names.note(parent, name, Hint { gfid: stat.gfid, fits });
     }
 
-    /// How long contents are believed without asking the bricks.
+    /// How long cached contents are valid without asking the bricks.
     fn believed_for(&self) -> Duration {
         if self.child.promises() { PROMISED_FOR } else { self.options.cache_timeout }
     }
 
-    /// Not where it is kept already: the attributes in the reply tell whether that is current.
+    /// Whether the lookup should fetch the contents. It does not if they are cached: the attributes in the reply then
+    /// show whether they are current.
     fn wants_contents(&self, request: &Lookup) -> bool {
         if self.options.file_bytes_max == 0 {
             return false;
@@ -224,7 +225,7 @@ impl Core {
         {
             let Open { gfid, flags, xdata } = request.clone();
             if let Some(fd) = self.fds.defer(Opener { ctx: ctx.clone(), gfid, flags, xdata }) {
-                // What was recalled before the file was among those that wait has not had it opened.
+                // A recall that came just before `defer` did not see this fd, so check the cache again.
                 let is_promised = self.cache.peek(gfid, Instant::now(), self.believed_for()).is_some();
                 if !is_promised && let Err(failure) = self.fds.resolve(fd).await {
                     self.release(ctx, Release { gfid, fd, xdata: None }).await?;
@@ -236,7 +237,7 @@ impl Core {
         self.child.call(ctx, request.into()).await
     }
 
-    /// The attributes, which are enough to open the file here.
+    /// The attributes that are needed to answer an open here; `None` if they are not available.
     async fn known_to_open(&self, ctx: &Context, gfid: Gfid) -> Option<Iatt> {
         let peek = || self.cache.peek(gfid, Instant::now(), self.believed_for());
         let known = peek();
@@ -252,17 +253,17 @@ impl Core {
     /// Asks for the attributes and, if they are not too long, the contents.
     async fn learn_anew(&self, ctx: &Context, gfid: Gfid) {
         let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
-        // A failure is found again by what comes next.
+        // Ignore a failure: the request that follows meets it again.
         let _ = self.lookup(ctx, lookup).await;
     }
 
-    /// Whether reads of it may be served from here. Without lazy opens all are the child's fds; with them, those that
-    /// are the child's were opened otherwise than for plain reading, or before there were contents.
+    /// Whether reads through this fd may be served from the cache. Without lazy opens, all fds are the child's. With
+    /// lazy opens, a child's fd was not opened for plain reading, or was opened before anything was cached.
     fn may_serve(&self, fd: Fd) -> bool {
         is_own(fd) || !self.options.lazy_open && !self.direct.lock().contains(&fd)
     }
 
-    /// O_DIRECT: what is kept is not for this file.
+    /// Opens with O_DIRECT. Reads through such an fd bypass the cache.
     async fn open_direct(&self, ctx: &Context, request: Open) -> Outcome<Reply> {
         let mut reply = self.pass(ctx, request.into()).await?;
         if let Reply::OpenReply(reply) = &mut reply {
@@ -302,7 +303,7 @@ impl Core {
             if let Some(stat) = self.cache.attributes(gfid, Instant::now(), self.believed_for()) {
                 return Ok(StatReply { stat, xdata: None }.into());
             }
-            // It is opened before it loses a name, so the inode is found without an open file.
+            // A deferred open is performed before the file loses a name, so a stat by gfid still finds the inode.
             return self.stat(ctx, Stat { gfid, xdata: request.xdata }).await;
         }
         request.fd = self.fds.resolve(request.fd).await?;
@@ -318,12 +319,12 @@ impl Core {
                 request.fd = fd;
                 self.child.call(ctx, request.into()).await
             }
-            // It never came to be open.
+            // The open failed, so there is nothing to close.
             Err(_) => Ok(AckReply { xdata: None }.into()),
         }
     }
 
-    /// What is done below, with the child's fds; own contents that it changes are dropped.
+    /// Passes a request down with the child's fds, and invalidates what it changes.
     async fn pass(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         for (fd, _) in request.fds_mut().into_iter().flatten() {
             *fd = self.fds.resolve(*fd).await?;
@@ -333,7 +334,7 @@ impl Core {
         }
         match &request {
             Request::Lk(request) => self.locked.note(request.gfid),
-            // Before the child can give the number to another file.
+            // Forget the fd before the child can reuse its number.
             Request::Release(request) => drop(self.direct.lock().remove(&request.fd)),
             _ => {}
         }
@@ -348,7 +349,7 @@ impl Core {
                 if flags & O_DIRECT != 0 {
                     self.direct.lock().insert(reply.fd);
                 }
-                // It may have been there before, and have been truncated.
+                // The CREATE may have truncated an existing file.
                 self.cache.forget(reply.stat.gfid, Instant::now());
             }
             return reply;
@@ -359,8 +360,8 @@ impl Core {
         reply
     }
 
-    /// A name goes, and its inode perhaps with it: whatever waits to be opened is opened first. All of them, because
-    /// which inode the name is now only the bricks know.
+    /// Removes a name, and perhaps its inode. All deferred opens are performed first, because only the bricks know
+    /// which inode the name leads to now.
     async fn remove(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let _none_waits = self.fds.open_all().await;
         let touched = match &request {
@@ -390,12 +391,12 @@ impl Core {
         }
         self.cache.forget(recalled.gfid, Instant::now());
         if recalled.flags & !(Recalled::LOCKS | Recalled::SOLE) != 0 {
-            // The brick does not tell of what follows, and the next may be the file's removal.
+            // The brick sends no further recalls for the file, and the next change may remove it.
             self.open_before(Some(recalled.gfid), release);
         }
     }
 
-    /// Has the bricks open what waits for that, of one inode or all, before a recall is answered.
+    /// Performs the deferred opens of one inode, or of all, before the recall is answered.
     fn open_before(&self, gfid: Option<Gfid>, release: &RecallGuard) {
         if let Some(opened) = self.fds.open_waiting(gfid) {
             let release = release.clone();
@@ -427,15 +428,15 @@ impl Core {
     }
 }
 
-/// Inodes that POSIX locks were asked for: closing any of their fds gives those of the process back, so a flush must
-/// reach the bricks even through an fd that is not open there.
+/// Inodes on which a POSIX lock was requested. Closing any fd of such an inode releases the process's locks, so a flush
+/// must reach the bricks even if the fd's open is deferred.
 #[derive(Default)]
 struct Locked(Mutex<LockedInodes>);
 
 #[derive(Default)]
 struct LockedInodes {
     gfids: HashSet<Gfid>,
-    /// More than are remembered: any may be.
+    /// The set has overflowed, so every inode counts as locked.
     too_many: bool,
 }
 
@@ -455,7 +456,7 @@ impl Locked {
     }
 }
 
-/// Own changes of up to two inodes, from before they are sent until they are answered.
+/// Guards this client's change of up to two inodes, from before it is sent until its reply.
 struct Change<'a> {
     cache: &'a Cache,
     gfids: [Option<Gfid>; 2],
@@ -484,7 +485,7 @@ impl Drop for Change<'_> {
     }
 }
 
-/// Hears the child.
+/// Receives the upcalls of the layer below.
 struct Below(Weak<Core>);
 
 impl UpcallSink for Below {

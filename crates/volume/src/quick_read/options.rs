@@ -1,4 +1,4 @@
-//! What the layer is told: the options of `performance/quick-read` in a volfile, and whether opens wait.
+//! The options of `performance/quick-read` in a volfile, and whether opens are deferred.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use mortar_client::section::{BadValue, Reader, bytes};
 use mortar_logic::values::is_on;
 use mortar_wire::volfile::VolfileVolume;
 
-/// More of a file than this is never asked for: the most that GlusterFS lets `max-file-size` be (`quick-read.c`).
+/// The upper limit of `max-file-size`, as in GlusterFS (`quick-read.c`).
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Options of the layer. [`Options::new`] has the defaults of GlusterFS 10.
@@ -14,13 +14,13 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct Options {
     /// The layer's name (`imap0-quick-read`).
     pub name: String,
-    /// Contents kept at most, bytes.
+    /// The size of the cache in bytes.
     pub cache_bytes_max: u64,
-    /// Files above are not kept, bytes; 0 keeps nothing.
+    /// The size of the largest file that is cached, in bytes; 0 caches no contents.
     pub file_bytes_max: u64,
-    /// How long contents are believed without asking the bricks whether they are current.
+    /// How long cached contents are valid if the bricks promise no recalls.
     pub cache_timeout: Duration,
-    /// Answer opens from what is kept and open really when it is needed (`performance/open-behind`).
+    /// Answer opens from the cache, and open on the bricks only when needed (`performance/open-behind`).
     pub lazy_open: bool,
 }
 

@@ -1,26 +1,26 @@
-//! What the layer needs to know of requests of all kinds: which opens may wait, and what is changed.
+//! Classifies requests: which opens may be deferred, and which inodes a request changes.
 
 use mortar_types::fop::LockCmd;
 use mortar_types::open_flags::{O_ACCMODE, O_DIRECT, O_TRUNC};
 use mortar_types::{Gfid, Request};
 
-/// Whether a file opened so can be served from kept contents.
+/// Whether an open with these flags may be deferred and served from the cache.
 pub(super) const fn may_wait(open_flags: u32) -> bool {
     open_flags & (O_ACCMODE | O_TRUNC | O_DIRECT) == 0
 }
 
-/// The inode whose contents or attributes a request changes, when the request names it. Taking a POSIX lock counts: what
-/// its holder before wrote must be seen.
+/// The inode whose contents or attributes a request changes, if the request names it. Taking a POSIX lock counts,
+/// because the new holder must see what the previous holder wrote.
 pub(super) const fn changed_by(request: &Request) -> Option<Gfid> {
     let locks = matches!(request, Request::Lk(lk) if !matches!(lk.cmd, LockCmd::Get));
     if locks || request.effect().is_change() { request.gfid() } else { None }
 }
 
-/// Whether it may take the last name of an inode that it does not name by gfid.
+/// Whether the request may remove the last name of a file whose gfid it does not carry.
 pub(super) const fn removes_a_file(request: &Request) -> bool {
     match request {
         Request::Unlink(_) | Request::Rename(_) | Request::Put(_) => true,
-        // Of a whole tree.
+        // This flag removes a whole tree.
         Request::Rmdir(r) => r.flags & 1 != 0,
         _ => false,
     }

@@ -55,7 +55,7 @@ impl Volume {
         Client { fops: QuickRead::new(options, self.replicate()), ctx: Context::default() }
     }
 
-    /// Lets kept locks go and forgets what the bricks have seen.
+    /// Waits until kept locks are released, and clears the bricks' logs.
     async fn settle(&self) {
         tokio::time::sleep(10 * SECOND).await;
         self.seen();
@@ -134,7 +134,7 @@ impl Client {
         self.fop(Unlink { parent: Gfid::ROOT, name: name(file), flags: 0, xdata: None }).await.unwrap();
     }
 
-    /// As `cat` through a mount.
+    /// Sends the requests that `cat` causes on a mount.
     async fn cat(&self, file: &str) -> Bytes {
         let gfid = self.lookup(file).await.unwrap().stat.gfid;
         let fd = self.open(gfid, 0).await.unwrap();
@@ -316,7 +316,7 @@ async fn contents_of_a_lookup_that_began_before_a_write_are_not_kept() {
     let (volume, gfid) = Volume::new().await;
     let client = volume.client();
     let writer = client.open(gfid, 1).await.unwrap();
-    // Looked at by the bricks after 0.1 s, answered after 0.2 s: the write comes in between.
+    // The bricks do the lookup after 0.1 s and reply after 0.2 s. The write comes in between.
     volume.bricks.iter().for_each(|brick| brick.set_delay(|| SECOND / 10));
     let lookup = client.lookup("f");
     let write = async {
@@ -495,7 +495,7 @@ async fn contents_are_looked_up_where_only_attributes_are_known() {
     assert_eq!(volume.seen(), vec![vec![FopKind::Lookup]; 3]);
 }
 
-/// Says so when it is dropped.
+/// Sets its flag when it is dropped.
 struct Answered(Arc<AtomicBool>);
 
 impl Drop for Answered {

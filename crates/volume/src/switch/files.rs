@@ -1,4 +1,4 @@
-//! Open files and directories as applications know them, and where each is open below.
+//! The files and directories that applications have open, and the graph in which each is open.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ const CREATING_FLAGS: u32 = 0o100 | 0o200 | 0o1000;
 /// One open file or directory.
 pub(super) struct File {
     pub(super) gfid: Gfid,
-    /// `None` for a directory.
+    /// The open flags; `None` for a directory.
     flags: Option<u32>,
     bound: Mutex<Arc<Binding>>,
-    /// How far a directory's listing is.
+    /// The position of a directory's listing.
     pub(super) listing: Mutex<Listing>,
 }
 
-/// A file as it is open in one graph. Closed there when the last user is gone.
+/// A file's fd in one graph. It is closed there when the last reference is dropped.
 pub(super) struct Binding {
     top: Arc<dyn Fops>,
     pub(super) fd: Fd,
@@ -43,7 +43,7 @@ impl Binding {
         &self.top
     }
 
-    /// Closes it, and waits for that unless somebody else still uses it.
+    /// Closes the fd and waits for the reply. If a request still uses the binding, it is closed later, when dropped.
     pub(super) async fn close(self: Arc<Self>, ctx: &Context) -> Outcome<()> {
         let Some(mut last) = Arc::into_inner(self) else { return Ok(()) };
         last.closed = true;
@@ -63,14 +63,14 @@ impl Drop for Binding {
         }
         let (top, request) = (Arc::clone(&self.top), self.release());
         self.runtime.spawn(async move {
-            // Nobody can do anything about a failure, and the bricks close at the latest with their connection.
+            // A failure cannot be handled here, and the bricks close the file when the connection ends.
             let _ = top.call(&Context::default(), request).await;
         });
     }
 }
 
 impl File {
-    /// What has just been opened at `top`. `flags`: `None` for a directory.
+    /// A file that has just been opened in the graph of `top`. `flags` is `None` for a directory.
     pub(super) fn opened(top: &Arc<dyn Fops>, gfid: Gfid, flags: Option<u32>, fd: Fd) -> Self {
         let binding = bind(top, gfid, flags, fd);
         Self { gfid, flags, bound: Mutex::new(binding), listing: Mutex::default() }
@@ -84,7 +84,8 @@ impl File {
         self.flags.is_none()
     }
 
-    /// Opens it at `top` as well. As root, as connections open again: who opened it may have given up the right since.
+    /// Opens the file in the graph of `top` as well. It does so as root, like a reopen after a reconnect, because the
+    /// original caller may have lost the permission since.
     pub(super) async fn open_at(&self, top: &Arc<dyn Fops>) -> Outcome<Arc<Binding>> {
         let (ctx, gfid) = (Context::default(), self.gfid);
         let reply = match self.flags {
@@ -94,7 +95,8 @@ impl File {
         Ok(bind(top, gfid, self.flags, reply.fd))
     }
 
-    /// From now on it is used there, unless somebody else was first; the one that counts.
+    /// Uses this binding from now on, unless another task has already opened the file in the same graph. Returns the
+    /// binding in use.
     pub(super) fn rebind(&self, binding: Arc<Binding>) -> Arc<Binding> {
         debug_assert_eq!(binding.gfid, self.gfid, "an open file is the same inode in every graph");
         let mut bound = self.bound.lock();
@@ -110,7 +112,7 @@ fn bind(top: &Arc<dyn Fops>, gfid: Gfid, flags: Option<u32>, fd: Fd) -> Arc<Bind
     Arc::new(Binding { top, fd, gfid, is_directory, runtime, closed: false })
 }
 
-/// By the numbers that applications have.
+/// The open files, by the fds that applications have.
 #[derive(Default)]
 pub(super) struct Files {
     last: AtomicI64,

@@ -1,4 +1,4 @@
-//! Keeps a mounted volume at its newest volfile: what the volfile server tells, and what is asked for (`mount -o remount`).
+//! Keeps a mounted volume on its newest volfile, when the volfile server announces one or on `mount -o remount`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use super::{Core, Switch, TakeError, Taken};
 
-/// Requests for the newest volfile that wait.
+/// The most refresh requests that can be queued.
 const REFRESHES_MAX: usize = 16;
-/// After a change that had to be put off.
+/// The first pause before a change of the graph is retried. It doubles up to `RETRY_LONGEST`.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_LONGEST: Duration = Duration::from_secs(30);
 
-/// Told when the newest volfile is in use.
+/// Receives the result of a refresh, once the newest volfile is in use or was rejected.
 pub(super) type Refresh = oneshot::Sender<Result<(), Errno>>;
 
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +70,7 @@ impl Switch {
             };
             retry = None;
             for refresh in waiting.drain(..) {
-                // Who asked may be gone.
+                // The caller may have given up.
                 let _ = refresh.send(answer);
             }
         }

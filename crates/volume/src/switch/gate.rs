@@ -1,4 +1,4 @@
-//! Lets operations pass, and holds new ones back while those inside end.
+//! A gate that operations pass. Closing it blocks new operations while the running ones finish.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ pub(super) struct Gate {
     inside: AtomicUsize,
     closed: AtomicBool,
     opened: Notify,
-    /// The last one has left a closed gate.
+    /// Notified when the last operation leaves a closed gate.
     empty: Notify,
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Closed<'a>(&'a Gate);
 impl Gate {
     pub(super) async fn enter(&self) -> Pass<'_> {
         loop {
-            // Counted before looking, so that who closes after the look sees the count.
+            // Count first and check second, so that a task that closes the gate after the check sees the count.
             self.inside.fetch_add(1, Ordering::SeqCst);
             let pass = Pass(self);
             if !self.closed.load(Ordering::SeqCst) {
@@ -56,7 +56,7 @@ impl Gate {
 }
 
 impl Closed<'_> {
-    /// Waits until nobody is inside, at most `limit`; whether that is so.
+    /// Waits at most `limit` for all operations to leave. Returns true if they did.
     pub(super) async fn drained(&self, limit: Duration) -> bool {
         let drained = async {
             loop {

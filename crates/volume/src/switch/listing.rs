@@ -1,5 +1,5 @@
-//! Going on with a listing in another graph, whose offsets are others: it is begun anew there, and what the caller has had
-//! is left out. So a name that is there all the time is listed once, whatever moves meanwhile.
+//! Continues a directory listing in a new graph, where the old offsets are not valid. The listing restarts there and
+//! skips the names that the caller already has. A name that exists throughout is thus listed exactly once.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -8,33 +8,34 @@ use std::sync::Arc;
 use mortar_types::fop::Readdir;
 use mortar_types::{Context, Fd, Fops, Gfid, Outcome, Reply, Request};
 
-/// Names remembered of one listing at most, 24 bytes each; a longer one may show names again after a change of the graph.
+/// The most names remembered of one listing, 24 bytes each. A longer listing may repeat names after a change of the
+/// graph.
 const NAMES_MAX: usize = 1 << 20;
-/// How much is asked for at a time when a listing is gone through again.
+/// The size of each READDIR with which a listing is read again.
 const PAGE_BYTES: u32 = 128 << 10;
 
-/// Hashes of names. Two names that collide would hide one of them: 64 bits, and a key of this process.
+/// Hashes of names. A collision would hide a name, so they have 64 bits and a random key.
 type Names = HashSet<u64>;
 
-/// How far the listing of one open directory is.
+/// The position of the listing of one open directory.
 #[derive(Default)]
 pub(super) struct Listing {
     /// The offset behind the last entry that was given out, 0 at the beginning.
     at: u64,
-    /// What the graphs before gave out.
+    /// What earlier graphs returned; `None` if the graph has not changed during this listing.
     before: Option<Arc<Before>>,
-    /// Offsets of the graph now that were given out since it is the one.
+    /// The offsets that the current graph has returned.
     given: HashSet<u64>,
-    /// What to leave out now.
+    /// The names to skip in the current graph.
     skip: Arc<Names>,
 }
 
 /// A listing as earlier graphs gave it out.
 #[derive(Default)]
 struct Before {
-    /// Left out already then.
+    /// The names that were already skipped in the previous graph.
     skipped: Arc<Names>,
-    /// In order.
+    /// The hashes of the names, in listing order.
     names: Vec<u64>,
     /// An old offset, and how many of `names` lie before it.
     offsets: HashMap<u64, usize>,
@@ -72,7 +73,7 @@ impl Listing {
         }
     }
 
-    /// Whether its caller has had something of it.
+    /// Whether the caller has received any entries.
     pub(super) const fn is_under_way(&self) -> bool {
         self.at != 0
     }
@@ -104,7 +105,8 @@ pub(super) async fn list(
     }
 }
 
-/// Goes through what the caller has had of a listing in the graph that is left. To be called when nobody lists any more.
+/// Reads the listing again in the old graph, to record which names the caller has received. No other request may be
+/// listing the directory.
 pub(super) async fn remember(
     listing: &parking_lot::Mutex<Listing>,
     top: &Arc<dyn Fops>,
@@ -140,7 +142,7 @@ pub(super) async fn remember(
     Ok(())
 }
 
-/// Takes out known names; `true`: looked at.
+/// Removes the names in `skip` from the reply. Returns false if the reply is not a listing.
 fn leave_out(reply: &mut Reply, skip: &Names, hasher: &RandomState) -> bool {
     match reply {
         Reply::ReaddirReply(reply) => reply.entries.retain(|entry| !skip.contains(&hasher.hash_one(&entry.name[..]))),

@@ -1,5 +1,5 @@
-//! POSIX locks over a change of the graph: what is held is taken again by the same owner before anybody else can ask, and
-//! who waits goes on waiting.
+//! Carries POSIX locks over a change of the graph. Held locks are taken again for the same owner before any other
+//! request can run, and waiting lock requests keep waiting.
 
 use std::sync::Arc;
 
@@ -22,8 +22,9 @@ impl Core {
         outcome
     }
 
-    /// Waits where it began. When the graph has changed meanwhile, the lock is taken in the new one as well before the
-    /// caller hears of it; bricks that both graphs share have granted it to the same owner already.
+    /// Waits for a lock in the graph that was current at the start. If the graph changes meanwhile, the lock is also
+    /// taken in the new one before the caller gets the reply. Bricks that both graphs share have granted it to the same
+    /// owner already.
     pub(super) async fn wait_for_lock(self: &Arc<Self>, ctx: &Context, lk: Lk) -> Outcome<Reply> {
         loop {
             let (graph, binding) = {
@@ -71,14 +72,14 @@ impl Core {
     }
 }
 
-/// The request as one that asks for what its owner has already.
+/// Turns the request into one that takes again a lock that its owner already holds.
 pub(super) fn again(mut lk: Lk) -> Lk {
     lk.cmd = LockCmd::Set;
     lk.xdata = Some(lk.xdata.unwrap_or_default().with(keys::LOCK_AGAIN, Value::Int(1)));
     lk
 }
 
-/// The graph in which it waited is gone, not the lock refused.
+/// Whether the error means that the old graph is gone, rather than that the lock was refused.
 const fn is_lost(errno: Errno) -> bool {
     matches!(errno, Errno::ENOTCONN | Errno::EBADF | Errno::EBADFD | Errno::ESTALE)
 }

@@ -1,11 +1,11 @@
-//! The top of a mounted volume: changes over to another graph while applications go on (docs/adr/0006).
+//! The top of a mounted volume: changes over to another graph while applications keep running (docs/adr/0006).
 //!
-//! An operation passes a gate and goes to the graph of the moment. To change over, the gate is closed, those inside end,
-//! and everything that is open or locked is opened and locked in the new graph before the gate opens again: so at any
-//! time one graph works, and what an application sees is one operation that took a little longer. Only waits for POSIX
-//! locks are not waited for: they go on in the graph where they began, and are taken over when they end.
+//! Each operation passes a gate and goes to the current graph. To change over, the switch closes the gate, waits for
+//! the running operations, opens all files and takes all locks in the new graph, and opens the gate again. Only one
+//! graph works at a time, and an application only sees one operation that takes a little longer. The switch does not
+//! wait for blocked POSIX lock requests: they stay in the old graph and are carried over when they end.
 //!
-//! Callers must not drop an operation's future before it has ended: its rest would go on unseen by the gate.
+//! Callers must not drop an operation's future before it has ended: its remaining work would run outside the gate.
 
 mod files;
 mod follow;
@@ -38,7 +38,7 @@ const NEWEST_WITHIN: Duration = Duration::from_secs(3);
 /// The layer above all graphs of a volume.
 pub struct Switch {
     core: Arc<Core>,
-    /// One changes over at a time.
+    /// Held during a change of the graph, so that only one runs at a time.
     taking: tokio::sync::Mutex<()>,
     limits: Limits,
     heal: HealOnAccess,
@@ -55,9 +55,9 @@ struct Core {
     /// The POSIX locks that applications hold, by the fds of this layer.
     locks: Mutex<Book>,
     sink: ArcSwapOption<Above>,
-    /// Where the newest volfile is asked for, while somebody follows it.
+    /// The channel for refresh requests; set once [`Switch::follow`] runs.
     refreshes: ArcSwapOption<mpsc::Sender<follow::Refresh>>,
-    /// Counts graphs: only the upcalls of the latest go on.
+    /// Counts graphs. Only the upcalls of the latest graph are forwarded.
     serial: AtomicU64,
 }
 
@@ -81,12 +81,12 @@ impl Switch {
         Arc::new(Self { core, taking: tokio::sync::Mutex::default(), limits, heal })
     }
 
-    /// [`Graph::window_bytes`] of the graph of the moment.
+    /// [`Graph::window_bytes`] of the current graph.
     pub fn window_bytes(&self) -> usize {
         self.core.graph.load().window_bytes()
     }
 
-    /// The graph of the moment.
+    /// The current graph.
     pub fn graph(&self) -> Arc<Graph> {
         self.core.graph.load_full()
     }
@@ -106,7 +106,7 @@ impl Fops for Switch {
                 let asking = Context { takes_volfiles: true, ..ctx.clone() };
                 match self.core.pass(&asking, request.clone()).await {
                     Err(failure) if is_outdated(&failure) => {
-                        // Whatever comes of it: an old volume goes on as one that has not grown.
+                        // Retry even if the refresh fails. The old graph then works as if the volume had not grown.
                         drop(tokio::time::timeout(NEWEST_WITHIN, self.core.refresh()).await);
                         self.core.pass(ctx, request).await
                     }
@@ -143,7 +143,7 @@ impl Fops for Switch {
     }
 }
 
-/// What must not go by a volume that has grown since.
+/// Whether the request looks up or changes names, and so needs a new volfile if the volume has grown.
 const fn finds_names(request: &Request) -> bool {
     matches!(request, Request::Lookup(_)) || request.effect().changes_names()
 }
@@ -153,7 +153,7 @@ fn is_outdated(failure: &Failure) -> bool {
 }
 
 impl Core {
-    /// One operation in the graph of the moment.
+    /// Passes the gate and performs one operation in the current graph.
     async fn pass(self: &Arc<Self>, ctx: &Context, request: Request) -> Outcome<Reply> {
         let _pass = self.gate.enter().await;
         self.perform(ctx, request).await
@@ -238,7 +238,7 @@ impl Core {
         }
     }
 
-    /// Puts the fds of the graph in the place of ours.
+    /// Replaces this layer's fds in the request with those of the graph.
     async fn translate(self: &Arc<Self>, top: &Arc<dyn Fops>, request: &mut Request) -> Outcome<()> {
         for (fd, _) in request.fds_mut().into_iter().flatten().filter(|(fd, _)| !fd.is_anonymous()) {
             *fd = self.binding(top, *fd).await?.fd;
@@ -246,7 +246,8 @@ impl Core {
         Ok(())
     }
 
-    /// Where one of our fds is open in the graph of `top`; opened now if it could not be when that took over.
+    /// The binding of one of this layer's fds in the graph of `top`. Opens the file now if the change of the graph did
+    /// not.
     async fn binding(self: &Arc<Self>, top: &Arc<dyn Fops>, fd: Fd) -> Outcome<Arc<Binding>> {
         let file = self.files.get(fd).ok_or(Errno::EBADF)?;
         let binding = file.binding();
@@ -265,7 +266,7 @@ impl Core {
     }
 }
 
-/// Hears one graph.
+/// Receives the upcalls of one graph.
 struct Below {
     core: Weak<Core>,
     serial: u64,

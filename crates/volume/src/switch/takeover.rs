@@ -20,11 +20,11 @@ const OPENS_AT_A_TIME: usize = 64;
 /// How long the steps of a change may take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// New bricks may take so long to connect; then the graph is used without them.
+    /// The time for new bricks to connect. After it, the graph is used without them.
     pub connect: Duration,
-    /// Operations under way may take so long to end; otherwise all goes on as before, and the change is to be tried again.
+    /// The time for running operations to end. After it, the old graph stays, and the change must be retried.
     pub drain: Duration,
-    /// Bricks may take so long to take kept locks back, and to open what is open; what is left is done when it is needed.
+    /// The time for releasing kept locks, and again for reopening files. Remaining files are opened when they are used.
     pub migrate: Duration,
 }
 
@@ -34,10 +34,10 @@ impl Default for Limits {
     }
 }
 
-/// What a new volfile came to.
+/// The result of taking a volfile.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Taken {
-    /// It is in use already.
+    /// The volfile is in use already.
     Unchanged,
     Changed,
 }
@@ -47,7 +47,7 @@ pub enum Taken {
 pub enum TakeError {
     #[error(transparent)]
     Graph(#[from] GraphError),
-    /// To be tried again.
+    /// The caller should retry later.
     #[error("operations under way did not end within {0:?}")]
     Busy(Duration),
 }
@@ -84,7 +84,8 @@ impl Switch {
 }
 
 impl Core {
-    /// Nobody is inside. The old graph gives back what it keeps, the new one is put together, and gets what is open.
+    /// Releases the old graph's kept locks, builds the new graph and moves the open files to it. The gate must be
+    /// closed and empty.
     async fn change(self: &Arc<Self>, before: &Graph, plan: Plan, limit: Duration) -> Result<Graph, GraphError> {
         debug_assert!(self.gate.is_closed(), "the graph changes only behind the closed gate");
         join_all(plan.replaced(before).map(|set| quiesce(set, limit))).await;
@@ -108,7 +109,8 @@ impl Core {
         Ok(after)
     }
 
-    /// Opens at `top` what is open in an older graph, with its locks and the place of its listing; closes it there.
+    /// Moves an open file to the graph of `top`, with its locks and its listing position. It is closed in the old
+    /// graph.
     pub(super) async fn take_over(
         self: &Arc<Self>,
         top: &Arc<dyn Fops>,
@@ -133,8 +135,8 @@ impl Core {
     }
 }
 
-/// Gives back what a set keeps. A brick that does not answer keeps it until the connection ends, like that of a client
-/// that is gone.
+/// Releases the kept locks of a replica set. A brick that does not reply holds them until the connection ends, as it
+/// does for a dead client.
 async fn quiesce(set: &ReplicaSet, limit: Duration) {
     if tokio::time::timeout(limit, set.layer.quiesce()).await.is_err() {
         tracing::warn!(set = %set.section.name, "a brick does not take kept locks back");

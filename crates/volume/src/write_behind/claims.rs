@@ -1,4 +1,4 @@
-//! Where this client is the sole one, and what it will ask the bricks to be alone with.
+//! The inodes for which this client is the sole client, and those that it wants to claim from the bricks.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -7,13 +7,14 @@ use std::time::Duration;
 use mortar_types::{Gfid, Sole};
 use tokio::time::Instant;
 
-/// An inode that another client has come to is not asked for again so soon. Clients that take turns with it would ask all the time.
+/// How long an inode is not claimed again after it was recalled for another client. Without this pause, clients that
+/// take turns with an inode would claim it all the time.
 const LOST_FOR: Duration = Duration::from_secs(10);
-/// The same for one that bricks have refused, because another client has looked at it lately.
+/// How long an inode is not claimed again after the bricks refused it because another client had used it lately.
 const REFUSED_FOR: Duration = Duration::from_secs(2);
-/// Inodes that are asked for in one message.
+/// The most inodes that one message claims.
 const ASKED_MAX: usize = 1024;
-/// Of inodes that are not to be asked for yet; with more, all may be.
+/// The most inodes in `resting`. When it is full it is cleared, and all inodes may be claimed again.
 const RESTING_MAX: usize = 65_536;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,13 +25,13 @@ pub(super) enum Kind {
 
 #[derive(Default)]
 pub(super) struct Claims {
-    /// Everywhere, and since when.
+    /// Since when this client is the sole client of the whole volume, if it is.
     everywhere: Option<Instant>,
     given: HashMap<Gfid, (Kind, Instant)>,
     wanted: HashMap<Gfid, Kind>,
-    /// Not to be asked for before then.
+    /// Inodes that were recalled or refused, each with the time when it may be claimed again.
     resting: HashMap<Gfid, (Kind, Instant)>,
-    /// A question is under way, and these have been taken back meanwhile.
+    /// `Some` while a claim is in flight. Holds what the bricks have recalled since the claim was sent.
     asked: Option<TakenBack>,
 }
 
@@ -41,22 +42,23 @@ struct TakenBack {
 }
 
 impl Claims {
-    /// What the bricks say.
+    /// Records where the bricks say that this client is the sole client.
     pub(super) fn stand(&mut self, sole: Sole, now: Instant) {
         match sole {
             Sole::Everywhere => drop(self.everywhere.get_or_insert(now)),
             Sole::Claimed => self.everywhere = None,
-            // What is known stays right until a brick says that somebody else comes.
+            // Keep what is known: the brick recalls it before it serves another client.
             Sole::Nowhere => {}
         }
     }
 
-    /// Since when this client is the sole one of the inode.
+    /// Since when this client is the sole client of the inode; `None` if it is not.
     pub(super) fn since(&self, gfid: Gfid) -> Option<Instant> {
         self.given.get(&gfid).map(|(_, since)| *since).or(self.everywhere)
     }
 
-    /// It is asked for at the next question, unless others work with it. Whether that is new.
+    /// Adds the inode to the next claim, unless the claim is full or the inode was lately recalled or refused. Returns
+    /// true if the inode was newly added.
     pub(super) fn want(&mut self, gfid: Gfid, kind: Kind, now: Instant) -> bool {
         let may_ask = self.has_room() && self.resting.get(&gfid).is_none_or(|(_, until)| *until <= now);
         may_ask && self.wanted.insert(gfid, kind).is_none()
@@ -70,7 +72,8 @@ impl Claims {
         !self.wanted.is_empty() && self.asked.is_none()
     }
 
-    /// What to ask the bricks for. The answer goes to [`Self::learn`].
+    /// Takes the inodes for the next claim; `None` if there are none or a claim is in flight. The reply must be passed
+    /// to [`Self::learn`].
     pub(super) fn ask(&mut self) -> Option<(Arc<[Gfid]>, Vec<Kind>)> {
         if !self.is_wanting() {
             return None;
@@ -81,7 +84,7 @@ impl Claims {
         Some((inodes.into(), kinds))
     }
 
-    /// Takes the answer, and tells the directories that were given.
+    /// Records the reply to a claim. Returns the directories that were granted.
     pub(super) fn learn(&mut self, inodes: &[Gfid], kinds: &[Kind], given: &[bool], now: Instant) -> Vec<Gfid> {
         debug_assert!(self.asked.is_some(), "recalls are recorded from a question until its answer");
         debug_assert_eq!(inodes.len(), kinds.len(), "each inode that was asked for has a kind");
@@ -103,7 +106,8 @@ impl Claims {
         directories
     }
 
-    /// A brick takes an inode back. What it is, if that is known, and whether this client had it until now: each brick says so.
+    /// Records that a brick recalls an inode. Returns the inode's kind, if known, and whether this client held the
+    /// claim until now. Each brick sends its own recall, so only the first one finds the claim.
     pub(super) fn lose(&mut self, gfid: Gfid, now: Instant) -> (Option<Kind>, bool) {
         if let Some(taken_back) = &mut self.asked {
             taken_back.inodes.insert(gfid);
@@ -116,7 +120,7 @@ impl Claims {
         (kind, given.is_some())
     }
 
-    /// Others may be anywhere.
+    /// Drops all claims: other clients may now work on any inode.
     pub(super) fn lose_all(&mut self) {
         (self.everywhere, self.given) = (None, HashMap::new());
         self.wanted.clear();
@@ -140,7 +144,7 @@ mod tests {
     const FILE: Gfid = Gfid([7; 16]);
     const DIRECTORY: Gfid = Gfid([8; 16]);
 
-    /// Asks for both and gets them.
+    /// Returns claims in which both `FILE` and `DIRECTORY` are granted.
     fn claimed(now: Instant) -> Claims {
         let mut claims = Claims::default();
         claims.want(FILE, Kind::File, now);

@@ -1,10 +1,10 @@
-//! What requests use, so that none overtakes a change that was answered and is still on its way.
+//! The inodes and names that each request uses, so that no request overtakes a queued change that it depends on.
 
 use bytes::Bytes;
 use mortar_logic::turns::Use;
 use mortar_types::{Effect, Gfid, Request};
 
-/// Something that requests use.
+/// An inode or a name that a request uses.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Thing {
     Inode(Gfid),
@@ -17,14 +17,14 @@ pub(super) enum Thing {
 pub(super) enum Wait {
     Nothing,
     For(Vec<(Thing, Use)>),
-    /// Everything that was answered.
+    /// All changes that were answered so far.
     All,
-    /// The changes of an inode, or of the names in it.
+    /// The changes of an inode and, for a directory, of its names.
     ChangesOf(Gfid),
 }
 
 impl Wait {
-    /// For everybody who uses these things.
+    /// Waits for every change that uses one of these inodes or names, in whatever way.
     pub(super) fn alone(uses: Vec<(Thing, Use)>) -> Self {
         Self::For(uses.into_iter().map(|(thing, _)| (thing, Use::Alone)).collect())
     }

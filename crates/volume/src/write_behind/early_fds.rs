@@ -1,24 +1,24 @@
-//! Files that were made here and not yet on the bricks: what is open as one number is another below, once it is made.
+//! Maps the fds of files that were created or opened early to the fds that the layer below gives them later.
 
 use std::collections::HashMap;
 
 use mortar_types::open_flags::{O_APPEND, O_DIRECT, O_DSYNC};
 use mortar_types::{Errno, Fd, Outcome, Request};
 
-/// The first own number, which no layer below reaches by counting.
+/// The first fd number of this layer. The layers below never count this high.
 const OWN: i64 = mortar_distribute::FDS_END + (1 << 61);
 
-/// How writes to an open file are done, where that is not in any order and some time.
+/// The kinds of writes that may not be both delayed and reordered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Writes {
-    /// Each is to be waited for.
+    /// Each write waits for the bricks (`O_DSYNC`, `O_DIRECT`).
     Waited,
-    /// At the end of the file, wherever that is then.
+    /// Each write goes to the current end of the file (`O_APPEND`).
     Appended,
 }
 
 impl Writes {
-    /// `flags`: of open(2).
+    /// The kind of writes that these open(2) flags ask for; `None` for ordinary writes.
     pub(super) const fn with(flags: u32) -> Option<Self> {
         match flags {
             _ if flags & (O_DSYNC | O_DIRECT) != 0 => Some(Self::Waited),
@@ -31,7 +31,7 @@ impl Writes {
 #[derive(Default)]
 pub(super) struct Files {
     last: i64,
-    /// Empty: the bricks have not made it yet.
+    /// For each early fd: the fd of the layer below or the error; `None` until the bricks have replied.
     own: HashMap<Fd, Option<Outcome<Fd>>>,
     writes: HashMap<Fd, Writes>,
 }
@@ -55,7 +55,7 @@ impl Files {
         self.writes.get(&fd).copied()
     }
 
-    /// The bricks have made it, or have refused to.
+    /// Records the bricks' reply to the CREATE or OPEN of an early fd.
     pub(super) fn made(&mut self, fd: Fd, outcome: Outcome<Fd>) {
         if let Some(own) = self.own.get_mut(&fd) {
             debug_assert!(own.is_none(), "an early fd is opened on the bricks once");
@@ -63,7 +63,8 @@ impl Files {
         }
     }
 
-    /// Puts the fds of the layer below in the place of own ones. To be called when the request's turn has come.
+    /// Replaces early fds with those of the layer below. Call it only after the request has waited for its
+    /// dependencies.
     pub(super) fn translate(&mut self, request: &mut Request) -> Outcome<()> {
         let is_closed = matches!(request, Request::Release(_));
         for (fd, _) in request.fds_mut().into_iter().flatten() {

@@ -1,7 +1,7 @@
-//! Changes that have failed after they were answered: who is to hear of it, and what must not build on them.
+//! Changes that failed after they were answered: which fds must report the error, and which later changes must not run.
 //!
-//! As on Linux (`errseq_t`), every file and directory that was open then hears of it once, by fsync or close. If nobody has heard of it,
-//! whoever opens the inode next does.
+//! As on Linux (`errseq_t`), each fd that was open at the time reports the error once, from fsync or close. If no fd
+//! has reported it yet, the next fd that is opened on the inode does.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,8 @@ use mortar_types::{Errno, Fd, Gfid};
 
 use super::numbers::{ChangeNumber, FailureNumber};
 
-/// Inodes remembered. With more, those go of which somebody has heard, and then the oldest; Linux forgets them with the inode.
+/// The most inodes whose failure is remembered. Beyond that, reported failures are dropped first, then the oldest.
+/// Linux also forgets an error when it evicts the inode.
 const INODES_MAX: usize = 16_384;
 
 #[derive(Default)]
@@ -19,9 +20,9 @@ pub(super) struct Failures {
     /// The number of the last failure; the first one has 1.
     last: FailureNumber,
     inodes: HashMap<Gfid, Failed>,
-    /// Up to which failure somebody who has a file open counts as informed. Who is not here has it open since before the first one.
+    /// For each fd: the last failure that it need not report. An fd without an entry must report any failure.
     informed: HashMap<Fd, FailureNumber>,
-    /// Names that a failed change was to give or to take away.
+    /// Names that a failed change should have created or removed.
     names: HashMap<(Gfid, Bytes), Unchanged>,
 }
 
@@ -29,7 +30,7 @@ struct Failed {
     errno: Errno,
     number: FailureNumber,
     is_heard: bool,
-    /// The file does not have the contents that its writer was told of.
+    /// The file lacks contents that the application believes written.
     lacks_contents: bool,
 }
 
@@ -40,16 +41,16 @@ struct Unchanged {
 }
 
 impl Failed {
-    /// Whether the file lacks contents, and nobody knows.
+    /// Whether the file lacks contents and the error has not been reported yet.
     const fn hides(&self) -> bool {
         self.lacks_contents && !self.is_heard
     }
 }
 
-/// What a change was about.
+/// What a failed change concerned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum What {
-    /// Contents, or the making of the file that was to have them.
+    /// A WRITE, or the CREATE of the file that was to hold the contents.
     Contents,
     Other,
 }
@@ -60,12 +61,12 @@ impl Failures {
         self.inodes.is_empty()
     }
 
-    /// Whether [`Self::of_contents`] can say no of any file.
+    /// Whether [`Self::of_contents`] returns an error for at least one file.
     pub(super) fn has_of_contents(&self) -> bool {
         self.inodes.values().any(Failed::hides)
     }
 
-    /// An inode is open from now on.
+    /// Records a newly opened fd. It reports an earlier failure only if no other fd has reported it yet.
     pub(super) fn opened(&mut self, gfid: Gfid, fd: Fd) {
         if self.last > FailureNumber::NONE && self.inodes.get(&gfid).is_none_or(|failed| failed.is_heard) {
             self.informed.insert(fd, self.last);
@@ -76,7 +77,7 @@ impl Failures {
         self.informed.remove(&fd);
     }
 
-    /// A change has failed. `until`: the last one that was answered in the belief that it would not.
+    /// Records a failed change. `until` is the last change that was answered before the failure became known.
     pub(super) fn note(&mut self, change: &Change, what: What, errno: Errno, until: ChangeNumber) {
         self.last = self.last.next();
         let of_file = change.inodes[0];
@@ -108,7 +109,7 @@ impl Failures {
         }
     }
 
-    /// What somebody who has the inode open is to hear now.
+    /// The error that this fd must report now, if any. Marks the error as reported.
     pub(super) fn hear(&mut self, gfid: Gfid, fd: Fd) -> Option<Errno> {
         let failed = self.inodes.get_mut(&gfid)?;
         let is_informed = match fd.is_anonymous() {
@@ -125,21 +126,23 @@ impl Failures {
         Some(failed.errno)
     }
 
-    /// Why a file must not get a name yet: it would take the place of a good one, and nobody has heard that it lacks contents.
+    /// The error that forbids renaming or linking the file, if any. A file that lacks contents must not replace a good
+    /// file before the error has been reported.
     pub(super) fn of_contents(&self, gfid: Gfid) -> Option<Errno> {
         let failed = self.inodes.get(&gfid)?;
         failed.hides().then_some(failed.errno)
     }
 
-    /// The file has lost all its contents, also those that it should have.
+    /// Records that the file was truncated to zero, so it no longer lacks any contents.
     pub(super) fn emptied(&mut self, gfid: Gfid) {
         if let Some(failed) = self.inodes.get_mut(&gfid) {
             failed.lacks_contents = false;
         }
     }
 
-    /// Why a change of names that was answered must not be done: one before it has failed, and whoever asked for this one did not know. It
-    /// might replace the only copy of something that was to be moved away.
+    /// The error that forbids a queued change of names, if any: an earlier change of the same name failed, and this
+    /// change was answered before that was known. It might replace the only copy of a file that should have been moved
+    /// away.
     pub(super) fn of_names(&self, number: ChangeNumber, change: &Change) -> Option<Errno> {
         if self.names.is_empty() {
             return None;
@@ -148,7 +151,7 @@ impl Failures {
         unchanged.filter(|unchanged| number <= unchanged.until).map(|unchanged| unchanged.errno)
     }
 
-    /// All changes before this one are done.
+    /// Forgets failed names that can stop no more changes, because all changes before `first` are done.
     pub(super) fn done_before(&mut self, first: ChangeNumber) {
         if !self.names.is_empty() {
             self.names.retain(|_, unchanged| unchanged.until >= first);

@@ -1,7 +1,8 @@
-//! What a sole client knows well enough to answer changes itself.
+//! Predicts the bricks' replies, so that a sole client can answer changes itself.
 //!
-//! Bricks may refuse a change, or do it in another way than asked: ACLs, squashed users and options of the volume see to that. So the
-//! first change of a kind in a directory is waited for, and the next ones like it are answered in the same way ([`rights`]).
+//! Because of ACLs, squashed users and volume options, a brick may refuse a change or do it differently than asked. The
+//! first change of each kind in a directory therefore waits for the bricks, and similar changes after it get the same
+//! answer ([`rights`]).
 
 mod learning;
 mod own_files;
@@ -34,36 +35,38 @@ pub(super) use learning::Lesson;
 use own_files::Made;
 use rights::Rights;
 
-/// How long a kind of change is believed to be allowed: options of the volume may change.
+/// How long a change that the bricks allowed predicts similar ones. Limited because volume options may change.
 const ALLOWED_FOR: Duration = Duration::from_secs(10);
-/// Inodes remembered; with more, all are forgotten and learned again.
+/// The most inodes in one table. A full table is cleared and learned again.
 const KNOWN_MAX: usize = 65_536;
-/// Ways of making something that are remembered of a directory.
+/// The most combinations of file type, mode and umask that are remembered for one directory.
 const PATTERNS_MAX: usize = 16;
 
 const SET_ID_BITS: u32 = 0o6000;
-/// Every file system of a brick takes files of this size: ext4's smallest blocks are of 1 KiB, and it counts 2^32 of them.
+/// A file size that the file system of every brick supports: ext4 counts 2^32 blocks, and its smallest are 1 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 42;
-/// Bytes of the blocks that `st_blocks` counts.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
 pub(super) struct Known {
     pub(super) claims: Claims,
-    /// Since then, nobody else has heard of what was made.
+    /// No other client has learned of any inode that this client made after this moment.
     begun: Instant,
     rights: Rights,
-    /// What this client has made where it is the sole one. Others can hear of it only by way of what is taken back from this client before.
+    /// The inodes that this client made where it is the sole client. Another client can reach them only through a
+    /// directory that the bricks recall from this client first.
     made: Made,
     names: Names,
-    /// When the bricks last took contents.
+    /// When the bricks last accepted a write.
     written: Option<Instant>,
-    /// The same of files that this client has not made. Each is asked about, because the copies of one may be in a split-brain.
+    /// When the bricks last accepted a write, per file. Used for files that are not in `made`: each needs a write of
+    /// its own that was waited for, because its copies may be in split-brain.
     writable: HashMap<Gfid, Instant>,
-    /// Counts how often something was taken back: what was asked before is not learned after.
+    /// Advances with every recall. A reply is not learned from if its request was sent in an earlier epoch.
     pub(super) epoch: Epoch,
 }
 
-/// What an inode was made with.
+/// The parameters of a CREATE or MKDIR that decide the attributes of the new inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Asked {
     is_directory: bool,
@@ -71,7 +74,7 @@ pub(super) struct Asked {
     umask: u32,
 }
 
-/// An answer that the bricks need not be waited for, and what the request changes.
+/// A predicted reply, with what the request uses and changes.
 pub(super) struct Answer {
     pub(super) reply: Reply,
     pub(super) uses: Vec<(Thing, Use)>,
@@ -94,7 +97,8 @@ impl Default for Known {
 }
 
 impl Known {
-    /// What the bricks will answer, if that is known. `time` is the one that they are to store.
+    /// Predicts the bricks' reply and applies the change to the forecast; `None` if the reply is not certain. `time` is
+    /// the timestamp that the bricks will store.
     pub(super) fn answer(&mut self, ctx: &Context, request: &Request, time: Timespec, now: Instant) -> Option<Answer> {
         match request {
             Request::Create(r) => self.create(ctx, r, time, now),
@@ -109,18 +113,20 @@ impl Known {
         }
     }
 
-    /// Whether it is known that nothing has the name.
+    /// Whether the name is known not to exist.
     fn is_missing(&self, parent: Gfid, name: &Bytes) -> bool {
         let alone_since = self.alone_since(parent);
         alone_since.is_some_and(|since| self.names.leads(parent, name, since) == Some(Leads::Nowhere))
     }
 
-    /// The same for the caches above. They rely on recalls, which bricks send only for what this client has lately asked for or changed.
+    /// Whether the caches above may be told that the name does not exist. They rely on recalls, and bricks recall only
+    /// what this client has lately looked up or changed.
     pub(super) fn is_promised_missing(&self, parent: Gfid, name: &Bytes, now: Instant) -> bool {
         self.names.is_promised(parent, now) && self.is_missing(parent, name)
     }
 
-    /// The attributes of a file that this client has made, for the caches above. How large a directory is, only the bricks know.
+    /// The attributes of a file that this client made, if the caches above may have them. Never those of a directory,
+    /// because only the bricks know its size.
     pub(super) fn file(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
         self.made.promised_file(gfid, now)
     }
@@ -132,12 +138,13 @@ impl Known {
         }
     }
 
-    /// Since when nobody else can hear of the inode without this client.
+    /// Since when no other client can reach the inode without a recall to this client; `None` if one can.
     fn alone_since(&self, gfid: Gfid) -> Option<Instant> {
         if self.made.contains(gfid) { Some(self.begun) } else { self.claims.since(gfid) }
     }
 
-    /// The same, for something that is about to be changed. What is not this client's alone is asked for.
+    /// [`Self::alone_since`] for an inode that is about to be changed. If that is `None`, adds the inode to the next
+    /// claim.
     fn own(&mut self, gfid: Gfid, kind: Kind, now: Instant) -> Option<Instant> {
         let alone_since = self.alone_since(gfid);
         if alone_since.is_none() {
@@ -146,8 +153,8 @@ impl Known {
         alone_since
     }
 
-    /// Where a name leads to a file that this client may change. Of others, those beside it are asked for as well: whoever changes one file
-    /// of a directory often changes all.
+    /// The file that the name leads to, if this client is the sole client of it. Otherwise claims the file and the
+    /// others in its directory: an application that changes one file of a directory often changes all.
     fn own_file(&mut self, parent: Gfid, name: &Bytes, now: Instant) -> Option<Gfid> {
         let alone_since = self.own(parent, Kind::Directory, now)?;
         let Leads::To(gfid) = self.names.leads(parent, name, alone_since)? else { return None };
@@ -171,14 +178,15 @@ impl Known {
         }
     }
 
-    /// The bricks have answered what was asked for.
+    /// Records the reply to a claim, and adds the files of granted directories to the next claim.
     pub(super) fn claimed(&mut self, inodes: &[Gfid], kinds: &[Kind], given: &[bool], now: Instant) {
         for directory in self.claims.learn(inodes, kinds, given, now) {
             self.want_files(directory, now);
         }
     }
 
-    /// A brick has taken an inode back. Whether only changes of this inode are concerned: who has a directory finds all that was made in it.
+    /// Records that a brick recalls an inode. Returns true for a file: only its own changes must be sent first. Another
+    /// client that gets a directory can find everything made inside it, so then all changes must.
     pub(super) fn lose(&mut self, gfid: Gfid, now: Instant) -> bool {
         let (kind, is_new) = self.claims.lose(gfid, now);
         if is_new && kind == Some(Kind::Directory) {
@@ -192,7 +200,7 @@ impl Known {
         let (parent, name) = (request.parent, &request.name);
         let stat = self.make(ctx, (parent, name), asked, request.xdata.as_ref(), time, now)?;
         let postparent = touched(parent, time, 0);
-        // The fd is the caller's to fill in.
+        // The caller fills in the fd.
         let reply = CreateReply { fd: Fd::ANONYMOUS, stat, preparent: Iatt::default(), postparent, xdata: None };
         Some(Answer::made(reply, parent, name, stat.gfid))
     }
@@ -208,7 +216,8 @@ impl Known {
         Some(Answer::made(reply, parent, name, stat.gfid))
     }
 
-    /// The attributes of a new inode: those of the last one that was asked for in the same way, but for its identity and its times.
+    /// Predicts the attributes of a new inode from the last one that was created with the same parameters. Only the
+    /// identity and the times differ. `None` if the result is not certain.
     fn make(
         &mut self,
         ctx: &Context,
@@ -345,7 +354,7 @@ impl Known {
                     stat.blocks = stat.size.div_ceil(BLOCK_BYTES);
                     (stat.mtime, stat.ctime) = (mtime, ctime);
                 }
-                // How many blocks a file with holes has, only the bricks know.
+                // Only the bricks know the block count of a file with holes.
                 _ => {
                     self.made.remove(gfid);
                     self.take_writes(gfid, now);
@@ -353,18 +362,18 @@ impl Known {
             }
         }
         self.made.renew(gfid, now);
-        // Its caller has no use for attributes.
+        // The caller of a write does not use the attributes.
         let reply = WriteReply { written, pre: Iatt::default(), post: Iatt::default(), xdata: None };
         Some(Answer::changed(reply, gfid, Use::Writes))
     }
 
-    /// Whether the bricks let the caller write to the file, which this client has made.
+    /// Whether this client made the file and the bricks are certain to let the caller write to it.
     pub(super) fn may_write(&self, ctx: &Context, gfid: Gfid, now: Instant) -> bool {
         let is_allowed = |stat: Iatt| ctx.uid == stat.uid || self.rights.is_root(ctx, now);
         self.rights.may_change_old(now) && self.made.file(gfid).is_some_and(is_allowed)
     }
 
-    /// Whether the bricks let the caller take a name in the directory away from the inode.
+    /// Whether the bricks are certain to let the caller remove or replace the inode's name in the directory.
     fn may_take(&self, ctx: &Context, directory: Gfid, gfid: Gfid, now: Instant) -> bool {
         self.rights.may_take(ctx, directory, (self.made.get(directory), self.made.get(gfid)), now)
     }
@@ -397,7 +406,7 @@ impl Known {
         Some(Answer::changed(reply, gfid, Use::Alone))
     }
 
-    /// A name in the directory has changed.
+    /// Updates the times of a directory in which a name has changed.
     fn touch(&mut self, directory: Gfid, time: Timespec) {
         if let Some(stat) = self.made.get_mut(directory) {
             for changed in [&mut stat.mtime, &mut stat.ctime] {
@@ -413,14 +422,14 @@ impl Known {
         self.writable.insert(gfid, now);
     }
 
-    /// A change is waited for: until its answer has come, nobody knows what it changes.
+    /// Forgets the inodes and names of a change whose result is not predicted here.
     pub(super) fn forget(&mut self, change: &Change) {
         let is_of_names = change.names.iter().any(Option::is_some);
         for gfid in change.inodes.iter().flatten() {
             self.made.remove(*gfid);
             self.writable.remove(gfid);
             if !is_of_names {
-                // An ACL perhaps, which is for what is made there.
+                // The change may set an ACL, which affects what is created in the directory.
                 self.rights.forget(*gfid);
             }
         }
@@ -431,7 +440,8 @@ impl Known {
         }
     }
 
-    /// What the name leads to is about to get another one, by which others may find it.
+    /// Called before a rename that is waited for. Drops the renamed inode from `made`, because other clients may find
+    /// it by its new name.
     pub(super) fn moves(&mut self, parent: Gfid, name: &Bytes) {
         if self.alone_since(parent).is_none() {
             return;
@@ -439,15 +449,15 @@ impl Known {
         match self.names.leads(parent, name, self.begun) {
             Some(Leads::To(gfid)) => self.made.remove(gfid),
             Some(Leads::Nowhere) => {}
-            // With all that is in it.
+            // A directory moves with everything inside it, and an unknown name may be a directory.
             Some(Leads::ToDirectory(_)) | None => self.made.clear(),
         }
     }
 
-    /// A brick recalls something that it has told.
+    /// Forgets what a brick recalls.
     pub(super) fn recalled(&mut self, recalled: &Recalled) {
         self.epoch = self.epoch.next();
-        // After one name, bricks tell of no others in the directory.
+        // After recalling one name, a brick sends no recalls for the other names of the directory.
         if recalled.is_forgotten() || recalled.name.is_some() {
             self.names.forget_directory(recalled.gfid);
         }
@@ -455,7 +465,7 @@ impl Known {
         self.forget(&Change { inodes: [Some(recalled.gfid), None, None], names: [name, None], links: false });
     }
 
-    /// Others may have changed anything. What the bricks have given to this client stays.
+    /// Forgets everything except the claims, because other clients may have changed anything.
     pub(super) fn forget_all(&mut self) {
         *self = Self { epoch: self.epoch.next(), claims: std::mem::take(&mut self.claims), ..Self::default() };
     }
@@ -496,7 +506,7 @@ impl Answer {
     }
 }
 
-/// Puts the fields that `valid` names into `stat`. What kind of inode it is stays.
+/// Copies the fields that `valid` selects into `stat`. The file type stays.
 pub(super) fn set_fields(stat: &mut Iatt, wanted: &Iatt, valid: i32) {
     use setattr_valid::{ATIME, GID, MODE, MTIME, UID};
     if valid & MODE != 0 {
@@ -516,8 +526,8 @@ pub(super) fn set_fields(stat: &mut Iatt, wanted: &Iatt, valid: i32) {
     }
 }
 
-/// What the answer to a change of names tells of the directory: its new times, and in `nlink` how many directories came into it, or went.
-/// Everything else is as it was.
+/// The directory's attributes in an early reply to a change of names. Only the times are new values; `nlink` holds the
+/// change in the number of subdirectories. The other attributes have not changed and are left zero.
 fn touched(directory: Gfid, time: Timespec, directories: i32) -> Iatt {
     Iatt { gfid: directory, mtime: time, ctime: time, nlink: directories.cast_unsigned(), ..Iatt::default() }
 }

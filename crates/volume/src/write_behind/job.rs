@@ -22,7 +22,7 @@ pub(super) enum JobKind {
         fd: Fd,
         /// The queued WRITE whose contents travel in the same message.
         first_write: Option<ChangeNumber>,
-        /// The fsync calls that wait for both. Each is told whether the bricks have synced the file.
+        /// The fsync calls that wait for the CREATE and that WRITE. Each receives whether the bricks synced the file.
         fsyncs: Vec<oneshot::Sender<bool>>,
     },
     /// An OPEN.
@@ -36,7 +36,7 @@ pub(super) enum JobKind {
         bytes: usize,
         /// How many of its first bytes travel with the file's CREATE.
         sent_early: usize,
-        /// It goes to the end of the file, whatever its offset says.
+        /// The write goes to the end of the file, whatever its offset says.
         appends: bool,
     },
     Other,

@@ -1,4 +1,4 @@
-//! Questions about names and attributes, which this client answers itself where it can.
+//! Lookups and stats. This client answers them itself where it can.
 
 use std::sync::atomic::Ordering;
 
@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use super::Core;
 use super::dependencies::{Thing, Wait};
 
-/// A name that leads to an inode which is changed all the time is told as it was the last time.
+/// The most attempts of one lookup. If the inode keeps changing, the last reply is returned as it is.
 const LOOKS_MAX: usize = 8;
 
 impl Core {
-    /// What a name leads to, or a file's attributes, where this client knows that alone.
+    /// Answers a lookup or stat from the forecast; `None` if the bricks must be asked.
     pub(super) fn look_here(&self, request: &Request) -> Option<Outcome<Reply>> {
         let looks = match request {
             Request::Lookup(lookup) => !lookup.name.is_empty(),
@@ -41,7 +41,8 @@ impl Core {
         (self.child.sole() != Sole::Nowhere).then_some(outcome)
     }
 
-    /// Asks for inodes by their names. Which inodes they are only the answer tells, and changes of these may be on their way.
+    /// Sends a lookup or a listing. Only the reply shows which inodes it concerns, so a lookup is repeated if a queued
+    /// change makes its reply stale.
     pub(super) async fn look(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         for _ in 1..LOOKS_MAX {
             let watch = (!self.state.lock().queue.is_empty()).then(|| self.changes.watch());
@@ -55,7 +56,8 @@ impl Core {
         self.child.call(ctx, request).await
     }
 
-    /// The inode of which the answer to a lookup is old. Entries of a listing lose what is old, and whoever needs it looks the name up.
+    /// For a lookup: returns the inode if the reply is stale. For a listing: clears the attributes of stale entries, so
+    /// that the caller looks them up if it needs them, and returns `None`.
     fn old(&self, request: &Request, reply: &mut Reply, watch: &Watch) -> Option<Gfid> {
         let (state, look) = (self.state.lock(), watch.look());
         let is_old = |directory: Gfid, name: &[u8], stat: &Iatt| {

@@ -1,12 +1,15 @@
-//! Answers changes before the bricks have done them (GlusterFS's `performance/write-behind`, which does that with contents only).
+//! Answers changes before the bricks have done them. GlusterFS's `performance/write-behind` does this for contents
+//! only.
 //!
-//! That needs a client that is alone, with the volume or with the inodes concerned ([`Sole`], [`claims`]): a brick asks it for what is on its
-//! way before it serves anybody else there. So every client sees each change that an application anywhere was told of. What this client
-//! asks itself waits for the changes that it may depend on ([`dependencies`]).
+//! The client must be the sole client of the volume or of the inodes concerned ([`Sole`], [`claims`]). Before a brick
+//! serves another client there, it has this client send its queued changes. Every client therefore sees each change
+//! that any application believes done. This client's own requests wait for the queued changes that they may depend on
+//! ([`dependencies`]).
 //!
-//! A change is answered here only if the answer is certain ([`forecast`]). A failure all the same, of a disk perhaps, is told by the next fsync
-//! or close of the file ([`failures`]), and what builds on it is not done. A broken connection is no failure ([`repeat`]). What a client has
-//! answered and not sent is lost with it, as the page cache is with a host: some 400 ms at most ([`queue`]).
+//! A change is answered early only if its reply is certain ([`forecast`]). If it still fails, for example on a bad
+//! disk, the next fsync or close of the file reports the error ([`failures`]), and changes that build on it are not
+//! done. After a broken connection the change is sent again ([`repeat`]). If the client dies, its queued changes are
+//! lost, like the page cache of a host that crashes: about 400 ms of changes at most ([`queue`]).
 //!
 //! ```text
 //!   a change whose answer is certain    forecast → job → queue → perform → repeat → the layer below
@@ -58,7 +61,7 @@ use forecast::{Answer, Known};
 use job::{Job, JobKind};
 use queue::{Queue, Turn};
 
-/// The layer.
+/// The write-behind layer.
 pub struct WriteBehind {
     core: Arc<Core>,
 }
@@ -67,17 +70,17 @@ struct Core {
     child: Arc<dyn Fops>,
     window_bytes: Box<dyn Fn() -> usize + Send + Sync>,
     state: Mutex<State>,
-    /// There may be something more to send.
+    /// Wakes the sending task because another change may be ready.
     more: Notify,
-    /// Somebody waits for what there is to send.
+    /// Wakes the sending task because a request waits for queued changes.
     hurry: Notify,
-    /// Changes have been done.
+    /// Wakes the changes that wait for room in the queue. Notified whenever a change is done.
     room: Notify,
-    /// A brick may have come back.
+    /// Wakes the changes that wait for a retry, because a brick may be back.
     is_back: Notify,
-    /// Done, after they were answered: what was asked before may be old.
+    /// Changes that the bricks have done. A reply that was requested before one of them may be stale.
     changes: Arc<Changes>,
-    /// Whether the child has ever said that this client is alone anywhere: spares the question where nobody changes anything.
+    /// Whether this client has ever been the sole client anywhere. While false, lookups and opens skip that check.
     may_be_sole: AtomicBool,
     sink: ArcSwapOption<Above>,
     runtime: Handle,
@@ -89,17 +92,17 @@ struct State {
     queue: Queue,
     files: Files,
     failures: Failures,
-    /// When a brick last went or came.
+    /// When a brick last went down, came up or could not be reached.
     unsettled: Option<Instant>,
-    /// The time of the last change.
+    /// The timestamp that was given to the last change.
     time: Timespec,
 }
 
 struct Above(Arc<dyn UpcallSink>);
 
 impl WriteBehind {
-    /// To be used within a tokio runtime, which does what was answered. `window_bytes`: how many bytes of a file may be answered before
-    /// the bricks have them; 0: changes are waited for.
+    /// Must be called within a tokio runtime, which then sends the queued changes. `window_bytes` returns how many
+    /// bytes of a file may be answered before the bricks have them; 0 turns early answers off.
     pub fn new(child: Arc<dyn Fops>, window_bytes: impl Fn() -> usize + Send + Sync + 'static) -> Arc<Self> {
         let core = Arc::new(Core {
             child,
@@ -118,7 +121,7 @@ impl WriteBehind {
         Arc::new(Self { core })
     }
 
-    /// Waits until the bricks have done all that was answered.
+    /// Waits until the bricks have done all queued changes, or have been unreachable for too long.
     pub async fn all_done(&self) {
         self.core.all_done().await;
     }
@@ -133,7 +136,7 @@ impl Fops for WriteBehind {
         let answered = match request {
             Request::Release(release) => self.core.close(ctx, release),
             Request::Open(open) => self.core.open(ctx, open),
-            // Whose locks are to go it does not say: it only asks what has failed so far.
+            // A flush without a lock owner releases no locks. It only asks for earlier failures.
             Request::Flush(flush) if ctx.lk_owner.is_empty() => return self.core.hear(&flush),
             request => match self.core.look_here(&request) {
                 Some(outcome) => return outcome,
@@ -164,7 +167,7 @@ impl Fops for WriteBehind {
 }
 
 impl Core {
-    /// Answers a change that is certain to succeed, and has it done later; or gives the request back.
+    /// Answers a change that is certain to succeed, and queues it. Otherwise returns the request in `Continue`.
     fn answer(self: &Arc<Self>, ctx: &Context, mut request: Request) -> ControlFlow<Reply, Request> {
         if !request.kind().is_change() || ctx.is_internal() {
             return ControlFlow::Continue(request);
@@ -175,7 +178,7 @@ impl Core {
         }
         let (now, mut state) = (Instant::now(), self.state.lock());
         let state = &mut *state;
-        // Under the lock: a brick that wants to serve somebody else has taken this back before it is looked what is under way.
+        // Checked under the lock. A recall resets `sole` before it looks at the queue, so it misses no change.
         let sole = self.child.sole();
         self.may_be_sole.fetch_or(sole != Sole::Nowhere, Ordering::Relaxed);
         state.known.claims.stand(sole, now);
@@ -211,18 +214,19 @@ impl Core {
             reply.fd = state.files.answer(flags);
             kind = JobKind::NewFile { fd: reply.fd, first_write: None, fsyncs: Vec::new() };
             state.failures.opened(reply.stat.gfid, reply.fd);
-            // If something has the name all the same, it is another file.
+            // If the name exists after all, it belongs to another file, which must not be opened.
             create.flags |= O_EXCL;
         }
         let answered = Some(Moment::now());
         let ctx = Context { time: Some(time), time_flags, is_unhurried: true, answered, ..ctx.clone() };
-        // What is on its way must not fail for want of room.
+        // Tells the brick that the change is already answered and must not be refused for lack of space.
         request.xdata_mut().get_or_insert_default().set(keys::ANSWERED, Value::Int(1));
         self.take(state, Job { ctx, request, change, kind }, &uses, now);
         ControlFlow::Break(reply)
     }
 
-    /// Whether this client has ever been alone. Asks the bricks, so that the first change finds their answer.
+    /// Whether this client has ever been the sole client. Calling it also has the bricks asked, so that their reply is
+    /// there when the first change comes.
     fn is_ever_alone(&self) -> bool {
         if !self.may_be_sole.load(Ordering::Relaxed) && self.child.sole() != Sole::Nowhere {
             self.may_be_sole.store(true, Ordering::Relaxed);
@@ -230,8 +234,8 @@ impl Core {
         self.may_be_sole.load(Ordering::Relaxed)
     }
 
-    /// Opens a file for writing later, if that is certain to succeed; or gives the request back. One that is only read is mostly not opened at
-    /// all by the layers below.
+    /// Answers an OPEN for writing that is certain to succeed, and queues it. Otherwise returns the request in
+    /// `Continue`. An OPEN for reading is passed on, because the layers below usually answer it without the bricks.
     fn open(self: &Arc<Self>, ctx: &Context, open: Open) -> ControlFlow<Reply, Request> {
         let is_for_writing = open.flags & O_ACCMODE != 0 && open.flags & O_TRUNC == 0;
         if !is_for_writing || ctx.is_internal() || !self.may_be_sole.load(Ordering::Relaxed) {
@@ -248,7 +252,7 @@ impl Core {
         }
         let fd = state.files.answer(open.flags);
         state.failures.opened(open.gfid, fd);
-        // What is done with the file then waits until it is open.
+        // Later requests for the file wait until it is open.
         let uses = [(Thing::Inode(open.gfid), Use::Alone)];
         let ctx = Context { is_unhurried: true, ..ctx.clone() };
         let job = Job { ctx, request: open.into(), change: Change::default(), kind: JobKind::Open { fd } };
@@ -256,7 +260,7 @@ impl Core {
         ControlFlow::Break(OpenReply { fd, xdata: None }.into())
     }
 
-    /// What has failed since somebody who has the file open last asked.
+    /// Answers a flush with the failure that its fd has not reported yet, if any.
     fn hear(&self, flush: &Flush) -> Outcome<Reply> {
         match self.state.lock().failures.hear(flush.gfid, flush.fd) {
             Some(errno) => Err(errno.into()),
@@ -264,7 +268,7 @@ impl Core {
         }
     }
 
-    /// Asks the bricks for what this client changes.
+    /// Claims the wanted inodes from the bricks, until none is left.
     async fn claim(self: Arc<Self>) {
         loop {
             let Some((inodes, kinds)) = self.state.lock().known.claims.ask() else { return };
@@ -273,7 +277,7 @@ impl Core {
         }
     }
 
-    /// Closes a file after all that was answered; or gives the request back when there is nothing to wait for.
+    /// Queues a RELEASE behind the file's changes. If the queue is empty, returns the request in `Continue`.
     fn close(self: &Arc<Self>, ctx: &Context, release: Release) -> ControlFlow<Reply, Request> {
         let mut state = self.state.lock();
         state.failures.closed(release.fd);
@@ -285,7 +289,7 @@ impl Core {
         let job = Job { ctx, request: release.into(), change: Change::default(), kind: JobKind::Other };
         self.take(&mut state, job, &uses, Instant::now());
         if state.queue.is_first() {
-            // A new file waits for no more contents.
+            // The CREATE of a closed file need not wait for more contents.
             self.hurry.notify_one();
         }
         ControlFlow::Break(AckReply { xdata: None }.into())
@@ -304,18 +308,18 @@ impl Core {
                 if what.iter().any(Recalled::is_everything) {
                     self.state.lock().unsettled = Some(Instant::now());
                 }
-                // A brick that has gone on without this client takes its changes only after it has heard of that.
+                // Answer a fence without waiting for the queue: the brick takes no changes until it has the answer.
                 let is_fenced = what.iter().any(Recalled::is_fenced);
                 if let Some(turn) = self.state.lock().recalled(what).filter(|_| !is_fenced) {
                     self.hurry.notify_one();
                     let release = release.clone();
                     self.runtime.spawn(async move {
-                        // Told, or dropped when it is so.
+                        // An answer and a dropped channel mean the same here: the changes are done.
                         let _ = turn.come.await;
                         drop(release);
                     });
                 }
-                // The caches above have to forget nothing for another client that has changed nothing yet.
+                // The other client has changed nothing yet, so the caches above stay valid.
                 if what.iter().all(|recalled| recalled.flags & Recalled::SOLE != 0) {
                     return;
                 }
@@ -340,7 +344,7 @@ impl Core {
 }
 
 impl State {
-    /// Bricks take something back. What must be done before the recall is answered.
+    /// Forgets what the bricks recall. Returns what to wait for before the recall is answered, if anything.
     fn recalled(&mut self, what: &[Recalled]) -> Option<Turn> {
         let (now, mut files, mut is_all) = (Instant::now(), Vec::new(), false);
         for recalled in what {
@@ -358,7 +362,7 @@ impl State {
     }
 }
 
-/// Hears the child.
+/// Receives the upcalls of the layer below.
 struct Below(Weak<Core>);
 
 impl UpcallSink for Below {

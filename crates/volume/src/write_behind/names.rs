@@ -1,4 +1,4 @@
-//! Where names lead, as far as this client knows.
+//! The directory entries that this client knows, including names that do not exist.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -7,9 +7,10 @@ use bytes::Bytes;
 use mortar_types::{Gfid, PROMISED_FOR};
 use tokio::time::Instant;
 
-/// Names remembered, in some 30 MB. With more, all are forgotten but for the hashes of those in whole directories.
+/// The most names that are remembered, about 30 MB. Beyond that, all are forgotten. Directories that this client made
+/// keep hashes of their names, so that other names are still known not to exist.
 const NAMES_MAX: usize = 262_144;
-/// Hashes remembered, in some 30 MB. With more, no directory is known to be whole any more.
+/// The most hashes that are remembered, about 30 MB. Beyond that, the whole table is cleared.
 const HASHES_MAX: usize = 2_097_152;
 const DIRECTORIES_MAX: usize = 65_536;
 
@@ -24,7 +25,7 @@ pub(super) enum Leads {
 #[derive(Default)]
 pub(super) struct Names {
     directories: HashMap<Gfid, Directory>,
-    /// Names of all directories.
+    /// The number of names in all directories.
     len: usize,
     hashes: usize,
     hasher: RandomState,
@@ -32,18 +33,19 @@ pub(super) struct Names {
 
 #[derive(Default)]
 struct Directory {
-    /// With the time when it was learned.
+    /// Where each name leads, and when that was learned.
     names: HashMap<Bytes, (Leads, Instant)>,
-    /// When this client made it. From then on it has no names but those above and any with these hashes.
+    /// When this client made the directory, if it did. The directory then has no names except those in `names` and
+    /// those whose hashes are in `forgotten`.
     whole_since: Option<Instant>,
     forgotten: HashSet<u64>,
-    /// When something was last learned of it, for which a request went to the bricks.
+    /// When a name was last learned. Each time a request goes to the bricks, which renews their promise.
     learned: Option<Instant>,
 }
 
 impl Names {
-    /// Where a name leads. `alone_since`: when this client became the sole one of the directory. What it had heard before, bricks have
-    /// recalled only for as long as they promise.
+    /// Where a name leads; `None` if that is not known. `alone_since` is when this client became the sole client of the
+    /// directory. A name learned before then counts only if the bricks' promise for it still held at that time.
     pub(super) fn leads(&self, parent: Gfid, name: &Bytes, alone_since: Instant) -> Option<Leads> {
         let directory = self.directories.get(&parent)?;
         match directory.names.get(name) {
@@ -58,7 +60,7 @@ impl Names {
         }
     }
 
-    /// A directory that this client has just made.
+    /// Records a new, empty directory that this client has made.
     pub(super) fn begin(&mut self, directory: Gfid, now: Instant) {
         if self.directories.len() >= DIRECTORIES_MAX {
             *self = Self::default();
@@ -67,13 +69,13 @@ impl Names {
         (directory.whole_since, directory.learned) = (Some(now), Some(now));
     }
 
-    /// Whether the bricks remember that this client knows names of the directory.
+    /// Whether the bricks still promise to recall the names of the directory.
     pub(super) fn is_promised(&self, directory: Gfid, now: Instant) -> bool {
         let learned = self.directories.get(&directory).and_then(|directory| directory.learned);
         learned.is_some_and(|learned| now.saturating_duration_since(learned) < PROMISED_FOR)
     }
 
-    /// Whether it is known that a directory, made here, has no names.
+    /// Whether this client made the directory and knows that it is empty.
     pub(super) fn is_empty(&self, directory: Gfid, alone_since: Instant) -> bool {
         self.directories.get(&directory).is_some_and(|directory| {
             directory.whole_since.is_some_and(|since| alone_since <= since)
@@ -92,7 +94,7 @@ impl Names {
             *known = (leads, now);
             return;
         }
-        // A copy: what came with a message would keep all of it.
+        // Copy the name: a slice would keep its whole message in memory.
         names.insert(Bytes::copy_from_slice(name), (leads, now));
         self.len += 1;
     }
@@ -115,7 +117,7 @@ impl Names {
         }
     }
 
-    /// Where it led, if that was known.
+    /// Forgets a name. Returns where it led, if that was known.
     pub(super) fn forget(&mut self, parent: Gfid, name: &Bytes) -> Option<Leads> {
         let directory = self.directories.get_mut(&parent)?;
         let known = directory.names.remove(name).map(|(leads, _)| leads);
@@ -134,7 +136,7 @@ impl Names {
         }
     }
 
-    /// Files that have names in the directory.
+    /// The files that are known to have a name in the directory.
     pub(super) fn files(&self, directory: Gfid) -> impl Iterator<Item = Gfid> {
         let names = self.directories.get(&directory).into_iter().flat_map(|directory| directory.names.values());
         names.filter_map(|(leads, _)| if let Leads::To(gfid) = leads { Some(*gfid) } else { None })

@@ -1,4 +1,5 @@
-//! New files of which no brick has heard yet. Their CREATE waits a moment for what the application writes first, and takes it along.
+//! New files whose CREATE has not been sent yet. The CREATE waits briefly for the first write, and carries its
+//! contents.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,37 +10,37 @@ use tokio::time::Instant;
 
 use super::numbers::ChangeNumber;
 
-/// An application that has written nothing more for so long has paused.
+/// After this long without a write, the application counts as paused, and the CREATE is sent.
 const PAUSE: Duration = Duration::from_millis(1);
-/// One that goes on and on is not waited for any longer: others may wait for what comes behind its file.
+/// The longest that a CREATE waits for contents. The changes queued behind it wait too.
 const HELD_FOR: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
 pub(super) struct NewFiles(HashMap<Gfid, NewFile>);
 
 struct NewFile {
-    /// The number of the change that makes it, and when that came.
+    /// The number of the CREATE.
     made: ChangeNumber,
-    /// As what it was open then.
+    /// The fd that the CREATE gave to the application.
     fd: Fd,
     begun: Instant,
-    /// The number of the one that writes its first contents, if that is the next change of the file.
+    /// The number of the WRITE at offset 0, if that is the file's next change after the CREATE.
     write: Option<ChangeNumber>,
     changed: Instant,
-    /// No more contents are waited for.
+    /// The file was closed or synced, so the CREATE waits for no more contents.
     is_complete: bool,
     is_closed: bool,
-    /// Those who wait for the file to be on the disks. They are told whether it is, when its CREATE is done.
+    /// The fsync calls that wait. When the CREATE is done, each receives whether the bricks synced the file.
     syncs: Vec<oneshot::Sender<bool>>,
 }
 
-/// What goes along with a CREATE.
+/// What a CREATE carries in addition to the request itself.
 pub(super) struct Sent {
     /// The change that writes the first contents.
     pub(super) write: Option<ChangeNumber>,
-    /// The application has closed the file, and nothing else is to be done with it.
+    /// The application has closed the file, and no other change of it is queued.
     pub(super) is_closed: bool,
-    /// Those who wait for the file to be on the disks.
+    /// The fsync calls that the CREATE answers.
     pub(super) syncs: Vec<oneshot::Sender<bool>>,
 }
 
@@ -60,15 +61,15 @@ impl NewFiles {
         );
     }
 
-    /// Contents have come.
+    /// Records the time of a write to the file.
     pub(super) fn written(&mut self, gfid: Gfid, now: Instant) {
         if let Some(file) = self.0.get_mut(&gfid) {
             file.changed = now;
         }
     }
 
-    /// They are a change of their own, from the beginning of the file. `before`: the last change of the file before that. Only what follows
-    /// the making of the file at once may go along with it, or it would overtake what lies in between.
+    /// Records a queued WRITE at offset 0. `before` is the file's previous change. The CREATE may carry the WRITE only
+    /// if no other change of the file lies between them, because the WRITE would overtake that change.
     pub(super) fn begins(&mut self, gfid: Gfid, before: Option<ChangeNumber>, change: ChangeNumber) {
         if let Some(file) = self.0.get_mut(&gfid).filter(|file| before == Some(file.made)) {
             debug_assert!(file.made < change, "the first contents follow the CREATE");
@@ -82,8 +83,8 @@ impl NewFiles {
         }
     }
 
-    /// An fsync comes, and `last` is the last change of the file: if its CREATE can take along all that was written, it can have that synced,
-    /// too.
+    /// Attaches an fsync to the CREATE if that carries everything written so far; `last` is the file's last change.
+    /// Returns a channel that tells whether the file was synced, or `None` if the fsync must be sent separately.
     pub(super) fn sync(&mut self, gfid: Gfid, last: Option<ChangeNumber>) -> Option<oneshot::Receiver<bool>> {
         let file = self.0.get_mut(&gfid)?;
         file.is_complete = true;
@@ -93,14 +94,15 @@ impl NewFiles {
         Some(told)
     }
 
-    /// Whether more contents are likely to come at once.
+    /// Whether more contents are likely to come very soon.
     pub(super) fn is_growing(&self, gfid: Gfid, now: Instant) -> bool {
         let is_recent = |then, time| now.saturating_duration_since(then) < time;
         let file = self.0.get(&gfid);
         file.is_some_and(|file| !file.is_complete && is_recent(file.changed, PAUSE) && is_recent(file.begun, HELD_FOR))
     }
 
-    /// Its CREATE is sent now. `last`: the last change of the file.
+    /// Removes the file because its CREATE is sent now, and returns what the CREATE carries. `last` is the file's last
+    /// change.
     pub(super) fn sent(&mut self, gfid: Gfid, last: Option<ChangeNumber>) -> Option<Sent> {
         let NewFile { made, write, is_closed, syncs, .. } = self.0.remove(&gfid)?;
         Some(Sent { write, is_closed: is_closed && last == write.or(Some(made)), syncs })

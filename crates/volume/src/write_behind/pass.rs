@@ -49,7 +49,7 @@ impl Core {
             Request::Readdirp(_) => self.look(ctx, request).await,
             _ => self.child.call(ctx, request).await,
         };
-        // Reported only now, so that an fsync still puts on the disks what did arrive.
+        // Reported only now, so that an fsync still syncs the data that did arrive.
         if let Some(errno) = earlier_failure {
             return Err(errno.into());
         }
@@ -71,7 +71,7 @@ impl Core {
             wait => self.wait(wait).await,
         };
         match waited {
-            // The layers below must hear in any case that a process gives back a file or a lock.
+            // A close or an unlock must reach the layers below even if the wait failed.
             Err(_) if matches!(request, Request::Flush(_) | Request::Release(_) | Request::Lk(_)) => Ok(synced),
             waited => waited.map(|()| synced),
         }
@@ -85,7 +85,7 @@ impl Core {
         }
     }
 
-    /// Records what a request has changed, opened and taught. `epoch` is that of the moment when it was sent.
+    /// Records the effects of a request after its reply. `epoch` is the epoch in which the request was sent.
     fn record(&self, effects: Effects, epoch: Epoch, outcome: &Outcome<Reply>) {
         let mut state = self.state.lock();
         if let Some(change) = effects.change {
@@ -114,8 +114,8 @@ impl State {
         self.known.forget(change);
     }
 
-    /// The failure of an earlier change that this request has to report, if it is an fsync or a flush. A directory that is closed
-    /// hears of no more failures.
+    /// The failure of an earlier change that this request has to report, if it is an fsync or a flush. A RELEASEDIR
+    /// only has its fd forgotten.
     fn take_failure(&mut self, request: &Request) -> Option<Errno> {
         match request {
             Request::Fsync(_) | Request::Fsyncdir(_) | Request::Flush(_) => {
@@ -129,7 +129,7 @@ impl State {
         }
     }
 
-    /// A request that was waited for has opened or emptied a file.
+    /// Records that a request that was waited for has opened or emptied a file.
     fn opened(&mut self, opens: Opens, reply: &Reply) {
         let gfid = match reply {
             Reply::CreateReply(reply) => Some(reply.stat.gfid),
@@ -147,9 +147,9 @@ impl State {
 
 /// What a request opens, or empties.
 struct Opens {
-    /// Not known of a new file.
+    /// `None` if the request names no inode. For a CREATE the gfid is taken from the reply.
     gfid: Option<Gfid>,
-    /// Of open(2).
+    /// The flags of open(2).
     flags: u32,
 }
 

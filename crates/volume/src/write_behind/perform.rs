@@ -1,4 +1,4 @@
-//! Sends what was answered to the bricks, and sees to what becomes of it.
+//! Sends queued changes to the bricks and handles their results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,14 +19,15 @@ use super::queue::Next;
 use super::repeat::Sending;
 use super::{Core, State};
 
-/// Changes on their way to the bricks at a time. What an application waits for comes behind them.
+/// The most changes in flight. Requests that an application waits for reach the bricks behind them.
 const AT_ONCE: usize = 32;
-/// One that takes longer waits for a disk or a connection, and no longer counts: others may go elsewhere.
+/// A change in flight for longer than this waits for a disk or a connection. It no longer counts against `AT_ONCE`,
+/// because other changes may go to other bricks.
 const LATE_AFTER: Duration = Duration::from_millis(50);
-/// Changes are sent for so long before the messages leave and others have their turn: one message then takes many along.
+/// How long the sending task starts changes before it yields. The connections then send many changes in one message.
 const GATHERED_FOR: Duration = Duration::from_micros(100);
 
-/// Changes that were sent a moment ago, and when.
+/// The changes in flight that count against `AT_ONCE`, with the time when each was sent.
 #[derive(Default)]
 struct UnderWay(BTreeMap<ChangeNumber, Instant>);
 
@@ -40,7 +41,7 @@ impl UnderWay {
 }
 
 impl Core {
-    /// Does what was answered, until nothing is left.
+    /// The sending task: sends queued changes until none is left.
     pub(super) async fn serve(self: Arc<Self>) {
         let (mut under_way, mut gathering) = (FuturesUnordered::new(), None);
         let mut recent = UnderWay::default();
@@ -51,7 +52,8 @@ impl Core {
                 Next::Job(number, job) => {
                     recent.0.insert(number, Instant::now());
                     under_way.push(self.perform(number, job));
-                    // Its message leaves with the first step, so that changes reach a brick in their order. Then come what applications wait for.
+                    // The first poll sends the message, so polling now keeps the changes in order. Requests that
+                    // applications wait for come after them.
                     if let std::task::Poll::Ready(Some(number)) = futures::poll!(under_way.next()) {
                         recent.0.remove(&number);
                     }
@@ -75,7 +77,7 @@ impl Core {
                         }
                         () = self.more.notified(), if has_room && !is_idle => {}
                         () = self.hurry.notified() => {}
-                        // The shortest time that a timer knows.
+                        // The resolution of tokio's timers.
                         () = tokio::time::sleep(Duration::from_millis(1)), if matches!(next, Next::Later) => {}
                         () = tokio::time::sleep(LATE_AFTER), if !has_room => {}
                     }
@@ -84,7 +86,7 @@ impl Core {
         }
     }
 
-    /// Does a change. Returns its number.
+    /// Sends one change and records its result. Returns its number.
     async fn perform(&self, number: ChangeNumber, job: Box<Job>) -> ChangeNumber {
         let Job { ctx, mut request, change, kind } = *job;
         let (bytes, appends) = (kind.bytes(), matches!(kind, JobKind::Contents { appends: true, .. }));
@@ -92,7 +94,7 @@ impl Core {
         let length = if let Request::Write(write) = &request { write.data.len() } else { 0 };
         let (label, closes, what) = (request.kind().label(), matches!(request, Request::Release(_)), what(&request));
         let outcome = match possible {
-            // The file's CREATE has taken all of it along.
+            // The file's CREATE has carried all of the data.
             Ok(()) if matches!(&request, Request::Write(write) if write.data.is_empty()) => {
                 Ok(AckReply { xdata: None }.into())
             }
@@ -101,11 +103,11 @@ impl Core {
             Err(failure) => Err(failure),
         };
         let outcome = outcome.and_then(|reply| match &reply {
-            // The application was told that all of it is written.
+            // A short write is a failure, because the application was told that everything is written.
             Reply::WriteReply(reply) if (reply.written as usize) < length => Err(Errno::ENOSPC.into()),
             _ => Ok(reply),
         });
-        // Bricks close at the latest with the connection, and what was never made is not open.
+        // A failed close is ignored: bricks close files when the connection ends, and a failed CREATE opened nothing.
         let failed = outcome.as_ref().err().map(|failure| failure.errno).filter(|_| !closes);
         self.changes.note(change.clone());
         {
@@ -127,7 +129,7 @@ impl Core {
         number
     }
 
-    /// Has the caches above forget what they were told of a change.
+    /// Invalidates the inodes and names of a failed change in the caches above.
     fn take_back(&self, change: &Change) {
         let inodes =
             change.inodes.iter().flatten().map(|gfid| Recalled { gfid: *gfid, flags: Recalled::FORGET, name: None });
@@ -139,7 +141,7 @@ impl Core {
 }
 
 impl State {
-    /// Makes a request that was answered one for the layer below, unless something that it builds on has failed.
+    /// Translates the fds of a queued request for the layer below. Fails if a change that it builds on has failed.
     fn prepare(&mut self, number: ChangeNumber, request: &mut Request, change: &Change) -> Outcome<()> {
         self.files.translate(request)?;
         let contents = match (&request, change.inodes[0]) {
@@ -172,11 +174,11 @@ impl State {
         }
     }
 
-    /// A change that was answered was not done.
+    /// Records that a change failed after it was answered.
     fn fail(&mut self, change: &Change, what: What, errno: Errno) {
-        // What else was answered may build on it.
+        // The forecast assumed that the change would succeed.
         self.known.forget_all();
-        // Applications know no such error of a file.
+        // Applications do not expect this errno from a file.
         let errno = if errno == Belief::OVERTAKEN { Errno::EIO } else { errno };
         self.failures.note(change, what, errno, self.queue.last());
     }

@@ -1,4 +1,4 @@
-//! Changes that were answered and are still to be done, in their order, and the requests that wait for some of them.
+//! The queue of changes that were answered but are not done yet, and the requests that wait for some of them.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
@@ -20,42 +20,43 @@ use super::job::{Job, JobKind};
 use super::new_files::{NewFiles, Sent};
 use super::numbers::ChangeNumber;
 
-/// With more than that to do, or an older change, the next one is waited for. Another client waits until all is done, and bricks
-/// give it a second.
+/// Limits on the number, the bytes and the age of queued changes. Beyond any of them, the next change waits. Another
+/// client must wait until the queue is empty, and bricks allow one second for that.
 const CHANGES_MAX: usize = 1024;
 const BYTES_MAX: usize = 16 << 20;
 const AGE_MAX: Duration = Duration::from_millis(400);
-/// Something holds up a change that is so old: a disk, or a lock. What others do is not to wait for it.
+/// A change of this age is blocked by a disk or a lock. Unrelated requests then stop waiting for it.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// Who waits for a change that cannot reach the bricks for so long is told so. A brick may just be starting again.
+/// A request fails if a change that it waits for cannot reach the bricks for this long. It does not fail sooner because
+/// a brick may just be restarting.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
-/// The first changes are done at once: an fsync may follow, or a look at the bricks.
+/// How many changes at the start of a burst are sent without delay: an fsync may follow, or a request for the bricks.
 const FIRST: usize = 16;
-/// While an application goes on making changes, they are collected for so long: it gets its answers sooner, and the bricks get many
-/// changes with one message.
+/// How long changes are collected while an application keeps making more. The application gets its answers sooner, and
+/// the bricks get many changes in one message.
 const COLLECTED_FOR: Duration = Duration::from_millis(50);
-/// An application that has changed nothing for so long has paused.
+/// After this long without a change, the application counts as paused.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Writes that follow each other in a file become one up to this length.
+/// Adjacent writes to a file are merged up to this length.
 const WRITE_BYTES_MAX: usize = 128 << 10;
 
-/// What is to be done next.
+/// What the sending task should do next.
 pub(super) enum Next {
     Job(ChangeNumber, Box<Job>),
-    /// Something, in a moment.
+    /// A change is ready but is held back for a moment.
     Later,
     Nothing,
 }
 
 /// Tells a request that its turn has come.
 pub(super) struct Turn {
-    /// Told, or dropped when it is so.
+    /// Completes when the changes are done. A value and a dropped channel mean the same.
     pub(super) come: oneshot::Receiver<()>,
-    /// By which it is known here.
+    /// The request's position in the queue.
     number: ChangeNumber,
 }
 
-/// What a request waits for that stands in nobody's way.
+/// The changes that a request in `Queue::behind` waits for.
 enum Before {
     /// All changes up to this one.
     All(ChangeNumber),
@@ -71,33 +72,33 @@ enum Waiting {
 pub(super) struct Queue {
     turns: Turns<Thing>,
     last: ChangeNumber,
-    /// What was answered and is not done, and since when.
+    /// Changes that the application believes done and the bricks have not done, with the time of the answer.
     answered: BTreeMap<ChangeNumber, Instant>,
-    /// When the last change came.
+    /// When the last change was queued.
     latest: Option<Instant>,
-    /// How many have come since the application paused, or somebody waited for one.
+    /// How many changes were queued since the application last paused or a request last waited.
     in_a_row: usize,
     bytes: usize,
-    /// Of these, those of each file.
+    /// The queued bytes of contents per file. Their sum is `bytes`.
     bytes_of: HashMap<Gfid, usize>,
-    /// Where changes write in each file.
+    /// For each file: the byte ranges of its queued writes.
     ranges: HashMap<Gfid, Vec<(ChangeNumber, Range<u64>)>>,
     waiting: HashMap<ChangeNumber, Waiting>,
     /// The last change of each inode.
     latest_of: HashMap<Gfid, ChangeNumber>,
     new_files: NewFiles,
-    /// Whose turn has come.
+    /// Changes whose dependencies are done, in the order in which they are sent.
     ready: VecDeque<(ChangeNumber, Box<Job>)>,
-    /// Requests that wait for changes, and hold up none that comes later.
+    /// Requests that wait for changes without blocking later changes.
     behind: Vec<(ChangeNumber, Before, oneshot::Sender<()>)>,
     /// Changes that could not reach the bricks, and since when.
     cut_off: HashMap<ChangeNumber, Instant>,
     is_served: bool,
-    /// Those that have not been sent.
+    /// Changes that no brick has been sent yet.
     unsent: BTreeSet<ChangeNumber>,
     /// A request waits for the changes up to this one.
     awaited: ChangeNumber,
-    /// And for none of the contents that may follow up to this one.
+    /// Up to this number, a CREATE is sent without waiting for the file's first contents.
     hurried: ChangeNumber,
 }
 
@@ -113,13 +114,13 @@ impl Queue {
             && oldest.is_none_or(|since| now.saturating_duration_since(*since) < AGE_MAX)
     }
 
-    /// Whether something is held up that others need not wait for.
+    /// Whether the oldest change has been queued for `STALLED_AFTER` or longer.
     pub(super) fn is_stalled(&self, now: Instant) -> bool {
         let oldest = self.answered.values().next();
         oldest.is_some_and(|since| now.saturating_duration_since(*since) >= STALLED_AFTER)
     }
 
-    /// A change did not reach the bricks, and stays here until it can.
+    /// Records that a change did not reach the bricks. It stays queued while it is retried.
     pub(super) fn note_cut_off(&mut self, number: ChangeNumber, now: Instant) {
         debug_assert!(self.answered.contains_key(&number), "a change stays in the queue while it is repeated");
         self.cut_off.entry(number).or_insert(now);
@@ -143,12 +144,12 @@ impl Queue {
         }
     }
 
-    /// The first change that is not done.
+    /// The first change that is not done; [`ChangeNumber::END`] if the queue is empty.
     pub(super) fn first(&self) -> ChangeNumber {
         self.answered.first_key_value().map_or(ChangeNumber::END, |(first, _)| *first)
     }
 
-    /// The last change that was answered.
+    /// The last number that was given to a change or to a waiting request.
     pub(super) const fn last(&self) -> ChangeNumber {
         self.last
     }
@@ -165,13 +166,13 @@ impl Queue {
         }
     }
 
-    /// Whether something that is not done yet writes in the same place. Bricks do writes of one file in any order.
+    /// Whether a queued write overlaps this one. Bricks may do the writes to one file in any order.
     pub(super) fn overlaps(&self, write: &Write) -> bool {
         let (place, ranges) = (range_of(write), self.ranges.get(&write.gfid));
         ranges.is_some_and(|ranges| ranges.iter().any(|(_, other)| place.start < other.end && other.start < place.end))
     }
 
-    /// Takes a change. `true`: somebody must begin to serve the queue.
+    /// Queues a change. Returns true if the caller must start the sending task.
     pub(super) fn push(&mut self, job: Job, uses: &[(Thing, Use)], now: Instant) -> bool {
         debug_assert!(
             job.kind.bytes() == 0 || job.request.gfid() == job.change.inodes[0],
@@ -220,7 +221,8 @@ impl Queue {
         !std::mem::replace(&mut self.is_served, true)
     }
 
-    /// Makes the change part of the one before it in the same file, if that still waits; or gives it back.
+    /// Merges the change into the file's previous change, if that still waits and they fit together. Returns the job if
+    /// it was not merged.
     fn join(&mut self, job: Job) -> Option<Job> {
         let number = job.request.gfid().and_then(|gfid| self.latest_of.get(&gfid)).copied();
         let Some(Waiting::Job(before)) = number.and_then(|before| self.waiting.get_mut(&before)) else {
@@ -267,12 +269,13 @@ impl Queue {
         None
     }
 
-    /// Whether the application has only just begun to make changes.
+    /// Whether the application has only just begun a burst of changes.
     pub(super) const fn is_first(&self) -> bool {
         self.in_a_row <= FIRST
     }
 
-    /// Whether changes are to be done now: somebody waits for them, or no more come for the moment.
+    /// Whether to send now instead of collecting more changes: a request waits, the burst has just begun or has paused,
+    /// or enough is collected.
     fn is_due(&self, now: Instant) -> bool {
         let since = |at: Option<&Instant>| at.map_or(Duration::MAX, |at| now.saturating_duration_since(*at));
         self.unsent.first().is_some_and(|first| *first <= self.awaited)
@@ -282,8 +285,8 @@ impl Queue {
             || self.bytes >= BYTES_MAX / 4
     }
 
-    /// The next change to be done; `is_idle`: none is under way. A new file waits for its first contents, and all behind it with it:
-    /// bricks hear of changes in their order.
+    /// Takes the next change to send. `is_idle` means that no change is in flight. While a CREATE waits for the file's
+    /// first contents, all changes behind it wait too, so that the bricks receive changes in order.
     pub(super) fn next(&mut self, now: Instant, is_idle: bool) -> Next {
         let Some((number, job)) = self.ready.front() else { return Next::Nothing };
         let (makes, is_hurried) = (job.new_file(), *number <= self.hurried);
@@ -303,7 +306,8 @@ impl Queue {
         Next::Job(number, job)
     }
 
-    /// Gives the CREATE of a file its first contents, none for an empty one.
+    /// Attaches the file's first contents, fsync and close to its CREATE. A file that was closed unwritten gets empty
+    /// contents.
     fn take_along(&mut self, create: &mut Job, sent: Sent) {
         let Sent { write, is_closed, syncs } = sent;
         let Some(xdata) = create.request.xdata_mut() else { return };
@@ -334,8 +338,8 @@ impl Queue {
         }
     }
 
-    /// A CREATE is done that was to take contents of `write` along; whether it did. To be called before [`Self::end`], which gives `write`
-    /// its turn.
+    /// Removes from `write` the bytes that its CREATE carried, if the bricks wrote them (`did`). Must be called before
+    /// [`Self::end`] of the CREATE, which makes `write` ready.
     pub(super) fn took_along(&mut self, write: ChangeNumber, did: bool) {
         if let Some(Waiting::Job(job)) = self.waiting.get_mut(&write)
             && let Request::Write(write) = &mut job.request
@@ -347,18 +351,18 @@ impl Queue {
         }
     }
 
-    /// Whether nothing is left for who serves the queue; then the next change needs somebody else.
+    /// Returns true if nothing is ready. The sending task then ends, and the next [`Self::push`] asks for a new one.
     pub(super) fn rest(&mut self) -> bool {
         self.is_served = !self.ready.is_empty();
         !self.is_served
     }
 
-    /// Whether a change that is not done yet uses the thing.
+    /// Whether a change that is not done yet uses the inode or name.
     pub(super) fn is_used(&self, thing: &Thing) -> bool {
         self.turns.is_used(thing)
     }
 
-    /// What to wait for before a request may be sent; `None`: nothing.
+    /// Registers a request that must wait for the queued changes that conflict with `uses`; `None` if there are none.
     pub(super) fn turn(&mut self, uses: &[(Thing, Use)]) -> Option<Turn> {
         if self.answered.is_empty() || self.turns.are_free(uses) {
             return None;
@@ -372,7 +376,7 @@ impl Queue {
         Some(Turn { come, number: self.last })
     }
 
-    /// The same for everything that was answered so far.
+    /// Registers a request that must wait for all changes answered so far; `None` if the queue is empty.
     pub(super) fn all(&mut self) -> Option<Turn> {
         let last = *self.answered.last_key_value()?.0;
         let turn = self.stand_behind(Before::All(last));
@@ -380,8 +384,8 @@ impl Queue {
         Some(turn)
     }
 
-    /// The same for the changes of an inode, or of the names in it, and what these wait for. Without a hurry: other new files still wait for
-    /// their first contents.
+    /// Registers a request that must wait for the changes of an inode or of its names; `None` if there are none. Unlike
+    /// [`Self::all`], it lets new files keep waiting for their first contents.
     pub(super) fn changes_of(&mut self, gfid: Gfid) -> Option<Turn> {
         let inode = Thing::Inode(gfid);
         let changes = self.turns.users(&inode).map(ChangeNumber).filter(|number| self.answered.contains_key(number));
@@ -398,12 +402,13 @@ impl Queue {
         Turn { come, number: self.last }
     }
 
-    /// Has a new file synced with the message that makes it, if that takes along all of its contents. Tells whether it was, when that is done.
+    /// Attaches an fsync to the file's CREATE, if that carries all contents. The channel tells whether the bricks
+    /// synced the file. `None`: the fsync must be sent separately.
     pub(super) fn sync_along(&mut self, gfid: Gfid) -> Option<oneshot::Receiver<bool>> {
         self.new_files.sync(gfid, self.latest_of.get(&gfid).copied())
     }
 
-    /// A change is done.
+    /// Removes a change that is done, and wakes what waited for it.
     pub(super) fn end(&mut self, number: ChangeNumber, change: &Change, bytes: usize) {
         let answered = self.answered.remove(&number);
         debug_assert!(answered.is_some(), "a change ends once");
@@ -450,7 +455,7 @@ impl Queue {
         }
     }
 
-    /// Lets the changes and requests go on that waited for a change that is done.
+    /// Releases the changes and requests that waited for change `number`.
     fn pass_turn_on(&mut self, number: ChangeNumber) {
         let mut ended = vec![number];
         while let Some(number) = ended.pop() {
@@ -458,7 +463,8 @@ impl Queue {
                 debug_assert!(self.waiting.contains_key(&next), "only a waiting change or request gets a turn");
                 match self.waiting.remove(&next) {
                     Some(Waiting::Job(job)) => self.ready.push_back((next, job)),
-                    // What is not answered yet has no promised order: it holds up nobody.
+                    // A request that only waited ends its turn immediately: nothing was promised about its order, so
+                    // later ones need not wait for it.
                     Some(Waiting::Request(tell)) => {
                         let _ = tell.send(());
                         ended.push(next);
@@ -468,7 +474,7 @@ impl Queue {
             }
         }
         let first = self.first();
-        // Dropped, they tell as well.
+        // Removing an entry drops its channel, which wakes the request.
         self.behind.retain_mut(|(_, before, _)| match before {
             Before::All(last) => *last >= first,
             Before::These(left) => {
@@ -483,7 +489,7 @@ fn range_of(write: &Write) -> Range<u64> {
     write.offset..write.offset.saturating_add(write.data.len() as u64)
 }
 
-/// What two changes of attributes come to, one after the other.
+/// Merges a later change of attributes into an earlier one.
 fn join_attributes((stat, valid): (&mut Iatt, &mut i32), (next, next_valid): (&Iatt, i32)) {
     use setattr_valid::{ATIME, ATIME_NOW, MTIME, MTIME_NOW};
     set_fields(stat, next, next_valid);

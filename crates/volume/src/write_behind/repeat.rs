@@ -1,8 +1,8 @@
-//! Changes that did not reach the bricks, or whose answer did not come: they are sent again for as long as the mount lives.
+//! Retries changes that did not reach the bricks or got no reply, for as long as the mount lives.
 //!
-//! Nobody knows whether such a change was done before the connection broke. So the second time asks for what the first time may have left:
-//! what is there or gone already, as it was to be, is done. What depends on the change still waits for it, so nothing of this client has
-//! come in between.
+//! The client cannot know whether such a change was done before the connection broke. A retry therefore counts as a
+//! success if it finds the intended result already there. Dependent changes still wait in the queue, so this client has
+//! changed nothing in between.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -18,12 +18,14 @@ use tokio::time::Instant;
 use super::Core;
 use super::numbers::ChangeNumber;
 
-/// Between two attempts, unless a brick comes back before.
+/// The first pause between two attempts. It doubles up to `PAUSE_LONGEST`, and ends early when a brick comes back.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_LONGEST: Duration = Duration::from_millis(800);
-/// Bytes that others may have appended since the kernel saw the end of a file.
+/// The most bytes that a retried append searches for its own data. Other clients may have appended since the kernel saw
+/// the end of the file.
 const LOOKED_THROUGH_MAX: u32 = 1 << 20;
-/// After a brick has gone or come, copies may refuse what they take again when they have found each other.
+/// For this long after a brick went down or came up, EIO and EROFS are retried: the copies may refuse a change that
+/// they accept once they have settled.
 const UNSETTLED_FOR: Duration = Duration::from_secs(10);
 
 /// A change on its way to the bricks.
@@ -32,12 +34,12 @@ pub(super) struct Sending<'a> {
     pub(super) number: ChangeNumber,
     pub(super) ctx: &'a Context,
     pub(super) change: &'a Change,
-    /// A write that goes to the end of the file, wherever that is.
+    /// The change is a write to the current end of the file.
     pub(super) appends: bool,
 }
 
 impl Core {
-    /// Has the bricks do a change, however often the connections to them break meanwhile.
+    /// Sends a change, and retries it for as long as the failure is temporary.
     pub(super) async fn send(&self, sending: Sending<'_>, request: Request) -> Outcome<Reply> {
         let wanted = sending.change.inodes[0];
         match self.attempt(sending.ctx, request.clone(), wanted).await {
@@ -46,10 +48,10 @@ impl Core {
         }
     }
 
-    /// `wanted`: the inode that a CREATE is to make.
+    /// Sends a change once. A CREATE fails with EEXIST if it opens another inode than `wanted`.
     pub(super) async fn attempt(&self, ctx: &Context, request: Request, wanted: Option<Gfid>) -> Outcome<Reply> {
         let makes_file = matches!(request, Request::Create(_));
-        // A panic below must not end other changes with it.
+        // A panic in a layer below must not end the task that sends the other changes.
         let outcome = AssertUnwindSafe(self.child.call(ctx, request)).catch_unwind().await;
         let reply = outcome.unwrap_or_else(|_| Err(Errno::EIO.into()))?;
         match &reply {
@@ -65,7 +67,7 @@ impl Core {
         }
     }
 
-    /// Whether the same may succeed later.
+    /// Whether the failure is temporary, so that a retry may succeed.
     fn is_for_now(&self, failure: &Failure) -> bool {
         is_unreachable(failure.errno) || may_pass(failure.errno) && self.is_unsettled()
     }
@@ -78,7 +80,7 @@ impl Core {
         let (number, mut pause) = (sending.number, PAUSE_FIRST);
         tracing::info!(fop = request.kind().label(), %failure, "a change that was answered waits for the bricks");
         if let Request::Create(Create { flags, .. }) = &mut request {
-            // It may have been made the first time.
+            // The first attempt may have created the file.
             *flags &= !(O_EXCL | O_TRUNC);
         }
         while self.is_for_now(&failure) {
@@ -89,7 +91,7 @@ impl Core {
                 }
                 state.queue.note_cut_off(number, Instant::now());
             }
-            // An error: the time has passed.
+            // A timeout only means that the pause is over.
             let _ = tokio::time::timeout(pause, self.is_back.notified()).await;
             pause = (pause * 2).min(PAUSE_LONGEST);
             if !self.child.is_up() {
@@ -129,22 +131,24 @@ impl Core {
         }
     }
 
-    /// Some copies may have the data already, so they go to the same place again, by a file that is not open for appending.
+    /// Retries an append. Some copies may have the data already, so it is written to the same offset again, through an
+    /// fd without `O_APPEND`.
     async fn append_again(&self, ctx: &Context, write: &Write) -> Outcome<Reply> {
         let offset = self.place_of_append(write).await?;
         self.attempt(ctx, Write { fd: Fd::ANONYMOUS, offset, ..write.clone() }.into(), None).await
     }
 
-    /// Where the data are, or are to be. The kernel may have seen an older end of the file than it had when the brick appended.
+    /// The offset at which the appended data is, or belongs. The write's own offset may be too low, because the file
+    /// may have grown since the kernel saw its size.
     async fn place_of_append(&self, write: &Write) -> Outcome<u64> {
         let Write { gfid, offset, ref data, .. } = *write;
         let size = self.child.fop(&Context::default(), Stat { gfid, xdata: None }).await?.stat.size;
         if size <= offset {
-            // A power cut has taken what was appended before.
+            // The data is not there. If the file is shorter than expected, a power cut has lost earlier appends.
             return Ok(size);
         }
         let Some(more) = u32::try_from(size - offset).ok().filter(|more| *more <= LOOKED_THROUGH_MAX) else {
-            // It can neither be left out nor repeated: its writer hears of it.
+            // Too much to search, so the write can be neither skipped nor repeated safely. Report an error.
             return Err(Errno::EIO.into());
         };
         let read = Read { gfid, fd: Fd::ANONYMOUS, offset, size: more, flags: 0, xdata: None };
@@ -157,7 +161,7 @@ impl Core {
     }
 }
 
-/// No brick could be asked that may decide, or the connection broke before the answer.
+/// Whether the error means that too few bricks were reachable, or that the connection broke before the reply.
 const fn is_unreachable(errno: Errno) -> bool {
     matches!(
         errno,
@@ -172,7 +176,7 @@ const fn is_unreachable(errno: Errno) -> bool {
     )
 }
 
-/// What copies answer that may have missed something, as well as broken disks.
+/// Whether the error may be temporary. Copies that may have missed changes return it, but so do broken disks.
 const fn may_pass(errno: Errno) -> bool {
     matches!(errno, Errno::EIO | Errno::EROFS)
 }

@@ -1,4 +1,4 @@
-//! Over a real brick that can be held up. Needs trusted xattrs below the temporary directory, as root has them.
+//! Tests over a real brick that can be blocked. Needs trusted xattrs below the temporary directory, so it needs root.
 
 mod away;
 mod failing;
@@ -22,19 +22,19 @@ use tokio::sync::{Semaphore, oneshot};
 use super::*;
 use crate::utime::Utime;
 
-/// A brick that does nothing while it is held up.
+/// A brick that can be blocked and made to fail.
 struct Slow {
     connection: Arc<Connection>,
     gate: Semaphore,
     sole: Mutex<Sole>,
     fails: AtomicBool,
-    /// With EFBIG, and only these.
+    /// Writes fail with EFBIG, and other requests succeed.
     refuses_writes: AtomicBool,
     refuses_next_rename: AtomicBool,
-    /// The disk that has this file does not answer.
+    /// Requests for this file hang, as on a stalled disk.
     stalled: Mutex<Option<Gfid>>,
     flows: Notify,
-    /// As Mortar's own bricks do.
+    /// The brick accepts contents with a CREATE, as Mortar's own bricks do.
     takes_sequences: AtomicBool,
 }
 
@@ -84,7 +84,7 @@ struct Setting {
 
 const WINDOW_BYTES: usize = 4 << 10;
 const PASSES: usize = 64;
-/// A test that would hang fails.
+/// The timeout that turns a hang into a test failure.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 impl Setting {
@@ -105,7 +105,7 @@ impl Setting {
         Self { slow, layer: Arc::clone(&behind) as Arc<dyn Fops>, behind, _brick: brick }
     }
 
-    /// Nothing is done until the returned value is dropped.
+    /// Blocks the brick until the returned value is dropped.
     async fn hold_up(&self) -> impl Drop + use<'_> {
         self.slow.gate.acquire_many(PASSES as u32).await.unwrap()
     }
@@ -128,7 +128,8 @@ impl Setting {
         self.layer.fop(&ctx(), request).await.map(|reply| reply.stat)
     }
 
-    /// The first changes of each kind are waited for. As the kernel does, names are looked up before something gets them.
+    /// Makes the first change of each kind, which is never answered early. Looks up the names that the tests will
+    /// create, as the kernel does.
     async fn warm_up(&self) {
         let file = self.create("first").await.unwrap();
         self.write(file, b"1").await.unwrap();
@@ -175,7 +176,7 @@ async fn a_sole_client_is_answered_while_the_brick_is_held_up() {
     assert_eq!(layer.fop(&ctx, nameless).await.unwrap().stat.size, 5);
 }
 
-/// The kernel believes an answer until a brick recalls it, and bricks forget who knows an inode.
+/// The kernel caches a reply until a brick recalls it, but after a while bricks forget which clients know an inode.
 #[tokio::test]
 async fn the_bricks_are_asked_again_when_their_promises_have_ended() {
     let setting = Setting::new();
@@ -312,7 +313,7 @@ async fn among_others_a_client_answers_where_it_has_claimed_and_sends_all_before
     let setting = Setting::new();
     *setting.slow.sole.lock() = Sole::Claimed;
     setting.warm_up().await;
-    // The second change in a directory has it claimed, and the second one in a file.
+    // The second change of a directory or of a file makes the client claim it.
     let (old, _) = setting.create("old").await.unwrap();
     setting.lookup("c").await.unwrap_err();
     tokio::task::yield_now().await;
@@ -325,7 +326,7 @@ async fn among_others_a_client_answers_where_it_has_claimed_and_sends_all_before
         setting.slow.connection.tell(Upcall::Recall { id: 1, what, release: RecallGuard::new(Mutex::new(tell)) });
         told
     };
-    // Each brick says so.
+    // Each brick sends its own recall.
     for _ in 0..2 {
         assert!(!is_waiting(&mut take_back(old)).await, "nothing of it is on its way");
     }
@@ -384,13 +385,13 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// An application on a volume, with what the kernel above it knows: it asks for no change that it can see to be impossible.
+/// An application and its kernel. Like a kernel, it sends no change that it knows to be impossible.
 struct Application {
     volume: Arc<dyn Fops>,
     directories: Vec<Gfid>,
     files: Vec<(Gfid, Fd)>,
     names: HashMap<(Gfid, Bytes), (Gfid, bool)>,
-    /// The last attributes that a change told.
+    /// For each inode: the attributes in the reply to its last change.
     told: HashMap<Gfid, Iatt>,
 }
 
@@ -404,7 +405,7 @@ impl Application {
         (self.directories[at % self.directories.len()], Bytes::from_static(NAMES[name].as_bytes()))
     }
 
-    /// What an observer sees, without what differs from volume to volume.
+    /// Runs a step. Returns what the application sees, without the values that differ between volumes.
     async fn step(&mut self, step: &Step) -> Outcome<Option<(u32, u64)>> {
         let ctx = ctx();
         let seen = |stat: &Iatt| Some((stat.mode, if stat.is_dir() { 0 } else { stat.size }));
@@ -541,7 +542,7 @@ impl Application {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
-    /// An application sees and leaves the same whether it is answered early or not, and what it is told early is true.
+    /// Early answers change neither what an application sees nor the resulting tree, and their attributes are right.
     #[test]
     fn answers_are_those_of_the_brick(steps in prop::collection::vec(step(), 1..120), is_alone: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,4 +1,4 @@
-//! How long requests wait for what was answered before them.
+//! Makes requests wait for queued changes, and limits how long they wait.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use super::Core;
 use super::dependencies::{Thing, Wait};
 use super::queue::Turn;
 
-/// How often a change that waits for room looks whether it still has to.
+/// How often a change that waits for room checks whether it still has to wait.
 const ALONE_AGAIN: Duration = Duration::from_millis(50);
-/// How often a request looks whether what it waits for can reach the bricks.
+/// How often a waiting request checks whether the changes that it waits for can reach the bricks.
 const REACHABLE_EVERY: Duration = Duration::from_millis(250);
-/// A mount that ends does not wait any longer for bricks that are away.
+/// How long an unmount waits for unreachable bricks before it gives up its queued changes.
 const ENDS_AFTER: Duration = Duration::from_secs(60);
 
 impl Core {
-    /// Waits until the bricks have done all that was answered, or are away for too long.
+    /// Waits until the bricks have done all queued changes, or have been unreachable for `ENDS_AFTER`.
     pub(super) async fn all_done(&self) {
         let Some(Turn { mut come, .. }) = self.state.lock().queue.all() else { return };
         self.hurry.notify_one();
@@ -35,8 +35,8 @@ impl Core {
         tracing::error!("the bricks are away, and changes that were answered are lost");
     }
 
-    /// Waits while too much is on its way, of this file's contents or in all. To wait for the change itself would cost this client what it
-    /// knows of the directory.
+    /// Waits while the queue, or this file's window, is full. Sending the change and waiting for its reply instead
+    /// would make the forecast forget what it knows of the directory.
     pub(super) async fn wait_for_room(&self, request: &Request) {
         if !self.may_be_sole.load(Ordering::Relaxed) {
             return;
@@ -45,8 +45,8 @@ impl Core {
             let room = self.room.notified();
             {
                 let (now, state) = (Instant::now(), self.state.lock());
-                // A client that is alone nowhere, because a brick does not answer perhaps, is not to wait for that brick's changes; and none
-                // waits for a disk that it does not need.
+                // Do not wait for a stalled disk that this change may not need. Do not wait either if this client is no
+                // longer the sole client anywhere: the cause may be a brick that does not reply.
                 if state.queue.is_stalled(now) || self.child.sole() == Sole::Nowhere {
                     return;
                 }
@@ -57,12 +57,13 @@ impl Core {
                 }
             }
             self.hurry.notify_one();
-            // Whether it is alone may change without any change being done.
+            // With a timeout, because the client can stop being the sole client without any change being done.
             let _ = tokio::time::timeout(ALONE_AGAIN, room).await;
         }
     }
 
-    /// Waits until the request can miss nothing that was answered. Fails when that cannot reach the bricks, which get it later all the same.
+    /// Waits until the queued changes that `wait` names are done. Fails with ENOTCONN if they cannot reach the bricks;
+    /// they stay queued and are sent later.
     pub(super) async fn wait(&self, wait: Wait) -> Outcome<()> {
         let turn = match wait {
             Wait::Nothing => return Ok(()),
@@ -80,8 +81,8 @@ impl Core {
         Ok(())
     }
 
-    /// What a change of names waits for while something else is held up: only for what it needs. That takes asking which inodes the names
-    /// lead to.
+    /// Waits for all queued changes. If the queue is stalled, a change of names waits only for its own names and inodes
+    /// instead, which costs a lookup of each name.
     pub(super) async fn wait_apart(&self, request: &Request) -> Outcome<()> {
         let (made, removed) = request.made_and_removed();
         let names: Vec<(Gfid, Bytes)> =
@@ -106,7 +107,8 @@ impl Core {
         self.wait(Wait::For(inodes)).await
     }
 
-    /// Why a request must not give a file its name: the contents have failed to come, and nobody knows.
+    /// The error that forbids this LINK or RENAME, if any: a write to the file has failed and has not been reported
+    /// yet.
     pub(super) async fn would_publish(&self, request: &Request) -> Option<Errno> {
         if !self.state.lock().failures.has_of_contents() {
             return None;

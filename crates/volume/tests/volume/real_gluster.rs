@@ -87,7 +87,7 @@ fn with_gfid(gfid: Gfid) -> Option<Dict> {
     Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)))
 }
 
-/// A small program's life on a mount.
+/// The requests that a small program sends through a mount.
 async fn session(volume: &str) {
     let (_server, graph) = connect(volume).await;
     let (top, ctx): (Arc<dyn Fops>, _) = (Arc::clone(&graph.top), Context { uid: 0, ..Context::default() });
@@ -181,7 +181,7 @@ async fn list_names(top: &Arc<dyn Fops>, ctx: &Context, gfid: Gfid) -> Vec<Strin
     names.filter(|name| name != "." && name != "..").collect()
 }
 
-/// Every brick connection is made anew; the open file goes on.
+/// Reconnects every brick, and checks that open files still work.
 async fn break_connections(graph: &Graph, top: &Arc<dyn Fops>, ctx: &Context, gfid: Gfid, fd: Fd, data: &Bytes) {
     let other = top.fop(ctx, Open { gfid, flags: 0, xdata: None }).await.unwrap().fd;
     for brick in graph.bricks() {

@@ -1,4 +1,4 @@
-//! What a client learns from requests that it waits for.
+//! Updates the forecast from the replies to requests that were waited for.
 
 use bytes::Bytes;
 use mortar_types::open_flags::O_ACCMODE;
@@ -9,9 +9,9 @@ use super::rights::Caller;
 use super::{Asked, Known, leads};
 use crate::write_behind::names::Leads;
 
-/// What a request that is waited for can teach.
+/// The parts of a request that are needed to learn from its reply.
 pub(in crate::write_behind) enum Lesson {
-    /// `gfid`: the one that the inode was to have.
+    /// A CREATE or MKDIR. `gfid` is the one that the request asked for.
     Made {
         parent: Gfid,
         name: Bytes,
@@ -39,7 +39,7 @@ pub(in crate::write_behind) enum Lesson {
     Written {
         gfid: Gfid,
     },
-    /// For writing.
+    /// An OPEN for writing.
     Opened,
 }
 
@@ -75,9 +75,9 @@ impl Lesson {
 }
 
 impl Known {
-    /// Learns from an answer that was waited for.
+    /// Updates the forecast from the reply to a request that was waited for.
     pub(in crate::write_behind) fn learn(&mut self, lesson: Lesson, outcome: &Outcome<Reply>, now: Instant) {
-        // No brick recalls what a lead has told.
+        // Bricks do not recall what a lead has replied, so it must not be remembered.
         if outcome.as_ref().is_ok_and(|reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD))) {
             return;
         }
@@ -88,7 +88,7 @@ impl Known {
                     Reply::EntryReply(reply) => (&reply.stat, &reply.postparent),
                     _ => return,
                 };
-                // Not one that was there.
+                // Another gfid means that the inode existed already.
                 if gfid != Some(stat.gfid) {
                     return;
                 }

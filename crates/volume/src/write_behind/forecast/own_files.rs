@@ -1,18 +1,18 @@
-//! What this client has made, as it is after all changes that it has answered.
+//! The inodes that this client has made, with their attributes after all changes that it has answered.
 
 use std::collections::HashMap;
 
 use mortar_types::{Gfid, Iatt, PROMISED_FOR};
 use tokio::time::Instant;
 
-/// Files remembered, and directories. With more, all of the kind are forgotten and asked for again.
+/// The most entries in each of the two tables. A full table is cleared, and the bricks are asked again.
 const KNOWN_MAX: usize = 65_536;
 
 #[derive(Default)]
 pub(super) struct Made {
-    /// With the time of the last change that was sent or answered.
+    /// The attributes of each file, and when its last change was sent or answered.
     files: HashMap<Gfid, (Iatt, Instant)>,
-    /// Apart: many new files must not make a client forget whose directory they are in.
+    /// A separate table, so that many new files do not evict the directory that they are in.
     directories: HashMap<Gfid, (Iatt, Instant)>,
 }
 
@@ -33,13 +33,13 @@ impl Made {
         self.files.get(&gfid).map(|(stat, _)| *stat)
     }
 
-    /// The same, while the bricks remember that this client knows the file.
+    /// The file's attributes, but only while the bricks still promise to recall them.
     pub(super) fn promised_file(&self, gfid: Gfid, now: Instant) -> Option<Iatt> {
         let (stat, changed) = self.files.get(&gfid)?;
         (now.saturating_duration_since(*changed) < PROMISED_FOR).then_some(*stat)
     }
 
-    /// A change of the file is about to be sent.
+    /// Renews the promise for the file, because a change of it is about to be sent.
     pub(super) fn renew(&mut self, gfid: Gfid, now: Instant) {
         if let Some((_, changed)) = self.files.get_mut(&gfid) {
             *changed = now;

@@ -1,9 +1,9 @@
-//! Whom the bricks let change names, and where.
+//! Which callers the bricks allow to change names, and in which directories.
 //!
-//! Only a brick can tell: it takes callers for somebody else (`server.root-squash`), minds ACLs, and a volume may keep what it has
-//! (`features.worm`). It judges by the caller and the directory, and here one change that was waited for speaks for the next ones; in
-//! a sticky directory it judges by the file as well, and then each owner has to be known. Before its options change, a brick takes
-//! back all that was learned under the old ones.
+//! Only a brick can decide that: it maps callers to other users (`server.root-squash`), checks ACLs, and may protect
+//! existing files (`features.worm`). Its decision depends on the caller and the directory, so one change that was
+//! waited for predicts the next ones. In a sticky directory the decision also depends on the file, so each owner must
+//! be known. Before a brick's options change, it recalls everything that was learned under the old ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ const STICKY: u32 = 0o1000;
 #[derive(Default)]
 pub(super) struct Rights {
     directories: HashMap<Gfid, Directory>,
-    /// When the bricks last took root for root.
+    /// When the bricks last created an inode for root without squashing root.
     root: Option<Instant>,
-    /// When they last let go or be changed what was there.
+    /// When the bricks last allowed an existing file to be removed, renamed or opened for writing.
     old_changed: Option<Instant>,
 }
 
-/// A directory in which names were changed.
+/// What was learned from the last changes of names in one directory.
 #[derive(Clone)]
 pub(super) struct Directory {
     caller: Caller,
     allowed: Instant,
     place: Place,
-    /// What became of those that were made.
+    /// For each set of creation parameters: the attributes that the bricks gave the new inode.
     pub(super) patterns: Arc<Vec<(Asked, Iatt)>>,
 }
 
@@ -41,11 +41,11 @@ pub(in crate::write_behind) struct Caller {
     groups: Arc<[u32]>,
 }
 
-/// What a directory lets people do with each other's files.
+/// Whether a directory lets users remove each other's files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     Free,
-    /// Or not known.
+    /// The directory is sticky, or its mode is not known.
     Sticky {
         owner: Option<u32>,
     },
@@ -74,7 +74,7 @@ impl Place {
 }
 
 impl Directory {
-    /// For whom the bricks take the caller, if they have made something for him here.
+    /// The uid that the bricks map the caller to; `None` until they have created an inode for the caller here.
     fn taken_for(&self) -> Option<u32> {
         self.patterns.last().map(|(_, stat)| stat.uid)
     }
@@ -85,13 +85,13 @@ fn is_recent(at: Option<Instant>, now: Instant) -> bool {
 }
 
 impl Rights {
-    /// A directory in which the caller has lately changed names.
+    /// What is known of the directory, if the bricks have lately let this caller change names in it.
     pub(super) fn allowed(&self, ctx: &Context, directory: Gfid, now: Instant) -> Option<&Directory> {
         self.directories.get(&directory).filter(|known| is_recent(Some(known.allowed), now) && known.caller.is(ctx))
     }
 
-    /// Whether the caller may take a name in the directory away from what it leads to. `made`: the directory's and the file's attributes, if this
-    /// client has made them.
+    /// Whether the caller is certain to be allowed to remove or replace a name in the directory. `made` holds the
+    /// attributes of the directory and of the file, each if this client made it.
     pub(super) fn may_take(
         &self,
         ctx: &Context,
@@ -109,7 +109,7 @@ impl Rights {
             }
     }
 
-    /// Whether the volume lets go or be changed what it has.
+    /// Whether the volume has lately allowed an existing file to be changed or removed.
     pub(super) fn may_change_old(&self, now: Instant) -> bool {
         is_recent(self.old_changed, now)
     }
@@ -118,19 +118,20 @@ impl Rights {
         ctx.uid == 0 && is_recent(self.root, now)
     }
 
-    /// The bricks have let somebody change, remove or replace what was there.
+    /// Records that the bricks allowed an existing file to be changed, removed or replaced.
     pub(super) const fn change_old(&mut self, now: Instant) {
         self.old_changed = Some(now);
     }
 
-    /// The bricks have made something for the caller, which is `owner`'s.
+    /// Records that an inode created for the caller belongs to `owner`. This shows whether root is squashed.
     pub(super) fn own(&mut self, caller: &Caller, owner: u32, now: Instant) {
         if caller.uid == 0 {
             self.root = (owner == 0).then_some(now);
         }
     }
 
-    /// The bricks have let the caller change names in the directory. `told`: what they say of it; `pattern`: what he has made.
+    /// Records that the bricks let the caller change names in the directory. `told` holds the directory's attributes
+    /// from the reply, and `pattern` describes the inode that was created, if any.
     pub(super) fn allow(
         &mut self,
         directory: Gfid,
@@ -154,8 +155,8 @@ impl Rights {
         self.remember(directory, known);
     }
 
-    /// The caller makes a directory in one where he may: its own files will be like those beside it, since it has the same group and gets the
-    /// same default ACL.
+    /// Gives a new directory the rights and patterns of its parent. It has the same group and the same default ACL, so
+    /// files created in it get the same attributes as those in the parent.
     pub(super) fn inherit(&mut self, parent: Gfid, made: &Iatt) {
         if let Some(parent) = self.directories.get(&parent) {
             let directory = Directory { place: Place::of(made), ..parent.clone() };
@@ -163,7 +164,7 @@ impl Rights {
         }
     }
 
-    /// The caller has changed mode or owner of the directory, which may close it to others.
+    /// Records that the caller changed the directory's mode or owner. Other callers may have lost their rights in it.
     pub(super) fn closed_by(&mut self, ctx: &Context, directory: Gfid) {
         if self.directories.get(&directory).is_some_and(|known| !known.caller.is(ctx)) {
             self.forget(directory);

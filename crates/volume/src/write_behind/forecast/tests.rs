@@ -1,4 +1,5 @@
-//! What a brick refuses is not answered before it has spoken. Needs trusted xattrs below the temporary directory, as root has them.
+//! Changes that a brick would refuse are not answered early. Needs trusted xattrs below the temporary directory, so it
+//! needs root.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -21,7 +22,7 @@ const USER: u32 = 1000;
 const STICKY: u32 = 0o1777;
 const PASSES: usize = 64;
 
-/// A brick that takes root for nobody, and may protect what it has.
+/// A brick that squashes root to the user `nobody`, and can protect existing files.
 struct Judge {
     connection: Arc<Connection>,
     protection: Mutex<Protection>,
@@ -65,7 +66,7 @@ fn fresh() -> Option<Dict> {
 }
 
 impl Setting {
-    /// Everybody may change names in the root.
+    /// A volume whose root directory every user may write to.
     async fn new() -> Self {
         let brick = Brick::new(0);
         let connection = brick.connect();
@@ -110,7 +111,7 @@ impl Setting {
         self.volume.fop(&user(USER), request).await.map(|reply| reply.written)
     }
 
-    /// Nothing is done until the returned value is dropped.
+    /// Blocks the brick until the returned value is dropped.
     async fn hold_up(&self) -> impl Drop + use<'_> {
         self.judge.gate.acquire_many(PASSES as u32).await.unwrap()
     }
@@ -138,7 +139,7 @@ async fn in_a_sticky_directory_each_keeps_his_files() {
     ] {
         assert_eq!(outcome, Err(Errno::EACCES.into()));
     }
-    // The refusals have cost nothing that is certain.
+    // After the refusals, changes with a certain result are still answered early.
     setting.create(0, directory, "last").await;
     let _held_up = setting.hold_up().await;
     assert!(!is_waiting(setting.unlink(0, directory, "mine as well")).await, "it is his own");

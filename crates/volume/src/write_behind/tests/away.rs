@@ -11,7 +11,7 @@ impl Setting {
         self.layer.fop(&ctx(), Read { gfid, fd, offset: 0, size: 99, flags: 0, xdata: None }).await.unwrap().data
     }
 
-    /// Waits until it is so.
+    /// Waits until the connection is down.
     async fn loses_connection(&self) {
         let lost = async {
             while self.slow.connection.is_up() {
@@ -27,7 +27,7 @@ impl Setting {
     }
 }
 
-/// Whatever loses its answer is done once, and nothing is reported.
+/// A change whose reply is lost is done exactly once, and no error is reported.
 #[tokio::test]
 async fn a_lost_connection_is_no_failure() {
     use FopKind as K;
@@ -71,7 +71,7 @@ async fn a_lost_connection_is_no_failure() {
 
 #[tokio::test]
 async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
-    // Where the kernel saw the end of the file: also before what another host has appended, and after what a power cut has taken.
+    // `end` is the size that the kernel saw: correct, too small (another host appended), or too large (power cut).
     for (arrives, end) in [(true, 8), (false, 8), (true, 4), (false, 4), (false, 12)] {
         let setting = Setting::new();
         setting.warm_up().await;
@@ -99,7 +99,7 @@ async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
     }
 }
 
-/// The brick refuses everything until it has its answer.
+/// The brick refuses all changes until the client has answered the fence.
 #[tokio::test]
 async fn a_fence_is_heard_before_the_changes_that_it_holds_up_are_done() {
     let setting = Setting::new();
@@ -149,7 +149,7 @@ async fn an_fsync_waits_for_no_other_file() {
         setting.rename("b", "first").await.unwrap();
         let fsyncdir = Fsyncdir { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
         setting.layer.fop(&ctx(), fsyncdir).await.unwrap();
-        // Nor does anything else, once it is clear that something is stalled.
+        // Once the queue counts as stalled, other changes do not wait for that file either.
         tokio::time::sleep(Duration::from_millis(1100)).await;
         setting.write(stalled[1], b"again").await.unwrap();
         setting.rename("first", "b").await.unwrap();

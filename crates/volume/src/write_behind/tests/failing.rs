@@ -5,7 +5,7 @@ use mortar_types::fop::{Flush, Link};
 use super::*;
 
 impl Setting {
-    /// What is answered in `changes` fails with ENOSPC.
+    /// Runs `changes`, and makes the brick fail them with ENOSPC.
     async fn fail<T>(&self, changes: impl Future<Output = T>) -> T {
         self.behind.all_done().await;
         self.slow.fails.store(true, Ordering::SeqCst);
@@ -33,7 +33,7 @@ impl Setting {
         self.layer.fop(&ctx(), Rename { old_parent, new_parent, old_name, new_name, xdata: None }).await.map(drop)
     }
 
-    /// After the first one, renames are answered early.
+    /// Makes the first renames, so that later ones are answered early.
     pub(super) async fn warm_up_renames(&self) {
         self.warm_up().await;
         self.rename("first", "b").await.unwrap();
@@ -94,7 +94,7 @@ async fn a_file_whose_contents_have_failed_replaces_no_good_one() {
             }
         };
         let held_up = setting.hold_up().await;
-        // The brick would rename it.
+        // Only writes fail: the brick itself would allow the rename.
         setting.slow.refuses_writes.store(true, Ordering::SeqCst);
         changes.await;
         drop(held_up);

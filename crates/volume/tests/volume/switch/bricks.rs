@@ -28,7 +28,7 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    /// `None`, with the reason printed, where bricks cannot be.
+    /// `None`, with the reason printed, if this machine cannot run a brick.
     pub(crate) fn start() -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         if let Err(error) = initialise(directory.path(), VOLUME_ID.parse().unwrap()) {
@@ -61,7 +61,7 @@ impl Local {
         Some(Self { directory, address, brick, _server: listener.serve(service, RpcOptions::default()) })
     }
 
-    /// So many, or none where they cannot be.
+    /// Starts `N` bricks; `None` if this machine cannot run them.
     pub(crate) fn several<const N: usize>() -> Option<[Self; N]> {
         let bricks: Option<Vec<Self>> = (0..N).map(|_| Self::start()).collect();
         bricks?.try_into().ok()
@@ -71,7 +71,7 @@ impl Local {
         self.directory.path()
     }
 
-    /// As the daemon does before a client hears of a brick that joins a replica set: everything on it is missing.
+    /// Accuses the brick `key` of missing everything, as the daemon does before clients learn of a new replica.
     pub(crate) fn accuse(&self, key: &str) {
         let mut counters = [0; 12];
         (counters[7], counters[11]) = (1, 1);
@@ -80,7 +80,7 @@ impl Local {
     }
 }
 
-/// A volfile over `bricks`: replicated when they are several; `layers`: options of what is above.
+/// A volfile over `bricks`, replicated if there are several. `layers` holds (type, option, value) for the layers above.
 pub(crate) fn volfile(bricks: &[&Local], layers: &[(&str, &str, &str)]) -> Volfile {
     let mut volumes: Vec<VolfileVolume> = bricks
         .iter()

@@ -1,4 +1,4 @@
-//! Open files over a change.
+//! Open files across a change of the graph.
 
 use mortar_types::fop::{Fstat, Fsync, Open, Release, Setattr, Unlink, setattr_valid};
 use mortar_types::{Context, Errno, Iatt};

@@ -80,7 +80,7 @@ async fn work_goes_on_through_changes_of_replicas_and_options() {
     for worker in workers {
         worker.await.unwrap();
     }
-    // The bricks that went have no client any more.
+    // The removed bricks no longer have a client.
     for brick in [&two, &three] {
         for _ in 0..500 {
             if brick.brick.clients().is_empty() {

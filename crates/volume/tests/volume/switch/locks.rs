@@ -1,4 +1,4 @@
-//! POSIX locks over a change: held without a gap, and waited for without an end.
+//! POSIX locks across a change of the graph: held locks stay held, and waiting requests keep waiting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ async fn who_waits_for_a_lock_gets_it_after_the_change() {
     lock(&holder, gfid, fd, 1, LockCmd::Set, LockType::Unlock).await.unwrap();
     tokio::time::timeout(Duration::from_secs(30), granted).await.unwrap().unwrap().unwrap();
     assert_eq!(lock(&holder, gfid, fd, 1, LockCmd::Set, LockType::Write).await, BUSY);
-    // It is in the book: the next change takes it along.
+    // The granted lock was recorded, so the next change of the graph carries it over.
     let third = volfile(&[&one, &two], &[("cluster/replicate", "eager-lock", "off")]);
     waiter.take(&third).await;
     assert_eq!(lock(&holder, gfid, fd, 1, LockCmd::Set, LockType::Write).await, BUSY);

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::bricks::{Client, Local, volfile};
 
-/// Gives its volfile to who asks, and never says that it has changed.
+/// A volfile server that replies to requests but never announces a change.
 #[derive(Clone)]
 struct Silent(Arc<Mutex<Volfile>>);
 
@@ -124,7 +124,7 @@ async fn it_fetches_the_volfile_instead_of_taking_their_layouts_for_torn() {
     assert!(found.iter().all(|names| !names.is_empty()), "{found:?}");
 }
 
-/// Without anybody who could give a newer one, the directory is healed for what there is.
+/// If no newer volfile exists, the layout is healed for the subvolumes that the client has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_layout_that_is_torn_is_healed_when_the_volfile_is_the_newest() {
     let Some([old, beside, gone]) = Local::several() else { return };
