@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use super::connect::ConnectError;
 
-/// None before the first attempt, then this, doubled up to the longest.
+/// The first retry is immediate. The second waits this long, and the wait then doubles up to one of the limits below.
 const FIRST: Duration = Duration::from_millis(100);
-/// A host from which nothing comes: a few packets, which it gets the moment it is back.
+/// The longest wait if the host does not respond. An attempt costs only a few packets, and notices the host's return
+/// soon.
 const LONGEST_UNSEEN: Duration = Duration::from_millis(250);
-/// A host that answers, or a brick that has just gone: an attempt is work for it.
+/// The longest wait if the host responds or the brick has just gone. Each attempt is work for the host.
 const LONGEST_SEEN: Duration = Duration::from_millis(500);
-/// An attempt will not fare better before somebody has done something about it (GlusterFS waits so long always).
+/// The longest wait after a refusal, which lasts until an admin acts. GlusterFS always waits this long.
 const LONGEST_REFUSED: Duration = Duration::from_secs(3);
 
 #[derive(Default, Debug)]
@@ -19,12 +20,12 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// The connection has lasted.
+    /// Resets the wait, because a connection has lasted.
     pub(super) const fn succeeded(&mut self) {
         self.wait = Duration::ZERO;
     }
 
-    /// The wait before the next attempt; `failed`: why the last one did, `None` when there was a connection.
+    /// The wait before the next attempt. `failed` is the error of the last attempt; `None` if that one connected.
     pub(super) fn next(&mut self, failed: Option<&ConnectError>) -> Duration {
         let longest = failed.map_or(LONGEST_SEEN, longest_after);
         let wait = self.wait.min(longest);

@@ -29,7 +29,7 @@ pub enum ConnectError {
     Timeout { endpoint: String },
     #[error("brick {host}:{brick} is not running")]
     NotRunning { host: String, brick: String },
-    /// The brick does not let this client in; trying again does not help before the volume's options change.
+    /// The brick does not admit this client. A retry does not help until the volume's options change.
     #[error("brick {host}:{brick} refuses this client: {text}")]
     AuthFailed { host: String, brick: String, text: String },
     #[error("brick {host}:{brick} refuses the connection: {text} ({errno})")]
@@ -40,7 +40,7 @@ pub enum ConnectError {
     WrongProgram { endpoint: String },
     #[error("{endpoint} answers nonsense: {reason}")]
     Protocol { endpoint: String, reason: String },
-    /// It was up and has closed.
+    /// An established connection was closed.
     #[error("the connection to {endpoint} broke: {reason}")]
     Broken { endpoint: String, reason: String },
     /// The brick behind the connection has stopped (GF_CBK_CHILD_DOWN).
@@ -49,8 +49,8 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whether a connection from a port below 1024 may be let in where this one was not: with `server.allow-insecure off` bricks
-    /// take no others, and give no other reason (`server-handshake.c`).
+    /// Whether a connection from a port below 1024 might be admitted instead. With `server.allow-insecure off`, bricks
+    /// refuse all other ports with just this message (`server-handshake.c`).
     pub(super) fn may_be_for_the_port(&self) -> bool {
         matches!(self, Self::AuthFailed { text, .. } if text == "Authentication failed")
     }
@@ -61,27 +61,28 @@ pub(super) struct Ready {
     pub(super) connection: Arc<Connection>,
     pub(super) endpoint: String,
     pub(super) volume_id: Option<Uuid>,
-    /// `false`: the brick behind it does not serve yet; a callback will tell.
+    /// Whether the brick serves already. If not, a callback announces when it does.
     pub(super) child_up: bool,
-    /// The brick takes the keys of compounds.
+    /// The brick accepts compounds.
     pub(super) compounds: bool,
     /// The brick promises recalls.
     pub(super) promises: bool,
     /// The brick takes credentials with any number of groups.
     pub(super) many_groups: bool,
-    /// The brick tells how long it had a call.
+    /// The brick reports how long it worked on a traced call.
     pub(super) traces: bool,
-    /// The brick makes changes on all copies.
+    /// The brick can act as a lead.
     pub(super) leads: bool,
-    /// How many changes it had done when it was last in touch with this client.
+    /// How many changes the brick had done when it was last in touch with this client.
     pub(super) since: Option<u64>,
-    /// What it calls the session of its disk.
+    /// The brick's name for the current session of its disk.
     pub(super) disk_session: Option<Arc<str>>,
     /// Where the brick's directory is.
     pub(super) place: Option<Arc<str>>,
 }
 
-/// Goes all the way. `attempt` numbers the attempts of this client; `volume_id` is what earlier connections found.
+/// Finds the brick's port, connects and does the handshake. `attempt` numbers this client's attempts, and `volume_id`
+/// is the one that earlier connections reported.
 pub(super) async fn connect(
     options: &Options,
     attempt: u64,
@@ -92,7 +93,7 @@ pub(super) async fn connect(
         Some(port) => port,
         None => match find_port(options, &events).await? {
             Found::Port(port) => port,
-            // The port we took for glusterd's is a brick's own.
+            // A brick, not glusterd, listens on that port.
             Found::Brick(step) => return set_volume(options, step, attempt, volume_id).await,
         },
     };
@@ -110,7 +111,8 @@ enum Found {
 }
 
 async fn find_port(options: &Options, events: &Arc<dyn Events>) -> Result<Found, ConnectError> {
-    // The portmap connection must not tell the owner of its end; a brick found there must.
+    // The end of the portmap connection must not reach `events`. If a brick answers here, it is connected anew with
+    // them.
     let step = Step::connect(options, options.glusterd_port, options.ping_timeout, Arc::new(Silent)).await?;
     let programs = step.dump().await?;
     if programs.has(programs::PORTMAP) {
@@ -216,7 +218,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
     dict
 }
 
-/// A connection on the way, with names for its failures.
+/// A connection during the handshake. It turns failures into [`ConnectError`]s.
 struct Step {
     connection: Arc<Connection>,
     endpoint: String,
@@ -286,7 +288,7 @@ impl Step {
     }
 }
 
-/// Events of a connection that nobody follows.
+/// Ignores all events of a connection.
 struct Silent;
 
 impl Events for Silent {

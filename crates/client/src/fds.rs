@@ -1,4 +1,4 @@
-//! Open files: this layer's numbers and what they are on the connection of the moment.
+//! Open files: this layer's fds, and their numbers on the current connection.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use mortar_types::{FopKind, Gfid};
 /// Linux open flags that create or truncate: not repeated when a file is opened again.
 const CREATING_FLAGS: u32 = 0o100 | 0o200 | 0o1000;
 
-/// Counts connections of one client; fd numbers of the wire belong to one of them.
+/// Numbers the connections of one client. An fd on the wire is valid on only one of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(super) struct Generation(pub(super) u64);
 
@@ -42,8 +42,8 @@ pub(super) struct Slot {
     generation: Generation,
     /// Its number on the connection `generation`; `None` when it could not be opened again there.
     wire: Option<Fd>,
-    /// A lock that was held through it went to somebody else while there was no connection: nothing may be done through
-    /// it as if the lock were held still.
+    /// Another client got a lock of this fd while there was no connection. Requests through the fd must fail, because
+    /// the application believes that it still holds the lock.
     lost_lock: bool,
 }
 
@@ -53,7 +53,7 @@ impl Slot {
     }
 }
 
-/// The connection on which something was opened is gone, and the file with it.
+/// The connection on which the file was opened has ended, which closed the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Stale;
 
@@ -63,13 +63,14 @@ pub(super) struct Fds {
     last: i64,
     /// The connection on which files are opened now.
     generation: Generation,
-    /// What is to be closed on the bricks yet: while a connection's files are opened again nobody but that can use it.
+    /// Files that were closed here and still need a RELEASE. They wait here while a new connection reopens files,
+    /// because no other request can use it then.
     left: Vec<(Generation, OpenFile, Fd)>,
 }
 
 impl Fds {
-    /// Registers what was opened as `wire` on connection `generation`.
-    /// `wire`: its number there; `None`: the brick has closed it already.
+    /// Records a file that was opened on connection `generation`. `wire` is its fd there; `None` if the brick has
+    /// closed it already.
     pub(super) fn insert(
         &mut self,
         file: OpenFile,
@@ -86,14 +87,14 @@ impl Fds {
         Ok(fd)
     }
 
-    /// Forgets a file; it is to be closed by whoever takes it from [`Self::take_left`].
+    /// Forgets a file. The caller of [`Self::take_left`] must close it on the brick.
     pub(super) fn close(&mut self, fd: Fd) {
         if let Some(Slot { file, generation, wire: Some(wire), .. }) = self.slots.remove(&fd) {
             self.left.push((generation, file, wire));
         }
     }
 
-    /// What is to be closed on connection `generation`. Older ones closed everything by their end.
+    /// Takes the files to close on connection `generation`. Those of older connections were closed when they ended.
     pub(super) fn take_left(&mut self, generation: Generation) -> Vec<(OpenFile, Fd)> {
         self.left.retain(|(of, ..)| *of >= generation);
         let (now, later) = std::mem::take(&mut self.left).into_iter().partition(|(of, ..)| *of == generation);
@@ -112,12 +113,12 @@ impl Fds {
         self.slots.get(&fd).map(|slot| slot.file)
     }
 
-    /// Whether files are opened on connection `generation` now: there is no later one.
+    /// Whether `generation` is the latest connection that has begun.
     pub(super) fn is_on(&self, generation: Generation) -> bool {
         self.generation == generation
     }
 
-    /// A lock that was held through `fd` is lost, or no more is held.
+    /// Sets or clears the mark that a lock held through `fd` is lost.
     pub(super) fn set_lost_lock(&mut self, fd: Fd, lost: bool) {
         if let Some(slot) = self.slots.get_mut(&fd) {
             slot.lost_lock = lost;
@@ -128,7 +129,7 @@ impl Fds {
         self.slots.get(&fd).is_some_and(|slot| slot.lost_lock)
     }
 
-    /// A new connection begins: everything that must be opened again on it.
+    /// Begins a new connection. Returns the files that must be reopened on it.
     pub(super) fn begin(&mut self, generation: Generation) -> Vec<(Fd, OpenFile)> {
         debug_assert!(generation > self.generation, "connections begin in the order of their generations");
         self.generation = generation;

@@ -1,30 +1,32 @@
-//! Times when a brick and this client had lost touch, and what the client says about changes that it had answered by then ([`Belief`]).
+//! Records when a brick lost touch with this client. Requests carry this as a [`Belief`], so that the brick can judge
+//! changes that the client had answered before the loss.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mortar_types::{Belief, Context, Moment};
 use parking_lot::Mutex;
 
-/// Losses remembered. Of more, the first ones are taken together: what lies between them counts as answered before all of them.
+/// The most losses that are remembered. Beyond that, the oldest are merged: a change that was answered between them
+/// counts as answered before all of them.
 const LOSSES_MAX: usize = 32;
 
-/// All losses of one brick, oldest first.
+/// The times when one brick lost touch with this client, oldest first.
 #[derive(Default, Debug)]
 pub struct Losses(Mutex<Vec<Loss>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Loss {
-    /// When this client knew, and believed nothing any more.
+    /// When this client learned of the loss and had dropped its caches.
     heard: Moment,
     /// How many changes the brick had done when it was last in touch with this client.
     since: u64,
 }
 
 impl Losses {
-    /// To be called when no layer above believes anything any more that the brick has told before.
+    /// Records a loss. Call it only after the layers above have dropped everything that they cached from this brick.
     pub fn add(&self, since: u64) {
         let mut losses = self.0.lock();
-        // A brick that has been started again counts from the beginning, and does not know what it has done before.
+        // A restarted brick counts from zero again, and does not know its earlier changes.
         losses.iter_mut().for_each(|loss| loss.since = loss.since.min(since));
         losses.push(Loss { heard: Moment::now(), since });
         if losses.len() > LOSSES_MAX {
@@ -34,27 +36,27 @@ impl Losses {
         debug_assert!(losses.is_sorted_by_key(|loss| (loss.heard, loss.since)), "later losses have seen more changes");
     }
 
-    /// For a change that was answered then: after how many changes of the brick others may have changed the same unseen. `None`: the brick
-    /// would have asked this client first.
+    /// The brick's change count at the first loss after `answered`. From that count on, other clients may have made
+    /// conflicting changes unseen. `None` if there was no loss, so the brick would have sent a recall first.
     fn since(&self, answered: Moment) -> Option<u64> {
         let losses = self.0.lock();
         losses.get(losses.partition_point(|loss| loss.heard <= answered)).map(|loss| loss.since)
     }
 }
 
-/// The last fence that was heard of on one connection. 0: none.
+/// The number of the last fence that was received on one connection; 0 if none.
 #[derive(Default, Debug)]
 pub struct Fence(AtomicU64);
 
 impl Fence {
-    /// To be called after [`Losses::add`].
+    /// Records a fence. Call it after [`Losses::add`].
     pub fn hear(&self, number: u64) {
         self.0.store(number, Ordering::SeqCst);
     }
 
-    /// What goes with a request that is sent now.
+    /// The [`Belief`] for a request that is sent now.
     pub fn belief(&self, losses: &Losses, ctx: &Context) -> Belief {
-        // First: who has heard of the fence also finds the loss.
+        // Load the fence first: a request that carries the fence must also see its loss.
         let fence = self.0.load(Ordering::SeqCst);
         Belief { fence, since: ctx.answered.and_then(|answered| losses.since(answered)) }
     }

@@ -17,27 +17,27 @@ use mortar_wire::programs;
 use mortar_wire::xdr::{DecodeError, Writer};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-/// "Tell me the other volfile servers, too" (`glusterfsd-mgmt.c: glusterfs_volfile_fetch_one`).
+/// The GETSPEC flag that asks for the list of other volfile servers (`glusterfsd-mgmt.c: glusterfs_volfile_fetch_one`).
 const WANT_SERVERS: u32 = 1;
 
-/// A server's list of others names no more than this.
+/// Servers named by other servers are added only until the list has this length.
 const SERVERS_MAX: usize = 64;
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 const BACKOFF_LONGEST: Duration = Duration::from_secs(3);
 
-/// What to ask, and whom.
+/// Which volfile to fetch, and from which servers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
     /// In the order in which they are tried; at least one.
     pub servers: Vec<Endpoint>,
-    /// `/imap0`, `shd/imap0`, …
+    /// The volfile's key, such as `/imap0` or `shd/imap0`.
     pub key: String,
-    /// The newest volume options that this client understands; GlusterFS 10 says 100000.
+    /// The highest op-version that this client supports; GlusterFS 10 sends 100000.
     pub op_version: u32,
-    /// For connecting and for each answer.
+    /// The timeout for connecting and for each reply.
     pub timeout: Duration,
-    /// A server that is silent for so long while asked is left for the next.
+    /// If a server is silent for this long during a request, the next one is tried.
     pub ping_timeout: Duration,
 }
 
@@ -53,7 +53,8 @@ impl Options {
     }
 }
 
-/// A volfile server from the command line: `HOST:PORT`, IPv6 addresses in brackets. `None`: it is none.
+/// Parses a volfile server from the command line: `HOST:PORT`, with IPv6 addresses in brackets. `None` if it is
+/// malformed.
 pub fn endpoint(text: &str) -> Option<Endpoint> {
     if let Ok(address) = text.parse() {
         return Some(Endpoint::Address(address));
@@ -63,7 +64,7 @@ pub fn endpoint(text: &str) -> Option<Endpoint> {
     Some(Endpoint::Host { host: host.to_owned(), port: port.parse().ok()? })
 }
 
-/// The port where hosts that are asked by TCP have their daemon.
+/// The server's TCP port; `None` for a Unix socket.
 pub const fn port_of(server: &Endpoint) -> Option<u16> {
     match server {
         Endpoint::Host { port, .. } => Some(*port),
@@ -92,7 +93,7 @@ pub enum GetspecError {
 }
 
 impl GetspecError {
-    /// A server has said no: more than that another one is away.
+    /// Whether a server replied with a refusal. That is more useful to report than an unreachable server.
     pub const fn is_an_answer(&self) -> bool {
         matches!(self, Self::UnknownVolume { .. } | Self::TooOld { .. } | Self::Refused { .. })
     }
@@ -139,7 +140,7 @@ impl VolfileServer {
         Err(worst)
     }
 
-    /// The text now, and every change of it.
+    /// Watches the text of the volfile.
     pub fn volfile(&self) -> watch::Receiver<Arc<str>> {
         self.volfile.clone()
     }
@@ -148,13 +149,13 @@ impl VolfileServer {
     pub async fn refresh(&self) {
         let (done, fetched) = oneshot::channel();
         if self.refreshes.send(done).await.is_ok() {
-            // An error: the task has ended, and with it all news.
+            // An error means that the task has ended, so no volfile will come.
             let _ = fetched.await;
         }
     }
 }
 
-/// A connection to one server and what it tells.
+/// A connection to one volfile server, and its events.
 struct Session {
     connection: Arc<Connection>,
     server: String,
@@ -163,7 +164,7 @@ struct Session {
 
 #[derive(Default)]
 struct News {
-    /// FETCHSPEC came, or the connection has closed.
+    /// Notified when FETCHSPEC arrives or the connection closes.
     something: Notify,
 }
 
@@ -182,9 +183,9 @@ impl Events for News {
 
 struct Follower {
     options: Options,
-    /// The given ones, and those that servers named.
+    /// The configured servers, followed by those that servers have named.
     servers: Vec<Endpoint>,
-    /// The server in use.
+    /// The index of the server in use.
     at: usize,
 }
 
@@ -220,7 +221,7 @@ impl Follower {
                 changed
             });
             if let Some(asked) = asked {
-                // Who asked may be gone.
+                // The caller may have given up.
                 let _ = asked.send(());
             }
         }
@@ -279,7 +280,7 @@ impl Follower {
             Ok(Ok(answer)) => answer,
         };
         let reply = GetspecReply::decode(answer).map_err(protocol)?;
-        // A success gives the text's length; 0 is an empty volfile, which is none.
+        // On success `op_ret` is the text's length. An empty volfile counts as a failure.
         if reply.op_ret <= 0 || reply.spec.is_empty() {
             return Err(match Errno(reply.op_errno) {
                 Errno::ENOENT => GetspecError::UnknownVolume { server: server(), key: key() },
@@ -302,7 +303,7 @@ impl Follower {
         GetspecRequest { flags: WANT_SERVERS, key: self.options.key.clone(), xdata: xdata.into() }
     }
 
-    /// `host:port host:port …`; what cannot be read is left out.
+    /// Adds the servers of a list `host:port host:port …`. Malformed entries are skipped.
     fn learn(&mut self, others: &str) {
         for other in others.split_whitespace() {
             let Some((host, port)) = other.rsplit_once(':') else { continue };

@@ -9,12 +9,12 @@ use mortar_types::{Context, Fd, Gfid, Reply, Request};
 pub(super) struct Locks {
     /// What the brick has granted, to be taken again on the next connection.
     pub(super) book: Book,
-    /// What was given back while no connection could be used. Each has taken something out of the book.
+    /// The unlocks and FLUSHes that were answered while there was no connection. Each removed a lock from `book`.
     pub(super) given_back: Vec<(Context, Request)>,
 }
 
 impl Locks {
-    /// Takes out of the book what `request`, an unlock or a FLUSH, gives back. Whether there was any of it.
+    /// Applies an unlock or a FLUSH to `book`. Returns whether it released any lock, and the reply for the caller.
     pub(super) fn forget(&mut self, ctx: &Context, request: &Request) -> (bool, Reply) {
         debug_assert!(unlocked_through(request).is_some(), "only an unlock or a FLUSH is answered without the brick");
         match request {
@@ -34,18 +34,18 @@ impl Locks {
         }
     }
 
-    /// Whether the connection that comes into use knows of everything that was given back.
+    /// Whether no unlock remains to be sent on the new connection.
     pub(super) const fn are_told(&self) -> bool {
         self.given_back.is_empty()
     }
 
-    /// A new connection takes what the book has from now on.
+    /// Begins a new connection. It retakes only what is in `book`, so earlier unlocks need not be sent.
     pub(super) fn begin(&mut self) {
         self.given_back.clear();
     }
 }
 
-/// The inode and file of a request that only gives locks back.
+/// The inode and fd of an unlock or a FLUSH; `None` for other requests.
 pub(super) const fn unlocked_through(request: &Request) -> Option<(Gfid, Fd)> {
     match request {
         Request::Lk(lk) if !matches!(lk.cmd, LockCmd::Get) && matches!(lk.kind, LockType::Unlock) => {
@@ -56,7 +56,7 @@ pub(super) const fn unlocked_through(request: &Request) -> Option<(Gfid, Fd)> {
     }
 }
 
-/// The inode of a request that closes.
+/// The inode of a RELEASE, RELEASEDIR or FLUSH; the null gfid for other requests.
 pub(super) const fn gfid_of(request: &Request) -> Gfid {
     match request {
         Request::Release(Release { gfid, .. })

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Fds handed out here are numbers of this layer; each keeps what it needs to be opened again (gfid, flags) and its
-//! number on the connection of the moment.
+//! number on the current connection.
 //!
 //! ```text
 //!   brick                      the layer: requests, open files, locks, upcalls, and the task that connects again

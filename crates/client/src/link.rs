@@ -1,4 +1,4 @@
-//! The connection of the moment.
+//! One connection to the brick, after its handshake.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -21,21 +21,22 @@ use crate::fences::{Fence, Losses};
 use crate::own_brick::OwnBrick;
 use crate::sole::{self, Standing};
 
-/// A request without data takes less than this.
+/// The initial size of the buffer for a request. A request without data fits in it.
 const HEAD_BYTES: usize = 512;
 
-/// Calls under way at a time, except those that wait for other clients. A brick reads nothing more from a connection with 64
-/// (`rpc.outstanding-rpc-limit`), and a ping that it does not read looks like silence.
+/// The most calls in flight, not counting those that may wait for other clients. A brick stops reading from a
+/// connection at 64 (`rpc.outstanding-rpc-limit`), and an unread ping would make it look dead.
 const CALLS_MAX: usize = 56;
 
-/// How often a request is sent that meets fences. Each fence needs another second of silence.
+/// How often a request is sent at most if fences refuse it. Each fence needs another second of silence.
 const SENT_MAX: u32 = 8;
 
-/// What the connection knows of times when the brick had lost touch with this client.
+/// The fences and losses that a connection reports with its requests.
 pub(super) struct Touch {
     pub(super) fence: Arc<Fence>,
     pub(super) losses: Arc<Losses>,
-    /// A request that the brick refused for a fence is sent again here. Where a layer above locks before it changes, it has to lock anew.
+    /// Whether this layer resends a request that a fence refused. Not if a layer above takes locks for its changes,
+    /// because that layer must lock again first.
     pub(super) resends: bool,
 }
 
@@ -44,15 +45,15 @@ pub(super) struct Link {
     pub(super) connection: Arc<Connection>,
     pub(super) generation: Generation,
     pub(super) endpoint: String,
-    /// The brick takes the keys of compounds.
+    /// The brick accepts compounds.
     pub(super) compounds: bool,
-    /// The brick recalls what it told before it answers another client's change.
+    /// The brick recalls what this client has cached before it answers another client's change.
     pub(super) promises: bool,
-    /// The brick makes changes on all copies.
+    /// The brick can act as a lead.
     pub(super) leads: bool,
     /// The brick takes credentials with any number of groups.
     many_groups: bool,
-    /// The brick tells how long it had a call.
+    /// The brick reports how long it worked on a traced call.
     traces: bool,
     /// `HOST:PATH`, for traces.
     brick: String,
@@ -95,7 +96,7 @@ impl Link {
             if !self.touch.resends || !is_fenced(&outcome) {
                 break;
             }
-            // The recall that told of the fence came before the refusal.
+            // The fence's recall arrived before the refusal, so this attempt carries the new fence.
             outcome = self.send_or_trace(ctx, request).await;
         }
         if let (Some(own), Some(asked), Ok(_)) = (own_brick, asked, &outcome) {
@@ -104,7 +105,7 @@ impl Link {
         if let Ok(reply) = &outcome
             && reply.xdata().is_some_and(|xdata| xdata.contains(keys::ANSWERED))
         {
-            // The brick has no room for more; it will say so when it is asked.
+            // The brick has no space for more early answers. Stop them until it is asked again.
             self.standing.recalled();
         }
         outcome
@@ -114,7 +115,7 @@ impl Link {
         if ctx.trace.is_traced() { self.traced(ctx, request.clone()).await } else { self.send(ctx, request).await }
     }
 
-    /// What the brick has said last about where this client is alone. Asks it again when that is due.
+    /// Where this client is the sole client, as the brick last reported. Asks again in the background when that is due.
     pub(super) fn sole(self: &Arc<Self>) -> Sole {
         if !self.promises {
             return Sole::Nowhere;
@@ -131,7 +132,7 @@ impl Link {
         sole
     }
 
-    /// To be called when the client hears of recalls by this connection, not before.
+    /// Enables direct reads. Call it only once this connection delivers recalls.
     pub(super) fn set_own_brick(&self, own: OwnBrick) {
         self.own_brick.get_or_init(|| Arc::new(own));
     }
@@ -140,9 +141,9 @@ impl Link {
         self.own_brick.get()
     }
 
-    /// What the brick would answer, without asking it; `None` where that is not allowed.
+    /// Reads directly from the brick's file; `None` if the brick must be asked.
     pub(super) async fn read_here(&self, ctx: &Context, request: &Read, keeps_times: bool) -> Option<ReadReply> {
-        // The brick notes when a file was read, for those that want it to.
+        // A read with a timestamp updates the access time, which only the brick can do.
         let own = self.own_brick.get().filter(|_| ctx.time.is_none())?;
         let began = ctx.trace.is_traced().then(Instant::now);
         let reply = own.read(request, keeps_times).await?;
@@ -152,7 +153,7 @@ impl Link {
         Some(reply)
     }
 
-    /// The same for somebody who wants to know where the time goes.
+    /// Sends a request and records where its time went, for `mortar trace`.
     async fn traced(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if self.traces {
             request.xdata_mut().get_or_insert_default().set(keys::TRACE, Value::Int(1));
@@ -186,7 +187,8 @@ impl Link {
         })
     }
 
-    /// Tells the brick that nothing of this recall is believed any more. A brick that does not hear it goes on after a second.
+    /// Tells the brick that everything in the recall is invalidated. Without this answer, the brick goes on after a
+    /// second.
     pub(super) fn answer_recall(&self, id: u64) {
         let ctx = Context::default();
         let xdata = Dict::new().with(keys::RECALLED, Value::Uint(id)).with(keys::NO_REPLY, Value::Int(1));
@@ -223,6 +225,6 @@ fn with_belief(request: &Request, belief: Value) -> Request {
 
 const fn may_wait(kind: FopKind) -> bool {
     use FopKind as K;
-    // RELEASE is sent while others end, so that nothing waits for what it frees. IPC waits for the answers of other clients.
+    // RELEASE takes no slot, because other calls may wait for what it frees. IPC waits for other clients' answers.
     matches!(kind, K::Lk | K::Inodelk | K::Finodelk | K::Entrylk | K::Fentrylk | K::Release | K::Releasedir | K::Ipc)
 }

@@ -1,9 +1,9 @@
-//! Entries of GlusterFS's bricks that name the wrong inode.
+//! Corrects READDIRP entries in which a GlusterFS brick names the wrong inode.
 //!
-//! A brick of GlusterFS does not read an entry's gfid from the disk when it remembers an inode by that name
-//! (`posix-inode-fd-ops.c` posix_readdirp_fill: inode_grep). While a READDIRP and the replacement of a name in the same
-//! directory are under way together, it remembers the former one, and from then on every listing leads there: to a file that is
-//! gone, or that has other contents. Asked for the xattr, it does read the disk.
+//! A GlusterFS brick does not read an entry's gfid from the disk if it has an inode cached under that name
+//! (`posix-inode-fd-ops.c` posix_readdirp_fill: inode_grep). If a READDIRP races with the replacement of a name in the
+//! same directory, the brick caches the old inode. Every later listing then names a file that is gone or has other
+//! contents. The brick does read the disk when it is asked for the gfid xattr.
 
 use futures::future;
 use mortar_types::fop::{DirentPlus, Lookup, Readdirp, ReaddirpReply};
@@ -11,8 +11,8 @@ use mortar_types::{Context, Dict, Gfid, Iatt, Outcome, Value, keys};
 
 use super::link::Link;
 
-/// READDIRP on a brick of GlusterFS: entries whose gfid is not the one on the disk are looked up, which also puts the brick
-/// right. `request` has the connection's fd.
+/// READDIRP on a GlusterFS brick. Entries whose gfid differs from the one on the disk are looked up, which also
+/// corrects the brick's cache. `request` has the connection's fd.
 pub(super) async fn list(link: &Link, ctx: &Context, mut request: Readdirp) -> Outcome<ReaddirpReply> {
     let dir = request.gfid;
     let wanted = request.xdata.clone();
@@ -23,7 +23,8 @@ pub(super) async fn list(link: &Link, ctx: &Context, mut request: Readdirp) -> O
     Ok(reply)
 }
 
-/// Takes the xattr out of the entry's answers: nobody else has asked for it.
+/// Whether the entry's gfid differs from the one on the disk. Also removes the gfid xattr, which the caller did not ask
+/// for.
 fn is_strayed(entry: &mut DirentPlus) -> bool {
     let on_disk = entry.xdata.as_mut().and_then(|xdata| {
         let gfid = xdata.get_gfid(keys::XATTR_GFID);
@@ -37,6 +38,6 @@ fn is_strayed(entry: &mut DirentPlus) -> bool {
 async fn look_up(link: &Link, ctx: &Context, dir: Gfid, xdata: Option<Dict>, entry: &mut DirentPlus) {
     let lookup = Lookup { gfid: Gfid::NULL, parent: dir, flags: 0, name: entry.entry.name.clone(), xdata };
     let found = link.fop(ctx, lookup).await;
-    // Without attributes it is a name only, which whoever needs more looks up.
+    // If the lookup fails, the entry keeps only its name, and the caller looks it up if it needs more.
     (entry.stat, entry.xdata) = found.map_or_else(|_| (Iatt::default(), None), |found| (found.stat, found.xdata));
 }

@@ -1,4 +1,4 @@
-//! What a brick connection is told, and how it introduces itself.
+//! The options of a brick connection, and the identity that it presents to the brick.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,18 +10,18 @@ use uuid::Uuid;
 /// Where glusterd listens.
 pub const GLUSTERD_PORT: u16 = 24007;
 
-/// The default of `network.ping-timeout`, for which ours stands.
+/// GlusterFS's default for `network.ping-timeout`. This value in a volfile selects `SILENCE` instead.
 const GLUSTERFS_PING_TIMEOUT_SECS: u32 = 42;
-/// A brick that owes an answer and is silent for so long is left, unless the volume says otherwise.
+/// The default ping timeout: a brick that owes a reply and is silent for this long is disconnected.
 const SILENCE: Duration = Duration::from_secs(1);
-/// An attempt on a host that is away ends after so long: the kernel repeats its own after 1, 3 and 7 s, and a host that
-/// returns in between would wait for that.
+/// The connect timeout. It is short because the kernel retries only after 1, 3 and 7 s, and a host that returns in
+/// between would not be noticed until then.
 const CONNECT: Duration = Duration::from_millis(600);
 
-/// Who this process is to the bricks. One per process; every graph of it counts on.
+/// How bricks identify this client: by its process and by the number of its graph.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// Made anew for each process.
+    /// A random id that is new for each process.
     pub process: Uuid,
     pub pid: u32,
     pub hostname: String,
@@ -30,7 +30,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The next graph of this process.
+    /// The identity for the next graph of this process.
     pub fn of_process(hostname: impl Into<String>) -> Self {
         static PROCESS: std::sync::OnceLock<Uuid> = std::sync::OnceLock::new();
         static GRAPHS: AtomicU64 = AtomicU64::new(0);
@@ -62,30 +62,31 @@ pub struct Options {
     /// The brick's port (`remote-port`); `None`: asked from the host's glusterd.
     pub port: Option<u16>,
     pub glusterd_port: u16,
-    /// From trusted volfiles.
+    /// Only trusted volfiles have a username and a password.
     pub username: Option<String>,
     pub password: Option<String>,
-    /// A brick from which nothing comes for so long is given up; zero: never.
+    /// A brick that sends nothing for this long is disconnected; zero means never.
     pub ping_timeout: Duration,
-    /// The way to one address of the host may take so long.
+    /// The timeout for connecting to one address of the host.
     pub connect_timeout: Duration,
-    /// Each question on the way from there may take so long.
+    /// The timeout for each call of the handshake.
     pub step_timeout: Duration,
     pub frame_timeout: Duration,
-    /// Calls made at once are sent together ([`mortar_rpc::client::Options::gather`]).
+    /// Concurrent calls are sent together ([`mortar_rpc::client::Options::gather`]).
     pub gather: bool,
-    /// How long caches above believe a reply; with it, our own bricks promise to recall what they told
+    /// How long the caches above keep a reply. If set, Mortar's bricks promise to recall what they have replied
     /// ([`mortar_types::Fops::promises`]).
     pub believes: Option<Duration>,
-    /// Come from a port below 1024 (`client.bind-insecure off`).
+    /// Connect from a port below 1024 (`client.bind-insecure off`).
     pub low_port: bool,
     /// What bricks show as the client's kind (`fuse`, `glustershd`, …).
     pub process_name: String,
-    /// What the volfile was asked by, such as `/imap0`.
+    /// The key with which the volfile was fetched, such as `/imap0`.
     pub volfile_key: String,
     /// The directory that is this client's root, when it is not the volume's.
     pub subdir: Option<String>,
-    /// Read the brick's files without it if they are on this machine (`own-brick`). Switched on, it counts from the next connection on.
+    /// Read the brick's files directly if they are on this machine (`own-brick`). Turning it on takes effect with the
+    /// next connection.
     pub own_brick: bool,
     /// The volume keeps the times that clients set (`features.ctime`).
     pub keeps_times: bool,
@@ -145,7 +146,7 @@ impl Options {
         options.username = section.option("username").map(str::to_owned);
         options.password = section.option("password").map(str::to_owned);
         match number::<u32>(section, "ping-timeout")? {
-            // Generated volfiles always have it: nobody's choice.
+            // Generated volfiles always contain the default, so it is not an admin's choice.
             None | Some(GLUSTERFS_PING_TIMEOUT_SECS) => {}
             Some(seconds) => options.ping_timeout = Duration::from_secs(seconds.into()),
         }

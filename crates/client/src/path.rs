@@ -4,8 +4,8 @@ use bytes::Bytes;
 use mortar_types::fop::{Getxattr, Lookup};
 use mortar_types::{Context, Errno, Fops, Gfid, Outcome};
 
-/// Virtual xattrs by which a brick tells an inode's path (`posix/posix-inode-fd-ops.c`): the first one, of a file with several
-/// names, only one of them.
+/// Virtual xattrs with which a brick reports an inode's path (`posix/posix-inode-fd-ops.c`). For a file with several
+/// names, the first key gives only one path.
 const PATH_KEYS: [&str; 3] = ["glusterfs.ancestry.path", "glusterfs.gfidtopath", "glusterfs.gfid2path"];
 
 /// A path from the volume's root (`/a/b`), `None` if the child knows none. Of several links, the first.
@@ -13,7 +13,7 @@ pub async fn path(ctx: &Context, child: &dyn Fops, gfid: Gfid) -> Option<Bytes> 
     ask(ctx, child, gfid, &PATH_KEYS).await.into_iter().next()
 }
 
-/// All of them.
+/// All paths of the inode that the child knows.
 pub async fn paths(ctx: &Context, child: &dyn Fops, gfid: Gfid) -> Vec<Bytes> {
     let [one, all @ ..] = PATH_KEYS;
     let paths = ask(ctx, child, gfid, &all).await;
@@ -35,8 +35,8 @@ async fn ask(ctx: &Context, child: &dyn Fops, gfid: Gfid, keys: &[&'static str])
     Vec::new()
 }
 
-/// Colon-separated paths, without the NUL and the trailing slashes that a brick may add. A name that ends with a colon makes two
-/// wrong ones of one.
+/// Splits colon-separated paths, and drops the NUL and the trailing slashes that a brick may add. A directory name that
+/// ends with a colon wrongly splits its path in two.
 fn split(value: &Bytes) -> Vec<Bytes> {
     let text = value.split(|byte| *byte == 0).next().unwrap_or_default();
     let mut starts = vec![0];
@@ -52,10 +52,11 @@ fn split(value: &Bytes) -> Vec<Bytes> {
     paths.collect()
 }
 
-/// The directories from the client's root down and the name in each by which a path leads to an inode on the child. Empty for the root,
-/// `None` if it does not lead there now.
+/// Resolves `path` to the (directory, name) pairs that lead from the client's root to the inode. Empty for the root,
+/// and `None` if the path does not lead to the inode now.
 ///
-/// A brick tells paths from the volume's root, also to a client that mounts a directory of it. So the path may begin above the client's root.
+/// A brick reports paths from the volume's root, even to a client that mounts a subdirectory. The path may therefore
+/// begin above the client's root.
 pub async fn steps(ctx: &Context, child: &dyn Fops, gfid: Gfid, path: &[u8]) -> Outcome<Option<Vec<(Gfid, Bytes)>>> {
     let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
     for above in 0..=names.len() {

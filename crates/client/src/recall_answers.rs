@@ -1,7 +1,8 @@
 //! Answers to recalls.
 //!
-//! A brick may recall as soon as it has admitted a client, and gives the client up when it hears nothing. So answers do not wait until the
-//! connection serves the layers above, which it does only when all files are open again.
+//! A brick may send a recall as soon as it has admitted a client, and gives up on the client if no answer comes.
+//! Answers are therefore sent right after the handshake. They do not wait until all files are reopened and the
+//! connection is published.
 
 use std::sync::{Arc, Weak};
 
@@ -10,25 +11,25 @@ use parking_lot::Mutex;
 
 use crate::link::Link;
 
-/// The way of one connection's answers.
+/// Sends the answers to one connection's recalls.
 #[derive(Default)]
 pub(super) struct Answers(Mutex<Outlet>);
 
 #[derive(Default)]
 struct Outlet {
-    /// `None` until the handshake is through.
+    /// `None` until the handshake is complete.
     link: Option<Weak<Link>>,
-    /// Recalls that were done before that.
+    /// The ids of recalls that were handled before the handshake was complete.
     early: Vec<u64>,
 }
 
 impl Answers {
-    /// What answers the recall `id` when its last clone is dropped, on whichever thread.
+    /// A guard that answers the recall `id` when its last clone is dropped, on any thread.
     pub(super) fn guard(self: &Arc<Self>, id: u64) -> RecallGuard {
         RecallGuard::new(Answer { answers: Arc::clone(self), id })
     }
 
-    /// The handshake is through.
+    /// Sets the connection after its handshake, and sends the answers that waited for it.
     pub(super) fn connect(&self, link: &Arc<Link>) {
         let connected = Outlet { link: Some(Arc::downgrade(link)), early: Vec::new() };
         let early = std::mem::replace(&mut *self.0.lock(), connected).early;

@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::getspec;
 
-/// The part of the command line that all of them have.
+/// The command-line options that all such processes share.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Where volfiles come from, `HOST:PORT`.
@@ -35,7 +35,7 @@ pub enum Error {
     Signal(#[source] io::Error),
 }
 
-/// A process that has begun. Dropped, it stops answering and takes its pid file away.
+/// A running process. Dropping it closes the control socket and removes the pid file.
 pub struct Process {
     options: Options,
     pub server: Endpoint,
@@ -78,10 +78,10 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Before the pid file goes: who finds none may start a successor, which needs the socket.
+        // Close the socket first: once the pid file is gone, the daemon may start a successor that needs the socket.
         self.control = None;
         if let Some(path) = &self.options.pid_file {
-            // Somebody may have removed it with its directory.
+            // The file may already have been removed with its directory.
             let _ = std::fs::remove_file(path);
         }
     }

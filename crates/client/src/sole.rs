@@ -1,6 +1,7 @@
-//! Where this client is the sole one of a brick, as the brick says ([`mortar_types::Sole`]).
+//! Where this client is the sole client of a brick, as the brick reports it ([`mortar_types::Sole`]).
 //!
-//! The brick is asked again and again while somebody wants to know, because it also says no when its disk is nearly full.
+//! The brick is asked repeatedly while a layer above needs the answer, because it also says no when its disk is nearly
+//! full.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const ASK_EVERY: Duration = Duration::from_millis(250);
-/// Longer than asking takes, and the time until the next question.
+/// How long a reply is valid. It must exceed `ASK_EVERY` plus the time that a request takes.
 const BELIEVED_FOR: Duration = Duration::from_secs(1);
 
-/// What one connection's brick has said.
+/// What the brick last reported on one connection.
 #[derive(Default)]
 pub struct Standing {
     said: Mutex<Said>,
@@ -24,19 +25,19 @@ struct Said {
     sole: Sole,
     until: Option<Instant>,
     asked: Option<Instant>,
-    /// How often the brick took it back: an answer that was on its way then does not count.
+    /// Counts recalls. A reply that was in flight during a recall is ignored.
     recalls: u64,
 }
 
 impl Standing {
-    /// The brick asks for what is on its way. To be called before the layers above hear of it: what they answer themselves
-    /// afterwards, nobody would wait for.
+    /// Ends the sole status because of a recall. Call it before the layers above get the recall: otherwise they could
+    /// answer more changes early, and the brick would not wait for those.
     pub fn recalled(&self) {
         let mut said = self.said.lock();
         (said.until, said.recalls) = (None, said.recalls + 1);
     }
 
-    /// The answer so far, and the number of recalls when the brick is to be asked now.
+    /// Returns the current status. If the brick should be asked now, also returns the recall count for [`Self::learn`].
     pub fn look(&self, now: Instant) -> (Sole, Option<u64>) {
         let mut said = self.said.lock();
         let is_due = said.asked.is_none_or(|asked| now.saturating_duration_since(asked) >= ASK_EVERY);
@@ -47,7 +48,7 @@ impl Standing {
         (sole, is_due.then_some(said.recalls))
     }
 
-    /// The answer to a question of `asked`, with the number that [`Self::look`] gave.
+    /// Records the reply to a request that was sent at `asked`. `recalls` is the count from [`Self::look`].
     pub fn learn(&self, sole: Sole, asked: Instant, recalls: u64) {
         let mut said = self.said.lock();
         if said.recalls == recalls {
@@ -56,12 +57,12 @@ impl Standing {
     }
 }
 
-/// What a brick is asked.
+/// The request that asks a brick where this client is the sole client.
 pub fn question() -> Request {
     Ipc { op: keys::IPC_SOLE, xdata: None }.into()
 }
 
-/// A brick that does not know the question is as good as one that says no.
+/// Decodes the reply to [`question`]. An error, as from a brick that does not know the request, means nowhere.
 pub fn answer(outcome: &Outcome<Reply>) -> Sole {
     match outcome.as_ref().ok().and_then(|reply| reply.xdata()?.get_i64(keys::SOLE)) {
         Some(1) => Sole::Everywhere,
@@ -70,13 +71,13 @@ pub fn answer(outcome: &Outcome<Reply>) -> Sole {
     }
 }
 
-/// What a brick is asked that is to give inodes to this client alone.
+/// The request that claims the inodes for this client.
 pub fn claim(inodes: &[Gfid]) -> Request {
     let gfids: Vec<u8> = inodes.iter().flat_map(|gfid| gfid.0).collect();
     Ipc { op: keys::IPC_CLAIM, xdata: Some(Dict::new().with(keys::CLAIM, Value::Ptr(gfids.into()))) }.into()
 }
 
-/// Which of so many inodes the brick has given.
+/// Decodes the reply to [`claim`]: for each of the `inodes` claimed inodes, whether the brick granted it.
 pub fn given(inodes: usize, outcome: &Outcome<Reply>) -> Vec<bool> {
     let answer = outcome.as_ref().ok().and_then(|reply| reply.xdata()?.get(keys::CLAIM)?.as_bytes());
     (0..inodes).map(|at| answer.and_then(|given| given.get(at)) == Some(&1)).collect()

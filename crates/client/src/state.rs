@@ -2,7 +2,7 @@
 
 use crate::connect::ConnectError;
 
-/// How far the connection is.
+/// The state of the connection to a brick.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum State {
     /// The first attempt is under way.

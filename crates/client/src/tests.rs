@@ -97,7 +97,7 @@ async fn open_files_survive_the_brick() {
     lab.restart();
     wait_for(&client, State::Up).await;
     assert_eq!(sink.ups_and_downs(), "UDU");
-    // Opened again without truncating, before anybody heard of the brick.
+    // The file was reopened without truncation, before the layers above learned that the brick is up.
     let reopened = lab.brick.seen.lock().iter().rev().find_map(|(_, request)| match request {
         Request::Open(open) => Some(open.flags),
         _ => None,
@@ -262,7 +262,7 @@ async fn calls_under_way_fail_when_the_brick_dies() {
     };
     let (outcome, ()) = tokio::join!(call(&client, Open { gfid: FILE, flags: 0, xdata: None }), kill);
     assert_eq!(outcome, Err(Errno::ENOTCONN.into()));
-    // It comes back at once: no waiting after a connection that worked.
+    // The client reconnects immediately after a connection that worked.
     eventually(|| sink.ups_and_downs() == "UDU").await;
 }
 
@@ -374,7 +374,7 @@ async fn another_brick_is_gone_to_when_the_options_say_so() {
     wait_for(&client, State::Up).await;
 }
 
-/// A brick gives up a client that does not answer, and may ask as soon as it has admitted the client.
+/// A brick may send a recall right after the handshake, and gives up on a client that does not answer.
 #[tokio::test]
 async fn a_recall_is_answered_while_files_are_opened_again() {
     let lab = Lab::new();

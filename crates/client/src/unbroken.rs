@@ -13,7 +13,7 @@ use futures::future::{BoxFuture, CatchUnwind};
 use mortar_types::{Errno, Outcome, Reply};
 use tokio::runtime::Handle;
 
-/// The work, until it is done.
+/// A future whose work runs to its end even if the future is dropped.
 pub struct Unbroken<T: Send + 'static = Reply> {
     work: Option<CatchUnwind<AssertUnwindSafe<BoxFuture<'static, Outcome<T>>>>>,
     runtime: Handle,

@@ -1,4 +1,4 @@
-//! Clients on the machine of a real brick: what they read without it is what it would have answered.
+//! Clients on the machine of a real brick: a direct read returns what the brick would have replied.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -23,7 +23,7 @@ use mortar_types::{
 use mortar_wire::volfile::Volfile;
 
 const VOLUME_ID: Gfid = Gfid([9; 16]);
-/// Longer than a client reads without asking the brick, so that the brick notices one that reads.
+/// Longer than a client may read directly, so that the brick notices a client that keeps reading.
 const APART_AFTER: Duration = Duration::from_millis(900);
 
 /// Counts what the brick reads.
@@ -48,7 +48,7 @@ struct Lab {
 }
 
 impl Lab {
-    /// `None`, with a word why, where bricks cannot be.
+    /// `None`, with the reason printed, if this machine cannot run a brick.
     fn new() -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         if let Err(error) = initialise(directory.path(), VOLUME_ID) {
@@ -86,13 +86,13 @@ impl Lab {
         Client { layer: Arc::clone(&brick) as Arc<dyn Fops>, brick }
     }
 
-    /// How many reads the brick did meanwhile.
+    /// Runs `work`. Also returns how many reads the brick did meanwhile.
     async fn reads_during<T>(&self, work: impl Future<Output = T>) -> (T, usize) {
         let before = self.reads.load(Ordering::SeqCst);
         (work.await, self.reads.load(Ordering::SeqCst) - before)
     }
 
-    /// Reads until a reply comes without the brick: it takes a moment to find its directory.
+    /// Reads until a read is direct. The client needs a moment to find the brick's directory.
     async fn wait_for_the_way(&self, client: &Client, file: File) {
         let end = Instant::now() + Duration::from_secs(10);
         while self.reads_during(client.read(file, 0, 1)).await.1 != 0 {
@@ -151,7 +151,7 @@ async fn a_reply_without_the_brick_is_the_one_that_it_would_give() {
     let file = own.create("a", &contents).await;
     let through_brick = other.open(file.gfid).await;
     lab.wait_for_the_way(&own, file).await;
-    // What is not in memory is waited for by another thread.
+    // Evict the file from the page cache, so that the read takes the blocking path.
     let on_disk = std::fs::File::open(lab.directory.path().join("a")).unwrap();
     on_disk.sync_all().unwrap();
     rustix::fs::fadvise(&on_disk, 0, None, rustix::fs::Advice::DontNeed).unwrap();
@@ -184,7 +184,7 @@ async fn what_is_out_of_the_ordinary_is_left_to_the_brick() {
     own.layer.fop(&ctx, Setattr { gfid: file.gfid, stat, valid: setattr_valid::MODE, xdata: None }).await.unwrap();
     lab.wait_for_the_way(&own, file).await;
 
-    // A new file of the same gfid: what was open is not taken for it.
+    // The removed file is not read directly, because a new file could have the same gfid.
     let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
     own.layer.fop(&ctx, unlink).await.unwrap();
     for _ in 0..3 {
@@ -210,7 +210,7 @@ async fn a_removed_file_is_not_kept_on_the_disk() {
     for (client, File { gfid, fd }) in [(&own, file), (&other, made)] {
         client.layer.fop(&Context::default(), Release { gfid, fd, xdata: None }).await.unwrap();
     }
-    // Through no fd, as a client does that knows the file from before.
+    // Read through the anonymous fd, as a client does that already knows the file.
     lab.wait_for_the_way(&own, File { fd: Fd::ANONYMOUS, ..file }).await;
     assert!(is_open());
     let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
@@ -222,7 +222,7 @@ async fn a_removed_file_is_not_kept_on_the_disk() {
     }
 }
 
-/// Has an answered change on its way when the brick asks for it.
+/// Acts like write-behind: sends a queued write when the brick recalls the file.
 struct Behind {
     client: OnceLock<Arc<Client>>,
     file: File,
@@ -256,7 +256,7 @@ async fn changes_of_another_client_are_seen_at_once() {
         assert_eq!(own.read(file, 0, 100).await.unwrap().data, contents);
     }
 
-    // One that it may answer itself: not while somebody reads the file ...
+    // The other client cannot claim the file while this one reads it.
     let sink = Arc::new(Behind { client: OnceLock::new(), file: made });
     assert!(sink.client.set(Arc::clone(&other)).is_ok());
     other.brick.subscribe(sink);
@@ -266,7 +266,7 @@ async fn changes_of_another_client_are_seen_at_once() {
         own.read(file, 0, 100).await.unwrap();
         assert_eq!(claim().await, [false]);
     }
-    // ... and when nobody does, the next one who reads it has the brick ask for the change.
+    // Once the reads stop, the claim is granted. The next read makes the brick fetch the queued write.
     while claim().await == [false] {
         assert!(begun.elapsed() < 10 * APART_AFTER, "it was never given");
         tokio::time::sleep(Duration::from_millis(20)).await;

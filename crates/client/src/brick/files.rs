@@ -14,12 +14,12 @@ use super::shared::Shared;
 use crate::fds::{Fds, Generation, OpenFile, may_be_anonymous};
 use crate::link::Link;
 
-/// Files opened again at a time; below a brick's limit of outstanding calls.
+/// The most files that are reopened concurrently; below a brick's limit of outstanding calls.
 const REOPENS_AT_A_TIME: usize = 32;
 
 impl Shared {
-    /// Opens a file that is written at its end, if the brick did not have it when the connection began. By the gfid alone, the brick would write
-    /// where the caller believes the end to be.
+    /// Opens an `O_APPEND` file that could not be reopened when the connection began. Through the anonymous fd, the
+    /// brick would write at the caller's offset instead of at the end.
     pub(super) async fn open_for_appending(&self, link: &Link, fd: Fd) -> Outcome<()> {
         let is_open = |fds: &Fds| fds.on_wire(fd, link.generation).is_some();
         let file = {
@@ -32,7 +32,7 @@ impl Shared {
         };
         let is_used = {
             let mut fds = self.fds.lock();
-            // Another write may have been faster.
+            // Another write may have opened the file first.
             !is_open(&fds) && fds.reopened(fd, link.generation, Some(opened.fd))
         };
         if !is_used {
@@ -41,7 +41,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Puts the connection's fds in the place of ours, and says which inodes they are of as the brick will.
+    /// Replaces this layer's fds with the connection's, and sets each gfid to that of the fd's file, as the brick will.
     pub(super) fn translate(&self, request: &mut Request, generation: Generation) -> Outcome<()> {
         let kind = request.kind();
         for (fd, gfid) in request.fds_mut().into_iter().flatten().filter(|(fd, _)| !fd.is_anonymous()) {
@@ -59,8 +59,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Opens and registers. When the caller goes away meanwhile, the answer is awaited all the same and the file closed
-    /// again: the brick would keep it open as long as the connection lasts.
+    /// Opens a file and records its fd. If the caller goes away meanwhile, the reply is still awaited and the file is
+    /// closed again. Otherwise the brick would keep it open until the connection ends.
     pub(super) async fn open(self: &Arc<Self>, link: Arc<Link>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let (shared, ctx) = (Arc::clone(self), ctx.clone());
         let opening = async move {
@@ -88,18 +88,18 @@ impl Shared {
         FinishOnDrop { opening: Some(Box::pin(opening)), shared: Arc::clone(self) }.await
     }
 
-    /// Forgets a file and closes it on the brick. There is no way to fail: the brick forgets it at the latest when the
+    /// Forgets a file and closes it on the brick. This cannot fail, because the brick closes all files when the
     /// connection ends.
     pub(super) async fn release(&self, fd: Fd) -> Reply {
         self.fds.lock().close(fd);
-        // After that: of this and the publishing of a connection one comes last, and closes it.
+        // Load the link only after `close`. If a connection is being published, whichever runs last closes the file.
         if let Some(link) = self.link.load_full() {
             self.close_left(&link).await;
         }
         AckReply { xdata: None }.into()
     }
 
-    /// Closes on the brick what was closed here.
+    /// Sends the RELEASE for each file that was closed here but is still open on the brick.
     pub(super) async fn close_left(&self, link: &Link) {
         let left = self.fds.lock().take_left(link.generation);
         for (file, wire) in left {
@@ -107,7 +107,7 @@ impl Shared {
         }
     }
 
-    /// Opens on a fresh connection what was open on the one before (`client-handshake.c: client_post_handshake`).
+    /// Reopens all files, with their locks, on a new connection (`client-handshake.c: client_post_handshake`).
     pub(super) async fn reopen(&self, link: &Link) {
         self.locks.lock().begin();
         let files = self.fds.lock().begin(link.generation);
@@ -140,7 +140,7 @@ fn open_request(file: OpenFile) -> Request {
     }
 }
 
-/// RELEASE in the name of no process, as GlusterFS sends it. Nothing can be done about a failure.
+/// Sends RELEASE with the default context, as GlusterFS does. A failure is only logged.
 async fn close_on_wire(link: &Link, file: OpenFile, fd: Fd) {
     if let Some(own) = link.own_brick() {
         own.released(file.gfid);
@@ -157,7 +157,7 @@ async fn close_on_wire(link: &Link, file: OpenFile, fd: Fd) {
 
 type Opening = Pin<Box<dyn Future<Output = Outcome<Reply>> + Send>>;
 
-/// Waits for an open; dropped before its end, it sees to it that the file is closed.
+/// Waits for an open. If it is dropped early, a task finishes the open and closes the file.
 struct FinishOnDrop {
     opening: Option<Opening>,
     shared: Arc<Shared>,

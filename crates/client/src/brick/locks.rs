@@ -1,9 +1,11 @@
-//! POSIX locks over the end of a connection: the brick drops them with it, and they are taken again on the next one before
-//! anybody hears that the brick is back. What somebody else got meanwhile is lost, and the file with it: everything through
-//! it fails (EBADFD, as `client-lk.c` marks the fd bad) until its owner has unlocked, so that no two owners work on.
+//! POSIX locks across a reconnect. The brick drops them with the connection, and they are taken again on the next one
+//! before the layers above learn that the brick is up. A lock that another client got meanwhile is lost. Every request
+//! through its fd then fails with EBADFD until the owner unlocks (`client-lk.c` also marks the fd bad), so that two
+//! owners never work at the same time.
 //!
-//! A lock that is given back while there is no connection must not be taken again, or no process would hold it and nobody
-//! could ever get it. The next connection may have taken it by then: what is given back is told to it before it is used.
+//! A lock that is released while there is no connection must not be taken again: no process would own it, and it would
+//! block all others forever. The next connection may already have retaken it, so such unlocks are sent on that
+//! connection before it is used.
 
 use mortar_types::fop::{Flock, Flush, Lk, LockCmd, LockType};
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
@@ -13,11 +15,11 @@ use crate::held_locks::unlocked_through;
 use crate::link::Link;
 
 impl Shared {
-    /// An unlock or a FLUSH while no connection can be used: the brick has dropped the locks. `None`: anything else, or there
-    /// is a connection.
+    /// Answers an unlock or a FLUSH while there is no connection; the brick has dropped the locks anyway. `None` for
+    /// other requests, or if there is a connection.
     pub(super) fn give_back_offline(&self, ctx: &Context, request: &Request) -> Option<Reply> {
         let (gfid, fd) = unlocked_through(request)?;
-        // Held, so that a connection that comes into use meanwhile does so before this or after it.
+        // Hold the mutex, so that a new connection is published either entirely before this or after it.
         let mut locks = self.locks.lock();
         if self.link.load().as_ref().is_some_and(|link| !link.connection.is_closed()) {
             return None;
@@ -31,7 +33,7 @@ impl Shared {
         Some(reply)
     }
 
-    /// A file through which no lock is held any more has lost none.
+    /// Makes an fd with a lost lock usable again once no lock is held through it.
     fn use_again(&self, gfid: Gfid, fd: Fd) {
         let nothing_is_held = self.locks.lock().book.through(gfid, fd).is_empty();
         if nothing_is_held {
@@ -39,7 +41,7 @@ impl Shared {
         }
     }
 
-    /// Tells a connection that is not in use yet what was given back since it began.
+    /// Sends on a new, unpublished connection the unlocks that were made since it began.
     pub(super) async fn tell_given_back(&self, link: &Link) {
         debug_assert!(!self.is_current(link.generation), "a connection hears what was given back before it is used");
         let given_back = std::mem::take(&mut self.locks.lock().given_back);
@@ -48,7 +50,8 @@ impl Shared {
         }
     }
 
-    /// What the brick cannot be told ends with the connection; a file that is not open there has no locks.
+    /// Sends an unlock or a FLUSH, if the file is open on the brick. A failure is ignored: the lock ends with the
+    /// connection.
     async fn give_back_on_wire(&self, link: &Link, ctx: &Context, mut request: Request) {
         let Some((_, fd)) = unlocked_through(&request) else { return };
         let wire = self.fds.lock().on_wire(fd, link.generation);
@@ -58,7 +61,7 @@ impl Shared {
         }
     }
 
-    /// LK and FLUSH.
+    /// Performs an LK or a FLUSH, and records its effect on the held locks.
     pub(super) async fn lock(&self, link: &Link, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if let Request::Lk(Lk { xdata: Some(xdata), .. }) = &mut request {
             xdata.remove(keys::LOCK_AGAIN);
@@ -77,7 +80,7 @@ impl Shared {
         }
         match asked {
             Request::Lk(lk) if outcome.is_ok() && lk.cmd != LockCmd::Get => {
-                // Held, so that the next connection begins before this or knows of the lock.
+                // Hold the mutex, so that the next connection either has begun already or will find the lock recorded.
                 let fds = self.fds.lock();
                 if !fds.is_on(link.generation) && !matches!(lk.kind, LockType::Unlock) {
                     return Err(Errno::ENOTCONN.into());
@@ -91,7 +94,7 @@ impl Shared {
         outcome
     }
 
-    /// The connection has ended under an unlock: the next one may have taken the lock again already.
+    /// Repeats an unlock during which the connection broke, because the next connection may have retaken the lock.
     async fn give_back_again(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         if let Some(reply) = self.give_back_offline(ctx, &request) {
             return Ok(reply);
@@ -100,7 +103,7 @@ impl Shared {
         Box::pin(self.lock(&link, ctx, request)).await
     }
 
-    /// Takes again what was held through a file that has just been opened again. `wire`: its number there.
+    /// Retakes the locks of a file that has just been reopened. `wire` is its new fd; `None` if the reopen failed.
     pub(super) async fn lock_again(&self, link: &Link, gfid: Gfid, fd: Fd, wire: Option<Fd>) {
         debug_assert!(!self.is_current(link.generation), "locks are taken again before the connection is used");
         let held = self.locks.lock().book.through(gfid, fd);
@@ -123,8 +126,8 @@ impl Shared {
         }
     }
 
-    /// Unlocking through a file whose lock is lost: the brick may hold other parts still, but has no say in whether it is
-    /// done. When nothing is left the file can be used again.
+    /// Unlocks through an fd that has lost a lock. The brick may still hold other ranges and gets the unlock, but its
+    /// reply is ignored. Once no lock is left, the fd can be used again.
     async fn give_lost_back(&self, link: &Link, ctx: &Context, request: Request, gfid: Gfid, fd: Fd) -> Reply {
         self.give_back_on_wire(link, ctx, request.clone()).await;
         let (_, reply) = self.locks.lock().forget(ctx, &request);

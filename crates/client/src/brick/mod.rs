@@ -48,12 +48,12 @@ impl BrickClient {
         self.shared.place()
     }
 
-    /// How far the connection is, and every change of it.
+    /// Watches the state of the connection.
     pub fn state(&self) -> watch::Receiver<State> {
         self.shared.state.subscribe()
     }
 
-    /// Why it is not up; `None` when it is, or before the first attempt has ended.
+    /// Why the brick is down; `None` if it is up, or before the first attempt has ended.
     pub fn last_error(&self) -> Option<ConnectError> {
         match &*self.shared.state.borrow() {
             State::Down(error) => Some(error.clone()),
@@ -61,19 +61,19 @@ impl BrickClient {
         }
     }
 
-    /// The volume that the brick belongs to, once it has told.
+    /// The id of the brick's volume; `None` until the brick has reported it.
     pub fn volume_id(&self) -> Option<Uuid> {
         *self.shared.volume_id.lock()
     }
 
-    /// Whether `options` describe the brick that this is the connection to, as the same client.
+    /// Whether `options` name the same host, brick and subdirectory as this connection.
     pub fn leads_to(&self, options: &Options) -> bool {
         let own = self.shared.options.load();
         (&own.host, &own.subvolume, &own.subdir) == (&options.host, &options.subvolume, &options.subdir)
     }
 
-    /// Takes new options. They count from the next connection on, how silence is judged at once; when they lead to another
-    /// brick, the connection is made anew.
+    /// Takes new options. The ping timeout applies immediately, and the others from the next connection on. If the
+    /// brick's address or path has changed, the client reconnects.
     pub fn reconfigure(&self, options: Options) {
         let old = self.shared.options.swap(Arc::new(options));
         let new = self.shared.options.load();
@@ -120,7 +120,7 @@ impl Fops for BrickClient {
         self.shared.call(ctx, request).await
     }
 
-    /// Tells the new sink at once what is known.
+    /// Immediately tells the new sink whether the brick is up or down, if that is known.
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
         let mut slot = self.shared.sink.lock();
         let state = self.shared.state.borrow().clone();

@@ -1,4 +1,4 @@
-//! Where a connection reads the files of a brick on its own machine, and when it stops.
+//! Connects reads and recalls to [`OwnBrick`], which reads the files of a brick on this machine directly.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::link::Link;
 use crate::own_brick::OwnBrick;
 
 impl Shared {
-    /// Whether it reads through a file that was opened for it.
+    /// Whether the request is a READ through an fd that allows reading.
     pub(super) fn is_for_reading(&self, request: &Request) -> bool {
         let Request::Read(Read { fd, .. }) = request else { return false };
         let flags = self.fds.lock().file(*fd).and_then(|file| file.flags);
@@ -31,7 +31,8 @@ impl Shared {
         link.call(ctx, &request.into()).await
     }
 
-    /// To be called before the layers above hear of it: they answer recalls.
+    /// Ends the direct reads that the upcall revokes. Call it before the layers above get the upcall, because they
+    /// answer recalls.
     pub(super) fn end_ways(&self, generation: Generation, upcall: &Upcall) {
         let link = self.link.load();
         let own_brick = link.as_ref().filter(|link| link.generation == generation).and_then(|link| link.own_brick());
@@ -42,10 +43,10 @@ impl Shared {
         }
     }
 
-    /// Looks whether the brick's directory is on this machine. Nobody waits for that.
+    /// Checks in the background whether the brick's directory is on this machine.
     pub(super) fn find_own_brick(&self, link: &Arc<Link>, place: Arc<str>) {
         let options = self.options.load_full();
-        // A client that is promised nothing hears of no recalls. One that mounts a directory of the volume is shown some gfids otherwise.
+        // Direct reads rely on recalls, which need promises. A subdirectory mount sees some gfids differently.
         if !options.own_brick || !link.promises || options.subdir.is_some() {
             return;
         }

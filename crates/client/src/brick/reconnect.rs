@@ -15,7 +15,7 @@ use crate::fences::Fence;
 use crate::link::{Link, Touch};
 use crate::recall_answers::Answers;
 
-/// A connection that lasted so long counts as a success: the next attempt after it is immediate.
+/// A connection that lasted this long counts as a success: the next attempt after it is immediate.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Connects, waits for the end, connects again, until the client is dropped.
@@ -59,7 +59,7 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
                 wait
             }
         };
-        // An error: the time has passed.
+        // A timeout only means that the wait is over.
         let _ = tokio::time::timeout(wait, shared.hurry.notified()).await;
     }
 }
@@ -88,7 +88,7 @@ async fn use_connection(
         if let Some(place) = place {
             shared.find_own_brick(&link, place);
         }
-        // The sender lives in the connection's task, which ends by telling why.
+        // The connection's task holds the sender, and sends the reason before it ends.
         let _ = ended.wait_for(Option::is_some).await;
     } else {
         let reason = ended.borrow().clone().unwrap_or_default();
@@ -97,8 +97,8 @@ async fn use_connection(
 }
 
 impl Shared {
-    /// The connection can be used: fops may go, and if the brick serves, the layer above hears of it. `false` when the
-    /// connection has ended already.
+    /// Puts the connection into use, and tells the layer above whether the brick is up. Returns false if the connection
+    /// has already ended.
     async fn publish(&self, link: Arc<Link>, child_up: bool) -> bool {
         while !self.try_publish(&link, child_up) {
             if link.connection.is_closed() {
@@ -109,14 +109,14 @@ impl Shared {
         true
     }
 
-    /// `false`: it has ended, or locks were given back of which it does not know.
+    /// Returns false if the connection has ended, or if unlocks must be sent on it first.
     fn try_publish(&self, link: &Arc<Link>, child_up: bool) -> bool {
         let sink = self.sink.lock();
         let locks = self.locks.lock();
         if link.connection.is_closed() || !locks.are_told() {
             return false;
         }
-        // It may have changed while the connection was made.
+        // The option may have changed while the connection was being made.
         link.connection.set_ping_timeout(self.options.load().ping_timeout);
         self.link.store(Some(Arc::clone(link)));
         drop(locks);

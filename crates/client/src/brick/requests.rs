@@ -1,4 +1,4 @@
-//! Sends each request its way: to the open files, to the locks, or straight to the connection.
+//! Dispatches each request: to the open files, to the locks, or straight to the connection.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ impl Shared {
         match &request {
             Request::Open(_) | Request::Opendir(_) | Request::Create(_) => {
                 if let Request::Open(Open { flags, .. }) | Request::Create(Create { flags, .. }) = &mut request {
-                    // It is for caches on the way; to a brick it would mean its own disk's alignment rules (GlusterFS's
-                    // `filter-O_DIRECT`, here always).
+                    // O_DIRECT is meant for the client's caches. On a brick it would impose the disk's alignment rules.
+                    // GlusterFS filters it with `filter-O_DIRECT`; here that is always on.
                     *flags &= !O_DIRECT;
                 }
                 self.open(link, ctx, request).await

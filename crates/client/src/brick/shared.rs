@@ -20,17 +20,17 @@ use crate::state::State;
 pub(super) struct Shared {
     pub(super) name: String,
     pub(super) options: ArcSwap<Options>,
-    /// Set from SETVOLUME and the files' reopening to the end of the connection.
+    /// The connection in use. Set after SETVOLUME and the reopening of files, and cleared when it ends.
     pub(super) link: ArcSwapOption<Link>,
     pub(super) fds: Mutex<Fds>,
     pub(super) locks: Mutex<Locks>,
-    /// Held while an up or down is told, so that they are told in order.
+    /// The layer above. The mutex is held while Up or Down is delivered, so that they arrive in order.
     pub(super) sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     pub(super) state: watch::Sender<State>,
     pub(super) volume_id: Mutex<Option<Uuid>>,
-    /// As the last connection's brick told.
+    /// The disk session that the brick reported on the last connection.
     pub(super) disk_session: Mutex<Option<Arc<str>>>,
-    /// When the brick was last silent, on whichever connection.
+    /// When the brick was last silent, on any connection.
     pub(super) silent: Mutex<Option<Instant>>,
     pub(super) generations: AtomicU64,
     /// Ends the wait before the next attempt.

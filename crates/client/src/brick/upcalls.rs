@@ -1,4 +1,4 @@
-//! What the layer above hears of a brick: its callbacks, and that it is up or down.
+//! Forwards to the layer above the brick's callbacks, and whether it is up or down.
 
 use std::sync::{Arc, Weak};
 
@@ -21,16 +21,16 @@ use crate::state::State;
 pub(super) struct LinkEvents {
     pub(super) shared: Weak<Shared>,
     pub(super) generation: Generation,
-    /// The connection's.
+    /// The last fence that was received on this connection.
     pub(super) fence: Arc<Fence>,
     pub(super) answers: Arc<Answers>,
-    /// Told when the connection has ended, and why.
+    /// Receives the reason when the connection ends.
     pub(super) ended: watch::Sender<Option<String>>,
 }
 
 impl Events for LinkEvents {
     fn callback(&self, procedure: Procedure, body: Bytes) {
-        // The one that means nothing has done its work by coming.
+        // A NULL callback is only a sign of life, and needs no handling.
         if procedure.program != programs::CALLBACK.number || procedure.number == programs::callback::NULL {
             return;
         }
@@ -61,12 +61,13 @@ impl Shared {
         let Some(upcall) = callback.into_upcall() else { return };
         self.end_ways(generation, &upcall);
         match upcall {
-            // The brick process is there, its brick comes and goes.
+            // The connection stays, but the brick behind it starts or stops serving.
             Upcall::Up => self.child_up(generation),
             Upcall::Down => self.child_down(generation, ConnectError::ChildDown),
             Upcall::Recall { id, what, .. } if what.iter().any(Recalled::is_fenced) => {
                 self.forget_standing(generation);
-                // Layers above must have dropped what they believed before anything tells the brick that this client has heard.
+                // The layers above must drop their caches before any request tells the brick that the fence has
+                // arrived.
                 self.tell(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
                 self.losses.add(id);
                 fence.hear(id);
@@ -107,7 +108,8 @@ impl Shared {
         }
     }
 
-    /// Also told when the first attempt fails: the layer above need not wait for this brick.
+    /// Reports the brick as down. Also called when the first attempt fails, so that the layer above stops waiting for
+    /// it.
     pub(super) fn tell_down(&self, sink: Option<&dyn UpcallSink>, error: ConnectError) {
         let reason = error.to_string();
         let before = self.state.send_replace(State::Down(error));
@@ -143,7 +145,7 @@ impl Shared {
             if link.promises
                 && let Some(sink) = &*sink
             {
-                // The brick may forget its promises before it, or we, can be reached again.
+                // The brick may forget its promises before the connection is back, so recall everything.
                 let what = [Recalled::everything()].into();
                 sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
             }

@@ -1,26 +1,30 @@
-//! Reads a brick's files without the brick, where its directory is on this machine and can be seen by this process.
+//! Reads a brick's files directly, if its directory is on this machine and visible to this process.
 //!
-//! The brick says in SETVOLUME where it is ([`BrickPlace`]), and the client looks whether it finds the same directory there. From then on a read
-//! is a `pread` of the inode's handle, and its reply is the one that the brick would give. Whatever is out of the ordinary goes to the brick:
-//! files that have lost their names or are moving to another subvolume, and every error.
+//! The brick reports its location in SETVOLUME ([`BrickPlace`]), and the client checks that it finds the same directory
+//! there. From then on a read is a `pread` of the inode's handle, with the same reply that the brick would give.
+//! Anything unusual goes to the brick: files that have no name left or are moving to another subvolume, and every
+//! error.
 //!
-//! **Why nobody sees older contents than through the brick.** The brick keeps no contents to itself: a write is in the file before it is answered,
-//! and what the intent log holds is a copy of what is in the file. So a `pread` finds every change that the brick has made. It does not find the
-//! changes that another client has answered itself and not sent yet, and it works when the brick does not. That is why the way to an inode
-//! is open only for [`OPEN_FOR`] after a request about it that the brick has answered on this connection, counted from before it was sent:
+//! **Why a direct read is never staler than a read through the brick.** The brick caches no contents: a write is in the
+//! file before it is answered, and the intent log holds only copies. A `pread` therefore sees every change that the
+//! brick has made. But it misses changes that another client has answered early and not yet sent, and it still works
+//! when the brick hangs. So an inode may be read directly (its *way* is open) only for [`OPEN_FOR`] after a request for
+//! it that the brick answered on this connection, counted from before the request was sent:
 //!
-//! * The request had the brick fetch what other clients had answered themselves. It also noted this client as one that looks at the inode
-//!   (`brick::upcall`), and gives the inode to nobody for 2 s after that (`apart_after`), and the whole brick to nobody for 21 s (`alone_after`).
-//!   It remembers who has looked for at least a second.
-//! * When it has to forget this client sooner, for want of room, it recalls the inode first. A recall of the inode or of everything ends the way
-//!   before any layer above hears of it, and so before it is answered. An answer to a request from before the recall opens nothing.
-//! * A brick that hangs opens no ways, and other clients go on without a brick only when it has been silent for a second. When its process ends, so
-//!   does the connection, and all ways with it. What others write to the other copies then is recalled by those bricks, and
-//!   replicate asks which copies are good before it reads again.
+//! - The request made the brick fetch the changes that other clients had answered early. The brick also recorded that
+//!   this client uses the inode (`brick::upcall`), and remembers that for at least a second. It lets no client claim
+//!   the inode for the next 2 s (`apart_after`), or the whole brick for 21 s (`alone_after`).
+//! - If the brick must forget this client sooner, for lack of memory, it recalls the inode first. A recall of the inode
+//!   or of everything ends the way before any layer above gets the recall, and so before it is answered. The reply to a
+//!   request from before the recall opens no way.
+//! - A brick that hangs opens no ways, and other clients go on without a brick only after it has been silent for a
+//!   second. When the brick's process ends, the connection and all its ways end too. The other bricks then recall what
+//!   other clients write to their copies, and replicate checks which copies are good before it reads again.
 //!
-//! After a read it is checked that the way is still open. So a process that was stopped in between cannot deliver what it has read long ago.
+//! After each read the client checks that the way is still open, so a process that was suspended in between cannot
+//! return old data.
 //!
-//! The brick does not see these reads: its counters lack them.
+//! The brick does not see these reads, so its counters do not include them.
 
 mod ways;
 
@@ -44,10 +48,10 @@ use ways::{OPEN_FOR, Pass, Ways};
 
 pub(crate) use ways::Asked;
 
-/// Mounts ask for less. For what is longer a brick has rules of its own.
+/// The largest direct read. Mounts ask for less, and the brick has its own rules for larger reads.
 const READ_BYTES_MAX: u32 = 1 << 20;
 
-/// On the mode of a file that is moving to another subvolume, or has moved.
+/// The mode bit that marks a file that is moving, or has moved, to another subvolume.
 const STICKY: u32 = 0o1000;
 
 /// The directory of a connection's brick, seen by this process.
@@ -59,20 +63,22 @@ pub(crate) struct OwnBrick {
 #[derive(Default)]
 struct State {
     ways: Ways<Arc<OwnedFd>>,
-    /// A task closes what is not used.
+    /// Whether the [`tend`] task is running.
     is_tended: bool,
 }
 
 impl OwnBrick {
-    /// The brick that says to be at `place`, if it is what this process finds at `path`. May wait for the disk.
+    /// Opens `path` if it is the directory that the brick describes as `place`; `None` otherwise. May block on the
+    /// disk.
     pub(crate) fn find(place: &str, path: &Path) -> Option<Self> {
         let root = BrickPlace::parse(place)?.open(path)?;
         Some(Self { root, state: Mutex::default() })
     }
 
-    /// To be called before a request is sent; the answer, if the brick does not fail, with [`Self::answered`].
+    /// Call it before sending a request. If it returns `Some` and the request succeeds, pass the value to
+    /// [`Self::answered`].
     pub(crate) fn ask(self: &Arc<Self>, request: &Request) -> Option<Asked> {
-        // Each has the brick note the client as one that looks at this inode, before it does anything else.
+        // For each of these requests, the brick first records that this client uses the inode.
         let (gfid, is_used) = match request {
             Request::Read(read) => (read.gfid, true),
             Request::Open(open) if open.flags & O_TRUNC == 0 => (open.gfid, true),
@@ -94,7 +100,7 @@ impl OwnBrick {
         self.state.lock().ways.answered(asked);
     }
 
-    /// The brick takes back what it has told of inodes.
+    /// Ends the direct reads of the inodes that the brick recalls.
     pub(crate) fn recalled(&self, what: &[Recalled]) {
         let mut state = self.state.lock();
         let is_all = what.iter().any(|recalled| recalled.gfid.is_null());
@@ -107,19 +113,19 @@ impl OwnBrick {
         close(files);
     }
 
-    /// Nothing may be read any more that the brick is not asked for first.
+    /// Ends all direct reads. Each inode needs a new reply from the brick first.
     pub(crate) fn end_all(&self) {
         let files = self.state.lock().ways.end_all();
         close(files);
     }
 
-    /// An open file of the inode was closed.
+    /// Ends the direct reads of an inode, because one of its fds was closed.
     pub(crate) fn released(&self, gfid: Gfid) {
         let file = self.state.lock().ways.end(gfid);
         close(file.into_iter().collect());
     }
 
-    /// What the brick would answer; `None`: it has to be asked. `keeps_times`: the volume keeps the times that clients set
+    /// Reads directly; `None` if the brick must be asked. `keeps_times`: the volume keeps the times that clients set
     /// (`features.ctime`).
     pub(crate) async fn read(self: &Arc<Self>, request: &Read, keeps_times: bool) -> Option<ReadReply> {
         let asks_more = request.xdata.as_ref().is_some_and(|xdata| !xdata.is_empty());
@@ -143,14 +149,14 @@ impl OwnBrick {
                 way.is_some_and(|way| way.number == number).then_some(reply)
             }
             Err(_) => {
-                // The brick knows more of such a file. A removed one must not stay on the disk for its being open here.
+                // Leave this file to the brick. Close it here, so that a removed file does not stay on the disk.
                 self.released(request.gfid);
                 None
             }
         }
     }
 
-    /// Reads what is in memory; `None`: it has to wait for the disk.
+    /// Reads from the page cache without blocking; `None` if the disk is needed.
     fn read_known(&self, request: &Read, pass: &Pass<Arc<OwnedFd>>, keeps_times: bool) -> Result<Option<ReadReply>> {
         let file = match &pass.file {
             Some(file) => Arc::clone(file),
@@ -161,7 +167,7 @@ impl OwnBrick {
             },
         };
         match file::read_cached(file.as_fd(), request.offset, request.size as usize)? {
-            // It ends early where the rest is not in memory.
+            // The read is short if the rest is not in the page cache.
             Some(data) => reply(file.as_fd(), request, data, keeps_times),
             None => Ok(None),
         }
@@ -176,7 +182,7 @@ impl OwnBrick {
             }
         };
         let data = file::read_once(file.as_fd(), request.offset, request.size as usize)?;
-        // Short before the end: the brick finds out why.
+        // A short read before the end of the file is an error, so the brick repeats the read.
         reply(file.as_fd(), request, data, keeps_times)?.ok_or(Errno::EIO)
     }
 
@@ -193,16 +199,17 @@ impl Drop for OwnBrick {
     }
 }
 
-/// Not to wait, should there be something else than a file by now.
+/// NONBLOCK keeps the open from blocking if the handle is no longer a regular file.
 fn flags() -> OpenFlags {
     OpenFlags::RDONLY | OpenFlags::NONBLOCK
 }
 
-/// The reply for what was read; `None`: something is missing that is in the file. An error where the file is not an ordinary one.
+/// Builds the reply for `data`; `None` if the read stopped short of the end of the file. Fails if the file is not an
+/// ordinary one.
 fn reply(file: BorrowedFd<'_>, request: &Read, data: Vec<u8>, keeps_times: bool) -> Result<Option<ReadReply>> {
     let loc = Loc::Fd(file);
     let stat = loc.stat()?;
-    // The handle is one of the names. Without another one the file is removed, and there may be a new one of the same gfid.
+    // The handle counts as one link. With no other link the file is removed, and a new one may have the same gfid.
     let is_ordinary =
         FileType::from_mode(stat.st_mode) == Some(FileType::Regular) && stat.st_nlink > 1 && stat.st_mode & STICKY == 0;
     if !is_ordinary {
@@ -214,7 +221,7 @@ fn reply(file: BorrowedFd<'_>, request: &Read, data: Vec<u8>, keeps_times: bool)
         return Ok(None);
     }
     if keeps_times {
-        // One that cannot be read counts as none, as on the brick.
+        // An unreadable xattr counts as missing, as on the brick.
         let times = xattr::get_array::<MDATA_BYTES>(loc, keys::XATTR_MDATA.as_bytes()).ok().flatten();
         if let Some(times) = times.and_then(|times| decode_mdata(&times)) {
             apply(&mut stat, &times);
@@ -223,7 +230,7 @@ fn reply(file: BorrowedFd<'_>, request: &Read, data: Vec<u8>, keeps_times: bool)
     Ok(Some(ReadReply { stat, data: Bytes::from(data), eof, xdata: None }))
 }
 
-/// Closes files on a thread that may wait: the last one to close a removed file frees its space.
+/// Closes files on a thread that may block, because the last close of a removed file frees its space.
 fn close(files: Vec<Arc<OwnedFd>>) {
     if files.is_empty() {
         return;
@@ -233,7 +240,7 @@ fn close(files: Vec<Arc<OwnedFd>>) {
     }
 }
 
-/// Closes files that are not read any more, until there are none.
+/// Closes the files that are no longer read. Ends when no way is left.
 async fn tend(own: Weak<OwnBrick>) {
     loop {
         tokio::time::sleep(OPEN_FOR).await;

@@ -1,30 +1,32 @@
-//! For which inodes the way to the brick's own files is open: the rule, without files and clocks.
+//! Tracks which inodes may be read directly. A *way* is that permission for one inode. No I/O and no clock here.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use mortar_types::Gfid;
 
-/// So long after a request that the brick has answered, its inode may be read without the brick; the module above says why no longer.
+/// How long after a request that the brick answered its inode may be read directly. The parent module explains the
+/// limit.
 pub(super) const OPEN_FOR: Duration = Duration::from_millis(500);
 
-/// Ways at a time, each with an open file: half of what a process may usually have open. What finds no place is read through the brick.
+/// The most ways. Each holds an open file, and this is half of the usual limit of a process. Other inodes are read
+/// through the brick.
 pub(super) const WAYS_MAX: usize = 512;
 
-/// `F`: the open file.
+/// The ways, by inode. `F` is the type of an open file.
 pub(super) struct Ways<F> {
     by_inode: HashMap<Gfid, Way<F>>,
     last: u64,
 }
 
 struct Way<F> {
-    /// No other way has it: an answer to what was asked before a recall opens none that was made after it.
+    /// Unique to this way, so that the reply to a request from before a recall cannot open a later way.
     number: u64,
     until: Instant,
     file: Option<F>,
 }
 
-/// A request about an inode that is on its way to the brick.
+/// A request in flight whose reply opens or extends a way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Asked {
     gfid: Gfid,
@@ -46,7 +48,8 @@ impl<F> Default for Ways<F> {
 }
 
 impl<F: Clone> Ways<F> {
-    /// To be called before the brick is asked. `is_used`: the inode is about to be read; other requests only keep a way open.
+    /// Call it before sending a request. Only a request with `is_used` (the inode is about to be read) creates a way;
+    /// others extend an existing one. `None` if the inode gets no way.
     pub(super) fn ask(&mut self, gfid: Gfid, now: Instant, is_used: bool) -> Option<Asked> {
         if let Some(way) = self.by_inode.get(&gfid) {
             return Some(Asked { gfid, number: way.number, at: now });
@@ -59,27 +62,27 @@ impl<F: Clone> Ways<F> {
         Some(Asked { gfid, number: self.last, at: now })
     }
 
-    /// The brick has answered, and not with an error.
+    /// Opens or extends the way after a successful reply.
     pub(super) fn answered(&mut self, asked: Asked) {
         if let Some(way) = self.by_inode.get_mut(&asked.gfid).filter(|way| way.number == asked.number) {
             way.until = way.until.max(asked.at + OPEN_FOR);
         }
     }
 
-    /// Whether the inode may be read without the brick now.
+    /// The inode's way, if it is open now.
     pub(super) fn pass(&self, gfid: Gfid, now: Instant) -> Option<Pass<F>> {
         let way = self.by_inode.get(&gfid).filter(|way| now < way.until)?;
         Some(Pass { number: way.number, file: way.file.clone() })
     }
 
-    /// Keeps the file with its way, if that is still the same.
+    /// Stores the open file in the way, unless that way has ended.
     pub(super) fn keep(&mut self, gfid: Gfid, number: u64, file: F) {
         if let Some(way) = self.by_inode.get_mut(&gfid).filter(|way| way.number == number) {
             way.file = Some(file);
         }
     }
 
-    /// Ends the way to an inode. Answers its file, to be closed.
+    /// Ends the way to an inode. Returns its file, which the caller must close.
     pub(super) fn end(&mut self, gfid: Gfid) -> Option<F> {
         self.by_inode.remove(&gfid)?.file
     }
@@ -89,7 +92,8 @@ impl<F: Clone> Ways<F> {
         self.by_inode.drain().filter_map(|(_, way)| way.file).collect()
     }
 
-    /// Ends the ways that nobody has used lately. Those that the brick is asked for stay as long as its answer would open them.
+    /// Ends the ways that expired at least `OPEN_FOR` ago, and returns their files. The delay lets a reply in flight
+    /// still open its way.
     pub(super) fn end_unused(&mut self, now: Instant) -> Vec<F> {
         self.by_inode.extract_if(|_, way| way.until + OPEN_FOR <= now).filter_map(|(_, way)| way.file).collect()
     }

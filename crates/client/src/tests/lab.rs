@@ -41,9 +41,9 @@ pub(super) struct Brick {
     pub(super) child_down: AtomicBool,
     pub(super) refuse_opens: AtomicBool,
     pub(super) slow_opens: AtomicBool,
-    /// Files are not opened as long as this stands; directories are.
+    /// While set, OPEN hangs. OPENDIR does not.
     pub(super) hold_opens: AtomicBool,
-    /// The same for locks and unlocks.
+    /// While set, locks and unlocks hang.
     pub(super) hold_locks: AtomicBool,
     /// A POSIX lock is held.
     pub(super) is_locked: AtomicBool,
@@ -178,7 +178,7 @@ impl BrickSession {
             }
             Request::Stat(_) => Ok(StatReply { stat, xdata }.into()),
             Request::Lookup(_) => Ok(LookupReply { stat, postparent, xdata }.into()),
-            // Remembers what the second name led to before.
+            // The second entry names its old inode, as a GlusterFS brick's may.
             Request::Readdirp(_) => {
                 let gfids = [(&b"still"[..], FILE), (b"replaced", Gfid([6; 16]))];
                 let entries = gfids.map(|(name, gfid)| DirentPlus {
