@@ -10,5 +10,5 @@ mod server;
 pub use client::{Client, Error};
 pub use server::{Handler, Server, serve};
 
-/// The longest line, either way. A status with clients has some hundred bytes per client.
+/// The longest line in either direction. A status with clients has a few hundred bytes per client.
 pub const LINE_BYTES_MAX: usize = 4 << 20;

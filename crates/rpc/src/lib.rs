@@ -1,8 +1,8 @@
 //! ONC RPC as GlusterFS speaks it, over TCP and Unix sockets: servers, clients, control sockets.
 //!
-//! Both ends keep one task per connection that decodes records; whoever has something to send writes it to the socket
-//! at once, under a short lock, and leaves to that task only what the socket does not take. So a call costs one system
-//! call to send and no hop between tasks.
+//! Both ends keep one task per connection that decodes records. A sender writes to the socket directly, under a short
+//! lock, and leaves to that task only what the socket does not take. So a call costs one system call to send and no hop
+//! between tasks.
 #![forbid(unsafe_code)]
 
 pub mod client;

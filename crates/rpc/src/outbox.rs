@@ -35,9 +35,9 @@ pub(crate) struct Outbox {
     /// Sent before `tail`.
     chunks: VecDeque<Bytes>,
     tail: BytesMut,
-    /// Of all chunks.
+    /// The total length of `chunks`.
     chunk_bytes: usize,
-    /// When the oldest record came, unless all were sent.
+    /// When the oldest unsent record was added; `None` if the outbox is empty.
     since: Option<Instant>,
 }
 

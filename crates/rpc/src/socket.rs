@@ -38,7 +38,7 @@ impl fmt::Display for Endpoint {
 /// TCP keepalive, to notice a peer that vanished while nothing is asked of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keepalive {
-    /// Whole seconds count.
+    /// The idle time before the first probe. Only whole seconds count.
     pub idle: Duration,
     pub interval: Duration,
     pub count: u32,
@@ -136,7 +136,7 @@ impl WriteHalf {
         let Self::Tcp(half) = self else { return };
         let limit = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
         let is_lower = sockopt::tcp_user_timeout(half.as_ref()).is_ok_and(|now| now == 0 || now > limit);
-        // A socket that is closed already needs none.
+        // Ignore an error: a closed socket needs no timeout.
         let _ = is_lower.then(|| sockopt::set_tcp_user_timeout(half.as_ref(), limit));
     }
 

@@ -33,7 +33,7 @@ impl From<TooLong> for CallError {
 }
 
 impl CallError {
-    /// What a fop that failed this way answers.
+    /// The errno for a fop whose call failed this way.
     pub const fn errno(self) -> Errno {
         match self {
             // A call that ran into the frame timeout fails like one whose connection broke (`rpc-clnt.c: call_bail`).
@@ -48,8 +48,8 @@ impl CallError {
 
 pub(super) type Outcome = Result<Bytes, CallError>;
 
-/// The caller that waits for a reply. It is woken only after the table's lock is released, because it takes the lock at
-/// once.
+/// What waits for a reply. A caller is woken only after the table's lock is released, because it takes that lock
+/// immediately.
 pub(super) enum Waiter {
     Caller(oneshot::Sender<Outcome>),
     Ping,
@@ -83,7 +83,7 @@ impl Calls {
         Self { last_xid: 1, ..Self::default() }
     }
 
-    /// Calls whose callers wait for them.
+    /// The number of calls in flight, not counting pings.
     pub(super) const fn callers(&self) -> usize {
         self.callers
     }
@@ -111,7 +111,7 @@ impl Calls {
         if self.closed {
             return Err(CallError::Disconnected);
         }
-        // Numbers wrap; one may still belong to a lock call that waits since.
+        // Xids wrap around, and an old one may still belong to a waiting lock call.
         loop {
             self.last_xid = self.last_xid.wrapping_add(1);
             if !self.waiting.contains_key(&self.last_xid) {

@@ -21,13 +21,13 @@ use crate::dump;
 use crate::outbox::{Flush, Outbox};
 use crate::socket::{Endpoint, Keepalive, Stream, WriteHalf, set_options};
 
-/// With so much unsent, further calls wait before they add to it.
+/// With more than this many unsent bytes, new calls wait.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
 
 /// How a connection behaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// For each address of the endpoint.
+    /// The timeout for connecting to each address of the endpoint.
     pub connect_timeout: Duration,
     /// A server that sends nothing for this long while a ping waits for its answer is given up. Zero: no pings.
     pub ping_timeout: Duration,
@@ -37,10 +37,11 @@ pub struct Options {
     pub keepalive: Keepalive,
     /// Data that stays unacknowledged for this long ends the connection. Zero: the kernel's rule.
     pub user_timeout: Duration,
-    /// The connection's task sends calls, together with others that were made meanwhile. That costs less for a caller
-    /// that makes hundreds at a time, and delays a single call. Without it, only calls for which nobody waits are sent so.
+    /// The connection's task sends calls in batches. That is cheaper for a caller that makes hundreds at a time, but
+    /// delays a single call. Without this option, only unhurried calls are batched.
     pub gather: bool,
-    /// For this long after an answer the server is watched although it owes nothing, because caches rely on its promises.
+    /// For this long after a reply, the server is watched for silence even with no call in flight, because caches rely
+    /// on its promises.
     pub watched_for: Duration,
     /// Connect from a port that only root can have, if one is free. Some servers admit no other clients.
     pub low_port: bool,
@@ -67,7 +68,7 @@ impl Default for Options {
     }
 }
 
-/// Ports below 1024 that a connection may come from; below them are too many that services listen on (bindresvport(3)).
+/// The privileged ports to connect from. Many services listen on lower ones (bindresvport(3)).
 const LOW_PORTS: std::ops::Range<u16> = 600..1024;
 
 /// An open connection. Dropping the last handle closes it.
@@ -125,8 +126,8 @@ impl Connection {
         outcome
     }
 
-    /// Calls a procedure whose reply is of no use: the server need not send one, and one that comes is dropped. Does not wait for room, so it is
-    /// for small calls that the server has asked for.
+    /// Calls a procedure without waiting for a reply. The server need not send one, and one that comes is dropped. It
+    /// ignores the outbox limit, so use it only for small calls that the server has asked for.
     pub fn notify(
         &self,
         procedure: Procedure,
@@ -201,7 +202,7 @@ async fn connect_tcp(address: std::net::SocketAddr, options: &Options) -> io::Re
     Ok(stream)
 }
 
-/// `None`: this process may not have such a port, or none is free.
+/// Connects from a privileged port; `None` if this process may not bind one, or none is free.
 async fn connect_from_low_port(address: std::net::SocketAddr) -> io::Result<Option<TcpStream>> {
     let here = if address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     for port in LOW_PORTS.rev() {
@@ -214,7 +215,7 @@ async fn connect_from_low_port(address: std::net::SocketAddr) -> io::Result<Opti
         match connected {
             Ok(stream) => return Ok(Some(stream)),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(None),
-            // Taken, or the last connection from there to this server has just ended.
+            // The port is in use, or its last connection to this server has only just ended.
             Err(error) if matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::AddrNotAvailable) => {}
             Err(error) => return Err(error),
         }
@@ -230,7 +231,7 @@ pub(super) struct Shared {
     pub(super) calls: Mutex<Calls>,
     /// The connection's task, woken to send what the socket did not take.
     pub(super) driver: AtomicWaker,
-    /// Told when the outbox has room again.
+    /// Notified when the outbox has room again.
     pub(super) drained: Notify,
     pub(super) ping_timeout: Mutex<Duration>,
     gather: bool,
@@ -252,7 +253,7 @@ impl Shared {
     async fn wait_for_room(&self) -> Result<(), CallError> {
         while self.outbox.lock().bytes() > OUTBOX_BYTES_MAX {
             let drained = self.drained.notified();
-            // Looked at again after registering: it may have drained in between.
+            // Check again after registering: the outbox may have drained in between.
             if self.outbox.lock().bytes() > OUTBOX_BYTES_MAX {
                 drained.await;
             }
@@ -283,7 +284,7 @@ impl Shared {
         let mut outbox = self.outbox.lock();
         let idle = outbox.bytes() == 0;
         outbox.push(start, head, payload)?;
-        // Data before ours waits for the socket; the connection's task sends ours after it.
+        // If earlier data waits in the outbox, the connection's task sends this call after it.
         let gather = self.gather || context.is_unhurried;
         let is_due = gather && outbox.waits() > GATHER_MAX;
         if !idle && !is_due {

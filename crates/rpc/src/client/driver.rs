@@ -89,9 +89,9 @@ struct Driver<'a> {
     buffer: BytesMut,
     tick: Interval,
     liveness: Liveness,
-    /// When a call was answered last.
+    /// When a caller last got a reply.
     answered: Option<Instant>,
-    /// What the times of `liveness` count from.
+    /// The start of the times that `liveness` is given.
     since: Instant,
     options: Options,
     events: &'a dyn Events,
@@ -129,7 +129,7 @@ impl Driver<'_> {
         }
     }
 
-    /// Begins to judge silence anew when its owner has changed how.
+    /// Restarts the liveness check if the owner has changed the ping timeout.
     fn take_ping_timeout(&mut self) -> Result<(), CloseReason> {
         let wanted = *self.shared.ping_timeout.lock();
         if wanted == self.options.ping_timeout {

@@ -28,7 +28,7 @@ pub enum Error {
     Unexpected,
 }
 
-/// Requests that wait for a reply; the callers of a node's daemon are few.
+/// The most requests that may wait for a reply. A node's daemon has few callers.
 const WAITING_MAX: usize = 256;
 
 /// The callers that wait for a reply, in the order of the requests.
@@ -37,7 +37,7 @@ type Waiting = Arc<Mutex<VecDeque<oneshot::Sender<Vec<u8>>>>>;
 /// A connection to one process's control socket. Its users may ask at the same time; replies come in order.
 #[derive(Debug)]
 pub struct Client {
-    /// `None` when a request was given up half-written: nothing can follow it.
+    /// `None` after a request was cancelled half-written, because no other line can follow it.
     writer: tokio::sync::Mutex<Option<OwnedWriteHalf>>,
     waiting: Waiting,
     ended: watch::Receiver<bool>,
@@ -87,7 +87,7 @@ impl Client {
         Ok(receiver)
     }
 
-    /// A request that is answered with [`Reply::Ok`].
+    /// Sends a request whose reply must be [`Reply::Ok`].
     pub async fn order(&self, request: &Request) -> Result<(), Error> {
         match self.request(request).await? {
             Reply::Ok => Ok(()),
@@ -101,7 +101,7 @@ impl Client {
 
     /// Returns when the process has ended or closed the connection.
     pub async fn ended(&self) {
-        // An error means that the reader is gone, which is the same.
+        // An error means that the reading task is gone, so the connection has ended too.
         let _ = self.ended.clone().wait_for(|ended| *ended).await;
     }
 }
@@ -109,15 +109,15 @@ impl Client {
 /// Hands each line to the request that it answers.
 async fn receive(read: OwnedReadHalf, waiting: Waiting, ended: watch::Sender<bool>) {
     let mut read = BufReader::new(read);
-    // A reply without a request breaks the protocol as much as one that is too long.
+    // A reply without a request ends the connection, as does a line that is too long.
     while let Ok(Some(line)) = read_line(&mut read).await {
         let Some(sender) = waiting.lock().pop_front() else {
             break;
         };
-        // The caller may have given up; its reply still takes its place.
+        // The caller may have given up. Its reply is then dropped, which keeps the others in order.
         let _ = sender.send(line);
     }
-    // Under the lock, so that no request slips in unseen.
+    // Under the lock, so that no request can be added after the queue is cleared.
     let mut waiting = waiting.lock();
     waiting.clear();
     ended.send_replace(true);

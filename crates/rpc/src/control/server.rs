@@ -32,7 +32,7 @@ pub struct Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.task.abort();
-        // It may be gone already, with its directory.
+        // The socket may already have been removed with its directory.
         let _ = std::fs::remove_file(&self.path);
     }
 }

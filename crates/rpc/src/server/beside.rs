@@ -1,4 +1,4 @@
-//! Performs calls that take long beside each other, and beside the task of the connection that they came by.
+//! Runs long calls as separate tasks, in parallel with each other and with their connection's task.
 
 use std::future::poll_fn;
 use std::panic::resume_unwind;
@@ -16,16 +16,16 @@ use tokio::task::AbortHandle;
 use super::connection::Connection;
 use super::session::{IncomingCall, Response, Session};
 
-/// A handler, until it has answered or its caller has given up.
+/// The future of a call's handler; `None` once it has finished or its caller has given up.
 type Handler = Mutex<Option<Pin<Box<dyn Future<Output = Response> + Send>>>>;
 
-/// Turns for the calls of a connection: as many at once as there are threads. Others would only keep what follows them waiting,
-/// a sync of what the first has done, for example.
+/// Limits a connection's parallel calls to the number of worker threads. More would only delay the calls behind them,
+/// such as a sync of what the first one wrote.
 pub(super) fn turns() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(Handle::current().metrics().num_workers()))
 }
 
-/// Answers a call of a client in the background. When this is dropped, nothing of the handler runs any more.
+/// Runs a background client's call as its own task. Once this future is dropped, the handler no longer runs.
 pub(super) async fn handle(
     connection: Arc<Connection>,
     session: Arc<dyn Session>,
@@ -44,7 +44,7 @@ pub(super) async fn handle(
     }
 }
 
-/// `None`: the handler was given up.
+/// Polls the handler to its end; `None` if its caller has given up.
 async fn run(
     connection: Arc<Connection>,
     handler: Arc<Handler>,
@@ -58,7 +58,7 @@ async fn run(
         connection.work_begins();
         let polled = running.as_mut().poll(cx);
         connection.work_ends();
-        // A handler that waits for the disk or for a lock needs no thread. The work that ends its wait may need one.
+        // Release the turn: a waiting handler needs no thread, but the work that ends its wait may need one.
         turn = None;
         if polled.is_ready() {
             *handler = None;
@@ -68,14 +68,14 @@ async fn run(
     .await
 }
 
-/// A handler whose caller waits for it.
+/// Cancels the handler when it is dropped.
 struct Running {
     handler: Arc<Handler>,
     task: AbortHandle,
 }
 
 impl Drop for Running {
-    /// Waits as long as the handler works without a pause, as the connection's own task would.
+    /// Blocks until a running poll of the handler returns, as if the handler ran on the connection's own task.
     fn drop(&mut self) {
         self.handler.lock().take();
         self.task.abort();

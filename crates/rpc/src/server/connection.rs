@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::outbox::{Flush, Outbox, TooLong};
 use crate::socket::WriteHalf;
 
-/// With so much unsent a callback closes the connection: the peer has stopped reading.
+/// With more than this many unsent bytes, a callback closes the connection: the peer has stopped reading.
 const CALLBACK_BACKLOG_BYTES_MAX: usize = 16 << 20;
 
 /// The other end of the connection.
@@ -46,7 +46,8 @@ pub struct Connection {
     /// See [`Self::was_left`].
     pub(super) left: AtomicBool,
     callback_xid: AtomicU32,
-    /// When the task began to work the last time: microseconds after `created`, times two, and one as long as it works.
+    /// The upper 63 bits hold when the task last began to work, in microseconds after `created`. The lowest bit is set
+    /// while it works.
     work: AtomicU64,
     created: Instant,
     wants_pulse: AtomicBool,
@@ -92,7 +93,7 @@ impl Connection {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Whether it has ended because the client closed it, and not for silence, an error or at this end.
+    /// Whether the client closed the connection. False if it ended by a timeout, an error or this server.
     pub fn was_left(&self) -> bool {
         self.left.load(Ordering::Acquire)
     }
@@ -127,13 +128,14 @@ impl Connection {
         }
     }
 
-    /// The client knows what a callback that means nothing is for: it gets some while calls keep the server from answering
-    /// pings, if the server has [`Options::pulse`](super::Options::pulse).
+    /// Asks for NULL callbacks as signs of life while calls keep the server from answering pings. They are sent only if
+    /// the server has [`Options::pulse`](super::Options::pulse).
     pub fn want_pulse(&self) {
         self.wants_pulse.store(true, Ordering::Relaxed);
     }
 
-    /// Ends the connection when the client's host does not acknowledge data for so long, if the server's own limit is not less.
+    /// Ends the connection if the client's host acknowledges no data for `limit`. A lower limit that is already set
+    /// stays.
     pub fn end_when_silent_for(&self, limit: Duration) {
         self.socket.limit_user_timeout(limit);
     }
@@ -142,13 +144,13 @@ impl Connection {
         self.wants_pulse.load(Ordering::Relaxed)
     }
 
-    /// How long a call has kept the task from everything else; zero when none does.
+    /// How long the task has been working without yielding; zero if it is not working.
     pub fn held_up(&self) -> Duration {
         let (since, goes_on) = self.work(Instant::now());
         if goes_on { since } else { Duration::ZERO }
     }
 
-    /// How long ago the task began to work, and whether it still does without a pause.
+    /// How long ago the task last began to work, and whether it is still working.
     pub(super) fn work(&self, now: Instant) -> (Duration, bool) {
         let work = self.work.load(Ordering::Relaxed);
         (now.saturating_duration_since(self.created + Duration::from_micros(work >> 1)), work & 1 == 1)

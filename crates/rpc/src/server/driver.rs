@@ -29,14 +29,15 @@ use crate::server::session::{IncomingCall, Response, Service, Session};
 use crate::server::{beside, handoff, replies};
 use crate::socket::ReadHalf;
 
-/// Nothing more is read from a connection while so much waits to be sent to it: the peer does not read its answers.
+/// With more than this many unsent bytes, the connection is not read: the peer does not read its replies.
 const OUTBOX_BYTES_MAX: usize = 4 << 20;
 
-/// After so much work at a stretch the answers so far are sent before the next call is handled, that the peer can work on with
-/// them, and another thread looks for what other clients ask.
+/// After this much uninterrupted work, the finished replies are sent before the next call is handled, so that the peer
+/// can go on. Another thread is also woken to serve the other clients.
 const STRETCH_MAX: Duration = Duration::from_micros(200);
 
-/// The same for clients that always have many calls under way and wait for none of them in particular.
+/// Replaces `STRETCH_MAX` for sending replies to background clients. They always have many calls in flight and wait for
+/// none in particular.
 const GATHERED_STRETCH_MAX: Duration = Duration::from_millis(1);
 
 /// A background call of this many bytes contains many requests, so it is performed on another thread.
@@ -71,7 +72,7 @@ pub(super) async fn run(
     (others, room): (Arc<Others>, Room),
 ) {
     let session = service.connected(Arc::clone(&connection));
-    // A panic in a handler ends this task; the session must hear of it all the same.
+    // A panic in a handler ends this task. The guard still tells the session.
     let ended = Ended { connection: &connection, session: &*session };
     let patience = Patience::new(&others);
     let turns = beside::turns();
@@ -97,8 +98,8 @@ pub(super) async fn run(
     };
     let mut admission = pin!(tokio::time::sleep(options.admission_timeout));
     let end = poll_fn(|cx| match driver.poll(cx) {
-        // Only after a look at the socket, and not during a handshake: the delay may be this end's. A client that keeps the task
-        // at work uses up its turn, in which case tokio's timer does not say that it has run out.
+        // Check the deadline only after reading the socket and with no call pending, because the delay may be the
+        // server's. Compare the time too: tokio's timer does not fire once a busy client has used up the task's budget.
         Poll::Pending if !driver.is_admitted && driver.pending.is_empty() => {
             let is_late = admission.deadline() <= tokio::time::Instant::now() || admission.as_mut().poll(cx).is_ready();
             if is_late { Poll::Ready(End::NotAdmitted) } else { Poll::Pending }
@@ -156,27 +157,27 @@ struct Driver<'a> {
     session: &'a Arc<dyn Session>,
     read: ReadHalf,
     decoder: Decoder,
-    /// [`Session::is_admitted`], once it was so.
+    /// Caches [`Session::is_admitted`] once that has returned true.
     is_admitted: bool,
     buffer: BytesMut,
     pending: FuturesUnordered<Pending<'a>>,
     /// How many of `pending` may wait for other clients.
     waiting: usize,
-    /// [`Session::is_background`], asked once a poll.
+    /// [`Session::is_background`], read once per poll.
     is_background: bool,
-    /// Whether another thread watches the sockets since this poll has become long.
+    /// Whether this poll has already woken another thread to watch the sockets.
     handed_off: bool,
     patience: &'a Patience<'a>,
-    /// Of what is performed beside this task.
+    /// Limits the calls that run as separate tasks ([`beside`]).
     turns: &'a Arc<Semaphore>,
     others: &'a Others,
-    /// Held while the client waits for an answer, if an application waits for the client.
+    /// Marks a foreground client as active while it waits for a reply.
     at_work: Option<AtWork<'a>>,
     options: Options,
     room: &'a Room,
-    /// While the record that comes next waits for room.
+    /// Set while the next record waits for memory from [`Room`].
     taking: Option<Pin<Box<dyn Future<Output = Taken> + Send>>>,
-    /// The room of the record that is being read, when it is a large one.
+    /// The memory reserved for the record that is being read, if that is a large one.
     taken: Option<Taken>,
 }
 
@@ -246,7 +247,7 @@ impl<'a> Driver<'a> {
             let Some((call, body)) = self.next_call()? else {
                 break;
             };
-            // Work in the background comes in large calls.
+            // Background calls are large, so wake another thread before starting one.
             if self.is_background {
                 self.hand_off();
             }
@@ -268,7 +269,7 @@ impl<'a> Driver<'a> {
         while let Some(record) = self.decoder.decode(&mut self.buffer)? {
             let record = self.with_room(record);
             let mut reader = Reader::new(record);
-            // Nothing here waits for replies.
+            // The server expects no replies, and ignores any that come.
             if let Header::Call(call) = Header::decode(&mut reader)? {
                 return Ok(Some((call, reader.into_rest())));
             }
@@ -276,7 +277,7 @@ impl<'a> Driver<'a> {
         Ok(None)
     }
 
-    /// A record with the room that was taken for it.
+    /// Attaches the reserved memory to the record, so that both are released together.
     fn with_room(&mut self, record: Bytes) -> Bytes {
         let Some(taken) = self.taken.take() else { return record };
         // The rest of the buffer would keep the record in memory as long as the connection is open.
@@ -296,14 +297,14 @@ impl<'a> Driver<'a> {
         Poll::Ready(())
     }
 
-    /// Has another thread look for what other clients ask while this one works on.
+    /// Wakes another thread to serve the other clients while this one is busy.
     fn hand_off(&mut self) {
         if !std::mem::replace(&mut self.handed_off, true) {
             handoff::from_a_task();
         }
     }
 
-    /// Sends what the socket takes and answers how many bytes are left.
+    /// Sends what the socket takes. Returns how many bytes are left.
     fn flush(&mut self, cx: &mut Context<'_>) -> io::Result<usize> {
         let mut outbox = self.connection.outbox.lock();
         while outbox.flush(&self.connection.socket)? == Flush::Blocked {
@@ -353,13 +354,13 @@ impl<'a> Driver<'a> {
 
     fn handler(&self, call: IncomingCall) -> Pin<Box<dyn Future<Output = Response> + Send + 'a>> {
         let (session, patience) = (self.session, self.patience);
-        // Otherwise it would take a thread from clients that are at work.
+        // Only while the foreground clients are idle: otherwise the call would take a thread from them.
         if self.is_background && call.body.len() >= BESIDE_BYTES_MIN && self.others.are_away() {
             let (connection, turns) = (Arc::clone(self.connection), Arc::clone(self.turns));
             return Box::pin(async move {
-                // Never closed.
+                // The semaphore is never closed.
                 let turn = turns.acquire_owned().await.ok();
-                // Another client may have started to work while it waited for its turn.
+                // A foreground client may have become active while this call waited for its turn.
                 if session.waits_for_pause(call.procedure) {
                     patience.wait().await;
                 }

@@ -42,7 +42,7 @@ enum Socket {
 #[derive(Debug)]
 pub struct Listener {
     socket: Socket,
-    /// Removed again when serving ends.
+    /// The path of a Unix socket. It is removed when the listener is dropped.
     unix_path: Option<PathBuf>,
 }
 
@@ -66,7 +66,7 @@ impl Listener {
         Ok(Self { socket, unix_path: Some(path.to_owned()) })
     }
 
-    /// Takes the connections that somebody else has accepted, on a socket that serves more than RPC.
+    /// A listener that gets its connections through a channel, from a socket that serves other protocols too.
     pub fn handed() -> (mpsc::Sender<UnixStream>, Self) {
         let (sender, connections) = mpsc::channel(BACKLOG as usize);
         (sender, Self { socket: Socket::Handed(connections), unix_path: None })
@@ -80,7 +80,7 @@ impl Listener {
         }
     }
 
-    /// Accepts connections in the background until the answer is shut down or dropped.
+    /// Accepts connections in the background until the returned [`Server`] is shut down or dropped.
     pub fn serve(self, service: Arc<dyn Service>, options: Options) -> Server {
         let (stop, stopped) = watch::channel(false);
         let task = tokio::spawn(accept(self, service, options, stopped));
@@ -109,7 +109,7 @@ impl Listener {
 impl Drop for Listener {
     fn drop(&mut self) {
         if let Some(path) = &self.unix_path {
-            // It may be gone already, with its directory.
+            // The socket may already have been removed with its directory.
             let _ = std::fs::remove_file(path);
         }
     }
@@ -131,7 +131,7 @@ fn is_stale_socket(path: &Path) -> bool {
     is_socket && std::os::unix::net::UnixStream::connect(path).err().is_some_and(refused)
 }
 
-/// Whether accepting again at once would fail the same way.
+/// Whether the process lacks descriptors or memory, so that an immediate retry would fail too.
 fn is_shortage(error: &io::Error) -> bool {
     let shortages = [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno(rustix::io::Errno::NOBUFS.raw_os_error())];
     shortages.contains(&Errno::from_io(error))
@@ -204,7 +204,7 @@ async fn accept(
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept(&options) => accepted,
-            // Also when the `Server` is dropped.
+            // This also completes when the `Server` is dropped.
             _ = stopped.wait_for(|stop| *stop) => break,
             Some(_) = tasks.join_next() => continue,
         };

@@ -9,7 +9,7 @@
 //!
 //! A connection's task ([`driver`]) decodes calls and polls each handler once in place; one that is not ready waits in a set of the
 //! connection, so replies come in any order. All replies that are ready in one wake-up leave in one write.
-//! Large calls for which nobody waits are performed on other threads ([`beside`]).
+//! Large calls of background clients are performed on other threads ([`beside`]).
 
 mod beside;
 mod connection;

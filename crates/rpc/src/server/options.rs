@@ -11,14 +11,15 @@ use crate::socket::Keepalive;
 pub struct Options {
     /// A connection that announces a larger record is closed.
     pub record_bytes_max: usize,
-    /// Calls of one connection that run at a time; beyond, nothing is read from it (`rpc.outstanding-rpc-limit`).
+    /// The most calls of one connection that run concurrently. At this limit the connection is not read
+    /// (`rpc.outstanding-rpc-limit`).
     pub outstanding_max: usize,
-    /// Calls of one connection that wait for other clients; beyond, they are refused with SYSTEM_ERR.
+    /// The most calls of one connection that may wait for other clients. Further ones are refused with SYSTEM_ERR.
     pub waiting_max: usize,
-    /// Beyond, new connections are closed at once.
+    /// The most open connections. Further ones are closed immediately.
     pub connections_max: usize,
-    /// The same for the connections of one address, so that no host takes all. A host has one for each of its mounts, and for
-    /// a moment one for each brick of each.
+    /// The most connections from one address, so that one host cannot take them all. A host has one for each of its
+    /// mounts, and briefly one for each brick of each mount.
     pub connections_per_address_max: usize,
     /// A connection that is not admitted by then is closed ([`Session::is_admitted`](super::Session::is_admitted)).
     pub admission_timeout: Duration,

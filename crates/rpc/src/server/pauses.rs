@@ -1,7 +1,7 @@
 //! Runs background calls while other clients are idle, as ionice(1)'s idle class does with disks.
 //!
-//! Such a call may need a processor or the disk for longer than a whole request of an application. Begun between two of
-//! the application's requests, it is usually done when the next one comes.
+//! A background call may need a processor or the disk for longer than a whole request of an application. If it starts
+//! between two of the application's requests, it is usually done when the next one comes.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 /// A client without a request for this long is idle. Less time passes between the calls of one operation of an
 /// application.
 const PAUSE: Duration = Duration::from_millis(1);
-/// A client without a request for this long has no work.
+/// A client without a request for this long has no work at all, so background calls may use every thread.
 const AWAY: Duration = Duration::from_millis(10);
-/// How soon to look again: the resolution of the runtime's timers.
+/// How often a waiting call checks again: the resolution of the runtime's timers.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// The most that a call waits: many clients together may never be idle, and the call's client may hold locks that they
 /// want. Calls that follow within the same time do not wait at all, so that a long job takes at most twice as long.
 const WAIT_MAX: Duration = Duration::from_millis(5);
 
-/// The activity of clients for which applications wait.
+/// The activity of the foreground clients, which are those that applications wait for.
 #[derive(Debug)]
 pub(super) struct Others {
     created: Instant,
     at_work: AtomicUsize,
-    /// When one of them was at work the last time: microseconds after `created`.
+    /// When a foreground client was last active, in microseconds after `created`.
     last: AtomicU64,
 }
 
@@ -33,7 +33,7 @@ impl Default for Others {
 }
 
 impl Others {
-    /// Such a client is at work for as long as the returned value lives.
+    /// Marks a foreground client as active until the returned value is dropped.
     pub(super) fn at_work(&self) -> AtWork<'_> {
         self.at_work.fetch_add(1, Ordering::Relaxed);
         AtWork(self)
@@ -48,7 +48,7 @@ impl Others {
         self.have_paused(PAUSE)
     }
 
-    /// Whether none of them would feel it if all threads were busy for a moment.
+    /// Whether all foreground clients have been idle for `AWAY`, so that background calls may use every thread.
     pub(super) fn are_away(&self) -> bool {
         self.have_paused(AWAY)
     }
@@ -68,10 +68,10 @@ impl Drop for AtWork<'_> {
     }
 }
 
-/// What a client in the background waits for before its calls are performed.
+/// Makes a background client's calls wait for a pause of the foreground clients.
 pub(super) struct Patience<'a> {
     others: &'a Others,
-    /// Nothing waits before: microseconds after `others.created`.
+    /// Until this time no call waits; in microseconds after `others.created`.
     free_until: AtomicU64,
 }
 
@@ -80,12 +80,12 @@ impl<'a> Patience<'a> {
         Self { others, free_until: AtomicU64::new(0) }
     }
 
-    /// Whether a call may be performed at once.
+    /// Whether a call may run now.
     pub(super) fn is_free(&self) -> bool {
         self.others.now() < self.free_until.load(Ordering::Relaxed) || self.others.pause()
     }
 
-    /// Ends when a call may be performed.
+    /// Waits until a call may run.
     pub(super) async fn wait(&self) {
         let since = Instant::now();
         while !self.is_free() {

@@ -1,9 +1,9 @@
-//! Keeps clients from waiting, and from despairing, while calls keep the server busy.
+//! Keeps clients served, and keeps them from timing out, while calls block the server.
 //!
-//! Calls are performed where they came in. One that waits for a slow disk keeps its connection's task from answering pings,
-//! and several keep all threads of the runtime. A thread of its own sees that. It has the sockets watched ([`handoff`]), and calls
-//! back with the procedure that means nothing (`GF_CBK_NULL`): to the client any byte is a sign of life. Only to connections that
-//! asked for it, because GlusterFS's client logs a warning for each.
+//! A call runs on the task of its connection. A call that blocks on a slow disk keeps that task from answering pings,
+//! and several such calls block all threads of the runtime. A separate watchdog thread notices this. It wakes an idle
+//! thread to watch the sockets ([`handoff`]), and sends `GF_CBK_NULL` callbacks, because a client takes any byte as a
+//! sign of life. Only connections that asked for them get the callbacks: GlusterFS's client logs a warning for each.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -19,9 +19,10 @@ use tokio::runtime::Handle;
 use super::connection::Connection;
 use super::handoff;
 
-/// How often to look while clients are at work: what one call may cost the others.
+/// How often the watchdog checks while clients are active. This limits how long one call can delay other clients.
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
-/// How often to look else, and to give signs of life: a fraction of the second of silence that clients bear (crate `client`).
+/// How often the watchdog checks otherwise, and sends signs of life. A fraction of the one-second ping timeout of the
+/// `client` crate.
 const PERIOD: Duration = Duration::from_millis(200);
 /// A call that has not ended after this long may never end. From then on it is no reason to send signs of life.
 const BUSY_MAX: Duration = Duration::from_secs(10);
@@ -31,7 +32,7 @@ const NOTHING: Procedure =
 
 pub(super) type Connections = Mutex<HashMap<ClientId, Weak<Connection>>>;
 
-/// Watches over `connections`, whose tasks are those of `runtime`, until they are dropped.
+/// Starts the watchdog thread for `connections`, whose tasks run on `runtime`. It ends when `connections` is dropped.
 pub(super) fn start(connections: &Arc<Connections>, runtime: Handle) {
     let connections = Arc::downgrade(connections);
     let watch = move || {
@@ -64,16 +65,16 @@ fn give_sign(connection: &Connection) {
 /// What the connections' tasks do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Work {
-    /// One has begun something within the last [`PERIOD`].
+    /// Some task is working, or began to within the last [`PERIOD`].
     is_recent: bool,
-    /// One has worked without a pause for [`BUSY_PERIOD`] or longer.
+    /// Some task has worked without yielding for [`BUSY_PERIOD`] or longer.
     is_long: bool,
-    /// One seems to wait for the disk.
+    /// Some task seems to be blocked on the disk.
     is_slow: bool,
 }
 
 impl Work {
-    /// Of each task: how long ago it began to work, and whether it still does.
+    /// Summarizes `tasks`. Each item says how long ago a task began to work, and whether it is still working.
     fn of(tasks: impl Iterator<Item = (Duration, bool)>) -> Self {
         tasks.fold(Self::default(), |work, (begun, goes_on)| Self {
             is_recent: work.is_recent || begun < PERIOD || goes_on,

@@ -25,14 +25,14 @@ impl Connection {
         };
         let mut outbox = self.outbox.lock();
         if outbox.push(start(status), head, payload).is_err() {
-            // Fits always.
+            // An error reply is never too long.
             let _ = outbox.push(start(ReplyStatus::SystemErr), BytesMut::new(), None);
         }
     }
 
     pub(super) fn refuse(&self, xid: u32, status: ReplyStatus) {
         let mut outbox = self.outbox.lock();
-        // A header alone fits always.
+        // A header alone is never too long.
         let _ = outbox.push(
             |out| {
                 ReplyHeader { xid, status }.encode(out);
@@ -44,7 +44,7 @@ impl Connection {
     }
 }
 
-/// Why a call is not passed on, when the header alone shows it.
+/// The status with which the call is refused, if its header alone shows that it is not served.
 pub(super) fn refusal(session: &dyn Session, call: &CallHeader) -> Option<ReplyStatus> {
     if call.rpc_version != header::RPC_VERSION {
         return Some(ReplyStatus::RpcMismatch { low: header::RPC_VERSION, high: header::RPC_VERSION });
@@ -78,7 +78,7 @@ pub(super) fn builtin(session: &dyn Session, procedure: Procedure) -> Response {
     Response::ProcUnavail
 }
 
-/// The programs, our own first as glusterd does.
+/// The reply to DUMP. It lists the DUMP program first, as glusterd does.
 fn dump_answer(programs: &[Program]) -> BytesMut {
     let listed: Vec<_> = std::iter::once(programs::DUMP).chain(programs.iter().copied()).collect();
     let mut out = Writer::new();

@@ -1,7 +1,7 @@
-//! Memory for messages that are larger than usual.
+//! Limits the memory for unusually large messages.
 //!
-//! Programs on libgfapi write and read as much at once as they like. Each such message is in memory as a whole, so there
-//! is room for only a few of them at a time, whichever clients they belong to.
+//! Programs that use libgfapi may read and write any amount in one call. Each such message is in memory as a whole, so
+//! only a few are admitted at a time, across all clients.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use bytes::Bytes;
 use mortar_wire::record::RECORD_BYTES_DEFAULT;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Counted in these.
+/// The unit in which memory is reserved.
 const UNIT_BYTES: usize = 1 << 20;
-/// All the room, in units. A message that needs more waits until it is alone.
+/// The whole budget, in units. A message that needs more waits until it is the only one.
 const UNITS: u32 = 256;
 
-/// Shared by all large messages.
+/// The memory budget that all large messages share.
 #[derive(Clone, Debug)]
 pub struct Room(Arc<Semaphore>);
 
@@ -36,17 +36,17 @@ impl Room {
             return Taken(None);
         }
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(UNITS).min(UNITS);
-        // Never closed.
+        // The semaphore is never closed.
         Taken(self.0.acquire_many_owned(units).await.ok())
     }
 }
 
-/// Room for one message, given back when this is dropped, or what [`Self::hold`] has made of it.
+/// Memory reserved for one message. It is released when this value, or the result of [`Self::hold`], is dropped.
 #[derive(Debug, Default)]
 pub struct Taken(Option<OwnedSemaphorePermit>);
 
 impl Taken {
-    /// The message, with its room for as long as any part of it is used.
+    /// Ties the reservation to the message, until the last slice of it is dropped.
     pub fn hold(self, message: Bytes) -> Bytes {
         match self.0 {
             Some(room) => Bytes::from_owner(Held { message, _room: room }),

@@ -24,7 +24,7 @@ pub struct IncomingCall {
     pub body: Bytes,
 }
 
-/// What a call gets.
+/// A session's response to a call.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Response {
     /// `payload` follows `head` unpadded and is sent without a copy.
@@ -76,13 +76,12 @@ pub trait Session: Send + Sync + 'static {
         false
     }
 
-    /// Whether a call of this procedure of a client in the background is performed in a pause of the others, if one comes soon.
+    /// Whether a background client's call of this procedure waits briefly for a pause of the other clients.
     fn waits_for_pause(&self, _procedure: Procedure) -> bool {
         false
     }
 
-    /// Whether the client works in the background. Then others go first, and it gets several answers at once instead of
-    /// each as soon as possible.
+    /// Whether the client does background work. Other clients then go first, and its replies are sent in batches.
     fn is_background(&self) -> bool {
         false
     }

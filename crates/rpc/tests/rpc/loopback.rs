@@ -26,11 +26,11 @@ const WHO: Procedure = Procedure::new(PROGRAM, 3, 5);
 const HANG_UP: Procedure = Procedure::new(PROGRAM, 3, 6);
 /// Waits forever, as a lock may.
 const WAIT: Procedure = Procedure::new(PROGRAM, 3, 7);
-/// Keeps the connection's task for as many milliseconds as its body says, as a disk may.
+/// Blocks the connection's task for as many milliseconds as its body says, as a disk may.
 const BLOCK: Procedure = Procedure::new(PROGRAM, 3, 8);
-/// From now on nobody waits for the client.
+/// Makes the client a background client.
 const STEP_BACK: Procedure = Procedure::new(PROGRAM, 3, 9);
-/// Is performed in a pause of the others.
+/// Waits for a pause of the other clients.
 const PATIENT: Procedure = Procedure::new(PROGRAM, 3, 10);
 /// Admits the client, where the service asks for that.
 const HANDSHAKE: Procedure = Procedure::new(PROGRAM, 3, 11);
@@ -401,7 +401,7 @@ async fn pings_keep_a_connection_with_a_long_call() {
     client.sleep(500).await.unwrap();
 }
 
-/// Runs `client` beside a server with threads of its own: what blocks the one must not block the other, as between hosts.
+/// Runs `client` and a server on separate runtimes, so that blocking one does not block the other, as between hosts.
 fn beside_a_server<T>(options: server::Options, client: impl AsyncFnOnce(Endpoint) -> T) -> T {
     let (theirs, ours) = (tokio::runtime::Runtime::new().unwrap(), tokio::runtime::Runtime::new().unwrap());
     let running = {
@@ -411,7 +411,7 @@ fn beside_a_server<T>(options: server::Options, client: impl AsyncFnOnce(Endpoin
     ours.block_on(client(running.endpoint.clone()))
 }
 
-/// A client that bears 600 ms of silence, and a call that keeps the server for 2 s.
+/// Makes a call that blocks the server for 2 s, from a client with a ping timeout of 600 ms.
 fn a_call_that_blocks(pulse: bool) -> Result<Bytes, CallError> {
     beside_a_server(server::Options { pulse, ..server::Options::default() }, async |endpoint| {
         let options = client::Options { ping_timeout: Duration::from_millis(600), ..client::Options::default() };
@@ -442,7 +442,7 @@ fn an_answer_does_not_wait_for_the_calls_that_came_with_it() {
     assert!(first * 2 < second, "answered after {first:?} and {second:?}");
 }
 
-/// How long a client waits for an answer while the server blocks in another client's calls, of so many milliseconds each.
+/// How long a client waits for a reply while another client's calls block the server. `calls` holds their milliseconds.
 fn an_echo_beside(calls: &[u32]) -> Duration {
     let options = server::Options { pulse: true, ..server::Options::default() };
     beside_a_server(options, async |endpoint| {
@@ -467,10 +467,10 @@ fn calls_that_block_keep_no_other_client_waiting() {
     }
 }
 
-/// Calls of a client in the background that keep a thread for so many milliseconds each, large enough to bring others along.
+/// Makes large background calls that each block a thread. `calls` holds their milliseconds.
 async fn block_in_the_background(client: &Client, calls: &[u32]) {
     client.call(STEP_BACK, b"").await.unwrap();
-    // Until then somebody had waited for its answers.
+    // This client was a foreground client until now. Wait until it counts as idle.
     tokio::time::sleep(Duration::from_millis(50)).await;
     let body = |ms: &u32| [&ms.to_be_bytes()[..], &[0; 8 << 10]].concat();
     join_all(calls.iter().map(async |ms| client.call(BLOCK, &body(ms)).await)).await;
@@ -583,7 +583,7 @@ async fn beyond_the_outstanding_limit_nothing_is_read_but_lock_waiters_do_not_co
     fast.await.unwrap();
 }
 
-/// Programs on libgfapi write as much at once as they like.
+/// Programs that use libgfapi may write any amount in one call.
 #[tokio::test]
 async fn a_record_of_any_size_is_taken_where_the_server_says_so() {
     let record_bytes_max = 128 << 20;
