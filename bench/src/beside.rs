@@ -22,7 +22,7 @@ const MOUNTS: [(&str, &str); 2] = [("/run/itself", "rw"), ("/run/asks", "xlator-
 
 /// What to measure.
 #[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Options {
+pub(crate) struct BesideOptions {
     /// Rounds; the table shows medians
     #[arg(long, default_value_t = 9)]
     rounds: u32,
@@ -47,7 +47,7 @@ impl Kind {
 }
 
 /// Measures and prints.
-pub(crate) fn run(options: &Options, mortar: &Path, own: &Path) -> Result<()> {
+pub(crate) fn run(options: &BesideOptions, mortar: &Path, own: &Path) -> Result<()> {
     let lab = System::Mortar.start(mortar)?;
     let host = lab.host("gfs1");
     for (place, options) in MOUNTS {

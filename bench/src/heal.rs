@@ -33,7 +33,7 @@ const QUIET: Duration = Duration::from_secs(24);
 const EVERY: usize = 99;
 
 #[derive(clap::Args)]
-pub(crate) struct Options {
+pub(crate) struct HealOptions {
     /// A quarter of them each created, appended to, renamed, deleted
     #[arg(long, default_value_t = 10_000)]
     files: usize,
@@ -56,12 +56,12 @@ pub(crate) struct Healed {
     /// Whether all files were healed and nothing is pending.
     pub(crate) complete: bool,
     /// The client's latencies without and during the heal; `None` if no client ran.
-    felt: Option<[Felt; 2]>,
+    felt: Option<[ClientLatency; 2]>,
 }
 
 /// 99th percentiles of a client's operations.
 #[derive(Clone, Copy, Debug, Default)]
-struct Felt {
+struct ClientLatency {
     delivery: Duration,
     read: Duration,
     deliveries_per_s: f64,
@@ -70,23 +70,23 @@ struct Felt {
 }
 
 /// The duration of each of a client's operations in one period.
-struct Watched {
+struct ClientSamples {
     deliveries: Vec<Duration>,
     reads: Vec<Duration>,
     took: Duration,
     stolen: f64,
 }
 
-impl Watched {
+impl ClientSamples {
     fn and(mut self, other: Self) -> Self {
         self.deliveries.extend(other.deliveries);
         self.reads.extend(other.reads);
         Self { took: self.took + other.took, stolen: self.stolen.max(other.stolen), ..self }
     }
 
-    fn felt(self) -> Felt {
+    fn felt(self) -> ClientLatency {
         let deliveries_per_s = self.deliveries.len() as f64 / self.took.as_secs_f64();
-        Felt { delivery: p99(self.deliveries), read: p99(self.reads), deliveries_per_s, stolen: self.stolen }
+        ClientLatency { delivery: p99(self.deliveries), read: p99(self.reads), deliveries_per_s, stolen: self.stolen }
     }
 }
 
@@ -97,7 +97,7 @@ impl Healed {
 }
 
 /// Prints how each system heals; a bare directory heals nothing.
-pub(crate) fn compare(options: &Options, systems: &[System], mortar: &Path) -> Result<()> {
+pub(crate) fn compare(options: &HealOptions, systems: &[System], mortar: &Path) -> Result<()> {
     let mut results = Vec::new();
     for system in systems.iter().copied().filter(|system| *system != System::Local) {
         let healed = measure(options, system, mortar).with_context(|| system.name().to_owned())?;
@@ -108,7 +108,7 @@ pub(crate) fn compare(options: &Options, systems: &[System], mortar: &Path) -> R
     Ok(())
 }
 
-fn measure(options: &Options, system: System, mortar: &Path) -> Result<Healed> {
+fn measure(options: &HealOptions, system: System, mortar: &Path) -> Result<Healed> {
     let lab = system.start(mortar)?;
     let spool = seen_from_outside(lab.host("kolab"), SPOOL);
     let work = Work { folder: spool.join("work"), files: options.files, every: 1 };
@@ -117,7 +117,7 @@ fn measure(options: &Options, system: System, mortar: &Path) -> Result<Healed> {
     work.before()?;
     settle()?;
     let begin_client = |folder| (!options.alone).then(|| Client::begin(spool.join(folder))).transpose();
-    let watch_quiet = |folder| -> Result<Option<Watched>> {
+    let watch_quiet = |folder| -> Result<Option<ClientSamples>> {
         let Some(client) = begin_client(folder)? else { return Ok(None) };
         std::thread::sleep(QUIET);
         client.end().map(Some)
@@ -302,12 +302,12 @@ impl Client {
         Ok(Self { stop, began: Instant::now(), processors: ProcessorTime::now()?, thread })
     }
 
-    fn end(self) -> Result<Watched> {
+    fn end(self) -> Result<ClientSamples> {
         self.stop.store(true, Ordering::Relaxed);
         let took = self.began.elapsed();
         let stolen = ProcessorTime::now()?.stolen_since(self.processors);
         let (deliveries, reads) = self.thread.join().map_err(|_| anyhow::anyhow!("the client panicked"))??;
-        Ok(Watched { deliveries, reads, took, stolen })
+        Ok(ClientSamples { deliveries, reads, took, stolen })
     }
 }
 
@@ -351,7 +351,7 @@ fn table(results: &[(System, Healed)]) -> String {
         "heal", "begins s", "files", "took s", "files/s", "p99 delivery ms", "p99 read ms", "deliveries/s", "stolen %"
     );
     for (system, healed) in results {
-        let felt = |digits: usize, what: fn(&Felt) -> f64| {
+        let felt = |digits: usize, what: fn(&ClientLatency) -> f64| {
             let both = healed.felt.as_ref().map(|felt| felt.each_ref().map(what));
             both.map_or_else(|| "-".to_owned(), |[quiet, during]| format!("{quiet:.digits$} > {during:.digits$}"))
         };

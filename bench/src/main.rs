@@ -58,7 +58,7 @@ enum Command {
     /// Set a system up, say how to enter its hosts, and take it down when standard input ends: for tracing
     Hold { system: System },
     /// Compare how fast a volume that has doubled is spread, and what applications feel of it
-    Rebalance(rebalance::Options),
+    Rebalance(rebalance::RebalanceOptions),
     /// Make files of 8 KiB (run by the harness inside the client host)
     #[command(hide = true)]
     Fill { folder: PathBuf, files: usize },
@@ -66,9 +66,9 @@ enum Command {
     #[command(hide = true)]
     Foreground { folder: PathBuf, stop: PathBuf },
     /// Heal a replica that was away while files changed
-    Heal(heal::Options),
+    Heal(heal::HealOptions),
     /// Read on the machine of a brick, with and without the brick's process
-    Beside(beside::Options),
+    Beside(beside::BesideOptions),
     /// Read a file for a moment and print the rate (run by the harness inside the brick's host)
     #[command(hide = true)]
     ReadImage { kind: beside::Kind, image: PathBuf, seed: usize },

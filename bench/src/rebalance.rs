@@ -24,7 +24,7 @@ const QUIET: Duration = Duration::from_secs(12);
 
 /// What to measure.
 #[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Options {
+pub(crate) struct RebalanceOptions {
     /// Files of 8 KiB on the volume when it doubles
     #[arg(long, default_value_t = 20_000)]
     files: usize,
@@ -61,7 +61,7 @@ impl Spread {
 }
 
 /// Measures and prints.
-pub(crate) fn run(options: &Options, systems: &[System], mortar: &Path, own: &Path) -> Result<()> {
+pub(crate) fn run(options: &RebalanceOptions, systems: &[System], mortar: &Path, own: &Path) -> Result<()> {
     let mut rates = Vec::new();
     for system in [System::Glusterfs, System::Mortar].into_iter().filter(|system| systems.contains(system)) {
         for part in &options.parts {
@@ -88,7 +88,7 @@ fn said(spread: &Spread) -> String {
     format!("{files} files moved in {seconds:.1} s ({end}): {:.1} files/s", spread.files_per_s())
 }
 
-fn speed(options: &Options, system: System, mortar: &Path, own: &Path) -> Result<Spread> {
+fn speed(options: &RebalanceOptions, system: System, mortar: &Path, own: &Path) -> Result<Spread> {
     let lab = filled(options, system, mortar, own)?;
     let spread = spread(&lab, Duration::from_secs(options.seconds))?;
     lab.host("kolab").run(&format!("umount -l {SPOOL}"))?;
@@ -96,7 +96,7 @@ fn speed(options: &Options, system: System, mortar: &Path, own: &Path) -> Result
 }
 
 /// Runs a rebalance with a working client, and returns a table of the client's latencies before and during it.
-fn felt(options: &Options, system: System, mortar: &Path, own: &Path) -> Result<String> {
+fn felt(options: &RebalanceOptions, system: System, mortar: &Path, own: &Path) -> Result<String> {
     let lab = filled(options, system, mortar, own)?;
     let quiet = watch(&lab, own, "quiet")?;
     std::thread::sleep(QUIET);
@@ -146,7 +146,7 @@ impl Watch<'_> {
 }
 
 /// Starts a lab with a filled volume on two hosts, and two more hosts that have not joined yet.
-fn filled(options: &Options, system: System, mortar: &Path, own: &Path) -> Result<Lab> {
+fn filled(options: &RebalanceOptions, system: System, mortar: &Path, own: &Path) -> Result<Lab> {
     let lab = system.lab(4, mortar)?;
     system::cluster(&lab)?;
     let files = if system == System::Glusterfs { options.glusterfs_files } else { options.files };

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::operation;
-use crate::rebalance::Status;
+use crate::rebalance::RebalanceReport;
 use crate::volume::{BrickRef, Changed};
 
 /// `volume add-brick`: more subvolumes, or, with a higher `replica`, more bricks in each.
@@ -41,7 +41,7 @@ pub struct RemoveStatus {
     pub volume: String,
     pub bricks: Vec<BrickRef>,
 }
-operation!(RemoveStatus, "volume/remove-brick/status" -> Status);
+operation!(RemoveStatus, "volume/remove-brick/status" -> RebalanceReport);
 
 /// `volume remove-brick … stop`: the bricks stay. What has moved already stays where it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub struct RemoveStop {
     pub volume: String,
     pub bricks: Vec<BrickRef>,
 }
-operation!(RemoveStop, "volume/remove-brick/stop" -> Status);
+operation!(RemoveStop, "volume/remove-brick/stop" -> RebalanceReport);
 
 /// `volume remove-brick … commit` and `… force`: the bricks leave the volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

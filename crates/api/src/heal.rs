@@ -10,13 +10,13 @@ use crate::volume::BrickRef;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heal {
     pub volume: String,
-    pub action: Action,
+    pub action: HealAction,
 }
 operation!(Heal, "heal/run" -> ());
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action {
+pub enum HealAction {
     /// Heal the entries that the bricks' indexes list.
     Index,
     /// Heal everything, by walking the tree.
@@ -29,10 +29,10 @@ pub enum Action {
 
 /// What is pending or in split-brain, per brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Info {
+pub struct GetHealInfo {
     pub volume: String,
 }
-operation!(Info, "heal/info" -> Vec<BrickPending>);
+operation!(GetHealInfo, "heal/info" -> Vec<BrickPending>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrickPending {
@@ -192,16 +192,16 @@ pub struct AskCrawls {
 
 /// Asks a healer how far the heal of a volume is. The host's name is for the daemon to fill in.
 #[derive(Debug, Clone)]
-pub struct AskProgress {
+pub struct AskHealProgress {
     pub volume: String,
 }
 
 /// How far the running heal is, per node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct GetHealProgress {
     pub volume: String,
 }
-operation!(Progress, "heal/progress" -> Vec<NodeProgress>);
+operation!(GetHealProgress, "heal/progress" -> Vec<NodeProgress>);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeProgress {

@@ -11,7 +11,7 @@ pub const SLOTS_US: [u64; 16] = [
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Counted {
     /// The counters of each kind of operation that has occurred.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<OperationCounts>,
     /// Bytes of file contents read; `bytes_written` counts those written.
     pub bytes_read: u64,
     pub bytes_written: u64,
@@ -56,7 +56,7 @@ impl Counted {
 
 /// One kind of operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Operation {
+pub struct OperationCounts {
     /// The name in `volume profile`: `LOOKUP`, `WRITE`.
     pub kind: String,
     pub count: u64,
@@ -135,7 +135,7 @@ pub struct BrickCall {
     pub disk_us: Option<u64>,
 }
 
-impl Operation {
+impl OperationCounts {
     /// What has been counted since `before`. The shortest and longest are those of the whole time.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
@@ -154,7 +154,7 @@ impl Operation {
 
 /// The time, in microseconds, within which this share (0 to 1) of the operations ended: a slot's bound. `None` when there were
 /// none.
-pub fn percentile_us<'a>(operations: impl Iterator<Item = &'a Operation> + Clone, share: f64) -> Option<u64> {
+pub fn percentile_us<'a>(operations: impl Iterator<Item = &'a OperationCounts> + Clone, share: f64) -> Option<u64> {
     let total: u64 = operations.clone().flat_map(|operation| &operation.slots).sum();
     let wanted = ((total as f64 * share).ceil() as u64).max(1);
     let mut passed = 0;
@@ -172,8 +172,13 @@ pub fn percentile_us<'a>(operations: impl Iterator<Item = &'a Operation> + Clone
 mod tests {
     use super::*;
 
-    fn operation(slots: &[u64]) -> Operation {
-        Operation { count: slots.iter().sum(), slots: slots.to_vec(), max_ns: 99_000_000_000, ..Operation::default() }
+    fn operation(slots: &[u64]) -> OperationCounts {
+        OperationCounts {
+            count: slots.iter().sum(),
+            slots: slots.to_vec(),
+            max_ns: 99_000_000_000,
+            ..OperationCounts::default()
+        }
     }
 
     #[test]
@@ -191,6 +196,6 @@ mod tests {
     fn a_difference_is_what_came_in_between() {
         let now = operation(&[5, 7]);
         assert_eq!(now.since(&operation(&[5, 3])).slots, [0, 4]);
-        assert_eq!(now.since(&Operation::default()).count, 12);
+        assert_eq!(now.since(&OperationCounts::default()).count, 12);
     }
 }

@@ -123,10 +123,10 @@ question!(AskStatus => StatusReply,
     AskStatus { detail, clients } => Request::Status { detail, clients }, Reply::Status(status) => status);
 question!(heal::AskCrawls => Vec<SubvolumeCrawls>,
     heal::AskCrawls { volume } => Request::Crawls { volume }, Reply::Crawls { subvolumes } => subvolumes);
-question!(heal::AskProgress => NodeProgress,
-    heal::AskProgress { volume } => Request::Progress { volume }, Reply::Progress(progress) => progress);
-question!(rebalance::AskProgress => rebalance::Progress,
-    rebalance::AskProgress => Request::RebalanceStatus, Reply::Rebalance(progress) => *progress);
+question!(heal::AskHealProgress => NodeProgress,
+    heal::AskHealProgress { volume } => Request::Progress { volume }, Reply::Progress(progress) => progress);
+question!(rebalance::AskRebalanceProgress => rebalance::Progress,
+    rebalance::AskRebalanceProgress => Request::RebalanceStatus, Reply::Rebalance(progress) => *progress);
 question!(Observe => Observed, Observe => Request::Observe, Reply::Observed(observed) => *observed);
 
 #[cfg(test)]

@@ -11,13 +11,13 @@ use crate::volume::BrickRef;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
     pub volume: String,
-    pub action: Action,
+    pub action: ProfileAction,
 }
 operation!(Profile, "volume/profile" -> Vec<BrickProfile>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action {
+pub enum ProfileAction {
     Start,
     Stop,
     /// Shows the counters since each brick's start, and those of the current interval. Begins a new interval, unless
@@ -29,7 +29,7 @@ pub enum Action {
     Clear,
 }
 
-/// The profile of one brick. [`Action::Start`] and [`Action::Stop`] return none.
+/// The profile of one brick. [`ProfileAction::Start`] and [`ProfileAction::Stop`] return none.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BrickProfile {
     pub brick: BrickRef,

@@ -60,7 +60,7 @@ pub struct UnknownMode(pub String);
 /// The state of a node's part of the job (GlusterFS: `enum gf_defrag_status_t`; the numbers are those of its XML).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State {
+pub enum RebalanceState {
     #[default]
     NotStarted,
     InProgress,
@@ -71,7 +71,7 @@ pub enum State {
     Failed,
 }
 
-impl State {
+impl RebalanceState {
     /// Whether the part has ended: no process works on it any longer.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Stopped | Self::Completed | Self::Failed)
@@ -170,7 +170,7 @@ impl SkipReason {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
     pub mode: Mode,
-    pub state: State,
+    pub state: RebalanceState,
     /// Nothing is changed; the counters say what would be.
     #[serde(default)]
     pub dry_run: bool,
@@ -231,7 +231,7 @@ impl Progress {
     pub const fn new(mode: Mode) -> Self {
         Self {
             mode,
-            state: State::NotStarted,
+            state: RebalanceState::NotStarted,
             dry_run: false,
             files: 0,
             bytes: 0,
@@ -265,7 +265,7 @@ pub struct Example {
 
 /// Asks the process of a job how far its part is.
 #[derive(Debug, Clone, Copy)]
-pub struct AskProgress;
+pub struct AskRebalanceProgress;
 
 /// What is asked of a running job, on the process's control socket and of the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -280,7 +280,7 @@ pub enum Control {
 
 /// Starts the job on all nodes, or goes on with one that was stopped or has failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Start {
+pub struct StartRebalance {
     pub volume: String,
     pub mode: Mode,
     /// Only this directory and what is below it; from the volume's root, absolute.
@@ -289,7 +289,7 @@ pub struct Start {
     #[serde(default)]
     pub dry_run: bool,
 }
-operation!(Start, "rebalance/start" -> Started);
+operation!(StartRebalance, "rebalance/start" -> Started);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Started {
@@ -304,17 +304,17 @@ pub struct Steer {
     pub volume: String,
     pub control: Control,
 }
-operation!(Steer, "rebalance/control" -> Status);
+operation!(Steer, "rebalance/control" -> RebalanceReport);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GetStatus {
+pub struct GetRebalanceStatus {
     pub volume: String,
 }
-operation!(GetStatus, "rebalance/status" -> Status);
+operation!(GetRebalanceStatus, "rebalance/status" -> RebalanceReport);
 
 /// The job over all nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Status {
+pub struct RebalanceReport {
     pub task: Uuid,
     pub mode: Mode,
     pub nodes: Vec<NodeStatus>,
@@ -345,9 +345,9 @@ mod tests {
 
     #[test]
     fn states_have_gluster_numbers_by_mode() {
-        assert_eq!(State::Completed.gluster_number(Mode::FixLayout), 7);
-        assert_eq!(State::Completed.gluster_number(Mode::Rebalance), 3);
-        assert_eq!(State::Paused.gluster_words(Mode::Force), "in progress");
+        assert_eq!(RebalanceState::Completed.gluster_number(Mode::FixLayout), 7);
+        assert_eq!(RebalanceState::Completed.gluster_number(Mode::Rebalance), 3);
+        assert_eq!(RebalanceState::Paused.gluster_words(Mode::Force), "in progress");
     }
 
     #[test]

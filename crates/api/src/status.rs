@@ -9,12 +9,12 @@ use crate::metrics::Counted;
 use crate::operation;
 use crate::pool::Outdated;
 use crate::rebalance::Progress;
-use crate::volume::{BrickRef, State};
+use crate::volume::{BrickRef, VolumePhase};
 
 /// Asks for the pool's status. Any member can answer, and reports the members that it cannot reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GetStatus {}
-operation!(GetStatus, "pool/status" -> PoolStatus);
+pub struct GetPoolStatus {}
+operation!(GetPoolStatus, "pool/status" -> PoolStatus);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PoolStatus {
@@ -25,7 +25,7 @@ pub struct PoolStatus {
     /// What is wrong, the most severe first.
     pub findings: Vec<Finding>,
     pub nodes: Vec<Node>,
-    pub volumes: Vec<Volume>,
+    pub volumes: Vec<VolumeSummary>,
 }
 
 impl PoolStatus {
@@ -109,12 +109,12 @@ pub struct Node {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Volume {
+pub struct VolumeSummary {
     pub name: String,
-    pub state: State,
+    pub state: VolumePhase,
     /// How many copies each file has; arbiters do not count.
     pub copies: u32,
-    pub bricks: Vec<Brick>,
+    pub bricks: Vec<BrickSummary>,
     /// The space for files, as a mount shows it. `None` while a part of the volume does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<Room>,
@@ -123,14 +123,14 @@ pub struct Volume {
     /// Applications' hosts that are connected, with their processes.
     pub clients: Vec<Client>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub heal: Option<Heal>,
+    pub heal: Option<HealSummary>,
     /// The rebalance or removal of bricks that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<Job>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Brick {
+pub struct BrickSummary {
     pub at: BrickRef,
     pub node: Uuid,
     /// Which of the volume's subvolumes it belongs to, from 0.
@@ -185,7 +185,7 @@ pub struct Client {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heal {
+pub struct HealSummary {
     pub pending: u64,
     pub split_brain: u64,
     pub entries_per_s: u64,
@@ -362,7 +362,7 @@ pub struct HealReport {
     pub volume: String,
     /// The daemon runs and answers.
     pub runs: bool,
-    pub heal: Heal,
+    pub heal: HealSummary,
     /// Entries healed since the daemon's start.
     #[serde(default)]
     pub healed: u64,

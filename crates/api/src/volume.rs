@@ -99,7 +99,7 @@ pub struct Volumes {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum VolumePhase {
     Created,
     Started,
     Stopped,
@@ -109,7 +109,7 @@ pub enum State {
 pub struct Volume {
     pub name: String,
     pub id: Uuid,
-    pub state: State,
+    pub state: VolumePhase,
     pub layout: Layout,
     pub bricks: Vec<Brick>,
     /// Only options that were set, by the admin or at creation, in the order that GlusterFS prints them: newest first.
@@ -141,7 +141,7 @@ operation!(Names, "volume/list" -> Vec<String>);
 
 /// Asks for the processes of a volume, or of all started volumes if `name` is `None`. `brick` selects one brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Status {
+pub struct GetVolumeStatus {
     pub name: Option<String>,
     pub brick: Option<BrickRef>,
     /// Ask the bricks for file system details.
@@ -149,7 +149,7 @@ pub struct Status {
     /// Ask the bricks for their clients.
     pub clients: bool,
 }
-operation!(Status, "volume/status" -> Vec<VolumeStatus>);
+operation!(GetVolumeStatus, "volume/status" -> Vec<VolumeStatus>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeStatus {

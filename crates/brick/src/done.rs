@@ -11,22 +11,22 @@ use parking_lot::Mutex;
 const DONE_MAX: usize = 16_384;
 
 /// The reply to a change; `None` until the change has succeeded.
-pub type Answer = Arc<Mutex<Option<Reply>>>;
+pub type ReplySlot = Arc<Mutex<Option<Reply>>>;
 
 /// The replies to the latest changes that carry an id.
 #[derive(Default)]
-pub struct Done(Mutex<Answers>);
+pub struct Done(Mutex<RecentReplies>);
 
 #[derive(Default)]
-struct Answers {
-    by_change: HashMap<[u8; 16], Answer>,
+struct RecentReplies {
+    by_change: HashMap<[u8; 16], ReplySlot>,
     /// The keys of `by_change`, oldest first.
     order: VecDeque<[u8; 16]>,
 }
 
 impl Done {
     /// Takes the change's id out of the request and returns the slot for its reply. `None` if the request has no id.
-    pub fn of(&self, request: &mut Request) -> Option<Answer> {
+    pub fn of(&self, request: &mut Request) -> Option<ReplySlot> {
         let once = request.xdata_mut().as_mut()?.remove(keys::ONCE)?;
         let once: [u8; 16] = once.as_bytes()?.as_ref().try_into().ok()?;
         let mut answers = self.0.lock();
@@ -38,7 +38,7 @@ impl Done {
         {
             answers.by_change.remove(&oldest);
         }
-        let answer = Answer::default();
+        let answer = ReplySlot::default();
         answers.order.push_back(once);
         answers.by_change.insert(once, Arc::clone(&answer));
         Some(answer)
@@ -47,7 +47,7 @@ impl Done {
 
 /// Performs the change unless it has succeeded already. A repetition that arrives while the change is under way waits.
 /// A change that has failed had no effect, and is tried again.
-pub fn once(answer: &Answer, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
+pub fn once(answer: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
     let mut answer = answer.lock();
     if let Some(reply) = &*answer {
         return Ok(reply.clone());

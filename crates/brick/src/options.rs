@@ -26,7 +26,7 @@ pub struct BrickOptions {
     /// Keeps names and attributes, but no contents.
     pub is_arbiter: bool,
     pub locks: locks::Config,
-    pub upcall: upcall::Options,
+    pub upcall: upcall::UpcallOptions,
     pub server: ServerOptions,
 }
 
@@ -123,8 +123,8 @@ fn locks_options(volfile: &Volfile) -> Result<locks::Config, OptionsError> {
     Ok(options)
 }
 
-fn upcall_options(volfile: &Volfile) -> Result<upcall::Options, OptionsError> {
-    let mut options = upcall::Options::default();
+fn upcall_options(volfile: &Volfile) -> Result<upcall::UpcallOptions, OptionsError> {
+    let mut options = upcall::UpcallOptions::default();
     if let Some(layer) = Layer::find(volfile, "features/upcall") {
         options.enabled = layer.switch("cache-invalidation", options.enabled)?;
         options.timeout = layer.seconds("cache-invalidation-timeout", options.timeout)?;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory, Parser};
 
-use mortar_api::heal::{Action, Rule};
+use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
 use mortar_api::volume::{BrickRef, ClearLocks, Create, RotateLogs};
 
@@ -75,7 +75,7 @@ pub enum Command {
     },
     Heal {
         name: String,
-        action: Action,
+        action: HealAction,
     },
     HealInfo {
         name: String,
@@ -101,7 +101,7 @@ pub enum Command {
     },
     VolumeProfile {
         name: String,
-        action: mortar_api::profile::Action,
+        action: mortar_api::profile::ProfileAction,
         parts: Parts,
     },
     VolumeTop {
@@ -178,7 +178,7 @@ pub enum HealView {
 
 /// What the words ask for: a command, or one of the binary's own roles.
 #[derive(Debug)]
-pub enum Asked {
+pub enum Invocation {
     Command(Command),
     /// `mortar plan`: a volume that does not exist yet. No daemon is asked.
     Plan(Planned),
@@ -219,7 +219,7 @@ const ROLES: [&str; 15] = [
 ];
 
 /// Parses the words after the program's name. `roles`: whether the commands that only `mortar` has are accepted.
-pub fn parse(words: &[String], roles: bool) -> Result<Asked, Misuse> {
+pub fn parse(words: &[String], roles: bool) -> Result<Invocation, Misuse> {
     if let [first, rest @ ..] = words
         && first == "volume"
         && rest.first().is_some_and(|word| word == "set")
@@ -235,10 +235,10 @@ pub fn parse(words: &[String], roles: bool) -> Result<Asked, Misuse> {
     match command_of(top) {
         // Commands that GlusterFS does not have.
         Ok(
-            Asked::Role(_)
-            | Asked::Plan(_)
-            | Asked::Explain(_)
-            | Asked::Command(Command::PoolStatus | Command::PoolTop { .. }),
+            Invocation::Role(_)
+            | Invocation::Plan(_)
+            | Invocation::Explain(_)
+            | Invocation::Command(Command::PoolStatus | Command::PoolTop { .. }),
         ) if !roles => Err(Misuse::UnknownWord { word: words.first().cloned().unwrap_or_default(), position: 0 }),
         Ok(asked) => Ok(asked),
         Err(why) => Err(Misuse::Usage { why, usage: usage_of(words) }),
@@ -302,8 +302,10 @@ mod tests {
     fn check(text: &str) -> Result<Command, Misuse> {
         let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         match parse(&words, false)? {
-            Asked::Command(command) => Ok(command),
-            Asked::Role(_) | Asked::Plan(_) | Asked::Help(_) | Asked::Explain(_) => unreachable!("roles are off"),
+            Invocation::Command(command) => Ok(command),
+            Invocation::Role(_) | Invocation::Plan(_) | Invocation::Help(_) | Invocation::Explain(_) => {
+                unreachable!("roles are off")
+            }
         }
     }
 

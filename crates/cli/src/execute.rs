@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use mortar_api::brick::Removal;
 use mortar_api::heal::{
-    BrickCrawls, BrickPending, Heal, Info as HealInfo, NodeProgress, Progress, Settle, Settled, Statistics, Verified,
+    BrickCrawls, BrickPending, GetHealInfo, GetHealProgress, Heal, NodeProgress, Settle, Settled, Statistics, Verified,
     Verify,
 };
 use mortar_api::peer::{Detach, List, Members, Probe, Probed, Recover};
 use mortar_api::pool::{PoolVersions, ReplacedNode, Save, Saved, Versions};
 use mortar_api::profile::{BrickProfile, BrickTop, Profile, Top};
 use mortar_api::rebalance::{self, Started};
-use mortar_api::status::{GetStatus, PoolStatus};
+use mortar_api::status::{GetPoolStatus, PoolStatus};
 use mortar_api::volume::{
-    Changed, Delete, Get, GetSpec, Info, Names, OptionHelp, OptionValue, Reset, Set, Start, Status, Stop, Volume,
-    VolumeStatus,
+    Changed, Delete, Get, GetSpec, GetVolumeStatus, Info, Names, OptionHelp, OptionValue, Reset, Set, Start, Stop,
+    Volume, VolumeStatus,
 };
 
 use crate::Command;
@@ -41,7 +41,7 @@ pub enum Answer {
     Pending(Vec<BrickPending>),
     Removal(Removal),
     Started(Started),
-    Rebalance(rebalance::Status),
+    Rebalance(rebalance::RebalanceReport),
     Settled(Vec<Settled>),
     Crawls(Vec<BrickCrawls>),
     HealProgress(Vec<NodeProgress>),
@@ -70,7 +70,8 @@ impl Answer {
 pub async fn with_brick_as_listed(client: &Client, command: &Command) -> Command {
     let mut command = command.clone();
     if let Command::HealCount { name, replica: Some(brick) } = &mut command {
-        let status = Status { name: Some(name.clone()), brick: Some(brick.clone()), detail: false, clients: false };
+        let status =
+            GetVolumeStatus { name: Some(name.clone()), brick: Some(brick.clone()), detail: false, clients: false };
         let volumes = client.call(&status).await.unwrap_or_default();
         if let Some(listed) = volumes.into_iter().flat_map(|volume| volume.processes).next() {
             brick.host = listed.host;
@@ -106,7 +107,7 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
         Command::VolumeStatus { name, brick, view } => {
             let detail = view == StatusView::Detail;
             let clients = matches!(view, StatusView::Clients | StatusView::ClientList);
-            Answer::Status(client.call(&Status { name, brick, detail, clients }).await?)
+            Answer::Status(client.call(&GetVolumeStatus { name, brick, detail, clients }).await?)
         }
         Command::VolumeSet { name, options } => Answer::Changed(client.call(&Set { name, options }).await?),
         Command::VolumeSetHelp => Answer::OptionHelp(client.call(&OptionHelp {}).await?),
@@ -120,7 +121,7 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
             Answer::Settled(client.call(&Settle { volume: name, rule, target }).await?)
         }
         Command::HealStatistics { name } => Answer::Crawls(client.call(&Statistics { volume: name }).await?),
-        Command::HealProgress { name } => Answer::HealProgress(client.call(&Progress { volume: name }).await?),
+        Command::HealProgress { name } => Answer::HealProgress(client.call(&GetHealProgress { volume: name }).await?),
         Command::VolumeVerify { name } => Answer::Verified(client.call(&Verify { volume: name }).await?),
         Command::VolumeProfile { name, action, .. } => {
             Answer::Profile(client.call(&Profile { volume: name, action }).await?)
@@ -129,9 +130,9 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
             Answer::Top(client.call(&Top { volume: name, brick, limit }).await?)
         }
         // For `mortar top` this is only the first request; `crate::top` does the rest.
-        Command::PoolStatus | Command::PoolTop { .. } => Answer::Pool(Box::new(client.call(&GetStatus {}).await?)),
+        Command::PoolStatus | Command::PoolTop { .. } => Answer::Pool(Box::new(client.call(&GetPoolStatus {}).await?)),
         Command::HealInfo { name, .. } | Command::HealCount { name, .. } => {
-            Answer::Pending(client.call(&HealInfo { volume: name }).await?)
+            Answer::Pending(client.call(&GetHealInfo { volume: name }).await?)
         }
         Command::Growth(growth) => grow(client, &growth).await?,
         Command::ClearLocks(clear) => Answer::Names(client.call(&clear).await?),

@@ -3,7 +3,7 @@
 //! the usage only.
 
 use mortar_api::brick::{Add, RemoveCommit, RemoveStart, RemoveStatus, RemoveStop, Replace, ResetCommit, ResetStart};
-use mortar_api::rebalance::{Control, GetStatus, Mode, Start, Steer};
+use mortar_api::rebalance::{Control, GetRebalanceStatus, Mode, StartRebalance, Steer};
 use mortar_api::volume::BrickRef;
 
 use crate::create::brick;
@@ -19,8 +19,8 @@ pub enum Growth {
     Replace(Replace),
     ResetStart(ResetStart),
     ResetCommit(ResetCommit),
-    RebalanceStart(Start),
-    RebalanceStatus(GetStatus),
+    RebalanceStart(StartRebalance),
+    RebalanceStatus(GetRebalanceStatus),
     RebalanceControl(Steer),
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn rebalance(volume: String, words: &[String]) -> Result<Growth, Stri
     let control = |control| Ok(Growth::RebalanceControl(Steer { volume: volume.clone(), control }));
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["status"] => Ok(Growth::RebalanceStatus(GetStatus { volume })),
+        ["status"] => Ok(Growth::RebalanceStatus(GetRebalanceStatus { volume })),
         ["stop"] => control(Control::Stop),
         ["pause"] => control(Control::Pause),
         ["resume"] => control(Control::Resume),
@@ -88,7 +88,7 @@ pub(crate) fn rebalance(volume: String, words: &[String]) -> Result<Growth, Stri
 }
 
 fn start(volume: String, mode: Mode, details: &[&str]) -> Result<Growth, String> {
-    let mut start = Start { volume, mode, path: None, dry_run: false };
+    let mut start = StartRebalance { volume, mode, path: None, dry_run: false };
     for detail in details {
         match detail.strip_prefix("path=") {
             Some(path) if path.starts_with('/') => start.path = Some(path.to_owned()),

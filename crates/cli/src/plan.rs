@@ -1,6 +1,6 @@
 //! The words of `mortar plan`: `replica=N [arbiter=1] bricks=BRICK,…`, a brick being `HOST:SIZE`, `SIZE` or `COUNTxSIZE`.
 
-use mortar_logic::capacity::{self, Brick, Capacity, Copies};
+use mortar_logic::capacity::{self, Capacity, Copies, PlannedBrick};
 
 /// The most bricks in a plan: more than any known GlusterFS volume has. It keeps a typo from filling the memory.
 const BRICKS_MAX: usize = 4096;
@@ -49,7 +49,7 @@ fn copies(replica: Option<&str>, arbiter: Option<&str>) -> Result<Copies, String
     }
 }
 
-fn bricks_of(list: &str) -> Result<Vec<Brick>, String> {
+fn bricks_of(list: &str) -> Result<Vec<PlannedBrick>, String> {
     let mut bricks = Vec::new();
     for word in list.split(',').filter(|word| !word.is_empty()) {
         let (host, size) = word.rsplit_once(':').map_or((None, word), |(host, size)| (Some(host), size));
@@ -69,7 +69,7 @@ fn bricks_of(list: &str) -> Result<Vec<Brick>, String> {
         }
         for _ in 0..count {
             let node = host.map_or_else(|| format!("host{}", bricks.len() + 1), str::to_owned);
-            bricks.push(Brick { node, size_bytes });
+            bricks.push(PlannedBrick { node, size_bytes });
         }
     }
     Ok(bricks)

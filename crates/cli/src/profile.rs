@@ -1,7 +1,7 @@
 //! The words of `volume profile` and `volume top` (GlusterFS `cli/src/cli-cmd-parser.c`).
 
 use mortar_api::metrics::FileCount;
-use mortar_api::profile::Action;
+use mortar_api::profile::ProfileAction;
 use mortar_api::volume::BrickRef;
 
 use crate::Command;
@@ -61,16 +61,16 @@ impl TopBy {
 /// `start|info [peek|incremental [peek]|cumulative|clear]|stop`.
 pub(crate) fn profile(name: String, words: &[String]) -> Result<Command, String> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let info = |parts, peek| (Action::Info { peek }, parts);
+    let info = |parts, peek| (ProfileAction::Info { peek }, parts);
     let (action, parts) = match words[..] {
-        ["start"] => (Action::Start, Parts::All),
-        ["stop"] => (Action::Stop, Parts::All),
+        ["start"] => (ProfileAction::Start, Parts::All),
+        ["stop"] => (ProfileAction::Stop, Parts::All),
         ["info"] => info(Parts::All, false),
         ["info", "peek"] => info(Parts::All, true),
         ["info", "incremental"] => info(Parts::Interval, false),
         ["info", "incremental", "peek"] => info(Parts::Interval, true),
         ["info", "cumulative"] => info(Parts::Cumulative, true),
-        ["info", "clear"] => (Action::Clear, Parts::All),
+        ["info", "clear"] => (ProfileAction::Clear, Parts::All),
         [.., "nfs"] => return Err("volume profile nfs: NFS-Ganesha serves volumes over NFS".to_owned()),
         _ => return Err(String::new()),
     };

@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, Write};
 use mortar_api::pool::Saved;
 
 use crate::client::Client;
-use crate::command::{Asked, parse};
+use crate::command::{Invocation, parse};
 use crate::execute::{Answer, execute, with_brick_as_listed};
 use crate::face::{self, Output, gluster, plain, xml};
 use crate::globals::{Format, Globals, Instead, UnknownOption};
@@ -72,14 +72,14 @@ async fn asked(face: Face, globals: &Globals, words: Vec<String>) -> Next {
     }
     let (words, watches) = if face == Face::Mortar { watched(words) } else { (words, false) };
     match parse(&words, face == Face::Mortar) {
-        Ok(Asked::Role(role)) => Next::Role(role),
-        Ok(Asked::Command(Command::PoolTop { volume })) => Next::Print(top::run(globals, volume.as_deref()).await),
-        Ok(Asked::Command(Command::PoolStatus)) if globals.watch => Next::Print(watch_status(globals).await),
-        Ok(Asked::Explain(code)) => Next::Print(face::pool_status::explain(code.as_deref())),
-        Ok(Asked::Command(command)) if watches => Next::Print(watch(globals, &command).await),
-        Ok(Asked::Plan(planned)) => Next::Print(face::plan::render(globals.format, &planned)),
-        Ok(Asked::Help(topic)) => Next::Print(face::help::render(topic)),
-        Ok(Asked::Command(mut command)) => {
+        Ok(Invocation::Role(role)) => Next::Role(role),
+        Ok(Invocation::Command(Command::PoolTop { volume })) => Next::Print(top::run(globals, volume.as_deref()).await),
+        Ok(Invocation::Command(Command::PoolStatus)) if globals.watch => Next::Print(watch_status(globals).await),
+        Ok(Invocation::Explain(code)) => Next::Print(face::pool_status::explain(code.as_deref())),
+        Ok(Invocation::Command(command)) if watches => Next::Print(watch(globals, &command).await),
+        Ok(Invocation::Plan(planned)) => Next::Print(face::plan::render(globals.format, &planned)),
+        Ok(Invocation::Help(topic)) => Next::Print(face::help::render(topic)),
+        Ok(Invocation::Command(mut command)) => {
             if globals.careless {
                 command.insist();
             }

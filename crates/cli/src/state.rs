@@ -6,8 +6,10 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use mortar_api::peer::{List, Members};
-use mortar_api::rebalance::{GetStatus, Status as Rebalance};
-use mortar_api::volume::{Get, Info, Layout, OptionValue, Process, ProcessKind, State, Status, Volume, VolumeStatus};
+use mortar_api::rebalance::{GetRebalanceStatus, RebalanceReport};
+use mortar_api::volume::{
+    Get, GetVolumeStatus, Info, Layout, OptionValue, Process, ProcessKind, Volume, VolumePhase, VolumeStatus,
+};
 use mortar_logic::calendar::CivilTime;
 
 use crate::client::{CallError, Client};
@@ -19,7 +21,7 @@ use crate::face::{Output, gluster};
 const BASE_PORT: u16 = 49152;
 
 /// The data for the state file.
-struct Known {
+struct StateFile {
     members: Members,
     options: Vec<OptionValue>,
     volumes: Vec<Described>,
@@ -28,7 +30,7 @@ struct Known {
 struct Described {
     volume: Volume,
     status: Option<VolumeStatus>,
-    job: Option<Rebalance>,
+    job: Option<RebalanceReport>,
     /// All options, when those are asked for.
     options: Vec<OptionValue>,
 }
@@ -58,7 +60,7 @@ fn save(path: &Path, text: &str) -> std::io::Result<()> {
     std::fs::write(path, text)
 }
 
-async fn ask(client: &Client, content: StateContent) -> Result<Known, CallError> {
+async fn ask(client: &Client, content: StateContent) -> Result<StateFile, CallError> {
     let members = client.call(&List {}).await?;
     let options = client.call(&Get { name: "all".to_owned(), key: "all".to_owned() }).await?;
     let mut volumes = Vec::new();
@@ -67,19 +69,19 @@ async fn ask(client: &Client, content: StateContent) -> Result<Known, CallError>
         let mut described = Described { volume, status: None, job: None, options: Vec::new() };
         if content == StateContent::VolumeOptions {
             described.options = client.call(&Get { name, key: "all".to_owned() }).await?;
-        } else if described.volume.state == State::Started {
+        } else if described.volume.state == VolumePhase::Started {
             let clients = content == StateContent::Detail;
-            let status = Status { name: Some(name.clone()), brick: None, detail: true, clients };
+            let status = GetVolumeStatus { name: Some(name.clone()), brick: None, detail: true, clients };
             // Ignore errors: a volume may be stopped between two requests, and most volumes have no job.
             described.status = client.call(&status).await.ok().and_then(|mut found| found.pop());
-            described.job = client.call(&GetStatus { volume: name }).await.ok();
+            described.job = client.call(&GetRebalanceStatus { volume: name }).await.ok();
         }
         volumes.push(described);
     }
-    Ok(Known { members, options, volumes })
+    Ok(StateFile { members, options, volumes })
 }
 
-fn text(known: &Known, content: StateContent) -> String {
+fn text(known: &StateFile, content: StateContent) -> String {
     let mut text = String::new();
     if content != StateContent::VolumeOptions {
         let _ = write!(text, "[Global]\nMYUUID: {}\nop-version: 100000\n\n[Global options]\n", known.members.local);
@@ -207,7 +209,7 @@ fn process_lines(section: &mut Section<'_>, key: &impl Fn(&str) -> String, proce
     }
 }
 
-fn rebalance_lines(section: &mut Section<'_>, job: Option<&Rebalance>, local: uuid::Uuid) {
+fn rebalance_lines(section: &mut Section<'_>, job: Option<&RebalanceReport>, local: uuid::Uuid) {
     let own = job.and_then(|job| Some((job, &job.nodes.iter().find(|node| node.node == local)?.progress)));
     let number = |value: fn(&mortar_api::rebalance::Progress) -> u64| own.map_or(0, |(_, progress)| value(progress));
     let state = own.map_or("not started", |(job, progress)| progress.state.gluster_words(job.mode));
@@ -296,7 +298,7 @@ mod tests {
         let volume = Volume {
             name: "rep2".to_owned(),
             id: uuid!("63d1da4b-4e2f-4394-8d77-ef946ffc00f6"),
-            state: State::Started,
+            state: VolumePhase::Started,
             layout: Layout::Replicate { replica: 2, arbiter: 0 },
             bricks: vec![brick("node1", NODE1), brick("node2", NODE2)],
             options: options
@@ -308,7 +310,7 @@ mod tests {
         };
         let processes = vec![process(ProcessKind::Brick, NODE1), process(ProcessKind::SelfHealDaemon, NODE1)];
         let status = Some(VolumeStatus { name: "rep2".to_owned(), processes, tasks: vec![] });
-        let known = Known {
+        let known = StateFile {
             members: Members {
                 local: NODE1,
                 peers: vec![peer("node2", NODE2), peer("node3", uuid!("05d21d59-3034-4bb3-ae40-d841523c8c89"))],

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use mortar_api::metrics::FileCount;
 use mortar_api::profile::{BrickTop, Top};
-use mortar_api::status::{GetStatus, PoolStatus};
-use mortar_api::volume::State;
+use mortar_api::status::{GetPoolStatus, PoolStatus};
+use mortar_api::volume::VolumePhase;
 
 use crate::client::{CallError, Client};
 use crate::face::Output;
@@ -23,7 +23,7 @@ const EVERY: Duration = Duration::from_secs(2);
 const FILES: usize = 50;
 
 /// The daemon's counters at one moment.
-struct Look {
+struct Sample {
     at: Instant,
     status: PoolStatus,
     tops: Vec<(String, Vec<BrickTop>)>,
@@ -56,8 +56,8 @@ pub(crate) async fn run(globals: &Globals, volume: Option<&str>) -> Output {
     }
 }
 
-async fn look(client: &Client, wanted: Option<&str>) -> Result<Look, CallError> {
-    let mut status = client.call(&GetStatus {}).await?;
+async fn look(client: &Client, wanted: Option<&str>) -> Result<Sample, CallError> {
+    let mut status = client.call(&GetPoolStatus {}).await?;
     if let Some(wanted) = wanted {
         status.volumes.retain(|volume| volume.name == wanted);
         if status.volumes.is_empty() {
@@ -65,16 +65,16 @@ async fn look(client: &Client, wanted: Option<&str>) -> Result<Look, CallError> 
             return Err(mortar_api::Error::new(mortar_api::ErrorKind::NotFound, message).into());
         }
     }
-    status.volumes.retain(|volume| volume.state == State::Started);
+    status.volumes.retain(|volume| volume.state == VolumePhase::Started);
     let mut tops = Vec::new();
     for volume in &status.volumes {
         let request = Top { volume: volume.name.clone(), brick: None, limit: FILES };
         tops.push((volume.name.clone(), client.call(&request).await?));
     }
-    Ok(Look { at: Instant::now(), status, tops })
+    Ok(Sample { at: Instant::now(), status, tops })
 }
 
-fn between(before: &Look, now: &Look) -> Live {
+fn between(before: &Sample, now: &Sample) -> Live {
     let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
     let per_s = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds;
     let mut clients = Vec::new();

@@ -7,7 +7,7 @@
 use std::io::{Write as _, stderr, stdin, stdout};
 use std::time::Duration;
 
-use mortar_api::heal::Info;
+use mortar_api::heal::GetHealInfo;
 use mortar_api::pool::{NodeVersion, Outdated, PoolVersions, Raise, Renew, Versions};
 use mortar_api::volume::{Info as VolumeInfo, Layout, Volume};
 
@@ -123,7 +123,7 @@ async fn wait_healed(client: &Client, name: &str) -> Result<(), CallError> {
     }
     let mut said = None;
     loop {
-        let bricks = client.call(&Info { volume: name.to_owned() }).await?;
+        let bricks = client.call(&GetHealInfo { volume: name.to_owned() }).await?;
         let away = bricks.iter().filter(|brick| !brick.connected).count();
         let pending: usize = bricks.iter().map(|brick| brick.entries.len()).sum();
         if away + pending == 0 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mortar_rpc::client::{CallError, Connection, Events};
+use mortar_rpc::client::{CallError, ClientConnection, Events};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, client as rpc};
 use mortar_types::{Context, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{DUMP_ID, DumpReply, DumpRequest, SetvolumeReply, SetvolumeRequest};
@@ -58,7 +58,7 @@ impl ConnectError {
 
 /// A connection that takes fops.
 pub(super) struct Ready {
-    pub(super) connection: Arc<Connection>,
+    pub(super) connection: Arc<ClientConnection>,
     pub(super) endpoint: String,
     pub(super) volume_id: Option<Uuid>,
     /// Whether the brick serves already. If not, a callback announces when it does.
@@ -92,9 +92,9 @@ pub(super) async fn connect(
     let port = match options.port {
         Some(port) => port,
         None => match find_port(options, &events).await? {
-            Found::Port(port) => port,
+            PortOrBrick::Port(port) => port,
             // A brick, not glusterd, listens on that port.
-            Found::Brick(step) => return set_volume(options, step, attempt, volume_id).await,
+            PortOrBrick::Brick(step) => return set_volume(options, step, attempt, volume_id).await,
         },
     };
     let step = Step::connect(options, port, options.ping_timeout, events).await?;
@@ -105,12 +105,12 @@ pub(super) async fn connect(
     set_volume(options, step, attempt, volume_id).await
 }
 
-enum Found {
+enum PortOrBrick {
     Port(u16),
     Brick(Step),
 }
 
-async fn find_port(options: &Options, events: &Arc<dyn Events>) -> Result<Found, ConnectError> {
+async fn find_port(options: &Options, events: &Arc<dyn Events>) -> Result<PortOrBrick, ConnectError> {
     // The end of the portmap connection must not reach `events`. If a brick answers here, it is connected anew with
     // them.
     let step = Step::connect(options, options.glusterd_port, options.ping_timeout, Arc::new(Silent)).await?;
@@ -120,7 +120,7 @@ async fn find_port(options: &Options, events: &Arc<dyn Events>) -> Result<Found,
         let procedure = programs::portmap::PORT_BY_BRICK;
         let reply: PortByBrickReply = step.call(programs::PORTMAP, procedure, AuthKind::V2, &request).await?;
         return match u16::try_from(reply.port) {
-            Ok(port) if reply.op_ret >= 0 && port != 0 => Ok(Found::Port(port)),
+            Ok(port) if reply.op_ret >= 0 && port != 0 => Ok(PortOrBrick::Port(port)),
             _ => Err(ConnectError::NotRunning { host: options.host.clone(), brick: options.subvolume.clone() }),
         };
     }
@@ -128,7 +128,9 @@ async fn find_port(options: &Options, events: &Arc<dyn Events>) -> Result<Found,
         return Err(ConnectError::WrongProgram { endpoint: step.endpoint });
     }
     drop(step);
-    Ok(Found::Brick(Step::connect(options, options.glusterd_port, options.ping_timeout, Arc::clone(events)).await?))
+    Ok(PortOrBrick::Brick(
+        Step::connect(options, options.glusterd_port, options.ping_timeout, Arc::clone(events)).await?,
+    ))
 }
 
 async fn set_volume(
@@ -220,7 +222,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
 
 /// A connection during the handshake. It turns failures into [`ConnectError`]s.
 struct Step {
-    connection: Arc<Connection>,
+    connection: Arc<ClientConnection>,
     endpoint: String,
     timeout: Duration,
 }
@@ -233,16 +235,16 @@ impl Step {
         events: Arc<dyn Events>,
     ) -> Result<Self, ConnectError> {
         let endpoint = Endpoint::Host { host: options.host.clone(), port };
-        let rpc_options = rpc::Options {
+        let rpc_options = rpc::ConnectOptions {
             connect_timeout: options.connect_timeout,
             ping_timeout,
             frame_timeout: options.frame_timeout,
             gather: options.gather,
             watched_for: options.believes.unwrap_or_default(),
             low_port: options.low_port,
-            ..rpc::Options::default()
+            ..rpc::ConnectOptions::default()
         };
-        let connected = Connection::connect(&endpoint, rpc_options, events).await;
+        let connected = ClientConnection::connect(&endpoint, rpc_options, events).await;
         let endpoint = endpoint.to_string();
         match connected {
             Ok(connection) => Ok(Self { connection, endpoint, timeout: options.step_timeout }),

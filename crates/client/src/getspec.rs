@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_rpc::client::{CallError, CloseReason, Connection, Events, Options as RpcOptions};
+use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
 use mortar_types::{Context, Dict, Errno, Value};
 use mortar_wire::handshake::{GetspecReply, GetspecRequest};
@@ -28,7 +28,7 @@ const BACKOFF_LONGEST: Duration = Duration::from_secs(3);
 
 /// Which volfile to fetch, and from which servers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Options {
+pub struct GetspecOptions {
     /// In the order in which they are tried; at least one.
     pub servers: Vec<Endpoint>,
     /// The volfile's key, such as `/imap0` or `shd/imap0`.
@@ -41,7 +41,7 @@ pub struct Options {
     pub ping_timeout: Duration,
 }
 
-impl Options {
+impl GetspecOptions {
     pub fn new(servers: Vec<Endpoint>, key: impl Into<String>) -> Self {
         Self {
             servers,
@@ -116,7 +116,7 @@ impl Drop for VolfileServer {
 impl VolfileServer {
     /// Fetches the volfile from the first server that gives it. The error is the last server's, unless one of them said
     /// that the volume does not exist: that is the more useful one.
-    pub async fn connect(options: Options) -> Result<Self, GetspecError> {
+    pub async fn connect(options: GetspecOptions) -> Result<Self, GetspecError> {
         let mut follower = Follower { servers: options.servers.clone(), at: 0, options };
         let mut worst = GetspecError::NoServer;
         for at in 0..follower.servers.len() {
@@ -157,7 +157,7 @@ impl VolfileServer {
 
 /// A connection to one volfile server, and its events.
 struct Session {
-    connection: Arc<Connection>,
+    connection: Arc<ClientConnection>,
     server: String,
     news: Arc<News>,
 }
@@ -182,7 +182,7 @@ impl Events for News {
 }
 
 struct Follower {
-    options: Options,
+    options: GetspecOptions,
     /// The configured servers, followed by those that servers have named.
     servers: Vec<Endpoint>,
     /// The index of the server in use.
@@ -246,13 +246,13 @@ impl Follower {
     async fn fetch_anew(&mut self) -> Result<(Session, Arc<str>), GetspecError> {
         let endpoint = self.servers.get(self.at).ok_or(GetspecError::NoServer)?;
         let news = Arc::new(News::default());
-        let options = RpcOptions {
+        let options = ConnectOptions {
             connect_timeout: self.options.timeout,
             ping_timeout: self.options.ping_timeout,
-            ..RpcOptions::default()
+            ..ConnectOptions::default()
         };
         let server = endpoint.to_string();
-        let connection = Connection::connect(endpoint, options, Arc::clone(&news) as Arc<dyn Events>)
+        let connection = ClientConnection::connect(endpoint, options, Arc::clone(&news) as Arc<dyn Events>)
             .await
             .map_err(|error| GetspecError::Unreachable { server: server.clone(), reason: error.to_string() })?;
         let session = Session { connection, server, news };

@@ -47,4 +47,4 @@ mod tests;
 pub use brick::BrickClient;
 pub use connect::ConnectError;
 pub use options::{GLUSTERD_PORT, Identity, Options, OptionsError};
-pub use state::State;
+pub use state::ConnectionState;

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use mortar_observe::trace;
-use mortar_rpc::client::Connection;
+use mortar_rpc::client::ClientConnection;
 use mortar_rpc::{AuthKind, Procedure};
 use mortar_types::fop::{Ipc, Read, ReadReply};
-use mortar_types::{Belief, Context, Dict, Errno, Fop, FopKind, Outcome, Reply, Request, Sole, Value, keys};
+use mortar_types::{Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, Outcome, Reply, Request, Value, keys};
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
 use mortar_wire::xdr::Writer;
@@ -19,7 +19,7 @@ use crate::connect::Ready;
 use crate::fds::Generation;
 use crate::fences::{Fence, Losses};
 use crate::own_brick::OwnBrick;
-use crate::sole::{self, Standing};
+use crate::sole::{self, SoleStatus};
 
 /// The initial size of the buffer for a request. A request without data fits in it.
 const HEAD_BYTES: usize = 512;
@@ -32,7 +32,7 @@ const CALLS_MAX: usize = 56;
 const SENT_MAX: u32 = 8;
 
 /// The fences and losses that a connection reports with its requests.
-pub(super) struct Touch {
+pub(super) struct FenceState {
     pub(super) fence: Arc<Fence>,
     pub(super) losses: Arc<Losses>,
     /// Whether this layer resends a request that a fence refused. Not if a layer above takes locks for its changes,
@@ -42,7 +42,7 @@ pub(super) struct Touch {
 
 /// A connection whose SETVOLUME succeeded.
 pub(super) struct Link {
-    pub(super) connection: Arc<Connection>,
+    pub(super) connection: Arc<ClientConnection>,
     pub(super) generation: Generation,
     pub(super) endpoint: String,
     /// The brick accepts compounds.
@@ -58,14 +58,14 @@ pub(super) struct Link {
     /// `HOST:PATH`, for traces.
     brick: String,
     slots: Semaphore,
-    pub(super) standing: Standing,
-    touch: Touch,
+    pub(super) standing: SoleStatus,
+    touch: FenceState,
     /// The brick's directory, once it is known to be on this machine.
     own_brick: OnceLock<Arc<OwnBrick>>,
 }
 
 impl Link {
-    pub(super) fn new(ready: Ready, generation: Generation, brick: String, touch: Touch) -> Self {
+    pub(super) fn new(ready: Ready, generation: Generation, brick: String, touch: FenceState) -> Self {
         let Ready { connection, endpoint, compounds, promises, leads, many_groups, traces, .. } = ready;
         let slots = Semaphore::new(CALLS_MAX);
         Self {
@@ -79,7 +79,7 @@ impl Link {
             traces,
             brick,
             slots,
-            standing: Standing::default(),
+            standing: SoleStatus::default(),
             touch,
             own_brick: OnceLock::new(),
         }
@@ -116,9 +116,9 @@ impl Link {
     }
 
     /// Where this client is the sole client, as the brick last reported. Asks again in the background when that is due.
-    pub(super) fn sole(self: &Arc<Self>) -> Sole {
+    pub(super) fn sole(self: &Arc<Self>) -> Exclusivity {
         if !self.promises {
-            return Sole::Nowhere;
+            return Exclusivity::Nowhere;
         }
         let asked = tokio::time::Instant::now();
         let (sole, ask) = self.standing.look(asked);

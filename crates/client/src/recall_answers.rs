@@ -26,7 +26,7 @@ struct Outlet {
 impl Answers {
     /// A guard that answers the recall `id` when its last clone is dropped, on any thread.
     pub(super) fn guard(self: &Arc<Self>, id: u64) -> RecallGuard {
-        RecallGuard::new(Answer { answers: Arc::clone(self), id })
+        RecallGuard::new(PendingRecallAnswer { answers: Arc::clone(self), id })
     }
 
     /// Sets the connection after its handshake, and sends the answers that waited for it.
@@ -37,12 +37,12 @@ impl Answers {
     }
 }
 
-struct Answer {
+struct PendingRecallAnswer {
     answers: Arc<Answers>,
     id: u64,
 }
 
-impl Drop for Answer {
+impl Drop for PendingRecallAnswer {
     fn drop(&mut self) {
         let link = match &mut *self.answers.0.lock() {
             Outlet { link: Some(link), .. } => link.upgrade(),

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use mortar_rpc::Endpoint;
-use mortar_rpc::control::{Handler, Server, serve};
+use mortar_rpc::control::{ControlServer, Handler, serve};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::getspec;
 
 /// The command-line options that all such processes share.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct RoleOptions {
     /// Where volfiles come from, `HOST:PORT`.
     pub server: String,
     pub control: PathBuf,
@@ -37,16 +37,16 @@ pub enum Error {
 
 /// A running process. Dropping it closes the control socket and removes the pid file.
 pub struct Process {
-    options: Options,
+    options: RoleOptions,
     pub server: Endpoint,
     terminate: Signal,
     interrupt: Signal,
-    control: Option<Server>,
+    control: Option<ControlServer>,
 }
 
 impl Process {
     /// Opens the log and writes the pid file.
-    pub fn begin(options: Options) -> Result<Self, Error> {
+    pub fn begin(options: RoleOptions) -> Result<Self, Error> {
         mortar_observe::init(options.log_file.as_deref(), mortar_observe::Level::Info).map_err(Error::Log)?;
         let server = getspec::endpoint(&options.server).ok_or_else(|| Error::Server(options.server.clone()))?;
         let terminate = signal(SignalKind::terminate()).map_err(Error::Signal)?;

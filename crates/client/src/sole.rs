@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use mortar_types::fop::Ipc;
-use mortar_types::{Dict, Gfid, Outcome, Reply, Request, Sole, Value, keys};
+use mortar_types::{Dict, Exclusivity, Gfid, Outcome, Reply, Request, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -16,20 +16,20 @@ const BELIEVED_FOR: Duration = Duration::from_secs(1);
 
 /// What the brick last reported on one connection.
 #[derive(Default)]
-pub struct Standing {
+pub struct SoleStatus {
     said: Mutex<Said>,
 }
 
 #[derive(Default)]
 struct Said {
-    sole: Sole,
+    sole: Exclusivity,
     until: Option<Instant>,
     asked: Option<Instant>,
     /// Counts recalls. A reply that was in flight during a recall is ignored.
     recalls: u64,
 }
 
-impl Standing {
+impl SoleStatus {
     /// Ends the sole status because of a recall. Call it before the layers above get the recall: otherwise they could
     /// answer more changes early, and the brick would not wait for those.
     pub fn recalled(&self) {
@@ -38,18 +38,18 @@ impl Standing {
     }
 
     /// Returns the current status. If the brick should be asked now, also returns the recall count for [`Self::learn`].
-    pub fn look(&self, now: Instant) -> (Sole, Option<u64>) {
+    pub fn look(&self, now: Instant) -> (Exclusivity, Option<u64>) {
         let mut said = self.said.lock();
         let is_due = said.asked.is_none_or(|asked| now.saturating_duration_since(asked) >= ASK_EVERY);
         if is_due {
             said.asked = Some(now);
         }
-        let sole = said.until.filter(|until| now < *until).map_or(Sole::Nowhere, |_| said.sole);
+        let sole = said.until.filter(|until| now < *until).map_or(Exclusivity::Nowhere, |_| said.sole);
         (sole, is_due.then_some(said.recalls))
     }
 
     /// Records the reply to a request that was sent at `asked`. `recalls` is the count from [`Self::look`].
-    pub fn learn(&self, sole: Sole, asked: Instant, recalls: u64) {
+    pub fn learn(&self, sole: Exclusivity, asked: Instant, recalls: u64) {
         let mut said = self.said.lock();
         if said.recalls == recalls {
             (said.sole, said.until) = (sole, Some(asked + BELIEVED_FOR));
@@ -63,11 +63,11 @@ pub fn question() -> Request {
 }
 
 /// Decodes the reply to [`question`]. An error, as from a brick that does not know the request, means nowhere.
-pub fn answer(outcome: &Outcome<Reply>) -> Sole {
+pub fn answer(outcome: &Outcome<Reply>) -> Exclusivity {
     match outcome.as_ref().ok().and_then(|reply| reply.xdata()?.get_i64(keys::SOLE)) {
-        Some(1) => Sole::Everywhere,
-        Some(2) => Sole::Claimed,
-        _ => Sole::Nowhere,
+        Some(1) => Exclusivity::Everywhere,
+        Some(2) => Exclusivity::Claimed,
+        _ => Exclusivity::Nowhere,
     }
 }
 
@@ -92,17 +92,17 @@ mod tests {
 
     #[test]
     fn an_answer_counts_for_a_time_unless_it_was_recalled_on_its_way() {
-        let (standing, start) = (Standing::default(), Instant::now());
-        assert_eq!(standing.look(start), (Sole::Nowhere, Some(0)));
-        assert_eq!(standing.look(start), (Sole::Nowhere, None));
-        standing.learn(Sole::Everywhere, start, 0);
-        assert_eq!(standing.look(start + ASK_EVERY), (Sole::Everywhere, Some(0)));
+        let (standing, start) = (SoleStatus::default(), Instant::now());
+        assert_eq!(standing.look(start), (Exclusivity::Nowhere, Some(0)));
+        assert_eq!(standing.look(start), (Exclusivity::Nowhere, None));
+        standing.learn(Exclusivity::Everywhere, start, 0);
+        assert_eq!(standing.look(start + ASK_EVERY), (Exclusivity::Everywhere, Some(0)));
         standing.recalled();
-        standing.learn(Sole::Everywhere, start + ASK_EVERY, 0);
-        assert_eq!(standing.look(start + ASK_EVERY), (Sole::Nowhere, None));
-        standing.learn(Sole::Claimed, start + ASK_EVERY, 1);
-        assert_eq!(standing.look(start + ASK_EVERY).0, Sole::Claimed);
-        assert_eq!(standing.look(start + ASK_EVERY + BELIEVED_FOR).0, Sole::Nowhere);
+        standing.learn(Exclusivity::Everywhere, start + ASK_EVERY, 0);
+        assert_eq!(standing.look(start + ASK_EVERY), (Exclusivity::Nowhere, None));
+        standing.learn(Exclusivity::Claimed, start + ASK_EVERY, 1);
+        assert_eq!(standing.look(start + ASK_EVERY).0, Exclusivity::Claimed);
+        assert_eq!(standing.look(start + ASK_EVERY + BELIEVED_FOR).0, Exclusivity::Nowhere);
     }
 
     #[test]

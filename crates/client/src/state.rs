@@ -4,7 +4,7 @@ use crate::connect::ConnectError;
 
 /// The state of the connection to a brick.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum ConnectionState {
     /// The first attempt is under way.
     Connecting,
     Up,

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use lab::*;
 
-use crate::{ConnectError, Options, State};
+use crate::{ConnectError, ConnectionState, Options};
 
 #[tokio::test]
 async fn it_introduces_itself_and_then_serves() {
@@ -95,7 +95,7 @@ async fn open_files_survive_the_brick() {
     assert_eq!(call(&client, write(second, b"x")).await, Err(Errno::ENOTCONN.into()));
     assert_eq!(call(&client, Open { gfid: FILE, flags: 0, xdata: None }).await, Err(Errno::ENOTCONN.into()));
     lab.restart();
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     assert_eq!(sink.ups_and_downs(), "UDU");
     // The file was reopened without truncation, before the layers above learned that the brick is up.
     let reopened = lab.brick.seen.lock().iter().rev().find_map(|(_, request)| match request {
@@ -116,7 +116,7 @@ async fn what_could_not_be_opened_again_is_reached_by_gfid_where_that_is_allowed
     wait_down(&client).await;
     lab.brick.refuse_opens.store(true, Ordering::SeqCst);
     lab.restart();
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     assert!(call(&client, write(fd, b"x")).await.is_ok());
     let last = lab.brick.seen.lock().last().unwrap().1.clone();
     assert!(matches!(last, Request::Write(Write { fd: Fd::ANONYMOUS, .. })));
@@ -134,7 +134,7 @@ async fn what_is_appended_goes_through_an_open_file_or_nowhere() {
     wait_down(&client).await;
     lab.brick.refuse_opens.store(true, Ordering::SeqCst);
     lab.restart();
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     assert!(call(&client, write(opened.fd, b"x")).await.is_err());
     lab.brick.refuse_opens.store(false, Ordering::SeqCst);
     for _ in 0..2 {
@@ -155,7 +155,7 @@ async fn a_file_closed_while_the_brick_is_away_stays_closed() {
     wait_down(&client).await;
     call(&client, Release { gfid: FILE, fd, xdata: None }).await.unwrap();
     lab.restart();
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     assert_eq!(lab.brick.open_fds.load(Ordering::SeqCst), 0);
 }
 
@@ -173,10 +173,10 @@ async fn a_file_closed_while_others_are_opened_again_does_not_stay_open() {
     // The directory is open again and the file not yet.
     eventually(|| lab.brick.open_fds.load(Ordering::SeqCst) == 1).await;
     tokio::time::sleep(Duration::from_millis(10)).await;
-    assert_ne!(*client.state().borrow(), State::Up);
+    assert_ne!(*client.state().borrow(), ConnectionState::Up);
     call(&client, Releasedir { gfid: FILE, fd: dir, xdata: None }).await.unwrap();
     lab.brick.hold_opens.store(false, Ordering::SeqCst);
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     call(&client, Release { gfid: FILE, fd: file, xdata: None }).await.unwrap();
     eventually(|| lab.brick.open_fds.load(Ordering::SeqCst) == 0).await;
 }
@@ -195,7 +195,7 @@ async fn a_lock_is_taken_again_only_while_it_is_held() {
             call(&client, request).await.unwrap();
         }
         lab.restart();
-        wait_for(&client, State::Up).await;
+        wait_for(&client, ConnectionState::Up).await;
         assert_eq!(lab.brick.is_locked.load(Ordering::SeqCst), is_held);
     }
 }
@@ -214,7 +214,7 @@ async fn a_lock_given_back_while_it_is_taken_again_does_not_stay() {
     eventually(|| locks() == 2).await;
     call(&client, lock(fd, LockType::Unlock)).await.unwrap();
     lab.brick.hold_locks.store(false, Ordering::SeqCst);
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     assert!(!lab.brick.is_locked.load(Ordering::SeqCst));
 }
 
@@ -275,7 +275,7 @@ async fn a_brick_that_is_not_running_is_reported_and_found_later() {
     assert_eq!(error.to_string(), "brick 127.0.0.1:/srv/brick is not running");
     assert_eq!((sink.ups_and_downs().as_str(), client.is_up()), ("D", false));
     *lab.brick.port.lock() = port;
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     assert_eq!(sink.ups_and_downs(), "DU");
 }
 
@@ -289,7 +289,7 @@ async fn a_refusal_can_be_told_from_an_outage() {
     *lab.brick.refuse_with.lock() = Some((Errno::EAGAIN, "try again later"));
     eventually(|| matches!(client.last_error(), Some(ConnectError::Refused { errno: Errno::EAGAIN, .. }))).await;
     *lab.brick.refuse_with.lock() = None;
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
 }
 
 #[tokio::test]
@@ -318,7 +318,7 @@ async fn the_brick_behind_the_connection_comes_and_goes() {
     assert_eq!(wait_down(&client).await, ConnectError::ChildDown);
     let connection = lab.brick.connections.lock().last().cloned().unwrap();
     call_back(&connection, &Callback::ChildUp);
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
     call_back(&connection, &Callback::ChildDown);
     wait_down(&client).await;
     assert_eq!(sink.ups_and_downs(), "DUD");
@@ -371,7 +371,7 @@ async fn another_brick_is_gone_to_when_the_options_say_so() {
     let (client, _sink) = lab.connected().await;
     client.reconfigure(other.options.clone());
     eventually(|| !other.brick.introductions.lock().is_empty()).await;
-    wait_for(&client, State::Up).await;
+    wait_for(&client, ConnectionState::Up).await;
 }
 
 /// A brick may send a recall right after the handshake, and gives up on a client that does not answer.

@@ -12,7 +12,7 @@ use mortar_brick::options::BrickOptions;
 use mortar_brick::server::{Brick, BrickService, Stack};
 use mortar_brick::store::{Store, initialise};
 use mortar_brick::upcall;
-use mortar_client::{BrickClient, Options, State};
+use mortar_client::{BrickClient, ConnectionState, Options};
 use mortar_rpc::server::{Listener, Options as RpcOptions, Server};
 use mortar_sys::brick_place::BrickPlace;
 use mortar_types::fop::{Create, Open, Read, ReadReply, Release, Setattr, Unlink, Write, setattr_valid};
@@ -64,7 +64,7 @@ impl Lab {
         );
         let options = BrickOptions::from_volfile(&Volfile::parse(&volfile).unwrap(), None).unwrap();
         let options =
-            BrickOptions { upcall: upcall::Options { apart_after: APART_AFTER, ..options.upcall }, ..options };
+            BrickOptions { upcall: upcall::UpcallOptions { apart_after: APART_AFTER, ..options.upcall }, ..options };
         let (reads, store) = (Arc::default(), Store::open(options.store.clone()).unwrap());
         let store = Arc::new(Counting { store, reads: Arc::clone(&reads) });
         let stack = Stack::over(store, "host:/brick".to_owned(), &options);
@@ -82,7 +82,7 @@ impl Lab {
         options.believes = Some(Duration::from_secs(10));
         options.own_brick = own_brick;
         let brick = BrickClient::new(options);
-        brick.state().wait_for(|state| *state == State::Up).await.unwrap();
+        brick.state().wait_for(|state| *state == ConnectionState::Up).await.unwrap();
         Client { layer: Arc::clone(&brick) as Arc<dyn Fops>, brick }
     }
 
@@ -281,6 +281,6 @@ async fn without_the_brick_nothing_is_read() {
     let file = own.create("a", b"contents").await;
     lab.wait_for_the_way(&own, file).await;
     lab.server.shutdown().await;
-    own.brick.state().wait_for(|state| matches!(state, State::Down(_))).await.unwrap();
+    own.brick.state().wait_for(|state| matches!(state, ConnectionState::Down(_))).await.unwrap();
     assert!(own.read(file, 0, 10).await.is_err());
 }

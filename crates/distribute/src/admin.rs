@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mortar_logic::distribute::assign::{self, needs_fix};
-use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part, Slot};
+use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
 use mortar_logic::distribute::merge;
 use mortar_logic::distribute::space::Usage;
 use mortar_types::fop::{AckReply, Ipc, Lookup, Setxattr, Statfs, StatfsReply};
@@ -83,7 +83,7 @@ impl Distribute {
         if !needs_fix(&view.layout, &members, &terms) {
             return Ok(view.layout);
         }
-        Ok(Layout::new(assign::fix(&view.layout, &members, &terms).map(|_, part| Slot::Part(*part))))
+        Ok(Layout::new(assign::fix(&view.layout, &members, &terms).map(|_, part| LayoutSlot::Part(*part))))
     }
 
     /// Marks a directory with the volume's commit hash, because all of its files are where their names belong. From now

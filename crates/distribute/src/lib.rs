@@ -39,7 +39,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
-use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink};
+use mortar_types::{Context, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 
 use crate::dispatch::Dispatch;
 use crate::namespace::directory::Directories;
@@ -148,7 +148,7 @@ impl Fops for Distribute {
         self.members.set().any_up()
     }
 
-    fn sole(&self) -> Sole {
+    fn sole(&self) -> Exclusivity {
         // `min` does not stop early: every subvolume must be called, because the call makes it ask its bricks.
         self.members.set().iter().map(|(_, subvol)| subvol.fops.sole()).min().unwrap_or_default()
     }
@@ -156,7 +156,7 @@ impl Fops for Distribute {
     async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {
         let set = self.members.set();
         let claims = set.iter().map(|(_, subvol)| subvol.fops.claim(Arc::clone(&inodes)));
-        Sole::given_by_all(inodes.len(), &join_all(claims).await)
+        Exclusivity::given_by_all(inodes.len(), &join_all(claims).await)
     }
 
     fn promises(&self) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mortar_client::section::{BadValue, Reader, bytes};
 use mortar_logic::distribute::hash::{BadPattern, NameHash};
-use mortar_logic::distribute::space::{FreeDisk, Limits};
+use mortar_logic::distribute::space::{FreeDisk, SpaceLimits};
 use mortar_wire::volfile::VolfileVolume;
 
 /// Options of the layer; [`Options::default`] has GlusterFS 10's.
@@ -13,7 +13,7 @@ pub struct Options {
     /// Names of subvolumes that get no new files and no part of new layouts (`decommissioned-bricks`).
     pub decommissioned: BTreeSet<String>,
     /// When a subvolume counts as full (`min-free-disk`, `min-free-inodes`).
-    pub limits: Limits,
+    pub limits: SpaceLimits,
     /// A name that is not where it should be is believed not to exist when layout and volume agree on a commit hash.
     pub lookup_optimize: bool,
     /// Where `lookup_optimize` is off, a name that its hashed subvolume lacks is searched on all (`lookup-unhashed`).
@@ -38,7 +38,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             decommissioned: BTreeSet::new(),
-            limits: Limits::default(),
+            limits: SpaceLimits::default(),
             lookup_optimize: true,
             lookup_unhashed: true,
             weighted: true,
@@ -76,7 +76,7 @@ impl Options {
         };
         Ok(Self {
             decommissioned: leaving.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect(),
-            limits: Limits {
+            limits: SpaceLimits {
                 free_disk: free_disk(&read, default.limits.free_disk)?,
                 free_inodes: percent(&read, "min-free-inodes", default.limits.free_inodes)?,
             },

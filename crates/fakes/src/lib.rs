@@ -56,11 +56,11 @@ type Delay = Box<dyn FnMut() -> std::time::Duration + Send>;
 pub struct Brick {
     name: String,
     disk: Arc<Disk>,
-    state: Mutex<State>,
+    state: Mutex<BrickState>,
     next_client: AtomicU64,
 }
 
-struct State {
+struct BrickState {
     /// `None` while the brick is down.
     process: Option<Process>,
     /// Whether the brick acts as one of Mortar's, which take compounds.
@@ -100,7 +100,7 @@ impl Brick {
     pub fn new(name: impl Into<String>) -> Arc<Self> {
         let name = name.into();
         let disk = Disk::new(name.clone(), Rng::new(0), false, false);
-        let state = State {
+        let state = BrickState {
             process: Some(Process::start(&name, &disk)),
             compounds: false,
             silent: None,

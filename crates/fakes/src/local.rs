@@ -20,14 +20,14 @@ pub const VOLUME_ID: Gfid =
     Gfid([0x4e, 0x63, 0xd1, 0xed, 0x60, 0x9e, 0x42, 0x5d, 0xaa, 0xec, 0xf6, 0x8c, 0xff, 0x7c, 0x60, 0x74]);
 
 /// A store with locks, as a brick process has them.
-pub struct Brick {
+pub struct DirectoryBrick {
     pub root: PathBuf,
     name: String,
     locks: Arc<Locks>,
     _dir: Option<tempfile::TempDir>,
 }
 
-impl Brick {
+impl DirectoryBrick {
     /// An empty brick.
     pub fn new(at: usize) -> Self {
         let (dir, root) = empty_brick(VOLUME_ID);
@@ -40,8 +40,8 @@ impl Brick {
         Self { root, name, locks, _dir: None }
     }
 
-    pub fn connect(&self) -> Arc<Connection> {
-        Connection::new(&self.name, &self.locks, &PretendedSpace::default())
+    pub fn connect(&self) -> Arc<DirectConnection> {
+        DirectConnection::new(&self.name, &self.locks, &PretendedSpace::default())
     }
 }
 
@@ -72,7 +72,7 @@ pub fn empty_brick(volume_id: Gfid) -> (tempfile::TempDir, PathBuf) {
     (dir, root)
 }
 
-pub struct Connection {
+pub struct DirectConnection {
     name: String,
     locks: Arc<Locks>,
     space: PretendedSpace,
@@ -89,9 +89,9 @@ pub struct Connection {
     log: Mutex<Vec<FopKind>>,
 }
 
-struct Relay(std::sync::Weak<Connection>);
+struct DirectRelay(std::sync::Weak<DirectConnection>);
 
-impl UpcallSink for Relay {
+impl UpcallSink for DirectRelay {
     fn upcall(&self, upcall: Upcall) {
         if let Some(connection) = self.0.upgrade() {
             connection.tell(upcall);
@@ -99,7 +99,7 @@ impl UpcallSink for Relay {
     }
 }
 
-impl Connection {
+impl DirectConnection {
     pub fn new(name: &str, locks: &Arc<Locks>, space: &PretendedSpace) -> Arc<Self> {
         let client = ClientId(CLIENTS.fetch_add(1, Ordering::Relaxed));
         let connection = Arc::new(Self {
@@ -115,7 +115,7 @@ impl Connection {
             sink: Mutex::new(None),
             log: Mutex::new(Vec::new()),
         });
-        locks.connect(client, 100_000, Arc::new(Relay(Arc::downgrade(&connection))));
+        locks.connect(client, 100_000, Arc::new(DirectRelay(Arc::downgrade(&connection))));
         connection
     }
 
@@ -129,7 +129,7 @@ impl Connection {
     pub fn mend(self: &Arc<Self>) {
         self.fops_left.store(i64::MAX, Ordering::SeqCst);
         if !self.up.swap(true, Ordering::SeqCst) {
-            self.locks.connect(self.client, 100_000, Arc::new(Relay(Arc::downgrade(self))));
+            self.locks.connect(self.client, 100_000, Arc::new(DirectRelay(Arc::downgrade(self))));
             self.tell(Upcall::Up);
         }
     }
@@ -170,7 +170,7 @@ impl Connection {
     }
 }
 
-impl Connection {
+impl DirectConnection {
     /// Performs one fop, which may be part of a compound: the connection can break between any two.
     async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let due = self.interposed.lock().take_if(|(fops, _)| std::mem::replace(fops, fops.saturating_sub(1)) == 0);
@@ -198,7 +198,7 @@ impl Connection {
 }
 
 #[async_trait]
-impl Fops for Connection {
+impl Fops for DirectConnection {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         if self.up.load(Ordering::SeqCst) {
             self.log.lock().push(request.kind());

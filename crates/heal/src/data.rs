@@ -12,8 +12,8 @@
 //! does not check this).
 
 use bytes::Bytes;
-use mortar_logic::heal::blocks::{self, BLOCK_BYTES, Step};
-use mortar_logic::heal::data::{Decision, Plan, decide};
+use mortar_logic::heal::blocks::{self, BLOCK_BYTES, BlockStep};
+use mortar_logic::heal::data::{DataDecision, DataPlan, decide};
 use mortar_logic::heal::undo::{accuse_short, drop_accusations};
 use mortar_logic::heal::{Correction, Matrix};
 use mortar_logic::replicate::changelog::Slot;
@@ -21,7 +21,7 @@ use mortar_types::fop::{Discard, Rchecksum, RchecksumReply, Read, Truncate, Writ
 use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId, SubvolMap};
 
 use crate::error::SplitBrain;
-use crate::look::Looks;
+use crate::look::CopyStates;
 use crate::progress::Progress;
 use crate::set::Session;
 use crate::{Error, Healed, small};
@@ -29,16 +29,16 @@ use crate::{Error, Healed, small};
 pub async fn heal(session: &Session<'_>, gfid: Gfid, progress: Option<&Progress>) -> Result<Healed, Error> {
     let heal_lock = session.heal_lock(gfid);
     session.lock_unless_busy(&heal_lock).await?;
-    let result = Heal::run(session, gfid, progress).await;
+    let result = DataHeal::run(session, gfid, progress).await;
     session.unlock(&heal_lock).await;
     result
 }
 
 /// A data heal whose source and sinks are decided.
-struct Heal<'a> {
+struct DataHeal<'a> {
     session: &'a Session<'a>,
     gfid: Gfid,
-    plan: Plan,
+    plan: DataPlan,
     /// The marks that the decision was made from: exactly these are taken back.
     read: Matrix,
     /// Sinks on which no request has failed so far.
@@ -48,20 +48,20 @@ struct Heal<'a> {
 }
 
 /// The result of the first lookup under the lock.
-enum Begun<'a> {
+enum DataStart<'a> {
     /// Nothing to copy; marks, if any, are taken back.
     Settled(Healed),
-    ToCopy(Box<Heal<'a>>, Looks),
+    ToCopy(Box<DataHeal<'a>>, CopyStates),
 }
 
-impl<'a> Heal<'a> {
+impl<'a> DataHeal<'a> {
     async fn run(session: &'a Session<'a>, gfid: Gfid, progress: Option<&Progress>) -> Result<Healed, Error> {
         let whole = session.range_lock(gfid, 0, 0);
         session.lock(&whole).await?;
         let begun = Self::begin(session, gfid).await;
         let (mut heal, looks) = match begun {
-            Ok(Begun::ToCopy(heal, looks)) => (*heal, looks),
-            Ok(Begun::Settled(healed)) => {
+            Ok(DataStart::ToCopy(heal, looks)) => (*heal, looks),
+            Ok(DataStart::Settled(healed)) => {
                 session.unlock(&whole).await;
                 return Ok(healed);
             }
@@ -89,31 +89,31 @@ impl<'a> Heal<'a> {
     }
 
     /// Chooses source and sinks, and gives the sinks the source's size. The caller holds the lock on the whole file.
-    async fn begin(session: &'a Session<'a>, gfid: Gfid) -> Result<Begun<'a>, Error> {
+    async fn begin(session: &'a Session<'a>, gfid: Gfid) -> Result<DataStart<'a>, Error> {
         let set = session.set;
         let looks = session.look(gfid).await;
         looks.complete()?;
         let read = looks.matrix(Slot::Data);
         let direction = session.direction(Slot::Data, &read)?;
         let plan = match decide(&direction, session.there, &looks.copies(set.arbiter), set.policy) {
-            Decision::Heal(plan) => plan,
-            Decision::Clean => {
+            DataDecision::Heal(plan) => plan,
+            DataDecision::Clean => {
                 let changed = read.asks_for_heal(session.there);
                 if changed {
                     let corrections = session.undo(&read, session.there, ChildSet::NONE);
                     session.correct(gfid, FileType::Regular, &[(Slot::Data, corrections)], None).await?;
                 }
-                return Ok(Begun::Settled(Healed { changed, ..Healed::default() }));
+                return Ok(DataStart::Settled(Healed { changed, ..Healed::default() }));
             }
-            Decision::SplitBrain => return Err(Error::SplitBrain(SplitBrain::Data)),
-            Decision::OnlyArbiterIsGood => return Err(Error::OnlyArbiterIsGood),
+            DataDecision::SplitBrain => return Err(Error::SplitBrain(SplitBrain::Data)),
+            DataDecision::OnlyArbiterIsGood => return Err(Error::OnlyArbiterIsGood),
         };
         let mut heal = Self { session, gfid, plan, read, sinks: plan.sinks, failed: Vec::new(), bytes: 0 };
         if plan.resolved_split_brain {
             heal.mark(drop_accusations(&heal.read, plan.source, plan.sinks)).await?;
         }
         heal.fit_sinks(&looks).await?;
-        Ok(Begun::ToCopy(Box::new(heal), looks))
+        Ok(DataStart::ToCopy(Box::new(heal), looks))
     }
 
     /// Changes the marks before anything is copied. What is added here is taken back with the others.
@@ -132,7 +132,7 @@ impl<'a> Heal<'a> {
         self.sinks.filter(|child| !self.session.set.is_arbiter(child))
     }
 
-    async fn fit_sinks(&mut self, looks: &Looks) -> Result<(), Error> {
+    async fn fit_sinks(&mut self, looks: &CopyStates) -> Result<(), Error> {
         let size_of = |child| looks.get(child).map_or(0, |look| look.stat.size);
         let size = size_of(self.plan.source);
         let unfit = self.full_sinks().filter(|child| size_of(child) != size);
@@ -146,7 +146,7 @@ impl<'a> Heal<'a> {
     /// Copies every block; with `lock_bytes`, each under a lock of its own.
     async fn copy_all(
         &mut self,
-        looks: &Looks,
+        looks: &CopyStates,
         size: u64,
         lock_bytes: Option<u64>,
         progress: Option<&Progress>,
@@ -179,11 +179,11 @@ impl<'a> Heal<'a> {
     }
 
     /// Copies one block to the sinks that differ. `before`: the copies before the sinks were truncated or extended.
-    async fn copy_block(&mut self, offset: u64, len: u64, before: &Looks) -> Result<(), Error> {
+    async fn copy_block(&mut self, offset: u64, len: u64, before: &CopyStates) -> Result<(), Error> {
         let sinks = self.full_sinks();
         let old_size = |child| before.get(child).map_or(0, |look| look.stat.size);
         let step = |child| blocks::step(self.session.set.algorithm, offset, old_size(child));
-        let compared = sinks.filter(|child| step(child) == Step::Compare);
+        let compared = sinks.filter(|child| step(child) == BlockStep::Compare);
         let equal = self.find_equal(compared, offset, len).await?;
         let unequal = sinks.minus(equal);
         if unequal.is_empty() {
@@ -194,7 +194,7 @@ impl<'a> Heal<'a> {
         let read = Read { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, size, flags: 0, xdata: None };
         let data = self.session.must(source, read).await?.data;
         let is_sparse = before.get(source).is_some_and(|look| blocks::is_sparse(look.stat.size, look.stat.blocks));
-        let filled = unequal.filter(|child| is_sparse && step(child) == Step::Fill);
+        let filled = unequal.filter(|child| is_sparse && step(child) == BlockStep::Fill);
         let written = unequal.minus(filled);
         let punched =
             if is_sparse && blocks::is_zeros(&data) { self.punch(written, offset, len).await } else { ChildSet::NONE };

@@ -72,7 +72,7 @@ impl Healer {
 }
 
 /// Gives every replica layer of a running graph a healer over the same bricks.
-pub fn attach(sets: &[graph::ReplicaSet]) -> Result<(), volfile::Error> {
+pub fn attach(sets: &[graph::ReplicaSet]) -> Result<(), volfile::VolfileError> {
     for set in sets {
         let children: Vec<Arc<dyn Fops>> = set.bricks.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();
         let healed = volfile::replica_set(&set.section, children.into())?;

@@ -6,14 +6,14 @@ use std::collections::hash_map::Entry;
 use bytes::Bytes;
 use mortar_logic::heal::name::{self, Conflict};
 use mortar_logic::heal::verdict::verdict;
-use mortar_logic::heal::{Inspection, Locks, SLOTS, Verdict, data, entry, find_direction, metadata};
+use mortar_logic::heal::{HealVerdict, Inspection, Locks, SLOTS, data, entry, find_direction, metadata};
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::{ChildSet, Dict, Errno, FopKind, Gfid, Pid, SubvolId, Value, keys};
 
 use crate::entry::seen;
 use crate::error::SplitBrain;
 use crate::inode::Need;
-use crate::look::{Looks, nameless};
+use crate::look::{CopyStates, nameless};
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, index};
 
@@ -36,13 +36,13 @@ pub struct Pending {
     pub gfid: Gfid,
     /// The path from the volume's root, as this brick or else another one knows it.
     pub path: Option<Bytes>,
-    pub verdict: Verdict,
+    pub verdict: HealVerdict,
     /// What keeps it from healing automatically, as far as a look shows.
     pub why: Option<Error>,
 }
 
 /// A verdict and what keeps the inode from healing.
-pub(crate) type Judgement = (Verdict, Option<Error>);
+pub(crate) type Judgement = (HealVerdict, Option<Error>);
 
 /// Asks every brick of the set. A brick that is down or fails is reported as not connected.
 pub async fn info(set: &ReplicaSet) -> Vec<BrickPending> {
@@ -88,7 +88,7 @@ pub(crate) async fn judge(session: &Session<'_>, gfid: Gfid) -> Option<Judgement
         judged = judge_once(session, gfid).await;
         // Marks and locks are not read atomically. Writes that began or ended in between look like those of a dead
         // client.
-        if !matches!(judged, Some((Verdict::Heal, _))) {
+        if !matches!(judged, Some((HealVerdict::Heal, _))) {
             break;
         }
     }
@@ -103,13 +103,13 @@ async fn judge_once(session: &Session<'_>, gfid: Gfid) -> Option<Judgement> {
     let answered = session.set.all().filter(|child| looks.get(child).is_some());
     let inspected = match inspect(session, gfid, &looks, answered).await {
         Ok(inspected) => inspected,
-        Err(error @ Error::SplitBrain(_)) => return Some((Verdict::SplitBrain, Some(error))),
-        Err(error) => return Some((Verdict::HealPending, Some(error))),
+        Err(error @ Error::SplitBrain(_)) => return Some((HealVerdict::SplitBrain, Some(error))),
+        Err(error) => return Some((HealVerdict::HealPending, Some(error))),
     };
     let after = locks(session, gfid, answered).await;
     let locks = Locks { operation: before.operation || after.operation, heal: before.heal || after.heal };
     match verdict(&inspected.kinds, locks) {
-        Verdict::NoHeal => None,
+        HealVerdict::NoHeal => None,
         verdict => Some((verdict, inspected.why)),
     }
 }
@@ -132,7 +132,12 @@ struct Inspected {
     why: Option<Error>,
 }
 
-async fn inspect(session: &Session<'_>, gfid: Gfid, looks: &Looks, answered: ChildSet) -> Result<Inspected, Error> {
+async fn inspect(
+    session: &Session<'_>,
+    gfid: Gfid,
+    looks: &CopyStates,
+    answered: ChildSet,
+) -> Result<Inspected, Error> {
     let set = session.set;
     let need = Need::new(session, looks)?;
     let mut why = unanswered(looks);
@@ -149,19 +154,19 @@ async fn inspect(session: &Session<'_>, gfid: Gfid, looks: &Looks, answered: Chi
     }
 
     let decision = metadata::decide(&direction(Slot::Metadata), answered, &looks.attributes(), set.policy);
-    let metadata_split = decision == metadata::Decision::SplitBrain;
+    let metadata_split = decision == metadata::MetadataDecision::SplitBrain;
     if metadata_split {
         why = Some(Error::SplitBrain(SplitBrain::Metadata));
     }
     let mut data_split = false;
     if need.data {
         match data::decide(&direction(Slot::Data), answered, &looks.copies(set.arbiter), set.policy) {
-            data::Decision::SplitBrain => {
+            data::DataDecision::SplitBrain => {
                 data_split = true;
                 why = Some(Error::SplitBrain(SplitBrain::Data));
             }
-            data::Decision::OnlyArbiterIsGood => why = Some(Error::OnlyArbiterIsGood),
-            data::Decision::Clean | data::Decision::Heal(_) => {}
+            data::DataDecision::OnlyArbiterIsGood => why = Some(Error::OnlyArbiterIsGood),
+            data::DataDecision::Clean | data::DataDecision::Heal(_) => {}
         }
     }
     let mut entry_split = false;
@@ -188,7 +193,7 @@ async fn inspect(session: &Session<'_>, gfid: Gfid, looks: &Looks, answered: Chi
 }
 
 /// The error of a child that did not answer, if any. A missing inode is no error: the heal of its directory makes it.
-fn unanswered(looks: &Looks) -> Option<Error> {
+fn unanswered(looks: &CopyStates) -> Option<Error> {
     match looks.complete() {
         Ok(()) | Err(Error::MissingOn(_)) => None,
         Err(error) => Some(error),
@@ -196,8 +201,8 @@ fn unanswered(looks: &Looks) -> Option<Error> {
 }
 
 /// Names that a merge could not settle.
-async fn conflicts(session: &Session<'_>, dir: Gfid, direction: &entry::Decision) -> Vec<(Bytes, Conflict)> {
-    if !matches!(direction, entry::Decision::Merge { .. }) {
+async fn conflicts(session: &Session<'_>, dir: Gfid, direction: &entry::EntryDecision) -> Vec<(Bytes, Conflict)> {
+    if !matches!(direction, entry::EntryDecision::Merge { .. }) {
         return Vec::new();
     }
     let mut names = std::collections::BTreeSet::new();

@@ -5,16 +5,16 @@ use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::{ChildSet, Errno, FileType, Gfid};
 
-pub use crate::State;
+pub use crate::HealOutcome;
 use crate::entry::{self, Scope};
 use crate::error::SplitBrain;
-use crate::look::Looks;
+use crate::look::CopyStates;
 use crate::progress::Job;
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, Healed, data, metadata, small};
 
 /// Heals an inode that an index lists. Most are small files, so [`small`] is tried first.
-pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> Result<State, Error> {
+pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> Result<HealOutcome, Error> {
     if set.policy != Resolve::Leave || !set.is_ready().await {
         return heal_telling(set, gfid, Scope::Changed, Some(job)).await;
     }
@@ -23,14 +23,14 @@ pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> R
         // While a brick is down, most entries of an index only wait for that brick. Check without locks first.
         let looks = session.look(gfid).await;
         if looks.complete().is_ok() && Need::new(&session, &looks)?.is_nothing() {
-            return Ok(State::Clean);
+            return Ok(HealOutcome::Clean);
         }
     }
     match small::heal(&session, gfid).await {
-        Some(healed) if healed.changed => Ok(State::Healed(healed)),
+        Some(healed) if healed.changed => Ok(HealOutcome::Healed(healed)),
         Some(_) => {
             session.touch_index(gfid, Some(&entry::purge())).await;
-            Ok(State::Clean)
+            Ok(HealOutcome::Clean)
         }
         None => heal_telling(set, gfid, Scope::Changed, Some(job)).await,
     }
@@ -38,7 +38,7 @@ pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> R
 
 /// Heals an inode; an error means that nothing was done. Metadata comes first: a file that a heal has just made must
 /// get its owner and mode before it gets contents.
-pub async fn heal(set: &ReplicaSet, gfid: Gfid, scope: Scope) -> Result<State, Error> {
+pub async fn heal(set: &ReplicaSet, gfid: Gfid, scope: Scope) -> Result<HealOutcome, Error> {
     heal_telling(set, gfid, scope, None).await
 }
 
@@ -48,14 +48,14 @@ pub(super) async fn heal_telling(
     gfid: Gfid,
     scope: Scope,
     job: Option<Job<'_>>,
-) -> Result<State, Error> {
+) -> Result<HealOutcome, Error> {
     if !set.is_ready().await {
         return Err(Error::NotAllUp);
     }
     let session = Session::new(set);
     let looks = session.look(gfid).await;
     if is_gone(&session, &looks)? {
-        return Ok(State::Gone);
+        return Ok(HealOutcome::Gone);
     }
     let need = Need::new(&session, &looks)?;
     let mut total = Healed::default();
@@ -82,8 +82,8 @@ pub(super) async fn heal_telling(
     }
     match total.left {
         Some(error) if !total.changed => Err(error),
-        _ if !total.changed => Ok(State::Clean),
-        _ => Ok(State::Healed(total)),
+        _ if !total.changed => Ok(HealOutcome::Clean),
+        _ => Ok(HealOutcome::Healed(total)),
     }
 }
 
@@ -101,7 +101,7 @@ async fn level_change_times(session: &Session<'_>, gfid: Gfid) {
 
 /// An inode that is missing on all bricks that are up was removed: a client that had made it without them would have
 /// accused them on the directory.
-fn is_gone(session: &Session<'_>, looks: &Looks) -> Result<bool, Error> {
+fn is_gone(session: &Session<'_>, looks: &CopyStates) -> Result<bool, Error> {
     if looks.missing() == session.there {
         return Ok(true);
     }
@@ -118,7 +118,7 @@ pub(crate) struct Need {
 }
 
 impl Need {
-    pub(crate) fn new(session: &Session<'_>, looks: &Looks) -> Result<Self, Error> {
+    pub(crate) fn new(session: &Session<'_>, looks: &CopyStates) -> Result<Self, Error> {
         let there = session.there;
         let Some(kind) = looks.first().and_then(|look| look.stat.file_type()) else {
             return Err(Error::fop(mortar_types::SubvolId(0), mortar_types::FopKind::Lookup, Errno::EIO));
@@ -142,12 +142,12 @@ impl Need {
     }
 }
 
-fn attributes_differ(looks: &Looks) -> bool {
+fn attributes_differ(looks: &CopyStates) -> bool {
     let attributes: Vec<Attributes> = looks.attributes().iter().filter_map(|(_, copy)| copy.clone()).collect();
     attributes.windows(2).any(|pair| !pair[0].is_like(&pair[1]))
 }
 
-fn sizes_differ(session: &Session<'_>, looks: &Looks) -> bool {
+fn sizes_differ(session: &Session<'_>, looks: &CopyStates) -> bool {
     let content: ChildSet = session.there.filter(|child| !session.set.is_arbiter(child));
     let sizes: Vec<u64> = content.iter().filter_map(|child| looks.get(child).map(|look| look.stat.size)).collect();
     sizes.windows(2).any(|pair| pair[0] != pair[1])

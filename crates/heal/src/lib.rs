@@ -46,7 +46,7 @@ use mortar_types::Gfid;
 
 /// The result of the heal of one inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum HealOutcome {
     /// Something was changed. All copies are good now, unless [`Healed::left`] has an error.
     Healed(Healed),
     /// All copies were good.

@@ -16,14 +16,14 @@ use crate::set::Session;
 
 /// What one child says about an inode.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Look {
+pub struct CopyState {
     pub stat: Iatt,
     pub counters: Counters,
     /// The reply's whole xdata: the stored xattrs, and the keys that the brick answers itself.
     pub xattrs: Dict,
 }
 
-impl Look {
+impl CopyState {
     pub fn attributes(&self) -> Attributes {
         let bytes = self.xattrs.iter().filter_map(|(name, value)| value.as_bytes().map(|value| (name, value)));
         Attributes::new(&self.stat, bytes)
@@ -37,19 +37,19 @@ impl Look {
 }
 
 /// What every child that was asked says about an inode.
-pub struct Looks {
-    pub answers: SubvolMap<Result<Look, Errno>>,
+pub struct CopyStates {
+    pub answers: SubvolMap<Result<CopyState, Errno>>,
     pub asked: ChildSet,
 }
 
-impl Looks {
-    pub fn get(&self, child: SubvolId) -> Option<&Look> {
+impl CopyStates {
+    pub fn get(&self, child: SubvolId) -> Option<&CopyState> {
         self.answers[child].as_ref().ok()
     }
 
     /// The children that say that the inode does not exist.
     pub fn missing(&self) -> ChildSet {
-        let is_missing = |answer: &Result<Look, Errno>| matches!(answer, Err(Errno::ENOENT | Errno::ESTALE));
+        let is_missing = |answer: &Result<CopyState, Errno>| matches!(answer, Err(Errno::ENOENT | Errno::ESTALE));
         self.answers.iter().filter(|(_, answer)| is_missing(answer)).map(|(child, _)| child).collect()
     }
 
@@ -82,11 +82,11 @@ impl Looks {
     }
 
     pub fn attributes(&self) -> SubvolMap<Option<Attributes>> {
-        self.answers.map(|_, answer| answer.as_ref().ok().map(Look::attributes))
+        self.answers.map(|_, answer| answer.as_ref().ok().map(CopyState::attributes))
     }
 
     /// Any child's answer.
-    pub fn first(&self) -> Option<&Look> {
+    pub fn first(&self) -> Option<&CopyState> {
         self.answers.iter().find_map(|(_, answer)| answer.as_ref().ok())
     }
 
@@ -102,13 +102,13 @@ pub(super) type Slots = (Slot, SubvolMap<Option<Correction>>);
 
 impl Session<'_> {
     /// Asks every child by gfid.
-    pub async fn look(&self, gfid: Gfid) -> Looks {
+    pub async fn look(&self, gfid: Gfid) -> CopyStates {
         self.look_asking(gfid, self.there, Dict::new()).await
     }
 
     /// Asks only `children`, with extra keys in `xdata` whose answers appear among the xattrs. Other children count as
     /// disconnected.
-    pub(super) async fn look_asking(&self, gfid: Gfid, children: ChildSet, mut xdata: Dict) -> Looks {
+    pub(super) async fn look_asking(&self, gfid: Gfid, children: ChildSet, mut xdata: Dict) -> CopyStates {
         self.set.keys.request(&mut xdata);
         xdata.set(keys::LIST_XATTR, Value::Int(1));
         xdata.set(keys::XATTR_MDATA, Value::Uint(64));
@@ -117,12 +117,12 @@ impl Session<'_> {
         let answers = answers.map(|_, answer| match answer {
             Some(Ok(reply)) => {
                 let xattrs = reply.xdata.clone().unwrap_or_default();
-                Ok(Look { stat: reply.stat, counters: self.set.keys.parse(Some(&xattrs)), xattrs })
+                Ok(CopyState { stat: reply.stat, counters: self.set.keys.parse(Some(&xattrs)), xattrs })
             }
             Some(Err(failure)) => Err(failure.errno),
             None => Err(Errno::ENOTCONN),
         });
-        Looks { answers, asked: children }
+        CopyStates { answers, asked: children }
     }
 
     /// Which copies are right, according to this slot's counters. Fails if only absent bricks know that.
@@ -226,7 +226,7 @@ impl Session<'_> {
     /// Gives the children the model's times by SETATTR, which sets access and modification time as given. A brick whose
     /// reply shows other times stores none for the inode yet, and gets them as initial values (it keeps the later of
     /// each). Returns the children that failed.
-    pub async fn copy_times(&self, gfid: Gfid, model: &Look, children: ChildSet) -> Vec<(SubvolId, Error)> {
+    pub async fn copy_times(&self, gfid: Gfid, model: &CopyState, children: ChildSet) -> Vec<(SubvolId, Error)> {
         self.copy_times_and(gfid, model, children, 0).await
     }
 
@@ -234,7 +234,7 @@ impl Session<'_> {
     pub async fn copy_times_and(
         &self,
         gfid: Gfid,
-        model: &Look,
+        model: &CopyState,
         children: ChildSet,
         others: i32,
     ) -> Vec<(SubvolId, Error)> {

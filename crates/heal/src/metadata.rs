@@ -1,14 +1,14 @@
 //! Metadata heal of one inode: owner, mode, xattrs and times of the good copy for the stale ones, under AFR's metadata
 //! lock.
 
-use mortar_logic::heal::metadata::{Attributes, Decision, Plan, decide};
+use mortar_logic::heal::metadata::{Attributes, MetadataDecision, MetadataPlan, decide};
 use mortar_logic::heal::undo::drop_accusations;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::{Removexattr, Setattr, Setxattr, setattr_valid};
 use mortar_types::{ChildSet, Dict, Errno, FileType, FopKind, Gfid, SubvolId, Value, key};
 
 use crate::error::SplitBrain;
-use crate::look::{Look, Looks};
+use crate::look::{CopyState, CopyStates};
 use crate::set::Session;
 use crate::{Error, Healed};
 
@@ -31,8 +31,8 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
     let direction = session.direction(Slot::Metadata, &read)?;
     let kind = looks.first().and_then(|look| look.stat.file_type()).unwrap_or(FileType::Regular);
     let plan = match decide(&direction, session.there, &looks.attributes(), set.policy) {
-        Decision::Heal(plan) => plan,
-        Decision::Clean => {
+        MetadataDecision::Heal(plan) => plan,
+        MetadataDecision::Clean => {
             let changed = read.asks_for_heal(session.there);
             if changed {
                 let corrections = session.undo(&read, session.there, ChildSet::NONE);
@@ -40,7 +40,7 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
             }
             return Ok(Healed { changed, ..Healed::default() });
         }
-        Decision::SplitBrain => return Err(Error::SplitBrain(SplitBrain::Metadata)),
+        MetadataDecision::SplitBrain => return Err(Error::SplitBrain(SplitBrain::Metadata)),
     };
     if plan.resolved_split_brain {
         let corrections = drop_accusations(&read, plan.source, plan.sinks);
@@ -70,7 +70,7 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
     }
 }
 
-async fn copy(session: &Session<'_>, gfid: Gfid, plan: &Plan, looks: &Looks) -> Vec<(SubvolId, Error)> {
+async fn copy(session: &Session<'_>, gfid: Gfid, plan: &MetadataPlan, looks: &CopyStates) -> Vec<(SubvolId, Error)> {
     let Some(model) = looks.get(plan.source) else { return Vec::new() };
     let mut failed = Vec::new();
     for sink in plan.sinks.iter() {
@@ -89,9 +89,9 @@ async fn copy(session: &Session<'_>, gfid: Gfid, plan: &Plan, looks: &Looks) -> 
 pub(super) async fn copy_to(
     session: &Session<'_>,
     gfid: Gfid,
-    model: &Look,
+    model: &CopyState,
     sink: SubvolId,
-    stale: &Look,
+    stale: &CopyState,
 ) -> Result<(), Error> {
     let stat = model.stat;
     let owner = setattr_valid::UID | setattr_valid::GID;

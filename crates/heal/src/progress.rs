@@ -8,13 +8,13 @@ use mortar_types::{ChildSet, Gfid, SubvolId};
 use mortar_volume::pace::Slot;
 use parking_lot::Mutex;
 
-use crate::{Error, State};
+use crate::{Error, HealOutcome};
 
 /// The interval between two readings of the meters. A rate covers the last twenty readings.
 const READ_EVERY_MS: u64 = 250;
 
 #[derive(Default, Debug)]
-pub struct Progress(Mutex<Inner>);
+pub struct Progress(Mutex<ProgressState>);
 
 /// What a sweep gives to the heal of an inode: where to report progress, and the slot that paces it.
 #[derive(Clone, Copy)]
@@ -49,7 +49,7 @@ pub struct Snapshot {
 }
 
 #[derive(Default, Debug)]
-struct Inner {
+struct ProgressState {
     numbers: Snapshot,
     began: Option<Instant>,
     /// The children whose indexes name each inode that is not healed yet.
@@ -85,7 +85,7 @@ impl Progress {
 
     pub(super) fn begin(&self) {
         let numbers = Snapshot { running: true, ..Snapshot::default() };
-        *self.0.lock() = Inner { numbers, began: Some(Instant::now()), ..Inner::default() };
+        *self.0.lock() = ProgressState { numbers, began: Some(Instant::now()), ..ProgressState::default() };
     }
 
     pub(super) fn end(&self) {
@@ -110,10 +110,10 @@ impl Progress {
         self.0.lock().numbers.pending_entries = pending as u64;
     }
 
-    pub(super) fn done(&self, gfid: Gfid, outcome: &Result<State, Error>) {
+    pub(super) fn done(&self, gfid: Gfid, outcome: &Result<HealOutcome, Error>) {
         let mut inner = self.0.lock();
         let left = match outcome {
-            Ok(State::Healed(healed)) => {
+            Ok(HealOutcome::Healed(healed)) => {
                 inner.numbers.healed_entries += 1 + healed.whole.len() as u64;
                 for whole in &healed.whole {
                     inner.named_by.remove(whole);
@@ -121,7 +121,7 @@ impl Progress {
                 inner.numbers.bytes_copied += healed.bytes;
                 healed.left.is_some()
             }
-            Ok(State::Clean | State::Gone) => false,
+            Ok(HealOutcome::Clean | HealOutcome::Gone) => false,
             Err(_) => true,
         };
         inner.numbers.failed_entries += u64::from(left);
@@ -138,7 +138,7 @@ impl Progress {
     }
 }
 
-impl Inner {
+impl ProgressState {
     fn elapsed_ms(&self) -> u64 {
         match self.began {
             Some(began) if self.numbers.running => u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -177,7 +177,7 @@ mod tests {
         let now = progress.snapshot();
         assert_eq!(now.pending_by_child, [(one, 2), (two, 1)]);
         assert_eq!(now.copying, [Copying { gfid: Gfid([2; 16]), done: 10, size: 30 }]);
-        progress.done(Gfid([2; 16]), &Ok(State::Healed(Healed { bytes: 30, ..Healed::default() })));
+        progress.done(Gfid([2; 16]), &Ok(HealOutcome::Healed(Healed { bytes: 30, ..Healed::default() })));
         progress.done(Gfid([1; 16]), &Err(Error::Busy));
         let now = progress.snapshot();
         assert_eq!((now.healed_entries, now.failed_entries, now.bytes_copied), (1, 1, 30));

@@ -4,14 +4,14 @@
 //! Nothing that is not in split-brain is touched, and all bricks of the set must be up.
 
 use bytes::Bytes;
-use mortar_logic::heal::name::Seen;
-use mortar_logic::heal::{Resolve, Verdict};
+use mortar_logic::heal::name::NameOnChild;
+use mortar_logic::heal::{HealVerdict, Resolve};
 use mortar_types::{Errno, FileType, Gfid, SubvolId, SubvolMap};
 
 use crate::entry::{self, Scope, seen};
 use crate::error::SplitBrain;
-use crate::inode::{self, State};
-use crate::look::Looks;
+use crate::inode::{self, HealOutcome};
+use crate::look::CopyStates;
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, index, info};
 
@@ -63,8 +63,8 @@ pub async fn settle(set: &ReplicaSet, target: &Target, rule: Resolve) -> Result<
     let gfid = match target {
         Target::Gfid(gfid) => *gfid,
         Target::Path(path) => match find(&session, path).await? {
-            Found::Inode(gfid) => gfid,
-            Found::Conflict { dir, name, gfid } => {
+            PathTarget::Inode(gfid) => gfid,
+            PathTarget::Conflict { dir, name, gfid } => {
                 let outcome = settle_name(&session, dir, &name).await;
                 return Ok(Settled { gfid, is_directory: false, outcome });
             }
@@ -119,7 +119,7 @@ async fn refusal(
     session: &Session<'_>,
     gfid: Gfid,
     is_directory: bool,
-    looks: &Looks,
+    looks: &CopyStates,
     rule: Resolve,
 ) -> Option<Failure> {
     if is_directory && rule == Resolve::Size {
@@ -128,7 +128,7 @@ async fn refusal(
     // Judge without the rule: with it, nothing would count as split-brain.
     let unruled = session.set.with_policy(Resolve::Leave);
     let verdict = info::judge(&Session::new(&unruled), gfid).await.map(|(verdict, _)| verdict);
-    if !verdict.is_some_and(Verdict::is_split_brain) {
+    if !verdict.is_some_and(HealVerdict::is_split_brain) {
         return Some(Failure::NotInSplitBrain);
     }
     if is_directory {
@@ -151,9 +151,9 @@ async fn refusal(
 async fn heal(session: &Session<'_>, gfid: Gfid) -> Result<(), Failure> {
     let state = inode::heal(session.set, gfid, Scope::Changed).await.map_err(Failure::Heal)?;
     match state {
-        State::Healed(healed) => healed.left.map_or(Ok(()), |error| Err(Failure::Heal(error))),
-        State::Clean => Ok(()),
-        State::Gone => Err(Failure::Lookup(Errno::ENOENT)),
+        HealOutcome::Healed(healed) => healed.left.map_or(Ok(()), |error| Err(Failure::Heal(error))),
+        HealOutcome::Clean => Ok(()),
+        HealOutcome::Gone => Err(Failure::Lookup(Errno::ENOENT)),
     }
 }
 
@@ -172,7 +172,7 @@ async fn settle_name(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Result<(
     Ok(())
 }
 
-enum Found {
+enum PathTarget {
     Inode(Gfid),
     /// The last name of the path leads to two inodes; `gfid` is one of them.
     Conflict {
@@ -182,7 +182,7 @@ enum Found {
     },
 }
 
-async fn find(session: &Session<'_>, path: &Bytes) -> Result<Found, Failure> {
+async fn find(session: &Session<'_>, path: &Bytes) -> Result<PathTarget, Failure> {
     let names: Vec<Bytes> =
         path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(|name| path.slice_ref(name)).collect();
     let mut dir = Gfid::ROOT;
@@ -190,29 +190,29 @@ async fn find(session: &Session<'_>, path: &Bytes) -> Result<Found, Failure> {
         let seen = seen(session, dir, name).await;
         let gfid = one_of(&seen)?;
         let agree = seen.iter().all(|(_, seen)| match *seen {
-            Seen::Present { gfid: theirs, .. } => theirs == gfid,
-            Seen::Absent | Seen::Unknown(_) => true,
+            NameOnChild::Present { gfid: theirs, .. } => theirs == gfid,
+            NameOnChild::Absent | NameOnChild::Unknown(_) => true,
         });
         if !agree {
             if at + 1 < names.len() {
                 // A directory in the path leads to two inodes, and must be settled first.
                 return Err(Failure::Lookup(Errno::EIO));
             }
-            return Ok(Found::Conflict { dir, name: name.clone(), gfid });
+            return Ok(PathTarget::Conflict { dir, name: name.clone(), gfid });
         }
         dir = gfid;
     }
-    Ok(Found::Inode(dir))
+    Ok(PathTarget::Inode(dir))
 }
 
 /// The gfid of the first child that has the name.
-fn one_of(seen: &SubvolMap<Seen>) -> Result<Gfid, Failure> {
+fn one_of(seen: &SubvolMap<NameOnChild>) -> Result<Gfid, Failure> {
     let first = seen.iter().find_map(|(_, seen)| match *seen {
-        Seen::Present { gfid, .. } => Some(gfid),
+        NameOnChild::Present { gfid, .. } => Some(gfid),
         _ => None,
     });
     let errno = seen.iter().find_map(|(_, seen)| match *seen {
-        Seen::Unknown(errno) => Some(errno),
+        NameOnChild::Unknown(errno) => Some(errno),
         _ => None,
     });
     first.ok_or_else(|| Failure::Lookup(errno.unwrap_or(Errno::ENOENT)))

@@ -9,7 +9,7 @@ use mortar_types::{ChildSet, FileType, Gfid, SubvolId};
 
 use crate::entry::{self, Scope, seen};
 use crate::index::Index;
-use crate::inode::{self, State};
+use crate::inode::{self, HealOutcome};
 use crate::progress::Job;
 pub use crate::progress::{Progress, Snapshot};
 use crate::set::{ReplicaSet, Session};
@@ -74,7 +74,7 @@ async fn sweep_passes(
         progress.expect(&inodes);
         let later = inodes.into_keys().filter(|gfid| !directories.contains(gfid)).collect();
         let queue = Queue::new(in_order(set, children, directories).await, later);
-        let pass = pass(set, queue, Found::ByIndex, progress).await;
+        let pass = pass(set, queue, SweepKind::ByIndex, progress).await;
         total.healed += pass.healed;
         total.left = pass.left;
         if pass.healed == 0 || total.left.is_empty() && !any_left(set, children, &Index::ALL).await? {
@@ -154,7 +154,7 @@ pub(super) async fn any_left(set: &ReplicaSet, children: ChildSet, indexes: &[In
 
 /// How a sweep found the inodes that it heals.
 #[derive(Clone, Copy)]
-enum Found {
+enum SweepKind {
     /// From an index: the inode most likely needs a heal.
     ByIndex,
     /// By walking the tree: most inodes need nothing.
@@ -249,7 +249,7 @@ impl Queue {
 }
 
 /// Heals the queued inodes, and those that their heals make on sinks, several at a time.
-async fn pass(set: &ReplicaSet, mut queue: Queue, found: Found, progress: &Progress) -> Summary {
+async fn pass(set: &ReplicaSet, mut queue: Queue, found: SweepKind, progress: &Progress) -> Summary {
     let mut summary = Summary::default();
     let mut running = FuturesUnordered::new();
     loop {
@@ -276,9 +276,9 @@ async fn pass(set: &ReplicaSet, mut queue: Queue, found: Found, progress: &Progr
 }
 
 /// How many files are healed together.
-fn files_at_once(set: &ReplicaSet, found: Found) -> usize {
+fn files_at_once(set: &ReplicaSet, found: SweepKind) -> usize {
     match found {
-        Found::ByIndex if Session::new(set).may_heal_together() => messages::files_max(set),
+        SweepKind::ByIndex if Session::new(set).may_heal_together() => messages::files_max(set),
         _ => 1,
     }
 }
@@ -287,9 +287,9 @@ fn files_at_once(set: &ReplicaSet, found: Found) -> usize {
 async fn together_or_one(
     set: &ReplicaSet,
     gfids: Vec<Gfid>,
-    found: Found,
+    found: SweepKind,
     job: Job<'_>,
-) -> Vec<(Gfid, Option<Result<State, Error>>)> {
+) -> Vec<(Gfid, Option<Result<HealOutcome, Error>>)> {
     if let [gfid] = gfids[..] {
         return vec![(gfid, Some(one(set, gfid, found, job).await))];
     }
@@ -301,13 +301,13 @@ async fn together_or_one(
     };
     // Where nothing was to be done, the index is wrong. Healing the file alone corrects it.
     let healed = healed.into_iter().map(|healed| healed.filter(|healed| healed.changed));
-    gfids.into_iter().zip(healed.map(|healed| healed.map(|healed| Ok(State::Healed(healed))))).collect()
+    gfids.into_iter().zip(healed.map(|healed| healed.map(|healed| Ok(HealOutcome::Healed(healed))))).collect()
 }
 
-async fn one(set: &ReplicaSet, gfid: Gfid, found: Found, job: Job<'_>) -> Result<State, Error> {
+async fn one(set: &ReplicaSet, gfid: Gfid, found: SweepKind, job: Job<'_>) -> Result<HealOutcome, Error> {
     let heal = async || match found {
-        Found::ByIndex => inode::heal_marked(set, gfid, job).await,
-        Found::ByWalk(scope) => inode::heal_telling(set, gfid, scope, Some(job)).await,
+        SweepKind::ByIndex => inode::heal_marked(set, gfid, job).await,
+        SweepKind::ByWalk(scope) => inode::heal_telling(set, gfid, scope, Some(job)).await,
     };
     let mut result = heal().await;
     if let Err(Error::MissingOn(missing)) = &result
@@ -317,7 +317,7 @@ async fn one(set: &ReplicaSet, gfid: Gfid, found: Found, job: Job<'_>) -> Result
     }
     // A brick's index lists marks on its own inode. Without the inode there are none.
     let forgetful = match &result {
-        Ok(State::Gone) => Session::new(set).there,
+        Ok(HealOutcome::Gone) => Session::new(set).there,
         Err(Error::MissingOn(children)) => *children,
         _ => ChildSet::NONE,
     };
@@ -357,10 +357,11 @@ async fn walk(set: &ReplicaSet, progress: &Progress) -> Result<Summary, Error> {
         }
         // The names first, the inodes they lead to afterwards.
         total.add(
-            pass(set, Queue::new(VecDeque::new(), VecDeque::from([dir])), Found::ByWalk(Scope::All), progress).await,
+            pass(set, Queue::new(VecDeque::new(), VecDeque::from([dir])), SweepKind::ByWalk(Scope::All), progress)
+                .await,
         );
         let (below, files) = entries(set, dir).await?;
-        total.add(pass(set, Queue::new(VecDeque::new(), files), Found::ByWalk(Scope::Changed), progress).await);
+        total.add(pass(set, Queue::new(VecDeque::new(), files), SweepKind::ByWalk(Scope::Changed), progress).await);
         directories.extend(below);
     }
     Ok(total)
@@ -372,20 +373,20 @@ impl Summary {
         set: &ReplicaSet,
         queue: &mut Queue,
         gfid: Gfid,
-        outcome: Result<State, Error>,
+        outcome: Result<HealOutcome, Error>,
         progress: &Progress,
     ) {
         progress.done(gfid, &outcome);
         queue.end(gfid);
         self.left.retain(|(earlier, _)| *earlier != gfid);
         let error = match outcome {
-            Ok(State::Healed(healed)) => {
+            Ok(HealOutcome::Healed(healed)) => {
                 self.healed += 1 + healed.whole.len();
                 healed.whole.into_iter().for_each(|whole| queue.forget(whole));
                 healed.follow.into_iter().for_each(|follow| queue.follow(follow));
                 healed.left
             }
-            Ok(State::Clean | State::Gone) => None,
+            Ok(HealOutcome::Clean | HealOutcome::Gone) => None,
             Err(error) => Some(error),
         };
         if let Some(error) = error {
@@ -411,8 +412,12 @@ async fn entries(set: &ReplicaSet, dir: Gfid) -> Result<(Vec<Gfid>, VecDeque<Gfi
     for name in names.iter().filter(|name| !set.is_private(dir, name)) {
         for (_, seen) in seen(&session, dir, name).await.iter() {
             match seen {
-                mortar_logic::heal::name::Seen::Present { gfid, kind: FileType::Directory } => directories.push(*gfid),
-                mortar_logic::heal::name::Seen::Present { gfid, .. } if !gfid.is_null() => files.push_back(*gfid),
+                mortar_logic::heal::name::NameOnChild::Present { gfid, kind: FileType::Directory } => {
+                    directories.push(*gfid);
+                }
+                mortar_logic::heal::name::NameOnChild::Present { gfid, .. } if !gfid.is_null() => {
+                    files.push_back(*gfid);
+                }
                 _ => {}
             }
         }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use mortar_logic::heal::blocks;
-use mortar_logic::heal::name::Seen;
+use mortar_logic::heal::name::NameOnChild;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::Rchecksum;
 use mortar_types::{ChildSet, Errno, Fd, FileType, Gfid, SubvolId};
 use parking_lot::Mutex;
 
 use crate::entry::seen;
-use crate::look::{Look, Looks};
+use crate::look::{CopyState, CopyStates};
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, listing};
 
@@ -124,14 +124,14 @@ impl Walk<'_> {
             }
             let seen = seen(self.session, dir, name).await;
             let first = seen.iter().find_map(|(_, seen)| match *seen {
-                Seen::Present { gfid, kind } => Some((gfid, kind)),
+                NameOnChild::Present { gfid, kind } => Some((gfid, kind)),
                 _ => None,
             });
             // Removed meanwhile.
             let Some((gfid, kind)) = first else { return Ok(None) };
             let differs = |child: &SubvolId| match seen[*child] {
-                Seen::Present { gfid: theirs, kind: their_kind } => (theirs, their_kind) != (gfid, kind),
-                Seen::Absent | Seen::Unknown(_) => true,
+                NameOnChild::Present { gfid: theirs, kind: their_kind } => (theirs, their_kind) != (gfid, kind),
+                NameOnChild::Absent | NameOnChild::Unknown(_) => true,
             };
             let on: ChildSet = self.session.set.all().iter().filter(differs).collect();
             let Some(one) = on.first() else {
@@ -142,11 +142,11 @@ impl Walk<'_> {
                 return Ok((kind == FileType::Directory).then_some(gfid));
             };
             let difference = match seen[one] {
-                Seen::Absent => Kind::Missing,
-                Seen::Unknown(Errno::ENOTCONN) => return Err(Error::NotAllUp),
-                Seen::Unknown(errno) => Kind::Unreadable(errno),
-                Seen::Present { kind: their_kind, .. } if their_kind != kind => Kind::Type,
-                Seen::Present { .. } => Kind::Gfid,
+                NameOnChild::Absent => Kind::Missing,
+                NameOnChild::Unknown(Errno::ENOTCONN) => return Err(Error::NotAllUp),
+                NameOnChild::Unknown(errno) => Kind::Unreadable(errno),
+                NameOnChild::Present { kind: their_kind, .. } if their_kind != kind => Kind::Type,
+                NameOnChild::Present { .. } => Kind::Gfid,
             };
             found = Some((gfid, difference, on));
         }
@@ -182,10 +182,10 @@ impl Walk<'_> {
         Ok(())
     }
 
-    async fn compare(&self, gfid: Gfid, looks: &Looks) -> Result<Vec<(Kind, ChildSet)>, Error> {
+    async fn compare(&self, gfid: Gfid, looks: &CopyStates) -> Result<Vec<(Kind, ChildSet)>, Error> {
         let set = self.session.set;
         let Some(first) = set.all().first().and_then(|child| looks.get(child)) else { return Ok(Vec::new()) };
-        let differing = |among: ChildSet, same: &dyn Fn(&Look) -> bool| {
+        let differing = |among: ChildSet, same: &dyn Fn(&CopyState) -> bool| {
             among.filter(|child| looks.get(child).is_some_and(|look| !same(look)))
         };
         let all = set.all();
@@ -264,7 +264,7 @@ impl Walk<'_> {
     }
 }
 
-fn is_pending(looks: &Looks, slots: &[Slot]) -> bool {
+fn is_pending(looks: &CopyStates, slots: &[Slot]) -> bool {
     slots.iter().any(|slot| !looks.matrix(*slot).is_clean())
 }
 

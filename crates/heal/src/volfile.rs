@@ -23,7 +23,7 @@ pub const HEAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
 
 /// Why a volfile section does not describe a replica set that can be healed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Error {
+pub enum VolfileError {
     #[error(transparent)]
     Replicate(#[from] replicate::OptionsError),
     #[error(transparent)]
@@ -48,7 +48,11 @@ pub struct Section {
 
 /// All replica sets of a volfile, connecting to their bricks. `glusterd_port`: where the bricks' hosts are asked for ports,
 /// when not at the usual one.
-pub fn sections(volfile: &Volfile, identity: &Identity, glusterd_port: Option<u16>) -> Result<Vec<Section>, Error> {
+pub fn sections(
+    volfile: &Volfile,
+    identity: &Identity,
+    glusterd_port: Option<u16>,
+) -> Result<Vec<Section>, VolfileError> {
     let replicas = volfile.volumes.iter().filter(|section| section.kind == "cluster/replicate");
     replicas.map(|section| self::section(volfile, section, identity, glusterd_port)).collect()
 }
@@ -58,8 +62,9 @@ fn section(
     section: &VolfileVolume,
     identity: &Identity,
     glusterd_port: Option<u16>,
-) -> Result<Section, Error> {
-    let no_brick = |subvolume: &String| Error::NoBrick { volume: section.name.clone(), subvolume: subvolume.clone() };
+) -> Result<Section, VolfileError> {
+    let no_brick =
+        |subvolume: &String| VolfileError::NoBrick { volume: section.name.clone(), subvolume: subvolume.clone() };
     let mut options = Vec::with_capacity(section.subvolumes.len());
     for subvolume in &section.subvolumes {
         let brick = volfile.volume(subvolume).filter(|brick| brick.kind == "protocol/client");
@@ -80,10 +85,10 @@ fn section(
 }
 
 /// The replica set that a section of type `cluster/replicate` describes, over children that the caller has.
-pub fn replica_set(section: &VolfileVolume, children: SubvolMap<Arc<dyn Fops>>) -> Result<ReplicaSet, Error> {
+pub fn replica_set(section: &VolfileVolume, children: SubvolMap<Arc<dyn Fops>>) -> Result<ReplicaSet, VolfileError> {
     let options = replicate::Options::from_volfile(section)?;
     let volume_id = section.option("volume-id").and_then(|text| text.parse::<Uuid>().ok());
-    let volume_id = volume_id.ok_or_else(|| Error::NoVolumeId { volume: section.name.clone() })?;
+    let volume_id = volume_id.ok_or_else(|| VolfileError::NoVolumeId { volume: section.name.clone() })?;
     Ok(ReplicaSet {
         arbiter: (options.arbiter_count > 0).then(|| SubvolId(children.len() - 1)),
         quorum: quorum(options.quorum, children.len()),
@@ -157,6 +162,6 @@ mod tests {
         let text = SHD.lines().filter(|line| !line.contains("volume-id")).collect::<Vec<_>>().join("\n");
         let volfile = Volfile::parse(&text).unwrap();
         let error = sections(&volfile, &Identity::of_process("test"), None).err();
-        assert_eq!(error, Some(Error::NoVolumeId { volume: "rep3-replicate-0".into() }));
+        assert_eq!(error, Some(VolfileError::NoVolumeId { volume: "rep3-replicate-0".into() }));
     }
 }

@@ -91,7 +91,7 @@ impl Lead {
     /// again.
     async fn serve(&self) -> Result<(), Error> {
         let Options { server, volume, brick } = &self.options;
-        let asked = getspec::Options::new(vec![server.clone()], format!("shd/{volume}"));
+        let asked = getspec::GetspecOptions::new(vec![server.clone()], format!("shd/{volume}"));
         let server = VolfileServer::connect(asked).await?;
         let mut volfile = server.volfile();
         let text = Arc::clone(&volfile.borrow_and_update());

@@ -15,7 +15,7 @@ pub const REPLICA_MAX: usize = 16;
 
 /// A planned brick.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Brick {
+pub struct PlannedBrick {
     /// The host that holds it.
     pub node: String,
     pub size_bytes: u64,
@@ -48,7 +48,7 @@ pub enum Unfit {
 /// A replica set: bricks one after the other, as `volume create` groups them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set {
-    pub bricks: Vec<Brick>,
+    pub bricks: Vec<PlannedBrick>,
     /// What its smallest data brick holds.
     pub usable_bytes: u64,
     /// The space of larger data bricks that cannot be used.
@@ -84,13 +84,13 @@ pub struct Capacity {
 }
 
 /// Plans a volume of these bricks, in this order.
-pub fn plan(copies: Copies, bricks: &[Brick]) -> Result<Capacity, Unfit> {
+pub fn plan(copies: Copies, bricks: &[PlannedBrick]) -> Result<Capacity, Unfit> {
     check(copies, bricks.len())?;
     let raw = bricks.chunks(copies.replica).flat_map(|set| data_bricks(copies, set)).map(|brick| brick.size_bytes);
     let raw_bytes = total(raw)?;
     let sets: Vec<Set> = bricks.chunks(copies.replica).map(|set| set_of(copies, set)).collect();
     let usable_bytes = total(sets.iter().map(|set| set.usable_bytes))?;
-    let keeps = |set: &[Brick], down: &BTreeSet<&str>| {
+    let keeps = |set: &[PlannedBrick], down: &BTreeSet<&str>| {
         data_bricks(copies, set).iter().any(|brick| !down.contains(brick.node.as_str()))
     };
     Ok(Capacity {
@@ -124,11 +124,11 @@ fn total(mut sizes: impl Iterator<Item = u64>) -> Result<u64, Unfit> {
     sizes.try_fold(0_u64, u64::checked_add).ok_or(Unfit::TooLarge)
 }
 
-fn data_bricks(copies: Copies, set: &[Brick]) -> &[Brick] {
+fn data_bricks(copies: Copies, set: &[PlannedBrick]) -> &[PlannedBrick] {
     &set[..set.len() - usize::from(copies.arbiter)]
 }
 
-fn set_of(copies: Copies, bricks: &[Brick]) -> Set {
+fn set_of(copies: Copies, bricks: &[PlannedBrick]) -> Set {
     let data = data_bricks(copies, bricks);
     let usable_bytes = data.iter().map(|brick| brick.size_bytes).min().unwrap_or(0);
     Set {
@@ -141,7 +141,7 @@ fn set_of(copies: Copies, bricks: &[Brick]) -> Set {
 }
 
 /// Whether a set whose bricks were in sync serves reads and writes while these nodes are down.
-fn serves(set: &[Brick], down: &BTreeSet<&str>) -> bool {
+fn serves(set: &[PlannedBrick], down: &BTreeSet<&str>) -> bool {
     let up: Vec<bool> = set.iter().map(|brick| !down.contains(brick.node.as_str())).collect();
     if up.len() == 1 {
         return up[0];
@@ -149,7 +149,7 @@ fn serves(set: &[Brick], down: &BTreeSet<&str>) -> bool {
     Quorum::default_for(up.len()).is_met(up.iter().copied().collect(), up.len())
 }
 
-type Holds<'a> = &'a dyn Fn(&[Brick], &BTreeSet<&str>) -> bool;
+type Holds<'a> = &'a dyn Fn(&[PlannedBrick], &BTreeSet<&str>) -> bool;
 
 fn failures(sets: &[Set], holds: Holds<'_>) -> Failures {
     let any = sets.iter().map(|set| any_of(&set.bricks, holds)).min().unwrap_or(0);
@@ -158,7 +158,7 @@ fn failures(sets: &[Set], holds: Holds<'_>) -> Failures {
 }
 
 /// How many nodes of one set may be down in the worst case.
-fn any_of(set: &[Brick], holds: Holds<'_>) -> usize {
+fn any_of(set: &[PlannedBrick], holds: Holds<'_>) -> usize {
     let nodes: Vec<&str> = nodes_of(set).into_iter().collect();
     let breaking = combinations(&nodes).filter(|down| !holds(set, down)).map(|down| down.len()).min();
     breaking.map_or(nodes.len(), |least| least.saturating_sub(1))
@@ -198,7 +198,7 @@ fn groups(sets: &[Set]) -> Vec<Vec<&Set>> {
     groups.into_iter().map(|(_, members)| members).collect()
 }
 
-fn nodes_of(bricks: &[Brick]) -> BTreeSet<&str> {
+fn nodes_of(bricks: &[PlannedBrick]) -> BTreeSet<&str> {
     bricks.iter().map(|brick| brick.node.as_str()).collect()
 }
 
@@ -210,12 +210,12 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn bricks(spec: &[(&str, u64)]) -> Vec<Brick> {
-        spec.iter().map(|(node, gib)| Brick { node: (*node).to_owned(), size_bytes: gib * GIB }).collect()
+    fn bricks(spec: &[(&str, u64)]) -> Vec<PlannedBrick> {
+        spec.iter().map(|(node, gib)| PlannedBrick { node: (*node).to_owned(), size_bytes: gib * GIB }).collect()
     }
 
-    fn apart(sizes: &[u64]) -> Vec<Brick> {
-        let brick = |(at, gib): (usize, &u64)| Brick { node: format!("gfs{}", at + 1), size_bytes: gib * GIB };
+    fn apart(sizes: &[u64]) -> Vec<PlannedBrick> {
+        let brick = |(at, gib): (usize, &u64)| PlannedBrick { node: format!("gfs{}", at + 1), size_bytes: gib * GIB };
         sizes.iter().enumerate().map(brick).collect()
     }
 
@@ -293,15 +293,15 @@ mod tests {
         );
         assert_eq!(plan(copies(2), &[]), Err(Unfit::NoBricks));
         assert_eq!(plan(Copies { replica: 2, arbiter: true }, &apart(&[1, 1])), Err(Unfit::Arbiter));
-        let huge = vec![Brick { node: "a".into(), size_bytes: u64::MAX }; 2];
+        let huge = vec![PlannedBrick { node: "a".into(), size_bytes: u64::MAX }; 2];
         assert_eq!(plan(copies(1), &huge), Err(Unfit::TooLarge));
     }
 
-    fn any_volume() -> impl Strategy<Value = (Copies, Vec<Brick>)> {
+    fn any_volume() -> impl Strategy<Value = (Copies, Vec<PlannedBrick>)> {
         let copies = prop_oneof![(1_usize..5).prop_map(copies), Just(ARBITER)];
         copies.prop_flat_map(|copies| {
-            let brick =
-                (0_u8..8, 1_u64..1000).prop_map(|(node, size_bytes)| Brick { node: format!("n{node}"), size_bytes });
+            let brick = (0_u8..8, 1_u64..1000)
+                .prop_map(|(node, size_bytes)| PlannedBrick { node: format!("n{node}"), size_bytes });
             (1_usize..5).prop_flat_map(move |sets| {
                 (Just(copies), proptest::collection::vec(brick.clone(), sets * copies.replica))
             })
@@ -341,8 +341,8 @@ mod tests {
         #[test]
         fn growing_only_adds((copies, bricks) in any_volume()) {
             let before = plan(copies, &bricks).unwrap();
-            let fresh = (0..copies.replica).map(|at| Brick { node: format!("new{at}"), size_bytes: 7 });
-            let grown: Vec<Brick> = bricks.iter().cloned().chain(fresh).collect();
+            let fresh = (0..copies.replica).map(|at| PlannedBrick { node: format!("new{at}"), size_bytes: 7 });
+            let grown: Vec<PlannedBrick> = bricks.iter().cloned().chain(fresh).collect();
             let after = plan(copies, &grown).unwrap();
             prop_assert_eq!(after.usable_bytes, before.usable_bytes + 7);
             prop_assert!(after.serving.any <= before.serving.any);

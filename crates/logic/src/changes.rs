@@ -127,8 +127,8 @@ pub struct Watch {
 
 impl Watch {
     /// The changes up to now. The result holds a lock: drop it before waiting for anything.
-    pub fn look(&self) -> Look<'_> {
-        Look { notes: self.changes.notes.lock(), since: self.since }
+    pub fn look(&self) -> ChangesSince<'_> {
+        ChangesSince { notes: self.changes.notes.lock(), since: self.since }
     }
 }
 
@@ -143,12 +143,12 @@ impl Drop for Watch {
 
 /// What changed since a watch began.
 #[derive(Debug)]
-pub struct Look<'a> {
+pub struct ChangesSince<'a> {
     notes: MutexGuard<'a, Notes>,
     since: u64,
 }
 
-impl Look<'_> {
+impl ChangesSince<'_> {
     /// Whether nothing at all changed, so that the caller need not check each entry.
     pub fn is_quiet(&self) -> bool {
         self.notes.clock == self.since

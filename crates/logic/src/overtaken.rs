@@ -16,7 +16,7 @@ const NOTED_MAX: usize = 131_072;
 
 /// Something that a change replaces as a whole.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Part<'a> {
+pub enum ChangedPart<'a> {
     Contents(Gfid),
     Attributes(Gfid),
     /// Where a name in a directory leads.
@@ -67,7 +67,7 @@ impl Overtaken {
     }
 
     /// Records that the client `by` has changed `part`.
-    pub fn note(&mut self, part: Part<'_>, by: u64) {
+    pub fn note(&mut self, part: ChangedPart<'_>, by: u64) {
         self.done += 1;
         let (key, number) = (self.hasher.hash_one(part), self.done);
         let last = self.last.entry(key).or_insert(Last { by, number, by_others: self.forgotten });
@@ -88,7 +88,7 @@ impl Overtaken {
     }
 
     /// Whether a client other than `by` may have changed `part` after the first `since` changes.
-    pub fn is_overtaken(&self, part: Part<'_>, by: u64, since: u64) -> bool {
+    pub fn is_overtaken(&self, part: ChangedPart<'_>, by: u64, since: u64) -> bool {
         match self.last.get(&self.hasher.hash_one(part)) {
             Some(last) if last.by == by => last.by_others > since,
             Some(last) => last.number > since,
@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    const FILE: Part<'_> = Part::Contents(Gfid([7; 16]));
+    const FILE: ChangedPart<'_> = ChangedPart::Contents(Gfid([7; 16]));
 
     #[test]
     fn only_later_changes_of_others_overtake() {
@@ -113,8 +113,8 @@ mod tests {
         assert!(!changes.is_overtaken(FILE, 1, since) && changes.is_overtaken(FILE, 1, 0));
         changes.note(FILE, 1);
         assert!(!changes.is_overtaken(FILE, 1, since), "by the client itself");
-        changes.note(Part::Attributes(Gfid([7; 16])), 2);
-        changes.note(Part::Name(Gfid([7; 16]), b"a"), 2);
+        changes.note(ChangedPart::Attributes(Gfid([7; 16])), 2);
+        changes.note(ChangedPart::Name(Gfid([7; 16]), b"a"), 2);
         assert!(!changes.is_overtaken(FILE, 1, since), "something else of the file");
         changes.note(FILE, 2);
         changes.note(FILE, 1);
@@ -128,11 +128,11 @@ mod tests {
             changes in proptest::collection::vec((0..4_u8, 1..4_u64), 0..60), since in 0..60_u64, noted_max in 1..80_usize,
         ) {
             let mut noted = Overtaken::new(noted_max);
-            changes.iter().for_each(|(file, by)| noted.note(Part::Contents(Gfid([*file; 16])), *by));
+            changes.iter().for_each(|(file, by)| noted.note(ChangedPart::Contents(Gfid([*file; 16])), *by));
             for (file, by) in (0..4).flat_map(|file| (1..4).map(move |by| (file, by))) {
                 let mut later = changes.iter().zip(1..).filter(|(_, number)| *number > since);
                 let is = later.any(|((changed, other), _)| *changed == file && *other != by);
-                let said = noted.is_overtaken(Part::Contents(Gfid([file; 16])), by, since);
+                let said = noted.is_overtaken(ChangedPart::Contents(Gfid([file; 16])), by, since);
                 prop_assert!(said || !is);
                 prop_assert!(said == is || changes.len() > noted_max);
             }

@@ -4,7 +4,7 @@ use mortar_api::metrics::{BrickCall, SlowOperation};
 
 /// The parts of an operation's time, in microseconds. Together they are all of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Way {
+pub struct TimeSpent {
     /// Before, between and after the calls to bricks.
     pub mount: u64,
     /// Between the mount and a brick, including waits in both hosts' queues.
@@ -18,9 +18,9 @@ pub struct Way {
 
 /// Splits the operation's time, and returns the calls that it waited for. Works backwards from the end: at each moment
 /// the operation waited for the call that ended last.
-pub fn way(operation: &SlowOperation) -> (Way, Vec<&BrickCall>) {
+pub fn way(operation: &SlowOperation) -> (TimeSpent, Vec<&BrickCall>) {
     let end = |call: &&BrickCall| call.after_us + call.took_us;
-    let (mut way, mut waited_for, mut at) = (Way::default(), Vec::new(), operation.took_us);
+    let (mut way, mut waited_for, mut at) = (TimeSpent::default(), Vec::new(), operation.took_us);
     while let Some(call) = operation.calls.iter().filter(|call| end(call) <= at && call.took_us > 0).max_by_key(end) {
         way.mount += at - end(&call);
         match (call.brick_us, call.disk_us) {
@@ -61,7 +61,7 @@ mod tests {
         ];
         let operation = SlowOperation { took_us: 1000, calls, ..SlowOperation::default() };
         let (way, waited_for) = way(&operation);
-        let Way { mount, network, brick, disk, unknown } = way;
+        let TimeSpent { mount, network, brick, disk, unknown } = way;
         assert_eq!((network, brick, disk, unknown), (10 + 100, 10 + 10, 30 + 590, 100));
         assert_eq!(mount + network + brick + disk + unknown, 1000, "{way:?}");
         assert_eq!(waited_for.len(), 3);
@@ -70,6 +70,6 @@ mod tests {
     #[test]
     fn without_calls_all_of_it_is_the_mounts() {
         let operation = SlowOperation { took_us: 7, ..SlowOperation::default() };
-        assert_eq!(way(&operation).0, Way { mount: 7, ..Way::default() });
+        assert_eq!(way(&operation).0, TimeSpent { mount: 7, ..TimeSpent::default() });
     }
 }

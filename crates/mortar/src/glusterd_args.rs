@@ -4,7 +4,7 @@ use mortar_cli::grammar::Daemon;
 
 /// What the command line asks for.
 #[derive(Debug)]
-pub(crate) enum Asked {
+pub(crate) enum GlusterdAction {
     /// Run the daemon. The list holds the options that have no effect in Mortar, for a notice.
     Run(Box<Daemon>, Vec<String>),
     Version,
@@ -40,7 +40,7 @@ fn take_option(daemon: &mut Daemon, option: &str) -> bool {
     true
 }
 
-pub(crate) fn parse(words: &[String], defaults: Daemon) -> Result<Asked, ArgsError> {
+pub(crate) fn parse(words: &[String], defaults: Daemon) -> Result<GlusterdAction, ArgsError> {
     let mut daemon = defaults;
     let mut ignored = Vec::new();
     let mut words = words.iter();
@@ -56,7 +56,7 @@ pub(crate) fn parse(words: &[String], defaults: Daemon) -> Result<Asked, ArgsErr
             "-L" | "--log-level" => daemon.log_level = value()?,
             "-p" | "--pid-file" => daemon.pid_file = Some(value()?.into()),
             "-l" | "--log-file" => daemon.log_file = Some(value()?.into()),
-            "-V" | "--version" => return Ok(Asked::Version),
+            "-V" | "--version" => return Ok(GlusterdAction::Version),
             "--xlator-option" => {
                 let option = value()?;
                 if !take_option(&mut daemon, &option) {
@@ -70,7 +70,7 @@ pub(crate) fn parse(words: &[String], defaults: Daemon) -> Result<Asked, ArgsErr
             _ => return Err(ArgsError::Unknown(word.clone())),
         }
     }
-    Ok(Asked::Run(Box::new(daemon), ignored))
+    Ok(GlusterdAction::Run(Box::new(daemon), ignored))
 }
 
 #[cfg(test)]
@@ -82,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    fn check(text: &str) -> Result<Asked, ArgsError> {
+    fn check(text: &str) -> Result<GlusterdAction, ArgsError> {
         let Top::Daemon(defaults) = Words::parse_from(["mortar", "daemon"]).top else { unreachable!() };
         let words: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
         parse(&words, defaults)
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn the_unit_files_line_is_taken() {
         let words = "-p /var/run/glusterd.pid --log-level DEBUG -N --volfile=/etc/glusterfs/glusterd.vol";
-        let Ok(Asked::Run(daemon, ignored)) = check(words) else { panic!() };
+        let Ok(GlusterdAction::Run(daemon, ignored)) = check(words) else { panic!() };
         assert_eq!((daemon.log_level.as_str(), daemon.no_daemon), ("DEBUG", true));
         assert_eq!(daemon.pid_file.as_deref(), Some(Path::new("/var/run/glusterd.pid")));
         assert_eq!(ignored, ["--volfile"]);
@@ -102,7 +102,7 @@ mod tests {
         let words = "--xlator-option management.working-directory=/b/1 --xlator-option management.run-directory=/b/run \
                      --xlator-option=management.transport.socket.bind-address=127.1.1.1 \
                      --xlator-option management.glusterd-sockfile=/b/1/gd.sock --xlator-option *.max-port=1";
-        let Ok(Asked::Run(daemon, ignored)) = check(words) else { panic!() };
+        let Ok(GlusterdAction::Run(daemon, ignored)) = check(words) else { panic!() };
         assert_eq!((daemon.data_dir.as_path(), daemon.run_dir.as_path()), (Path::new("/b/1"), Path::new("/b/run")));
         assert_eq!(daemon.listen, Some("127.1.1.1".parse().unwrap()));
         assert_eq!(daemon.glusterd_sock.as_deref(), Some(Path::new("/b/1/gd.sock")));

@@ -10,7 +10,7 @@ use mortar_api::process::{Reply, Request};
 use mortar_api::status::{MOUNTS_DIR, Mount, Observe, Observed};
 use mortar_cli::grammar::Trace;
 use mortar_logic::terminal_text::visible;
-use mortar_logic::time_spent::{Way, way};
+use mortar_logic::time_spent::{TimeSpent, way};
 use mortar_observe::metrics::{Page, Scope};
 use mortar_rpc::control::Client;
 
@@ -99,7 +99,7 @@ async fn socket_of(directory: Option<&Path>) -> Result<PathBuf> {
 /// An operation and where its time went.
 fn told(operation: &SlowOperation) -> String {
     let ms = |us: u64| format!("{:.1} ms", us as f64 / 1000.0);
-    let (Way { mount, network, brick, disk, unknown }, waited_for) = way(operation);
+    let (TimeSpent { mount, network, brick, disk, unknown }, waited_for) = way(operation);
     let second = operation.at_ms / 1000 % 86_400;
     let clock = format!("{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60);
     let (kind, path, pid) = (&operation.operation, visible(&operation.path), operation.pid);

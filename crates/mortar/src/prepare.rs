@@ -16,7 +16,7 @@ pub(crate) enum Error {
     #[error("only root may prepare disks")]
     NotRoot,
     #[error(transparent)]
-    Probe(#[from] probe::Error),
+    Probe(#[from] probe::ProbeError),
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("{0}")]
@@ -24,7 +24,7 @@ pub(crate) enum Error {
     #[error("the device changed while the question was open. Nothing was done; look again")]
     Changed,
     #[error(transparent)]
-    Apply(#[from] apply::Error),
+    Apply(#[from] apply::StepError),
     #[error("cannot ask for confirmation: {0}. Say --yes to go on without")]
     Ask(std::io::Error),
 }

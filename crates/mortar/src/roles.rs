@@ -12,7 +12,7 @@ use mortar_cli::run::{Face, Next, print, run};
 use mortar_cli::{Output, documents};
 use mortar_client::{getspec, role};
 use mortar_lead::Lead;
-use mortar_mount::helper::{Asked, HelperError};
+use mortar_mount::helper::{HelperAction, HelperError};
 use mortar_mount::options::Options;
 use mortar_mount::unmount::Unmount;
 use mortar_mount::{glusterfs_args, helper};
@@ -51,7 +51,7 @@ pub(crate) fn glusterd(words: &[String]) -> ExitCode {
         return fail("glusterd", &"the grammar has lost the daemon");
     };
     match glusterd_args::parse(words, defaults) {
-        Ok(glusterd_args::Asked::Run(options, ignored)) => {
+        Ok(glusterd_args::GlusterdAction::Run(options, ignored)) => {
             if !daemon::is_background() {
                 for option in ignored {
                     eprintln!("glusterd: {option} has no effect in Mortar");
@@ -59,7 +59,7 @@ pub(crate) fn glusterd(words: &[String]) -> ExitCode {
             }
             daemon::run(&options)
         }
-        Ok(glusterd_args::Asked::Version) => finish(&mortar_cli::face::gluster::version()),
+        Ok(glusterd_args::GlusterdAction::Version) => finish(&mortar_cli::face::gluster::version()),
         Err(error) => finish(&Output::fail(error.to_string(), 255)),
     }
 }
@@ -149,8 +149,8 @@ fn lead(words: &Brick) -> Option<MakeSet> {
     Some(MakeSet(Arc::new(move || Lead::new(options.clone()))))
 }
 
-fn role_options(server: String, control: PathBuf, pid_file: PathBuf, log_file: PathBuf) -> role::Options {
-    role::Options { server, control, pid_file: Some(pid_file), log_file: Some(log_file) }
+fn role_options(server: String, control: PathBuf, pid_file: PathBuf, log_file: PathBuf) -> role::RoleOptions {
+    role::RoleOptions { server, control, pid_file: Some(pid_file), log_file: Some(log_file) }
 }
 
 /// Runs a role at low priority on one thread: concurrent calls are sent together, and clients on this machine keep the
@@ -206,11 +206,11 @@ pub(crate) fn glusterfs(words: &[String]) -> ExitCode {
     mount_asked("glusterfs", glusterfs_args::parse(words))
 }
 
-fn mount_asked(name: &str, asked: Result<Asked, HelperError>) -> ExitCode {
+fn mount_asked(name: &str, asked: Result<HelperAction, HelperError>) -> ExitCode {
     let mounted = asked.and_then(|asked| match asked {
-        Asked::Mount(options) => mount(name, &options),
-        Asked::Version => Ok(mortar_cli::face::gluster::version()),
-        Asked::Usage(text) => Ok(Output::out(text)),
+        HelperAction::Mount(options) => mount(name, &options),
+        HelperAction::Version => Ok(mortar_cli::face::gluster::version()),
+        HelperAction::Usage(text) => Ok(Output::out(text)),
     });
     finish(&mounted.unwrap_or_else(|error| Output::fail(&error.message, error.exit_code)))
 }

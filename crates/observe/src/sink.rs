@@ -24,10 +24,10 @@ enum Target {
 
 /// The log of this process.
 #[derive(Debug)]
-pub(crate) struct Sink(Mutex<State>);
+pub(crate) struct Sink(Mutex<SinkState>);
 
 #[derive(Debug)]
-struct State {
+struct SinkState {
     target: Target,
     repeats: Repeats,
 }
@@ -39,7 +39,7 @@ impl Sink {
             Some(path) if path == Path::new(JOURNAL) => Target::Journal(Journal::connect()?),
             Some(path) => Target::File(LogFile::open(path)?),
         };
-        Ok(Self(Mutex::new(State { target, repeats: Repeats::default() })))
+        Ok(Self(Mutex::new(SinkState { target, repeats: Repeats::default() })))
     }
 
     /// Writes the pending counts of repeated messages, then reopens the file if it was renamed.
@@ -68,7 +68,7 @@ impl Sink {
     }
 }
 
-impl State {
+impl SinkState {
     fn write_counts(&mut self, counts: &[Repeated]) {
         for Repeated { text, times, last } in counts {
             let (word, last) = (if *times == 1 { "time" } else { "times" }, utc(*last));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mortar_api::Error;
-use mortar_client::{BrickClient, State};
+use mortar_client::{BrickClient, ConnectionState};
 use mortar_logic::pool::Volume;
 use mortar_volume::graph::{Graph, GraphOptions};
 use mortar_wire::volfile::Volfile;
@@ -34,21 +34,22 @@ fn graph(node: &Node, volfile: &str, mut options: GraphOptions) -> Result<Graph,
 }
 
 pub(crate) fn is_up(brick: &BrickClient) -> bool {
-    matches!(*brick.state().borrow(), State::Up)
+    matches!(*brick.state().borrow(), ConnectionState::Up)
 }
 
 /// Whether the brick is connected within `limit`. A refused attempt does not end the wait: the next one may succeed.
 pub(crate) async fn comes_up(brick: &BrickClient, limit: Duration) -> bool {
-    reaches(brick, limit, |state| matches!(state, State::Up)).await
+    reaches(brick, limit, |state| matches!(state, ConnectionState::Up)).await
 }
 
 /// Waits until each brick has accepted or refused the first attempt, at most for `limit`.
 pub(crate) async fn first_attempts(graph: &Graph, limit: Duration) {
-    let waits = graph.bricks().iter().map(|brick| reaches(brick, limit, |state| !matches!(state, State::Connecting)));
+    let waits =
+        graph.bricks().iter().map(|brick| reaches(brick, limit, |state| !matches!(state, ConnectionState::Connecting)));
     futures::future::join_all(waits).await;
 }
 
-async fn reaches(brick: &BrickClient, limit: Duration, is_wanted: fn(&State) -> bool) -> bool {
+async fn reaches(brick: &BrickClient, limit: Duration, is_wanted: fn(&ConnectionState) -> bool) -> bool {
     let mut state = brick.state();
     matches!(tokio::time::timeout(limit, state.wait_for(is_wanted)).await, Ok(Ok(_)))
 }

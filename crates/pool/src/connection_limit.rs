@@ -6,14 +6,14 @@ use std::collections::VecDeque;
 use tokio::task::{AbortHandle, JoinSet};
 
 /// A bounded set of tasks, one per connection. Dropping it aborts them.
-pub(crate) struct Crowd<T> {
+pub(crate) struct BoundedTasks<T> {
     tasks: JoinSet<T>,
     /// The oldest first.
     order: VecDeque<AbortHandle>,
     most: usize,
 }
 
-impl<T: Send + 'static> Crowd<T> {
+impl<T: Send + 'static> BoundedTasks<T> {
     pub(crate) fn new(most: usize) -> Self {
         Self { tasks: JoinSet::new(), order: VecDeque::new(), most }
     }
@@ -40,11 +40,11 @@ impl<T: Send + 'static> Crowd<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::Crowd;
+    use super::BoundedTasks;
 
     #[tokio::test]
     async fn the_oldest_makes_room() {
-        let mut crowd = Crowd::new(2);
+        let mut crowd = BoundedTasks::new(2);
         for number in 1..=3 {
             crowd.spawn(async move { number });
         }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::admin::{self, PeerListener};
 use crate::bricks::ages;
-use crate::clients::gluster_quorum::Unaware;
+use crate::clients::gluster_quorum::GlusterClients;
 use crate::clients::volfile_server::{self, Front, VolfileServer};
 use crate::members::node::StartError;
 use crate::members::{membership, peers};
@@ -62,7 +62,7 @@ impl Daemon {
         tasks.spawn(admin::serve_peers(members, Arc::clone(&node), admin::peer_router(Arc::clone(&mortard))));
         keep_in_touch(&mortard, &mut tasks);
         keep_processes(&mortard, &mut tasks);
-        let unaware = Arc::new(Unaware::new(Arc::clone(&node)));
+        let unaware = Arc::new(GlusterClients::new(Arc::clone(&node)));
         tasks.spawn(Arc::clone(&unaware).keep());
         let observed = Arc::clone(&mortard);
         tasks.spawn(async move {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use mortar_logic::pool::{Layout, State, Volume, VolumeState};
+use mortar_logic::pool::{PoolConfig, Volume, VolumeLayout, VolumeState};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -66,7 +66,7 @@ pub(crate) struct Event {
 
 impl Event {
     /// The arguments that GlusterFS passes to its scripts for this change.
-    fn arguments(&self, when: When, state: &State, workdir: &Path) -> Vec<String> {
+    fn arguments(&self, when: When, state: &PoolConfig, workdir: &Path) -> Vec<String> {
         let mut arguments = vec![format!("--volname={}", self.volume)];
         let started = state.volumes.values().filter(|volume| volume.state == VolumeState::Started).count();
         let word = |is: bool| if is { "yes" } else { "no" };
@@ -92,7 +92,7 @@ impl Event {
 
 /// Runs this node's scripts, one after the other. A failure is logged and stops neither the other scripts nor the
 /// change.
-pub(crate) async fn run(paths: &Paths, state: &State, event: &Event, when: When) {
+pub(crate) async fn run(paths: &Paths, state: &PoolConfig, event: &Event, when: When) {
     let step = if when == When::Pre { "pre" } else { "post" };
     let dirs = paths.admins_dirs().map(|dir| dir.join("hooks/1").join(event.operation.name()).join(step));
     for script in dirs.flat_map(|dir| scripts(&dir)) {
@@ -137,9 +137,9 @@ pub(crate) fn describe(paths: &Paths, volume: &Volume) {
 /// GlusterFS's own file of a volume (`glusterd-store.c`), without what only its daemon needs.
 fn info(volume: &Volume) -> String {
     let (kind, replica, arbiter, disperse, redundancy) = match volume.layout {
-        Layout::Distribute => (0, 1, 0, 0, 0),
-        Layout::Replicate { replica, arbiter } => (2, replica, arbiter, 0, 0),
-        Layout::Disperse { data, redundancy } => (4, 1, 0, data + redundancy, redundancy),
+        VolumeLayout::Distribute => (0, 1, 0, 0, 0),
+        VolumeLayout::Replicate { replica, arbiter } => (2, replica, arbiter, 0, 0),
+        VolumeLayout::Disperse { data, redundancy } => (4, 1, 0, data + redundancy, redundancy),
     };
     let status = match volume.state {
         VolumeState::Created => 0,
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn scripts_are_told_what_glusterfs_tells() {
-        let state = State::default();
+        let state = PoolConfig::default();
         let words = |operation, when| event(operation).arguments(when, &state, Path::new("/d")).join(" ");
         let start = "--volname=v --first=yes --version=1 --volume-op=start --gd-workdir=/d";
         assert_eq!(words(Operation::Start, When::Pre), start);
@@ -199,7 +199,7 @@ mod tests {
             std::fs::write(hooks.join(name), script).expect("writes");
             std::fs::set_permissions(hooks.join(name), std::fs::Permissions::from_mode(mode)).expect("changes");
         }
-        run(&paths, &State::default(), &event(Operation::Stop), When::Post).await;
+        run(&paths, &PoolConfig::default(), &event(Operation::Stop), When::Post).await;
         let told = std::fs::read_to_string(&log).expect("they ran");
         assert_eq!(told, "S10a.sh --volname=v --last=yes\nS20b --volname=v --last=yes\n");
     }

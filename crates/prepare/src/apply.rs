@@ -17,16 +17,16 @@ const DEVICE_WAIT: Duration = Duration::from_secs(20);
 /// A step that failed; those before it are done.
 #[derive(Debug, thiserror::Error)]
 #[error("step failed: {step}\n{message}\nWhat was done so far stays; the same command continues from here")]
-pub struct Error {
+pub struct StepError {
     pub step: Step,
     pub message: String,
 }
 
 /// Performs the steps in order. Calls `begins` before each step.
-pub fn apply(steps: &[Step], begins: &mut dyn FnMut(&Step)) -> Result<(), Error> {
+pub fn apply(steps: &[Step], begins: &mut dyn FnMut(&Step)) -> Result<(), StepError> {
     for step in steps {
         begins(step);
-        perform(step).map_err(|message| Error { step: step.clone(), message })?;
+        perform(step).map_err(|message| StepError { step: step.clone(), message })?;
     }
     Ok(())
 }

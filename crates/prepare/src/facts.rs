@@ -56,7 +56,7 @@ pub struct Lvm {
 
 /// What is at the mount point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Place {
+pub enum MountPointState {
     #[default]
     Missing,
     EmptyFolder,
@@ -131,7 +131,7 @@ pub struct Facts {
     pub disk: Disk,
     pub lvm: Lvm,
     /// What is at the mount point, below anything mounted there.
-    pub place: Place,
+    pub place: MountPointState,
     /// The device mounted at the mount point, if one is.
     pub mounted_there: Option<PathBuf>,
     /// The brick's folder exists.

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::LOGICAL_VOLUME;
-use crate::facts::{Facts, Node, Place, Tool};
+use crate::facts::{Facts, MountPointState, Node, Tool};
 use crate::fstab;
-use crate::recognise::{Found, Made, Stage, recognise};
+use crate::recognise::{DeviceContents, Made, Stage, recognise};
 use crate::refusal::Refusal;
 use crate::request::Request;
 use crate::step::{Step, first_partition, fstab_line};
@@ -41,11 +41,11 @@ pub fn plan(request: &Request, facts: &Facts, uuid: &str) -> Result<Plan, Refusa
     let mut destroys = Vec::new();
     let mut table = facts.fstab.clone();
     let stage = match recognise(request, facts) {
-        Found::Ours(stage) => stage,
-        Found::Inactive => {
+        DeviceContents::Ours(stage) => stage,
+        DeviceContents::Inactive => {
             return Err(Refusal::VolumeInactive(format!("{}/{LOGICAL_VOLUME}", request.volume_group())));
         }
-        Found::Foreign => {
+        DeviceContents::Foreign => {
             destroys = holdings(facts);
             clear(request, facts, &mut steps)?;
             table = drop_stale_lines(request, facts, &mut steps);
@@ -213,7 +213,7 @@ fn attach(request: &Request, facts: &Facts, table: &str, made: &Made, steps: &mu
     let mounted = made.mounts.contains(at);
     if !mounted {
         check_mount_point(request, facts, steps)?;
-        if facts.place == Place::Missing {
+        if facts.place == MountPointState::Missing {
             steps.push(Step::MakeFolder { path: at.clone() });
         }
     }
@@ -239,9 +239,9 @@ fn check_mount_point(request: &Request, facts: &Facts, steps: &[Step]) -> Result
         return if freed { Ok(()) } else { Err(Refusal::MountPointTaken { at, of: of.clone() }) };
     }
     match facts.place {
-        Place::FullFolder if !request.force => Err(Refusal::MountPointFull(at)),
-        Place::NotFolder => Err(Refusal::MountPointNoFolder(at)),
-        Place::FullFolder | Place::EmptyFolder | Place::Missing => Ok(()),
+        MountPointState::FullFolder if !request.force => Err(Refusal::MountPointFull(at)),
+        MountPointState::NotFolder => Err(Refusal::MountPointNoFolder(at)),
+        MountPointState::FullFolder | MountPointState::EmptyFolder | MountPointState::Missing => Ok(()),
     }
 }
 

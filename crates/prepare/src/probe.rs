@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 
 use crate::LOGICAL_VOLUME;
-use crate::facts::{Disk, Facts, Lvm, Node, Place, Signature, Tool};
+use crate::facts::{Disk, Facts, Lvm, MountPointState, Node, Signature, Tool};
 use crate::program::{find, program};
 use crate::request::Request;
 
 /// Why the machine could not be looked at.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum ProbeError {
     #[error("{}: {error}", path.display())]
     Read { path: PathBuf, error: io::Error },
     #[error("{} is not a block device", .0.display())]
@@ -29,7 +29,7 @@ pub enum Error {
 const HOLDERS_DEPTH_MAX: u32 = 8;
 
 /// Everything a plan depends on.
-pub fn probe(request: &Request) -> Result<Facts, Error> {
+pub fn probe(request: &Request) -> Result<Facts, ProbeError> {
     let machine = Machine::read()?;
     let disk = machine.disk(&request.device)?;
     let tools = tools();
@@ -40,7 +40,7 @@ pub fn probe(request: &Request) -> Result<Facts, Error> {
     let fstab = match fs::read_to_string(&request.fstab) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(Error::Read { path: request.fstab.clone(), error }),
+        Err(error) => return Err(ProbeError::Read { path: request.fstab.clone(), error }),
     };
     // The same test as sd_booted(3).
     let systemd = Path::new("/run/systemd/system").is_dir();
@@ -61,7 +61,7 @@ struct Machine {
 }
 
 impl Machine {
-    fn read() -> Result<Self, Error> {
+    fn read() -> Result<Self, ProbeError> {
         let mounts = read("/proc/self/mountinfo")?.lines().filter_map(mounted).collect();
         let swaps = read("/proc/swaps").unwrap_or_default();
         let swaps = swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next());
@@ -76,8 +76,8 @@ impl Machine {
         Some(PathBuf::from(&found.source))
     }
 
-    fn disk(&self, device: &Path) -> Result<Disk, Error> {
-        let path = fs::canonicalize(device).map_err(|error| Error::Read { path: device.to_owned(), error })?;
+    fn disk(&self, device: &Path) -> Result<Disk, ProbeError> {
+        let path = fs::canonicalize(device).map_err(|error| ProbeError::Read { path: device.to_owned(), error })?;
         let sysfs = sysfs(&path)?;
         let mut disk = Disk {
             node: self.node(&path, &sysfs, 0)?,
@@ -99,7 +99,7 @@ impl Machine {
         Ok(disk)
     }
 
-    fn node(&self, path: &Path, sysfs: &Path, depth: u32) -> Result<Node, Error> {
+    fn node(&self, path: &Path, sysfs: &Path, depth: u32) -> Result<Node, ProbeError> {
         let id = read(sysfs.join("dev"))?;
         let id = id.trim();
         let mounts: Vec<PathBuf> =
@@ -129,19 +129,22 @@ impl Machine {
     }
 }
 
-fn read(path: impl AsRef<Path>) -> Result<String, Error> {
+fn read(path: impl AsRef<Path>) -> Result<String, ProbeError> {
     let path = path.as_ref();
     // Mount points of others may have names that are no UTF-8.
-    let bytes = fs::read(path).map_err(|error| Error::Read { path: path.to_owned(), error })?;
+    let bytes = fs::read(path).map_err(|error| ProbeError::Read { path: path.to_owned(), error })?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn number(path: &Path) -> Result<u64, Error> {
-    read(path)?.trim().parse().map_err(|error| Error::Read { path: path.to_owned(), error: io::Error::other(error) })
+fn number(path: &Path) -> Result<u64, ProbeError> {
+    read(path)?
+        .trim()
+        .parse()
+        .map_err(|error| ProbeError::Read { path: path.to_owned(), error: io::Error::other(error) })
 }
 
-fn names(folder: &Path) -> Result<Vec<String>, Error> {
-    let unreadable = |error| Error::Read { path: folder.to_owned(), error };
+fn names(folder: &Path) -> Result<Vec<String>, ProbeError> {
+    let unreadable = |error| ProbeError::Read { path: folder.to_owned(), error };
     fs::read_dir(folder)
         .map_err(unreadable)?
         .map(|entry| entry.map(|entry| entry.file_name().to_string_lossy().into_owned()).map_err(unreadable))
@@ -149,11 +152,11 @@ fn names(folder: &Path) -> Result<Vec<String>, Error> {
 }
 
 /// The device's folder in sysfs, by its number: names below /dev may be links.
-fn sysfs(path: &Path) -> Result<PathBuf, Error> {
-    let unreadable = |error: io::Error| Error::Read { path: path.to_owned(), error };
+fn sysfs(path: &Path) -> Result<PathBuf, ProbeError> {
+    let unreadable = |error: io::Error| ProbeError::Read { path: path.to_owned(), error };
     let found = rustix::fs::stat(path).map_err(|error| unreadable(error.into()))?;
     if rustix::fs::FileType::from_raw_mode(found.st_mode) != rustix::fs::FileType::BlockDevice {
-        return Err(Error::NoBlockDevice(path.to_owned()));
+        return Err(ProbeError::NoBlockDevice(path.to_owned()));
     }
     let (major, minor) = (rustix::fs::major(found.st_rdev), rustix::fs::minor(found.st_rdev));
     fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).map_err(unreadable)
@@ -194,28 +197,28 @@ fn unescape(text: &str) -> String {
     out + rest
 }
 
-fn place(path: &Path) -> Place {
+fn place(path: &Path) -> MountPointState {
     match fs::read_dir(path) {
         Ok(mut entries) => match entries.next() {
-            Some(_) => Place::FullFolder,
-            None => Place::EmptyFolder,
+            Some(_) => MountPointState::FullFolder,
+            None => MountPointState::EmptyFolder,
         },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Place::Missing,
-        Err(_) => Place::NotFolder,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => MountPointState::Missing,
+        Err(_) => MountPointState::NotFolder,
     }
 }
 
 /// What a program printed. `quiet`: the exit code that means "nothing found".
-fn ask(name: &'static str, package: &'static str, words: &[&str], quiet: Option<i32>) -> Result<String, Error> {
+fn ask(name: &'static str, package: &'static str, words: &[&str], quiet: Option<i32>) -> Result<String, ProbeError> {
     let started = program(name).args(words).output();
-    let output = started.map_err(|error| Error::Start { program: name, package, error })?;
+    let output = started.map_err(|error| ProbeError::Start { program: name, package, error })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     if quiet.is_some() && output.status.code() == quiet {
         return Ok(String::new());
     }
-    Err(Error::Tool { program: name, message: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
+    Err(ProbeError::Tool { program: name, message: String::from_utf8_lossy(&output.stderr).trim().to_owned() })
 }
 
 #[derive(serde::Deserialize)]
@@ -231,24 +234,24 @@ struct WipefsSignature {
     uuid: Option<String>,
 }
 
-fn signatures(path: &Path) -> Result<Vec<Signature>, Error> {
+fn signatures(path: &Path) -> Result<Vec<Signature>, ProbeError> {
     let text = ask("wipefs", "util-linux", &["--no-act", "--json", &path.to_string_lossy()], None)?;
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
     let answer: WipefsAnswer = serde_json::from_str(&text)
-        .map_err(|error| Error::Tool { program: "wipefs", message: format!("{error} in {text:?}") })?;
+        .map_err(|error| ProbeError::Tool { program: "wipefs", message: format!("{error} in {text:?}") })?;
     let plain = |found: WipefsSignature| Signature { kind: found.kind, label: found.label, uuid: found.uuid };
     Ok(answer.signatures.into_iter().map(plain).collect())
 }
 
 /// The partition's name in its table. blkid exits with 2 when it finds nothing and 8 when it finds too much.
-fn partition_label(path: &Path) -> Result<Option<String>, Error> {
+fn partition_label(path: &Path) -> Result<Option<String>, ProbeError> {
     let path = path.to_string_lossy();
     let words = ["--probe", "--match-tag", "PART_ENTRY_NAME", "--output", "value", &path];
     match ask("blkid", "util-linux", &words, Some(2)) {
         Ok(text) => Ok(Some(text.trim().to_owned()).filter(|text| !text.is_empty())),
-        Err(Error::Tool { .. }) => Ok(None),
+        Err(ProbeError::Tool { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -257,7 +260,7 @@ fn tools() -> BTreeSet<Tool> {
     Tool::ALL.into_iter().filter(|tool| find(tool.program()).is_some()).collect()
 }
 
-fn lvm(request: &Request, disk: &Disk, tools: &BTreeSet<Tool>, machine: &Machine) -> Result<Lvm, Error> {
+fn lvm(request: &Request, disk: &Disk, tools: &BTreeSet<Tool>, machine: &Machine) -> Result<Lvm, ProbeError> {
     let mut lvm = Lvm::default();
     let nodes = [&disk.node].into_iter().chain(&disk.partitions);
     let member = nodes.flat_map(|node| &node.signatures).any(|found| found.kind == "LVM2_member");
@@ -304,6 +307,6 @@ mod tests {
 
     #[test]
     fn a_file_is_no_block_device() {
-        assert!(matches!(sysfs(Path::new("/etc/passwd")), Err(Error::NoBlockDevice(_))));
+        assert!(matches!(sysfs(Path::new("/etc/passwd")), Err(ProbeError::NoBlockDevice(_))));
     }
 }

@@ -34,7 +34,7 @@ pub struct Made {
 
 /// What the device holds, compared with the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum DeviceContents {
     /// The device has no known signature, or holds what an earlier run for the same request made.
     Ours(Stage),
     /// The brick's logical volume exists but is not active.
@@ -44,58 +44,58 @@ pub enum Found {
 }
 
 /// Judges the device.
-pub fn recognise(request: &Request, facts: &Facts) -> Found {
+pub fn recognise(request: &Request, facts: &Facts) -> DeviceContents {
     let disk = &facts.disk;
     if disk.used_as_it_is {
         return content(request, facts, &disk.node);
     }
     if disk.node.signatures.is_empty() && disk.partitions.is_empty() {
-        return Found::Ours(Stage::Disk);
+        return DeviceContents::Ours(Stage::Disk);
     }
     let only_table = disk.node.signatures.iter().all(|found| matches!(found.kind.as_str(), "gpt" | "PMBR"));
     match disk.partitions.as_slice() {
         [only] if only_table && only.partition_label.as_deref() == Some(LABEL) => content(request, facts, only),
-        _ => Found::Foreign,
+        _ => DeviceContents::Foreign,
     }
 }
 
 /// Judges what is on the partition.
-fn content(request: &Request, facts: &Facts, partition: &Node) -> Found {
+fn content(request: &Request, facts: &Facts, partition: &Node) -> DeviceContents {
     if partition.signatures.is_empty() && partition.holders.is_empty() {
-        return Found::Ours(Stage::Partition(partition.path.clone()));
+        return DeviceContents::Ours(Stage::Partition(partition.path.clone()));
     }
     if request.lvm.is_none() {
         return file_system(request, partition);
     }
     let physical = facts.lvm.physical.iter().find(|(path, _)| *path == partition.path);
     match (kinds(partition).as_slice(), physical) {
-        (["LVM2_member"], Some((_, None))) => Found::Ours(Stage::Physical(partition.path.clone())),
+        (["LVM2_member"], Some((_, None))) => DeviceContents::Ours(Stage::Physical(partition.path.clone())),
         (["LVM2_member"], Some((_, Some(group)))) if *group == request.volume_group() => logical(request, facts),
-        _ => Found::Foreign,
+        _ => DeviceContents::Foreign,
     }
 }
 
-fn logical(request: &Request, facts: &Facts) -> Found {
+fn logical(request: &Request, facts: &Facts) -> DeviceContents {
     match (facts.lvm.logical.as_slice(), &facts.lvm.logical_node) {
-        ([], _) => Found::Ours(Stage::Group),
-        (volumes, _) if !volumes.iter().any(|name| name == LOGICAL_VOLUME) => Found::Foreign,
-        (_, None) => Found::Inactive,
-        (_, Some(node)) if node.signatures.is_empty() => Found::Ours(Stage::Bare(node.path.clone())),
+        ([], _) => DeviceContents::Ours(Stage::Group),
+        (volumes, _) if !volumes.iter().any(|name| name == LOGICAL_VOLUME) => DeviceContents::Foreign,
+        (_, None) => DeviceContents::Inactive,
+        (_, Some(node)) if node.signatures.is_empty() => DeviceContents::Ours(Stage::Bare(node.path.clone())),
         (_, Some(node)) => file_system(request, node),
     }
 }
 
-fn file_system(request: &Request, node: &Node) -> Found {
+fn file_system(request: &Request, node: &Node) -> DeviceContents {
     match node.signatures.as_slice() {
         [only] if only.kind == request.file_system.name() && only.label.as_deref() == Some(LABEL) => match &only.uuid {
-            Some(uuid) => Found::Ours(Stage::Made(Made {
+            Some(uuid) => DeviceContents::Ours(Stage::Made(Made {
                 device: node.path.clone(),
                 uuid: uuid.clone(),
                 mounts: node.mounts.clone(),
             })),
-            None => Found::Foreign,
+            None => DeviceContents::Foreign,
         },
-        _ => Found::Foreign,
+        _ => DeviceContents::Foreign,
     }
 }
 

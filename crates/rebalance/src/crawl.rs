@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_api::rebalance::{Control, Mode, Progress, State};
+use mortar_api::rebalance::{Control, Mode, Progress, RebalanceState};
 use mortar_logic::distribute::layout::COMMIT_INVALID;
-use mortar_logic::pace::throttle::{Level, Limits, Throttle};
+use mortar_logic::pace::throttle::{Level, PaceLimits, Throttle};
 use mortar_logic::rebalance::checkpoint::{Checkpoint, Directory};
 use mortar_logic::rebalance::pending::{Ended, Pending, Visit};
 use mortar_types::fop::Lookup;
@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use super::orders::Orders;
 use super::owners::Owners;
-use super::saved::{Place, Saved};
+use super::saved::{CheckpointStore, Saved};
 use super::tally::Tally;
 use super::{Mover, Volume, visit};
 
@@ -48,7 +48,7 @@ pub struct Job {
     pub path: Option<String>,
     /// Only count what would move, and change nothing.
     pub dry_run: bool,
-    pub checkpoint: Arc<dyn Place>,
+    pub checkpoint: Arc<dyn CheckpointStore>,
     /// `cluster.rebal-throttle`.
     pub level: Level,
 }
@@ -64,12 +64,12 @@ impl Job {
 
 /// Controls a job (pause, resume, stop) and reports its progress. Exists before the job can begin.
 #[derive(Debug)]
-pub struct Desk {
+pub struct JobControl {
     pub(super) orders: Orders,
     pub(super) tally: Arc<Tally>,
 }
 
-impl Desk {
+impl JobControl {
     pub fn new(mode: Mode, dry_run: bool) -> Arc<Self> {
         Arc::new(Self { orders: Orders::default(), tally: Arc::new(Tally::new(mode, dry_run)) })
     }
@@ -82,8 +82,8 @@ impl Desk {
     pub fn order(&self, control: Control) {
         self.orders.give(control);
         match (self.orders.is_paused(), self.tally.progress().state) {
-            (true, State::InProgress) => self.tally.set_state(State::Paused),
-            (false, State::Paused) => self.tally.set_state(State::InProgress),
+            (true, RebalanceState::InProgress) => self.tally.set_state(RebalanceState::Paused),
+            (false, RebalanceState::Paused) => self.tally.set_state(RebalanceState::InProgress),
             _ => {}
         }
     }
@@ -92,7 +92,7 @@ impl Desk {
 pub(super) struct Crawl {
     pub(super) job: Job,
     pub(super) volume: Volume,
-    pub(super) desk: Arc<Desk>,
+    pub(super) desk: Arc<JobControl>,
     pub(super) owners: Owners,
     pub(super) slots: Arc<Slots>,
     pub(super) pending: Mutex<Pending>,
@@ -104,8 +104,8 @@ pub(super) struct Crawl {
 }
 
 /// Does the job, or the rest of it, until it is done or stopped. Its state is final then.
-pub async fn run(job: Job, volume: Volume, desk: Arc<Desk>) {
-    let throttle = Throttle::new(job.level, Limits::REBALANCE);
+pub async fn run(job: Job, volume: Volume, desk: Arc<JobControl>) {
+    let throttle = Throttle::new(job.level, PaceLimits::REBALANCE);
     let slots = Slots::unthrottled();
     let bricks = volume.subvolumes.iter().flat_map(|(_, subvolume)| subvolume.bricks()).cloned().collect();
     let mut probe = Probe::new(Mover::new().ctx, bricks, throttle, Arc::clone(&slots));
@@ -154,22 +154,22 @@ impl Crawl {
         orders.go().await.then_some(slot)
     }
 
-    async fn work(self: &Arc<Self>) -> State {
+    async fn work(self: &Arc<Self>) -> RebalanceState {
         let tally = &self.desk.tally;
         if let Some(checkpoint) = self.saved.load(&self.name()).await {
             let done = checkpoint.counters.directories_done;
             let state = checkpoint.counters.state;
-            tally.restore(Progress { state: State::InProgress, ..checkpoint.counters });
+            tally.restore(Progress { state: RebalanceState::InProgress, ..checkpoint.counters });
             *self.pending.lock() = Pending::new(checkpoint.pending, done);
             self.resumed.store(true, Ordering::Relaxed);
-            if state == State::Completed {
+            if state == RebalanceState::Completed {
                 return state;
             }
             tracing::info!(left = self.pending.lock().known() - done, "going on");
         }
-        tally.set_state(State::InProgress);
+        tally.set_state(RebalanceState::InProgress);
         if self.desk.orders.is_paused() {
-            tally.set_state(State::Paused);
+            tally.set_state(RebalanceState::Paused);
         }
         if !self.begin().await {
             return self.interrupted();
@@ -197,12 +197,12 @@ impl Crawl {
             }
         }
         tally.say(None);
-        State::Completed
+        RebalanceState::Completed
     }
 
     /// The final state of a job whose walk has ended early.
-    fn interrupted(&self) -> State {
-        if self.desk.orders.is_ended() { State::Stopped } else { State::Failed }
+    fn interrupted(&self) -> RebalanceState {
+        if self.desk.orders.is_ended() { RebalanceState::Stopped } else { RebalanceState::Failed }
     }
 
     fn name(&self) -> String {
@@ -355,7 +355,7 @@ impl Crawl {
             let checkpoint = self.checkpoint();
             let wait = match checkpoint.counters.state {
                 // Do not overwrite the checkpoint of an earlier run before it has been read.
-                State::NotStarted => LOOK,
+                RebalanceState::NotStarted => LOOK,
                 _ => self.saved.store(checkpoint).await,
             };
             tokio::time::sleep(wait).await;

@@ -34,7 +34,7 @@ use mortar_types::fop::Unlink;
 use mortar_types::{Context, Dict, Errno, Fop, FopKind, Fops, Gfid, LkOwner, Outcome, Pid, SubvolId, SubvolMap};
 use mortar_volume::graph::Graph;
 
-pub use saved::{CheckpointFile, Place};
+pub use saved::{CheckpointFile, CheckpointStore};
 
 /// A subvolume of distribute, as the mover uses it.
 #[derive(Clone)]

@@ -21,7 +21,7 @@ pub(super) const XATTR_MODE: &str = "trusted.mortar.migrate-mode";
 pub(super) const CONTENT_BYTES_MAX: u64 = 64 * 1024;
 
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Look {
+pub(super) struct FileState {
     pub(super) stat: Iatt,
     /// The xattrs that move with the file, ACLs included. Those that describe only this copy are left out.
     pub(super) xattrs: BTreeMap<String, Bytes>,
@@ -37,7 +37,7 @@ pub(super) struct Look {
     saved_mode: Option<u32>,
 }
 
-impl Look {
+impl FileState {
     pub(super) const fn phase(&self) -> Phase {
         match linkto::phase(&self.stat) {
             Phase::Copying | Phase::Moved if self.points_to.is_none() => Phase::Resting,
@@ -95,13 +95,18 @@ impl Look {
 
 impl Mover {
     /// The file by its name; `None` when the name is not there or leads elsewhere.
-    pub(super) async fn look(&self, file: &File, at: &Subvolume, content: bool) -> Result<Option<Look>, Error> {
+    pub(super) async fn look(&self, file: &File, at: &Subvolume, content: bool) -> Result<Option<FileState>, Error> {
         let look = self.look_at_name(file, at, content).await?;
         Ok(look.filter(|look| look.stat.gfid == file.gfid))
     }
 
     /// Looks up the file's name, whichever inode it leads to. `None` if the name does not exist.
-    pub(super) async fn look_at_name(&self, file: &File, at: &Subvolume, content: bool) -> Result<Option<Look>, Error> {
+    pub(super) async fn look_at_name(
+        &self,
+        file: &File,
+        at: &Subvolume,
+        content: bool,
+    ) -> Result<Option<FileState>, Error> {
         let mut xdata = questions();
         if content {
             xdata.set(keys::CONTENT, Value::Uint(CONTENT_BYTES_MAX));
@@ -111,14 +116,14 @@ impl Mover {
     }
 
     /// Looks up the inode by gfid. `None` if the subvolume lacks it.
-    pub(super) async fn look_at_inode(&self, gfid: Gfid, at: &Subvolume) -> Result<Option<Look>, Error> {
+    pub(super) async fn look_at_inode(&self, gfid: Gfid, at: &Subvolume) -> Result<Option<FileState>, Error> {
         let xdata = Some(questions());
         self.look_up(Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata }, at).await
     }
 
     /// Takes all of the file's locks without waiting and looks at it, in one message to each of our own bricks. `None`: not all
     /// were granted, or a copy may have missed something; some locks may be held then.
-    pub(super) async fn lock_and_look(&self, file: &File, at: &WriterLock) -> Option<Look> {
+    pub(super) async fn lock_and_look(&self, file: &File, at: &WriterLock) -> Option<FileState> {
         // One brick's contents are enough. Never read the third brick of a set: it may be an arbiter, which has none.
         let reader = usize::from(file.gfid.0[15]) % at.bricks.len().clamp(1, 2);
         let calls = at.bricks.iter().enumerate().map(|(number, brick)| {
@@ -134,12 +139,13 @@ impl Mover {
         if !replies.iter().all(is_sound) {
             return None;
         }
-        let mut looks: Vec<Look> = replies.iter().map(|reply| interpret(reply.stat, reply.xdata.as_ref())).collect();
+        let mut looks: Vec<FileState> =
+            replies.iter().map(|reply| interpret(reply.stat, reply.xdata.as_ref())).collect();
         let is_locked = looks.iter().any(|look| look.is_locked);
-        Some(Look { is_locked, ..looks.swap_remove(reader) })
+        Some(FileState { is_locked, ..looks.swap_remove(reader) })
     }
 
-    async fn look_up(&self, request: Lookup, at: &Subvolume) -> Result<Option<Look>, Error> {
+    async fn look_up(&self, request: Lookup, at: &Subvolume) -> Result<Option<FileState>, Error> {
         let reply = self.find(at, request).await?;
         Ok(reply.map(|reply| interpret(reply.stat, reply.xdata.as_ref())))
     }
@@ -158,9 +164,9 @@ fn questions() -> Dict {
         .with(keys::XATTR_DHT_LINKTO, Value::Uint(256))
 }
 
-/// Builds a [`Look`] from the attributes and xdata of a reply.
-pub(super) fn interpret(stat: Iatt, xdata: Option<&Dict>) -> Look {
-    let mut look = Look {
+/// Builds a [`FileState`] from the attributes and xdata of a reply.
+pub(super) fn interpret(stat: Iatt, xdata: Option<&Dict>) -> FileState {
+    let mut look = FileState {
         stat,
         xattrs: BTreeMap::new(),
         content: None,

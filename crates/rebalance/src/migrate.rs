@@ -37,7 +37,7 @@ use tokio::time::Instant;
 
 pub use super::Migration;
 use super::copy::Copies;
-use super::look::{Look, is_acl};
+use super::look::{FileState, is_acl};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{Error, File, Moved, Mover, Subvolume, links, quick};
 
@@ -193,7 +193,7 @@ impl<'a> Move<'a> {
     }
 
     /// Makes the link file at the target, and sets the source's link xattr.
-    async fn make_both(&mut self, look: &Look) -> Result<(), Error> {
+    async fn make_both(&mut self, look: &FileState) -> Result<(), Error> {
         // Make the target first if the file's own mode has the marks: the link xattr alone would then say that the file
         // is being copied, to a target that does not exist yet.
         if look.mode() & COPYING_MARKS == COPYING_MARKS || !self.others.is_empty() {
@@ -214,7 +214,7 @@ impl<'a> Move<'a> {
     }
 
     /// Makes an empty link file at the target that points to the source.
-    async fn make(&mut self, look: &Look) -> Result<(), Error> {
+    async fn make(&mut self, look: &FileState) -> Result<(), Error> {
         let file = self.file();
         let mut xdata = internal()
             .with(keys::GFID_REQ, Value::Gfid(file.gfid))
@@ -237,7 +237,7 @@ impl<'a> Move<'a> {
     }
 
     /// Reuses a name that already exists at the target. Fails unless it is a link file of this file.
-    async fn take_over(&self, look: &Look) -> Result<(), Error> {
+    async fn take_over(&self, look: &FileState) -> Result<(), Error> {
         let (mover, target) = (self.mover, self.target());
         let subvolume = || target.name().to_owned();
         let there = match mover.look_at_name(self.file(), target, false).await? {
@@ -266,7 +266,7 @@ impl<'a> Move<'a> {
         self.set_xattrs(target, dict).await
     }
 
-    async fn mark_and_copy(&mut self, look: Look) -> Result<Moved, Failed> {
+    async fn mark_and_copy(&mut self, look: FileState) -> Result<Moved, Failed> {
         // The lookup has returned the whole content, and it is still current if writers are stopped.
         let whole = look.content.clone().filter(|_| self.stopped && !look.has_holes());
         let look = match whole {
@@ -283,7 +283,7 @@ impl<'a> Move<'a> {
     }
 
     /// Copies contents and xattrs to the target, while concurrently marking the source and looking it up again.
-    async fn copy_small(&self, look: Look, content: &Bytes) -> Result<Look, Error> {
+    async fn copy_small(&self, look: FileState, content: &Bytes) -> Result<FileState, Error> {
         let copied = async {
             self.copies().put(content).await?;
             self.set_xattrs(self.target(), plain_xattrs(&look.xattrs)).await?;
@@ -300,7 +300,7 @@ impl<'a> Move<'a> {
     }
 
     /// Phase 1: from here on clients repeat at the target what they change at the source, which points there.
-    async fn mark(&self, look: &Look) -> Result<(), Error> {
+    async fn mark(&self, look: &FileState) -> Result<(), Error> {
         let mut mode = look.mode();
         let mut expected = look.stat.mode & 0o7777;
         loop {
@@ -318,7 +318,7 @@ impl<'a> Move<'a> {
     }
 
     /// Why the file must not move: it has POSIX locks, or names that would stay behind. `None` if it can move.
-    const fn stays(&self, look: &Look) -> Option<SkipReason> {
+    const fn stays(&self, look: &FileState) -> Option<SkipReason> {
         if look.is_locked {
             Some(SkipReason::Locked)
         } else if look.stat.nlink as usize != self.others.len() + 1 {
@@ -330,8 +330,8 @@ impl<'a> Move<'a> {
 
     /// Copies the contents while clients may write, until the copy is known to be complete. Writers are stopped on
     /// return, if the source has a lock for that.
-    async fn copy_and_check(&mut self) -> Result<Look, Error> {
-        let size_of = |look: &Look| look.stat.size;
+    async fn copy_and_check(&mut self) -> Result<FileState, Error> {
+        let size_of = |look: &FileState| look.stat.size;
         let mut before = self.look_again().await?;
         self.let_write().await;
         self.copies().copy(size_of(&before), before.has_holes(), false).await?;
@@ -364,12 +364,12 @@ impl<'a> Move<'a> {
     }
 
     /// Syncs the target's complete contents, and copies the xattrs.
-    async fn seal(&self, look: Look) -> Result<Look, Error> {
+    async fn seal(&self, look: FileState) -> Result<FileState, Error> {
         self.sync().await?;
         self.dress(look, BTreeMap::new()).await
     }
 
-    async fn look_again(&self) -> Result<Look, Error> {
+    async fn look_again(&self) -> Result<FileState, Error> {
         let look = self.mover.look(self.file(), self.source(), false).await?;
         let look = look.ok_or_else(|| lock_error(self.source(), Errno::ENOENT))?;
         match self.stays(&look) {
@@ -382,7 +382,7 @@ impl<'a> Move<'a> {
     /// Copies the xattrs to the target, and repeats that if they change meanwhile. ACLs wait for the flip: they would
     /// change the mode by which clients recognise a link file. `set`: the xattrs that the target has already. Returns
     /// the last lookup of the source, whose xattrs the target now has.
-    async fn dress(&self, look: Look, mut set: BTreeMap<String, Bytes>) -> Result<Look, Error> {
+    async fn dress(&self, look: FileState, mut set: BTreeMap<String, Bytes>) -> Result<FileState, Error> {
         let mut wanted = look;
         for _ in 0..PASSES_MAX {
             for gone in set.keys().filter(|key| !is_acl(key) && !wanted.xattrs.contains_key(*key)) {
@@ -400,7 +400,7 @@ impl<'a> Move<'a> {
     }
 
     /// Makes the target the real file, by giving it the file's mode, owner and times.
-    async fn flip(&self, look: &Look) -> Result<(), Failed> {
+    async fn flip(&self, look: &FileState) -> Result<(), Failed> {
         let stat = Iatt { mode: look.mode(), ..look.stat };
         let Err(error) = self.flip_to(&stat).await else { return Ok(()) };
         // The request may have succeeded on the brick despite the error.
@@ -422,7 +422,7 @@ impl<'a> Move<'a> {
     }
 
     /// Everything after the flip; can be repeated. `there`: the xattrs that the target has.
-    async fn finish(&mut self, look: &Look, there: &BTreeMap<String, Bytes>) -> Result<(), Error> {
+    async fn finish(&mut self, look: &FileState, there: &BTreeMap<String, Bytes>) -> Result<(), Error> {
         let mut acls = Dict::new();
         for (key, value) in look.xattrs.iter().filter(|(key, _)| is_acl(key) && !there.contains_key(*key)) {
             acls.set(key.clone(), Value::Ptr(value.clone()));
@@ -474,11 +474,11 @@ impl<'a> Move<'a> {
 
     /// Turns the source into a link file. If clients have changed its attributes since they were copied, copies them
     /// again.
-    async fn leave(&self, look: &Look) -> Result<(), Error> {
+    async fn leave(&self, look: &FileState) -> Result<(), Error> {
         let stat = Iatt { mode: linkto::MODE, ..Iatt::default() };
         let request = Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata: None };
         let last = look.with_stat(self.mover.must(self.source(), request).await?.pre);
-        let facts = |look: &Look| (look.mode(), look.stat.uid, look.stat.gid, look.stat.atime, look.stat.mtime);
+        let facts = |look: &FileState| (look.mode(), look.stat.uid, look.stat.gid, look.stat.atime, look.stat.mtime);
         if last.is_link() || facts(&last) == facts(look) {
             return Ok(());
         }

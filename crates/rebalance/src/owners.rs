@@ -19,11 +19,11 @@ const AGE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Owners {
     node: Uuid,
-    known: Mutex<Option<Known>>,
+    known: Mutex<Option<BrickOwners>>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct BrickOwners {
     at: Instant,
     /// Whether each brick was up when the nodes were asked for.
     up: Vec<bool>,
@@ -68,7 +68,7 @@ impl Owners {
         }
         let asked = subvolumes.iter().map(|(_, subvolume)| join_all(subvolume.bricks().map(node_of)));
         let nodes = Arc::new(SubvolMap::from(join_all(asked).await));
-        *self.known.lock() = Some(Known { at: Instant::now(), up, nodes: Arc::clone(&nodes) });
+        *self.known.lock() = Some(BrickOwners { at: Instant::now(), up, nodes: Arc::clone(&nodes) });
         Share { node: self.node, nodes }
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
 use super::Volume;
-use super::crawl::{self, Desk, Job};
+use super::crawl::{self, Job, JobControl};
 use super::saved::CheckpointFile;
 
 /// The node's daemon may still be starting: how long until it is asked again for a volfile.
@@ -34,7 +34,7 @@ const LAST_REPLY: Duration = Duration::from_millis(50);
 /// The command line of `mortar rebalance`.
 #[derive(Clone, Debug)]
 pub struct Options {
-    pub role: role::Options,
+    pub role: role::RoleOptions,
     pub volume: String,
     pub mode: Mode,
     pub task: Uuid,
@@ -48,7 +48,7 @@ pub struct Options {
 /// the changed volume. Errors of the job are reported as its state.
 pub async fn run(options: Options) -> Result<(), role::Error> {
     let mut process = Process::begin(options.role.clone())?;
-    let desk = Desk::new(options.mode, options.dry_run);
+    let desk = JobControl::new(options.mode, options.dry_run);
     let told = Arc::new(Notify::new());
     process.answer(Arc::new(Answers { desk: Arc::clone(&desk), told: Arc::clone(&told) }))?;
     tracing::info!(volume = options.volume, mode = %options.mode, task = %options.task, "rebalance begins");
@@ -68,7 +68,7 @@ pub async fn run(options: Options) -> Result<(), role::Error> {
 }
 
 /// Runs the job. Returns when the job is stopped or the volume has changed; the process then ends.
-async fn work(options: Options, server: Endpoint, desk: Arc<Desk>) {
+async fn work(options: Options, server: Endpoint, desk: Arc<JobControl>) {
     let Some(volfiles) = volfile_server(&options, server.clone(), &desk).await else { return };
     let mut volfile = volfiles.volfile();
     let text = Arc::clone(&volfile.borrow_and_update());
@@ -96,8 +96,8 @@ async fn work(options: Options, server: Endpoint, desk: Arc<Desk>) {
 }
 
 /// Connects to the volfile server, retrying until it has the volfile. `None` if the job is stopped first.
-async fn volfile_server(options: &Options, server: Endpoint, desk: &Desk) -> Option<VolfileServer> {
-    let asked = getspec::Options::new(vec![server], format!("rebalance/{}", options.volume));
+async fn volfile_server(options: &Options, server: Endpoint, desk: &JobControl) -> Option<VolfileServer> {
+    let asked = getspec::GetspecOptions::new(vec![server], format!("rebalance/{}", options.volume));
     loop {
         match VolfileServer::connect(asked.clone()).await {
             Ok(server) => return Some(server),
@@ -140,7 +140,7 @@ async fn becomes_other(volfile: &mut watch::Receiver<Arc<str>>, text: &Arc<str>)
 
 /// Answers requests on the control socket.
 struct Answers {
-    desk: Arc<Desk>,
+    desk: Arc<JobControl>,
     told: Arc<Notify>,
 }
 

@@ -23,25 +23,25 @@ use mortar_types::{Dict, Fd, FileType, Iatt, Request, Value, keys};
 use mortar_wire::fop::Sequence;
 
 use super::lock::{Step, name_unlock};
-use super::look::{Look, is_acl};
+use super::look::{FileState, is_acl};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{File, Migration, Moved, Mover, Subvolume, WriterLock};
 
 struct Quick<'a> {
     mover: Mover,
     file: &'a File,
-    source: Place<'a>,
-    target: Place<'a>,
+    source: MortarSet<'a>,
+    target: MortarSet<'a>,
     overlap: Duration,
 }
 
 /// A replica set that consists of Mortar's bricks, all of them up.
-struct Place<'a> {
+struct MortarSet<'a> {
     subvolume: &'a Subvolume,
     writers: &'a WriterLock,
 }
 
-impl<'a> Place<'a> {
+impl<'a> MortarSet<'a> {
     fn new(subvolume: &'a Subvolume) -> Option<Self> {
         let writers = subvolume.writers.as_ref().filter(|_| subvolume.fops.compounds())?;
         Some(Self { subvolume, writers })
@@ -54,7 +54,7 @@ pub(super) async fn migrate(migration: Migration<'_>) -> Option<Moved> {
     if source == target || target != hashed {
         return None;
     }
-    let (source, target) = (Place::new(&subvolumes[source])?, Place::new(&subvolumes[target])?);
+    let (source, target) = (MortarSet::new(&subvolumes[source])?, MortarSet::new(&subvolumes[target])?);
     let quick = Quick { mover: Mover::new(), file, source, target, overlap };
     let moved = quick.run().await;
     if moved.is_none() {
@@ -65,7 +65,7 @@ pub(super) async fn migrate(migration: Migration<'_>) -> Option<Moved> {
 
 impl Quick<'_> {
     /// Takes all locks and looks up the file. `None` on any failure; some locks may be held then.
-    async fn lock_and_look(&self) -> Option<Look> {
+    async fn lock_and_look(&self) -> Option<FileState> {
         let (mover, file) = (&self.mover, self.file);
         let looked = mover.lock_and_look(file, self.source.writers);
         let (look, on_name) = tokio::join!(looked, mover.lock_name(file, self.target.subvolume));
@@ -95,7 +95,7 @@ impl Quick<'_> {
         Some(Moved::Moved(look.stat.size))
     }
 
-    async fn make(&self, look: &Look, content: Bytes) -> Option<()> {
+    async fn make(&self, look: &FileState, content: Bytes) -> Option<()> {
         let gfid = self.file.gfid;
         let mut after = Vec::with_capacity(4);
         if !content.is_empty() {
@@ -121,7 +121,7 @@ impl Quick<'_> {
         self.mover.must(self.target.subvolume, mknod).await.ok().map(drop)
     }
 
-    async fn mark(&self, look: &Look) -> Option<()> {
+    async fn mark(&self, look: &FileState) -> Option<()> {
         let (gfid, mode) = (self.file.gfid, look.mode());
         let dict = Some(pointer(self.target.subvolume, mode));
         let point = Setxattr { gfid, flags: 0, dict, xdata: Some(internal()) };
@@ -131,7 +131,7 @@ impl Quick<'_> {
         self.mover.must(self.source.subvolume, mark).await.ok().map(drop)
     }
 
-    async fn flip(&self, look: &Look) -> Option<()> {
+    async fn flip(&self, look: &FileState) -> Option<()> {
         let gfid = self.file.gfid;
         let mut after: Vec<Request> = Vec::with_capacity(5);
         let mut acls = Dict::new();
@@ -174,7 +174,7 @@ fn locked(sequence: Sequence) -> Dict {
 }
 
 /// The file's whole content. `None` if the file is not a small regular one without holes, locks, marks or hard links.
-fn content(look: &Look) -> Option<Bytes> {
+fn content(look: &FileState) -> Option<Bytes> {
     let is_plain = look.stat.file_type() == Some(FileType::Regular)
         && look.phase() == Phase::Resting
         && look.points_to.is_none()

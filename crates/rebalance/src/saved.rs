@@ -18,7 +18,7 @@ const RARER: u32 = 50;
 
 /// Where the text of a checkpoint is kept.
 #[async_trait]
-pub trait Place: Send + Sync + std::fmt::Debug {
+pub trait CheckpointStore: Send + Sync + std::fmt::Debug {
     /// Reads the checkpoint. Fails with `NotFound` if none has been stored yet.
     async fn read(&self) -> io::Result<Vec<u8>>;
 
@@ -37,7 +37,7 @@ impl CheckpointFile {
 }
 
 #[async_trait]
-impl Place for CheckpointFile {
+impl CheckpointStore for CheckpointFile {
     async fn read(&self) -> io::Result<Vec<u8>> {
         let path = Arc::clone(&self.0);
         tokio::task::spawn_blocking(move || std::fs::read(path)).await?
@@ -63,11 +63,11 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
 /// Loads and stores a job's checkpoint.
 #[derive(Clone, Debug)]
 pub(super) struct Saved {
-    place: Arc<dyn Place>,
+    place: Arc<dyn CheckpointStore>,
 }
 
 impl Saved {
-    pub(super) const fn new(place: Arc<dyn Place>) -> Self {
+    pub(super) const fn new(place: Arc<dyn CheckpointStore>) -> Self {
         Self { place }
     }
 

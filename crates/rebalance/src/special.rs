@@ -5,7 +5,7 @@ use bytes::Bytes;
 use mortar_types::fop::{Mknod, Readlink, Setattr, Setxattr, Symlink, setattr_valid};
 use mortar_types::{Dict, Errno, FileType, Iatt, Value, keys};
 
-use super::look::Look;
+use super::look::FileState;
 use super::own_requests::{ONLY_IF_LINK, internal};
 use super::{Error, File, Moved, Mover, Subvolume, unlink};
 
@@ -15,7 +15,7 @@ pub(super) async fn migrate(
     file: &File,
     source: &Subvolume,
     target: &Subvolume,
-    look: &Look,
+    look: &FileState,
 ) -> Result<Moved, Error> {
     if look.stat.nlink > 1 {
         return Ok(Moved::Skipped(mortar_api::rebalance::SkipReason::HardLinks));
@@ -37,7 +37,13 @@ pub(super) async fn migrate(
     Ok(Moved::Moved(0))
 }
 
-async fn make(mover: &Mover, file: &File, source: &Subvolume, target: &Subvolume, look: &Look) -> Result<(), Error> {
+async fn make(
+    mover: &Mover,
+    file: &File,
+    source: &Subvolume,
+    target: &Subvolume,
+    look: &FileState,
+) -> Result<(), Error> {
     let mut xdata = internal().with(keys::GFID_REQ, Value::Gfid(file.gfid));
     if let Some(mdata) = &look.mdata {
         xdata.set(keys::XATTR_MDATA, mdata.clone());
@@ -54,7 +60,7 @@ async fn make(mover: &Mover, file: &File, source: &Subvolume, target: &Subvolume
     Ok(())
 }
 
-async fn dress(mover: &Mover, file: &File, target: &Subvolume, look: &Look) -> Result<(), Error> {
+async fn dress(mover: &Mover, file: &File, target: &Subvolume, look: &FileState) -> Result<(), Error> {
     let mut valid = setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
     if look.stat.file_type() != Some(FileType::Symlink) {
         valid |= setattr_valid::MODE;

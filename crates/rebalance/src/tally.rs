@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use mortar_api::rebalance::{EXAMPLES_MAX, Example, Mode, Progress, SkipReason, State};
+use mortar_api::rebalance::{EXAMPLES_MAX, Example, Mode, Progress, RebalanceState, SkipReason};
 use mortar_logic::pace::throttle::Throttle;
 use mortar_logic::rebalance::meter::{Meter, eta_s};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub(super) struct Tally(Mutex<Inner>);
+pub(super) struct Tally(Mutex<TallyState>);
 
 #[derive(Debug)]
-struct Inner {
+struct TallyState {
     progress: Progress,
     /// When the job last started or resumed; `None` while it is not running. `progress.elapsed_ms` has the time before.
     since: Option<Instant>,
@@ -25,13 +25,13 @@ impl Tally {
     pub(super) fn new(mode: Mode, dry_run: bool) -> Self {
         let progress = Progress { dry_run, ..Progress::new(mode) };
         let (files, bytes) = (Meter::default(), Meter::default());
-        Self(Mutex::new(Inner { progress, since: None, began: Instant::now(), files, bytes }))
+        Self(Mutex::new(TallyState { progress, since: None, began: Instant::now(), files, bytes }))
     }
 
     pub(super) fn progress(&self) -> Progress {
         let inner = self.0.lock();
         let mut progress = Progress { elapsed_ms: inner.elapsed_ms(), ..inner.progress.clone() };
-        if progress.state == State::InProgress {
+        if progress.state == RebalanceState::InProgress {
             (progress.files_per_s, progress.bytes_per_s) = (inner.files.per_s(), inner.bytes.per_s());
             progress.eta_s = eta_s(progress.elapsed_ms, progress.directories_done, progress.directories_known);
         }
@@ -44,13 +44,13 @@ impl Tally {
         inner.progress = Progress { message: None, ..saved };
     }
 
-    pub(super) fn set_state(&self, state: State) {
+    pub(super) fn set_state(&self, state: RebalanceState) {
         let mut inner = self.0.lock();
         if inner.progress.state.is_final() {
             return;
         }
         inner.progress.elapsed_ms = inner.elapsed_ms();
-        inner.since = (state == State::InProgress).then(Instant::now);
+        inner.since = (state == RebalanceState::InProgress).then(Instant::now);
         inner.progress.state = state;
         if state.is_final() {
             (inner.progress.at, inner.progress.parallel, inner.progress.rest) = (String::new(), 0, 0);
@@ -60,7 +60,7 @@ impl Tally {
     pub(super) fn fail(&self, message: String) {
         tracing::error!(message, "the rebalance has failed");
         self.say(Some(message));
-        self.set_state(State::Failed);
+        self.set_state(RebalanceState::Failed);
     }
 
     /// Sets the message for the admin: what the job waits for, or why it failed.
@@ -128,7 +128,7 @@ impl Tally {
     }
 }
 
-impl Inner {
+impl TallyState {
     fn elapsed_ms(&self) -> u64 {
         let now = self.since.map_or(Duration::ZERO, |since| since.elapsed());
         self.progress.elapsed_ms + u64::try_from(now.as_millis()).unwrap_or(0)
@@ -149,15 +149,18 @@ mod tests {
     #[test]
     fn a_final_state_stays_and_only_the_latest_examples_are_kept() {
         let tally = Tally::new(Mode::Rebalance, false);
-        tally.set_state(State::InProgress);
+        tally.set_state(RebalanceState::InProgress);
         for at in 0..30 {
             tally.skipped(&format!("/{at}"), SkipReason::Locked);
         }
         tally.moved(7);
-        tally.set_state(State::Completed);
-        tally.set_state(State::InProgress);
+        tally.set_state(RebalanceState::Completed);
+        tally.set_state(RebalanceState::InProgress);
         let progress = tally.progress();
-        assert_eq!((progress.state, progress.files, progress.bytes, progress.skipped), (State::Completed, 1, 7, 30));
+        assert_eq!(
+            (progress.state, progress.files, progress.bytes, progress.skipped),
+            (RebalanceState::Completed, 1, 7, 30)
+        );
         assert_eq!(progress.skipped_by_reason[&SkipReason::Locked], 30);
         assert_eq!((progress.examples.len(), progress.examples[19].path.as_str()), (EXAMPLES_MAX, "/29"));
     }

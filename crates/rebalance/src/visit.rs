@@ -16,10 +16,10 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use mortar_api::rebalance::{Mode, SkipReason};
 use mortar_logic::distribute::layout::Layout;
-use mortar_logic::distribute::moves::{self, Decision, Order, Skip};
-use mortar_logic::distribute::space::{self, Limits, Usage};
+use mortar_logic::distribute::moves::{self, MoveDecision, Order, Skip};
+use mortar_logic::distribute::space::{self, SpaceLimits, Usage};
 use mortar_logic::rebalance::checkpoint::Directory;
-use mortar_logic::rebalance::judge::{Judged, Kind, Met, judge};
+use mortar_logic::rebalance::judge::{Judged, ListedKind, ListedName, judge};
 use mortar_logic::rebalance::pending::{Ended, Visit};
 use mortar_logic::rebalance::share;
 use mortar_types::fop::Lookup;
@@ -59,7 +59,7 @@ struct OneDirectory<'a> {
 
 /// The results of the moves of a directory's files.
 #[derive(Default)]
-struct Found {
+struct MoveResults {
     /// Some file was not moved, and a retry may succeed soon.
     again: AtomicBool,
     /// Some file must leave a brick that is being removed, but an application has locked it.
@@ -182,7 +182,7 @@ impl OneDirectory<'_> {
     async fn spread(&self, layout: Layout) -> Result<Ended, Error> {
         let crawl = self.crawl;
         let share = crawl.owners.share(&crawl.volume.subvolumes).await;
-        let found = Arc::new(Found::default());
+        let found = Arc::new(MoveResults::default());
         let mut misplaced = self.spread_all(&layout, &share, &found, Reading::Subvolumes).await?;
         if crawl.resumed.load(Ordering::Relaxed) && !crawl.job.dry_run {
             misplaced |= self.spread_all(&layout, &share, &found, Reading::Bricks).await?;
@@ -211,7 +211,7 @@ impl OneDirectory<'_> {
         &self,
         layout: &Layout,
         share: &Share,
-        found: &Arc<Found>,
+        found: &Arc<MoveResults>,
         reading: Reading,
     ) -> Result<bool, Error> {
         let (mut misplaced, mut moving) = (Ok(false), JoinSet::new());
@@ -233,7 +233,7 @@ impl OneDirectory<'_> {
         &self,
         at: SubvolId,
         subvolume: &Subvolume,
-        asked: (&Layout, &Share, &Arc<Found>),
+        asked: (&Layout, &Share, &Arc<MoveResults>),
         moving: &mut JoinSet<()>,
     ) -> Result<bool, Error> {
         let Some(mut listing) = Listing::open(subvolume, self.gfid).await? else { return Ok(false) };
@@ -255,7 +255,7 @@ impl OneDirectory<'_> {
         at: SubvolId,
         place: &Subvolume,
         but: &HashSet<Bytes>,
-        asked: (&Layout, &Share, &Arc<Found>),
+        asked: (&Layout, &Share, &Arc<MoveResults>),
         moving: &mut JoinSet<()>,
     ) -> Result<bool, Error> {
         let Some(mut listing) = Listing::open(place, self.gfid).await? else { return Ok(false) };
@@ -269,7 +269,7 @@ impl OneDirectory<'_> {
         at: SubvolId,
         listing: &mut Listing<'_>,
         but: &HashSet<Bytes>,
-        (layout, share, found): (&Layout, &Share, &Arc<Found>),
+        (layout, share, found): (&Layout, &Share, &Arc<MoveResults>),
         moving: &mut JoinSet<()>,
     ) -> Result<bool, Error> {
         let crawl = self.crawl;
@@ -297,7 +297,7 @@ impl OneDirectory<'_> {
         Ok(misplaced)
     }
 
-    fn one_file(&self, entry: Entry, at: SubvolId, hashed: SubvolId, found: &Arc<Found>) -> OneFile {
+    fn one_file(&self, entry: Entry, at: SubvolId, hashed: SubvolId, found: &Arc<MoveResults>) -> OneFile {
         OneFile {
             crawl: Arc::clone(self.crawl),
             path: self.path_of(&entry.name),
@@ -314,15 +314,15 @@ impl OneDirectory<'_> {
         let options = self.crawl.volume.layer.options();
         let volume = &self.crawl.volume;
         let kind = if entry.is_dir() {
-            Kind::Directory
+            ListedKind::Directory
         } else if entry.is_copied {
-            Kind::Copied
+            ListedKind::Copied
         } else {
-            entry.link.as_ref().map_or(Kind::File, |name| Kind::Link(volume.by_name(name)))
+            entry.link.as_ref().map_or(ListedKind::File, |name| ListedKind::Link(volume.by_name(name)))
         };
         let hashed = layout.search(options.names.of(&entry.name));
         let leaving = options.decommissioned.contains(volume.subvolumes[at].name());
-        judge(&Met { at, hashed, kind }, self.crawl.job.mode == Mode::Decommission, leaving)
+        judge(&ListedName { at, hashed, kind }, self.crawl.job.mode == Mode::Decommission, leaving)
     }
 
     /// Whether a lookup finds every file at the first subvolume that it asks, now and later: the file is there, or a link
@@ -412,7 +412,7 @@ struct OneFile {
     at: SubvolId,
     hashed: SubvolId,
     is_last: bool,
-    found: Arc<Found>,
+    found: Arc<MoveResults>,
 }
 
 impl OneFile {
@@ -465,26 +465,26 @@ impl OneFile {
         };
         let (source, target) = tokio::join!(self.usage(self.at), self.usage(self.hashed));
         match moves::decide(&file, &order, source, target) {
-            Decision::Move { to } => Ok(Some(to)),
-            Decision::Skip(Skip::NoRoom) if order.leaves => {
+            MoveDecision::Move { to } => Ok(Some(to)),
+            MoveDecision::Skip(Skip::NoRoom) if order.leaves => {
                 let other = self.with_most_room(&order.limits).await;
                 let room = self.usage(other).await;
                 match moves::decide(&moves::File { hashed: other, ..file }, &order, source, room) {
-                    Decision::Move { to } => Ok(Some(to)),
+                    MoveDecision::Move { to } => Ok(Some(to)),
                     _ => Err(SkipReason::NoSpace),
                 }
             }
-            Decision::Stay => Ok(None),
-            Decision::Skip(Skip::HardLinks) => Err(SkipReason::HardLinks),
-            Decision::Skip(Skip::Locked) => Err(SkipReason::Locked),
-            Decision::Skip(Skip::WouldUnbalance) => Err(SkipReason::TargetFuller),
-            Decision::Skip(Skip::NoRoom) => Err(SkipReason::NoSpace),
+            MoveDecision::Stay => Ok(None),
+            MoveDecision::Skip(Skip::HardLinks) => Err(SkipReason::HardLinks),
+            MoveDecision::Skip(Skip::Locked) => Err(SkipReason::Locked),
+            MoveDecision::Skip(Skip::WouldUnbalance) => Err(SkipReason::TargetFuller),
+            MoveDecision::Skip(Skip::NoRoom) => Err(SkipReason::NoSpace),
         }
     }
 
     /// The subvolume that takes a file which must leave, when the one where it belongs is full. Lookups find the file by
     /// a link file there.
-    async fn with_most_room(&self, limits: &Limits) -> SubvolId {
+    async fn with_most_room(&self, limits: &SpaceLimits) -> SubvolId {
         let volume = &self.crawl.volume;
         let leaving = &volume.layer.options().decommissioned;
         let usages = volume.subvolumes.iter().map(|(id, subvolume)| async move {

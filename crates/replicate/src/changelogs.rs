@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::changelog::{Changelog, Counters, Keys, Slot};
-use mortar_logic::replicate::informed::Report;
+use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_logic::replicate::readable::most_marked;
 use mortar_logic::replicate::verdict;
@@ -149,9 +149,9 @@ impl Marked {
     /// Each copy's report on the inode: its counters, absent, or no reply.
     pub(crate) fn reports(&self) -> Reports {
         self.counters.map(|id, said| match said {
-            Some(counters) => Report::Present(counters.clone()),
-            None if self.gone[id] => Report::Absent,
-            None => Report::Silent,
+            Some(counters) => PresenceReport::Present(counters.clone()),
+            None if self.gone[id] => PresenceReport::Absent,
+            None => PresenceReport::Silent,
         })
     }
 

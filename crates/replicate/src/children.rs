@@ -270,7 +270,7 @@ impl Children {
 
     /// Sends a request to one child, and counts it in the child's load while it runs.
     pub(crate) async fn read(&self, ctx: &Context, id: SubvolId, request: Request) -> Outcome<Reply> {
-        let _pending = Pending::new(&self.all[id].reads_pending);
+        let _pending = ReadInFlight::new(&self.all[id].reads_pending);
         self.get(id).call(ctx, request).await
     }
 
@@ -280,16 +280,16 @@ impl Children {
     }
 }
 
-struct Pending<'a>(&'a AtomicU32);
+struct ReadInFlight<'a>(&'a AtomicU32);
 
-impl<'a> Pending<'a> {
+impl<'a> ReadInFlight<'a> {
     fn new(counter: &'a AtomicU32) -> Self {
         counter.fetch_add(1, Ordering::Relaxed);
         Self(counter)
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for ReadInFlight<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use mortar_client::path;
 use mortar_logic::replicate::changelog::Slot;
-use mortar_logic::replicate::informed::{self, Report};
+use mortar_logic::replicate::informed::{self, PresenceReport};
 use mortar_types::fop::{Lookup, LookupReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, SubvolId, SubvolMap};
 
@@ -18,7 +18,7 @@ use crate::read::lookup::typed;
 const PATHS_MAX: usize = 32;
 
 /// What the children say of one inode.
-pub(crate) type Reports = SubvolMap<Report>;
+pub(crate) type Reports = SubvolMap<PresenceReport>;
 
 impl Changelogs {
     /// The copies that are informed about a directory or an inode, as the bricks say now.
@@ -40,9 +40,9 @@ impl Changelogs {
     /// Reads the counters from the replies to a lookup by gfid.
     pub(crate) fn reports(&self, replies: &Replies<LookupReply>) -> Reports {
         replies.map(|_, reply| match reply {
-            Some(Ok(reply)) => Report::Present(self.keys.parse(reply.xdata.as_ref())),
-            Some(Err(failure)) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Report::Absent,
-            _ => Report::Silent,
+            Some(Ok(reply)) => PresenceReport::Present(self.keys.parse(reply.xdata.as_ref())),
+            Some(Err(failure)) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => PresenceReport::Absent,
+            _ => PresenceReport::Silent,
         })
     }
 
@@ -52,7 +52,7 @@ impl Changelogs {
         if let Some(informed) = informed::find(reports, self.children.quorum) {
             return informed;
         }
-        let has_it = reports.select(|_, report| matches!(report, Report::Present(_)));
+        let has_it = reports.select(|_, report| matches!(report, PresenceReport::Present(_)));
         let Some(having) = has_it.first() else { return ChildSet::NONE };
         let mut found = Vec::new();
         for above in self.directories_above(having, gfid).await {
@@ -68,8 +68,8 @@ impl Changelogs {
     /// names right now.
     pub(crate) async fn missed_by(&self, gfid: Gfid, reports: &Reports) -> ChildSet {
         let mut missed = informed::missed_birth(reports);
-        let has_it = reports.select(|_, report| matches!(report, Report::Present(_)));
-        let lacking = reports.select(|_, report| *report == Report::Absent).minus(missed);
+        let has_it = reports.select(|_, report| matches!(report, PresenceReport::Present(_)));
+        let lacking = reports.select(|_, report| *report == PresenceReport::Absent).minus(missed);
         let Some(having) = has_it.first().filter(|_| !lacking.is_empty()) else { return missed };
         for above in self.directories_above(having, gfid).await {
             let mut lacking = lacking;
@@ -92,7 +92,7 @@ impl Changelogs {
             for above in self.directories_above(id, gfid).await {
                 let Some(directory) = above.first() else { continue };
                 let said = self.reports_of(*directory).await;
-                let accuses = |other, report: &Report| matches!(report, Report::Present(counters) if counters.accuses(other, Slot::Entry));
+                let accuses = |other, report: &PresenceReport| matches!(report, PresenceReport::Present(counters) if counters.accuses(other, Slot::Entry));
                 knowing = knowing.filter(|other| !said.iter().any(|(_, report)| accuses(other, report)));
             }
         }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::locks::gate::{Gate, Name, Range};
-use crate::locks::kept::{Kept, LockKind};
+use crate::locks::kept::{KeptLock, LockKind};
 use crate::read::told_size::ToldSize;
 
 /// Inodes remembered at most while idle; about 1 KiB each.
@@ -24,11 +24,11 @@ const EVICTION_STEPS: usize = 2;
 
 pub(crate) struct Inode {
     pub(crate) gfid: Gfid,
-    known: Mutex<Option<Known>>,
+    known: Mutex<Option<LastLookup>>,
     pub(crate) told_size: ToldSize,
-    pub(crate) data: Kept,
-    pub(crate) metadata: Kept,
-    pub(crate) entry: Kept,
+    pub(crate) data: KeptLock,
+    pub(crate) metadata: KeptLock,
+    pub(crate) entry: KeptLock,
     /// Orders changes of contents.
     pub(crate) ranges: Arc<Gate<Range>>,
     /// Orders changes of attributes. Each claims [`Range::ALL`], so they run one at a time.
@@ -52,7 +52,7 @@ pub(crate) struct Inode {
 
 /// What the last lookup said, valid for one generation of children.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
+pub(crate) struct LastLookup {
     pub(crate) generation: u64,
     /// When the bricks were asked.
     pub(crate) learnt: Instant,
@@ -66,9 +66,9 @@ impl Inode {
             gfid,
             known: Mutex::new(None),
             told_size: ToldSize::default(),
-            data: Kept::new(),
-            metadata: Kept::new(),
-            entry: Kept::new(),
+            data: KeptLock::new(),
+            metadata: KeptLock::new(),
+            entry: KeptLock::new(),
             ranges: Gate::new(),
             attributes: Gate::new(),
             names: Gate::new(),
@@ -82,7 +82,7 @@ impl Inode {
         }
     }
 
-    pub(crate) fn kept(&self, kind: LockKind) -> &Kept {
+    pub(crate) fn kept(&self, kind: LockKind) -> &KeptLock {
         match kind {
             LockKind::Data => &self.data,
             LockKind::Metadata => &self.metadata,
@@ -91,11 +91,11 @@ impl Inode {
     }
 
     /// The result of the last lookup, if it was made under `generation`.
-    pub(crate) fn known(&self, generation: u64) -> Option<Known> {
+    pub(crate) fn known(&self, generation: u64) -> Option<LastLookup> {
         self.known.lock().as_ref().filter(|known| known.generation == generation).cloned()
     }
 
-    pub(crate) fn learn(&self, known: Known) {
+    pub(crate) fn learn(&self, known: LastLookup) {
         *self.known.lock() = Some(known);
     }
 

@@ -50,7 +50,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_logic::replicate::outage::Outage;
-use mortar_types::{Belief, Context, Errno, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink};
+use mortar_types::{Belief, Context, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -67,7 +67,7 @@ use locks::Locker;
 use locks::data_marks::DataMarks;
 use locks::kept::{KeptLocks, LockKind, Times};
 use read::copies::Copies;
-use read::pending::Pending;
+use read::pending::IndexStatus;
 use read::{Preference, Reader};
 use settled::Settled;
 
@@ -199,7 +199,7 @@ fn reader(
         inodes: Arc::new(Inodes::default()),
         changelogs: Arc::new(changelogs),
         healer: Arc::new(Healer::default()),
-        pending: Pending::default(),
+        pending: IndexStatus::default(),
     });
     let preference = Preference {
         configured: options.read_subvolume,
@@ -264,16 +264,16 @@ impl Fops for Replicate {
 
     /// This client is never sole while a brick is away: it cannot know what that brick will serve to other clients
     /// after its return. Changes then wait for the bricks.
-    fn sole(&self) -> Sole {
+    fn sole(&self) -> Exclusivity {
         let children = &self.children;
         // `min` calls `sole` on every child, even after one has said no.
         let sole = children.ids().map(|id| children.get(id).sole()).min().unwrap_or_default();
-        if children.up() == children.everybody() { sole } else { Sole::Nowhere }
+        if children.up() == children.everybody() { sole } else { Exclusivity::Nowhere }
     }
 
     async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {
         let claims = self.children.ids().map(|id| self.children.get(id).claim(Arc::clone(&inodes)));
-        Sole::given_by_all(inodes.len(), &join_all(claims).await)
+        Exclusivity::given_by_all(inodes.len(), &join_all(claims).await)
     }
 
     /// Whether every brick that is up makes promises. A change that this client must see reaches at least one of them.

@@ -12,10 +12,10 @@ use crate::OTHERS_TELL;
 /// until they have accused it, its copy looks as good as the others. A brick that is seen for the first time is treated
 /// the same way, because it may have just returned.
 #[derive(Default)]
-pub struct Returned(Mutex<State>);
+pub struct Returned(Mutex<SeenSessions>);
 
 #[derive(Default)]
-struct State {
+struct SeenSessions {
     /// The disks' sessions, as seen last.
     seen: Vec<Option<Arc<str>>>,
     until: Option<Instant>,

@@ -60,7 +60,7 @@ impl Pool {
         let (last, first): (Vec<_>, Vec<_>) = self.bricks.iter().enumerate().partition(|(at, _)| Some(*at) == without);
         let servers = first.into_iter().chain(last).map(|(_, (_, daemon))| daemon.clone()).collect();
         let key = format!("witness/{}{words}", self.volume);
-        let asked = getspec::Options { timeout: TIMEOUT, ..getspec::Options::new(servers, key) };
+        let asked = getspec::GetspecOptions { timeout: TIMEOUT, ..getspec::GetspecOptions::new(servers, key) };
         match VolfileServer::connect(asked).await {
             Ok(answer) => Ok(answer.volfile().borrow().to_string()),
             Err(GetspecError::Refused { errno, .. }) => Err(errno),

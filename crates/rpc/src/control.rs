@@ -8,7 +8,7 @@ mod line;
 mod server;
 
 pub use client::{Client, Error};
-pub use server::{Handler, Server, serve};
+pub use server::{ControlServer, Handler, serve};
 
 /// The longest line in either direction. A status with clients has a few hundred bytes per client.
 pub const LINE_BYTES_MAX: usize = 4 << 20;

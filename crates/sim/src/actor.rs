@@ -24,7 +24,7 @@ use mortar_types::{
 };
 use parking_lot::Mutex;
 
-use crate::history::{Begun, History, Register, Value};
+use crate::history::{History, PendingWrite, Register, Value};
 use crate::net::Net;
 use crate::standstill::Delays;
 use crate::trace::Trace;
@@ -275,7 +275,7 @@ impl Actor {
         Register::Name(self.place(parent), name)
     }
 
-    fn begin(&self, text: impl FnOnce() -> String, writes: Vec<(Register, Value)>) -> Begun {
+    fn begin(&self, text: impl FnOnce() -> String, writes: Vec<(Register, Value)>) -> PendingWrite {
         let text = format!("{:>7} {}: {}", self.stage.net.now_ms(), self.name, text());
         self.stage.under_way.lock().insert(self.name.clone(), text.clone());
         self.stage.trace.step(&[30, writes.len() as u64], || text);
@@ -283,7 +283,7 @@ impl Actor {
     }
 
     /// Records how a change ended. Returns whether it was acknowledged.
-    fn end<T>(&self, begun: Begun, outcome: &Outcome<T>, known: impl FnOnce(&T) -> Option<Value>) -> bool {
+    fn end<T>(&self, begun: PendingWrite, outcome: &Outcome<T>, known: impl FnOnce(&T) -> Option<Value>) -> bool {
         let errno = outcome.as_ref().err().map(|failure| failure.errno);
         let fact = errno.map_or(0, |errno| u64::from(errno.0.unsigned_abs()));
         self.stage.trace.step(&[31, fact], || format!("{:>7} {}: ends {errno:?}", self.stage.net.now_ms(), self.name));

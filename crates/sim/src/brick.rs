@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mortar_brick::locks::Locks;
 use mortar_brick::server::{Root, lead, perform_all};
-use mortar_brick::upcall::{self, CacheInvalidation, Newcomer};
+use mortar_brick::upcall::{self, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
 use mortar_logic::locks::Config;
 use mortar_types::{ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request, Upcall, UpcallSink, keys};
@@ -42,7 +42,7 @@ type MakeLead = Box<dyn FnMut() -> Arc<Lead> + Send>;
 
 struct Process {
     locks: Arc<Locks>,
-    promises: Arc<CacheInvalidation>,
+    promises: Arc<PromiseLayer>,
     /// The connected clients, which are notified when the process dies.
     sessions: BTreeMap<ClientId, Session>,
     lead: Option<Arc<Lead>>,
@@ -96,13 +96,13 @@ impl Brick {
         if process.is_none() && self.has_power.load(Ordering::Relaxed) {
             let inner = Arc::clone(&self.disk) as Arc<dyn Fops>;
             let locks = Locks::new(inner, format!("sim:/{}", self.id), &Config::default());
-            let options = upcall::Options {
+            let options = upcall::UpcallOptions {
                 inodes_max: PROMISES_MAX,
                 alone_after: ALONE_AFTER,
                 apart_after: APART_AFTER,
-                ..upcall::Options::default()
+                ..upcall::UpcallOptions::default()
             };
-            let promises = CacheInvalidation::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
+            let promises = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
             let lead = self.make_lead.lock().as_mut().map(|make| make());
             *process = Some(Process { locks, promises, sessions: BTreeMap::new(), lead });
         }
@@ -255,7 +255,7 @@ impl Brick {
 }
 
 /// One request of a client that may mount a directory, as `mortar_brick`'s sessions pass it on.
-async fn perform(promises: &Arc<CacheInvalidation>, ctx: &Context, root: Root, mut request: Request) -> Outcome<Reply> {
+async fn perform(promises: &Arc<PromiseLayer>, ctx: &Context, root: Root, mut request: Request) -> Outcome<Reply> {
     if root.is_whole() {
         return promises.call(ctx, request).await;
     }

@@ -128,7 +128,7 @@ struct Pause {
 }
 
 #[derive(Default)]
-struct Inner {
+struct HistoryData {
     clock: u64,
     /// The virtual time in ms of each moment (tick of `clock`).
     times: Vec<u64>,
@@ -150,18 +150,18 @@ struct Inner {
 /// The history of one simulation.
 #[derive(Clone)]
 pub struct History {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<HistoryData>>,
     net: Option<Net>,
 }
 
 /// A write that has begun.
-pub struct Begun {
+pub struct PendingWrite {
     writes: Vec<(Register, usize)>,
     is_exclusive: bool,
     may_be_nothing: bool,
 }
 
-impl Begun {
+impl PendingWrite {
     /// Marks the write as one that succeeds only if the name is absent.
     pub fn exclusive(self) -> Self {
         Self { is_exclusive: true, ..self }
@@ -176,7 +176,7 @@ impl Begun {
 impl History {
     /// `stale_ms`: for how long a read of contents may miss the write of another client.
     pub fn new(net: &Net, stale_ms: u64) -> Self {
-        let inner = Inner { stale_ms, ..Inner::default() };
+        let inner = HistoryData { stale_ms, ..HistoryData::default() };
         Self { inner: Arc::new(Mutex::new(inner)), net: Some(net.clone()) }
     }
 
@@ -195,7 +195,7 @@ impl History {
 
     /// Records writes that may take effect from now on. Their outcome is unknown until [`Self::acknowledge`] or
     /// [`Self::refuse`].
-    pub fn begin(&self, who: &str, writes: Vec<(Register, Value)>) -> Begun {
+    pub fn begin(&self, who: &str, writes: Vec<(Register, Value)>) -> PendingWrite {
         let began = self.tick();
         let mut inner = self.inner.lock();
         let writes = writes
@@ -206,18 +206,18 @@ impl History {
                 (register, accesses.writes.len() - 1)
             })
             .collect();
-        Begun { writes, is_exclusive: false, may_be_nothing: false }
+        PendingWrite { writes, is_exclusive: false, may_be_nothing: false }
     }
 
     /// Records that the writes took effect. `known` replaces [`Value::AnyInode`] if the reply named the inode.
-    pub fn acknowledge(&self, begun: Begun, known: Option<Value>) {
+    pub fn acknowledge(&self, begun: PendingWrite, known: Option<Value>) {
         let (ended, now) = (self.tick(), self.now_ms());
         if begun.may_be_nothing {
             return;
         }
         let mut inner = self.inner.lock();
         for (register, at) in begun.writes {
-            let Inner { registers, dead, cut_off, answered, .. } = &mut *inner;
+            let HistoryData { registers, dead, cut_off, answered, .. } = &mut *inner;
             let write = registers.get_mut(&register).and_then(|all| all.writes.get_mut(at));
             if let Some(write) = write.filter(|write| !dead.contains(client(&write.who))) {
                 (write.ended, write.is_exclusive) = (ended, begun.is_exclusive);
@@ -238,7 +238,7 @@ impl History {
     }
 
     /// Records that the writes were refused and never take effect.
-    pub fn refuse(&self, begun: Begun) {
+    pub fn refuse(&self, begun: PendingWrite) {
         let mut inner = self.inner.lock();
         for (register, at) in begun.writes {
             if let Some(write) = inner.registers.get_mut(&register).and_then(|all| all.writes.get_mut(at)) {
@@ -307,7 +307,7 @@ impl History {
         let mut inner = self.inner.lock();
         inner.dead.insert(who.to_owned());
         inner.lose(|client| client == who);
-        let Inner { registers, synced, .. } = &mut *inner;
+        let HistoryData { registers, synced, .. } = &mut *inner;
         for (register, accesses) in registers {
             accesses.reads.retain(|read| {
                 client(&read.who) != who || read.ended < synced_until(synced, |by| by == who, register, read.value)
@@ -447,7 +447,7 @@ impl History {
     }
 }
 
-impl Inner {
+impl HistoryData {
     /// Marks the unsynced writes of the clients that `of` selects as possibly lost.
     fn lose(&mut self, of: impl Fn(&str) -> bool) {
         let Self { registers, synced, .. } = self;

@@ -30,24 +30,24 @@ pub(crate) struct Kernel {
 
 #[derive(Default)]
 struct Caches {
-    known: Mutex<Known>,
+    known: Mutex<KernelCache>,
     /// Recent changes. A reply that a change has overtaken is not cached.
     changes: Arc<Changes>,
 }
 
 #[derive(Default)]
-struct Known {
-    names: HashMap<(Gfid, Bytes), Told<Outcome<Reply>>>,
+struct KernelCache {
+    names: HashMap<(Gfid, Bytes), CacheEntry<Outcome<Reply>>>,
     /// Replies to reads, by inode, offset and size.
-    contents: HashMap<Gfid, HashMap<(u64, u32), Told<Reply>>>,
+    contents: HashMap<Gfid, HashMap<(u64, u32), CacheEntry<Reply>>>,
 }
 
-struct Told<T> {
+struct CacheEntry<T> {
     what: T,
     at: Instant,
 }
 
-impl<T> Told<T> {
+impl<T> CacheEntry<T> {
     fn is_believed(&self) -> bool {
         self.at.elapsed() < PROMISED_FOR
     }
@@ -58,7 +58,7 @@ impl Kernel {
     pub(crate) fn above(volume: Arc<dyn Fops>) -> Arc<Self> {
         let volume = WriteBehind::new(QuickRead::new(Options::new("v-quick-read"), volume), || WINDOW_BYTES);
         let caches = Arc::new(Caches::default());
-        volume.subscribe(Arc::new(Ear(Arc::downgrade(&caches))));
+        volume.subscribe(Arc::new(RecallSink(Arc::downgrade(&caches))));
         Arc::new(Self { volume, caches })
     }
 
@@ -82,14 +82,14 @@ impl Kernel {
         };
         let look = watch.look();
         if self.volume.promises() && !look.is_stale(key.0, &key.1, &stat) {
-            self.caches.known.lock().names.insert(key, Told { what: what.clone(), at });
+            self.caches.known.lock().names.insert(key, CacheEntry { what: what.clone(), at });
         }
         what
     }
 
     async fn read(&self, ctx: &Context, request: Read) -> Outcome<Reply> {
         let (gfid, part) = (request.gfid, (request.offset, request.size));
-        let known = |known: &Known| {
+        let known = |known: &KernelCache| {
             known.contents.get(&gfid)?.get(&part).filter(|told| told.is_believed())?.what.clone().into()
         };
         if let Some(reply) = known(&self.caches.known.lock()) {
@@ -100,7 +100,7 @@ impl Kernel {
         let stat = Iatt { gfid, ..Iatt::default() };
         let look = watch.look();
         if self.volume.promises() && !look.is_stale(Gfid::NULL, &Bytes::new(), &stat) {
-            let told = Told { what: what.clone(), at };
+            let told = CacheEntry { what: what.clone(), at };
             self.caches.known.lock().contents.entry(gfid).or_default().insert(part, told);
         }
         Ok(what)
@@ -127,7 +127,7 @@ impl Caches {
     }
 
     fn forget_all(&self) {
-        *self.known.lock() = Known::default();
+        *self.known.lock() = KernelCache::default();
     }
 }
 
@@ -162,9 +162,9 @@ impl Fops for Kernel {
 }
 
 /// Receives recalls and invalidates the caches.
-struct Ear(Weak<Caches>);
+struct RecallSink(Weak<Caches>);
 
-impl UpcallSink for Ear {
+impl UpcallSink for RecallSink {
     fn upcall(&self, upcall: Upcall) {
         let Some(caches) = self.0.upgrade() else { return };
         let Upcall::Recall { what, release, .. } = upcall else { return };

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mortar_client::fences::{Fence, Losses};
-use mortar_client::sole::Standing;
+use mortar_client::sole::SoleStatus;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Ipc, Open, Opendir, Release};
 use mortar_types::{
@@ -59,7 +59,7 @@ pub struct Link {
     mount: u64,
     to: Pipe,
     from: Pipe,
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
     sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     options: LinkOptions,
     trace: Trace,
@@ -67,14 +67,14 @@ pub struct Link {
     ended: AtomicBool,
     /// The brick did not find the directory that the client mounts.
     has_missed_folder: AtomicBool,
-    standing: Standing,
+    standing: SoleStatus,
     /// Whether the client is paused.
     standstill: Standstill,
     fence: Mutex<Arc<Fence>>,
     losses: Losses,
 }
 
-struct State {
+struct LinkState {
     up: bool,
     session: Option<ClientId>,
     calls: BTreeMap<u64, oneshot::Sender<Outcome<Reply>>>,
@@ -105,7 +105,7 @@ impl Link {
         trace: &Trace,
         options: LinkOptions,
     ) -> Arc<Self> {
-        let state = State {
+        let state = LinkState {
             up: false,
             session: None,
             calls: BTreeMap::new(),
@@ -131,7 +131,7 @@ impl Link {
             net: net.clone(),
             ended: AtomicBool::new(false),
             has_missed_folder: AtomicBool::new(false),
-            standing: Standing::default(),
+            standing: SoleStatus::default(),
             standstill: Standstill::default(),
             fence: Mutex::default(),
             losses: Losses::default(),
@@ -383,7 +383,7 @@ impl Link {
                 self.fence.lock().hear(id);
             }
             Upcall::Recall { id, what, .. } if id != 0 => {
-                let release = RecallGuard::new(Answer { link: Arc::downgrade(self), session, id });
+                let release = RecallGuard::new(RecallReply { link: Arc::downgrade(self), session, id });
                 if self.options.plant == Some(Plant::UnheardRecall) {
                     return;
                 }
@@ -473,13 +473,13 @@ impl Link {
 }
 
 /// Acknowledges a recall to the brick when it is dropped.
-struct Answer {
+struct RecallReply {
     link: Weak<Link>,
     session: ClientId,
     id: u64,
 }
 
-impl Drop for Answer {
+impl Drop for RecallReply {
     fn drop(&mut self) {
         let Some(link) = self.link.upgrade().filter(|link| link.state.lock().session == Some(self.session)) else {
             return;

@@ -52,7 +52,7 @@ const STALE_MS: u64 = 2_000;
 const HEALING: usize = 10;
 const ASKING: usize = 8;
 
-struct Client {
+struct SetsClient {
     host: faults::Client,
     links: Vec<Arc<Link>>,
     sets: Vec<Arc<Replicate>>,
@@ -68,7 +68,7 @@ struct Healer {
     bricks: Vec<Arc<Brick>>,
 }
 
-struct Play {
+struct SetsPlay {
     setup: Setup,
     stage: Stage,
     bricks: Vec<Arc<Brick>>,
@@ -100,7 +100,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
         plant: setup.plant,
     };
     let stage = Stage::new(&net, trace, stale_ms);
-    let mut play = Play { setup: *setup, stage, bricks: bricks.clone(), pool, options, link_options, rng };
+    let mut play = SetsPlay { setup: *setup, stage, bricks: bricks.clone(), pool, options, link_options, rng };
     for replicas in play.sets().filter(|_| setup.leads) {
         let witness = play.pool.as_ref().map(|pool| pool.of(replicas, LEADING));
         Lead::install(replicas, &bricks[replicas.bricks()], (&net, trace), play.rng.fork(), link_options, witness);
@@ -110,7 +110,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     result
 }
 
-impl Play {
+impl SetsPlay {
     fn sets(&self) -> impl Iterator<Item = Replicas> + use<> {
         let scenario = self.setup.scenario;
         (0..scenario.sets()).map(move |number| Replicas { number, scenario })
@@ -122,7 +122,7 @@ impl Play {
         self.bricks.iter().map(|brick| Link::new(owner, brick, net, rng.fork(), trace, options)).collect()
     }
 
-    fn client(&mut self, number: usize) -> Client {
+    fn client(&mut self, number: usize) -> SetsClient {
         let links = self.connect(number, self.link_options);
         let mut sets = Vec::new();
         for replicas in self.sets() {
@@ -139,7 +139,7 @@ impl Play {
         let volume = mount.clone().map_or(volume, |mount| mount as Arc<dyn Fops>);
         let host = faults::Client::new(number, &links);
         let volume = host.applications(volume);
-        Client { host, links, volume, mount, sets }
+        SetsClient { host, links, volume, mount, sets }
     }
 
     fn healer(&mut self, replicas: Replicas) -> Healer {
@@ -152,7 +152,7 @@ impl Play {
         Healer { replicas, links, set, bricks: self.bricks[replicas.bricks()].to_vec() }
     }
 
-    fn actor(&mut self, client: &Client, at: usize, thread: u64) -> Actor {
+    fn actor(&mut self, client: &SetsClient, at: usize, thread: u64) -> Actor {
         let volume = Arc::clone(&client.volume);
         let number = (at as u64 + 1) * 8 + thread;
         let mut actor = Actor::new(format!("c{at}.{thread}"), volume, self.rng.fork(), self.stage.clone(), number);
@@ -164,7 +164,7 @@ impl Play {
     }
 
     async fn run(mut self) -> Result<(), String> {
-        let clients: Vec<Client> = (0..self.rng.between(2, 3) as usize).map(|at| self.client(at)).collect();
+        let clients: Vec<SetsClient> = (0..self.rng.between(2, 3) as usize).map(|at| self.client(at)).collect();
         let healers: Vec<Healer> = self.sets().map(|replicas| self.healer(replicas)).collect();
         let over = Arc::new(AtomicBool::new(false));
         let mut healing = Vec::new();
@@ -260,7 +260,7 @@ impl Play {
 
     /// Makes clients finish their changes and give back their locks, heals each set, and checks that its copies are
     /// equal.
-    async fn settle(&self, clients: &[Client], healers: &[Healer]) -> Result<(), String> {
+    async fn settle(&self, clients: &[SetsClient], healers: &[Healer]) -> Result<(), String> {
         join_all(clients.iter().filter_map(|client| client.mount.as_ref()).map(|mount| mount.all_done())).await;
         join_all(clients.iter().flat_map(|client| &client.sets).map(|set| set.quiesce())).await;
         for lead in self.bricks.iter().filter_map(|brick| brick.lead()) {
@@ -292,7 +292,7 @@ impl Play {
     }
 
     /// Runs `rm -rf` of everything on all clients concurrently. Fails if any of them reports an error.
-    async fn remove_everything(&mut self, clients: &[Client]) -> Result<(), String> {
+    async fn remove_everything(&mut self, clients: &[SetsClient]) -> Result<(), String> {
         let actors: Vec<Actor> = clients.iter().enumerate().map(|(at, client)| self.actor(client, at, 9)).collect();
         let removed = actors.into_iter().map(|mut actor| async move { actor.empty(Gfid::ROOT).await });
         self.within(REMOVAL_MS_MAX, async {

@@ -7,9 +7,9 @@ use xxhash_rust::xxh64::Xxh64;
 
 /// Shared by all parts of one simulation.
 #[derive(Clone)]
-pub struct Trace(Arc<Mutex<Inner>>);
+pub struct Trace(Arc<Mutex<TraceData>>);
 
-struct Inner {
+struct TraceData {
     hash: Xxh64,
     /// `None`: only the hash is kept.
     lines: Option<Vec<String>>,
@@ -19,7 +19,7 @@ struct Inner {
 impl Trace {
     pub fn new(with_text: bool) -> Self {
         let lines = with_text.then(Vec::new);
-        Self(Arc::new(Mutex::new(Inner { hash: Xxh64::new(0), lines, steps: 0 })))
+        Self(Arc::new(Mutex::new(TraceData { hash: Xxh64::new(0), lines, steps: 0 })))
     }
 
     /// Records one step. `facts` go into the hash; `text` is called only if the text is kept.

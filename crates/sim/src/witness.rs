@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mortar_logic::pool::{Command, Layout, Member, NewBrick, NewVolume, Refusal, State, apply, fence};
+use mortar_logic::pool::{Command, Member, NewBrick, NewVolume, PoolConfig, Refusal, VolumeLayout, apply, fence};
 use mortar_replicate::Witness;
 use mortar_types::{Errno, SubvolId};
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ const ANSWER_MS: u64 = 5;
 const LIFT_MS: u64 = 3_000;
 
 pub(crate) struct Pool {
-    state: Mutex<State>,
+    state: Mutex<PoolConfig>,
     net: Net,
     trace: Trace,
     /// The first fence that was asked for.
@@ -35,7 +35,7 @@ impl Pool {
     /// # Errors
     /// The pool's own reason why there cannot be such a volume.
     pub(crate) fn new(bricks: usize, net: &Net, trace: &Trace) -> Result<Arc<Self>, Refusal> {
-        let mut state = State::default();
+        let mut state = PoolConfig::default();
         let mut homes = Vec::new();
         for number in 0..bricks.max(fence::MEMBERS_MIN) {
             let (uuid, hostname) = (Uuid::from_u128(number as u128 + 1), format!("gfs{number}"));
@@ -48,7 +48,7 @@ impl Pool {
         let volume = NewVolume {
             name: VOLUME.to_owned(),
             id: Uuid::from_u128(7),
-            layout: Layout::Replicate { replica: 2, arbiter: 0 },
+            layout: VolumeLayout::Replicate { replica: 2, arbiter: 0 },
             bricks: homes,
             force: false,
             username: Uuid::nil(),

@@ -11,4 +11,6 @@ pub mod loop_disk;
 pub mod needs;
 mod program;
 pub mod tree;
+#[cfg(test)]
+mod type_names;
 pub mod wait;

@@ -85,7 +85,7 @@ pub const PROMISED_FOR: Duration = Duration::from_secs(10);
 /// Where a client may answer changes itself. There the bricks recall its pending changes ([`Recalled::SOLE`]) before
 /// they let another client see the inodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub enum Sole {
+pub enum Exclusivity {
     /// Nowhere, or it is not known yet.
     #[default]
     Nowhere,
@@ -95,7 +95,7 @@ pub enum Sole {
     Everywhere,
 }
 
-impl Sole {
+impl Exclusivity {
     /// Combines the bricks' replies to a claim: for each inode, whether every brick has granted it.
     pub fn given_by_all(inodes: usize, answers: &[Vec<bool>]) -> Vec<bool> {
         let is_given = |at| !answers.is_empty() && answers.iter().all(|given| given.get(at) == Some(&true));
@@ -123,7 +123,7 @@ impl Recalled {
     pub const LOCKS: u32 = 0x2000_0000;
 
     /// Another client needs the inode. The client must send the changes that it has answered early before the brick
-    /// serves the other one ([`Sole`]).
+    /// serves the other one ([`Exclusivity`]).
     pub const SOLE: u32 = 0x1000_0000;
 
     /// On a recall of everything: the client did not answer, so the brick has let others go on without it. Its inodelks
@@ -235,9 +235,9 @@ pub trait Fops: Send + Sync + 'static {
     }
 
     /// Where this client is the sole client on every brick behind this layer. If that is not known yet, the result is
-    /// [`Sole::Nowhere`] and the bricks are asked.
-    fn sole(&self) -> Sole {
-        Sole::Nowhere
+    /// [`Exclusivity::Nowhere`] and the bricks are asked.
+    fn sole(&self) -> Exclusivity {
+        Exclusivity::Nowhere
     }
 
     /// Asks the bricks to make this client the sole client of these inodes. Returns for each inode whether the claim

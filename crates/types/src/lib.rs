@@ -27,7 +27,7 @@ pub use dict::{Dict, Value};
 pub use effect::Effect;
 pub use errno::Errno;
 pub use fop::{Fd, FopKind, Reply, Request};
-pub use fops::{Failure, Fop, Fops, Outcome, PROMISED_FOR, RecallGuard, Recalled, Sole, Upcall, UpcallSink};
+pub use fops::{Exclusivity, Failure, Fop, Fops, Outcome, PROMISED_FOR, RecallGuard, Recalled, Upcall, UpcallSink};
 pub use gfid::Gfid;
 pub use iatt::{FileType, Iatt, Mdata, Statvfs, Timespec};
 pub use name::{EntryName, InvalidName};

@@ -8,7 +8,9 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use mortar_types::fop::{Fsetattr, Setattr, setattr_valid};
-use mortar_types::{Context, Effect, Fops, Gfid, Iatt, Outcome, Reply, Request, Sole, TimeFlags, Timespec, UpcallSink};
+use mortar_types::{
+    Context, Effect, Exclusivity, Fops, Gfid, Iatt, Outcome, Reply, Request, TimeFlags, Timespec, UpcallSink,
+};
 
 /// The utime layer. If the caller sets its own time, as heal does, that time is kept.
 pub struct Utime {
@@ -48,7 +50,7 @@ impl Fops for Utime {
         self.child.is_up()
     }
 
-    fn sole(&self) -> Sole {
+    fn sole(&self) -> Exclusivity {
         self.child.sole()
     }
 

@@ -68,11 +68,11 @@ pub(crate) enum NotLogged {
 pub(crate) struct RecordNumber(pub(super) u64);
 
 /// A record that waits to be written.
-pub(crate) struct Place {
+pub(crate) struct QueuedRecord {
     number: u64,
 }
 
-struct State {
+struct LogState {
     ring: Ring,
     /// The last record of each file that would be replayed.
     promised: HashMap<Gfid, u64>,
@@ -98,7 +98,7 @@ const OTHERS_COME: Duration = Duration::from_millis(4);
 
 pub(crate) struct Log {
     file: OwnedFd,
-    state: Mutex<State>,
+    state: Mutex<LogState>,
     progress: Condvar,
 }
 
@@ -121,7 +121,7 @@ impl Log {
         }
         let last = header.map_or(last.0, |mark| mark.number.max(last.0));
         let next = Mark { number: last + NUMBERS_BETWEEN_STARTS, offset: START };
-        let state = State {
+        let state = LogState {
             ring: Ring::new(START, size, next),
             promised: HashMap::new(),
             waiting: Vec::new(),
@@ -151,7 +151,7 @@ impl Log {
 
     /// Gives a record its number and its offset. The caller must then call [`Self::write`]: later records wait for this
     /// one.
-    pub(super) fn reserve(&self, record: &Record) -> std::result::Result<Place, NotLogged> {
+    pub(super) fn reserve(&self, record: &Record) -> std::result::Result<QueuedRecord, NotLogged> {
         let mut state = self.state.lock();
         if let Some(errno) = state.failed {
             return Err(NotLogged::Failed(errno));
@@ -168,11 +168,11 @@ impl Log {
             Record::Synced(Synced { gfid, .. }) => state.promised.insert(*gfid, number),
             Record::Settled(gfid) => state.promised.remove(gfid),
         };
-        Ok(Place { number })
+        Ok(QueuedRecord { number })
     }
 
     /// Returns when the record is on disk. If no caller is writing, this one writes the records of all that wait.
-    pub(super) fn write(&self, place: Place, haste: Haste) -> std::result::Result<(), NotLogged> {
+    pub(super) fn write(&self, place: QueuedRecord, haste: Haste) -> std::result::Result<(), NotLogged> {
         let mut state = self.state.lock();
         let mut has_time = haste == Haste::WithOthers;
         while state.written <= place.number {

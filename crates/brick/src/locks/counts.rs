@@ -15,7 +15,7 @@ use super::Locks;
 
 /// The counts that a request asks for.
 #[derive(Default)]
-pub(super) struct Wanted {
+pub(super) struct WantedCounts {
     inodelk: bool,
     /// `glusterfs.inodelk-dom-count`: its domain; the answer's key is `glusterfs.inodelk-count` too.
     inodelk_domain: Option<Bytes>,
@@ -24,12 +24,12 @@ pub(super) struct Wanted {
     entrylk: bool,
     posixlk: bool,
     parent_entrylk: bool,
-    place: Place,
+    place: CountScope,
 }
 
 /// Where to count.
 #[derive(Default)]
-enum Place {
+enum CountScope {
     #[default]
     Nowhere,
     Inodes(Gfid, Option<Gfid>),
@@ -40,7 +40,7 @@ enum Place {
     },
 }
 
-impl Wanted {
+impl WantedCounts {
     /// Takes the keys out of the request: the layers below would store some of them. `None` when there are none.
     pub(super) fn take(request: &mut Request) -> Option<Self> {
         let xdata = request.xdata_mut().as_mut()?;
@@ -77,14 +77,14 @@ impl Wanted {
     pub(super) fn answer(self, locks: &Locks, reply: &mut Reply) {
         let mut counts = Dict::new();
         match &self.place {
-            Place::Nowhere => {}
-            Place::Inodes(one, two) => {
+            CountScope::Nowhere => {}
+            CountScope::Inodes(one, two) => {
                 self.count(locks, *one, &mut counts);
                 if let Some(two) = two {
                     self.count(locks, *two, &mut counts);
                 }
             }
-            Place::Lookup { parent, name } => {
+            CountScope::Lookup { parent, name } => {
                 if self.parent_entrylk && !name.is_empty() {
                     let locked = locks.shard(*parent).lock().table.is_name_locked(*parent, name);
                     counts.set(PARENT_ENTRYLK, Value::Int(locked.into()));
@@ -129,11 +129,11 @@ impl Wanted {
     }
 }
 
-fn place(request: &Request) -> Place {
+fn place(request: &Request) -> CountScope {
     use Request as R;
-    let inode = |gfid: Gfid| Place::Inodes(gfid, None);
+    let inode = |gfid: Gfid| CountScope::Inodes(gfid, None);
     match request {
-        R::Lookup(r) => Place::Lookup { parent: r.parent, name: r.name.clone() },
+        R::Lookup(r) => CountScope::Lookup { parent: r.parent, name: r.name.clone() },
         R::Mknod(r) => inode(r.parent),
         R::Mkdir(r) => inode(r.parent),
         R::Unlink(r) => inode(r.parent),
@@ -142,7 +142,7 @@ fn place(request: &Request) -> Place {
         R::Create(r) => inode(r.parent),
         R::Put(r) => inode(r.parent),
         R::Link(r) => inode(r.new_parent),
-        R::Rename(r) => Place::Inodes(r.old_parent, Some(r.new_parent)),
+        R::Rename(r) => CountScope::Inodes(r.old_parent, Some(r.new_parent)),
         R::Stat(r) => inode(r.gfid),
         R::Readlink(r) => inode(r.gfid),
         R::Truncate(r) => inode(r.gfid),
@@ -172,6 +172,6 @@ fn place(request: &Request) -> Place {
         R::Zerofill(r) => inode(r.gfid),
         R::Seek(r) => inode(r.gfid),
         R::CopyFileRange(r) => inode(r.gfid_out),
-        _ => Place::Nowhere,
+        _ => CountScope::Nowhere,
     }
 }

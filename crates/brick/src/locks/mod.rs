@@ -36,7 +36,7 @@ use tokio::time::Instant;
 
 use barrier::Gate;
 use compound::Compound;
-use counts::Wanted;
+use counts::WantedCounts;
 
 /// The number of tables that inodes are spread over, so that clients rarely wait for the same mutex.
 const SHARDS: usize = 16;
@@ -44,12 +44,12 @@ const SHARDS: usize = 16;
 /// A request that waits longer for other clients is logged, and again each time that it has waited four times as long.
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
-type Answer = Result<(), Errno>;
+type LockAnswer = Result<(), Errno>;
 
 /// One table and the requests that wait in it.
-struct Shard {
+struct LockShard {
     table: LockTable,
-    waiting: HashMap<Ticket, oneshot::Sender<Answer>>,
+    waiting: HashMap<Ticket, oneshot::Sender<LockAnswer>>,
 }
 
 /// The layer over `inner`, which is the store.
@@ -57,7 +57,7 @@ pub struct Locks {
     inner: Arc<dyn Fops>,
     /// `HOST:PATH`, for the answer to clear-locks.
     brick: String,
-    shards: Vec<Mutex<Shard>>,
+    shards: Vec<Mutex<LockShard>>,
     sinks: RwLock<HashMap<ClientId, Arc<dyn UpcallSink>>>,
     /// What clients are called in the log.
     names: RwLock<HashMap<ClientId, String>>,
@@ -68,7 +68,7 @@ pub struct Locks {
 
 impl Locks {
     pub fn new(inner: Arc<dyn Fops>, brick: String, config: &Config) -> Arc<Self> {
-        let shard = || Mutex::new(Shard { table: LockTable::new(config.clone()), waiting: HashMap::new() });
+        let shard = || Mutex::new(LockShard { table: LockTable::new(config.clone()), waiting: HashMap::new() });
         Arc::new(Self {
             inner,
             brick,
@@ -147,7 +147,7 @@ impl Locks {
         self.run(self.shard(gfid), None, |table, now| table.handle_release(gfid, client, fd, now));
     }
 
-    fn shard(&self, gfid: Gfid) -> &Mutex<Shard> {
+    fn shard(&self, gfid: Gfid) -> &Mutex<LockShard> {
         // Gfids are random, so their last byte spreads them; a client that picks its own only makes itself wait.
         &self.shards[usize::from(gfid.0[15]) % SHARDS]
     }
@@ -156,10 +156,10 @@ impl Locks {
     /// channel on which it will arrive.
     fn run(
         &self,
-        shard: &Mutex<Shard>,
+        shard: &Mutex<LockShard>,
         own: Option<Ticket>,
         event: impl FnOnce(&mut LockTable, Duration) -> Vec<Action>,
-    ) -> Option<Result<Answer, oneshot::Receiver<Answer>>> {
+    ) -> Option<Result<LockAnswer, oneshot::Receiver<LockAnswer>>> {
         let mut answer = None;
         let mut woken = Vec::new();
         let mut notices = Vec::new();
@@ -201,7 +201,7 @@ impl Locks {
         &self,
         gfid: Gfid,
         request: impl FnOnce(&mut LockTable, Ticket, Duration) -> Vec<Action> + Send,
-    ) -> Answer {
+    ) -> LockAnswer {
         let ticket = Ticket(self.next_ticket.fetch_add(1, Ordering::Relaxed));
         let answer = self.run(self.shard(gfid), Some(ticket), |table, now| request(table, ticket, now));
         let receiver = match answer {
@@ -216,7 +216,7 @@ impl Locks {
     }
 
     /// Waits for the answer, and logs it when that takes long.
-    async fn wait(&self, mut receiver: oneshot::Receiver<Answer>, gfid: Gfid, ticket: Ticket) -> Answer {
+    async fn wait(&self, mut receiver: oneshot::Receiver<LockAnswer>, gfid: Gfid, ticket: Ticket) -> LockAnswer {
         let begun = Instant::now();
         let mut told_after = LONG_WAIT;
         loop {
@@ -341,7 +341,7 @@ impl Locks {
 
     /// A fop that is not about locks: removals may wait, replies may carry counts.
     async fn pass(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-        let Some(wanted) = Wanted::take(&mut request) else {
+        let Some(wanted) = WantedCounts::take(&mut request) else {
             return self.pass_removal(ctx, request).await;
         };
         let mut reply = self.pass_removal(ctx, request).await?;

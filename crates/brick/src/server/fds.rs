@@ -9,7 +9,7 @@ const FDS_MAX: usize = 1 << 20;
 
 /// An open file of the layer below.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Open {
+pub(super) struct StoreFd {
     pub(super) fd: Fd,
     pub(super) gfid: Gfid,
     /// Opened by OPENDIR.
@@ -17,15 +17,15 @@ pub(super) struct Open {
 }
 
 #[derive(Default)]
-pub(super) struct FdTable {
-    slots: Vec<Option<Open>>,
+pub(super) struct ClientFds {
+    slots: Vec<Option<StoreFd>>,
     /// Free numbers below `slots.len()`.
     free: BTreeSet<usize>,
 }
 
-impl FdTable {
+impl ClientFds {
     /// The number for a newly opened file; EMFILE when there are too many.
-    pub(super) fn insert(&mut self, open: Open) -> Result<Fd, Errno> {
+    pub(super) fn insert(&mut self, open: StoreFd) -> Result<Fd, Errno> {
         if let Some(number) = self.free.pop_first() {
             debug_assert!(self.slots[number].is_none(), "a free fd number stands for no open file");
             self.slots[number] = Some(open);
@@ -44,11 +44,11 @@ impl FdTable {
     }
 
     /// What a client's number stands for.
-    pub(super) fn get(&self, number: Fd) -> Option<Open> {
+    pub(super) fn get(&self, number: Fd) -> Option<StoreFd> {
         *self.slots.get(usize::try_from(number.0).ok()?)?
     }
 
-    pub(super) fn remove(&mut self, number: Fd) -> Option<Open> {
+    pub(super) fn remove(&mut self, number: Fd) -> Option<StoreFd> {
         let at = usize::try_from(number.0).ok()?;
         let open = self.slots.get_mut(at)?.take()?;
         let was_in_use = self.free.insert(at);
@@ -57,7 +57,7 @@ impl FdTable {
     }
 
     /// Empties the table.
-    pub(super) fn drain(&mut self) -> Vec<Open> {
+    pub(super) fn drain(&mut self) -> Vec<StoreFd> {
         self.free.clear();
         std::mem::take(&mut self.slots).into_iter().flatten().collect()
     }
@@ -71,13 +71,13 @@ fn wire_fd(number: usize) -> Fd {
 mod tests {
     use super::*;
 
-    fn open(number: i64) -> Open {
-        Open { fd: Fd(number), gfid: Gfid::ROOT, is_dir: false }
+    fn open(number: i64) -> StoreFd {
+        StoreFd { fd: Fd(number), gfid: Gfid::ROOT, is_dir: false }
     }
 
     #[test]
     fn the_lowest_free_number_is_given() {
-        let mut table = FdTable::default();
+        let mut table = ClientFds::default();
         assert_eq!([10, 11, 12].map(|fd| table.insert(open(fd)).unwrap()), [Fd(0), Fd(1), Fd(2)]);
         assert_eq!(table.remove(Fd(1)), Some(open(11)));
         assert_eq!(table.remove(Fd(0)), Some(open(10)));
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn numbers_that_were_not_given_mean_nothing() {
-        let mut table = FdTable::default();
+        let mut table = ClientFds::default();
         table.insert(open(1)).unwrap();
         for number in [-1, -2, 1, i64::MAX, i64::MIN] {
             assert_eq!((table.get(Fd(number)), table.remove(Fd(number))), (None, None));

@@ -45,9 +45,9 @@ impl Use {
 }
 
 #[derive(Default)]
-pub(super) struct Files([Mutex<HashMap<Gfid, FileCount>>; SHARDS]);
+pub(super) struct FileUsage([Mutex<HashMap<Gfid, FileCount>>; SHARDS]);
 
-impl Files {
+impl FileUsage {
     pub(super) fn count(&self, done: Use, reply: &Reply, took: Duration) {
         let gfid = match (done, reply) {
             (Use::Open(gfid) | Use::Read(gfid) | Use::Write(gfid, _) | Use::Opendir(gfid) | Use::Readdir(gfid), _) => {
@@ -159,13 +159,13 @@ mod tests {
         Gfid(u128::from(number + 1).to_be_bytes())
     }
 
-    fn known(files: &Files) -> Vec<FileCount> {
+    fn known(files: &FileUsage) -> Vec<FileCount> {
         files.0.iter().flat_map(|shard| shard.lock().values().cloned().collect::<Vec<_>>()).collect()
     }
 
     #[test]
     fn what_is_used_much_stays_when_many_files_come_by() {
-        let files = Files::default();
+        let files = FileUsage::default();
         for _ in 0..9 {
             files.count(Use::Open(gfid(7)), &opened(), Duration::ZERO);
         }
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_fastest_transfer_is_kept() {
-        let files = Files::default();
+        let files = FileUsage::default();
         let written: Reply = AckReply { xdata: None }.into();
         for ms in [4, 1, 2] {
             files.count(Use::Write(gfid(0), 1_000_000), &written, Duration::from_millis(ms));

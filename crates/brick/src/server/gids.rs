@@ -12,11 +12,11 @@ const USERS_MAX: usize = 16 << 10;
 /// A cache of the groups of users, from this host's user database.
 #[derive(Default)]
 pub(super) struct Gids {
-    known: Mutex<HashMap<u32, Known>>,
+    known: Mutex<HashMap<u32, CachedGroups>>,
 }
 
 #[derive(Clone)]
-struct Known {
+struct CachedGroups {
     /// `None`: this host has no such user.
     groups: Option<Arc<[u32]>>,
     at: Instant,
@@ -32,7 +32,7 @@ impl Gids {
         }
         // The lookup may block: the user database may be on another server.
         let found = tokio::task::spawn_blocking(move || mortar_sys::groups::of_user(uid)).await.ok().flatten();
-        let known = Known { groups: found.map(Into::into), at: Instant::now() };
+        let known = CachedGroups { groups: found.map(Into::into), at: Instant::now() };
         let mut table = self.known.lock();
         if table.len() >= USERS_MAX {
             table.retain(|_, known| known.at.elapsed() < timeout);

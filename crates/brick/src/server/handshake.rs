@@ -19,7 +19,7 @@ const VALUE_BYTES_MAX: usize = 4096;
 
 /// A client that has been admitted.
 #[derive(Clone, Debug)]
-pub(super) struct Bound {
+pub(super) struct AdmittedClient {
     pub(super) root: Root,
     /// The client has given the volume's password.
     pub(super) trusted: bool,
@@ -51,7 +51,7 @@ impl Identity {
     }
 }
 
-impl Bound {
+impl AdmittedClient {
     /// Whether the client would be admitted under these rules.
     pub(super) fn is_admitted(&self, rules: &Rules, resolved: &Resolved) -> bool {
         rules.judge(&self.identity.claim(), resolved) != Verdict::Refused
@@ -73,7 +73,7 @@ pub(super) async fn setvolume(
     client: ClientId,
     peer: &Peer,
     params: &Dict,
-) -> (SetvolumeReply, Option<Bound>) {
+) -> (SetvolumeReply, Option<AdmittedClient>) {
     let mut reply = Dict::new();
     match admit(brick, client, peer, params, &mut reply).await {
         Ok(bound) => {
@@ -94,7 +94,7 @@ async fn admit(
     peer: &Peer,
     params: &Dict,
     reply: &mut Dict,
-) -> Result<Bound, Refusal> {
+) -> Result<AdmittedClient, Refusal> {
     let text = |key: &str| params.get_str(key).map(str::to_owned);
     if params.iter().any(|(_, value)| value.as_bytes().is_some_and(|bytes| bytes.len() > VALUE_BYTES_MAX)) {
         return Err(Refusal::new(Errno::EINVAL, "Internal error: failed to unserialize request dictionary"));
@@ -131,7 +131,7 @@ async fn admit(
     brick.refusals.forget(peer);
     describe_brick(brick, reply);
     let root = find_root(brick, client, subdir.as_deref()).await?;
-    Ok(Bound {
+    Ok(AdmittedClient {
         root,
         trusted,
         op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),

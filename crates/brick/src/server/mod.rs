@@ -45,10 +45,10 @@ use crate::arbiter::Arbiter;
 use crate::locks::Locks;
 use crate::options::{BrickOptions, ServerOptions};
 pub use crate::squash::{Squash, SquashWho};
-use crate::upcall::CacheInvalidation;
+use crate::upcall::PromiseLayer;
 
 use counters::Counters;
-use file_usage::Files;
+use file_usage::FileUsage;
 use gids::Gids;
 pub use lead::lead;
 use refusals::Refusals;
@@ -61,7 +61,7 @@ pub use subdir::Root;
 pub struct Stack {
     pub top: Arc<dyn Fops>,
     pub locks: Arc<Locks>,
-    pub upcall: Arc<CacheInvalidation>,
+    pub upcall: Arc<PromiseLayer>,
 }
 
 impl Stack {
@@ -69,7 +69,7 @@ impl Stack {
     pub fn over(store: Arc<dyn Fops>, label: String, options: &BrickOptions) -> Self {
         let base = if options.is_arbiter { Arbiter::new(store) as Arc<dyn Fops> } else { store };
         let locks = Locks::new(base, label, &options.locks);
-        let upcall = CacheInvalidation::new(Arc::clone(&locks) as Arc<dyn Fops>, options.upcall);
+        let upcall = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options.upcall);
         Self { top: Arc::clone(&upcall) as Arc<dyn Fops>, locks, upcall }
     }
 }
@@ -95,7 +95,7 @@ pub struct Brick {
     room: Room,
     began: Instant,
     counters: Counters,
-    files: Files,
+    files: FileUsage,
     refusals: Refusals,
 }
 
@@ -121,7 +121,7 @@ impl Brick {
             room: Room::default(),
             began: Instant::now(),
             counters: Counters::default(),
-            files: Files::default(),
+            files: FileUsage::default(),
             refusals: Refusals::default(),
         })
     }
@@ -211,7 +211,7 @@ impl Brick {
     }
 
     /// Closes the earlier connections of a client that has reconnected.
-    fn end_connections_before(&self, new: &handshake::Bound) {
+    fn end_connections_before(&self, new: &handshake::AdmittedClient) {
         self.sessions().iter().for_each(|session| session.end_before(new));
     }
 

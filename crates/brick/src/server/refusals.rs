@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 const ADDRESSES_MAX: usize = 64;
 
 #[derive(Default)]
-pub(super) struct Refusals(Mutex<Inner>);
+pub(super) struct Refusals(Mutex<RefusalTable>);
 
 #[derive(Default)]
-struct Inner {
+struct RefusalTable {
     total: u64,
     by_address: HashMap<IpAddr, Refused>,
 }

@@ -27,9 +27,9 @@ use parking_lot::{Mutex, RwLock};
 
 use super::Brick;
 use super::connection_name;
-use super::fds::{FdTable, Open};
+use super::fds::{ClientFds, StoreFd};
 use super::file_usage::Use;
-use super::handshake::{Bound, setvolume};
+use super::handshake::{AdmittedClient, setvolume};
 use super::lead::lead;
 use super::sequence::perform_all;
 use super::sink::ClientSink;
@@ -60,8 +60,8 @@ pub(super) struct ClientSession {
     brick: Arc<Brick>,
     connection: Arc<Connection>,
     /// Set by SETVOLUME.
-    bound: RwLock<Option<Arc<Bound>>>,
-    fds: Mutex<FdTable>,
+    bound: RwLock<Option<Arc<AdmittedClient>>>,
+    fds: Mutex<ClientFds>,
     bytes_received: AtomicU64,
     /// The time of the last request of an application: milliseconds since the brick's start, plus one; 0: never.
     application_asked: AtomicU64,
@@ -76,7 +76,7 @@ impl ClientSession {
             brick,
             connection,
             bound: RwLock::new(None),
-            fds: Mutex::new(FdTable::default()),
+            fds: Mutex::new(ClientFds::default()),
             bytes_received: AtomicU64::new(0),
             application_asked: AtomicU64::new(0),
             bytes_sent: AtomicU64::new(0),
@@ -153,7 +153,7 @@ impl ClientSession {
 
     /// Ends the connection when the client has a new one: it does not use this one any more, but its locks would stay until the
     /// network has given up.
-    pub(super) fn end_before(&self, new: &Bound) {
+    pub(super) fn end_before(&self, new: &AdmittedClient) {
         if let Some(bound) = self.bound()
             && connection_name::replaces(&new.process_uuid, &bound.process_uuid)
             && (new.trusted || !bound.trusted)
@@ -171,7 +171,7 @@ impl ClientSession {
         }
     }
 
-    fn bound(&self) -> Option<Arc<Bound>> {
+    fn bound(&self) -> Option<Arc<AdmittedClient>> {
         self.bound.read().clone()
     }
 
@@ -273,7 +273,13 @@ impl ClientSession {
 
     /// Performs a request and counts it. Adds the time that it took to `on_disk_us`, except for lock requests, which
     /// wait for other clients.
-    async fn count(&self, bound: &Bound, ctx: &Context, request: Request, on_disk_us: &AtomicU64) -> Outcome<Reply> {
+    async fn count(
+        &self,
+        bound: &AdmittedClient,
+        ctx: &Context,
+        request: Request,
+        on_disk_us: &AtomicU64,
+    ) -> Outcome<Reply> {
         let (kind, use_of_file) = (request.kind(), Use::of(&request));
         let began = Operations::begin();
         let outcome = self.perform(bound, ctx, request).await;
@@ -290,7 +296,7 @@ impl ClientSession {
         outcome
     }
 
-    async fn perform(&self, bound: &Bound, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    async fn perform(&self, bound: &AdmittedClient, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let protection = if ctx.is_internal() { Protection::None } else { self.brick.options().protection };
         if protection.refuses(&request) {
             return Err(Errno::EROFS.into());
@@ -312,8 +318,8 @@ impl ClientSession {
         }
         let anonymous = match self.enter_fds(&mut request) {
             Ok(anonymous) => anonymous,
-            Err(Unfit::Closed) => return Ok(AckReply { xdata: None }.into()),
-            Err(Unfit::Unknown(errno)) => return Err(errno.into()),
+            Err(UnknownFd::Closed) => return Ok(AckReply { xdata: None }.into()),
+            Err(UnknownFd::Unknown(errno)) => return Err(errno.into()),
         };
         check_gfids(&mut request)?;
         if request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
@@ -359,7 +365,7 @@ impl ClientSession {
     }
 
     /// Makes the client's change on all copies of the brick's replica set ([`keys::LEAD`]).
-    async fn lead_change(&self, bound: &Bound, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    async fn lead_change(&self, bound: &AdmittedClient, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let xdata = request.xdata_mut().get_or_insert_default();
         xdata.set(
             keys::AUTHOR,
@@ -373,7 +379,7 @@ impl ClientSession {
     }
 
     /// Replaces the client's fd numbers by the store's. Returns whether the request uses the anonymous fd.
-    fn enter_fds(&self, request: &mut Request) -> Result<bool, Unfit> {
+    fn enter_fds(&self, request: &mut Request) -> Result<bool, UnknownFd> {
         let is_release = matches!(request, Request::Release(_) | Request::Releasedir(_));
         let mut anonymous = false;
         for (fd, gfid) in request.fds_mut().into_iter().flatten() {
@@ -387,10 +393,10 @@ impl ClientSession {
                     *fd = open.fd;
                     *gfid = open.gfid;
                 }
-                None if is_release => return Err(Unfit::Closed),
+                None if is_release => return Err(UnknownFd::Closed),
                 // GlusterFS's brick fails with errno 0 for fd -1.
-                None if *fd == Fd(-1) => return Err(Unfit::Unknown(Errno(0))),
-                None => return Err(Unfit::Unknown(Errno::EBADF)),
+                None if *fd == Fd(-1) => return Err(UnknownFd::Unknown(Errno(0))),
+                None => return Err(UnknownFd::Unknown(Errno::EBADF)),
             }
         }
         Ok(anonymous)
@@ -406,7 +412,7 @@ impl ClientSession {
             }
             _ => return Ok(()),
         };
-        let open = Open { fd: *fd, gfid, is_dir };
+        let open = StoreFd { fd: *fd, gfid, is_dir };
         let inserted = self.fds.lock().insert(open);
         match inserted {
             Ok(number) => *fd = number,
@@ -425,7 +431,7 @@ fn is_between_layers(request: &Request) -> bool {
 }
 
 /// An fd number that the client was not given.
-enum Unfit {
+enum UnknownFd {
     /// The request releases the fd: GlusterFS's brick answers with success.
     Closed,
     Unknown(Errno),
@@ -507,7 +513,7 @@ impl Session for ClientSession {
 
 /// Whether the client is a background process. Any client can give such a name, and these processes are served without
 /// a recall to a sole client, so the name counts only with the volume's password.
-fn is_background(bound: &Bound) -> bool {
+fn is_background(bound: &AdmittedClient) -> bool {
     bound.trusted && BACKGROUND.contains(&&bound.process_name[..])
 }
 
@@ -535,8 +541,8 @@ fn answer(reply: &impl Message) -> Response {
 }
 
 /// Closes a file of the layer below.
-async fn release(brick: &Brick, ctx: &Context, open: Open) {
-    let Open { fd, gfid, is_dir } = open;
+async fn release(brick: &Brick, ctx: &Context, open: StoreFd) {
+    let StoreFd { fd, gfid, is_dir } = open;
     let request: Request =
         if is_dir { Releasedir { gfid, fd, xdata: None }.into() } else { Release { gfid, fd, xdata: None }.into() };
     if let Err(failure) = brick.stack.top.call(ctx, request).await {

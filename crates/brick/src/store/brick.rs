@@ -24,10 +24,10 @@ use crate::store::fops::new_entry::Creations;
 use crate::store::fops::readdir::Listings;
 use crate::store::fops::remove::Removals;
 use crate::store::fops::rename::Renames;
-use crate::store::fops::virtual_xattrs::Virtual;
+use crate::store::fops::virtual_xattrs::VirtualXattrs;
 use crate::store::fops::xattrop::Changelogs;
 use crate::store::fops::xattrs::Xattrs;
-use crate::store::fops::xdata_answers::Answers;
+use crate::store::fops::xdata_answers::XdataAnswers;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::hold::hold_all;
 use crate::store::upkeep::landfill::Landfill;
@@ -38,7 +38,7 @@ use crate::tree::Tree;
 use crate::tree::options::StoreOptions;
 
 /// All state of a store. The parts that perform requests borrow from it, each only what it uses.
-pub(crate) struct Brick {
+pub(crate) struct StoreParts {
     pub(crate) tree: Arc<Tree>,
     pub(crate) index: Index,
     pub(crate) intents: Arc<Intents>,
@@ -61,7 +61,7 @@ pub(crate) struct OpenedBrick {
     pub(crate) aside: Aside,
 }
 
-impl Brick {
+impl StoreParts {
     pub(crate) fn new(opened: OpenedBrick) -> Self {
         let OpenedBrick { tree, hidden, index, intents, aside } = opened;
         let (tree, intents) = (Arc::new(tree), Arc::new(intents));
@@ -219,7 +219,7 @@ impl Brick {
 }
 
 /// The parts. Each is a few references, so making one for a request allocates nothing and counts no `Arc`.
-impl Brick {
+impl StoreParts {
     fn lookups(&self) -> Lookups<'_> {
         Lookups { tree: &self.tree, index: &self.index, answers: self.answers(), hidden: self.hidden }
     }
@@ -278,8 +278,8 @@ impl Brick {
         Syncing { tree: &self.tree, index: &self.index, intents: &self.intents, shared_sync: &self.shared_sync }
     }
 
-    fn answers(&self) -> Answers<'_> {
-        Answers { tree: &self.tree, index: &self.index }
+    fn answers(&self) -> XdataAnswers<'_> {
+        XdataAnswers { tree: &self.tree, index: &self.index }
     }
 
     fn creations(&self) -> Creations<'_> {
@@ -290,7 +290,7 @@ impl Brick {
         OldFiles { tree: &self.tree, aside: &self.aside, creations: self.creations() }
     }
 
-    fn virtual_xattrs(&self) -> Virtual<'_> {
-        Virtual { tree: &self.tree, index: &self.index, aside: &self.aside }
+    fn virtual_xattrs(&self) -> VirtualXattrs<'_> {
+        VirtualXattrs { tree: &self.tree, index: &self.index, aside: &self.aside }
     }
 }

@@ -26,7 +26,7 @@ mod upkeep;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use brick::Brick;
+use brick::StoreParts;
 use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request};
 use parking_lot::Mutex;
 use upkeep::health::{self, HealthCheck};
@@ -45,7 +45,7 @@ const INLINE_IO_BYTES: usize = 256 * 1024;
 
 /// A brick's directory, served.
 pub struct Store {
-    brick: Arc<Brick>,
+    brick: Arc<StoreParts>,
     name: String,
     _intents: Option<Keeper>,
     /// Threads that end with the store. They are restarted when their options change.
@@ -58,7 +58,7 @@ struct Background {
 }
 
 impl Background {
-    pub(crate) fn start(brick: &Arc<Brick>) -> Self {
+    pub(crate) fn start(brick: &Arc<StoreParts>) -> Self {
         let options = brick.tree.settings.get();
         Self {
             _health: health::start(brick.tree.root.clone(), &options),
@@ -72,7 +72,7 @@ impl Store {
     /// landfill's janitor. Sets the process's umask to 0 and its limit of open files to the most it may have.
     pub fn open(options: StoreOptions) -> Result<Arc<Self>, OpenError> {
         let name = options.name.clone();
-        let brick = Arc::new(Brick::open_brick(options)?);
+        let brick = Arc::new(StoreParts::open_brick(options)?);
         let intents = brick.intents.tend();
         let background = Mutex::new(Background::start(&brick));
         Ok(Arc::new(Self { brick, name, _intents: intents, background }))
@@ -185,7 +185,7 @@ mod tests {
             mortar_testkit::needs::skip("no trusted xattrs here");
             return;
         }
-        let brick = Brick::open_brick(StoreOptions::new(&path, Gfid::TRASH)).expect("it opens");
+        let brick = StoreParts::open_brick(StoreOptions::new(&path, Gfid::TRASH)).expect("it opens");
         let (ctx, gfid) = (Context::default(), Gfid::random());
         let create = Create {
             parent: Gfid::ROOT,

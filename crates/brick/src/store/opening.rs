@@ -12,20 +12,20 @@ use rustix::fs::{Mode, OFlags};
 use crate::index::Index;
 use crate::intents;
 use crate::intents::{Intents, Unreadable};
-use crate::store::brick::{Brick, OpenedBrick};
+use crate::store::brick::{OpenedBrick, StoreParts};
 use crate::store::fops::former_contents;
 use crate::store::fops::former_contents::Aside;
 use crate::store::upkeep::replay::Replayer;
 use crate::tree::Tree;
 use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT};
-use crate::tree::identities::KnownTable;
+use crate::tree::identities::IdentityTable;
 use crate::tree::inode::InodeTable;
 use crate::tree::options::{OpenError, StoreOptions};
 
 /// The inode cache gets the process's descriptors divided by this number. The rest is for connections and other files.
 const DESCRIPTORS_FOR_CACHE_SHARE: u64 = 2;
 
-impl Brick {
+impl StoreParts {
     pub(crate) fn open_brick(options: StoreOptions) -> std::result::Result<Self, OpenError> {
         // New inodes get the modes that clients ask for; a parent's default ACL is the kernel's to apply.
         rustix::process::umask(Mode::empty());
@@ -83,7 +83,7 @@ fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<
     let aside = Aside::open(root.as_fd()).map_err(failed(&options, "mortar/aside"))?;
     // If the test fails, assume coarse change times.
     let are_times_exact = change_time::is_exact(hidden.as_fd()).unwrap_or(false);
-    let known = KnownTable::new(hidden_stat.st_dev, are_times_exact);
+    let known = IdentityTable::new(hidden_stat.st_dev, are_times_exact);
     let tree = Tree::new(root, options, InodeTable::new(inodes_max), known);
     Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, intents, aside })
 }

@@ -7,7 +7,7 @@ use mortar_types::{Context, Errno, Gfid, Iatt, Mdata, TimeFlags};
 use rustix::fs::Stat;
 
 use crate::tree::Tree;
-use crate::tree::identities::Known;
+use crate::tree::identities::StoredIdentity;
 use crate::tree::inode::{Cached, Inode};
 use crate::tree::resolve::is_dir;
 use crate::tree::{identities, mdata};
@@ -66,7 +66,7 @@ impl Attributes<'_> {
             // The times could not be read, so nothing is cached.
             Cached::Unknown => return,
         };
-        self.tree.known.remember(stat, now, Known { gfid: inode.gfid, times });
+        self.tree.known.remember(stat, now, StoredIdentity { gfid: inode.gfid, times });
     }
 
     /// As [`Self::remember`], after a change: a listing that follows need not read what is known.

@@ -1,7 +1,7 @@
 //! Files that stay on the disk for a while when they have lost their last name, though no client has them open.
 //!
 //! A client that was cut off opens its files again by their gfids when it is back, and so does a client that learns of
-//! a removal too late. [`Held`] says which files these are and until when; [`super::handles`] keeps them, and
+//! a removal too late. [`HeldFiles`] says which files these are and until when; [`super::handles`] keeps them, and
 //! `store::upkeep::hold` removes them in the end.
 
 use std::collections::{BTreeSet, HashMap};
@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 const HELD_MAX: usize = 65_536;
 
 #[derive(Default)]
-pub(crate) struct Held(Mutex<Files>);
+pub(crate) struct HeldFiles(Mutex<HeldTable>);
 
 #[derive(Default)]
-struct Files {
+struct HeldTable {
     until: HashMap<Gfid, Instant>,
     /// The entries of `until`, ordered by the time at which they end.
     order: BTreeSet<(Instant, Gfid)>,
@@ -26,7 +26,7 @@ struct Files {
     is_tended: bool,
 }
 
-impl Held {
+impl HeldFiles {
     pub(crate) fn contains(&self, gfid: Gfid) -> bool {
         self.0.lock().until.contains_key(&gfid)
     }
@@ -54,7 +54,7 @@ impl Held {
     }
 }
 
-impl Files {
+impl HeldTable {
     /// Holds a file. Returns the file that is given up to make room for it, if any.
     fn hold(&mut self, gfid: Gfid, until: Instant) -> Option<Gfid> {
         if let Some(known) = self.until.get(&gfid).copied() {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_file_is_held_for_the_longest_time_that_was_asked_for() {
-        let (mut files, start, second) = (Files::default(), Instant::now(), Duration::from_secs(1));
+        let (mut files, start, second) = (HeldTable::default(), Instant::now(), Duration::from_secs(1));
         let (one, other) = (Gfid([1; 16]), Gfid([2; 16]));
         for (gfid, seconds) in [(one, 2), (other, 3), (one, 5), (one, 1)] {
             assert_eq!(files.hold(gfid, start + seconds * second), None);
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn of_too_many_the_one_that_ends_first_is_given_up() {
-        let (mut files, start) = (Files::default(), Instant::now());
+        let (mut files, start) = (HeldTable::default(), Instant::now());
         let gfid = |number: usize| Gfid((number as u128 + 1).to_be_bytes());
         let until = |number: usize| start + Duration::from_millis(number as u64);
         assert!((0..HELD_MAX).all(|number| files.hold(gfid(number), until(number)).is_none()));

@@ -27,7 +27,7 @@ const INODES_MAX: usize = 131_072;
 
 /// What an inode's xattrs say. Its handle was seen to lead to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Known {
+pub(crate) struct StoredIdentity {
     pub(crate) gfid: Gfid,
     /// `trusted.glusterfs.mdata`, `None` when it has none.
     pub(crate) times: Option<Mdata>,
@@ -37,16 +37,16 @@ pub(crate) struct Known {
 type Ctime = (i64, u64);
 
 /// The table, by inode number.
-pub(crate) struct KnownTable {
+pub(crate) struct IdentityTable {
     /// The brick's file system; what is mounted below it has inode numbers of its own.
     dev: u64,
     /// Any two changes have different ctimes.
     is_exact: bool,
-    shards: [Mutex<HashMap<u64, (Ctime, Known)>>; SHARDS],
+    shards: [Mutex<HashMap<u64, (Ctime, StoredIdentity)>>; SHARDS],
     shard_max: usize,
 }
 
-impl KnownTable {
+impl IdentityTable {
     pub(crate) fn new(dev: u64, is_exact: bool) -> Self {
         Self { dev, is_exact, shards: std::array::from_fn(|_| Mutex::default()), shard_max: INODES_MAX / SHARDS }
     }
@@ -57,7 +57,7 @@ impl KnownTable {
     }
 
     /// What is known of the inode that has these attributes now.
-    pub(crate) fn get(&self, stat: &Stat) -> Option<Known> {
+    pub(crate) fn get(&self, stat: &Stat) -> Option<StoredIdentity> {
         if stat.st_dev != self.dev {
             return None;
         }
@@ -67,7 +67,7 @@ impl KnownTable {
 
     /// Remembers what was read after `stat` was. `now` is the time of day in seconds from before both: whatever changes the
     /// inode after the stat then gets a later ctime, however long the reading took.
-    pub(crate) fn remember(&self, stat: &Stat, now: i64, known: Known) {
+    pub(crate) fn remember(&self, stat: &Stat, now: i64, known: StoredIdentity) {
         let settled = self.is_exact || now.saturating_sub(stat.st_ctime) >= SETTLED_SECONDS;
         let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         if stat.st_dev != self.dev || is_dir || !settled {
@@ -82,7 +82,7 @@ impl KnownTable {
         shard.insert(stat.st_ino, (ctime_of(stat), known));
     }
 
-    pub(crate) fn shard(&self, ino: u64) -> &Mutex<HashMap<u64, (Ctime, Known)>> {
+    pub(crate) fn shard(&self, ino: u64) -> &Mutex<HashMap<u64, (Ctime, StoredIdentity)>> {
         &self.shards[(ino % SHARDS as u64) as usize]
     }
 }
@@ -91,7 +91,7 @@ const fn ctime_of(stat: &Stat) -> Ctime {
     (stat.st_ctime, stat.st_ctime_nsec)
 }
 
-/// The time of day, for [`KnownTable::remember`].
+/// The time of day, for [`IdentityTable::remember`].
 pub(crate) fn now() -> i64 {
     rustix::time::clock_gettime(rustix::time::ClockId::Realtime).tv_sec
 }
@@ -107,11 +107,11 @@ mod tests {
         stat
     }
 
-    fn table() -> KnownTable {
-        KnownTable::new(stat(0, (0, 0)).st_dev, false)
+    fn table() -> IdentityTable {
+        IdentityTable::new(stat(0, (0, 0)).st_dev, false)
     }
 
-    const KNOWN: Known = Known { gfid: Gfid::TRASH, times: None };
+    const KNOWN: StoredIdentity = StoredIdentity { gfid: Gfid::TRASH, times: None };
 
     #[test]
     fn what_did_not_change_is_known() {
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn where_times_are_exact_even_a_change_of_this_moment_is() {
-        let table = KnownTable::new(stat(0, (0, 0)).st_dev, true);
+        let table = IdentityTable::new(stat(0, (0, 0)).st_dev, true);
         table.remember(&stat(5, (100, 7)), 100, KNOWN);
         assert_eq!(table.get(&stat(5, (100, 7))), Some(KNOWN));
         assert_eq!(table.get(&stat(5, (100, 8))), None);

@@ -34,7 +34,7 @@ pub(crate) struct Fresh {
 
 /// The cached facts of an inode.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct InodeFacts {
     /// A directory's descriptor: it stays right when the directory is renamed.
     pub(crate) dir: Option<Arc<OwnedFd>>,
     /// A file's descriptor for calls with the anonymous fd.
@@ -53,7 +53,7 @@ pub(crate) struct Memory {
     pub(crate) fresh: Option<Fresh>,
 }
 
-impl Memory {
+impl InodeFacts {
     const NOTHING: Self = Self {
         dir: None,
         anonymous: None,
@@ -80,7 +80,7 @@ pub(crate) struct Inode {
     /// Serialises what takes several system calls on this inode: xattrop, handle and last name, release. At most one is
     /// held at a time. Never held across an await.
     serial: Mutex<()>,
-    memory: Mutex<Memory>,
+    memory: Mutex<InodeFacts>,
 }
 
 impl Inode {
@@ -91,7 +91,7 @@ impl Inode {
             failures: AtomicU32::new(0),
             entries: RwLock::new(()),
             serial: Mutex::new(()),
-            memory: Mutex::new(Memory::NOTHING),
+            memory: Mutex::new(InodeFacts::NOTHING),
         }
     }
 
@@ -118,7 +118,7 @@ impl Inode {
         self.serial.is_locked()
     }
 
-    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
+    pub(crate) fn memory(&self) -> MutexGuard<'_, InodeFacts> {
         self.memory.lock()
     }
 
@@ -149,7 +149,7 @@ impl Inode {
 
     /// Forgets everything, when the inode was removed or its gfid is given to a new inode.
     pub(crate) fn forget(&self) {
-        *self.memory() = Memory::NOTHING;
+        *self.memory() = InodeFacts::NOTHING;
     }
 }
 
@@ -172,18 +172,18 @@ const SHARDS: usize = 16;
 
 /// All remembered inodes.
 pub(crate) struct InodeTable {
-    shards: [Mutex<Shard>; SHARDS],
+    shards: [Mutex<InodeShard>; SHARDS],
     shard_max: usize,
 }
 
 /// Part of the table. `order` holds each key once, oldest first; unused inodes at its head are forgotten.
 #[derive(Default)]
-struct Shard {
-    inodes: HashMap<Gfid, Slot>,
+struct InodeShard {
+    inodes: HashMap<Gfid, InodeSlot>,
     order: VecDeque<Gfid>,
 }
 
-struct Slot {
+struct InodeSlot {
     inode: Arc<Inode>,
     /// Used since it last came to the head of the order: gets a second round.
     used: bool,
@@ -205,7 +205,7 @@ impl InodeTable {
             shard.evict();
         }
         let inode = Arc::new(Inode::new(gfid));
-        shard.inodes.insert(gfid, Slot { inode: inode.clone(), used: false });
+        shard.inodes.insert(gfid, InodeSlot { inode: inode.clone(), used: false });
         shard.order.push_back(gfid);
         debug_assert_eq!(shard.order.len(), shard.inodes.len(), "the order has each remembered inode once");
         inode
@@ -217,7 +217,7 @@ impl InodeTable {
     }
 }
 
-impl Shard {
+impl InodeShard {
     /// Forgets one unused inode. Checks a bounded number of them; when all of those are in use, the table grows.
     fn evict(&mut self) {
         const LOOKS_MAX: usize = 32;

@@ -40,8 +40,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use fds::FdTable;
-use held_files::Held;
-use identities::KnownTable;
+use held_files::HeldFiles;
+use identities::IdentityTable;
 use inode::InodeTable;
 use options::StoreOptions;
 use removed_dirs::RemovedDirs;
@@ -56,23 +56,23 @@ pub(crate) struct Tree {
     pub(crate) settings: Settings,
     pub(crate) inodes: InodeTable,
     /// Gfids and times of files that have not changed since these were read.
-    pub(crate) known: KnownTable,
+    pub(crate) known: IdentityTable,
     /// Directories that were removed a moment ago.
     pub(crate) removed: RemovedDirs,
     /// Files that stay on the disk for a while after they have lost their last name.
-    pub(crate) held: Held,
+    pub(crate) held: HeldFiles,
     pub(crate) fds: FdTable,
 }
 
 impl Tree {
-    pub(crate) fn new(root: Arc<OwnedFd>, options: StoreOptions, inodes: InodeTable, known: KnownTable) -> Self {
+    pub(crate) fn new(root: Arc<OwnedFd>, options: StoreOptions, inodes: InodeTable, known: IdentityTable) -> Self {
         Self {
             root,
             settings: Settings::new(options),
             inodes,
             known,
             removed: RemovedDirs::default(),
-            held: Held::default(),
+            held: HeldFiles::default(),
             fds: FdTable::default(),
         }
     }

@@ -11,7 +11,7 @@ use crate::tree::Tree;
 use crate::tree::fds::{Open, OpenFile};
 use crate::tree::inode::Inode;
 use crate::tree::open_flags;
-use crate::tree::resolve::{Node, Place, is_regular};
+use crate::tree::resolve::{InodePath, Node, is_regular};
 
 /// The open files of the store.
 pub(crate) struct OpenFiles<'a> {
@@ -74,7 +74,7 @@ impl OpenFiles<'_> {
         }
         let file = Arc::new(open_place(&node, OpenFlags::RDWR)?);
         // Not kept for a file without names: keeping it open would keep it on disk.
-        if matches!(node.place, Place::File(_)) {
+        if matches!(node.place, InodePath::File(_)) {
             node.inode.memory().anonymous = Some(file.clone());
         }
         Ok(file)

@@ -41,7 +41,7 @@ pub(crate) const fn is_symlink(stat: &Stat) -> bool {
 
 /// Where an inode is.
 #[derive(Clone, Debug)]
-pub(crate) enum Place {
+pub(crate) enum InodePath {
     Dir(Arc<OwnedFd>),
     /// Below the brick's root: the handle.
     File(HandlePath),
@@ -53,7 +53,7 @@ pub(crate) enum Place {
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) inode: Arc<Inode>,
-    pub(crate) place: Place,
+    pub(crate) place: InodePath,
     /// The brick's directory, below which the place is.
     root: Arc<OwnedFd>,
 }
@@ -61,22 +61,22 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn loc(&self) -> Loc<'_> {
         match &self.place {
-            Place::Dir(fd) => Loc::Fd(fd.as_fd()),
-            Place::File(path) => Loc::At(self.root.as_fd(), path.as_bytes()),
-            Place::Unlinked(path) => Loc::At(self.root.as_fd(), path),
+            InodePath::Dir(fd) => Loc::Fd(fd.as_fd()),
+            InodePath::File(path) => Loc::At(self.root.as_fd(), path.as_bytes()),
+            InodePath::Unlinked(path) => Loc::At(self.root.as_fd(), path),
         }
     }
 
     /// The directory's descriptor; ENOTDIR for anything else.
     pub(crate) fn dir(&self) -> Result<&Arc<OwnedFd>> {
         match &self.place {
-            Place::Dir(fd) => Ok(fd),
-            Place::File(_) | Place::Unlinked(_) => Err(Errno::ENOTDIR),
+            InodePath::Dir(fd) => Ok(fd),
+            InodePath::File(_) | InodePath::Unlinked(_) => Err(Errno::ENOTDIR),
         }
     }
 
     pub(crate) fn is_dir(&self) -> bool {
-        matches!(self.place, Place::Dir(_))
+        matches!(self.place, InodePath::Dir(_))
     }
 }
 
@@ -104,7 +104,7 @@ impl Parent {
 
 /// The way from a gfid to a place on disk.
 impl Tree {
-    pub(crate) fn at(&self, inode: Arc<Inode>, place: Place) -> Node {
+    pub(crate) fn at(&self, inode: Arc<Inode>, place: InodePath) -> Node {
         Node { inode, place, root: Arc::clone(&self.root) }
     }
 
@@ -127,7 +127,7 @@ impl Tree {
     /// directory.
     pub(crate) fn node_or_removed(&self, gfid: Gfid) -> Result<Node> {
         match (self.find(gfid), self.removed.get(gfid)) {
-            (Err(Errno::ENOENT), Some(fd)) => Ok(self.at(self.inodes.get(gfid), Place::Dir(fd))),
+            (Err(Errno::ENOENT), Some(fd)) => Ok(self.at(self.inodes.get(gfid), InodePath::Dir(fd))),
             (found, _) => found.map_err(stale),
         }
     }
@@ -145,20 +145,20 @@ impl Tree {
         let inode = self.inodes.get(gfid);
         let known = inode.memory().dir.clone();
         if let Some(fd) = known {
-            return Ok((self.at(inode, Place::Dir(fd)), None));
+            return Ok((self.at(inode, InodePath::Dir(fd)), None));
         }
         let path = HandlePath::new(gfid);
         match at::stat(self.root.as_fd(), path.as_bytes()) {
             // A symbolic link with one name is a directory's handle: a client's own link has its name beside its handle.
             Ok(stat) if is_symlink(&stat) && stat.st_nlink == 1 => {
                 let fd = self.open_dir(gfid)?;
-                Ok((self.at(inode, Place::Dir(fd)), None))
+                Ok((self.at(inode, InodePath::Dir(fd)), None))
             }
-            Ok(stat) => Ok((self.at(inode, Place::File(path)), Some(stat))),
+            Ok(stat) => Ok((self.at(inode, InodePath::File(path)), Some(stat))),
             Err(Errno::ENOENT) => {
                 let path = unlinked_path(gfid);
                 let stat = at::stat(self.root.as_fd(), &path)?;
-                Ok((self.at(inode, Place::Unlinked(path)), Some(stat)))
+                Ok((self.at(inode, InodePath::Unlinked(path)), Some(stat)))
             }
             Err(error) => Err(error),
         }
@@ -168,8 +168,8 @@ impl Tree {
     pub(crate) fn parent(&self, gfid: Gfid) -> Result<Parent> {
         let node = self.node(gfid)?;
         match node.place {
-            Place::Dir(fd) => Ok(Parent { inode: node.inode, fd }),
-            Place::File(_) | Place::Unlinked(_) => Err(Errno::EPERM),
+            InodePath::Dir(fd) => Ok(Parent { inode: node.inode, fd }),
+            InodePath::File(_) | InodePath::Unlinked(_) => Err(Errno::EPERM),
         }
     }
 

@@ -9,7 +9,7 @@ use mortar_types::{ClientId, Context, Dict, Gfid, Pid, Recalled, Request, Value,
 use parking_lot::Mutex;
 
 use super::memory::Interest;
-use super::{CacheInvalidation, Client, flags};
+use super::{Client, PromiseLayer, flags};
 
 /// The most inodes that one request can claim.
 const GIVEN_AT_ONCE: usize = 1024;
@@ -110,7 +110,7 @@ impl Claims {
     }
 }
 
-impl CacheInvalidation {
+impl PromiseLayer {
     /// Notes that the client uses the inodes that a request names, and recalls other clients' claims on them.
     pub(super) async fn come(&self, client: ClientId, request: &mut Request) {
         let has_company = |(id, other): (&ClientId, &Client)| *id != client && other.promised.is_some();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use mortar_logic::overtaken::{Overtaken, Part};
+use mortar_logic::overtaken::{ChangedPart, Overtaken};
 use mortar_types::fop::Ipc;
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{
@@ -19,7 +19,7 @@ use mortar_types::{
 };
 use parking_lot::Mutex;
 
-use super::CacheInvalidation;
+use super::PromiseLayer;
 use super::effects::{Effect, Effects};
 use super::flags::{MODE, OWN, PERM, SIZE, XATTR, XATTR_REMOVED};
 
@@ -38,13 +38,13 @@ pub(super) struct MountId(pub(super) u64);
 /// What clients change, and with which of them the brick has lost touch.
 #[derive(Default)]
 pub(super) struct Fences {
-    state: Mutex<State>,
+    state: Mutex<FenceTable>,
     /// Locked while clients are asked whether they are there.
     asking: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
-struct State {
+struct FenceTable {
     changes: Overtaken,
     /// By mount: how many changes had been done when the brick was last in touch with it.
     behind: HashMap<MountId, u64>,
@@ -52,7 +52,7 @@ struct State {
 
 /// The fencing state of one client.
 #[derive(Debug)]
-pub(super) struct Touch {
+pub(super) struct ClientFence {
     /// The mount, the same for all of its connections.
     mount: MountId,
     /// The client understands fences.
@@ -66,12 +66,12 @@ pub(super) struct Touch {
 impl Fences {
     /// Registers a new connection. Also returns how many changes were done when the brick was last in touch with its
     /// mount.
-    pub(super) fn connect(&self, mount: MountId, is_fenceable: bool) -> (Touch, u64) {
+    pub(super) fn connect(&self, mount: MountId, is_fenceable: bool) -> (ClientFence, u64) {
         let since = if is_fenceable { self.state.lock().lose_touch(mount, 0) } else { 0 };
-        (Touch { mount, is_fenceable, fence: AtomicU64::new(0), is_behind: AtomicBool::new(is_fenceable) }, since)
+        (ClientFence { mount, is_fenceable, fence: AtomicU64::new(0), is_behind: AtomicBool::new(is_fenceable) }, since)
     }
 
-    pub(super) fn disconnect(&self, touch: &Touch) {
+    pub(super) fn disconnect(&self, touch: &ClientFence) {
         if touch.is_fenceable {
             let mut state = self.state.lock();
             let done = state.changes.done();
@@ -80,7 +80,7 @@ impl Fences {
     }
 
     /// Fences a silent client. Returns the number of the fence; `None` if the client does not understand fences.
-    fn fence(&self, touch: &Touch) -> Option<u64> {
+    fn fence(&self, touch: &ClientFence) -> Option<u64> {
         if !touch.is_fenceable {
             return None;
         }
@@ -99,7 +99,7 @@ impl Fences {
     }
 
     /// Refuses what a fenced client sent before it learned of the fence.
-    fn admit(&self, touch: &Touch, belief: Belief, request: &Request) -> Result<(), Errno> {
+    fn admit(&self, touch: &ClientFence, belief: Belief, request: &Request) -> Result<(), Errno> {
         if belief.fence != touch.fence.load(Ordering::SeqCst) {
             return if rests_on_belief(request) { Err(Belief::FENCED) } else { Ok(()) };
         }
@@ -109,25 +109,25 @@ impl Fences {
         Ok(())
     }
 
-    pub(super) fn note(&self, touch: &Touch, effects: &[Effect]) {
+    pub(super) fn note(&self, touch: &ClientFence, effects: &[Effect]) {
         let mut state = self.state.lock();
         effects.iter().filter_map(part).for_each(|part| state.changes.note(part, touch.mount.0));
     }
 
     /// Whether another client has changed any of this after the first `since` changes.
-    fn is_overtaken(&self, touch: &Touch, parts: &[Part<'_>], since: u64) -> bool {
+    fn is_overtaken(&self, touch: &ClientFence, parts: &[ChangedPart<'_>], since: u64) -> bool {
         let state = self.state.lock();
         parts.iter().any(|part| state.changes.is_overtaken(*part, touch.mount.0, since))
     }
 }
 
-impl Touch {
+impl ClientFence {
     pub(super) const fn is_fenceable(&self) -> bool {
         self.is_fenceable
     }
 }
 
-impl State {
+impl FenceTable {
     /// Notes that the brick lost touch with a mount after `done` changes, and returns the count in force: the earliest
     /// one stays until the mount is heard from again.
     fn lose_touch(&mut self, mount: MountId, done: u64) -> u64 {
@@ -153,16 +153,18 @@ const fn rests_on_belief(request: &Request) -> bool {
 }
 
 /// The part of an inode that a change overwrites; `None` if it is neither a name, nor contents, nor attributes.
-fn part(effect: &Effect) -> Option<Part<'_>> {
+fn part(effect: &Effect) -> Option<ChangedPart<'_>> {
     match &effect.name {
-        Some(name) => Some(Part::Name(effect.gfid, name)),
-        None if effect.flags & SIZE != 0 => Some(Part::Contents(effect.gfid)),
-        None if effect.flags & (MODE | OWN | PERM | XATTR | XATTR_REMOVED) != 0 => Some(Part::Attributes(effect.gfid)),
+        Some(name) => Some(ChangedPart::Name(effect.gfid, name)),
+        None if effect.flags & SIZE != 0 => Some(ChangedPart::Contents(effect.gfid)),
+        None if effect.flags & (MODE | OWN | PERM | XATTR | XATTR_REMOVED) != 0 => {
+            Some(ChangedPart::Attributes(effect.gfid))
+        }
         None => None,
     }
 }
 
-impl CacheInvalidation {
+impl PromiseLayer {
     /// Refuses what a client must not do without knowing what others have done while it was silent or away.
     pub(super) async fn check_belief(&self, ctx: &Context, request: &Request) -> Outcome<()> {
         let touch = {
@@ -177,9 +179,9 @@ impl CacheInvalidation {
         let (Some(since), true) = (ctx.belief.since, request.kind().is_change()) else { return Ok(()) };
         let victim = self.victim(request).await;
         let effects = Effects::of(request, None);
-        let mut parts: Vec<Part<'_>> = effects.changes.iter().filter_map(part).collect();
+        let mut parts: Vec<ChangedPart<'_>> = effects.changes.iter().filter_map(part).collect();
         // Removing or replacing a file also destroys what other clients have written to it.
-        parts.extend(victim.map(Part::Contents));
+        parts.extend(victim.map(ChangedPart::Contents));
         if self.fences.is_overtaken(&touch, &parts, since) {
             let (fop, client) = (request.kind().label(), ctx.client.0);
             tracing::warn!(
@@ -305,7 +307,7 @@ mod tests {
         fences.note(&other, &contents);
         let (touch, since) = fences.connect(MountId(1), true);
         assert_eq!((first, since), (1, 1));
-        assert!(fences.is_overtaken(&touch, &[Part::Contents(FILE)], since));
-        assert!(!fences.is_overtaken(&touch, &[Part::Contents(Gfid::ROOT)], since));
+        assert!(fences.is_overtaken(&touch, &[ChangedPart::Contents(FILE)], since));
+        assert!(!fences.is_overtaken(&touch, &[ChangedPart::Contents(Gfid::ROOT)], since));
     }
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use mortar_types::{ClientId, Gfid};
 use parking_lot::Mutex;
 
-use super::memory::{Interest, Memory};
+use super::memory::{Interest, ViewerTable};
 
 /// Clients that ask for locks on an inode within this time of each other take turns: a lock that one kept would be recalled at once.
 const TURNS_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Lockers {
     /// A client uses an inode when it has asked for a lock, and caches it when it may have kept one.
-    may_have: Mutex<Memory>,
+    may_have: Mutex<ViewerTable>,
     waiting: Mutex<HashMap<Gfid, Vec<ClientId>>>,
 }
 
@@ -43,7 +43,7 @@ impl Drop for Waiting<'_> {
 
 impl Lockers {
     pub(super) fn new(inodes_max: usize) -> Self {
-        Self { may_have: Mutex::new(Memory::new(inodes_max)), waiting: Mutex::default() }
+        Self { may_have: Mutex::new(ViewerTable::new(inodes_max)), waiting: Mutex::default() }
     }
 
     /// Registers a waiting request. Call it before looking for clients that may keep locks: then the waiter sees a

@@ -42,7 +42,7 @@ struct Viewers {
     used: bool,
 }
 
-pub(super) struct Memory {
+pub(super) struct ViewerTable {
     inodes: HashMap<Gfid, Viewers>,
     /// Every key of `inodes` once, next candidate first.
     order: VecDeque<Gfid>,
@@ -53,7 +53,7 @@ pub(super) struct Memory {
     inodes_max: usize,
 }
 
-impl Memory {
+impl ViewerTable {
     pub(super) fn new(inodes_max: usize) -> Self {
         Self {
             inodes: HashMap::new(),
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn others_are_those_who_still_believe() {
-        let mut memory = Memory::new(10);
+        let mut memory = ViewerTable::new(10);
         memory.note(gfid(1), ClientId(1), Caches, START, seconds(60));
         memory.note(gfid(1), ClientId(2), Caches, seconds(30), seconds(90));
         assert_eq!(memory.others(gfid(1), ClientId(3), Caches, seconds(59)), [ClientId(1), ClientId(2)]);
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn the_longest_unused_inode_is_forgotten_and_its_viewers_named() {
-        let mut memory = Memory::new(2);
+        let mut memory = ViewerTable::new(2);
         memory.note(gfid(1), ClientId(1), Caches, START, seconds(9));
         memory.note(gfid(2), ClientId(2), Caches, START, seconds(9));
         memory.note(gfid(1), ClientId(1), Caches, START, seconds(9));
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn a_long_walk_recalls_nothing_and_keeps_little_more_than_is_believed() {
         const EACH_SECOND: u64 = 20_000;
-        let mut memory = Memory::new(super::super::Options::default().inodes_max);
+        let mut memory = ViewerTable::new(super::super::UpcallOptions::default().inodes_max);
         let numbered = |number: u64| Gfid(u128::from(number).to_le_bytes());
         let mut most = 0;
         for number in 0..30 * EACH_SECOND {
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn what_was_told_after_a_recall_was_sent_survives_its_answer() {
-        let mut memory = Memory::new(10);
+        let mut memory = ViewerTable::new(10);
         memory.note(gfid(1), ClientId(1), Caches, START, seconds(10));
         memory.released(gfid(1), ClientId(1), Caches, seconds(9));
         assert_eq!(memory.others(gfid(1), ClientId(2), Caches, START), [ClientId(1)]);
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_client_that_is_alone_has_no_others() {
-        let mut memory = Memory::new(10);
+        let mut memory = ViewerTable::new(10);
         memory.note(gfid(1), ClientId(1), Caches, START, seconds(10));
         assert!(!memory.has_others(ClientId(1), START) && memory.has_others(ClientId(2), START));
         memory.forget_client(ClientId(1));
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn what_a_client_knew_that_does_not_answer_may_be_open_for_as_long_as_it_believes_it() {
-        let mut memory = Memory::new(10);
+        let mut memory = ViewerTable::new(10);
         memory.note(gfid(1), ClientId(1), Caches, START, seconds(10));
         memory.note(gfid(2), ClientId(2), Caches, START, seconds(10));
         memory.lose_client(ClientId(1), START);

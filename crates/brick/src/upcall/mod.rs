@@ -50,20 +50,20 @@ use bytes::Bytes;
 use mortar_logic::changes::{Changes, Watch};
 use mortar_types::fop::{AckReply, Lk, LockCmd, LockType, Lookup};
 use mortar_types::{
-    ClientId, Context, Dict, Errno, FopKind, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, Pid, Recalled, Reply, Request,
-    Sole as Standing, Upcall, UpcallSink, Value, keys,
+    ClientId, Context, Dict, Errno, Exclusivity, FopKind, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, Pid, Recalled,
+    Reply, Request, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
 use claims::Claims;
 use effects::{Effect, Effects};
-use fences::{Fences, MountId, Touch};
+use fences::{ClientFence, Fences, MountId};
 use lockers::Lockers;
-use memory::{Interest, Memory};
+use memory::{Interest, ViewerTable};
 use recalls::{RecallId, Recalls};
 pub use sole::RulesChange;
-use sole::{Activity, Sole, counts};
+use sole::{Activity, SoleClient, counts};
 
 /// `UP_*` bits (`libglusterfs/src/glusterfs/upcall-utils.h`).
 pub mod flags {
@@ -87,7 +87,7 @@ const IPC_TARGET_UPCALL: i32 = 2;
 
 /// The layer's switches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Options {
+pub struct UpcallOptions {
     /// `features.cache-invalidation`.
     pub enabled: bool,
     /// `features.cache-invalidation-timeout`: a client that has not looked at an inode for this long is not told of its
@@ -102,7 +102,7 @@ pub struct Options {
     pub apart_after: Duration,
 }
 
-impl Default for Options {
+impl Default for UpcallOptions {
     fn default() -> Self {
         Self {
             enabled: false,
@@ -141,7 +141,7 @@ struct Client {
     drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
     activity: Option<Arc<Activity>>,
-    touch: Arc<Touch>,
+    touch: Arc<ClientFence>,
 }
 
 /// What a client says about itself when it connects.
@@ -160,17 +160,17 @@ pub struct Newcomer {
 }
 
 /// The layer that keeps promises and claims, fences silent clients, and sends cache invalidations.
-pub struct CacheInvalidation {
+pub struct PromiseLayer {
     inner: Arc<dyn Fops>,
     /// `features.cache-invalidation`. Copied out of `options`: asked on every fop.
     enabled: AtomicBool,
-    options: RwLock<Options>,
-    memory: Mutex<Memory>,
+    options: RwLock<UpcallOptions>,
+    memory: Mutex<ViewerTable>,
     clients: RwLock<HashMap<ClientId, Client>>,
     recalls: Recalls,
     /// The clients that may keep locks which no process needs.
     lockers: Lockers,
-    sole: Sole,
+    sole: SoleClient,
     claims: Claims,
     fences: Fences,
     changes: Arc<Changes>,
@@ -180,17 +180,17 @@ pub struct CacheInvalidation {
     me: Weak<Self>,
 }
 
-impl CacheInvalidation {
-    pub fn new(inner: Arc<dyn Fops>, options: Options) -> Arc<Self> {
+impl PromiseLayer {
+    pub fn new(inner: Arc<dyn Fops>, options: UpcallOptions) -> Arc<Self> {
         Arc::new_cyclic(|me| Self {
             inner,
             enabled: AtomicBool::new(options.enabled),
             options: RwLock::new(options),
-            memory: Mutex::new(Memory::new(options.inodes_max)),
+            memory: Mutex::new(ViewerTable::new(options.inodes_max)),
             clients: RwLock::new(HashMap::new()),
             recalls: Recalls::default(),
             lockers: Lockers::new(options.inodes_max.min(KEPT_MAX)),
-            sole: Sole::default(),
+            sole: SoleClient::default(),
             claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
             fences: Fences::default(),
             changes: Arc::default(),
@@ -201,7 +201,7 @@ impl CacheInvalidation {
     }
 
     /// Takes changed options. Promises that were made are kept.
-    pub fn reconfigure(&self, options: Options) {
+    pub fn reconfigure(&self, options: UpcallOptions) {
         *self.options.write() = options;
         self.enabled.store(options.enabled, Ordering::Relaxed);
     }
@@ -376,8 +376,8 @@ impl CacheInvalidation {
     }
 }
 
-/// See [`CacheInvalidation::visit`].
-pub struct Visit<'a>(Option<(&'a CacheInvalidation, ClientId)>);
+/// See [`PromiseLayer::visit`].
+pub struct Visit<'a>(Option<(&'a PromiseLayer, ClientId)>);
 
 impl Drop for Visit<'_> {
     fn drop(&mut self) {
@@ -424,7 +424,7 @@ fn may_wait_for_locks(request: &Request) -> bool {
 }
 
 #[async_trait]
-impl Fops for CacheInvalidation {
+impl Fops for PromiseLayer {
     async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         self.check_belief(ctx, &request).await?;
         let working = if counts(request.kind()) { self.make_way(ctx.client).await } else { None };
@@ -434,9 +434,9 @@ impl Fops for CacheInvalidation {
         match request {
             Request::Ipc(ipc) if ipc.op == keys::IPC_SOLE => {
                 let answer = match self.standing(ctx.client).await {
-                    Standing::Nowhere => 0,
-                    Standing::Everywhere => 1,
-                    Standing::Claimed => 2,
+                    Exclusivity::Nowhere => 0,
+                    Exclusivity::Everywhere => 1,
+                    Exclusivity::Claimed => 2,
                 };
                 Ok(AckReply { xdata: Some(Dict::new().with(keys::SOLE, Value::Int(answer))) }.into())
             }

@@ -18,11 +18,11 @@ pub(super) struct RecallId(pub(super) u64);
 
 #[derive(Default)]
 pub(super) struct Recalls {
-    inner: Mutex<Inner>,
+    inner: Mutex<RecallTable>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct RecallTable {
     last: u64,
     waiting: HashMap<(ClientId, RecallId), oneshot::Sender<()>>,
 }

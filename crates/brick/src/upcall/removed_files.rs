@@ -14,7 +14,7 @@ use std::time::Duration;
 use mortar_types::fop::Ipc;
 use mortar_types::{ClientId, Context, Dict, Gfid, Pid, Request, Value, keys};
 
-use super::CacheInvalidation;
+use super::PromiseLayer;
 use super::memory::Interest;
 use super::recalls::PATIENCE;
 
@@ -25,7 +25,7 @@ const BACK_WITHIN: Duration = Duration::from_secs(60);
 /// same moment, and none waits longer than this for its clients.
 const TOLD_WITHIN: Duration = PATIENCE.saturating_mul(2);
 
-impl CacheInvalidation {
+impl PromiseLayer {
     /// Keeps the files of a client that may be back: those that have lost their last name, and those that lose it
     /// within [`BACK_WITHIN`].
     pub async fn hold_for_return(&self, files: &[Gfid]) {

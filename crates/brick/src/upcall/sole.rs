@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mortar_types::fop::Statfs;
-use mortar_types::{ClientId, Context, Dict, FopKind, Gfid, Pid, Recalled, Sole as Standing, Value, keys};
+use mortar_types::{ClientId, Context, Dict, Exclusivity, FopKind, Gfid, Pid, Recalled, Value, keys};
 
-use super::CacheInvalidation;
+use super::PromiseLayer;
 use super::effects::Effect;
 
 /// With less free space than this, or than 1/`ROOM_PART` of a small disk, clients may not answer changes early: such a
@@ -25,7 +25,7 @@ const ROOM_INODES: u64 = 10_000;
 
 /// Which client is the sole client of the brick.
 #[derive(Default)]
-pub(super) struct Sole {
+pub(super) struct SoleClient {
     /// The sole client's id; 0: none.
     client: AtomicU64,
     /// Held while the sole client is recalled, so that of several requests only the first sends the recall.
@@ -37,7 +37,7 @@ pub(super) struct Sole {
 }
 
 /// The rules by which the brick judges changes may be replaced until this is dropped.
-pub struct RulesChange<'a>(&'a Sole);
+pub struct RulesChange<'a>(&'a SoleClient);
 
 impl Drop for RulesChange<'_> {
     fn drop(&mut self) {
@@ -45,7 +45,7 @@ impl Drop for RulesChange<'_> {
     }
 }
 
-impl Sole {
+impl SoleClient {
     pub(super) fn is(&self, client: ClientId) -> bool {
         self.client.load(Ordering::SeqCst) == client.0
     }
@@ -67,7 +67,7 @@ impl Sole {
     }
 }
 
-impl CacheInvalidation {
+impl PromiseLayer {
     /// Notes that the client is active. If another client is the sole client, it must first send the changes that it
     /// has answered early. Returns `None` for an unknown client and for a background process.
     pub(super) async fn make_way(&self, client: ClientId) -> Option<Working> {
@@ -99,18 +99,18 @@ impl CacheInvalidation {
     }
 
     /// Whether the client is the sole client of the whole brick, only of the inodes that it claims, or of nothing.
-    pub(super) async fn standing(&self, client: ClientId) -> Standing {
+    pub(super) async fn standing(&self, client: ClientId) -> Exclusivity {
         let is_mount = self.clients.read().get(&client).is_some_and(|client| client.promised.is_some());
         if !is_mount || self.sole.rules_change.load(Ordering::SeqCst) {
-            return Standing::Nowhere;
+            return Exclusivity::Nowhere;
         }
         let is_alone = self.is_alone(client).await;
         // Even without free space the client stays registered and gets recalls, because it relies on its caches. Check
         // `sole` again: another client may have arrived meanwhile, and recalled the status before this reply grants it.
         match self.has_room().await {
-            false => Standing::Nowhere,
-            true if is_alone && self.sole.is(client) => Standing::Everywhere,
-            true => Standing::Claimed,
+            false => Exclusivity::Nowhere,
+            true if is_alone && self.sole.is(client) => Exclusivity::Everywhere,
+            true => Exclusivity::Claimed,
         }
     }
 
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn one_client_is_it_at_a_time() {
-        let (sole, one, other) = (Sole::default(), ClientId(1), ClientId(2));
+        let (sole, one, other) = (SoleClient::default(), ClientId(1), ClientId(2));
         assert!(sole.begin(one) && !sole.begin(one) && !sole.begin(other));
         assert_eq!((sole.other_than(one), sole.other_than(other)), (None, Some(one)));
         sole.end(other);

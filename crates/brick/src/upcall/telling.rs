@@ -8,13 +8,13 @@ use mortar_types::{ClientId, Gfid, Iatt, RecallGuard, Recalled, Upcall};
 use super::effects::Effect;
 use super::memory::Interest;
 use super::recalls::{PATIENCE, Recall};
-use super::{CacheInvalidation, Client, flags};
+use super::{Client, PromiseLayer, flags};
 
 /// How long other clients wait for a responsive client to send the changes that it has answered early.
 const SENDING_MAX: Duration = Duration::from_secs(10);
 
 /// A recall under way.
-struct Sent {
+struct PendingRecall {
     recall: Recall,
     /// The interests that the client gives up by answering, unless they were renewed beyond `before`.
     forgotten: Vec<(Gfid, Interest)>,
@@ -26,14 +26,14 @@ struct Sent {
 }
 
 /// What came of a recall.
-enum Heard {
+enum RecallOutcome {
     Answer,
     /// The client responds to an empty recall, but has not answered this one.
     Life,
     Nothing,
 }
 
-impl CacheInvalidation {
+impl PromiseLayer {
     /// Tells each client of an inode, and waits for all.
     pub(super) async fn tell_of(&self, inodes: &[(ClientId, Gfid)], flags: u32) {
         let mut effects: HashMap<ClientId, Vec<Effect>> = HashMap::new();
@@ -80,7 +80,7 @@ impl CacheInvalidation {
 
     /// Tells one client of changes. Returns the recall to wait for; `None` if the client is gone or is not promised
     /// recalls.
-    fn tell_one(&self, client: ClientId, changes: &[&Effect]) -> Option<Sent> {
+    fn tell_one(&self, client: ClientId, changes: &[&Effect]) -> Option<PendingRecall> {
         let Client { sink, promised, drops_missing, .. } = self.clients.read().get(&client)?.clone();
         if promised.is_some() {
             let what = changes.iter().map(|change| change.recalled()).collect();
@@ -93,7 +93,7 @@ impl CacheInvalidation {
                 (self.started.elapsed() + promised.unwrap_or_default()).saturating_sub(Duration::from_nanos(1));
             sink.upcall(Upcall::Recall { id: recall.id.0, what, release: RecallGuard::default() });
             let is_for_changes = changes.iter().any(|change| change.flags & Recalled::SOLE != 0);
-            return Some(Sent { recall, forgotten, before, is_greeting: changes.is_empty(), is_for_changes });
+            return Some(PendingRecall { recall, forgotten, before, is_greeting: changes.is_empty(), is_for_changes });
         }
         for change in changes.iter().filter(|change| {
             change.flags & (Recalled::NAME_GOES | Recalled::LOCKS | Recalled::SOLE | flags::ACCUSED) == 0
@@ -110,33 +110,33 @@ impl CacheInvalidation {
         None
     }
 
-    async fn wait_for(&self, sent: Vec<Sent>) {
+    async fn wait_for(&self, sent: Vec<PendingRecall>) {
         // All clients were told before: waiting for one after the other takes no longer than the slowest.
         for mut sent in sent {
             let client = sent.recall.client;
             match self.hear(&mut sent).await {
-                Heard::Answer => {
+                RecallOutcome::Answer => {
                     let mut memory = self.memory.lock();
                     for (gfid, interest) in &sent.forgotten {
                         memory.released(*gfid, client, *interest, sent.before);
                     }
                 }
-                Heard::Nothing => self.fence(client).await,
-                Heard::Life => self.promise_nothing(client),
+                RecallOutcome::Nothing => self.fence(client).await,
+                RecallOutcome::Life => self.promise_nothing(client),
             }
             self.recalls.forget(&sent.recall);
         }
     }
 
     /// Waits for the answer to a recall. A client that has not dropped everything in time may still be there.
-    async fn hear(&self, sent: &mut Sent) -> Heard {
+    async fn hear(&self, sent: &mut PendingRecall) -> RecallOutcome {
         let told = sent.recall.told;
         if self.recalls.is_answered(&mut sent.recall, told + PATIENCE / 2).await {
-            return Heard::Answer;
+            return RecallOutcome::Answer;
         }
         let mut greeting = if sent.is_greeting { None } else { self.greet(sent.recall.client) };
         if self.recalls.is_answered(&mut sent.recall, told + PATIENCE).await {
-            return Heard::Answer;
+            return RecallOutcome::Answer;
         }
         let is_there = match &mut greeting {
             Some(greeting) => self.recalls.is_answered(greeting, told + PATIENCE).await,
@@ -148,10 +148,10 @@ impl CacheInvalidation {
             // served.
             true if sent.is_for_changes => {
                 let is_done = self.recalls.is_answered(&mut sent.recall, told + SENDING_MAX).await;
-                if is_done { Heard::Answer } else { Heard::Nothing }
+                if is_done { RecallOutcome::Answer } else { RecallOutcome::Nothing }
             }
-            true => Heard::Life,
-            false => Heard::Nothing,
+            true => RecallOutcome::Life,
+            false => RecallOutcome::Nothing,
         }
     }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_rpc::client::{CallError, CloseReason, Connection, Events, Options};
+use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
 use mortar_types::fop::{Create, CreateReply, Lookup, LookupReply};
 use mortar_types::keys::{self, GFID_REQ};
@@ -33,7 +33,7 @@ impl Events for Heard {
 }
 
 pub(crate) struct Client {
-    pub(crate) connection: Arc<Connection>,
+    pub(crate) connection: Arc<ClientConnection>,
     pub(crate) upcalls: mpsc::UnboundedReceiver<Upcall>,
     pub(crate) ctx: Context,
 }
@@ -43,8 +43,8 @@ impl Client {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
         let (sender, upcalls) = mpsc::unbounded_channel();
         let endpoint = Endpoint::Address(address);
-        let options = Options { record_bytes_max: RECORD_BYTES_MAX, ..Options::default() };
-        let connection = Connection::connect(&endpoint, options, Arc::new(Heard(sender))).await.unwrap();
+        let options = ConnectOptions { record_bytes_max: RECORD_BYTES_MAX, ..ConnectOptions::default() };
+        let connection = ClientConnection::connect(&endpoint, options, Arc::new(Heard(sender))).await.unwrap();
         let ctx = Context { pid: Pid(1), lk_owner: LkOwner::from_u64(1), ..Context::default() };
         Self { connection, upcalls, ctx }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use mortar_brick::locks::Locks;
-use mortar_brick::upcall::{CacheInvalidation, Newcomer, Options};
+use mortar_brick::upcall::{Newcomer, PromiseLayer, UpcallOptions};
 use mortar_logic::locks::Config;
 use mortar_types::fop::{
     AckReply, ChangeReply, EntryReply, Flock, Inodelk, Ipc, LockCmd, LockType, Lookup, LookupReply, Mkdir, Rename,
@@ -65,11 +65,11 @@ struct Mount {
 }
 
 impl Mount {
-    fn new(layer: &Arc<CacheInvalidation>, client: u64) -> Self {
+    fn new(layer: &Arc<PromiseLayer>, client: u64) -> Self {
         Self::with(layer, client, true)
     }
 
-    fn with(layer: &Arc<CacheInvalidation>, client: u64, drops_missing: bool) -> Self {
+    fn with(layer: &Arc<PromiseLayer>, client: u64, drops_missing: bool) -> Self {
         let (sender, upcalls) = unbounded_channel();
         let believes = Some(Duration::from_secs(3600));
         let newcomer = Newcomer {
@@ -167,7 +167,7 @@ impl Fops for Holding {
 #[tokio::test]
 async fn a_file_stays_that_is_removed_while_a_client_that_knows_it_does_not_answer() {
     let store = Arc::new(Holding::default());
-    let layer = CacheInvalidation::new(Arc::clone(&store) as Arc<dyn Fops>, Options::default());
+    let layer = PromiseLayer::new(Arc::clone(&store) as Arc<dyn Fops>, UpcallOptions::default());
     let (one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     let remove = async || {
         let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
@@ -190,7 +190,7 @@ async fn a_file_stays_that_is_removed_while_a_client_that_knows_it_does_not_answ
 #[tokio::test]
 async fn a_file_stays_for_a_moment_where_others_know_its_directory() {
     let store = Arc::new(Holding::default());
-    let layer = CacheInvalidation::new(Arc::clone(&store) as Arc<dyn Fops>, Options::default());
+    let layer = PromiseLayer::new(Arc::clone(&store) as Arc<dyn Fops>, UpcallOptions::default());
     let (one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.look(Gfid::ROOT).await;
     let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
@@ -202,7 +202,7 @@ async fn a_file_stays_for_a_moment_where_others_know_its_directory() {
 #[tokio::test]
 async fn a_replaced_file_stays_for_a_moment_for_the_processes_of_the_same_host() {
     let store = Arc::new(Holding::default());
-    let layer = CacheInvalidation::new(Arc::clone(&store) as Arc<dyn Fops>, Options::default());
+    let layer = PromiseLayer::new(Arc::clone(&store) as Arc<dyn Fops>, UpcallOptions::default());
     let (one, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.look(MADE).await;
     let (old_parent, new_parent) = (Gfid::ROOT, Gfid::ROOT);
@@ -213,7 +213,8 @@ async fn a_replaced_file_stays_for_a_moment_for_the_processes_of_the_same_host()
 
 #[tokio::test]
 async fn others_drop_their_caches_once_for_a_sole_client_and_it_makes_way_for_them() {
-    let layer = CacheInvalidation::new(Arc::new(Roomy), Options { alone_after: Duration::ZERO, ..Options::default() });
+    let layer =
+        PromiseLayer::new(Arc::new(Roomy), UpcallOptions { alone_after: Duration::ZERO, ..UpcallOptions::default() });
     let (mut one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.work().await;
     let (is_alone, dropped) = tokio::join!(one.is_alone(), other.answer());
@@ -227,7 +228,8 @@ async fn others_drop_their_caches_once_for_a_sole_client_and_it_makes_way_for_th
 
 #[tokio::test]
 async fn nobody_is_alone_while_the_rules_change() {
-    let layer = CacheInvalidation::new(Arc::new(Roomy), Options { alone_after: Duration::ZERO, ..Options::default() });
+    let layer =
+        PromiseLayer::new(Arc::new(Roomy), UpcallOptions { alone_after: Duration::ZERO, ..UpcallOptions::default() });
     let mut mount = Mount::new(&layer, 1);
     assert!(mount.is_alone().await);
     let (changing, recalled) = tokio::join!(layer.change_rules(), mount.answer());
@@ -239,7 +241,7 @@ async fn nobody_is_alone_while_the_rules_change() {
 
 #[tokio::test]
 async fn who_saw_a_directory_before_it_had_its_owner_hears_of_it() {
-    let layer = CacheInvalidation::new(Arc::new(Roomy), Options::default());
+    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
     let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     viewer.layer.fop(&viewer.ctx, Stat { gfid: MADE, xdata: None }).await.unwrap();
     let mkdir = Mkdir { parent: Gfid::ROOT, name: "a".into(), mode: 0o700, umask: 0, xdata: None };
@@ -250,8 +252,8 @@ async fn who_saw_a_directory_before_it_had_its_owner_hears_of_it() {
 
 #[tokio::test]
 async fn an_inode_is_given_to_who_is_alone_with_it_and_taken_back_before_others_are_served() {
-    let options = |apart_after| Options { apart_after, ..Options::default() };
-    let layer = CacheInvalidation::new(Arc::new(Roomy), options(Duration::from_secs(3600)));
+    let options = |apart_after| UpcallOptions { apart_after, ..UpcallOptions::default() };
+    let layer = PromiseLayer::new(Arc::new(Roomy), options(Duration::from_secs(3600)));
     let (mut one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.look(FILE).await;
     assert!(!one.claims(FILE).await, "another client has just looked at it");
@@ -274,8 +276,8 @@ async fn an_inode_is_given_to_who_is_alone_with_it_and_taken_back_before_others_
 
 #[tokio::test]
 async fn what_a_silent_client_sends_late_does_not_replace_what_is_newer() {
-    let options = Options { apart_after: Duration::ZERO, ..Options::default() };
-    let layer = CacheInvalidation::new(Arc::new(Roomy), options);
+    let options = UpcallOptions { apart_after: Duration::ZERO, ..UpcallOptions::default() };
+    let layer = PromiseLayer::new(Arc::new(Roomy), options);
     let (mut silent, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     assert!(silent.claims(FILE).await && silent.claims(MADE).await);
     let begun = tokio::time::Instant::now();
@@ -299,7 +301,7 @@ async fn what_a_silent_client_sends_late_does_not_replace_what_is_newer() {
 #[tokio::test]
 async fn a_silent_client_loses_the_locks_that_it_has_for_itself() {
     let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
-    let layer = CacheInvalidation::new(Arc::clone(&locks) as Arc<dyn Fops>, Options::default());
+    let layer = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, UpcallOptions::default());
     let (mut silent, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     let (sender, _notices) = unbounded_channel();
     for client in [1, 2] {
@@ -316,8 +318,9 @@ async fn a_silent_client_loses_the_locks_that_it_has_for_itself() {
 #[tokio::test]
 async fn nobody_is_alone_with_what_another_client_has_locked() {
     let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
-    let options = Options { alone_after: Duration::ZERO, apart_after: Duration::ZERO, ..Options::default() };
-    let layer = CacheInvalidation::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
+    let options =
+        UpcallOptions { alone_after: Duration::ZERO, apart_after: Duration::ZERO, ..UpcallOptions::default() };
+    let layer = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
     let (one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     locks.connect(ClientId(2), 100_000, Arc::new(Sink(unbounded_channel().0)));
     other.lock(LockType::Write).await.unwrap();
@@ -330,7 +333,7 @@ async fn nobody_is_alone_with_what_another_client_has_locked() {
 
 #[tokio::test]
 async fn a_mount_hears_of_new_names_once_until_it_asks_again() {
-    let layer = CacheInvalidation::new(Arc::new(Holding::default()), Options::default());
+    let layer = PromiseLayer::new(Arc::new(Holding::default()), UpcallOptions::default());
     let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     let make = async || {
         let mkdir = Mkdir { parent: Gfid::ROOT, name: "a".into(), mode: 0o700, umask: 0, xdata: None };
@@ -353,7 +356,7 @@ async fn a_mount_hears_of_new_names_once_until_it_asks_again() {
 
 #[tokio::test]
 async fn a_mount_that_keeps_missing_names_hears_of_every_new_one() {
-    let layer = CacheInvalidation::new(Arc::new(Roomy), Options::default());
+    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
     let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::with(&layer, 2, false));
     viewer.work().await;
     for name in ["a", "b"] {
@@ -365,7 +368,7 @@ async fn a_mount_that_keeps_missing_names_hears_of_every_new_one() {
 
 #[tokio::test]
 async fn a_mount_is_not_told_of_what_a_lead_changes_for_it() {
-    let layer = CacheInvalidation::new(Arc::new(Roomy), Options::default());
+    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
     let (lead, mut author, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2), Mount::new(&layer, 3));
     author.look(FILE).await;
     other.look(FILE).await;

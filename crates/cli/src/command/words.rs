@@ -1,10 +1,10 @@
 //! Parses the arguments that follow a command's name.
 
-use mortar_api::heal::{Action, Rule};
+use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
 use mortar_api::volume::{BrickRef, ClearLocks, RotateLogs};
 
-use super::{Asked, Command, GetState, HealView, StateContent, StatusView};
+use super::{Command, GetState, HealView, Invocation, StateContent, StatusView};
 use crate::create;
 use crate::face::help::Topic;
 use crate::grammar::{Peer, Pool, System, Top, Volume};
@@ -12,7 +12,7 @@ use crate::growth::{self};
 use crate::plan;
 use crate::profile::{self};
 
-pub(super) fn command_of(top: Top) -> Result<Asked, String> {
+pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
     let command = match top {
         Top::Peer(Peer::Probe { host }) => Command::PeerProbe { host },
         Top::Peer(Peer::Detach { host, force }) => Command::PeerDetach { host, force: force.is_some() },
@@ -23,20 +23,20 @@ pub(super) fn command_of(top: Top) -> Result<Asked, String> {
         Top::Pool(Pool::Save { file }) => Command::PoolSave { file },
         Top::Pool(Pool::Versions) => Command::PoolVersions,
         Top::Pool(Pool::Upgrade) => Command::PoolUpgrade,
-        Top::Volume(volume) if matches!(*volume, Volume::Help { .. }) => return Ok(Asked::Help(Topic::Volume)),
+        Top::Volume(volume) if matches!(*volume, Volume::Help { .. }) => return Ok(Invocation::Help(Topic::Volume)),
         Top::Volume(volume) => volume_command(*volume)?,
         Top::System(System::Getspec { name }) => Command::Getspec { name },
         Top::System(System::Uuid { get }) if get.as_deref() == Some("get") => Command::UuidGet,
         Top::System(System::Uuid { .. }) => return Err(String::new()),
-        Top::Plan { words } => return Ok(Asked::Plan(plan::parse(&words)?)),
+        Top::Plan { words } => return Ok(Invocation::Plan(plan::parse(&words)?)),
         Top::Status => Command::PoolStatus,
         Top::Top { volume } => Command::PoolTop { volume },
-        Top::Explain { code } => return Ok(Asked::Explain(code)),
+        Top::Explain { code } => return Ok(Invocation::Explain(code)),
         Top::GetState { words } => Command::GetState(get_state(&words)?),
-        Top::Help { .. } => return Ok(Asked::Help(Topic::All)),
-        Top::Global { words } if words == ["help"] => return Ok(Asked::Help(Topic::Global)),
+        Top::Help { .. } => return Ok(Invocation::Help(Topic::All)),
+        Top::Global { words } if words == ["help"] => return Ok(Invocation::Help(Topic::Global)),
         Top::Global { .. } => return Err(String::new()),
-        Top::Peer(Peer::Help { .. }) => return Ok(Asked::Help(Topic::Peer)),
+        Top::Peer(Peer::Help { .. }) => return Ok(Invocation::Help(Topic::Peer)),
         Top::Snapshot(_) => return unserved("snapshot", "take them below the bricks (LVM, the file system's own)"),
         Top::NfsGanesha(_) => {
             return unserved(
@@ -44,9 +44,9 @@ pub(super) fn command_of(top: Top) -> Result<Asked, String> {
                 "configure NFS-Ganesha by its own files; its GLUSTER FSAL serves the volumes",
             );
         }
-        role => return Ok(Asked::Role(Box::new(role))),
+        role => return Ok(Invocation::Role(Box::new(role))),
     };
-    Ok(Asked::Command(command))
+    Ok(Invocation::Command(command))
 }
 
 fn replace_node(host: String, words: &[String]) -> Result<ReplaceNode, String> {
@@ -230,12 +230,12 @@ fn heal(name: String, words: &[String]) -> Result<Command, String> {
         target: target.map(str::to_owned),
     };
     Ok(match words.as_slice() {
-        [] => action(Action::Index),
-        ["full"] => action(Action::Full),
-        ["enable"] => action(Action::Enable),
-        ["disable"] => action(Action::Disable),
-        ["granular-entry-heal", "enable"] => action(Action::GranularEnable),
-        ["granular-entry-heal", "disable"] => action(Action::GranularDisable),
+        [] => action(HealAction::Index),
+        ["full"] => action(HealAction::Full),
+        ["enable"] => action(HealAction::Enable),
+        ["disable"] => action(HealAction::Disable),
+        ["granular-entry-heal", "enable"] => action(HealAction::GranularEnable),
+        ["granular-entry-heal", "disable"] => action(HealAction::GranularDisable),
         ["info"] => info(HealView::Entries),
         ["info", "summary"] => info(HealView::Summary),
         ["info", "split-brain"] => info(HealView::SplitBrain),

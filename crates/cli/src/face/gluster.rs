@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use mortar_api::peer::{Members, Probed};
-use mortar_api::profile::Action;
+use mortar_api::profile::ProfileAction;
 use mortar_api::volume::{OptionValue, Volume};
 use mortar_logic::pool::served;
 
@@ -130,7 +130,7 @@ fn success(command: &Command, answer: &Answer) -> Output {
                 text + &format!("Option: {key}\nDefault Value: {default}\nDescription: {description}\n\n")
             }))
         }
-        (Command::VolumeProfile { name, action: action @ (Action::Start | Action::Stop), .. }, _) => {
+        (Command::VolumeProfile { name, action: action @ (ProfileAction::Start | ProfileAction::Stop), .. }, _) => {
             Output::out(profile::steered(name, *action))
         }
         (Command::VolumeProfile { action, parts, .. }, Answer::Profile(bricks)) => {

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use mortar_api::rebalance::{Control, Mode, NodeStatus, State, Status};
+use mortar_api::rebalance::{Control, Mode, NodeStatus, RebalanceReport, RebalanceState};
 use mortar_api::volume::BrickRef;
 
 use super::Output;
@@ -95,24 +95,30 @@ fn operation(growth: &Growth) -> &'static str {
 }
 
 /// The nodes that have a part in the job; GlusterFS leaves out those that have not begun and those that do not answer.
-pub(super) fn shown(status: &Status) -> impl Iterator<Item = &NodeStatus> {
-    status.nodes.iter().filter(|node| node.progress.state != State::NotStarted)
+pub(super) fn shown(status: &RebalanceReport) -> impl Iterator<Item = &NodeStatus> {
+    status.nodes.iter().filter(|node| node.progress.state != RebalanceState::NotStarted)
 }
 
 /// The state of the whole job: the first of in progress, paused, failed, stopped and completed that any node has.
-pub(crate) fn overall(status: &Status) -> State {
+pub(crate) fn overall(status: &RebalanceReport) -> RebalanceState {
     let has = |state| shown(status).any(|node| node.progress.state == state);
-    [State::InProgress, State::Paused, State::Failed, State::Stopped, State::Completed]
-        .into_iter()
-        .find(|state| has(*state))
-        .unwrap_or_default()
+    [
+        RebalanceState::InProgress,
+        RebalanceState::Paused,
+        RebalanceState::Failed,
+        RebalanceState::Stopped,
+        RebalanceState::Completed,
+    ]
+    .into_iter()
+    .find(|state| has(*state))
+    .unwrap_or_default()
 }
 
-fn status_table(status: &Status) -> String {
+fn status_table(status: &RebalanceReport) -> String {
     if status.mode == Mode::FixLayout { layout_table(status) } else { files_table(status) }
 }
 
-fn layout_table(status: &Status) -> String {
+fn layout_table(status: &RebalanceReport) -> String {
     let mut text = format!(
         "{:>35} {:>41} {:>27}\n{:>35} {:>41} {:>27}\n",
         "Node", "status", "run time in h:m:s", "---------", "-----------", "------------"
@@ -124,7 +130,7 @@ fn layout_table(status: &Status) -> String {
     text
 }
 
-fn files_table(status: &Status) -> String {
+fn files_table(status: &RebalanceReport) -> String {
     let rule = "-----------";
     let mut text = format!(
         "{:>40} {:>16} {:>13} {:>13} {:>13} {:>13} {:>20} {:>18}\n{:>40} {rule:>16} {rule:>13} {rule:>13} {rule:>13} {rule:>13} {:>20} {:>18}\n",

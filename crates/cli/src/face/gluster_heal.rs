@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use mortar_api::heal::{Action, BrickPending, Entry, EntryState};
+use mortar_api::heal::{BrickPending, Entry, EntryState, HealAction};
 use mortar_api::volume::BrickRef;
 
 use super::Output;
@@ -105,25 +105,25 @@ pub(super) fn count_of_replica(volume: &str, brick: &BrickRef, bricks: &[BrickPe
     Output::out(count(volume, &of_set).replacen("to be healed on", "to be healed per replica on", 1))
 }
 
-fn operation(action: Action) -> &'static str {
+fn operation(action: HealAction) -> &'static str {
     match action {
-        Action::Index => "Launching heal operation to perform index self heal",
-        Action::Full => "Launching heal operation to perform full self heal",
-        Action::Enable => "Enable heal",
-        Action::Disable => "Disable heal",
-        Action::GranularEnable => "Enable granular entry heal",
-        Action::GranularDisable => "Disable granular entry heal",
+        HealAction::Index => "Launching heal operation to perform index self heal",
+        HealAction::Full => "Launching heal operation to perform full self heal",
+        HealAction::Enable => "Enable heal",
+        HealAction::Disable => "Disable heal",
+        HealAction::GranularEnable => "Enable granular entry heal",
+        HealAction::GranularDisable => "Disable granular entry heal",
     }
 }
 
-pub(super) fn started(volume: &str, action: Action) -> String {
+pub(super) fn started(volume: &str, action: HealAction) -> String {
     let more = match action {
-        Action::Index | Action::Full => "Use heal info commands to check status.\n",
+        HealAction::Index | HealAction::Full => "Use heal info commands to check status.\n",
         _ => "",
     };
     format!("{} on volume {volume} has been successful \n{more}", operation(action))
 }
 
-pub(super) fn not_started(volume: &str, action: Action, why: &str) -> String {
+pub(super) fn not_started(volume: &str, action: HealAction, why: &str) -> String {
     format!("{} on volume {volume} has been unsuccessful:\n{why}", operation(action))
 }

@@ -1,6 +1,6 @@
 //! The screen of `mortar top`.
 
-use mortar_api::status::Volume;
+use mortar_api::status::VolumeSummary;
 use mortar_logic::terminal_text::visible;
 
 use super::table::{row, table};
@@ -12,7 +12,7 @@ const LINES: usize = 12;
 /// What keeps the volumes busy.
 #[derive(Debug, serde::Serialize)]
 pub struct Live {
-    pub volumes: Vec<Volume>,
+    pub volumes: Vec<VolumeSummary>,
     pub clients: Vec<ClientRate>,
     pub files: Vec<FileRate>,
 }

@@ -2,7 +2,7 @@
 
 use mortar_api::peer::{Members, Probed};
 use mortar_api::pool::ReplacedNode;
-use mortar_api::volume::{ProcessKind, State, Volume, VolumeStatus};
+use mortar_api::volume::{ProcessKind, Volume, VolumePhase, VolumeStatus};
 
 use super::Output;
 use super::gluster;
@@ -165,7 +165,7 @@ fn volume_info(volume: &Volume) -> String {
     for why in &volume.unserved {
         text.push_str(&format!("  {why}\n"));
     }
-    if volume.state != State::Started {
+    if volume.state != VolumePhase::Started {
         text.push_str(&format!("Not started. Start it: mortar volume start {}\n", volume.name));
     }
     text

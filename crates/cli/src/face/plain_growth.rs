@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortar_api::rebalance::{Control, Mode, NodeStatus, State, Status};
+use mortar_api::rebalance::{Control, Mode, NodeStatus, RebalanceReport, RebalanceState};
 
 use super::gluster_growth::overall;
 use super::table::{row, table};
@@ -60,14 +60,14 @@ pub(super) fn notes(warnings: &[String]) -> String {
     warnings.iter().map(|warning| format!("Note: {warning}\n")).collect()
 }
 
-fn progress(status: &Status) -> String {
+fn progress(status: &RebalanceReport) -> String {
     let mut rows = vec![row(&["NODE", "STATE", "MOVED", "SIZE", "LOOKED AT", "FAILED", "STAY", "RATE", "RUN", "LEFT"])];
     rows.extend(status.nodes.iter().map(|node| node_row(node, status.mode)));
     let mut text = table(&rows);
     if status.nodes.iter().any(|node| node.progress.dry_run) {
         text.push_str("A dry run: nothing is moved, the numbers say what would be.\n");
     }
-    if status.nodes.iter().any(|node| node.progress.state == State::InProgress && node.progress.rest > 0) {
+    if status.nodes.iter().any(|node| node.progress.state == RebalanceState::InProgress && node.progress.rest > 0) {
         text.push_str("Applications are at work: files move one at a time, with rests.\n");
     }
     text.push_str(&stays(status));
@@ -76,7 +76,7 @@ fn progress(status: &Status) -> String {
             text.push_str(&format!("{}: {message}\n", node.host));
         }
     }
-    if overall(status) == State::Completed {
+    if overall(status) == RebalanceState::Completed {
         text.push_str("Completed.\n");
     }
     text
@@ -85,11 +85,11 @@ fn progress(status: &Status) -> String {
 fn node_row(node: &NodeStatus, mode: Mode) -> Vec<String> {
     let progress = &node.progress;
     let state = match progress.state {
-        State::Paused => "paused",
+        RebalanceState::Paused => "paused",
         state => state.gluster_words(mode),
     };
     let state = if node.connected { state.to_owned() } else { format!("{state} (node does not answer)") };
-    let rate = if progress.state == State::InProgress {
+    let rate = if progress.state == RebalanceState::InProgress {
         format!("{:.0}/s {}/s", progress.files_per_s, human_size(progress.bytes_per_s as u64))
     } else {
         String::new()
@@ -115,7 +115,7 @@ pub(super) fn clock(time: Duration) -> String {
 }
 
 /// Which files stay where they are, by reason, over all nodes, with a few by name.
-fn stays(status: &Status) -> String {
+fn stays(status: &RebalanceReport) -> String {
     let mut by_reason = std::collections::BTreeMap::new();
     for node in &status.nodes {
         for (reason, count) in &node.progress.skipped_by_reason {

@@ -123,8 +123,7 @@ fn failures(failures: Failures) -> Value {
 fn document(planned: &Planned) -> Value {
     let Planned { copies, capacity } = planned;
     let set = |set: &Set| {
-        let brick =
-            |brick: &mortar_logic::capacity::Brick| json!({ "node": brick.node, "size_bytes": brick.size_bytes });
+        let brick = |brick: &mortar_logic::capacity::PlannedBrick| json!({ "node": brick.node, "size_bytes": brick.size_bytes });
         json!({
             "bricks": set.bricks.iter().map(brick).collect::<Vec<_>>(),
             "usable_bytes": set.usable_bytes,

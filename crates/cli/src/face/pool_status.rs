@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use mortar_api::pool::PoolVersions;
-use mortar_api::status::{Finding, PoolStatus, Severity, Volume};
-use mortar_api::volume::State;
+use mortar_api::status::{Finding, PoolStatus, Severity, VolumeSummary};
+use mortar_api::volume::VolumePhase;
 use mortar_logic::health::faults::{self, Fault};
 use mortar_logic::terminal_text::visible;
 
@@ -67,21 +67,21 @@ fn told(finding: &Finding, now_ms: u64) -> String {
     text
 }
 
-fn volumes(volumes: &[Volume]) -> String {
+fn volumes(volumes: &[VolumeSummary]) -> String {
     if volumes.is_empty() {
         return "No volumes. Create one: mortar volume create NAME replica 2 HOST:/PATH HOST2:/PATH\n".to_owned();
     }
     let mut rows = vec![row(&["VOLUME", "BRICKS", "FREE", "READ", "WRITTEN", "OPS/S", "99 % IN", "CLIENTS", "WORK"])];
     for volume in volumes {
         rows.push(match volume.state {
-            State::Started => started(volume),
-            State::Created | State::Stopped => row(&[&volume.name, "not started"]),
+            VolumePhase::Started => started(volume),
+            VolumePhase::Created | VolumePhase::Stopped => row(&[&volume.name, "not started"]),
         });
     }
     table(&rows)
 }
 
-fn started(volume: &Volume) -> Vec<String> {
+fn started(volume: &VolumeSummary) -> Vec<String> {
     let online = volume.bricks.iter().filter(|brick| brick.online).count();
     let unknown = match volume.bricks.iter().filter(|brick| brick.unknown).count() {
         0 => String::new(),
@@ -106,7 +106,7 @@ fn started(volume: &Volume) -> Vec<String> {
 }
 
 /// Heal and rebalance, with their rate and time to go.
-fn work(volume: &Volume) -> String {
+fn work(volume: &VolumeSummary) -> String {
     let mut work = Vec::new();
     if let Some(heal) = volume.heal.as_ref().filter(|heal| heal.pending > 0) {
         let rate = if heal.entries_per_s > 0 { format!(" at {}/s", heal.entries_per_s) } else { String::new() };

@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use mortar_api::metrics::{Counted, FileCount, Operation};
-use mortar_api::profile::{Action, BrickProfile, BrickTop};
+use mortar_api::metrics::{Counted, FileCount, OperationCounts};
+use mortar_api::profile::{BrickProfile, BrickTop, ProfileAction};
 use mortar_logic::calendar::CivilTime;
 
 use crate::profile::{Parts, TopBy};
@@ -12,19 +12,19 @@ use crate::profile::{Parts, TopBy};
 /// Block sizes on one line.
 const SIZES_PER_LINE: usize = 3;
 
-pub(super) fn steered(name: &str, action: Action) -> String {
-    let verb = if action == Action::Start { "Starting" } else { "Stopping" };
+pub(super) fn steered(name: &str, action: ProfileAction) -> String {
+    let verb = if action == ProfileAction::Start { "Starting" } else { "Stopping" };
     format!("{verb} volume profile on {name} has been successful \n")
 }
 
-pub(super) fn profile(action: Action, parts: Parts, bricks: &[BrickProfile]) -> String {
+pub(super) fn profile(action: ProfileAction, parts: Parts, bricks: &[BrickProfile]) -> String {
     let mut text = String::new();
     for brick in bricks {
         let title = format!("Brick: {}", brick.brick);
         let _ = writeln!(text, "{title}\n{}", "-".repeat(title.len()));
         match &brick.stats {
             None => text.push_str("Brick is not online.\n \n"),
-            Some(_) if action == Action::Clear => text.push_str("Cleared stats.\n"),
+            Some(_) if action == ProfileAction::Clear => text.push_str("Cleared stats.\n"),
             Some(stats) => {
                 if parts != Parts::Interval {
                     text.push_str("Cumulative Stats:\n");
@@ -52,10 +52,10 @@ fn counted(text: &mut String, counted: &Counted, seconds: u64) {
         text.push_str(" %-latency   Avg-latency   Min-Latency   Max-Latency   No. of calls         Fop\n");
         text.push_str(" ---------   -----------   -----------   -----------   ------------        ----\n");
         let all: f64 = counted.operations.iter().map(|operation| operation.total_ns as f64).sum();
-        let mut operations: Vec<&Operation> = counted.operations.iter().collect();
+        let mut operations: Vec<&OperationCounts> = counted.operations.iter().collect();
         operations.sort_by_key(|operation| operation.total_ns);
         for operation in operations {
-            let Operation { kind, count, total_ns, min_ns, max_ns, .. } = operation;
+            let OperationCounts { kind, count, total_ns, min_ns, max_ns, .. } = operation;
             let (share, average) = (*total_ns as f64 * 100.0 / all.max(1.0), average(operation));
             let (min, max) = (*min_ns as f64, *max_ns as f64);
             let _ =
@@ -69,7 +69,7 @@ fn counted(text: &mut String, counted: &Counted, seconds: u64) {
     );
 }
 
-pub(super) fn average(operation: &Operation) -> f64 {
+pub(super) fn average(operation: &OperationCounts) -> f64 {
     operation.total_ns as f64 / operation.count.max(1) as f64
 }
 
@@ -140,13 +140,13 @@ mod tests {
     /// Columns and texts as GlusterFS 10.3 prints them.
     #[test]
     fn a_profile_is_written_as_glusterfs_does() {
-        let operation = |kind: &str, count, total_ns, min_ns, max_ns| Operation {
+        let operation = |kind: &str, count, total_ns, min_ns, max_ns| OperationCounts {
             kind: kind.to_owned(),
             count,
             total_ns,
             min_ns,
             max_ns,
-            ..Operation::default()
+            ..OperationCounts::default()
         };
         let mut cumulative = Counted {
             operations: vec![
@@ -163,8 +163,11 @@ mod tests {
             (cumulative.read_sizes[slot], cumulative.write_sizes[slot]) = (reads, writes);
         }
         let stats = Stats { cumulative, cumulative_s: 16, interval_number: 2, interval_s: 1, ..Stats::default() };
-        let text =
-            profile(Action::Info { peek: true }, Parts::All, &[BrickProfile { brick: brick(), stats: Some(stats) }]);
+        let text = profile(
+            ProfileAction::Info { peek: true },
+            Parts::All,
+            &[BrickProfile { brick: brick(), stats: Some(stats) }],
+        );
         let expected = "Brick: gfs1:/srv/gfs/b
 ----------------------
 Cumulative Stats:

@@ -1,7 +1,7 @@
 //! Words and numbers that GlusterFS has for a volume's type and state.
 
 use mortar_api::peer::PeerState;
-use mortar_api::volume::{Layout, State, Volume};
+use mortar_api::volume::{Layout, Volume, VolumePhase};
 
 /// `Distributed-Replicate` and the like (`cli/src/cli-rpc-ops.c: vol_type_str`).
 pub fn type_text(volume: &Volume) -> &'static str {
@@ -46,19 +46,19 @@ pub fn brick_count(volume: &Volume) -> String {
     }
 }
 
-pub const fn state_text(state: State) -> &'static str {
+pub const fn state_text(state: VolumePhase) -> &'static str {
     match state {
-        State::Created => "Created",
-        State::Started => "Started",
-        State::Stopped => "Stopped",
+        VolumePhase::Created => "Created",
+        VolumePhase::Started => "Started",
+        VolumePhase::Stopped => "Stopped",
     }
 }
 
-pub const fn state_number(state: State) -> u32 {
+pub const fn state_number(state: VolumePhase) -> u32 {
     match state {
-        State::Created => 0,
-        State::Started => 1,
-        State::Stopped => 2,
+        VolumePhase::Created => 0,
+        VolumePhase::Started => 1,
+        VolumePhase::Stopped => 2,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The documents of `add-brick`, `remove-brick`, `replace-brick`, `reset-brick` and `rebalance` (GlusterFS
 //! `cli/src/cli-xml-output.c: cli_xml_output_vol_rebalance`).
 
-use mortar_api::rebalance::{Control, Mode, Progress, Status};
+use mortar_api::rebalance::{Control, Mode, Progress, RebalanceReport};
 
 use super::gluster_growth::{overall, shown};
 use super::xml_element::{Element, head, leaf, node, operation};
@@ -81,13 +81,13 @@ fn task_id(task: Option<uuid::Uuid>) -> Vec<Element> {
     task.map(|task| leaf("task-id", task)).into_iter().collect()
 }
 
-fn rebalance(status: &Status, op: u32) -> Element {
+fn rebalance(status: &RebalanceReport, op: u32) -> Element {
     let mut children = vec![leaf("task-id", status.task), leaf("op", op)];
     children.extend(nodes(status));
     node("volRebalance", children)
 }
 
-fn nodes(status: &Status) -> Vec<Element> {
+fn nodes(status: &RebalanceReport) -> Vec<Element> {
     let mut children = vec![leaf("nodeCount", status.nodes.len())];
     let mut total = Progress::new(status.mode);
     for shown in shown(status) {

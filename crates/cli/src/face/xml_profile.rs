@@ -1,21 +1,21 @@
 //! The documents of `volume profile --xml` and `volume top --xml`.
 
 use mortar_api::metrics::Counted;
-use mortar_api::profile::{Action, BrickProfile, BrickTop};
+use mortar_api::profile::{BrickProfile, BrickTop, ProfileAction};
 
 use super::profile::{average, ordered, sizes, when};
 use super::xml_element::{Element, leaf, node};
 use crate::profile::{Parts, TopBy};
 
-pub(super) const fn number(action: Action) -> u8 {
+pub(super) const fn number(action: ProfileAction) -> u8 {
     match action {
-        Action::Start => 1,
-        Action::Stop => 2,
-        Action::Info { .. } | Action::Clear => 3,
+        ProfileAction::Start => 1,
+        ProfileAction::Stop => 2,
+        ProfileAction::Info { .. } | ProfileAction::Clear => 3,
     }
 }
 
-pub(super) fn profile(name: &str, action: Action, parts: Parts, bricks: &[BrickProfile]) -> Element {
+pub(super) fn profile(name: &str, action: ProfileAction, parts: Parts, bricks: &[BrickProfile]) -> Element {
     let mut children = vec![leaf("volname", name), leaf("profileOp", number(action))];
     if number(action) == 3 {
         children.push(leaf("brickCount", bricks.len()));
@@ -24,10 +24,10 @@ pub(super) fn profile(name: &str, action: Action, parts: Parts, bricks: &[BrickP
     node("volProfile", children)
 }
 
-fn of_brick(action: Action, parts: Parts, brick: &BrickProfile) -> Element {
+fn of_brick(action: ProfileAction, parts: Parts, brick: &BrickProfile) -> Element {
     let mut children = vec![leaf("brickName", &brick.brick)];
     match &brick.stats {
-        Some(_) if action == Action::Clear => children.push(leaf("clearStats", "Cleared stats.")),
+        Some(_) if action == ProfileAction::Clear => children.push(leaf("clearStats", "Cleared stats.")),
         Some(stats) => {
             if parts != Parts::Interval {
                 children.push(counted("cumulativeStats", &stats.cumulative, stats.cumulative_s));

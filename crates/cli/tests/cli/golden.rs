@@ -8,7 +8,7 @@ use mortar_api::heal::{
 };
 use mortar_api::peer::{Members, Peer, PeerState, Probed};
 use mortar_api::volume::{
-    Brick, BrickClient, BrickDetail, BrickRef, Changed, Layout, OptionValue, Process, ProcessKind, State, Volume,
+    Brick, BrickClient, BrickDetail, BrickRef, Changed, Layout, OptionValue, Process, ProcessKind, Volume, VolumePhase,
     VolumeStatus,
 };
 use mortar_cli::Command;
@@ -87,7 +87,7 @@ fn imap0() -> Volume {
     Volume {
         name: "imap0".into(),
         id: uuid("b7857191-63b2-4d58-baa1-ab87bf78b7dc"),
-        state: State::Started,
+        state: VolumePhase::Started,
         layout: Layout::Replicate { replica: 2, arbiter: 0 },
         bricks: vec![brick("gfs1", GFS1, 0), brick("gfs2", GFS2, 1)],
         options: options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),

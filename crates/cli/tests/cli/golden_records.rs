@@ -2,7 +2,7 @@
 
 use mortar_api::{Error, ErrorKind};
 use mortar_cli::client::CallError;
-use mortar_cli::command::{Asked, parse};
+use mortar_cli::command::{Invocation, parse};
 use mortar_cli::execute::Answer;
 use mortar_cli::face::{Output, gluster};
 use mortar_cli::run::{Face, word};
@@ -41,7 +41,7 @@ pub(crate) fn words(line: &str) -> (Globals, Vec<String>) {
 
 pub(crate) fn command(line: &str) -> Command {
     match parse(&words(line).1, false) {
-        Ok(Asked::Command(command)) => command,
+        Ok(Invocation::Command(command)) => command,
         other => panic!("{line}: {other:?}"),
     }
 }

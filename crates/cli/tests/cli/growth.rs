@@ -2,7 +2,7 @@
 
 use crate::golden_records::{Check, golden};
 use mortar_api::brick::Removal;
-use mortar_api::rebalance::{Mode, NodeStatus, Progress, RESET_BY_REPLACE, Started, State, Status};
+use mortar_api::rebalance::{Mode, NodeStatus, Progress, RESET_BY_REPLACE, RebalanceReport, RebalanceState, Started};
 use mortar_api::volume::{BrickRef, Changed, Task, VolumeStatus};
 use mortar_cli::execute::Answer;
 use mortar_cli::face::gluster;
@@ -16,7 +16,7 @@ const REPLACE: Check = Check("volume-replace-brick.txt");
 
 fn node(host: &str, id: &str, mode: Mode, counters: [u64; 3], seconds: u64) -> NodeStatus {
     let [files, bytes, lookups] = counters;
-    let state = State::Completed;
+    let state = RebalanceState::Completed;
     let progress = Progress { state, files, bytes, lookups, elapsed_ms: seconds * 1000, ..Progress::new(mode) };
     NodeStatus { host: host.into(), node: id.parse().unwrap(), connected: true, progress }
 }
@@ -28,7 +28,7 @@ fn three(task: &str, mode: Mode, counters: [[u64; 3]; 3], seconds: u64) -> Answe
         ("localhost", "3d628fe3-585c-44f4-a127-0937fd0ed1d1"),
     ];
     let nodes = nodes.iter().zip(counters).map(|((host, id), counters)| node(host, id, mode, counters, seconds));
-    Answer::Rebalance(Status { task: task.parse().unwrap(), mode, nodes: nodes.collect() })
+    Answer::Rebalance(RebalanceReport { task: task.parse().unwrap(), mode, nodes: nodes.collect() })
 }
 
 fn changed() -> Answer {
@@ -99,8 +99,8 @@ fn remove_brick_status_shows_the_nodes_that_empty_bricks() {
     let Answer::Rebalance(mut status) = three(task, Mode::Decommission, [[0; 3], [22, 152, 22], [0; 3]], 0) else {
         unreachable!("as built")
     };
-    status.nodes[0].progress.state = State::NotStarted;
-    status.nodes[2].progress.state = State::NotStarted;
+    status.nodes[0].progress.state = RebalanceState::NotStarted;
+    status.nodes[2].progress.state = RebalanceState::NotStarted;
     let status = Answer::Rebalance(status);
     REMOVE_LATER.answered("gluster volume remove-brick dist node3:/bricks/distb status", status.clone());
     let line = "gluster --mode=script --xml volume remove-brick dist node3:/bricks/distb status";

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mortar_types::{Context, Fops, Gfid, Outcome, Reply, Request, Sole, Upcall, UpcallSink};
+use mortar_types::{Context, Exclusivity, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink};
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -21,7 +21,7 @@ use self::shared::Shared;
 use crate::connect::ConnectError;
 use crate::options::Options;
 use crate::sole;
-use crate::state::State;
+use crate::state::ConnectionState;
 
 /// One brick. Connects by itself from the moment it is made; dropping it ends the connection.
 pub struct BrickClient {
@@ -49,15 +49,15 @@ impl BrickClient {
     }
 
     /// Watches the state of the connection.
-    pub fn state(&self) -> watch::Receiver<State> {
+    pub fn state(&self) -> watch::Receiver<ConnectionState> {
         self.shared.state.subscribe()
     }
 
     /// Why the brick is down; `None` if it is up, or before the first attempt has ended.
     pub fn last_error(&self) -> Option<ConnectError> {
         match &*self.shared.state.borrow() {
-            State::Down(error) => Some(error.clone()),
-            State::Connecting | State::Up => None,
+            ConnectionState::Down(error) => Some(error.clone()),
+            ConnectionState::Connecting | ConnectionState::Up => None,
         }
     }
 
@@ -125,15 +125,15 @@ impl Fops for BrickClient {
         let mut slot = self.shared.sink.lock();
         let state = self.shared.state.borrow().clone();
         match state {
-            State::Up => sink.upcall(Upcall::Up),
-            State::Down(_) => sink.upcall(Upcall::Down),
-            State::Connecting => {}
+            ConnectionState::Up => sink.upcall(Upcall::Up),
+            ConnectionState::Down(_) => sink.upcall(Upcall::Down),
+            ConnectionState::Connecting => {}
         }
         *slot = Some(sink);
     }
 
     fn is_up(&self) -> bool {
-        *self.shared.state.borrow() == State::Up
+        *self.shared.state.borrow() == ConnectionState::Up
     }
 
     fn compounds(&self) -> bool {
@@ -148,8 +148,8 @@ impl Fops for BrickClient {
         self.shared.link.load().as_ref().is_some_and(|link| link.promises)
     }
 
-    fn sole(&self) -> Sole {
-        self.shared.link.load_full().map_or(Sole::Nowhere, |link| link.sole())
+    fn sole(&self) -> Exclusivity {
+        self.shared.link.load_full().map_or(Exclusivity::Nowhere, |link| link.sole())
     }
 
     async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {

@@ -12,7 +12,7 @@ use crate::backoff::Backoff;
 use crate::connect::{self, ConnectError, Ready};
 use crate::fds::Generation;
 use crate::fences::Fence;
-use crate::link::{Link, Touch};
+use crate::link::{FenceState, Link};
 use crate::recall_answers::Answers;
 
 /// A connection that lasted this long counts as a success: the next attempt after it is immediate.
@@ -27,7 +27,7 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         let (ended_sender, mut ended) = watch::channel(None);
         let mut options = shared.options.load_full();
         let (fence, losses) = (Arc::<Fence>::default(), Arc::clone(&shared.losses));
-        let touch = Touch { fence: Arc::clone(&fence), losses, resends: !options.is_replicated };
+        let touch = FenceState { fence: Arc::clone(&fence), losses, resends: !options.is_replicated };
         let answers = Arc::<Answers>::default();
         let events = LinkEvents {
             shared: Arc::downgrade(&shared),
@@ -68,7 +68,7 @@ async fn use_connection(
     shared: &Arc<Shared>,
     ready: Ready,
     generation: Generation,
-    touch: Touch,
+    touch: FenceState,
     answers: &Answers,
     ended: &mut watch::Receiver<Option<String>>,
 ) {

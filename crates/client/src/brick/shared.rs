@@ -15,7 +15,7 @@ use crate::fences::Losses;
 use crate::held_locks::Locks;
 use crate::link::Link;
 use crate::options::Options;
-use crate::state::State;
+use crate::state::ConnectionState;
 
 pub(super) struct Shared {
     pub(super) name: String,
@@ -26,7 +26,7 @@ pub(super) struct Shared {
     pub(super) locks: Mutex<Locks>,
     /// The layer above. The mutex is held while Up or Down is delivered, so that they arrive in order.
     pub(super) sink: Mutex<Option<Arc<dyn UpcallSink>>>,
-    pub(super) state: watch::Sender<State>,
+    pub(super) state: watch::Sender<ConnectionState>,
     pub(super) volume_id: Mutex<Option<Uuid>>,
     /// The disk session that the brick reported on the last connection.
     pub(super) disk_session: Mutex<Option<Arc<str>>>,
@@ -47,7 +47,7 @@ impl Shared {
             fds: Mutex::new(Fds::default()),
             locks: Mutex::default(),
             sink: Mutex::new(None),
-            state: watch::Sender::new(State::Connecting),
+            state: watch::Sender::new(ConnectionState::Connecting),
             volume_id: Mutex::new(None),
             disk_session: Mutex::default(),
             silent: Mutex::default(),

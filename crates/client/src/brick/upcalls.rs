@@ -15,7 +15,7 @@ use crate::connect::ConnectError;
 use crate::fds::Generation;
 use crate::fences::Fence;
 use crate::recall_answers::Answers;
-use crate::state::State;
+use crate::state::ConnectionState;
 
 /// Events of the connection `generation` of one client.
 pub(super) struct LinkEvents {
@@ -100,7 +100,7 @@ impl Shared {
     }
 
     pub(super) fn tell_up(&self, sink: Option<&dyn UpcallSink>) {
-        if self.state.send_replace(State::Up) != State::Up {
+        if self.state.send_replace(ConnectionState::Up) != ConnectionState::Up {
             tracing::info!(brick = %self.name, "brick is up");
             if let Some(sink) = sink {
                 sink.upcall(Upcall::Up);
@@ -112,8 +112,8 @@ impl Shared {
     /// it.
     pub(super) fn tell_down(&self, sink: Option<&dyn UpcallSink>, error: ConnectError) {
         let reason = error.to_string();
-        let before = self.state.send_replace(State::Down(error));
-        if !matches!(before, State::Down(_)) {
+        let before = self.state.send_replace(ConnectionState::Down(error));
+        if !matches!(before, ConnectionState::Down(_)) {
             tracing::info!(brick = %self.name, %reason, "brick is down");
             if let Some(sink) = sink {
                 sink.upcall(Upcall::Down);

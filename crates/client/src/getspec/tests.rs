@@ -67,7 +67,7 @@ fn nobody() -> Endpoint {
 }
 
 async fn connect(servers: impl Into<Vec<Endpoint>>) -> Result<VolfileServer, GetspecError> {
-    VolfileServer::connect(Options::new(servers.into(), "/imap0")).await
+    VolfileServer::connect(GetspecOptions::new(servers.into(), "/imap0")).await
 }
 
 async fn wait_for(volfile: &mut watch::Receiver<Arc<str>>, text: &str) {

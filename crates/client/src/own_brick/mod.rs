@@ -46,7 +46,7 @@ use tokio::runtime::Handle;
 
 use ways::{OPEN_FOR, Pass, Ways};
 
-pub(crate) use ways::Asked;
+pub(crate) use ways::PendingAnswer;
 
 /// The largest direct read. Mounts ask for less, and the brick has its own rules for larger reads.
 const READ_BYTES_MAX: u32 = 1 << 20;
@@ -57,11 +57,11 @@ const STICKY: u32 = 0o1000;
 /// The directory of a connection's brick, seen by this process.
 pub(crate) struct OwnBrick {
     root: OwnedFd,
-    state: Mutex<State>,
+    state: Mutex<OwnBrickState>,
 }
 
 #[derive(Default)]
-struct State {
+struct OwnBrickState {
     ways: Ways<Arc<OwnedFd>>,
     /// Whether the [`tend`] task is running.
     is_tended: bool,
@@ -77,7 +77,7 @@ impl OwnBrick {
 
     /// Call it before sending a request. If it returns `Some` and the request succeeds, pass the value to
     /// [`Self::answered`].
-    pub(crate) fn ask(self: &Arc<Self>, request: &Request) -> Option<Asked> {
+    pub(crate) fn ask(self: &Arc<Self>, request: &Request) -> Option<PendingAnswer> {
         // For each of these requests, the brick first records that this client uses the inode.
         let (gfid, is_used) = match request {
             Request::Read(read) => (read.gfid, true),
@@ -96,7 +96,7 @@ impl OwnBrick {
         Some(asked)
     }
 
-    pub(crate) fn answered(&self, asked: Asked) {
+    pub(crate) fn answered(&self, asked: PendingAnswer) {
         self.state.lock().ways.answered(asked);
     }
 

@@ -28,7 +28,7 @@ struct Way<F> {
 
 /// A request in flight whose reply opens or extends a way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingAnswer {
     gfid: Gfid,
     number: u64,
     at: Instant,
@@ -50,20 +50,20 @@ impl<F> Default for Ways<F> {
 impl<F: Clone> Ways<F> {
     /// Call it before sending a request. Only a request with `is_used` (the inode is about to be read) creates a way;
     /// others extend an existing one. `None` if the inode gets no way.
-    pub(super) fn ask(&mut self, gfid: Gfid, now: Instant, is_used: bool) -> Option<Asked> {
+    pub(super) fn ask(&mut self, gfid: Gfid, now: Instant, is_used: bool) -> Option<PendingAnswer> {
         if let Some(way) = self.by_inode.get(&gfid) {
-            return Some(Asked { gfid, number: way.number, at: now });
+            return Some(PendingAnswer { gfid, number: way.number, at: now });
         }
         if !is_used || self.by_inode.len() >= WAYS_MAX {
             return None;
         }
         self.last += 1;
         self.by_inode.insert(gfid, Way { number: self.last, until: now, file: None });
-        Some(Asked { gfid, number: self.last, at: now })
+        Some(PendingAnswer { gfid, number: self.last, at: now })
     }
 
     /// Opens or extends the way after a successful reply.
-    pub(super) fn answered(&mut self, asked: Asked) {
+    pub(super) fn answered(&mut self, asked: PendingAnswer) {
         if let Some(way) = self.by_inode.get_mut(&asked.gfid).filter(|way| way.number == asked.number) {
             way.until = way.until.max(asked.at + OPEN_FOR);
         }

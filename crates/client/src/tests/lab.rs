@@ -26,7 +26,7 @@ use mortar_wire::xdr::Writer;
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use crate::{BrickClient, ConnectError, Options, State};
+use crate::{BrickClient, ConnectError, ConnectionState, Options};
 
 pub(super) const FILE: Gfid = Gfid([7; 16]);
 
@@ -309,7 +309,7 @@ impl Lab {
 
     pub(super) async fn connected(&self) -> (Arc<BrickClient>, Arc<Sink>) {
         let (client, sink) = self.client();
-        wait_for(&client, State::Up).await;
+        wait_for(&client, ConnectionState::Up).await;
         (client, sink)
     }
 
@@ -323,7 +323,7 @@ impl Lab {
     }
 }
 
-pub(super) async fn wait_for(client: &BrickClient, state: State) {
+pub(super) async fn wait_for(client: &BrickClient, state: ConnectionState) {
     let mut states = client.state();
     tokio::time::timeout(Duration::from_secs(10), states.wait_for(|now| *now == state))
         .await
@@ -333,7 +333,7 @@ pub(super) async fn wait_for(client: &BrickClient, state: State) {
 
 pub(super) async fn wait_down(client: &BrickClient) -> ConnectError {
     let mut states = client.state();
-    let down = states.wait_for(|now| matches!(now, State::Down(_)));
+    let down = states.wait_for(|now| matches!(now, ConnectionState::Down(_)));
     tokio::time::timeout(Duration::from_secs(10), down).await.expect("in time").unwrap();
     client.last_error().unwrap()
 }

@@ -20,7 +20,7 @@ use crate::namespace::heal::is_kept_by_mds;
 use crate::namespace::lookup::Lookups;
 use crate::single;
 use crate::state::members::Members;
-use crate::state::memory::{Dir, Known, Memories, keeper};
+use crate::state::memory::{Dir, Location, Memories, keeper};
 use crate::state::subvols::{Replies, Subvol, errnos, worst};
 use crate::steps::ask::look_at;
 use crate::steps::links;
@@ -54,7 +54,7 @@ impl Attributes {
     }
 
     pub(crate) async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
-        let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
+        let Location::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.files.call(ctx, request.into()).await;
         };
         let replies = dir.set.broadcast(ctx, |_| true, &request).await;
@@ -78,13 +78,13 @@ impl Attributes {
     /// For a directory the same as [`Self::stat`], so that both report the same times.
     pub(crate) async fn fstat(&self, ctx: &Context, request: Fstat) -> Outcome<Reply> {
         match self.memories.inodes.get(&request.gfid) {
-            Some(Known::Dir(_)) => self.stat(ctx, Stat { gfid: request.gfid, xdata: request.xdata }).await,
+            Some(Location::Dir(_)) => self.stat(ctx, Stat { gfid: request.gfid, xdata: request.xdata }).await,
             _ => self.files.call(ctx, request.into()).await,
         }
     }
 
     pub(crate) async fn setattr(&self, ctx: &Context, request: Setattr) -> Outcome<Reply> {
-        let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
+        let Location::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.set_file(ctx, request.gfid, request.valid, request.into()).await;
         };
         // A directory's times are the latest of all subvolumes. Its owner and mode are those on the mds.
@@ -98,11 +98,11 @@ impl Attributes {
 
     pub(crate) async fn fsetattr(&self, ctx: &Context, request: Fsetattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await {
-            Ok(Known::Dir(_)) => {
+            Ok(Location::Dir(_)) => {
                 let Fsetattr { gfid, stat, valid, xdata, .. } = request;
                 self.setattr(ctx, Setattr { gfid, stat, valid, xdata }).await
             }
-            Ok(Known::File(_)) => self.set_file(ctx, request.gfid, request.valid, request.into()).await,
+            Ok(Location::File(_)) => self.set_file(ctx, request.gfid, request.valid, request.into()).await,
             // The file has no name left, so only the open fd leads to the inode.
             Err(failure) if failure.errno == Errno::ESTALE => self.files.call(ctx, request.into()).await,
             Err(failure) => Err(failure),
@@ -112,7 +112,7 @@ impl Attributes {
     async fn set_file(&self, ctx: &Context, gfid: Gfid, valid: i32, mut request: Request) -> Outcome<Reply> {
         let root = internal(ctx);
         let source = match self.lookups.whereabouts(ctx, gfid).await? {
-            Known::File(at) if valid & setattr_valid::MODE != 0 && self.members.set().len() > 1 => {
+            Location::File(at) if valid & setattr_valid::MODE != 0 && self.members.set().len() > 1 => {
                 self.source_of_copy(&root, &at, gfid).await?
             }
             _ => None,
@@ -127,7 +127,7 @@ impl Attributes {
         let wanted = *mode;
         *mode |= COPYING_MARKS;
         let reply = self.files.call(ctx, request).await?;
-        let Known::File(at) = self.lookups.whereabouts(ctx, gfid).await? else { return Ok(reply) };
+        let Location::File(at) = self.lookups.whereabouts(ctx, gfid).await? else { return Ok(reply) };
         // The move may have ended meanwhile. Then the mode must not keep the marks.
         let has_ended =
             !Arc::ptr_eq(&at, &source) || look_at(&root, &at, gfid).await.is_ok_and(|reply| !is_marked(&reply));
@@ -159,8 +159,8 @@ impl Attributes {
 
     pub(crate) async fn setxattr(&self, ctx: &Context, request: Setxattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await? {
-            Known::File(_) => self.files.call(ctx, request.into()).await,
-            Known::Dir(dir) => {
+            Location::File(_) => self.files.call(ctx, request.into()).await,
+            Location::Dir(dir) => {
                 let kept = request.dict.iter().flat_map(Dict::keys).any(is_kept_by_mds);
                 change_dir_xattrs(ctx, &dir, kept, request.into()).await
             }
@@ -169,8 +169,8 @@ impl Attributes {
 
     pub(crate) async fn removexattr(&self, ctx: &Context, request: Removexattr) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, request.gfid).await? {
-            Known::File(_) => self.files.call(ctx, request.into()).await,
-            Known::Dir(dir) => {
+            Location::File(_) => self.files.call(ctx, request.into()).await,
+            Location::Dir(dir) => {
                 let kept = std::str::from_utf8(&request.name).is_ok_and(is_kept_by_mds);
                 change_dir_xattrs(ctx, &dir, kept, request.into()).await
             }
@@ -186,7 +186,7 @@ impl Attributes {
         if let Some(key) = request.name.as_ref().and_then(|name| pathinfo_key(name)) {
             return self.pathinfo(ctx, key, &request).await;
         }
-        let Known::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
+        let Location::Dir(dir) = self.lookups.whereabouts(ctx, request.gfid).await? else {
             return self.files.call(ctx, request.into()).await;
         };
         let set = &dir.set;
@@ -222,8 +222,8 @@ impl Attributes {
     /// `trusted.glusterfs.pathinfo`: the subvolumes' parts in this layer's name (`dht-common.c` dht_vgetxattr_cbk).
     async fn pathinfo(&self, ctx: &Context, key: &'static str, request: &Getxattr) -> Outcome<Reply> {
         let (replies, is_dir) = match self.lookups.whereabouts(ctx, request.gfid).await? {
-            Known::File(at) => (vec![at.fop(ctx, request.clone()).await], false),
-            Known::Dir(dir) => {
+            Location::File(at) => (vec![at.fop(ctx, request.clone()).await], false),
+            Location::Dir(dir) => {
                 let mut replies = dir.set.broadcast(ctx, |_| true, request).await;
                 let replies = replies.iter_mut().filter_map(|(_, reply)| reply.take()).collect();
                 (replies, true)

@@ -11,10 +11,10 @@ use crate::fops::file::Files;
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::{Fds, Opened};
-use crate::state::memory::{Dir, Known, Memories};
+use crate::state::memory::{Dir, Location, Memories};
 use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::ask::{look_at, nameless};
-use crate::steps::lock::{Ask, Held, Locker};
+use crate::steps::lock::{HeldLocks, LockRequest, Locker};
 use crate::steps::own_requests::{guard, internal, outdated, require_gfid};
 use crate::steps::{former_names, links};
 
@@ -25,12 +25,12 @@ const O_EXCL: u32 = 0o200;
 const ATTEMPTS_MAX: usize = 3;
 
 /// Where a new file goes.
-struct Spot {
+struct NewFileSite {
     dir: Arc<Dir>,
     hashed: SubvolId,
     /// The subvolume that gets the data. Differs from `hashed` when that one is full or is being removed.
     at: SubvolId,
-    _held: Option<Held>,
+    _held: Option<HeldLocks>,
 }
 
 /// The result of a CREATE on one subvolume.
@@ -99,7 +99,7 @@ impl NewFiles {
         Err(final_failure(last))
     }
 
-    async fn create_at(&self, ctx: &Context, spot: &Spot, request: Create, gfid: Gfid) -> Outcome<Created> {
+    async fn create_at(&self, ctx: &Context, spot: &NewFileSite, request: Create, gfid: Gfid) -> Outcome<Created> {
         let set = &spot.dir.set;
         let (parent, name, flags) = (request.parent, request.name.clone(), request.flags);
         let at = set.get(spot.at);
@@ -238,7 +238,7 @@ impl NewFiles {
         let root = internal(ctx);
         let mut last = Failure::from(Errno::EIO);
         for attempt in 0..ATTEMPTS_MAX {
-            let Known::File(cached) = self.lookups.whereabouts_of_named(ctx, gfid).await? else {
+            let Location::File(cached) = self.lookups.whereabouts_of_named(ctx, gfid).await? else {
                 return Err(Errno::EPERM.into());
             };
             let dir = self.directories.get_fresh(ctx, parent, attempt).await?;
@@ -249,8 +249,8 @@ impl NewFiles {
             }
             let pointed = !Arc::ptr_eq(hashed, &cached);
             // The file must not move between the making of the link file and of the hard link.
-            let mut asks = vec![Ask::migrate(Arc::clone(&cached), gfid)];
-            asks.extend(Ask::namespace(hashed, parent, &name));
+            let mut asks = vec![LockRequest::migrate(Arc::clone(&cached), gfid)];
+            asks.extend(LockRequest::namespace(hashed, parent, &name));
             let held = match self.locker.lock(asks).await {
                 Err(failure) if outdated(&failure) || failure.errno == Errno::ESTALE => {
                     self.memories.inodes.remove(&gfid);
@@ -297,7 +297,7 @@ impl NewFiles {
             Ok(reply) if linkto::target(&reply.stat, reply.xdata.as_ref()).is_none() => {
                 // A mover that died may have left an old copy here. A new name must lead to the real file instead.
                 if let Some(now) = former_names::has_come_to(root, set, &reply.stat, reply.xdata.as_ref()).await {
-                    self.memories.inodes.insert(gfid, Known::File(Arc::clone(set.get(now))));
+                    self.memories.inodes.insert(gfid, Location::File(Arc::clone(set.get(now))));
                     return Ok(None);
                 }
                 Ok(Some(reply.stat))
@@ -311,24 +311,24 @@ impl NewFiles {
     }
 
     /// Chooses the subvolume for a new name. `None`: the layout in `dir` is stale.
-    async fn spot(&self, ctx: &Context, dir: Arc<Dir>, name: &Bytes) -> Outcome<Option<Spot>> {
+    async fn spot(&self, ctx: &Context, dir: Arc<Dir>, name: &Bytes) -> Outcome<Option<NewFileSite>> {
         let hashed = dir.home_of(name)?;
         let set = Arc::clone(&dir.set);
         if set.is_decommissioned(hashed) {
             // A rebalance may be changing the layout right now, so read it under its lock.
-            let [layout, _] = Ask::namespace(set.get(hashed), dir.gfid, name);
+            let [layout, _] = LockRequest::namespace(set.get(hashed), dir.gfid, name);
             let held = self.locker.lock([layout]).await?;
             let now = self.directories.read_locked(ctx, dir.gfid).await?;
             if now.part_of(name) != dir.part_of(name) {
                 return Ok(None);
             }
             let at = roomiest(&now, hashed).await;
-            return Ok(Some(Spot { dir: now, hashed, at, _held: Some(held) }));
+            return Ok(Some(NewFileSite { dir: now, hashed, at, _held: Some(held) }));
         }
         let usage = set.get(hashed).usage().await;
         let is_full = usage.is_some_and(|usage| usage.is_full(&set.options.limits));
         let at = if is_full { roomiest(&dir, hashed).await } else { hashed };
-        Ok(Some(Spot { dir, hashed, at, _held: None }))
+        Ok(Some(NewFileSite { dir, hashed, at, _held: None }))
     }
 }
 
@@ -340,7 +340,7 @@ async fn roomiest(dir: &Dir, hashed: SubvolId) -> SubvolId {
 }
 
 /// Makes the link file for a file that is about to be made on another subvolume than its hashed one.
-async fn point(ctx: &Context, spot: &Spot, parent: Gfid, name: &Bytes, gfid: Gfid) -> Outcome<()> {
+async fn point(ctx: &Context, spot: &NewFileSite, parent: Gfid, name: &Bytes, gfid: Gfid) -> Outcome<()> {
     let set = &spot.dir.set;
     let stat = Iatt { gfid, uid: ctx.uid, gid: ctx.gid, ..Iatt::default() };
     links::make_link(&internal(ctx), set.get(spot.hashed), (parent, name), &stat, set.get(spot.at)).await

@@ -17,10 +17,10 @@ use crate::namespace::directory::Directories;
 use crate::namespace::heal;
 use crate::namespace::lookup::Lookups;
 use crate::state::members::Members;
-use crate::state::memory::{Dir, Hint, Known, Memories};
+use crate::state::memory::{Dir, Hint, Location, Memories};
 use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::ask::{look_at, nameless};
-use crate::steps::lock::{Ask, Locker};
+use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{guard, internal, internal_xdata, outdated, require_gfid};
 
 const ATTEMPTS_MAX: usize = 3;
@@ -68,7 +68,7 @@ impl DirectoryChanges {
             }
             let members = heal::members(&set).await;
             let commit_hash = self.new_commit(&root, &set).await;
-            let held = match self.locker.lock(Ask::namespace(set.get(hashed), parent, &name)).await {
+            let held = match self.locker.lock(LockRequest::namespace(set.get(hashed), parent, &name)).await {
                 Err(failure) if outdated(&failure) => {
                     last = failure;
                     continue;
@@ -106,7 +106,7 @@ impl DirectoryChanges {
                             mds: Some(hashed),
                             place: Some((parent, name)),
                         };
-                        self.memories.inodes.insert(gfid, Known::Dir(Arc::new(dir)));
+                        self.memories.inodes.insert(gfid, Location::Dir(Arc::new(dir)));
                     }
                     drop(held);
                     return Ok(shown_entry(reply).into());
@@ -181,7 +181,7 @@ impl DirectoryChanges {
                 }
             }
         }
-        let held = self.locker.lock(Ask::namespace(set.get(hashed), parent, &name)).await?;
+        let held = self.locker.lock(LockRequest::namespace(set.get(hashed), parent, &name)).await?;
         if self.has_left_home(ctx, &dir, &name).await? {
             return Err(Errno::EAGAIN.into());
         }
@@ -277,8 +277,8 @@ impl DirectoryChanges {
         let old_hashed = old_dir.home_of(&old.1)?;
         let new_hashed = new_dir.home_of(&new.1)?;
         let names = [(set.get(old_hashed), &old), (set.get(new_hashed), &new)];
-        let names = names.iter().flat_map(|(at, name)| Ask::namespace(at, name.0, &name.1));
-        let moves = (old.0 != new.0).then(|| Ask::directory_move(Arc::clone(set.get(SubvolId(0)))));
+        let names = names.iter().flat_map(|(at, name)| LockRequest::namespace(at, name.0, &name.1));
+        let moves = (old.0 != new.0).then(|| LockRequest::directory_move(Arc::clone(set.get(SubvolId(0)))));
         let held = self.locker.lock(names.chain(moves)).await?;
         let (old_left, new_left) =
             tokio::join!(self.has_left_home(ctx, &old_dir, &old.1), self.has_left_home(ctx, &new_dir, &new.1));

@@ -13,7 +13,7 @@ use crate::namespace::lookup::Lookups;
 use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::ask::{ask, look_at, nameless};
 use crate::steps::links;
-use crate::steps::lock::Ask;
+use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata};
 
 /// The reply size of one READDIRP of an emptiness check, in bytes.
@@ -142,7 +142,7 @@ impl Empties {
             }
             // Another client may be giving its file this name. It makes the link file first, then the name at the data,
             // both under this lock.
-            let _held = self.directories.locker.lock(Ask::namespace(at, parent, &link.name)).await?;
+            let _held = self.directories.locker.lock(LockRequest::namespace(at, parent, &link.name)).await?;
             if link.leads_to_file(root, set, parent).await? {
                 return Err(Errno::ENOTEMPTY.into());
             }

@@ -17,7 +17,7 @@ use crate::namespace::lookup::Lookups;
 use crate::single;
 use crate::state::fds::{Fds, OpenFd, Opened};
 use crate::state::members::Members;
-use crate::state::memory::{Known, Memories, keeper};
+use crate::state::memory::{Location, Memories, keeper};
 use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
 use crate::steps::own_requests::internal;
@@ -59,12 +59,12 @@ impl Files {
             None => None,
         };
         let at = match self.memories.inodes.get(&gfid) {
-            Some(Known::File(at)) => at,
+            Some(Location::File(at)) => at,
             _ => match open.as_ref().and_then(|open| open.home()) {
                 Some(home) => home,
                 None => match self.lookups.whereabouts(ctx, gfid).await? {
-                    Known::File(at) => at,
-                    Known::Dir(_) => return self.on_directory_as_file(ctx, gfid, request).await,
+                    Location::File(at) => at,
+                    Location::Dir(_) => return self.on_directory_as_file(ctx, gfid, request).await,
                 },
             },
         };
@@ -107,7 +107,7 @@ impl Files {
             };
             match moved {
                 Some(target) if !Arc::ptr_eq(&target, &at) => {
-                    self.memories.inodes.insert(gfid, Known::File(Arc::clone(&target)));
+                    self.memories.inodes.insert(gfid, Location::File(Arc::clone(&target)));
                     if let Some(open) = &open {
                         open.leave(&at);
                     }
@@ -234,7 +234,7 @@ impl Files {
     /// Copies between two files of one subvolume. Otherwise fails with EXDEV, and the application reads and writes
     /// instead.
     pub(crate) async fn copy_file_range(&self, ctx: &Context, request: CopyFileRange) -> Outcome<Reply> {
-        let (Known::File(source), Known::File(target)) = (
+        let (Location::File(source), Location::File(target)) = (
             self.lookups.whereabouts(ctx, request.gfid_in).await?,
             self.lookups.whereabouts(ctx, request.gfid_out).await?,
         ) else {
@@ -265,8 +265,8 @@ impl Files {
     /// Sends a fop to a file's subvolume, or to a directory's keeper.
     pub(crate) async fn on_any(&self, ctx: &Context, gfid: Gfid, request: Request) -> Outcome<Reply> {
         match self.lookups.whereabouts(ctx, gfid).await? {
-            Known::File(_) => self.call(ctx, request).await,
-            Known::Dir(_) => self.on_directory_as_file(ctx, gfid, request).await,
+            Location::File(_) => self.call(ctx, request).await,
+            Location::Dir(_) => self.on_directory_as_file(ctx, gfid, request).await,
         }
     }
 

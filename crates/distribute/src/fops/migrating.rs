@@ -11,7 +11,7 @@ use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, keys};
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::OpenFd;
 use crate::state::members::Members;
-use crate::state::memory::{Known, Memories};
+use crate::state::memory::{Location, Memories};
 use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
 use crate::steps::former_names::has_come_to;
@@ -87,8 +87,8 @@ impl Moves {
     /// that does not answer.
     async fn find_file(&self, ctx: &Context, gfid: Gfid) -> Outcome<Option<Arc<Subvol>>> {
         match self.lookups.whereabouts_of_named(ctx, gfid).await {
-            Ok(Known::File(now)) => Ok(Some(now)),
-            Ok(Known::Dir(_)) => Ok(None),
+            Ok(Location::File(now)) => Ok(Some(now)),
+            Ok(Location::Dir(_)) => Ok(None),
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),
             Err(failure) => Err(failure),
         }

@@ -15,12 +15,12 @@ use crate::state::memory::{Dir, Hint, Memories, Name};
 use crate::state::subvols::Subvol;
 use crate::steps::ask::{ask, look_everywhere, nameless};
 use crate::steps::links;
-use crate::steps::lock::{Ask, Locker};
+use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::internal;
 
 /// What an unlink at one subvolume removed.
 enum Removed {
-    File(Box<Gone>),
+    File(Box<RemovedFile>),
     /// Only a link file. The real file has moved to `data`.
     Link {
         gfid: Gfid,
@@ -28,7 +28,7 @@ enum Removed {
     },
 }
 
-struct Gone {
+struct RemovedFile {
     reply: ChangeReply,
     /// The attributes of the removed inode, if the brick returned them.
     victim: Option<Iatt>,
@@ -81,7 +81,7 @@ impl Removals {
                 Ok(Removed::Link { gfid, data }) => moved_to = Some(Hint { gfid, cached: Some(data) }),
                 Ok(Removed::File(gone)) => {
                     self.memories.names.remove(&name);
-                    let Gone { mut reply, victim } = *gone;
+                    let RemovedFile { mut reply, victim } = *gone;
                     self.remove_other_end(ctx, &name, victim.as_ref()).await?;
                     merge::shown(&mut reply.pre);
                     merge::shown(&mut reply.post);
@@ -101,7 +101,9 @@ impl Removals {
         let hashed = dir.hashed(name).map(|id| dir.set.get(id)).filter(|hashed| !Arc::ptr_eq(hashed, cached));
         let Some(hashed) = hashed else { return self.unlink_at(ctx, cached, request).await };
         let root = internal(ctx);
-        let asks = [Ask::migrate(Arc::clone(cached), gfid)].into_iter().chain(Ask::namespace(hashed, parent, name));
+        let asks = [LockRequest::migrate(Arc::clone(cached), gfid)]
+            .into_iter()
+            .chain(LockRequest::namespace(hashed, parent, name));
         let _held = self.locker.lock(asks).await?;
         let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         let looks = futures::future::join(cached.fop(&root, lookup.clone()), hashed.fop(&root, lookup));
@@ -139,7 +141,7 @@ impl Removals {
         {
             return Ok(Removed::Link { gfid, data });
         }
-        Ok(Removed::File(Box::new(Gone { reply, victim })))
+        Ok(Removed::File(Box::new(RemovedFile { reply, victim })))
     }
 
     /// A file that moves has its name at both ends of the move, and keeps both when the mover dies. A client that removes

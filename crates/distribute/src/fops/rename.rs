@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_logic::distribute::rename::{Name, Places, Step, steps};
+use mortar_logic::distribute::rename::{Name, Places, RenameStep, steps};
 use mortar_logic::distribute::{linkto, merge};
 use mortar_types::fop::{ChangeReply, EntryReply, Link, Lookup, LookupReply, Rename, RenameReply};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, Reply, Value, keys};
@@ -21,11 +21,11 @@ use crate::state::memory::{Dir, Entry, Memories};
 use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::ask::{ask, look_at, nameless};
 use crate::steps::links;
-use crate::steps::lock::{Ask, Locker};
+use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, outdated};
 
 /// Both names of a rename, resolved.
-struct Pair {
+struct RenameNames {
     old: (Gfid, Bytes),
     new: (Gfid, Bytes),
     old_dir: Arc<Dir>,
@@ -33,7 +33,7 @@ struct Pair {
 }
 
 /// The files of both names, as looked up under the locks.
-struct Sides {
+struct RenameFiles {
     source: LookupReply,
     source_cached: Arc<Subvol>,
     /// The file that the rename replaces, and its subvolume. `None`: the new name is free.
@@ -97,7 +97,7 @@ impl Renames {
                 self.memories.inodes.remove(&new.0);
                 continue;
             }
-            let pair = Pair { old, new, old_dir, new_dir };
+            let pair = RenameNames { old, new, old_dir, new_dir };
             match self.rename_file(ctx, &request, &pair, (source.0, cached), target).await {
                 Ok(Some(reply)) => return Ok(reply.into()),
                 // Another client was faster. Look again.
@@ -140,7 +140,7 @@ impl Renames {
         &self,
         ctx: &Context,
         request: &Rename,
-        pair: &Pair,
+        pair: &RenameNames,
         source: (Gfid, Arc<Subvol>),
         target: Option<(Gfid, Option<Arc<Subvol>>)>,
     ) -> Outcome<Option<RenameReply>> {
@@ -148,12 +148,12 @@ impl Renames {
         let set = &pair.old_dir.set;
         let old_hashed = pair.old_dir.home_of(&pair.old.1)?;
         let new_hashed = pair.new_dir.home_of(&pair.new.1)?;
-        let mut asks = vec![Ask::migrate(Arc::clone(&source.1), source.0)];
+        let mut asks = vec![LockRequest::migrate(Arc::clone(&source.1), source.0)];
         if let Some((gfid, Some(cached))) = &target {
-            asks.push(Ask::migrate(Arc::clone(cached), *gfid));
+            asks.push(LockRequest::migrate(Arc::clone(cached), *gfid));
         }
         for (hashed, (parent, name)) in [(old_hashed, &pair.old), (new_hashed, &pair.new)] {
-            asks.extend(Ask::namespace(set.get(hashed), *parent, name));
+            asks.extend(LockRequest::namespace(set.get(hashed), *parent, name));
         }
         let held = match self.locker.lock(asks).await {
             // The file is not there any more.
@@ -202,7 +202,7 @@ impl Renames {
 
     /// A mover that died may have left either file at both ends of its move. None of the leftovers may bring the old
     /// state of a name back.
-    async fn remove_other_copies(&self, root: &Context, pair: &Pair, sides: &Sides) -> Outcome<()> {
+    async fn remove_other_copies(&self, root: &Context, pair: &RenameNames, sides: &RenameFiles) -> Outcome<()> {
         if !self.directories.may_be_moving(&pair.old_dir) && !self.directories.may_be_moving(&pair.new_dir) {
             return Ok(());
         }
@@ -217,18 +217,18 @@ impl Renames {
         &self,
         ctx: &Context,
         request: &Rename,
-        pair: &Pair,
-        sides: &Sides,
+        pair: &RenameNames,
+        sides: &RenameFiles,
         places: &Places,
     ) -> Outcome<Option<RenameReply>> {
         let root = internal(ctx);
         let mut run =
             Run { ctx, root: &root, request, pair, sides, places, renamed: None, linked: None, unlinked: None };
-        let mut done: Vec<Step> = Vec::new();
+        let mut done: Vec<RenameStep> = Vec::new();
         for step in steps(places) {
             let outcome = run.perform(step).await;
             let is_old_data = run.removes_old_data(step);
-            let fatal = run.renamed.is_none() && !matches!(step, Step::Unlink { .. });
+            let fatal = run.renamed.is_none() && !matches!(step, RenameStep::Unlink { .. });
             match outcome {
                 Ok(()) => done.push(step),
                 // Both names may exist now, so the caller must not be told that the old one is gone.
@@ -261,8 +261,8 @@ struct Run<'a> {
     ctx: &'a Context,
     root: &'a Context,
     request: &'a Rename,
-    pair: &'a Pair,
-    sides: &'a Sides,
+    pair: &'a RenameNames,
+    sides: &'a RenameFiles,
     places: &'a Places,
     renamed: Option<RenameReply>,
     linked: Option<EntryReply>,
@@ -271,22 +271,22 @@ struct Run<'a> {
 
 impl Run<'_> {
     /// Whether the step removes the old name where the file's data is.
-    fn removes_old_data(&self, step: Step) -> bool {
-        step == Step::Unlink { name: Name::Old, at: self.places.source_cached }
+    fn removes_old_data(&self, step: RenameStep) -> bool {
+        step == RenameStep::Unlink { name: Name::Old, at: self.places.source_cached }
     }
 
     /// The file that had the new name, if the step removes it.
-    fn replaced_by(&self, step: Step) -> Option<&(LookupReply, Arc<Subvol>)> {
-        let Step::Unlink { name: Name::New, at: from } = step else { return None };
+    fn replaced_by(&self, step: RenameStep) -> Option<&(LookupReply, Arc<Subvol>)> {
+        let RenameStep::Unlink { name: Name::New, at: from } = step else { return None };
         self.sides.target.as_ref().filter(|(_, at)| Arc::ptr_eq(at, self.pair.old_dir.set.get(from)))
     }
 
-    async fn perform(&mut self, step: Step) -> Outcome<()> {
+    async fn perform(&mut self, step: RenameStep) -> Outcome<()> {
         let Self { ctx, root, request, pair, sides, .. } = *self;
         let set = &pair.old_dir.set;
         let name = |name: Name| if name == Name::Old { &pair.old } else { &pair.new };
         match step {
-            Step::Unlink { name: which, at } => {
+            RenameStep::Unlink { name: which, at } => {
                 let (parent, name) = name(which);
                 if self.removes_old_data(step) {
                     self.unlinked = Some(links::unlink_part(root, set.get(at), *parent, name).await?);
@@ -296,11 +296,11 @@ impl Run<'_> {
                     links::unlink_link(root, set.get(at), *parent, name, false).await?;
                 }
             }
-            Step::MakeLink { name: which, at } => {
+            RenameStep::MakeLink { name: which, at } => {
                 let (parent, name) = name(which);
                 links::force_link(root, set.get(at), (*parent, name), &sides.source.stat, &sides.source_cached).await?;
             }
-            Step::HardLink { at } => {
+            RenameStep::HardLink { at } => {
                 let xdata = Dict::new()
                     .with(keys::FORCE_REPLACE, Value::str("yes"))
                     .with(keys::INTERNAL_FOP, Value::str("yes"))
@@ -309,7 +309,7 @@ impl Run<'_> {
                 let link = Link { gfid: sides.source.stat.gfid, new_parent, new_name, xdata: Some(xdata) };
                 self.linked = Some(set.get(at).fop(ctx, link).await?);
             }
-            Step::Rename { at } => {
+            RenameStep::Rename { at } => {
                 let reply = rename_at(ctx, set.get(at), request, sides).await?;
                 // The first reply counts: it comes from where the data is.
                 self.renamed.get_or_insert(reply);
@@ -335,10 +335,10 @@ impl Run<'_> {
 /// Looks up both names again, under the locks. `None`: they no longer lead to the files that were locked.
 async fn look_at_sides(
     root: &Context,
-    pair: &Pair,
+    pair: &RenameNames,
     source: &(Gfid, Arc<Subvol>),
     target: Option<&(Gfid, Option<Arc<Subvol>>)>,
-) -> Outcome<Option<Sides>> {
+) -> Outcome<Option<RenameFiles>> {
     let look = |name: &(Gfid, Bytes), at: &Arc<Subvol>| {
         let lookup = Lookup { parent: name.0, name: name.1.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         let at = Arc::clone(at);
@@ -377,7 +377,7 @@ async fn look_at_sides(
         (Some((gfid, _)), Some(reply)) if is_data(&reply, *gfid) => Some((reply, target_at)),
         _ => return Ok(None),
     };
-    Ok(Some(Sides { source: old, source_cached: Arc::clone(&source.1), target }))
+    Ok(Some(RenameFiles { source: old, source_cached: Arc::clone(&source.1), target }))
 }
 
 /// Whether the subvolume `at` has a file of the name.
@@ -392,7 +392,7 @@ async fn leads_to_data(root: &Context, set: &Subvols, name: &(Gfid, Bytes), at: 
     }
 }
 
-async fn same_file(root: &Context, pair: &Pair, sides: &Sides) -> Outcome<RenameReply> {
+async fn same_file(root: &Context, pair: &RenameNames, sides: &RenameFiles) -> Outcome<RenameReply> {
     let parent = |gfid| look_at(root, &sides.source_cached, gfid);
     let (old, new) = (parent(pair.old.0).await?.stat, parent(pair.new.0).await?.stat);
     Ok(RenameReply {
@@ -407,7 +407,7 @@ async fn same_file(root: &Context, pair: &Pair, sides: &Sides) -> Outcome<Rename
 
 /// RENAME on one subvolume. On a subvolume without the data it renames the old name's link file, which replaces the new
 /// name atomically. After a change of the layout that link file may be missing, and is made first.
-async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Sides) -> Outcome<RenameReply> {
+async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &RenameFiles) -> Outcome<RenameReply> {
     let renamed = at.fop(ctx, request.clone()).await;
     let is_pointer = !Arc::ptr_eq(at, &sides.source_cached);
     if !is_pointer || renamed.as_ref().err().is_none_or(|failure| failure.errno != Errno::ENOENT) {
@@ -419,19 +419,19 @@ async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Si
 }
 
 /// Undoes the steps in `done` after a later step of the rename has failed.
-async fn undo(root: &Context, pair: &Pair, done: &[Step], failure: &Failure) {
+async fn undo(root: &Context, pair: &RenameNames, done: &[RenameStep], failure: &Failure) {
     let set = &pair.old_dir.set;
     for step in done.iter().rev() {
         match *step {
-            Step::MakeLink { name, at } => {
+            RenameStep::MakeLink { name, at } => {
                 let (parent, name) = if name == Name::Old { &pair.old } else { &pair.new };
                 links::take_back(root, set.get(at), *parent, name, failure).await;
             }
-            Step::HardLink { at } => {
+            RenameStep::HardLink { at } => {
                 drop(links::unlink_part(root, set.get(at), pair.new.0, &pair.new.1).await);
             }
             // Only a link file was removed, and a lookup makes it again.
-            Step::Unlink { .. } | Step::Rename { .. } => {}
+            RenameStep::Unlink { .. } | RenameStep::Rename { .. } => {}
         }
     }
 }

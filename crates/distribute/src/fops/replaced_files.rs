@@ -17,7 +17,7 @@ use crate::namespace::lookup::Lookups;
 use crate::state::subvols::Subvol;
 use crate::steps::ask::{ask, nameless};
 use crate::steps::links;
-use crate::steps::lock::{Ask, Locker};
+use crate::steps::lock::{LockRequest, Locker};
 
 /// How often to check whether a subvolume is up again.
 const EVERY: Duration = Duration::from_millis(200);
@@ -81,7 +81,9 @@ impl Replacements {
         if now == *gfid || Arc::ptr_eq(hashed, at) {
             return Ok(());
         }
-        let asks = [Ask::migrate(Arc::clone(at), *gfid)].into_iter().chain(Ask::namespace(hashed, *parent, name));
+        let asks = [LockRequest::migrate(Arc::clone(at), *gfid)]
+            .into_iter()
+            .chain(LockRequest::namespace(hashed, *parent, name));
         let _held = self.locker.lock(asks).await?;
         let (here, there) = tokio::join!(at.fop(root, lookup.clone()), hashed.fop(root, lookup));
         let here = here?;

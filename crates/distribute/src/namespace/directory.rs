@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::namespace::heal::Layouts;
 use crate::namespace::view::View;
 use crate::state::members::Members;
-use crate::state::memory::{Absence, Dir, Known, Memories, VolumeCommit};
+use crate::state::memory::{Absence, Dir, Location, Memories, VolumeCommit};
 use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{look_at, look_everywhere, nameless};
 use crate::steps::lock::Locker;
@@ -78,7 +78,7 @@ impl Directories {
     /// The directory from the cache. Reads it again if the subvolumes have changed or the cached layout is incomplete.
     pub(crate) async fn get(&self, ctx: &Context, gfid: Gfid) -> Outcome<Arc<Dir>> {
         match self.memories.inodes.get(&gfid) {
-            Some(Known::Dir(dir)) if dir.generation == self.members.generation() && !dir.is_overdue() => Ok(dir),
+            Some(Location::Dir(dir)) if dir.generation == self.members.generation() && !dir.is_overdue() => Ok(dir),
             _ => self.read(ctx, gfid).await,
         }
     }
@@ -95,7 +95,7 @@ impl Directories {
 
     async fn read_and(&self, ctx: &Context, gfid: Gfid, heals: Heals) -> Outcome<Arc<Dir>> {
         let place = match self.memories.inodes.get(&gfid) {
-            Some(Known::Dir(dir)) => dir.place.clone(),
+            Some(Location::Dir(dir)) => dir.place.clone(),
             _ => None,
         };
         let (set, generation) = (self.members.set(), self.members.generation());
@@ -130,7 +130,7 @@ impl Directories {
     ) -> Arc<Dir> {
         let (gfid, layout, mds) = (view.gfid, view.layout.clone(), view.mds);
         let dir = Arc::new(Dir { gfid, layout, set, generation, read_at, mds, place });
-        self.memories.inodes.insert(gfid, Known::Dir(Arc::clone(&dir)));
+        self.memories.inodes.insert(gfid, Location::Dir(Arc::clone(&dir)));
         dir
     }
 

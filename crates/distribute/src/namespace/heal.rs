@@ -5,17 +5,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_logic::distribute::assign::{Member, Terms};
+use mortar_logic::distribute::assign::{LayoutCandidate, LayoutTerms};
 use mortar_logic::distribute::hash::davies_meyer;
-use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part, Slot};
+use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
 use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
 use mortar_types::{Context, Dict, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
 
 use crate::namespace::view::View;
-use crate::state::memory::{Known, Memories};
+use crate::state::memory::{Location, Memories};
 use crate::state::subvols::Subvols;
 use crate::steps::ask::{look_everywhere, nameless};
-use crate::steps::lock::Ask;
+use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::internal_xdata;
 
 /// How deep a remembered path may be; deeper directories start their layout by gfid.
@@ -36,7 +36,7 @@ impl Layouts {
         view: &mut View,
     ) {
         let parent = place.and_then(|(parent, name)| match self.memories.inodes.get(parent) {
-            Some(Known::Dir(dir)) if dir.set.len() == set.len() => dir.hashed(name),
+            Some(Location::Dir(dir)) if dir.set.len() == set.len() => dir.hashed(name),
             _ => None,
         });
         let chosen = if view.gfid.is_root() { Some(SubvolId(0)) } else { parent };
@@ -48,9 +48,9 @@ impl Layouts {
         }
     }
 
-    pub(crate) fn terms(&self, set: &Subvols, gfid: Gfid, commit_hash: u32) -> Terms {
+    pub(crate) fn terms(&self, set: &Subvols, gfid: Gfid, commit_hash: u32) -> LayoutTerms {
         let seed = self.seed(set, gfid, None);
-        Terms { weighted: set.options.weighted, spread: set.options.spread, seed, commit_hash }
+        LayoutTerms { weighted: set.options.weighted, spread: set.options.spread, seed, commit_hash }
     }
 
     /// Where a directory's layout starts on the hash ring: by its path if that is remembered, else by its gfid. Clients
@@ -71,7 +71,7 @@ impl Layouts {
             at = parent;
         }
         while !at.is_root() {
-            let Some(Known::Dir(dir)) = self.memories.inodes.get(&at) else { return None };
+            let Some(Location::Dir(dir)) = self.memories.inodes.get(&at) else { return None };
             let (parent, name) = dir.place.clone()?;
             names.push(name);
             at = parent;
@@ -169,7 +169,9 @@ pub(crate) async fn write_parts(
     debug_assert!(parts.len() == set.len(), "a layout is written to the subvolumes that it was made for");
     debug_assert!(
         parts.iter().any(|(_, part)| part.is_none())
-            || !Layout::new(parts.map(|_, part| part.map_or(Slot::NoLayout, Slot::Part))).anomalies().is_torn(),
+            || !Layout::new(parts.map(|_, part| part.map_or(LayoutSlot::NoLayout, LayoutSlot::Part)))
+                .anomalies()
+                .is_torn(),
         "a layout that is written as a whole covers the ring once"
     );
     let replies = set
@@ -192,11 +194,11 @@ pub(crate) async fn write_parts(
 }
 
 /// The subvolumes as candidates for parts.
-pub(crate) async fn members(set: &Subvols) -> SubvolMap<Member> {
+pub(crate) async fn members(set: &Subvols) -> SubvolMap<LayoutCandidate> {
     let usages = set.each(|_| true, |_, subvol| async move { subvol.usage().await }).await;
     usages.map(|id, usage| {
         let (subvol, usage) = (set.get(id), usage.flatten());
-        Member {
+        LayoutCandidate {
             name: subvol.name.clone(),
             size_mib: usage.map_or(0, |usage| usage.size_mib()),
             usable: subvol.is_up() && !set.is_decommissioned(id),
@@ -206,8 +208,8 @@ pub(crate) async fn members(set: &Subvols) -> SubvolMap<Member> {
 }
 
 /// Write locks on a directory's layout at every subvolume.
-pub(crate) fn layout_locks(set: &Subvols, gfid: Gfid) -> impl Iterator<Item = Ask> {
-    set.iter().map(move |(_, subvol)| Ask::layout(Arc::clone(subvol), gfid))
+pub(crate) fn layout_locks(set: &Subvols, gfid: Gfid) -> impl Iterator<Item = LockRequest> {
+    set.iter().map(move |(_, subvol)| LockRequest::layout(Arc::clone(subvol), gfid))
 }
 
 /// The commit hash of the first subvolume that has a part.

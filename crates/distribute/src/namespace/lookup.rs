@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_logic::distribute::lookup::{Answer, Found, Pointer, everywhere};
+use mortar_logic::distribute::lookup::{NameKind, Pointer, SubvolAnswer, everywhere};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{Lookup, LookupReply, Rmdir};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use crate::namespace::directory::{Directories, Heals, name_apart, own_name};
 use crate::namespace::view::View;
 use crate::state::members::Members;
-use crate::state::memory::{Dir, Entry, Hint, Known, Memories, Name};
+use crate::state::memory::{Dir, Entry, Hint, Location, Memories, Name};
 use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{ask, look_everywhere, nameless};
-use crate::steps::lock::{Ask, Locker};
+use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, internal_xdata, strip_own_keys};
 use crate::steps::{former_names, links};
 
@@ -154,7 +154,7 @@ impl Lookups {
         let replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {
-            Found::Directory => {
+            NameKind::Directory => {
                 let place = (request.parent, request.name.clone());
                 let replies = match hashed {
                     Some(home) => {
@@ -165,17 +165,19 @@ impl Lookups {
                 };
                 self.found_directory(ctx, (set, hashed), generation, begun, Some(place), replies).await
             }
-            Found::File { at } if findings.pointer == Pointer::Right && findings.stale.is_empty() => {
+            NameKind::File { at } if findings.pointer == Pointer::Right && findings.stale.is_empty() => {
                 take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at)))
             }
-            Found::Nothing if findings.stale.is_empty() => {
+            NameKind::Nothing if findings.stale.is_empty() => {
                 self.directories.remember_absence(dir, &request.name, begun);
                 Err(Errno::ENOENT.into())
             }
-            Found::Unknown(errno) => Err(failure_of(replies, errno)),
+            NameKind::Unknown(errno) => Err(failure_of(replies, errno)),
             // Link files are wrong, or seem wrong because a file is moving; or another client is replacing a file by a
             // directory. Look again under the name's lock.
-            Found::File { .. } | Found::Nothing | Found::FileAndDirectory => self.tidy(ctx, request, dir).await,
+            NameKind::File { .. } | NameKind::Nothing | NameKind::FileAndDirectory => {
+                self.tidy(ctx, request, dir).await
+            }
         }
     }
 
@@ -194,7 +196,7 @@ impl Lookups {
         let (set, root) = (&dir.set, internal(ctx));
         let Ok(home) = dir.home_of(&request.name) else { return replies };
         // Without the lock, two clients could assign different gfids.
-        let lock = Ask::namespace(set.get(home), request.parent, &request.name);
+        let lock = LockRequest::namespace(set.get(home), request.parent, &request.name);
         let Ok(_held) = self.locker.lock(lock).await else { return replies };
         let mut replies = look_everywhere(ctx, set, request, None).await;
         let found = replies.iter().find_map(|(_, reply)| Some(reply.as_ref()?.as_ref().ok()?.stat));
@@ -219,7 +221,7 @@ impl Lookups {
         let hashed = dir.home_of(name)?;
         let root = internal(ctx);
         // Without the lock nothing is repaired, but what is found is still served.
-        let mut held = self.locker.lock(Ask::namespace(set.get(hashed), parent, name)).await.ok();
+        let mut held = self.locker.lock(LockRequest::namespace(set.get(hashed), parent, name)).await.ok();
         // If the layout has changed, these link files may be right, so repair nothing.
         if held.is_some() && !self.directories.stays_in_place(&root, dir, name).await.unwrap_or(false) {
             held = None;
@@ -227,7 +229,7 @@ impl Lookups {
         let replies = look_everywhere(ctx, set, request, None).await;
         let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
-        if held.is_some() && findings.found == Found::FileAndDirectory {
+        if held.is_some() && findings.found == NameKind::FileAndDirectory {
             let moved = part(&root, dir, name, &replies).await;
             held = None;
             for (gfid, name) in moved {
@@ -242,7 +244,7 @@ impl Lookups {
             }
         }
         match findings.found {
-            Found::File { at } => {
+            NameKind::File { at } => {
                 let reply = take(replies, at)?;
                 if held.is_some() {
                     mend_pointer(&root, set.get(hashed), (parent, name), findings.pointer, &reply.stat, set.get(at))
@@ -250,7 +252,7 @@ impl Lookups {
                 }
                 Ok(self.memories.found_file(reply, set.get(at)))
             }
-            Found::Directory => {
+            NameKind::Directory => {
                 drop(held);
                 let generation = self.members.generation();
                 let place = (parent, name.clone());
@@ -264,12 +266,12 @@ impl Lookups {
                 )
                 .await
             }
-            Found::Nothing => Err(Errno::ENOENT.into()),
-            Found::FileAndDirectory => {
+            NameKind::Nothing => Err(Errno::ENOENT.into()),
+            NameKind::FileAndDirectory => {
                 tracing::warn!(%parent, name = %name.escape_ascii(), "a file and a directory have one name");
                 Err(Errno::EIO.into())
             }
-            Found::Unknown(errno) => Err(failure_of(replies, errno)),
+            NameKind::Unknown(errno) => Err(failure_of(replies, errno)),
         }
     }
 
@@ -293,7 +295,7 @@ impl Lookups {
     pub(crate) async fn discover(&self, ctx: &Context, request: &Lookup) -> Outcome<Entry> {
         let gfid = request.gfid;
         let set = self.members.set();
-        if let Some(Known::File(at)) = self.memories.inodes.get(&gfid) {
+        if let Some(Location::File(at)) = self.memories.inodes.get(&gfid) {
             let asked = Lookup { xdata: ask(request.xdata.clone()), ..request.clone() };
             if let Ok(reply) = at.fop(ctx, asked).await
                 && linkto::target(&reply.stat, reply.xdata.as_ref()).is_none()
@@ -302,26 +304,26 @@ impl Lookups {
             }
         }
         let place = match self.memories.inodes.get(&gfid) {
-            Some(Known::Dir(dir)) => dir.place.clone(),
+            Some(Location::Dir(dir)) => dir.place.clone(),
             _ => None,
         };
         let (begun, generation) = (Instant::now(), self.members.generation());
         let replies = look_everywhere(ctx, &set, request, None).await;
         match everywhere(&answers(&set, &replies), None).found {
-            Found::Directory => self.found_directory(ctx, (set, None), generation, begun, place, replies).await,
-            Found::File { at } => take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at))),
-            Found::Nothing => {
+            NameKind::Directory => self.found_directory(ctx, (set, None), generation, begun, place, replies).await,
+            NameKind::File { at } => take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at))),
+            NameKind::Nothing => {
                 self.memories.inodes.remove(&gfid);
                 Err(failure_of(replies, Errno::ENOENT))
             }
-            Found::FileAndDirectory => Err(Errno::EIO.into()),
-            Found::Unknown(errno) => Err(failure_of(replies, errno)),
+            NameKind::FileAndDirectory => Err(Errno::EIO.into()),
+            NameKind::Unknown(errno) => Err(failure_of(replies, errno)),
         }
     }
 
     /// Where an inode is, from the cache or by a lookup. Also finds a file that has lost its last name and that the
     /// bricks still keep: a process that found it by that name can go on using it.
-    pub(crate) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
+    pub(crate) async fn whereabouts(&self, ctx: &Context, gfid: Gfid) -> Outcome<Location> {
         let failure = match self.whereabouts_of_named(ctx, gfid).await {
             Err(failure) if failure.errno == Errno::ESTALE => failure,
             found => return found,
@@ -331,15 +333,15 @@ impl Lookups {
         let is_data =
             |reply: &LookupReply| reply.stat.is_regular() && reply.xdata.as_ref().and_then(linkto::named).is_none();
         let found = replies.iter().find(|(_, reply)| matches!(reply, Some(Ok(reply)) if is_data(reply)));
-        found.map(|(at, _)| Known::File(Arc::clone(set.get(at)))).ok_or(failure)
+        found.map(|(at, _)| Location::File(Arc::clone(set.get(at)))).ok_or(failure)
     }
 
     /// Where an inode is, from the cache or by a lookup. Unlike [`Self::whereabouts`], does not search for removed
     /// files.
-    pub(crate) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Known> {
+    pub(crate) async fn whereabouts_of_named(&self, ctx: &Context, gfid: Gfid) -> Outcome<Location> {
         let generation = self.members.generation();
         match self.memories.inodes.get(&gfid) {
-            Some(Known::Dir(dir)) if dir.generation != generation => {}
+            Some(Location::Dir(dir)) if dir.generation != generation => {}
             Some(known) => return Ok(known),
             None => {}
         }
@@ -347,7 +349,7 @@ impl Lookups {
             Errno::ENOENT => Errno::ESTALE.into(),
             _ => failure,
         })?;
-        entry.cached.map(Known::File).or_else(|| self.memories.inodes.get(&gfid)).ok_or_else(|| Errno::ESTALE.into())
+        entry.cached.map(Location::File).or_else(|| self.memories.inodes.get(&gfid)).ok_or_else(|| Errno::ESTALE.into())
     }
 
     /// Whether a name that is about to be made exists on another subvolume than its hashed one, which would refuse a
@@ -421,26 +423,26 @@ async fn part(root: &Context, dir: &Dir, name: &Bytes, replies: &Replies<LookupR
 }
 
 /// Converts lookup replies to the input of [`everywhere`].
-pub(crate) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_types::SubvolMap<Answer> {
+pub(crate) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_types::SubvolMap<SubvolAnswer> {
     replies.map(|_, reply| match reply {
-        Some(Ok(reply)) if reply.stat.is_dir() => Answer::Directory { gfid: reply.stat.gfid },
+        Some(Ok(reply)) if reply.stat.is_dir() => SubvolAnswer::Directory { gfid: reply.stat.gfid },
         Some(Ok(reply)) => match linkto::target(&reply.stat, reply.xdata.as_ref()) {
-            Some(target) => Answer::Link {
+            Some(target) => SubvolAnswer::Link {
                 gfid: reply.stat.gfid,
                 target: set.by_name(target),
                 is_open: reply.xdata.as_ref().and_then(|x| x.get_u64(keys::OPEN_FD_COUNT)).unwrap_or(0) > 0,
             },
             None => {
                 let is_leaving = linkto::copied_to(&reply.stat, reply.xdata.as_ref()).is_some();
-                Answer::File { gfid: reply.stat.gfid, is_leaving }
+                SubvolAnswer::File { gfid: reply.stat.gfid, is_leaving }
             }
         },
         Some(Err(failure)) => match failure.errno {
             // An inode without a gfid cannot be used, and a missing parent has no names.
-            Errno::ENOENT | Errno::ESTALE | Errno::ENODATA => Answer::Absent,
-            errno => Answer::Failed(errno),
+            Errno::ENOENT | Errno::ESTALE | Errno::ENODATA => SubvolAnswer::Absent,
+            errno => SubvolAnswer::Failed(errno),
         },
-        None => Answer::Failed(Errno::ENOTCONN),
+        None => SubvolAnswer::Failed(Errno::ENOTCONN),
     })
 }
 

@@ -1,6 +1,6 @@
 //! One directory as all subvolumes report it: its layout, the subvolume that keeps its metadata, and the merged answer.
 
-use mortar_logic::distribute::layout::{Layout, Part, Slot};
+use mortar_logic::distribute::layout::{Layout, LayoutSlot, Part};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::LookupReply;
 use mortar_types::{Errno, Gfid, Iatt, Outcome, SubvolId, keys};
@@ -98,18 +98,18 @@ pub(crate) fn directory_in(reply: &Option<Outcome<LookupReply>>) -> Option<Gfid>
     }
 }
 
-fn slot(reply: Option<&Outcome<LookupReply>>, gfid: Gfid) -> Slot {
+fn slot(reply: Option<&Outcome<LookupReply>>, gfid: Gfid) -> LayoutSlot {
     match reply {
         Some(Ok(reply)) if reply.stat.is_dir() && reply.stat.gfid == gfid => {
             let part = reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::XATTR_DHT));
-            part.and_then(|bytes| Part::decode(bytes)).map_or(Slot::NoLayout, Slot::Part)
+            part.and_then(|bytes| Part::decode(bytes)).map_or(LayoutSlot::NoLayout, LayoutSlot::Part)
         }
-        Some(Ok(_)) => Slot::Odd,
+        Some(Ok(_)) => LayoutSlot::Odd,
         Some(Err(failure)) => match failure.errno {
-            Errno::ENOENT | Errno::ESTALE => Slot::Missing,
-            Errno::ENOTCONN => Slot::Down,
-            _ => Slot::Odd,
+            Errno::ENOENT | Errno::ESTALE => LayoutSlot::Missing,
+            Errno::ENOTCONN => LayoutSlot::Down,
+            _ => LayoutSlot::Odd,
         },
-        None => Slot::Down,
+        None => LayoutSlot::Down,
     }
 }

@@ -22,7 +22,7 @@ const UNCERTAIN_FOR: Duration = Duration::from_millis(500);
 
 /// Where an inode is.
 #[derive(Clone)]
-pub(crate) enum Known {
+pub(crate) enum Location {
     File(Arc<Subvol>),
     Dir(Arc<Dir>),
 }
@@ -122,7 +122,7 @@ pub(crate) type Name = (Gfid, Bytes);
 /// What the layer remembers.
 #[derive(Default)]
 pub(crate) struct Memories {
-    pub(crate) inodes: Memory<Gfid, Known>,
+    pub(crate) inodes: Memory<Gfid, Location>,
     pub(crate) names: Memory<Name, Hint>,
     pub(crate) absent: Memory<Name, Absence>,
     pub(crate) volume_commit: Mutex<Option<VolumeCommit>>,
@@ -130,13 +130,13 @@ pub(crate) struct Memories {
 
 impl Memories {
     pub(crate) fn note_file(&self, parent: Gfid, name: &Bytes, gfid: Gfid, at: &Arc<Subvol>) {
-        self.inodes.insert(gfid, Known::File(Arc::clone(at)));
+        self.inodes.insert(gfid, Location::File(Arc::clone(at)));
         self.names.insert((parent, name.clone()), Hint { gfid, cached: Some(Arc::clone(at)) });
         self.absent.remove(&(parent, name.clone()));
     }
 
     pub(crate) fn found_file(&self, reply: LookupReply, at: &Arc<Subvol>) -> Entry {
-        self.inodes.insert(reply.stat.gfid, Known::File(Arc::clone(at)));
+        self.inodes.insert(reply.stat.gfid, Location::File(Arc::clone(at)));
         Entry { reply, cached: Some(Arc::clone(at)) }
     }
 }

@@ -40,7 +40,7 @@ const DIRECTORY_MOVE: &[u8] = b"dht.directory.move";
 const LOCKER: Pid = Pid(-4);
 
 #[derive(Clone, PartialEq, Eq)]
-enum What {
+enum LockTarget {
     /// A write lock on a file, against moves and renames.
     File {
         gfid: Gfid,
@@ -58,32 +58,32 @@ enum What {
 
 /// A request for one lock on one subvolume.
 #[derive(Clone)]
-pub(crate) struct Ask {
+pub(crate) struct LockRequest {
     subvol: Arc<Subvol>,
-    what: What,
+    what: LockTarget,
 }
 
-impl Ask {
+impl LockRequest {
     pub(crate) const fn layout(subvol: Arc<Subvol>, gfid: Gfid) -> Self {
-        Self { subvol, what: What::Layout { gfid, write: true } }
+        Self { subvol, what: LockTarget::Layout { gfid, write: true } }
     }
 
     pub(crate) const fn migrate(subvol: Arc<Subvol>, gfid: Gfid) -> Self {
-        Self { subvol, what: What::File { gfid } }
+        Self { subvol, what: LockTarget::File { gfid } }
     }
 
     /// `first`: the volume's first subvolume.
     pub(crate) const fn directory_move(first: Arc<Subvol>) -> Self {
-        Self { subvol: first, what: What::DirectoryMove }
+        Self { subvol: first, what: LockTarget::DirectoryMove }
     }
 
     /// The two locks that protect a name and its parent's layout, both on the name's hashed subvolume
     /// (dht_protect_namespace).
     pub(crate) fn namespace(subvol: &Arc<Subvol>, parent: Gfid, name: &Bytes) -> [Self; 2] {
-        let layout = What::Layout { gfid: parent, write: false };
+        let layout = LockTarget::Layout { gfid: parent, write: false };
         [
             Self { subvol: Arc::clone(subvol), what: layout },
-            Self { subvol: Arc::clone(subvol), what: What::Entry { parent, name: name.clone() } },
+            Self { subvol: Arc::clone(subvol), what: LockTarget::Entry { parent, name: name.clone() } },
         ]
     }
 
@@ -92,21 +92,21 @@ impl Ask {
     pub(crate) fn place(&self) -> (bool, &str, Gfid, Option<&Bytes>) {
         let subvol = &self.subvol.name[..];
         match &self.what {
-            What::File { gfid } => (false, subvol, *gfid, None),
-            What::Layout { gfid, .. } => (true, subvol, *gfid, None),
-            What::Entry { parent, name } => (true, subvol, *parent, Some(name)),
-            What::DirectoryMove => (false, "", Gfid::ROOT, None),
+            LockTarget::File { gfid } => (false, subvol, *gfid, None),
+            LockTarget::Layout { gfid, .. } => (true, subvol, *gfid, None),
+            LockTarget::Entry { parent, name } => (true, subvol, *parent, Some(name)),
+            LockTarget::DirectoryMove => (false, "", Gfid::ROOT, None),
         }
     }
 
     fn request(&self, step: Step) -> Request {
         match &self.what {
-            What::File { gfid } => inodelk(*gfid, FILE_MIGRATE, LockType::Write, step),
-            What::Layout { gfid, write } => {
+            LockTarget::File { gfid } => inodelk(*gfid, FILE_MIGRATE, LockType::Write, step),
+            LockTarget::Layout { gfid, write } => {
                 inodelk(*gfid, LAYOUT_HEAL, if *write { LockType::Write } else { LockType::Read }, step)
             }
-            What::Entry { parent, name } => entrylk(*parent, Some(name.clone()), ENTRY_SYNC, step),
-            What::DirectoryMove => entrylk(Gfid::ROOT, None, DIRECTORY_MOVE, step),
+            LockTarget::Entry { parent, name } => entrylk(*parent, Some(name.clone()), ENTRY_SYNC, step),
+            LockTarget::DirectoryMove => entrylk(Gfid::ROOT, None, DIRECTORY_MOVE, step),
         }
     }
 
@@ -139,15 +139,15 @@ enum Step {
 }
 
 /// Locks held until dropped.
-pub(crate) struct Held {
+pub(crate) struct HeldLocks {
     ctx: Context,
-    asks: Vec<Ask>,
+    asks: Vec<LockRequest>,
     runtime: tokio::runtime::Handle,
 }
 
-impl Held {
+impl HeldLocks {
     fn give_back(&mut self, which: impl Fn(usize) -> bool) -> impl Future<Output = ()> + Send + 'static {
-        let asks: Vec<Ask> = std::mem::take(&mut self.asks)
+        let asks: Vec<LockRequest> = std::mem::take(&mut self.asks)
             .into_iter()
             .enumerate()
             .filter(|(at, _)| which(*at))
@@ -161,7 +161,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for HeldLocks {
     fn drop(&mut self) {
         if !self.asks.is_empty() {
             let task = self.give_back(|_| true);
@@ -184,8 +184,8 @@ impl Locker {
 
     /// Takes all of `asks`. The caller must hold no other lock of distribute. If the caller is cancelled, the locks are
     /// still taken and then released: an unlock that overtook its lock request would leave the lock held for ever.
-    pub(crate) async fn lock(&self, asks: impl IntoIterator<Item = Ask>) -> Outcome<Held> {
-        let mut distinct: Vec<Ask> = asks.into_iter().collect();
+    pub(crate) async fn lock(&self, asks: impl IntoIterator<Item = LockRequest>) -> Outcome<HeldLocks> {
+        let mut distinct: Vec<LockRequest> = asks.into_iter().collect();
         distinct.sort_by(|a, b| a.place().cmp(&b.place()));
         distinct.dedup_by(|a, b| a.is(b));
         let owner = LkOwner::from_u64(self.next_owner.fetch_add(1, Ordering::Relaxed));
@@ -194,9 +194,9 @@ impl Locker {
     }
 }
 
-async fn take(distinct: Vec<Ask>, ctx: Context, runtime: tokio::runtime::Handle) -> Outcome<Held> {
+async fn take(distinct: Vec<LockRequest>, ctx: Context, runtime: tokio::runtime::Handle) -> Outcome<HeldLocks> {
     let tried = join_all(distinct.iter().map(|ask| ask.subvol.call(&ctx, ask.request(Step::Try)))).await;
-    let mut all = Held { ctx: ctx.clone(), asks: distinct.clone(), runtime: runtime.clone() };
+    let mut all = HeldLocks { ctx: ctx.clone(), asks: distinct.clone(), runtime: runtime.clone() };
     let Some(refused) = tried.iter().find_map(|outcome| outcome.as_ref().err()) else { return Ok(all) };
     let refused: Failure = refused.clone();
     let got: Vec<bool> = tried.iter().map(Result::is_ok).collect();
@@ -206,7 +206,7 @@ async fn take(distinct: Vec<Ask>, ctx: Context, runtime: tokio::runtime::Handle)
         let failure = tried.into_iter().filter_map(Result::err).find(|failure| failure.errno != Errno::EAGAIN);
         return Err(failure.unwrap_or(refused));
     }
-    let mut one_by_one = Held { ctx: ctx.clone(), asks: Vec::new(), runtime };
+    let mut one_by_one = HeldLocks { ctx: ctx.clone(), asks: Vec::new(), runtime };
     for ask in distinct {
         ask.subvol.call(&ctx, ask.request(Step::Wait)).await?;
         one_by_one.asks.push(ask);
@@ -261,7 +261,7 @@ mod tests {
         let held = Arc::new(AtomicUsize::new(0));
         let subvol = Subvol::new(Arc::new(Slow(Arc::clone(&held))));
         let locker = Locker::new(tokio::runtime::Handle::current());
-        let asks = || Ask::namespace(&subvol, Gfid::ROOT, &Bytes::from_static(b"name"));
+        let asks = || LockRequest::namespace(&subvol, Gfid::ROOT, &Bytes::from_static(b"name"));
         let given_up = tokio::time::timeout(Duration::from_millis(5), locker.lock(asks())).await;
         assert!(given_up.is_err());
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use mortar_distribute::{Distribute, Options};
-use mortar_fakes::local::Connection;
+use mortar_fakes::local::DirectConnection;
 use mortar_types::fop::{Create, Fsyncdir, Getxattr, Mkdir, Opendir, Readdirp, Statfs};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR};
 use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Value, keys};
@@ -65,7 +65,7 @@ async fn a_listing_is_whole_when_subvolumes_come_back_before_its_end() {
                 let page = client.fop(Readdirp { gfid: dir, fd, offset, size: 600, xdata: None }).await;
                 let Ok(page) = page else {
                     // An error is correct while a subvolume is down. A new listing from the start must be complete.
-                    client.connections.iter().for_each(Connection::mend);
+                    client.connections.iter().for_each(DirectConnection::mend);
                     names = client.list_from(dir, fd, 0).await;
                     break;
                 };
@@ -80,7 +80,7 @@ async fn a_listing_is_whole_when_subvolumes_come_back_before_its_end() {
                     _ => break,
                 }
             }
-            client.connections.iter().for_each(Connection::mend);
+            client.connections.iter().for_each(DirectConnection::mend);
             names.sort();
             assert_eq!(names, many(FILES), "subvolume {first} after {pages} pages");
         }
@@ -152,7 +152,7 @@ async fn a_volume_does_not_shrink_with_a_subvolume_that_is_away() {
 
 /// A subvolume that performs its first CREATE or MKDIR, but replies as if the layout were stale.
 struct Forgetful {
-    inner: Arc<Connection>,
+    inner: Arc<DirectConnection>,
     has_failed: AtomicBool,
 }
 

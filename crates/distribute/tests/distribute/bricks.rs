@@ -10,7 +10,7 @@ use mortar_distribute::{Distribute, Options};
 use mortar_types::fop::*;
 use mortar_types::{Context, Dict, Fd, Fop, Fops, Gfid, Iatt, Outcome, Statvfs, Value};
 
-use mortar_fakes::local::{Connection, PretendedSpace, empty_brick, locks_over};
+use mortar_fakes::local::{DirectConnection, PretendedSpace, empty_brick, locks_over};
 
 pub(crate) const VOLUME_ID: Gfid = Gfid([0x4e; 16]);
 
@@ -35,8 +35,8 @@ impl Brick {
         Self { root: root.to_owned(), locks, space: PretendedSpace::default(), _dir: None }
     }
 
-    pub(crate) fn connect(&self, name: &str) -> Arc<Connection> {
-        Connection::new(name, &self.locks, &self.space)
+    pub(crate) fn connect(&self, name: &str) -> Arc<DirectConnection> {
+        DirectConnection::new(name, &self.locks, &self.space)
     }
 
     /// Makes the brick report this percentage of free space.
@@ -113,7 +113,7 @@ impl Volume {
 }
 
 pub(crate) struct Client {
-    pub(crate) connections: Vec<Arc<Connection>>,
+    pub(crate) connections: Vec<Arc<DirectConnection>>,
     pub(crate) layer: Arc<Distribute>,
     pub(crate) fops: Arc<dyn Fops>,
     pub(crate) ctx: Context,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use mortar_distribute::{Distribute, Options};
-use mortar_fakes::local::Connection;
+use mortar_fakes::local::DirectConnection;
 use mortar_types::fop::Rmdir;
 use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request};
 
@@ -170,7 +170,7 @@ async fn hard_links_lie_beside_the_data() {
 }
 
 /// Acts like a replica set that does not know which copy of an entry is good: it lists names without gfids.
-struct Doubtful(Arc<Connection>);
+struct Doubtful(Arc<DirectConnection>);
 
 #[async_trait]
 impl Fops for Doubtful {

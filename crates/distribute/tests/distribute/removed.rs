@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mortar_distribute::{Distribute, Options};
-use mortar_fakes::local::Connection;
+use mortar_fakes::local::DirectConnection;
 use mortar_replicate::{self as replicate, Replicate};
 use mortar_types::fop::{Lookup, Open};
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
@@ -15,7 +15,7 @@ use crate::can_run;
 /// Two replica sets of two bricks.
 fn client(bricks: &[Brick]) -> Client {
     let id = |at: usize| format!("v-client-{at}");
-    let connections: Vec<Arc<Connection>> =
+    let connections: Vec<Arc<DirectConnection>> =
         bricks.iter().enumerate().map(|(at, brick)| brick.connect(&id(at))).collect();
     let set = |set: usize| {
         let members = [2 * set, 2 * set + 1];

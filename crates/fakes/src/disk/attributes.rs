@@ -5,14 +5,14 @@ use mortar_types::fop::{DictReply, StatReply, XattropOp, setattr_valid};
 use mortar_types::iatt::S_IFMT;
 use mortar_types::{Dict, Errno, Gfid, Iatt, Reply, Timespec, Value, keys};
 
-use super::State;
+use super::DiskState;
 use super::fops::ack;
 use super::tree::Node;
 
 const XATTR_CREATE: u32 = 1;
 const XATTR_REPLACE: u32 = 2;
 
-impl State {
+impl DiskState {
     pub(super) fn stat(&self, gfid: Gfid, xdata: Option<&Dict>) -> Result<Reply, Errno> {
         let node = self.there_or_removed(gfid)?;
         Ok(StatReply { stat: node.iatt(), xdata: Some(self.answers(node, xdata)) }.into())

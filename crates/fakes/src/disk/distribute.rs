@@ -5,7 +5,7 @@ use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_types::{Dict, Errno, Failure, Gfid, Reply, Request, Value, keys};
 
-use super::State;
+use super::DiskState;
 use super::tree::Node;
 
 /// Guards of an unlink (`dht-common.h`).
@@ -25,7 +25,7 @@ impl Node {
     }
 }
 
-impl State {
+impl DiskState {
     /// A new entry is refused when its parent's layout is not what the client thinks it is.
     pub(super) fn check_parent_layout(&self, request: &Request) -> Result<(), Failure> {
         let parent = match request {

@@ -10,9 +10,9 @@ use mortar_types::{Dict, Errno, Fd, FileType, Gfid, Iatt, Outcome, Reply, Reques
 use xxhash_rust::xxh64::xxh64;
 
 use super::tree::Node;
-use super::{Opened, State};
+use super::{DiskState, Opened};
 
-impl State {
+impl DiskState {
     pub(super) fn perform(&mut self, request: Request, time: Timespec, brick: &str) -> Outcome<Reply> {
         self.check_parent_layout(&request)?;
         Ok(self.dispatch(request, time, brick)?)

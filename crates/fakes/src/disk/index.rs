@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_types::{Dict, Errno, Gfid, Value, keys};
 
-use super::State;
+use super::DiskState;
 
 /// Which directory of the index a virtual gfid stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +26,7 @@ fn is_dirty_key(key: &str) -> bool {
     key == keys::XATTR_AFR_DIRTY
 }
 
-impl State {
+impl DiskState {
     pub(super) fn virtual_of(&self, gfid: Gfid) -> Option<Virtual> {
         let [pending, dirty, changes] = self.virtual_gfids;
         if gfid == pending {

@@ -42,7 +42,7 @@ pub struct Sickness {
 
 pub struct Disk {
     name: String,
-    state: Mutex<State>,
+    state: Mutex<DiskState>,
     /// Remembers changes that must be made only once. It is reset when the process ends.
     done: Mutex<Arc<Done>>,
 }
@@ -54,7 +54,7 @@ struct Opened {
     appends: bool,
 }
 
-struct State {
+struct DiskState {
     tree: Tree,
     /// States that a power cut could bring back, oldest first.
     earlier: VecDeque<Tree>,
@@ -82,7 +82,7 @@ struct State {
 impl Disk {
     pub fn new(name: String, mut rng: Rng, keeps_earlier: bool, is_arbiter: bool) -> Arc<Self> {
         let virtual_gfids = [rng.gfid(), rng.gfid(), rng.gfid()];
-        let state = State {
+        let state = DiskState {
             tree: Tree::empty(),
             earlier: VecDeque::new(),
             keeps_earlier,
@@ -209,7 +209,7 @@ impl Fops for Disk {
     }
 }
 
-impl State {
+impl DiskState {
     fn check_health(&mut self, request: &Request) -> Result<(), Errno> {
         if self.sickness.eio_percent > 0 && !is_harmless(request) && self.rng.chance(self.sickness.eio_percent) {
             return Err(Errno::EIO);

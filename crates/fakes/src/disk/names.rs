@@ -8,7 +8,7 @@ use mortar_types::fop::{
 use mortar_types::open_flags::O_EXCL;
 use mortar_types::{Dict, Errno, FileType, Gfid, Iatt, Reply, Timespec, keys};
 
-use super::State;
+use super::DiskState;
 use super::fops::at;
 use super::tree::Node;
 
@@ -16,7 +16,7 @@ use super::tree::Node;
 const ENTRY_BYTES: usize = 32;
 const ENTRY_PLUS_BYTES: usize = 200;
 
-impl State {
+impl DiskState {
     pub(super) fn lookup(&self, gfid: Gfid, parent: Gfid, name: &Bytes, xdata: Option<&Dict>) -> Result<Reply, Errno> {
         if name.is_empty() {
             let node = self.tree.get(gfid).ok().filter(|node| node.nlink > 0).ok_or(Errno::ENOENT)?;

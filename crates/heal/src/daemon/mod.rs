@@ -46,7 +46,7 @@ const CONNECTING_POLL: Duration = Duration::from_millis(50);
 /// The command line of `mortar heald`.
 #[derive(Clone, Debug)]
 pub struct Options {
-    pub role: role::Options,
+    pub role: role::RoleOptions,
     pub volumes: Vec<String>,
     /// This node: its bricks' indexes are ours.
     pub node_uuid: Uuid,
@@ -105,7 +105,7 @@ impl Daemon {
         // of an unknown volume: nothing would be healed until the next change.
         let mut volumes = self.volumes.lock();
         let task = tokio::spawn(async move {
-            let options = getspec::Options::new(vec![daemon.server.clone()], format!("shd/{volume}"));
+            let options = getspec::GetspecOptions::new(vec![daemon.server.clone()], format!("shd/{volume}"));
             loop {
                 match VolfileServer::connect(options.clone()).await {
                     Ok(server) => daemon.follow(&volume, server.volfile()).await,
@@ -265,7 +265,7 @@ mod tests {
     /// If a volfile for an unknown volume counted as loaded, the node would never heal that volume.
     #[tokio::test]
     async fn a_volfile_of_a_volume_that_is_not_entered_is_not_taken_as_done() {
-        let role = role::Options {
+        let role = role::RoleOptions {
             server: "127.0.0.1:1".to_owned(),
             control: "/nowhere".into(),
             pid_file: None,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mortar_api::status::{Heal, HealReport};
+use mortar_api::status::{HealReport, HealSummary};
 use mortar_types::Gfid;
 use parking_lot::Mutex;
 
@@ -69,7 +69,7 @@ impl Outcome {
         HealReport {
             volume: String::new(),
             runs: true,
-            heal: Heal {
+            heal: HealSummary {
                 pending,
                 split_brain: left.split_brain,
                 entries_per_s: if now.running { now.entries_per_s } else { 0 },

@@ -9,7 +9,7 @@ use mortar_api::heal::NodeProgress;
 use mortar_api::heal::SubvolumeCrawls;
 use mortar_api::status::HealReport;
 use mortar_logic::heal::SLOTS;
-use mortar_logic::pace::throttle::{Level, Limits, Throttle};
+use mortar_logic::pace::throttle::{Level, PaceLimits, Throttle};
 use mortar_replicate::fence::BELIEVED_FOR;
 use mortar_replicate::witness;
 use mortar_types::fop::{Getxattr, Removexattr};
@@ -129,7 +129,7 @@ impl Worker {
     pub(super) async fn run(self: Arc<Self>) {
         let mut retry = RETRY_FIRST;
         let bricks = self.set.children.iter().map(|(_, brick)| Arc::clone(brick)).collect();
-        let throttle = Throttle::new(self.level, Limits::HEAL);
+        let throttle = Throttle::new(self.level, PaceLimits::HEAL);
         let mut probe = Probe::new(Session::new(&self.set).ctx, bricks, throttle, Arc::clone(&self.set.slots));
         loop {
             let begun = Instant::now();

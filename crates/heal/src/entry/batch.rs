@@ -7,7 +7,7 @@ use futures::future::join_all;
 use mortar_types::fop::Readdirp;
 use mortar_types::{Dict, Errno, Fd, Gfid, SubvolId, SubvolMap, Value, keys};
 
-use crate::entry::names::{Found, Inode, find};
+use crate::entry::names::{Inode, NameOnCopies, find};
 use crate::set::Session;
 
 /// Fewer names than this are looked up one by one: most directories are too large for a listing to be cheaper.
@@ -19,14 +19,14 @@ const ENTRY_BYTES: usize = 320;
 
 /// What the other names of a batch show about the directory's inodes. Valid only while the directory is locked.
 #[derive(Default)]
-pub(super) struct Beside {
+pub(super) struct SiblingInodes {
     inodes: HashMap<(SubvolId, Gfid), Inode>,
     linked: HashSet<(SubvolId, Gfid)>,
 }
 
-impl Beside {
+impl SiblingInodes {
     /// Collects the inodes of a batch's names. Call it before any of the names is removed.
-    pub(super) fn found(found: &[Found]) -> Self {
+    pub(super) fn found(found: &[NameOnCopies]) -> Self {
         let inodes = found.iter().flat_map(|found| found.inodes.iter());
         let known = inodes.filter_map(|(child, inode)| inode.map(|inode| ((child, inode.stat.gfid), inode)));
         Self { inodes: known.collect(), ..Self::default() }
@@ -49,7 +49,12 @@ impl Beside {
 }
 
 /// What each of the names is on every child: by lookups, or from a listing while the directory turns out to be small.
-pub(super) async fn find_all(session: &Session<'_>, dir: Gfid, names: &[Bytes], is_small: &mut bool) -> Vec<Found> {
+pub(super) async fn find_all(
+    session: &Session<'_>,
+    dir: Gfid,
+    names: &[Bytes],
+    is_small: &mut bool,
+) -> Vec<NameOnCopies> {
     let listings = if *is_small { list(session, dir, names.len()).await } else { None };
     *is_small = listings.is_some();
     let find = async |name| match listings.as_ref().and_then(|listings| look_up(listings, name)) {
@@ -83,8 +88,8 @@ async fn list(session: &Session<'_>, dir: Gfid, names: usize) -> Option<SubvolMa
 }
 
 /// What a name is on every child, from the listings. `None` if a listing has the name without a gfid.
-fn look_up(listings: &SubvolMap<Listing>, name: &Bytes) -> Option<Found> {
+fn look_up(listings: &SubvolMap<Listing>, name: &Bytes) -> Option<NameOnCopies> {
     let inodes = listings.map(|_, listing| listing.get(name).copied().ok_or(Errno::ENOENT));
     let tells = |inode: &Result<Inode, Errno>| inode.is_err() || inode.is_ok_and(|inode| !inode.stat.gfid.is_null());
-    inodes.iter().all(|(_, inode)| tells(inode)).then(|| Found::new(&inodes))
+    inodes.iter().all(|(_, inode)| tells(inode)).then(|| NameOnCopies::new(&inodes))
 }

@@ -6,7 +6,7 @@ use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Symlink};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, TimeFlags, Value, keys};
 
 use crate::Error;
-use crate::entry::batch::Beside;
+use crate::entry::batch::SiblingInodes;
 use crate::entry::delete::{internal, is_parked, parked_name, unpark};
 use crate::entry::names::Inode;
 use crate::set::Session;
@@ -38,7 +38,7 @@ pub(super) struct Maker<'a> {
     pub(super) session: &'a Session<'a>,
     pub(super) dir: Gfid,
     pub(super) name: &'a Bytes,
-    pub(super) beside: &'a Beside,
+    pub(super) beside: &'a SiblingInodes,
     pub(super) from: SubvolId,
     pub(super) model: Inode,
     pub(super) witnesses: ChildSet,

@@ -14,20 +14,20 @@ mod plain;
 use bytes::Bytes;
 use futures::future::join_all;
 use mortar_logic::heal::Matrix;
-use mortar_logic::heal::entry::{Decision, decide, needs_full_crawl};
+use mortar_logic::heal::entry::{EntryDecision, decide, needs_full_crawl};
 use mortar_logic::heal::name::Conflict;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::{ChildSet, Dict, FileType, Gfid, SubvolId, Value, keys};
 
-use crate::entry::batch::{Beside, find_all};
-use crate::entry::name::{Decided, One};
+use crate::entry::batch::{SiblingInodes, find_all};
+use crate::entry::name::{Decided, NameHeal};
 use crate::entry::plain::Change;
 use crate::error::SplitBrain;
 use crate::lock::Lock;
-use crate::look::Looks;
+use crate::look::CopyStates;
 use crate::progress::Job;
 use crate::set::Session;
-use crate::small::new_files::{Brought, settle};
+use crate::small::new_files::{LockedNewFile, settle};
 use crate::{Error, Healed};
 
 pub(crate) use delete::{ensure_parking, is_parked, throw_away_parked, unpark_linked};
@@ -60,7 +60,7 @@ pub(super) async fn heal(
 ) -> Result<Healed, Error> {
     let heal_lock = session.entry_heal_lock(dir);
     session.lock_unless_busy(&heal_lock).await?;
-    let result = Heal::new(session, dir).run(scope, job).await;
+    let result = EntryHeal::new(session, dir).run(scope, job).await;
     session.unlock(&heal_lock).await;
     result
 }
@@ -69,7 +69,7 @@ pub(super) async fn heal(
 pub async fn heal_name(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Result<Healed, Error> {
     let lock = session.name_lock(dir, Some(name.clone()));
     session.lock(&lock).await?;
-    let mut heal = Heal::new(session, dir);
+    let mut heal = EntryHeal::new(session, dir);
     let result = heal.name_alone(name).await;
     session.unlock(&lock).await;
     result?;
@@ -77,7 +77,7 @@ pub async fn heal_name(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Result
 }
 
 /// A directory being healed.
-struct Heal<'a> {
+struct EntryHeal<'a> {
     session: &'a Session<'a>,
     dir: Gfid,
     healed: Healed,
@@ -90,7 +90,7 @@ struct Heal<'a> {
     found_right: bool,
     right_is_synced: bool,
     /// New files that the last batch copied. They are still locked on their sources.
-    brought: Vec<Brought>,
+    brought: Vec<LockedNewFile>,
     /// New names (`NAME.GFID`) of directories that shared a name with another inode. They are healed next.
     apart: Vec<Bytes>,
     /// Names that lead to different inodes on different children.
@@ -100,15 +100,15 @@ struct Heal<'a> {
 }
 
 /// The direction of a directory's heal, and the marks that it was derived from.
-struct Begun {
-    direction: Decision,
+struct EntryStart {
+    direction: EntryDecision,
     /// The marks read then: exactly these are taken back.
     entry: Matrix,
     crawl: Matrix,
     all_names: bool,
 }
 
-impl<'a> Heal<'a> {
+impl<'a> EntryHeal<'a> {
     const fn new(session: &'a Session<'a>, dir: Gfid) -> Self {
         let healed = Healed { changed: false, bytes: 0, follow: Vec::new(), whole: Vec::new(), left: None };
         Self {
@@ -182,20 +182,21 @@ impl<'a> Heal<'a> {
     }
 
     /// `None`: there is nothing to heal.
-    async fn begin(&mut self, scope: Scope) -> Result<Option<Begun>, Error> {
+    async fn begin(&mut self, scope: Scope) -> Result<Option<EntryStart>, Error> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
         let crawl = looks.matrix(Slot::Data);
         let all_names = scope == Scope::All || needs_full_crawl(&crawl) || !self.session.set.granular;
-        let begun = Begun { direction: self.direction(&looks)?, entry: looks.matrix(Slot::Entry), crawl, all_names };
-        if begun.direction == Decision::Clean && scope == Scope::Changed {
+        let begun =
+            EntryStart { direction: self.direction(&looks)?, entry: looks.matrix(Slot::Entry), crawl, all_names };
+        if begun.direction == EntryDecision::Clean && scope == Scope::Changed {
             self.take_back(&begun, self.session.there, ChildSet::NONE).await?;
             return Ok(None);
         }
         Ok(Some(begun))
     }
 
-    fn direction(&self, looks: &Looks) -> Result<Decision, Error> {
+    fn direction(&self, looks: &CopyStates) -> Result<EntryDecision, Error> {
         let direction = self.session.direction(Slot::Entry, &looks.matrix(Slot::Entry))?;
         Ok(decide(&direction, self.session.there))
     }
@@ -224,8 +225,8 @@ impl<'a> Heal<'a> {
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
         let (session, dir, direction) = (self.session, self.dir, &direction);
         let found = find_all(session, dir, batch, &mut self.is_small).await;
-        let beside = Beside::found(&found);
-        let one = |name, beside| One { session, dir, direction, name, beside };
+        let beside = SiblingInodes::found(&found);
+        let one = |name, beside| NameHeal { session, dir, direction, name, beside };
         let decided = join_all(batch.iter().zip(&found).map(|(name, found)| one(name, &beside).decide(found))).await;
         let (mut right, mut left, mut come, mut go) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((name, found), decided) in batch.iter().zip(&found).zip(decided) {
@@ -247,7 +248,7 @@ impl<'a> Heal<'a> {
         };
         let came = come.iter().zip(came).map(|(change, done)| apply(one(change.0, &beside), change, done));
         let came = join_all(came).await;
-        let linked = Beside::linked(came.iter().flat_map(|healed| &healed.linked));
+        let linked = SiblingInodes::linked(came.iter().flat_map(|healed| &healed.linked));
         let gone = go.iter().zip(gone).map(|(change, done)| apply(one(change.0, &linked), change, done));
         let gone = join_all(gone).await;
         let changed = come.iter().chain(&go).map(|(name, ..)| *name);
@@ -268,8 +269,8 @@ impl<'a> Heal<'a> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
-        let (session, dir, direction, beside) = (self.session, self.dir, &direction, &Beside::default());
-        let one = One { session, dir, direction, name, beside };
+        let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
+        let one = NameHeal { session, dir, direction, name, beside };
         let found = find(session, dir, name).await;
         match one.decide(&found).await? {
             Decided::Right => {}
@@ -285,7 +286,7 @@ impl<'a> Heal<'a> {
         Ok(())
     }
 
-    fn note(&mut self, name: &Bytes, healed: name::Healed) {
+    fn note(&mut self, name: &Bytes, healed: name::NameOutcome) {
         self.healed.changed |= healed.changed;
         self.healed.follow.extend(healed.follow);
         self.brought.extend(healed.whole.map(|whole| *whole));
@@ -295,7 +296,7 @@ impl<'a> Heal<'a> {
     }
 
     /// Copies the directory's times and takes back its marks. The caller holds the directory's lock.
-    async fn finish(&mut self, begun: &Begun) -> Result<(), Error> {
+    async fn finish(&mut self, begun: &EntryStart) -> Result<(), Error> {
         if !self.conflicts.is_empty() {
             return Ok(());
         }
@@ -303,15 +304,15 @@ impl<'a> Heal<'a> {
         looks.complete()?;
         let all = self.session.there;
         let model = match begun.direction {
-            Decision::Clean => return Ok(()),
-            Decision::Follow { source, .. } => {
+            EntryDecision::Clean => return Ok(()),
+            EntryDecision::Follow { source, .. } => {
                 let now = looks.matrix(Slot::Entry);
                 if all.iter().any(|witness| now.count(witness, source) != begun.entry.count(witness, source)) {
                     return Err(Error::SourceChanged);
                 }
                 Some(source)
             }
-            Decision::Merge { .. } => looks.newest(all),
+            EntryDecision::Merge { .. } => looks.newest(all),
         };
         let Some(model) = model.filter(|model| !self.has_failed(*model)) else { return Ok(()) };
         if let Some(look) = looks.get(model) {
@@ -320,7 +321,7 @@ impl<'a> Heal<'a> {
             self.failed.extend(failed);
         }
         let failed = all.filter(|child| self.has_failed(child));
-        if matches!(begun.direction, Decision::Merge { .. }) && !failed.is_empty() {
+        if matches!(begun.direction, EntryDecision::Merge { .. }) && !failed.is_empty() {
             // A merge that failed on one child takes back no marks at all.
             return Ok(());
         }
@@ -332,7 +333,7 @@ impl<'a> Heal<'a> {
     }
 
     /// Takes back the directory's entry marks, and its data marks, which mean "needs a full crawl".
-    async fn take_back(&mut self, begun: &Begun, good: ChildSet, failed: ChildSet) -> Result<(), Error> {
+    async fn take_back(&mut self, begun: &EntryStart, good: ChildSet, failed: ChildSet) -> Result<(), Error> {
         let session = self.session;
         if !begun.entry.asks_for_heal(session.there) && !begun.crawl.asks_for_heal(session.there) {
             return Ok(());
@@ -371,7 +372,7 @@ impl<'a> Heal<'a> {
 }
 
 /// The result of a change: `done` if it was made together with others. Otherwise makes the change now.
-async fn apply(one: One<'_>, (_, plan, found): &Change<'_>, done: Option<name::Healed>) -> name::Healed {
+async fn apply(one: NameHeal<'_>, (_, plan, found): &Change<'_>, done: Option<name::NameOutcome>) -> name::NameOutcome {
     match done {
         Some(done) => done,
         None => one.apply(plan, found).await,
@@ -384,9 +385,9 @@ pub(crate) fn purge() -> Dict {
 }
 
 /// Turns "clean" into a merge. If a name differs although no mark says so (after a crash), nothing may be deleted.
-const fn merge_if_clean(direction: Decision, all: ChildSet) -> Decision {
+const fn merge_if_clean(direction: EntryDecision, all: ChildSet) -> EntryDecision {
     match direction {
-        Decision::Clean => Decision::Merge { children: all, right: all },
+        EntryDecision::Clean => EntryDecision::Merge { children: all, right: all },
         other => other,
     }
 }

@@ -3,45 +3,45 @@
 use bytes::Bytes;
 use mortar_logic::heal::Resolve;
 use mortar_logic::heal::data::Copy;
-use mortar_logic::heal::entry::Decision;
-use mortar_logic::heal::name::{Conflict, Plan, Seen, decide, settle, settle_undone};
+use mortar_logic::heal::entry::EntryDecision;
+use mortar_logic::heal::name::{Conflict, NameOnChild, NamePlan, decide, settle, settle_undone};
 use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, SubvolId, SubvolMap};
 
 use crate::Error;
-use crate::entry::batch::Beside;
-use crate::entry::names::Found;
+use crate::entry::batch::SiblingInodes;
+use crate::entry::names::NameOnCopies;
 use crate::entry::{create, delete};
 use crate::look::nameless;
 use crate::set::Session;
-use crate::small::new_files::Brought;
+use crate::small::new_files::LockedNewFile;
 
 /// One name to heal, with the direction of its directory's heal.
 #[derive(Clone, Copy)]
-pub(super) struct One<'a> {
+pub(super) struct NameHeal<'a> {
     pub(super) session: &'a Session<'a>,
     pub(super) dir: Gfid,
-    pub(super) direction: &'a Decision,
+    pub(super) direction: &'a EntryDecision,
     pub(super) name: &'a Bytes,
-    pub(super) beside: &'a Beside,
+    pub(super) beside: &'a SiblingInodes,
 }
 
 /// What a name needs.
 pub(super) enum Decided {
     /// The name is the same on all children.
     Right,
-    Heal(Plan),
+    Heal(NamePlan),
     /// The name cannot be healed now.
-    Left(Healed),
+    Left(NameOutcome),
 }
 
 /// The result of the heal of one name.
 #[derive(Default)]
-pub(super) struct Healed {
+pub(super) struct NameOutcome {
     pub(super) changed: bool,
     /// An inode that was made on a child: empty there, to be healed next.
     pub(super) follow: Option<Gfid>,
     /// A file that was made with its contents and attributes. It must be settled after the directory is unlocked.
-    pub(super) whole: Option<Box<Brought>>,
+    pub(super) whole: Option<Box<LockedNewFile>>,
     /// The children on which an existing inode got this name as a hard link, with the inode's gfid.
     pub(super) linked: Vec<(SubvolId, Gfid)>,
     /// The children on which a change failed, with the errors.
@@ -52,25 +52,25 @@ pub(super) struct Healed {
     pub(super) conflict: Option<Conflict>,
 }
 
-impl One<'_> {
+impl NameHeal<'_> {
     /// Decides what the name needs. A lost brick is an error, and ends the heal of the whole directory.
-    pub(super) async fn decide(self, found: &Found) -> Result<Decided, Error> {
+    pub(super) async fn decide(self, found: &NameOnCopies) -> Result<Decided, Error> {
         let plan = match decide(self.direction, &found.seen) {
             Ok(plan) => plan,
             Err(Conflict::NoAnswer { errno: Errno::ENOTCONN, .. }) => return Err(Error::NotAllUp),
             Err(Conflict::NoAnswer { child, errno }) => {
                 let failures = vec![(child, Error::fop(child, FopKind::Lookup, errno))];
-                return Ok(Decided::Left(Healed { failures, ..Healed::default() }));
+                return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
             }
             Err(conflict) => match self.settle(&found.seen, conflict).await {
                 Some(plan) => plan,
-                None => return Ok(Decided::Left(Healed { conflict: Some(conflict), ..Healed::default() })),
+                None => return Ok(Decided::Left(NameOutcome { conflict: Some(conflict), ..NameOutcome::default() })),
             },
         };
         if !self.session.is_complete() && plan.from.is_some_and(|from| self.session.set.is_arbiter(from)) {
             // An absent brick may have the contents, or know that the file is gone.
             let failures = plan.create.or(plan.assign).iter().map(|sink| (sink, Error::NotAllUp)).collect();
-            return Ok(Decided::Left(Healed { failures, ..Healed::default() }));
+            return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
         }
         let plan = self.without_lost_contents(plan, &found.seen).await?;
         let plan = self.without_former_name(plan, found).await?;
@@ -79,21 +79,21 @@ impl One<'_> {
 
     /// Changes the plan to a removal if only the arbiter still has the file: a removal was interrupted after it had
     /// reached the bricks with the contents. Healing the name would bring back an empty file.
-    async fn without_lost_contents(&self, plan: Plan, seen: &SubvolMap<Seen>) -> Result<Plan, Error> {
+    async fn without_lost_contents(&self, plan: NamePlan, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, Error> {
         let Some(from) = plan.from.filter(|from| self.session.set.is_arbiter(*from)) else { return Ok(plan) };
-        let Seen::Present { gfid, kind: FileType::Regular } = seen[from] else { return Ok(plan) };
+        let NameOnChild::Present { gfid, kind: FileType::Regular } = seen[from] else { return Ok(plan) };
         for child in self.session.set.all().minus(ChildSet::only(from)).iter() {
             if self.session.exists(child, gfid).await?.is_some() {
                 return Ok(plan);
             }
         }
         let delete = plan.delete.or(ChildSet::only(from));
-        Ok(Plan { delete, settles: plan.settles, ..Plan::default() })
+        Ok(NamePlan { delete, settles: plan.settles, ..NamePlan::default() })
     }
 
     /// Changes the plan to a removal if this is the file's former name. A power cut of all copies can undo a rename on
     /// some of them. The file then has its old name there and its new name on the others, and keeps the new one.
-    async fn without_former_name(&self, plan: Plan, found: &Found) -> Result<Plan, Error> {
+    async fn without_former_name(&self, plan: NamePlan, found: &NameOnCopies) -> Result<NamePlan, Error> {
         let all = self.session.set.all();
         let model = plan.from.and_then(|from| found.inodes[from].as_ref()).map(|inode| inode.stat);
         let Some(model) = model.filter(|stat| !stat.is_dir() && stat.nlink == 1) else { return Ok(plan) };
@@ -106,13 +106,13 @@ impl One<'_> {
                 return Ok(plan);
             }
         }
-        Ok(Plan { delete: all.minus(plan.create), ..Plan::default() })
+        Ok(NamePlan { delete: all.minus(plan.create), ..NamePlan::default() })
     }
 
     /// The plan for a name that leads to two inodes: by the set's policy, or for the newer inode where only a power cut
     /// can have caused the difference. `None`: a person must choose. A policy never chooses between directories,
     /// because the loser's contents would be lost (GlusterFS from 11.1 on).
-    async fn settle(&self, seen: &SubvolMap<Seen>, conflict: Conflict) -> Option<Plan> {
+    async fn settle(&self, seen: &SubvolMap<NameOnChild>, conflict: Conflict) -> Option<NamePlan> {
         let policy = self.session.set.policy;
         let by_person = matches!(policy, Resolve::Child(_));
         let by_policy = match conflict {
@@ -122,7 +122,7 @@ impl One<'_> {
         };
         let mut copies = SubvolMap::from_fn(seen.len(), |_| None);
         for (child, seen) in seen.iter() {
-            let Seen::Present { gfid, .. } = *seen else { continue };
+            let NameOnChild::Present { gfid, .. } = *seen else { continue };
             let reply = self.session.call(child, nameless(gfid, None)).await.ok()?;
             let (size, is_arbiter) = (reply.stat.size, self.session.set.is_arbiter(child));
             copies[child] = Some(Copy { size, mtime: reply.stat.mtime, ctime: reply.stat.ctime, is_arbiter });
@@ -131,11 +131,11 @@ impl One<'_> {
         plan.or_else(|| settle_undone(self.direction, seen, &copies))
     }
 
-    pub(super) async fn apply(self, plan: &Plan, found: &Found) -> Healed {
-        let mut healed = Healed::default();
+    pub(super) async fn apply(self, plan: &NamePlan, found: &NameOnCopies) -> NameOutcome {
+        let mut healed = NameOutcome::default();
         let sources = self.session.there.minus(plan.delete);
         for sink in plan.delete.iter() {
-            let Seen::Present { gfid, kind } = found.seen[sink] else { continue };
+            let NameOnChild::Present { gfid, kind } = found.seen[sink] else { continue };
             let victim = delete::Victim { gfid, kind, with_contents: !plan.settles };
             let deleted = if self.beside.is_linked(sink, gfid) {
                 delete::unlink_spare(self.session, self.dir, self.name, gfid, sink).await
@@ -157,7 +157,7 @@ impl One<'_> {
         let Some(model) = found.inodes[from] else { return healed };
         let sinks = plan.create.filter(|sink| !healed.failures.iter().any(|(child, _)| *child == sink));
         let witnesses = witnesses(self.direction, from, &found.seen);
-        let One { session, dir, name, beside, .. } = self;
+        let NameHeal { session, dir, name, beside, .. } = self;
         let maker = create::Maker { session, dir, name, beside, from, model, witnesses };
         let created = maker.create(sinks, plan.assign).await;
         healed.failures.extend(created.failures);
@@ -169,11 +169,11 @@ impl One<'_> {
 }
 
 /// The children that must record a new inode as empty before it is made.
-fn witnesses(direction: &Decision, from: SubvolId, seen: &SubvolMap<Seen>) -> ChildSet {
+fn witnesses(direction: &EntryDecision, from: SubvolId, seen: &SubvolMap<NameOnChild>) -> ChildSet {
     let is_right = |child: SubvolId| seen[child] == seen[from];
     match direction {
-        Decision::Follow { sources, .. } => sources.filter(is_right),
-        Decision::Merge { children, .. } => children.filter(is_right),
-        Decision::Clean => ChildSet::NONE,
+        EntryDecision::Follow { sources, .. } => sources.filter(is_right),
+        EntryDecision::Merge { children, .. } => children.filter(is_right),
+        EntryDecision::Clean => ChildSet::NONE,
     }
 }

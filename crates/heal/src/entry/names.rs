@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use mortar_logic::heal::name::Seen;
+use mortar_logic::heal::name::NameOnChild;
 use mortar_types::fop::Lookup;
 use mortar_types::{Dict, Errno, Gfid, Iatt, SubvolMap, Value, keys};
 
@@ -48,8 +48,8 @@ impl Names {
 }
 
 /// What a name is on every child, and what it leads to.
-pub(crate) struct Found {
-    pub(crate) seen: SubvolMap<Seen>,
+pub(crate) struct NameOnCopies {
+    pub(crate) seen: SubvolMap<NameOnChild>,
     pub(super) inodes: SubvolMap<Option<Inode>>,
 }
 
@@ -60,15 +60,15 @@ pub(super) struct Inode {
     pub(super) keeps_times: bool,
 }
 
-impl Found {
+impl NameOnCopies {
     pub(super) fn new(answers: &SubvolMap<Result<Inode, Errno>>) -> Self {
         let seen = answers.map(|_, answer| match answer {
             Ok(Inode { stat, .. }) => match stat.file_type() {
-                Some(kind) => Seen::Present { gfid: stat.gfid, kind },
-                None => Seen::Unknown(Errno::EIO),
+                Some(kind) => NameOnChild::Present { gfid: stat.gfid, kind },
+                None => NameOnChild::Unknown(Errno::EIO),
             },
-            Err(Errno::ENOENT) => Seen::Absent,
-            Err(errno) => Seen::Unknown(*errno),
+            Err(Errno::ENOENT) => NameOnChild::Absent,
+            Err(errno) => NameOnChild::Unknown(*errno),
         });
         Self { seen, inodes: answers.map(|_, answer| answer.ok()) }
     }
@@ -81,17 +81,17 @@ impl Inode {
 }
 
 /// What the name is on every child.
-pub(crate) async fn seen(session: &Session<'_>, dir: Gfid, name: &Bytes) -> SubvolMap<Seen> {
+pub(crate) async fn seen(session: &Session<'_>, dir: Gfid, name: &Bytes) -> SubvolMap<NameOnChild> {
     find(session, dir, name).await.seen
 }
 
-pub(super) async fn find(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Found {
+pub(super) async fn find(session: &Session<'_>, dir: Gfid, name: &Bytes) -> NameOnCopies {
     // Without this a brick answers ENODATA for an inode that a crash left without gfid.
     let xdata = Dict::new().with(keys::GFIDLESS_LOOKUP, Value::Int(1)).with(keys::XATTR_MDATA, Value::Uint(64));
     let request =
         |_| Lookup { gfid: Gfid::NULL, parent: dir, flags: 0, name: name.clone(), xdata: Some(xdata.clone()) };
     let answers = session.each(session.there, request).await;
-    Found::new(&answers.map(|_, answer| match answer {
+    NameOnCopies::new(&answers.map(|_, answer| match answer {
         Some(Ok(reply)) => Ok(Inode::new(reply.stat, reply.xdata.as_ref())),
         Some(Err(failure)) => Err(failure.errno),
         None => Err(Errno::ENOTCONN),

@@ -5,24 +5,24 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use mortar_logic::heal::name::{Plan, Seen};
+use mortar_logic::heal::name::{NameOnChild, NamePlan};
 use mortar_types::fop::{Link, Unlink};
 use mortar_types::{FileType, Gfid, Request, SubvolId, SubvolMap, Value, keys};
 
-use crate::entry::batch::Beside;
+use crate::entry::batch::SiblingInodes;
 use crate::entry::delete::{internal, lives_on};
-use crate::entry::name::Healed;
-use crate::entry::names::Found;
+use crate::entry::name::NameOutcome;
+use crate::entry::names::NameOnCopies;
 use crate::look::raising;
 use crate::set::Session;
 use crate::small::new_files::{self, NewFile};
 
 /// A name, what is to be done for it, and what it was on every child.
-pub(super) type Change<'a> = (&'a Bytes, Plan, &'a Found);
+pub(super) type Change<'a> = (&'a Bytes, NamePlan, &'a NameOnCopies);
 
 /// The result of a plain change, and the requests that make it on each stale child.
 struct Prepared {
-    healed: Healed,
+    healed: NameOutcome,
     requests: Vec<(SubvolId, Vec<Request>)>,
 }
 
@@ -32,12 +32,12 @@ struct Prepared {
 pub(super) async fn apply(
     session: &Session<'_>,
     dir: Gfid,
-    beside: &Beside,
+    beside: &SiblingInodes,
     come: &[Change<'_>],
     go: &[Change<'_>],
-) -> Option<[Vec<Option<Healed>>; 2]> {
+) -> Option<[Vec<Option<NameOutcome>>; 2]> {
     let come = join_all(come.iter().map(|change| prepare_new(session, dir, beside, change))).await;
-    let linked = Beside::linked(come.iter().flatten().flat_map(|prepared| &prepared.healed.linked));
+    let linked = SiblingInodes::linked(come.iter().flatten().flat_map(|prepared| &prepared.healed.linked));
     let go = join_all(go.iter().map(|change| prepare_removal(session, dir, &linked, change))).await;
     let mut by_sink = SubvolMap::from_fn(session.set.children.len(), |_| Vec::new());
     let healed = [come, go].map(|prepared| {
@@ -58,7 +58,12 @@ pub(super) async fn apply(
     None
 }
 
-async fn prepare_new(session: &Session<'_>, dir: Gfid, beside: &Beside, change: &Change<'_>) -> Option<Prepared> {
+async fn prepare_new(
+    session: &Session<'_>,
+    dir: Gfid,
+    beside: &SiblingInodes,
+    change: &Change<'_>,
+) -> Option<Prepared> {
     let (name, plan, found) = change;
     let (from, sinks) = (plan.from?, plan.create);
     let model = found.inodes[from]?;
@@ -73,7 +78,7 @@ async fn prepare_new(session: &Session<'_>, dir: Gfid, beside: &Beside, change: 
         }
         let new = NewFile { dir, name, from, stat: model.stat, sinks };
         let (whole, requests) = new_files::prepare(session, new).await?;
-        let healed = Healed { changed: true, whole: Some(Box::new(whole)), ..Healed::default() };
+        let healed = NameOutcome { changed: true, whole: Some(Box::new(whole)), ..NameOutcome::default() };
         return Some(Prepared { healed, requests });
     }
     let link = |sink| {
@@ -86,17 +91,22 @@ async fn prepare_new(session: &Session<'_>, dir: Gfid, beside: &Beside, change: 
     };
     let requests = sinks.iter().map(link).collect::<Option<_>>()?;
     let linked = sinks.iter().map(|sink| (sink, gfid)).collect();
-    Some(Prepared { healed: Healed { changed: true, linked, ..Healed::default() }, requests })
+    Some(Prepared { healed: NameOutcome { changed: true, linked, ..NameOutcome::default() }, requests })
 }
 
-async fn prepare_removal(session: &Session<'_>, dir: Gfid, linked: &Beside, change: &Change<'_>) -> Option<Prepared> {
+async fn prepare_removal(
+    session: &Session<'_>,
+    dir: Gfid,
+    linked: &SiblingInodes,
+    change: &Change<'_>,
+) -> Option<Prepared> {
     let (name, plan, found) = change;
     if plan.from.is_some() || plan.settles {
         return None;
     }
     let mut requests = Vec::new();
     for sink in plan.delete.iter() {
-        let Seen::Present { gfid, kind } = found.seen[sink] else { return None };
+        let NameOnChild::Present { gfid, kind } = found.seen[sink] else { return None };
         if kind == FileType::Directory || gfid.is_null() {
             return None;
         }
@@ -109,5 +119,5 @@ async fn prepare_removal(session: &Session<'_>, dir: Gfid, linked: &Beside, chan
         let name = Bytes::clone(name);
         requests.push((sink, vec![Unlink { parent: dir, name, flags: 0, xdata: Some(xdata) }.into()]));
     }
-    Some(Prepared { healed: Healed { changed: true, ..Healed::default() }, requests })
+    Some(Prepared { healed: NameOutcome { changed: true, ..NameOutcome::default() }, requests })
 }

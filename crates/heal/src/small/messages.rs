@@ -20,7 +20,7 @@ use super::plan::{Marks, Plan, Transfer};
 use super::steps::copy_attributes;
 use crate::Healed;
 use crate::lock::Lock;
-use crate::look::{Look, Looks};
+use crate::look::{CopyState, CopyStates};
 use crate::set::{ReplicaSet, Session};
 
 /// The most files healed together: enough to pay for a sync, and few enough that a client hardly notices the locks.
@@ -68,7 +68,7 @@ pub(super) struct File<'a> {
 
 impl File<'_> {
     /// Takes all locks and looks at the file, in one message to each child. A child that does not answer may have some of the locks.
-    pub(super) async fn lock_and_look(&self, children: ChildSet) -> Looks {
+    pub(super) async fn lock_and_look(&self, children: ChildSet) -> CopyStates {
         let before = self.locks.iter().map(Lock::try_range).collect();
         let xdata = Dict::new()
             .with(keys::CONTENT, Value::Uint(BYTES_MAX))
@@ -77,7 +77,7 @@ impl File<'_> {
     }
 
     /// The requests that give a stale file this content.
-    fn contents(&self, stale: &Look, content: &Bytes) -> Vec<Request> {
+    fn contents(&self, stale: &CopyState, content: &Bytes) -> Vec<Request> {
         let (gfid, size) = (self.gfid, content.len() as u64);
         let mut requests = Vec::with_capacity(2);
         if stale.stat.size > size {
@@ -91,13 +91,13 @@ impl File<'_> {
     }
 
     /// The request that gives a file the model's times, and the attributes that `others` selects.
-    pub(super) fn times_and(&self, model: &Look, others: i32) -> Setattr {
+    pub(super) fn times_and(&self, model: &CopyState, others: i32) -> Setattr {
         let valid = setattr_valid::ATIME | setattr_valid::MTIME | setattr_valid::CTIME | others;
         Setattr { gfid: self.gfid, stat: model.stat, valid, xdata: None }
     }
 
     /// The request that sets the times which a brick stores in an xattr. `None` if the model has no such xattr.
-    pub(super) fn kept_times(&self, model: &Look) -> Option<Setxattr> {
+    pub(super) fn kept_times(&self, model: &CopyState) -> Option<Setxattr> {
         let dict = Dict::new().with(keys::SET_CTIME_MDATA, Value::Mdata(model.mdata()?));
         Some(Setxattr { gfid: self.gfid, flags: 0, dict: Some(dict), xdata: None })
     }
@@ -121,7 +121,7 @@ impl File<'_> {
 /// A file that is locked everywhere, with the plan for it.
 struct Planned<'a> {
     file: File<'a>,
-    looks: Looks,
+    looks: CopyStates,
     plan: Plan,
     content: Bytes,
     /// The attributes that the sinks get together with the times, as [`setattr_valid`] bits.
@@ -141,7 +141,7 @@ impl<'a> Planned<'a> {
 
     /// The plan, the content to copy, and the attributes to set with the times. Already copies xattrs that differ,
     /// because they need their own order of requests ([`crate::metadata`]).
-    async fn plan(file: &File<'_>, looks: &Looks) -> Option<(Plan, Bytes, i32)> {
+    async fn plan(file: &File<'_>, looks: &CopyStates) -> Option<(Plan, Bytes, i32)> {
         looks.complete().ok()?;
         let plan = Plan::new(file.session, looks)?;
         let Some(copy) = &plan.copy else { return Some((plan, Bytes::new(), 0)) };

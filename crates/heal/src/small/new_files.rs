@@ -23,7 +23,7 @@ use super::messages::{Copied, FILES_MAX, File, sync, take_back};
 use super::plan::{Marks, content_of};
 use crate::Healed;
 use crate::lock::Lock;
-use crate::look::{Look, Looks};
+use crate::look::{CopyState, CopyStates};
 use crate::set::Session;
 
 /// A name that sinks lack, and the file that it leads to on `from`.
@@ -36,7 +36,7 @@ pub(crate) struct NewFile<'a> {
 }
 
 /// A file that the sinks have got. Must be passed to [`settle`]: until then its sources are locked.
-pub(crate) struct Brought {
+pub(crate) struct LockedNewFile {
     pub(crate) gfid: Gfid,
     locks: [Lock; 3],
     marks: Marks,
@@ -48,7 +48,7 @@ pub(crate) struct Brought {
 pub(crate) async fn prepare(
     session: &Session<'_>,
     new: NewFile<'_>,
-) -> Option<(Brought, Vec<(SubvolId, Vec<Request>)>)> {
+) -> Option<(LockedNewFile, Vec<(SubvolId, Vec<Request>)>)> {
     // All children must be up: an absent one is accused of missing the file, and the new copies would lack that accusation.
     let is_plain = session.is_complete()
         && new.stat.file_type() == Some(FileType::Regular)
@@ -74,16 +74,16 @@ pub(crate) async fn prepare(
     });
     let requests = requests.collect();
     let (bytes, marks) = (content.len() as u64 * with_content.len() as u64, Marks::new(session, &looks));
-    Some((Brought { gfid, locks, marks, sinks, bytes }, requests))
+    Some((LockedNewFile { gfid, locks, marks, sinks, bytes }, requests))
 }
 
 /// The good copy and its content, if all sources are like it, accuse the sinks of missing all of it, and accuse no other copy.
 fn copy<'l>(
     session: &Session<'_>,
-    looks: &'l Looks,
+    looks: &'l CopyStates,
     new: &NewFile<'_>,
     sources: ChildSet,
-) -> Option<(&'l Look, Bytes)> {
+) -> Option<(&'l CopyState, Bytes)> {
     let look = looks.get(new.from)?;
     let attributes = look.attributes();
     let is_like = |source| {
@@ -105,7 +105,7 @@ fn copy<'l>(
     Some((look, content_of(look)?))
 }
 
-fn make(file: &File<'_>, new: &NewFile<'_>, look: &Look, content: Option<&Bytes>) -> Vec<Request> {
+fn make(file: &File<'_>, new: &NewFile<'_>, look: &CopyState, content: Option<&Bytes>) -> Vec<Request> {
     let (gfid, parent, name, mode) = (look.stat.gfid, new.dir, new.name.clone(), look.stat.mode);
     // Not an internal fop: the brick would then link an existing file of this gfid instead of failing.
     let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
@@ -120,7 +120,7 @@ fn make(file: &File<'_>, new: &NewFile<'_>, look: &Look, content: Option<&Bytes>
     requests
 }
 
-impl Brought {
+impl LockedNewFile {
     /// Releases the locks. Whatever a sink has of the file is left to the general heal.
     pub(crate) async fn give_up(&self, session: &Session<'_>) {
         File { session, gfid: self.gfid, locks: &self.locks }.unlock().await;
@@ -129,7 +129,7 @@ impl Brought {
 
 /// Brings files to the sinks' disks and then takes their marks back. Where that fails, the marks stay and show what is left to do, and
 /// the file is healed like others.
-pub(crate) async fn settle(session: &Session<'_>, brought: &[Brought]) -> Healed {
+pub(crate) async fn settle(session: &Session<'_>, brought: &[LockedNewFile]) -> Healed {
     let mut healed = Healed::default();
     for settled in join_all(brought.chunks(FILES_MAX).map(|files| settle_together(session, files))).await {
         healed.add(settled);
@@ -137,7 +137,7 @@ pub(crate) async fn settle(session: &Session<'_>, brought: &[Brought]) -> Healed
     healed
 }
 
-async fn settle_together(session: &Session<'_>, files: &[Brought]) -> Healed {
+async fn settle_together(session: &Session<'_>, files: &[LockedNewFile]) -> Healed {
     let all = session.set.all();
     let syncs = all.iter().map(async |sink| {
         let new = files.iter().filter(|file| file.sinks.contains(sink));

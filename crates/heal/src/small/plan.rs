@@ -8,7 +8,7 @@ use mortar_types::fop::setattr_valid;
 use mortar_types::{ChildSet, FileType, SubvolId, keys};
 
 use super::BYTES_MAX;
-use crate::look::{Look, Looks, Slots, takes_back};
+use crate::look::{CopyState, CopyStates, Slots, takes_back};
 use crate::set::Session;
 
 /// What a heal has to do for one file.
@@ -31,7 +31,7 @@ pub(super) struct Transfer {
 impl Plan {
     /// `None` if the file needs the general heal: it is large, or its copies contradict each other or differ without a
     /// mark.
-    pub(super) fn new(session: &Session<'_>, looks: &Looks) -> Option<Self> {
+    pub(super) fn new(session: &Session<'_>, looks: &CopyStates) -> Option<Self> {
         let (set, all) = (session.set, session.there);
         let is_file =
             |child: SubvolId| looks.get(child).and_then(|look| look.stat.file_type()) == Some(FileType::Regular);
@@ -40,13 +40,13 @@ impl Plan {
         }
         let direction = |slot| session.direction(slot, &looks.matrix(slot)).ok();
         let content = match data::decide(&direction(Slot::Data)?, all, &looks.copies(set.arbiter), set.policy) {
-            data::Decision::Clean => None,
-            data::Decision::Heal(plan) if !plan.resolved_split_brain => Some((plan.source, plan.sinks)),
+            data::DataDecision::Clean => None,
+            data::DataDecision::Heal(plan) if !plan.resolved_split_brain => Some((plan.source, plan.sinks)),
             _ => return None,
         };
         let attributes = match metadata::decide(&direction(Slot::Metadata)?, all, &looks.attributes(), set.policy) {
-            metadata::Decision::Clean => None,
-            metadata::Decision::Heal(plan) if !plan.resolved_split_brain && plan.unmarked_sinks.is_empty() => {
+            metadata::MetadataDecision::Clean => None,
+            metadata::MetadataDecision::Heal(plan) if !plan.resolved_split_brain && plan.unmarked_sinks.is_empty() => {
                 Some((plan.source, plan.sinks))
             }
             _ => return None,
@@ -70,13 +70,13 @@ impl Plan {
 
 impl Transfer {
     /// The source's content, or nothing if no sink needs it. `None` if the brick did not send it.
-    pub(super) fn content(&self, source: &Look) -> Option<Bytes> {
+    pub(super) fn content(&self, source: &CopyState) -> Option<Bytes> {
         if self.content_to.is_empty() { Some(Bytes::new()) } else { content_of(source) }
     }
 }
 
 /// A small file's content, which comes with a look at it. `None` when the brick did not send all of it.
-pub(super) fn content_of(look: &Look) -> Option<Bytes> {
+pub(super) fn content_of(look: &CopyState) -> Option<Bytes> {
     if look.stat.size == 0 {
         return Some(Bytes::new());
     }
@@ -91,7 +91,7 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    pub(super) fn new(session: &Session<'_>, looks: &Looks) -> Self {
+    pub(super) fn new(session: &Session<'_>, looks: &CopyStates) -> Self {
         let read = [Slot::Data, Slot::Metadata].map(|slot| (slot, looks.matrix(slot)));
         let are_none = !read.iter().any(|(_, read)| read.asks_for_heal(session.there));
         let corrections = read.map(|(slot, read)| (slot, session.undo(&read, session.there, ChildSet::NONE)));

@@ -6,7 +6,7 @@ use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId};
 
 use super::BYTES_MAX;
 use super::plan::{Plan, Transfer, differing_bits};
-use crate::look::Looks;
+use crate::look::CopyStates;
 use crate::metadata::copy_to;
 use crate::set::Session;
 use crate::{Error, Healed};
@@ -51,7 +51,7 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Option<Healed>
 }
 
 /// Gives the sinks the source's content. Returns the number of bytes written.
-async fn copy_content(session: &Session<'_>, gfid: Gfid, copy: &Transfer, looks: &Looks) -> Result<u64, Error> {
+async fn copy_content(session: &Session<'_>, gfid: Gfid, copy: &Transfer, looks: &CopyStates) -> Result<u64, Error> {
     let size_of = |child: SubvolId| looks.get(child).map_or(0, |look| look.stat.size);
     let (sinks, size) = (copy.content_to, size_of(copy.source));
     let longer = sinks.filter(|child| size_of(child) > size);
@@ -82,7 +82,7 @@ pub(super) async fn copy_attributes(
     session: &Session<'_>,
     gfid: Gfid,
     copy: &Transfer,
-    looks: &Looks,
+    looks: &CopyStates,
 ) -> Result<i32, Error> {
     let Some(model) = looks.get(copy.source) else { return Ok(0) };
     let (wanted, mut others) = (model.attributes(), 0);

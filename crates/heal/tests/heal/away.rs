@@ -97,9 +97,9 @@ async fn a_healed_brick_can_heal_the_one_that_was_away_alone() {
     files.create("d/new", b"new").await.unwrap();
     cluster.client.replicate.quiesce().await;
     // Replace the second brick by an empty one.
-    let empty = mortar_fakes::local::Brick::new(1);
-    let first = mortar_fakes::local::Brick::open(&cluster.bricks[0].root, 0, mortar_fakes::local::VOLUME_ID);
-    let third = mortar_fakes::local::Brick::open(&cluster.bricks[2].root, 2, mortar_fakes::local::VOLUME_ID);
+    let empty = mortar_fakes::local::DirectoryBrick::new(1);
+    let first = mortar_fakes::local::DirectoryBrick::open(&cluster.bricks[0].root, 0, mortar_fakes::local::VOLUME_ID);
+    let third = mortar_fakes::local::DirectoryBrick::open(&cluster.bricks[2].root, 2, mortar_fakes::local::VOLUME_ID);
     let exchanged = Cluster::over("v", mortar_fakes::local::VOLUME_ID, vec![first, empty, third]);
     away(&exchanged, 2);
     exchanged.accuse(0, 1).await;

@@ -12,13 +12,13 @@ use mortar_types::{Context, Fops, Gfid, Pid, SubvolId, SubvolMap};
 use mortar_volume::pace::Slots;
 use mortar_volume::utime::Utime;
 
-use mortar_fakes::local::{Brick, Connection, VOLUME_ID};
+use mortar_fakes::local::{DirectConnection, DirectoryBrick, VOLUME_ID};
 
 /// A replica set of empty bricks, one client on it, and a healer's own connections.
 pub(crate) struct Cluster {
-    pub(crate) bricks: Vec<Brick>,
+    pub(crate) bricks: Vec<DirectoryBrick>,
     pub(crate) client: Client,
-    pub(crate) healer: Vec<Arc<Connection>>,
+    pub(crate) healer: Vec<Arc<DirectConnection>>,
     /// The number of arbiters, which are the last children.
     pub(crate) arbiters: usize,
     volume: String,
@@ -29,19 +29,19 @@ pub(crate) struct Cluster {
 
 /// A client's stack over its own connections.
 pub(crate) struct Client {
-    pub(crate) connections: Vec<Arc<Connection>>,
+    pub(crate) connections: Vec<Arc<DirectConnection>>,
     pub(crate) replicate: Arc<Replicate>,
     pub(crate) top: Arc<dyn Fops>,
 }
 
 impl Cluster {
     pub(crate) fn new(count: usize) -> Self {
-        Self::over("v", VOLUME_ID, (0..count).map(Brick::new).collect())
+        Self::over("v", VOLUME_ID, (0..count).map(DirectoryBrick::new).collect())
     }
 
-    pub(crate) fn over(volume: &str, volume_id: Gfid, bricks: Vec<Brick>) -> Self {
+    pub(crate) fn over(volume: &str, volume_id: Gfid, bricks: Vec<DirectoryBrick>) -> Self {
         let client = Client::new(volume, &bricks);
-        let healer = bricks.iter().map(Brick::connect).collect();
+        let healer = bricks.iter().map(DirectoryBrick::connect).collect();
         Self { bricks, client, healer, arbiters: 0, volume: volume.to_owned(), volume_id, _before: None }
     }
 
@@ -70,7 +70,7 @@ impl Cluster {
         self.set_over(&self.healer)
     }
 
-    pub(crate) fn set_over(&self, connections: &[Arc<Connection>]) -> ReplicaSet {
+    pub(crate) fn set_over(&self, connections: &[Arc<DirectConnection>]) -> ReplicaSet {
         let children: Vec<Arc<dyn Fops>> =
             connections.iter().map(|connection| Arc::clone(connection) as Arc<dyn Fops>).collect();
         ReplicaSet {
@@ -99,8 +99,8 @@ impl Cluster {
 }
 
 impl Client {
-    fn new(volume: &str, bricks: &[Brick]) -> Self {
-        let connections: Vec<_> = bricks.iter().map(Brick::connect).collect();
+    fn new(volume: &str, bricks: &[DirectoryBrick]) -> Self {
+        let connections: Vec<_> = bricks.iter().map(DirectoryBrick::connect).collect();
         let children = connections.iter().map(|connection| Arc::clone(connection) as Arc<dyn Fops>).collect();
         let mut options = replicate::Options::new(format!("{volume}-replicate-0"), brick_ids(volume, bricks.len()));
         options.granular_entry_heal = true;

@@ -6,7 +6,7 @@ use mortar_heal::sweep::{Progress, index_sweep, index_sweep_sparing};
 use mortar_heal::under_way::UnderWay;
 use mortar_types::{ChildSet, SubvolId};
 
-use mortar_fakes::local::Brick;
+use mortar_fakes::local::DirectoryBrick;
 
 use crate::bricks::{Client, Cluster};
 use crate::files::Files;
@@ -168,7 +168,7 @@ async fn a_client_works_in_old_directories_beside_a_new_brick() {
         Files(&cluster.client.top).create(&format!("{dir}/old"), b"old").await.unwrap();
     }
     cluster.client.replicate.quiesce().await;
-    cluster.bricks[1] = Brick::new(1);
+    cluster.bricks[1] = DirectoryBrick::new(1);
     let client = cluster.another_client();
     let files = Files(&client.top);
     for name in ["d/new", "d/next"] {

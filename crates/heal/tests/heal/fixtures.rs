@@ -15,7 +15,7 @@ use mortar_logic::heal::Resolve;
 use mortar_testkit::needs::{self, Need};
 use mortar_types::{ChildSet, Gfid, SubvolId};
 
-use mortar_fakes::local::Brick;
+use mortar_fakes::local::DirectoryBrick;
 
 use crate::bricks::Cluster;
 use crate::scenarios::{assert_healed, heal};
@@ -46,7 +46,7 @@ fn serve(dir: &Path, fixture: &str, volume: &str, count: usize) -> Option<Cluste
             .unwrap();
         assert!(status.success());
         volume_id = Gfid::from_slice(&xattr(&root, "trusted.glusterfs.volume-id").unwrap()).unwrap();
-        bricks.push(Brick::open(&root, at, volume_id));
+        bricks.push(DirectoryBrick::open(&root, at, volume_id));
     }
     Some(Cluster::over(volume, volume_id, bricks))
 }
@@ -120,7 +120,7 @@ fn gfid_of(cluster: &Cluster, brick: usize, name: &str) -> Gfid {
     if let Some(gfid) = name.strip_prefix("<gfid:").and_then(|name| name.strip_suffix('>')) {
         return gfid.parse().unwrap();
     }
-    let on_brick = |brick: &Brick| xattr(&brick.root.join(name.trim_start_matches('/')), "trusted.gfid");
+    let on_brick = |brick: &DirectoryBrick| xattr(&brick.root.join(name.trim_start_matches('/')), "trusted.gfid");
     let own_first = std::iter::once(&cluster.bricks[brick]).chain(&cluster.bricks);
     Gfid::from_slice(&own_first.into_iter().find_map(on_brick).unwrap()).unwrap()
 }
@@ -204,7 +204,7 @@ async fn adopted_split_brains_are_settled_by_naming_copies() {
         assert_eq!(settled.outcome, Ok(()), "{path}");
     }
     // A directory is not thrown away for a file: the one that has the directory is kept.
-    let is_dir = |brick: &Brick| brick.root.join("dir/type-sb").is_dir();
+    let is_dir = |brick: &DirectoryBrick| brick.root.join("dir/type-sb").is_dir();
     let keep = SubvolId(cluster.bricks.iter().position(is_dir).expect("one of the two is a directory"));
     let settled = settle(&set, &Target::Path("/dir/type-sb".into()), Resolve::Child(keep)).await.unwrap();
     assert_eq!(settled.outcome, Ok(()));

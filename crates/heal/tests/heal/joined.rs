@@ -7,7 +7,7 @@ use mortar_sys::brick_state::{Joining, mark_joining};
 use mortar_types::fop::{Getxattr, Lookup};
 use mortar_types::{Context, Errno, Gfid, keys};
 
-use mortar_fakes::local::{Brick, VOLUME_ID};
+use mortar_fakes::local::{DirectoryBrick, VOLUME_ID};
 
 use crate::bricks::Cluster;
 use crate::files::Files;
@@ -43,7 +43,8 @@ async fn set_back(dir: &Path) -> Cluster {
     files.write_at("d/large", 0, b"b").await.unwrap();
     cluster.client.replicate.quiesce().await;
     mark_joining(&root, Joining::SetBack).unwrap();
-    let again = vec![Brick::open(&cluster.bricks[0].root, 0, VOLUME_ID), Brick::open(&root, 1, VOLUME_ID)];
+    let again =
+        vec![DirectoryBrick::open(&cluster.bricks[0].root, 0, VOLUME_ID), DirectoryBrick::open(&root, 1, VOLUME_ID)];
     let again = Cluster::over("v", VOLUME_ID, again).keeping(cluster);
     again.accuse(0, 1).await;
     again

@@ -3,14 +3,14 @@
 
 use mortar_types::{SubvolId, SubvolMap};
 
-use super::layout::{Layout, Part, Slot};
+use super::layout::{Layout, LayoutSlot, Part};
 
 /// The width of the narrowest part. A part with equal ends would count as empty.
 const WIDTH_MIN: u64 = 2;
 
 /// A subvolume as a candidate for a part.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct LayoutCandidate {
     /// Its name: parts are dealt in the order of names.
     pub name: String,
     /// Its total size in MiB, rounded up; 0 when not known.
@@ -23,7 +23,7 @@ pub struct Member {
 
 /// The parameters for dividing the ring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Terms {
+pub struct LayoutTerms {
     /// Parts in proportion to sizes (`cluster.weighted-rebalance`).
     pub weighted: bool,
     /// The most subvolumes per directory (`cluster.subvols-per-directory`).
@@ -35,14 +35,14 @@ pub struct Terms {
 
 /// The parts of a directory that has none yet. If no subvolume is usable, all take part: a directory without owners could
 /// not be used at all.
-pub fn new_directory(members: &SubvolMap<Member>, terms: &Terms) -> SubvolMap<Part> {
+pub fn new_directory(members: &SubvolMap<LayoutCandidate>, terms: &LayoutTerms) -> SubvolMap<Part> {
     let parts = deal(members, &turn(members, terms), terms);
     debug_assert!(covers_ring(&parts), "the parts of a new directory cover the ring once");
     parts
 }
 
 /// New parts for a directory that has some: the sizes that a new directory's would have, placed so that few names move.
-pub fn fix(old: &Layout, members: &SubvolMap<Member>, terms: &Terms) -> SubvolMap<Part> {
+pub fn fix(old: &Layout, members: &SubvolMap<LayoutCandidate>, terms: &LayoutTerms) -> SubvolMap<Part> {
     let usual = turn(members, terms);
     let mut best = deal(members, &usual, terms);
     if has_equal_parts(members, &usual, terms) {
@@ -65,7 +65,7 @@ fn covers_ring(parts: &SubvolMap<Part>) -> bool {
 }
 
 /// Whether a directory's layout should be replaced by [`fix`]'s (`dht_layout_index_from_conf`, `dht_should_fix_layout`).
-pub fn needs_fix(old: &Layout, members: &SubvolMap<Member>, terms: &Terms) -> bool {
+pub fn needs_fix(old: &Layout, members: &SubvolMap<LayoutCandidate>, terms: &LayoutTerms) -> bool {
     if old.is_fixed() {
         return false;
     }
@@ -85,7 +85,7 @@ pub fn needs_fix(old: &Layout, members: &SubvolMap<Member>, terms: &Terms) -> bo
 }
 
 /// Whether the parts are equal (within rounding) exactly if the weights are.
-fn has_style(old: &Layout, members: &SubvolMap<Member>, chosen: &[SubvolId], terms: &Terms) -> bool {
+fn has_style(old: &Layout, members: &SubvolMap<LayoutCandidate>, chosen: &[SubvolId], terms: &LayoutTerms) -> bool {
     let widths: Vec<u64> =
         old.slots().iter().filter_map(|(_, slot)| slot.part()).map(Part::width).filter(|width| *width > 0).collect();
     let (min, max) = (widths.iter().min().copied().unwrap_or(0), widths.iter().max().copied().unwrap_or(0));
@@ -99,7 +99,7 @@ pub fn overlap(old: &Layout, new: &SubvolMap<Part>) -> u64 {
 }
 
 /// The subvolumes that take part, in the order around the ring.
-fn turn(members: &SubvolMap<Member>, terms: &Terms) -> Vec<SubvolId> {
+fn turn(members: &SubvolMap<LayoutCandidate>, terms: &LayoutTerms) -> Vec<SubvolId> {
     let mut by_name: Vec<SubvolId> = members.ids().collect();
     by_name.sort_by(|a, b| members[*a].name.as_bytes().cmp(members[*b].name.as_bytes()));
     if by_name.is_empty() {
@@ -120,19 +120,19 @@ fn turn(members: &SubvolMap<Member>, terms: &Terms) -> Vec<SubvolId> {
     chosen
 }
 
-fn weights(members: &SubvolMap<Member>, turn: &[SubvolId], terms: &Terms) -> Vec<u64> {
+fn weights(members: &SubvolMap<LayoutCandidate>, turn: &[SubvolId], terms: &LayoutTerms) -> Vec<u64> {
     let sizes: Vec<u64> = turn.iter().map(|id| members[*id].size_mib).collect();
     // If one size is unknown, all subvolumes get the same weight.
     if terms.weighted && sizes.iter().all(|size| *size > 0) { sizes } else { vec![1; turn.len()] }
 }
 
-fn has_equal_parts(members: &SubvolMap<Member>, turn: &[SubvolId], terms: &Terms) -> bool {
+fn has_equal_parts(members: &SubvolMap<LayoutCandidate>, turn: &[SubvolId], terms: &LayoutTerms) -> bool {
     let weights = weights(members, turn, terms);
     weights.iter().all(|weight| Some(weight) == weights.first())
 }
 
 /// Gives consecutive parts to the subvolumes in `turn`, and empty parts to the others.
-fn deal(members: &SubvolMap<Member>, turn: &[SubvolId], terms: &Terms) -> SubvolMap<Part> {
+fn deal(members: &SubvolMap<LayoutCandidate>, turn: &[SubvolId], terms: &LayoutTerms) -> SubvolMap<Part> {
     let weights = weights(members, turn, terms);
     let mut parts = SubvolMap::filled(members.len(), Part::empty(terms.commit_hash));
     let total: f64 = weights.iter().map(|weight| *weight as f64).sum();
@@ -182,7 +182,12 @@ fn swap_for_overlap(old: &Layout, parts: &mut SubvolMap<Part>, turn: &[SubvolId]
 }
 
 /// The order of the old layout, with each new subvolume inserted where the fewest names move.
-fn old_order(old: &Layout, members: &SubvolMap<Member>, usual: &[SubvolId], terms: &Terms) -> Vec<SubvolId> {
+fn old_order(
+    old: &Layout,
+    members: &SubvolMap<LayoutCandidate>,
+    usual: &[SubvolId],
+    terms: &LayoutTerms,
+) -> Vec<SubvolId> {
     let start = |id: &SubvolId| old.part(*id).filter(|part| !part.is_empty()).map(|part| part.start);
     let mut order: Vec<SubvolId> = usual.iter().copied().filter(|id| start(id).is_some()).collect();
     order.sort_by_key(start);
@@ -200,7 +205,7 @@ fn old_order(old: &Layout, members: &SubvolMap<Member>, usual: &[SubvolId], term
 
 /// The layout in which every subvolume has its part from `parts`.
 pub fn layout(parts: &SubvolMap<Part>) -> Layout {
-    Layout::new(parts.map(|_, part| Slot::Part(*part)))
+    Layout::new(parts.map(|_, part| LayoutSlot::Part(*part)))
 }
 
 #[cfg(test)]
@@ -209,8 +214,8 @@ mod tests {
 
     use super::*;
 
-    fn members(sizes: &[u64]) -> SubvolMap<Member> {
-        SubvolMap::from_fn(sizes.len(), |id| Member {
+    fn members(sizes: &[u64]) -> SubvolMap<LayoutCandidate> {
+        SubvolMap::from_fn(sizes.len(), |id| LayoutCandidate {
             name: format!("dr-replicate-{}", id.0),
             size_mib: sizes[id.0],
             usable: true,
@@ -218,7 +223,7 @@ mod tests {
         })
     }
 
-    const TERMS: Terms = Terms { weighted: true, spread: None, seed: 0, commit_hash: 0 };
+    const TERMS: LayoutTerms = LayoutTerms { weighted: true, spread: None, seed: 0, commit_hash: 0 };
 
     fn ranges(parts: &SubvolMap<Part>) -> Vec<(u32, u32)> {
         parts.iter().map(|(_, part)| (part.start, part.stop)).collect()
@@ -229,7 +234,7 @@ mod tests {
         let three = members(&[100, 100, 100]);
         let third = [(0, 0x5555_5554), (0x5555_5555, 0xaaaa_aaa9), (0xaaaa_aaaa, u32::MAX)];
         assert_eq!(ranges(&new_directory(&three, &TERMS)), third);
-        let turned = new_directory(&three, &Terms { seed: 1, ..TERMS });
+        let turned = new_directory(&three, &LayoutTerms { seed: 1, ..TERMS });
         assert_eq!(ranges(&turned), [third[2], third[0], third[1]]);
     }
 
@@ -245,7 +250,7 @@ mod tests {
     fn names_are_ordered_as_bytes() {
         let mut eleven = members(&[1; 11]);
         eleven[SubvolId(10)].name = "dr-replicate-10".into();
-        let parts = new_directory(&eleven, &Terms { weighted: false, ..TERMS });
+        let parts = new_directory(&eleven, &LayoutTerms { weighted: false, ..TERMS });
         let mut order: Vec<_> = parts.iter().map(|(id, part)| (part.start, id.0)).collect();
         order.sort_unstable();
         assert_eq!(order.iter().map(|(_, id)| *id).take(3).collect::<Vec<_>>(), [0, 1, 10]);
@@ -267,7 +272,7 @@ mod tests {
 
     #[test]
     fn spread_limits_the_owners() {
-        let parts = new_directory(&members(&[1; 5]), &Terms { spread: Some(2), ..TERMS });
+        let parts = new_directory(&members(&[1; 5]), &LayoutTerms { spread: Some(2), ..TERMS });
         assert_eq!(parts.iter().filter(|(_, part)| !part.is_empty()).count(), 2);
         assert!(layout(&parts).anomalies().none());
     }
@@ -281,20 +286,20 @@ mod tests {
         let mut leaving = two.clone();
         leaving[SubvolId(1)].usable = false;
         assert!(needs_fix(&fresh, &leaving, &TERMS));
-        let torn = Layout::new(vec![Slot::NoLayout, Slot::Part(Part::new(0, 0, 5))].into());
+        let torn = Layout::new(vec![LayoutSlot::NoLayout, LayoutSlot::Part(Part::new(0, 0, 5))].into());
         assert!(needs_fix(&torn, &two, &TERMS));
         let grown =
-            Layout::new(vec![*fresh_slot(&fresh, 0), *fresh_slot(&fresh, 1), Slot::Part(Part::empty(0))].into());
+            Layout::new(vec![*fresh_slot(&fresh, 0), *fresh_slot(&fresh, 1), LayoutSlot::Part(Part::empty(0))].into());
         assert!(needs_fix(&grown, &members(&[5, 5, 5]), &TERMS));
     }
 
-    fn fresh_slot(layout: &Layout, at: usize) -> &Slot {
+    fn fresh_slot(layout: &Layout, at: usize) -> &LayoutSlot {
         &layout.slots()[SubvolId(at)]
     }
 
     fn grown(old: &SubvolMap<Part>, by: usize) -> Layout {
-        let mut slots: Vec<Slot> = old.iter().map(|(_, part)| Slot::Part(*part)).collect();
-        slots.extend(std::iter::repeat_n(Slot::Missing, by));
+        let mut slots: Vec<LayoutSlot> = old.iter().map(|(_, part)| LayoutSlot::Part(*part)).collect();
+        slots.extend(std::iter::repeat_n(LayoutSlot::Missing, by));
         Layout::new(slots.into())
     }
 
@@ -310,17 +315,17 @@ mod tests {
             for (id, member) in members.iter_mut() {
                 member.usable = usable[id.0];
             }
-            let terms = Terms { weighted, spread, seed, commit_hash: 9 };
+            let terms = LayoutTerms { weighted, spread, seed, commit_hash: 9 };
             let parts = new_directory(&members, &terms);
             prop_assert!(layout(&parts).anomalies().none(), "{:?}", ranges(&parts));
-            let fixed = fix(&layout(&parts), &members, &Terms { seed: seed.wrapping_add(1), ..terms });
+            let fixed = fix(&layout(&parts), &members, &LayoutTerms { seed: seed.wrapping_add(1), ..terms });
             prop_assert!(layout(&fixed).anomalies().none(), "{:?}", ranges(&fixed));
         }
 
         #[test]
         fn growing_by_one_moves_little_more_than_the_newcomer_s_share(count in 1_usize..12, seed: u32, again: u32) {
-            let old = grown(&new_directory(&members(&vec![7; count]), &Terms { seed, ..TERMS }), 1);
-            let new = fix(&old, &members(&vec![7; count + 1]), &Terms { seed: again, ..TERMS });
+            let old = grown(&new_directory(&members(&vec![7; count]), &LayoutTerms { seed, ..TERMS }), 1);
+            let new = fix(&old, &members(&vec![7; count + 1]), &LayoutTerms { seed: again, ..TERMS });
             prop_assert!(layout(&new).anomalies().none());
             let ring = (1_u64 << 32) as f64;
             let moved = 1.0 - overlap(&old, &new) as f64 / ring;
@@ -332,8 +337,8 @@ mod tests {
 
         #[test]
         fn doubling_moves_half(count in 1_usize..8, seed: u32, again: u32) {
-            let old = grown(&new_directory(&members(&vec![7; count]), &Terms { seed, ..TERMS }), count);
-            let new = fix(&old, &members(&vec![7; 2 * count]), &Terms { seed: again, ..TERMS });
+            let old = grown(&new_directory(&members(&vec![7; count]), &LayoutTerms { seed, ..TERMS }), count);
+            let new = fix(&old, &members(&vec![7; 2 * count]), &LayoutTerms { seed: again, ..TERMS });
             let moved = 1.0 - overlap(&old, &new) as f64 / (1_u64 << 32) as f64;
             prop_assert!((moved - 0.5).abs() < 1e-6, "{}", moved);
         }
@@ -341,8 +346,8 @@ mod tests {
         #[test]
         fn fixing_what_is_right_moves_nothing(sizes in proptest::collection::vec(1_u64..1000, 1..8), seed: u32, again: u32) {
             let members = members(&sizes);
-            let old = layout(&new_directory(&members, &Terms { seed, ..TERMS }));
-            let new = fix(&old, &members, &Terms { seed: again, ..TERMS });
+            let old = layout(&new_directory(&members, &LayoutTerms { seed, ..TERMS }));
+            let new = fix(&old, &members, &LayoutTerms { seed: again, ..TERMS });
             let moved = (1_u64 << 32) - overlap(&old, &new);
             // The last part takes the remainder of the rounding, and another part may be last now.
             prop_assert!(moved <= 2 * sizes.len() as u64 * sizes.len() as u64, "{}", moved);

@@ -9,12 +9,12 @@ const LAST_BLOCK_ROUNDS: u32 = 10;
 /// GlusterFS's default of `cluster.rsync-hash-regex`: `.NAME.SUFFIX`, rsync's temporary file, lies where `NAME` does.
 pub const RSYNC_DEFAULT: &str = r"^\.(.+)\.[^.]+$";
 
-struct State {
+struct HashState {
     h0: u32,
     h1: u32,
 }
 
-impl State {
+impl HashState {
     fn mix(&mut self, rounds: u32, key: [u32; 4]) {
         let (mut b0, mut b1, mut sum) = (self.h0, self.h1, 0_u32);
         for _ in 0..rounds {
@@ -32,7 +32,7 @@ impl State {
 /// The hash of bytes as an x86-64 GlusterFS computes it: bytes that do not fill a word are signed there, and clients of
 /// one volume must agree.
 pub fn davies_meyer(bytes: &[u8]) -> u32 {
-    let mut state = State { h0: 0x9464_a485, h1: 0x542e_1a94 };
+    let mut state = HashState { h0: 0x9464_a485, h1: 0x542e_1a94 };
     let (blocks, rest) = bytes.as_chunks::<16>();
     for block in blocks {
         let (words, _) = block.as_chunks::<4>();

@@ -7,15 +7,15 @@ pub const COMMIT_INVALID: u32 = 1;
 
 /// How a directory's ranges came about (`dht_hashfn_type_t`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum LayoutKind {
     DaviesMeyer,
     /// Set by a person; never recomputed.
     User,
-    /// From a version that is not known here; left alone like [`Kind::User`].
+    /// From a version that is not known here; left alone like [`LayoutKind::User`].
     Other(u32),
 }
 
-impl Kind {
+impl LayoutKind {
     const fn from_raw(raw: u32) -> Self {
         match raw {
             0 => Self::DaviesMeyer,
@@ -37,7 +37,7 @@ impl Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Part {
     pub commit_hash: u32,
-    pub kind: Kind,
+    pub kind: LayoutKind,
     pub start: u32,
     pub stop: u32,
 }
@@ -47,7 +47,7 @@ impl Part {
     pub const BYTES: usize = 16;
 
     pub const fn new(commit_hash: u32, start: u32, stop: u32) -> Self {
-        Self { commit_hash, kind: Kind::DaviesMeyer, start, stop }
+        Self { commit_hash, kind: LayoutKind::DaviesMeyer, start, stop }
     }
 
     /// A part that owns no hashes.
@@ -94,7 +94,7 @@ impl Part {
         let word = u32::from_be_bytes;
         let part = Self {
             commit_hash: word(commit_hash),
-            kind: Kind::from_raw(word(kind)),
+            kind: LayoutKind::from_raw(word(kind)),
             start: word(start),
             stop: word(stop),
         };
@@ -104,7 +104,7 @@ impl Part {
 
 /// What one subvolume says about a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Slot {
+pub enum LayoutSlot {
     Part(Part),
     /// The directory is there without a (readable) layout.
     NoLayout,
@@ -116,7 +116,7 @@ pub enum Slot {
     Odd,
 }
 
-impl Slot {
+impl LayoutSlot {
     pub const fn part(&self) -> Option<&Part> {
         match self {
             Self::Part(part) => Some(part),
@@ -157,15 +157,15 @@ impl Anomalies {
 /// All subvolumes' parts of one directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Layout {
-    slots: SubvolMap<Slot>,
+    slots: SubvolMap<LayoutSlot>,
 }
 
 impl Layout {
-    pub const fn new(slots: SubvolMap<Slot>) -> Self {
+    pub const fn new(slots: SubvolMap<LayoutSlot>) -> Self {
         Self { slots }
     }
 
-    pub const fn slots(&self) -> &SubvolMap<Slot> {
+    pub const fn slots(&self) -> &SubvolMap<LayoutSlot> {
         &self.slots
     }
 
@@ -184,8 +184,8 @@ impl Layout {
         let mut common = None;
         for (_, slot) in self.slots.iter() {
             match (slot, common) {
-                (Slot::Part(part), None) => common = Some(part.commit_hash),
-                (Slot::Part(part), Some(hash)) if part.commit_hash == hash => {}
+                (LayoutSlot::Part(part), None) => common = Some(part.commit_hash),
+                (LayoutSlot::Part(part), Some(hash)) if part.commit_hash == hash => {}
                 _ => return COMMIT_INVALID,
             }
         }
@@ -194,18 +194,18 @@ impl Layout {
 
     /// Whether the layout must not be recomputed: a person set it, or its kind is unknown.
     pub fn is_fixed(&self) -> bool {
-        self.slots.iter().any(|(_, slot)| slot.part().is_some_and(|part| part.kind != Kind::DaviesMeyer))
+        self.slots.iter().any(|(_, slot)| slot.part().is_some_and(|part| part.kind != LayoutKind::DaviesMeyer))
     }
 
     pub fn anomalies(&self) -> Anomalies {
         let mut found = Anomalies::default();
         for (_, slot) in self.slots.iter() {
             match slot {
-                Slot::Part(_) => {}
-                Slot::NoLayout => found.unlaid += 1,
-                Slot::Missing => found.missing += 1,
-                Slot::Down => found.down += 1,
-                Slot::Odd => found.odd += 1,
+                LayoutSlot::Part(_) => {}
+                LayoutSlot::NoLayout => found.unlaid += 1,
+                LayoutSlot::Missing => found.missing += 1,
+                LayoutSlot::Down => found.down += 1,
+                LayoutSlot::Odd => found.odd += 1,
             }
         }
         let mut parts: Vec<&Part> =
@@ -240,12 +240,12 @@ mod tests {
 
     use super::*;
 
-    fn layout(slots: &[Slot]) -> Layout {
+    fn layout(slots: &[LayoutSlot]) -> Layout {
         Layout::new(slots.to_vec().into())
     }
 
-    const LOW: Slot = Slot::Part(Part::new(7, 0, 0x7fff_fffe));
-    const HIGH: Slot = Slot::Part(Part::new(7, 0x7fff_ffff, u32::MAX));
+    const LOW: LayoutSlot = LayoutSlot::Part(Part::new(7, 0, 0x7fff_fffe));
+    const HIGH: LayoutSlot = LayoutSlot::Part(Part::new(7, 0x7fff_ffff, u32::MAX));
 
     #[test]
     fn a_part_encodes_as_on_real_bricks() {
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn both_ends_belong_to_a_part_and_equal_ends_are_none() {
-        let layout = layout(&[HIGH, LOW, Slot::Part(Part::empty(7))]);
+        let layout = layout(&[HIGH, LOW, LayoutSlot::Part(Part::empty(7))]);
         let at = |hash| layout.search(hash).map(|id| id.0);
         assert_eq!([at(0), at(0x7fff_fffe), at(0x7fff_ffff), at(u32::MAX)], [Some(1), Some(1), Some(0), Some(0)]);
         assert!(layout.anomalies().none());
@@ -266,21 +266,22 @@ mod tests {
 
     #[test]
     fn anomalies_are_told_apart() {
-        let hole = layout(&[LOW, Slot::NoLayout]).anomalies();
+        let hole = layout(&[LOW, LayoutSlot::NoLayout]).anomalies();
         assert_eq!(hole, Anomalies { holes: 1, unlaid: 1, ..Anomalies::default() });
         let double = layout(&[LOW, LOW, HIGH]).anomalies();
         assert_eq!(double, Anomalies { overlaps: 1, ..Anomalies::default() });
-        let gap = layout(&[LOW, Slot::Part(Part::new(7, 0x8000_0000, u32::MAX)), Slot::Missing]).anomalies();
+        let gap =
+            layout(&[LOW, LayoutSlot::Part(Part::new(7, 0x8000_0000, u32::MAX)), LayoutSlot::Missing]).anomalies();
         assert_eq!(gap, Anomalies { holes: 1, missing: 1, ..Anomalies::default() });
-        assert!(!layout(&[LOW, HIGH, Slot::Down]).anomalies().is_certain());
-        assert_eq!(layout(&[LOW, HIGH, Slot::Missing]).commit_hash(), COMMIT_INVALID);
+        assert!(!layout(&[LOW, HIGH, LayoutSlot::Down]).anomalies().is_certain());
+        assert_eq!(layout(&[LOW, HIGH, LayoutSlot::Missing]).commit_hash(), COMMIT_INVALID);
         assert_eq!(layout(&[]).anomalies().holes, 1);
     }
 
     proptest! {
         #[test]
         fn parts_round_trip(commit_hash: u32, kind: u32, a: u32, b: u32) {
-            let part = Part { commit_hash, kind: Kind::from_raw(kind), start: a.min(b), stop: a.max(b) };
+            let part = Part { commit_hash, kind: LayoutKind::from_raw(kind), start: a.min(b), stop: a.max(b) };
             prop_assert_eq!(Part::decode(&part.encode()), Some(part));
         }
 
@@ -295,7 +296,7 @@ mod tests {
         #[test]
         fn anomalies_are_what_counting_finds(cuts in proptest::collection::vec((any::<u32>(), any::<u32>()), 0..5)) {
             let parts: Vec<Part> = cuts.iter().map(|(a, b)| Part::new(0, *a.min(b), *a.max(b))).collect();
-            let found = layout(&parts.iter().copied().map(Slot::Part).collect::<Vec<_>>()).anomalies();
+            let found = layout(&parts.iter().copied().map(LayoutSlot::Part).collect::<Vec<_>>()).anomalies();
             let mut places = vec![0, u32::MAX];
             for part in &parts {
                 places.extend([part.start, part.stop, part.start.saturating_sub(1), part.stop.saturating_add(1)]);

@@ -4,7 +4,7 @@ use mortar_types::{Errno, Gfid, SubvolId, SubvolMap};
 
 /// One subvolume's answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum SubvolAnswer {
     Directory {
         gfid: Gfid,
     },
@@ -26,7 +26,7 @@ pub enum Answer {
 
 /// What the name is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Found {
+pub enum NameKind {
     Nothing,
     Directory,
     File {
@@ -51,35 +51,35 @@ pub enum Pointer {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Findings {
-    pub found: Found,
+    pub found: NameKind,
     pub pointer: Pointer,
     /// Link files that lead nowhere and that no client has open.
     pub stale: Vec<SubvolId>,
 }
 
 /// Decides what the name is and what to repair. `hashed` is where the name should be; `None` in a layout's hole.
-pub fn everywhere(answers: &SubvolMap<Answer>, hashed: Option<SubvolId>) -> Findings {
+pub fn everywhere(answers: &SubvolMap<SubvolAnswer>, hashed: Option<SubvolId>) -> Findings {
     let nothing_to_do = |found| Findings { found, pointer: Pointer::Right, stale: Vec::new() };
-    let directories = answers.iter().filter(|(_, answer)| matches!(answer, Answer::Directory { .. })).count();
+    let directories = answers.iter().filter(|(_, answer)| matches!(answer, SubvolAnswer::Directory { .. })).count();
     // The same file twice: a move was interrupted. Lookups go to the hashed subvolume first, so that one counts.
     let files = answers.iter().filter_map(|(id, answer)| match answer {
-        Answer::File { gfid, is_leaving } => Some((*is_leaving, Some(id) != hashed, id, *gfid)),
+        SubvolAnswer::File { gfid, is_leaving } => Some((*is_leaving, Some(id) != hashed, id, *gfid)),
         _ => None,
     });
     let file = files.min_by_key(|(is_leaving, is_elsewhere, ..)| (*is_leaving, *is_elsewhere));
     let file = file.map(|(.., id, gfid)| (id, gfid));
     let failed = answers.iter().find_map(|(_, answer)| match answer {
-        Answer::Failed(errno) => Some(*errno),
+        SubvolAnswer::Failed(errno) => Some(*errno),
         _ => None,
     });
     match (directories > 0, file) {
-        (true, Some(_)) => return nothing_to_do(Found::FileAndDirectory),
-        (true, None) => return nothing_to_do(Found::Directory),
+        (true, Some(_)) => return nothing_to_do(NameKind::FileAndDirectory),
+        (true, None) => return nothing_to_do(NameKind::Directory),
         (false, _) => {}
     }
     let closed_links = |keep: Option<SubvolId>| {
-        let stale = |(id, answer): (SubvolId, &Answer)| match answer {
-            Answer::Link { is_open: false, .. } if Some(id) != keep => Some(id),
+        let stale = |(id, answer): (SubvolId, &SubvolAnswer)| match answer {
+            SubvolAnswer::Link { is_open: false, .. } if Some(id) != keep => Some(id),
             _ => None,
         };
         answers.iter().filter_map(stale).collect::<Vec<_>>()
@@ -87,21 +87,24 @@ pub fn everywhere(answers: &SubvolMap<Answer>, hashed: Option<SubvolId>) -> Find
     let Some((at, gfid)) = file else {
         // A link file may point to a file on a subvolume that does not answer.
         return match failed {
-            Some(errno) => nothing_to_do(Found::Unknown(errno)),
-            None => Findings { found: Found::Nothing, pointer: Pointer::Right, stale: closed_links(None) },
+            Some(errno) => nothing_to_do(NameKind::Unknown(errno)),
+            None => Findings { found: NameKind::Nothing, pointer: Pointer::Right, stale: closed_links(None) },
         };
     };
-    let other = answers.iter().any(|(_, answer)| matches!(answer, Answer::File { gfid: other, .. } if *other != gfid));
-    let found = Found::File { at };
+    let other =
+        answers.iter().any(|(_, answer)| matches!(answer, SubvolAnswer::File { gfid: other, .. } if *other != gfid));
+    let found = NameKind::File { at };
     // Two different files under one name, or a subvolume that does not answer: nothing is removed.
     if other || failed.is_some() {
         return nothing_to_do(found);
     }
     let pointer = match hashed.map(|hashed| &answers[hashed]) {
         _ if hashed.is_none() || hashed == Some(at) => Pointer::Right,
-        Some(Answer::Link { gfid: linked, target, .. }) if *linked == gfid && *target == Some(at) => Pointer::Right,
-        Some(Answer::Link { is_open: false, .. }) => Pointer::Replace,
-        Some(Answer::Absent) => Pointer::Make,
+        Some(SubvolAnswer::Link { gfid: linked, target, .. }) if *linked == gfid && *target == Some(at) => {
+            Pointer::Right
+        }
+        Some(SubvolAnswer::Link { is_open: false, .. }) => Pointer::Replace,
+        Some(SubvolAnswer::Absent) => Pointer::Make,
         _ => Pointer::Right,
     };
     Findings { found, pointer, stale: closed_links(hashed) }
@@ -142,50 +145,50 @@ mod tests {
     const GFID: Gfid = Gfid([7; 16]);
     const OTHER: Gfid = Gfid([8; 16]);
 
-    fn judge(answers: &[Answer]) -> Findings {
+    fn judge(answers: &[SubvolAnswer]) -> Findings {
         everywhere(&answers.to_vec().into(), Some(SubvolId(0)))
     }
 
-    const fn link(target: usize, is_open: bool) -> Answer {
-        Answer::Link { gfid: GFID, target: Some(SubvolId(target)), is_open }
+    const fn link(target: usize, is_open: bool) -> SubvolAnswer {
+        SubvolAnswer::Link { gfid: GFID, target: Some(SubvolId(target)), is_open }
     }
 
-    const FILE: Answer = Answer::File { gfid: GFID, is_leaving: false };
+    const FILE: SubvolAnswer = SubvolAnswer::File { gfid: GFID, is_leaving: false };
 
     #[test]
     fn a_misplaced_file_gets_a_pointer() {
-        let findings = judge(&[Answer::Absent, FILE]);
-        assert_eq!((findings.found, findings.pointer), (Found::File { at: SubvolId(1) }, Pointer::Make));
+        let findings = judge(&[SubvolAnswer::Absent, FILE]);
+        assert_eq!((findings.found, findings.pointer), (NameKind::File { at: SubvolId(1) }, Pointer::Make));
         assert_eq!(judge(&[link(1, false), FILE]).pointer, Pointer::Right);
-        assert_eq!(judge(&[link(2, false), FILE, Answer::Absent]).pointer, Pointer::Replace);
-        assert_eq!(judge(&[link(2, true), FILE, Answer::Absent]).pointer, Pointer::Right);
-        assert_eq!(judge(&[FILE, Answer::Absent]).pointer, Pointer::Right);
+        assert_eq!(judge(&[link(2, false), FILE, SubvolAnswer::Absent]).pointer, Pointer::Replace);
+        assert_eq!(judge(&[link(2, true), FILE, SubvolAnswer::Absent]).pointer, Pointer::Right);
+        assert_eq!(judge(&[FILE, SubvolAnswer::Absent]).pointer, Pointer::Right);
     }
 
     #[test]
     fn links_to_nothing_are_stale_unless_open_or_somebody_is_silent() {
-        let findings = judge(&[link(1, false), Answer::Absent]);
-        assert_eq!((findings.found, findings.stale), (Found::Nothing, vec![SubvolId(0)]));
-        assert!(judge(&[link(1, true), Answer::Absent]).stale.is_empty());
-        let silent = judge(&[link(1, false), Answer::Failed(Errno::ENOTCONN)]);
-        assert_eq!((silent.found, silent.stale.len()), (Found::Unknown(Errno::ENOTCONN), 0));
+        let findings = judge(&[link(1, false), SubvolAnswer::Absent]);
+        assert_eq!((findings.found, findings.stale), (NameKind::Nothing, vec![SubvolId(0)]));
+        assert!(judge(&[link(1, true), SubvolAnswer::Absent]).stale.is_empty());
+        let silent = judge(&[link(1, false), SubvolAnswer::Failed(Errno::ENOTCONN)]);
+        assert_eq!((silent.found, silent.stale.len()), (NameKind::Unknown(Errno::ENOTCONN), 0));
         assert_eq!(judge(&[FILE, link(0, false)]).stale, [SubvolId(1)]);
     }
 
     #[test]
     fn a_file_and_a_directory_of_one_name_are_neither() {
-        let directory = Answer::Directory { gfid: OTHER };
-        assert_eq!(judge(&[directory.clone(), FILE]).found, Found::FileAndDirectory);
-        assert_eq!(judge(&[Answer::Absent, directory]).found, Found::Directory);
+        let directory = SubvolAnswer::Directory { gfid: OTHER };
+        assert_eq!(judge(&[directory.clone(), FILE]).found, NameKind::FileAndDirectory);
+        assert_eq!(judge(&[SubvolAnswer::Absent, directory]).found, NameKind::Directory);
     }
 
     #[test]
     fn two_copies_are_served_from_the_hashed_place_and_two_files_touch_nothing() {
-        assert_eq!(judge(&[FILE, FILE]).found, Found::File { at: SubvolId(0) });
-        let leaving = Answer::File { gfid: GFID, is_leaving: true };
-        assert_eq!(judge(&[leaving.clone(), FILE]).found, Found::File { at: SubvolId(1) });
-        assert_eq!(judge(&[Answer::Absent, leaving]).found, Found::File { at: SubvolId(1) });
-        let findings = judge(&[link(2, false), FILE, Answer::File { gfid: OTHER, is_leaving: false }]);
+        assert_eq!(judge(&[FILE, FILE]).found, NameKind::File { at: SubvolId(0) });
+        let leaving = SubvolAnswer::File { gfid: GFID, is_leaving: true };
+        assert_eq!(judge(&[leaving.clone(), FILE]).found, NameKind::File { at: SubvolId(1) });
+        assert_eq!(judge(&[SubvolAnswer::Absent, leaving]).found, NameKind::File { at: SubvolId(1) });
+        let findings = judge(&[link(2, false), FILE, SubvolAnswer::File { gfid: OTHER, is_leaving: false }]);
         assert_eq!((findings.pointer, findings.stale.len()), (Pointer::Right, 0));
     }
 

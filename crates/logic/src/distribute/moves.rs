@@ -3,7 +3,7 @@
 
 use mortar_types::SubvolId;
 
-use super::space::{Limits, Usage};
+use super::space::{SpaceLimits, Usage};
 
 /// A file as a rebalance meets it.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -23,7 +23,7 @@ pub struct Order {
     pub force: bool,
     /// The file's subvolume is being removed (`remove-brick start`).
     pub leaves: bool,
-    pub limits: Limits,
+    pub limits: SpaceLimits,
 }
 
 /// Why a file stays although it is not on its hashed subvolume.
@@ -39,7 +39,7 @@ pub enum Skip {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Decision {
+pub enum MoveDecision {
     /// The file is on its hashed subvolume.
     Stay,
     Move {
@@ -53,35 +53,35 @@ pub enum Decision {
 const EVEN_PERCENT: f64 = 1.0;
 
 /// Decides whether one file moves. An unknown usage (`None`) never prevents a move.
-pub fn decide(file: &File, order: &Order, source: Option<Usage>, target: Option<Usage>) -> Decision {
+pub fn decide(file: &File, order: &Order, source: Option<Usage>, target: Option<Usage>) -> MoveDecision {
     if file.hashed == file.cached {
-        return Decision::Stay;
+        return MoveDecision::Stay;
     }
     if file.is_locked {
-        return Decision::Skip(Skip::Locked);
+        return MoveDecision::Skip(Skip::Locked);
     }
     if file.links > 1 && !order.leaves {
-        return Decision::Skip(Skip::HardLinks);
+        return MoveDecision::Skip(Skip::HardLinks);
     }
-    let Some(target) = target else { return Decision::Move { to: file.hashed } };
+    let Some(target) = target else { return MoveDecision::Move { to: file.hashed } };
     let after = target.free_bytes.checked_sub(file.size_bytes).map(|free_bytes| Usage {
         free_percent: percent(free_bytes, target.size_bytes),
         free_bytes,
         ..target
     });
-    let Some(after) = after else { return Decision::Skip(Skip::NoRoom) };
+    let Some(after) = after else { return MoveDecision::Skip(Skip::NoRoom) };
     if !order.force && !order.leaves {
         if after.is_full(&order.limits) {
-            return Decision::Skip(Skip::NoRoom);
+            return MoveDecision::Skip(Skip::NoRoom);
         }
         if let Some(source) = source {
             let left = percent(source.free_bytes.saturating_add(file.size_bytes), source.size_bytes);
             if left > after.free_percent + EVEN_PERCENT {
-                return Decision::Skip(Skip::WouldUnbalance);
+                return MoveDecision::Skip(Skip::WouldUnbalance);
             }
         }
     }
-    Decision::Move { to: file.hashed }
+    MoveDecision::Move { to: file.hashed }
 }
 
 fn percent(part: u64, whole: u64) -> f64 {
@@ -95,7 +95,7 @@ mod tests {
     const FILE: File = File { hashed: SubvolId(1), cached: SubvolId(0), size_bytes: 10, links: 1, is_locked: false };
 
     fn order() -> Order {
-        Order { force: false, leaves: false, limits: Limits::default() }
+        Order { force: false, leaves: false, limits: SpaceLimits::default() }
     }
 
     const fn free(bytes: u64) -> Option<Usage> {
@@ -109,28 +109,28 @@ mod tests {
 
     #[test]
     fn files_move_towards_room() {
-        assert_eq!(decide(&FILE, &order(), free(200), free(900)), Decision::Move { to: SubvolId(1) });
-        assert_eq!(decide(&FILE, &order(), free(900), free(200)), Decision::Skip(Skip::WouldUnbalance));
+        assert_eq!(decide(&FILE, &order(), free(200), free(900)), MoveDecision::Move { to: SubvolId(1) });
+        assert_eq!(decide(&FILE, &order(), free(900), free(200)), MoveDecision::Skip(Skip::WouldUnbalance));
         let forced = Order { force: true, ..order() };
-        assert_eq!(decide(&FILE, &forced, free(900), free(200)), Decision::Move { to: SubvolId(1) });
-        assert_eq!(decide(&FILE, &forced, free(900), free(5)), Decision::Skip(Skip::NoRoom));
-        assert_eq!(decide(&FILE, &order(), free(50), free(105)), Decision::Skip(Skip::NoRoom));
+        assert_eq!(decide(&FILE, &forced, free(900), free(200)), MoveDecision::Move { to: SubvolId(1) });
+        assert_eq!(decide(&FILE, &forced, free(900), free(5)), MoveDecision::Skip(Skip::NoRoom));
+        assert_eq!(decide(&FILE, &order(), free(50), free(105)), MoveDecision::Skip(Skip::NoRoom));
     }
 
     #[test]
     fn a_noise_of_space_stops_nothing() {
-        assert_eq!(decide(&FILE, &order(), free(500), free(500)), Decision::Skip(Skip::WouldUnbalance));
+        assert_eq!(decide(&FILE, &order(), free(500), free(500)), MoveDecision::Skip(Skip::WouldUnbalance));
         let small = File { size_bytes: 4, ..FILE };
-        assert_eq!(decide(&small, &order(), free(500), free(500)), Decision::Move { to: SubvolId(1) });
+        assert_eq!(decide(&small, &order(), free(500), free(500)), MoveDecision::Move { to: SubvolId(1) });
     }
 
     #[test]
     fn hard_links_and_locks_stay_and_the_right_place_is_left() {
         let linked = File { links: 2, ..FILE };
-        assert_eq!(decide(&linked, &order(), None, None), Decision::Skip(Skip::HardLinks));
+        assert_eq!(decide(&linked, &order(), None, None), MoveDecision::Skip(Skip::HardLinks));
         let leaving = Order { leaves: true, ..order() };
-        assert_eq!(decide(&linked, &leaving, None, None), Decision::Move { to: SubvolId(1) });
-        assert_eq!(decide(&File { is_locked: true, ..FILE }, &leaving, None, None), Decision::Skip(Skip::Locked));
-        assert_eq!(decide(&File { hashed: SubvolId(0), ..linked }, &order(), None, None), Decision::Stay);
+        assert_eq!(decide(&linked, &leaving, None, None), MoveDecision::Move { to: SubvolId(1) });
+        assert_eq!(decide(&File { is_locked: true, ..FILE }, &leaving, None, None), MoveDecision::Skip(Skip::Locked));
+        assert_eq!(decide(&File { hashed: SubvolId(0), ..linked }, &order(), None, None), MoveDecision::Stay);
     }
 }

@@ -22,7 +22,7 @@ pub enum Name {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum RenameStep {
     /// Remove the name there. Where it fails for a link file, a lookup repairs that.
     Unlink { name: Name, at: SubvolId },
     /// Make a link file to `source_cached` under the name.
@@ -38,56 +38,56 @@ pub enum Step {
 /// half-way leaves the file reachable under one name. (GlusterFS makes a second name and removes the first.) An
 /// existing target is replaced in one step too, so other clients find the new name at any time. Only if the target is
 /// on another subvolume than the data does the data have both names for a moment.
-pub fn steps(places: &Places) -> Vec<Step> {
+pub fn steps(places: &Places) -> Vec<RenameStep> {
     let steps = choose_steps(places);
     debug_assert!(
         matches!(
-            steps.iter().find(|step| matches!(step, Step::Rename { .. } | Step::Unlink { .. })),
-            Some(Step::Rename { .. })
+            steps.iter().find(|step| matches!(step, RenameStep::Rename { .. } | RenameStep::Unlink { .. })),
+            Some(RenameStep::Rename { .. })
         ),
         "no name is removed before a rename has given the file its new name"
     );
     steps
 }
 
-fn choose_steps(places: &Places) -> Vec<Step> {
+fn choose_steps(places: &Places) -> Vec<RenameStep> {
     let Places { source_hashed: sh, source_cached: sc, target_hashed: dh, target_cached: dc } = *places;
     let mut steps = Vec::new();
     if dc.is_none() && sc != dh {
-        steps.push(Step::MakeLink { name: Name::New, at: dh });
-        steps.push(Step::Rename { at: sc });
+        steps.push(RenameStep::MakeLink { name: Name::New, at: dh });
+        steps.push(RenameStep::Rename { at: sc });
         if sh != sc {
-            steps.push(Step::Unlink { name: Name::Old, at: sh });
+            steps.push(RenameStep::Unlink { name: Name::Old, at: sh });
         }
         return steps;
     }
     if dc == Some(sc) && sc != dh {
         // After the first rename the target's link file leads to the renamed file. The second rename replaces it.
         if dh != sh {
-            steps.push(Step::MakeLink { name: Name::Old, at: dh });
+            steps.push(RenameStep::MakeLink { name: Name::Old, at: dh });
         }
-        steps.push(Step::Rename { at: sc });
-        steps.push(Step::Rename { at: dh });
+        steps.push(RenameStep::Rename { at: sc });
+        steps.push(RenameStep::Rename { at: dh });
         if sh != dh && sh != sc {
-            steps.push(Step::Unlink { name: Name::Old, at: sh });
+            steps.push(RenameStep::Unlink { name: Name::Old, at: sh });
         }
         return steps;
     }
     if sc != dh {
         if dh != sh {
-            steps.push(Step::MakeLink { name: Name::Old, at: dh });
+            steps.push(RenameStep::MakeLink { name: Name::Old, at: dh });
         }
-        steps.push(Step::HardLink { at: sc });
+        steps.push(RenameStep::HardLink { at: sc });
     }
-    steps.push(Step::Rename { at: dh });
+    steps.push(RenameStep::Rename { at: dh });
     if sc != dh {
-        steps.push(Step::Unlink { name: Name::Old, at: sc });
+        steps.push(RenameStep::Unlink { name: Name::Old, at: sc });
     }
     if sh != dh && sh != sc {
-        steps.push(Step::Unlink { name: Name::Old, at: sh });
+        steps.push(RenameStep::Unlink { name: Name::Old, at: sh });
     }
     if let Some(dc) = dc.filter(|dc| *dc != dh && *dc != sc) {
-        steps.push(Step::Unlink { name: Name::New, at: dc });
+        steps.push(RenameStep::Unlink { name: Name::New, at: dc });
     }
     steps
 }
@@ -123,19 +123,19 @@ mod tests {
         dir
     }
 
-    fn run(dir: &mut Dir, step: Step, sc: usize) {
+    fn run(dir: &mut Dir, step: RenameStep, sc: usize) {
         let is_new = |name| name == Name::New;
         match step {
-            Step::Unlink { name, at } => assert!(dir.remove(&(at.0, is_new(name))).is_some(), "{step:?}"),
-            Step::MakeLink { name, at } => {
+            RenameStep::Unlink { name, at } => assert!(dir.remove(&(at.0, is_new(name))).is_some(), "{step:?}"),
+            RenameStep::MakeLink { name, at } => {
                 assert_eq!(dir.insert((at.0, is_new(name)), Entry::LinkTo(sc)), None, "{step:?}");
             }
-            Step::HardLink { at } => {
+            RenameStep::HardLink { at } => {
                 let entry = dir[&(at.0, false)];
                 let replaced = dir.insert((at.0, true), entry);
                 assert!(matches!(replaced, None | Some(Entry::LinkTo(_))), "{step:?}");
             }
-            Step::Rename { at } => {
+            RenameStep::Rename { at } => {
                 let entry = dir.remove(&(at.0, false)).expect("the old name is there");
                 dir.insert((at.0, true), entry);
             }
@@ -179,6 +179,6 @@ mod tests {
     fn everything_in_one_place_is_one_rename() {
         let a = SubvolId(1);
         let places = Places { source_hashed: a, source_cached: a, target_hashed: a, target_cached: None };
-        assert_eq!(steps(&places), [Step::Rename { at: a }]);
+        assert_eq!(steps(&places), [RenameStep::Rename { at: a }]);
     }
 }

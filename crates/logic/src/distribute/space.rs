@@ -4,7 +4,7 @@ use mortar_types::{Statvfs, SubvolId, SubvolMap};
 
 /// When a subvolume counts as full (`cluster.min-free-disk`, `cluster.min-free-inodes`).
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Limits {
+pub struct SpaceLimits {
     pub free_disk: FreeDisk,
     /// Percent of all inodes.
     pub free_inodes: f64,
@@ -16,7 +16,7 @@ pub enum FreeDisk {
     Bytes(u64),
 }
 
-impl Default for Limits {
+impl Default for SpaceLimits {
     fn default() -> Self {
         Self { free_disk: FreeDisk::Percent(10.0), free_inodes: 5.0 }
     }
@@ -49,7 +49,7 @@ impl Usage {
         self.size_bytes.div_ceil(1 << 20)
     }
 
-    fn has_room(&self, limits: &Limits) -> bool {
+    fn has_room(&self, limits: &SpaceLimits) -> bool {
         match limits.free_disk {
             FreeDisk::Percent(percent) => self.free_percent >= percent,
             FreeDisk::Bytes(bytes) => self.free_bytes >= bytes,
@@ -57,14 +57,14 @@ impl Usage {
     }
 
     /// Takes no new files while others can (`dht_is_subvol_filled`).
-    pub fn is_full(&self, limits: &Limits) -> bool {
+    pub fn is_full(&self, limits: &SpaceLimits) -> bool {
         !self.has_room(limits) || self.free_inodes_percent < limits.free_inodes
     }
 }
 
 /// The subvolume that takes a new file: the hashed one while it has room, otherwise the candidate with the most room
 /// above the limits, otherwise the one with the most room at all. `None` in `usages`: not known or not a candidate.
-pub fn choose(hashed: SubvolId, usages: &SubvolMap<Option<Usage>>, limits: &Limits) -> SubvolId {
+pub fn choose(hashed: SubvolId, usages: &SubvolMap<Option<Usage>>, limits: &SpaceLimits) -> SubvolId {
     if usages[hashed].is_some_and(|usage| !usage.is_full(limits)) {
         return hashed;
     }
@@ -86,7 +86,7 @@ mod tests {
     }
 
     fn chosen(usages: &[Option<Usage>]) -> usize {
-        choose(SubvolId(0), &usages.to_vec().into(), &Limits::default()).0
+        choose(SubvolId(0), &usages.to_vec().into(), &SpaceLimits::default()).0
     }
 
     #[test]
@@ -104,10 +104,10 @@ mod tests {
 
     #[test]
     fn limits_are_in_percent_or_bytes_and_inodes_count() {
-        let limits = Limits { free_disk: FreeDisk::Bytes(50 * 4096), free_inodes: 5.0 };
+        let limits = SpaceLimits { free_disk: FreeDisk::Bytes(50 * 4096), free_inodes: 5.0 };
         assert!(usage(49).unwrap().is_full(&limits) && !usage(50).unwrap().is_full(&limits));
         let few = Statvfs { frsize: 1, blocks: 10, bavail: 10, files: 100, ffree: 4, ..Statvfs::default() };
-        assert!(Usage::of(&few).is_full(&Limits::default()));
+        assert!(Usage::of(&few).is_full(&SpaceLimits::default()));
         assert_eq!(Usage::of(&Statvfs { frsize: 4096, blocks: 257, ..Statvfs::default() }).size_mib(), 2);
     }
 }

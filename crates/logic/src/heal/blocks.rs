@@ -20,7 +20,7 @@ pub enum Algorithm {
 
 /// How one block is brought to one sink.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum BlockStep {
     /// Compare checksums and copy when they differ.
     Compare,
     /// The sink has nothing here (it was extended by truncate): write, unless the source's block is all zeros, which the
@@ -39,11 +39,11 @@ pub fn blocks(size: u64) -> impl Iterator<Item = (u64, u64)> {
 }
 
 /// The step for the block at `offset` on a sink that held `sink_size` bytes before it was cut or extended.
-pub const fn step(algorithm: Algorithm, offset: u64, sink_size: u64) -> Step {
+pub const fn step(algorithm: Algorithm, offset: u64, sink_size: u64) -> BlockStep {
     match algorithm {
-        _ if offset >= sink_size => Step::Fill,
-        Algorithm::Full => Step::Copy,
-        Algorithm::Auto | Algorithm::Diff => Step::Compare,
+        _ if offset >= sink_size => BlockStep::Fill,
+        Algorithm::Full => BlockStep::Copy,
+        Algorithm::Auto | Algorithm::Diff => BlockStep::Compare,
     }
 }
 
@@ -108,9 +108,9 @@ mod tests {
 
     #[test]
     fn what_the_sink_never_had_is_filled_and_the_rest_compared() {
-        assert_eq!(step(Algorithm::Auto, 0, 1), Step::Compare);
-        assert_eq!(step(Algorithm::Auto, BLOCK_BYTES, BLOCK_BYTES), Step::Fill);
-        assert_eq!(step(Algorithm::Full, 0, 1), Step::Copy);
-        assert_eq!(step(Algorithm::Full, 0, 0), Step::Fill);
+        assert_eq!(step(Algorithm::Auto, 0, 1), BlockStep::Compare);
+        assert_eq!(step(Algorithm::Auto, BLOCK_BYTES, BLOCK_BYTES), BlockStep::Fill);
+        assert_eq!(step(Algorithm::Full, 0, 1), BlockStep::Copy);
+        assert_eq!(step(Algorithm::Full, 0, 0), BlockStep::Fill);
     }
 }

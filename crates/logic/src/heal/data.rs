@@ -17,10 +17,10 @@ pub struct Copy {
 
 /// What to do about a file's content.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Decision {
+pub enum DataDecision {
     /// Every copy is a good copy: nothing to move, only marks (if any) to take back.
     Clean,
-    Heal(Plan),
+    Heal(DataPlan),
     /// Every copy misses something that another one has.
     SplitBrain,
     /// Only the arbiter has seen everything, and it has no content to give.
@@ -28,7 +28,7 @@ pub enum Decision {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct DataPlan {
     pub source: SubvolId,
     /// All good copies, the source among them.
     pub sources: ChildSet,
@@ -39,7 +39,12 @@ pub struct Plan {
 }
 
 /// Decides. `copies` holds what each locked child answered; a child without an answer takes no part.
-pub fn decide(direction: &Direction, locked: ChildSet, copies: &SubvolMap<Option<Copy>>, resolve: Resolve) -> Decision {
+pub fn decide(
+    direction: &Direction,
+    locked: ChildSet,
+    copies: &SubvolMap<Option<Copy>>,
+    resolve: Resolve,
+) -> DataDecision {
     let locked = locked.filter(|child| copies[child].is_some());
     let copy = |child: SubvolId| copies[child].unwrap_or_default();
     let accused = direction.sinks.and(locked);
@@ -59,7 +64,7 @@ pub fn decide(direction: &Direction, locked: ChildSet, copies: &SubvolMap<Option
         // Empty files need no contents, so the arbiter can be the source.
         return match sources.first() {
             Some(source) if is_empty_everywhere => plan(source, sources, locked, false),
-            _ => Decision::OnlyArbiterIsGood,
+            _ => DataDecision::OnlyArbiterIsGood,
         };
     };
     let same_size = with_content.iter().all(|child| copy(child).size == copy(first).size);
@@ -79,21 +84,26 @@ pub fn decide(direction: &Direction, locked: ChildSet, copies: &SubvolMap<Option
     plan(source, sources, locked, false)
 }
 
-fn plan(source: SubvolId, sources: ChildSet, locked: ChildSet, resolved_split_brain: bool) -> Decision {
+fn plan(source: SubvolId, sources: ChildSet, locked: ChildSet, resolved_split_brain: bool) -> DataDecision {
     debug_assert!(sources.contains(source) && locked.contains(source), "the source is a good copy that is locked");
     let sinks = locked.minus(sources);
     if sinks.is_empty() {
-        return Decision::Clean;
+        return DataDecision::Clean;
     }
-    Decision::Heal(Plan { source, sources, sinks, resolved_split_brain })
+    DataDecision::Heal(DataPlan { source, sources, sinks, resolved_split_brain })
 }
 
-fn settle(locked: ChildSet, is_empty_everywhere: bool, copy: &dyn Fn(SubvolId) -> Copy, resolve: Resolve) -> Decision {
+fn settle(
+    locked: ChildSet,
+    is_empty_everywhere: bool,
+    copy: &dyn Fn(SubvolId) -> Copy,
+    resolve: Resolve,
+) -> DataDecision {
     let with_content = locked.filter(|child| !copy(child).is_arbiter);
     let winner = if is_empty_everywhere { locked.first() } else { resolve.winner(with_content, copy) };
     match winner {
         Some(source) => plan(source, ChildSet::only(source), locked, true),
-        None => Decision::SplitBrain,
+        None => DataDecision::SplitBrain,
     }
 }
 
@@ -136,17 +146,17 @@ mod tests {
         children.iter().copied().map(SubvolId).collect()
     }
 
-    fn check(matrix: &Matrix, copies: &[Option<Copy>], resolve: Resolve) -> Decision {
+    fn check(matrix: &Matrix, copies: &[Option<Copy>], resolve: Resolve) -> DataDecision {
         check_with(None, matrix, copies, resolve)
     }
 
-    fn check_with(quorum: Option<usize>, matrix: &Matrix, copies: &[Option<Copy>], resolve: Resolve) -> Decision {
+    fn check_with(quorum: Option<usize>, matrix: &Matrix, copies: &[Option<Copy>], resolve: Resolve) -> DataDecision {
         let direction = find_direction(Slot::Data, matrix, matrix.children(), quorum);
         decide(&direction, matrix.children(), &copies.to_vec().into(), resolve)
     }
 
-    fn heal(source: usize, sources: &[usize], sinks: &[usize]) -> Decision {
-        Decision::Heal(Plan {
+    fn heal(source: usize, sources: &[usize], sinks: &[usize]) -> DataDecision {
+        DataDecision::Heal(DataPlan {
             source: SubvolId(source),
             sources: set(sources),
             sinks: set(sinks),
@@ -161,7 +171,7 @@ mod tests {
     #[test]
     fn clean_and_equal_heals_nothing() {
         let matrix = Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 0]);
-        assert_eq!(check(&matrix, &[of_size(5), of_size(5)], Resolve::Leave), Decision::Clean);
+        assert_eq!(check(&matrix, &[of_size(5), of_size(5)], Resolve::Leave), DataDecision::Clean);
     }
 
     #[test]
@@ -201,7 +211,7 @@ mod tests {
     fn an_arbiter_alone_cannot_heal_content() {
         let matrix = Matrix::from_rows(&[&[0, 0, 0], &[0, 0, 0], &[1, 1, 0]], &[0, 0, 0]);
         let copies = [of_size(8), of_size(4), arbiter()];
-        assert_eq!(check(&matrix, &copies, Resolve::Leave), Decision::OnlyArbiterIsGood);
+        assert_eq!(check(&matrix, &copies, Resolve::Leave), DataDecision::OnlyArbiterIsGood);
     }
 
     /// A client that could reach only the second copy accused the first one there, which no quorum has confirmed.
@@ -211,34 +221,40 @@ mod tests {
         let matrix = Matrix::from_rows(&[&[0, 1, 0], &[1, 0, 0], &[0, 1, 0]], &[0, 0, 0]);
         assert_eq!(check_with(Some(2), &matrix, &copies, Resolve::Leave), heal(0, &[0, 2], &[1]));
         let both = Matrix::from_rows(&[&[0, 1, 0], &[1, 0, 0], &[1, 1, 0]], &[0, 0, 0]);
-        assert_eq!(check_with(Some(2), &both, &copies, Resolve::Leave), Decision::OnlyArbiterIsGood);
+        assert_eq!(check_with(Some(2), &both, &copies, Resolve::Leave), DataDecision::OnlyArbiterIsGood);
     }
 
     #[test]
     fn an_arbiter_cannot_tell_that_a_file_is_empty_while_a_copy_is_away() {
         let matrix = Matrix::from_rows(&[&[0, 0, 0], &[0, 0, 0], &[2, 0, 0]], &[0, 0, 0]);
-        assert_eq!(check(&matrix, &[of_size(0), None, arbiter()], Resolve::Leave), Decision::OnlyArbiterIsGood);
+        assert_eq!(check(&matrix, &[of_size(0), None, arbiter()], Resolve::Leave), DataDecision::OnlyArbiterIsGood);
         let mutual = Matrix::from_rows(&[&[0, 0, 1], &[0, 0, 0], &[1, 0, 0]], &[0, 0, 0]);
-        assert_eq!(check(&mutual, &[of_size(0), None, arbiter()], Resolve::Leave), Decision::SplitBrain);
+        assert_eq!(check(&mutual, &[of_size(0), None, arbiter()], Resolve::Leave), DataDecision::SplitBrain);
         assert_eq!(check(&matrix, &[of_size(0), of_size(0), arbiter()], Resolve::Leave), heal(1, &[1, 2], &[0]));
     }
 
     #[test]
     fn split_brain_is_left_alone() {
-        assert_eq!(check(&mutual(), &[of_size(1), of_size(2)], Resolve::Leave), Decision::SplitBrain);
+        assert_eq!(check(&mutual(), &[of_size(1), of_size(2)], Resolve::Leave), DataDecision::SplitBrain);
     }
 
     #[test]
     fn split_brain_of_empty_files_is_none() {
         let decision = check(&mutual(), &[of_size(0), of_size(0)], Resolve::Leave);
-        assert!(matches!(decision, Decision::Heal(Plan { source: SubvolId(0), resolved_split_brain: true, .. })));
+        assert!(matches!(
+            decision,
+            DataDecision::Heal(DataPlan { source: SubvolId(0), resolved_split_brain: true, .. })
+        ));
     }
 
     #[test]
     fn a_policy_settles_split_brain_except_on_a_tie() {
         let decision = check(&mutual(), &[of_size(1), of_size(2)], Resolve::Size);
-        assert!(matches!(decision, Decision::Heal(Plan { source: SubvolId(1), resolved_split_brain: true, .. })));
-        assert_eq!(check(&mutual(), &[of_size(2), of_size(2)], Resolve::Size), Decision::SplitBrain);
-        assert_eq!(check(&mutual(), &[of_size(1), of_size(2)], Resolve::Majority), Decision::SplitBrain);
+        assert!(matches!(
+            decision,
+            DataDecision::Heal(DataPlan { source: SubvolId(1), resolved_split_brain: true, .. })
+        ));
+        assert_eq!(check(&mutual(), &[of_size(2), of_size(2)], Resolve::Size), DataDecision::SplitBrain);
+        assert_eq!(check(&mutual(), &[of_size(1), of_size(2)], Resolve::Majority), DataDecision::SplitBrain);
     }
 }

@@ -6,7 +6,7 @@ use crate::heal::{Direction, Matrix};
 
 /// What to do about a directory's names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Decision {
+pub enum EntryDecision {
     Clean,
     /// The sources' names are right: sinks delete the names that the sources lack, and create those that they have.
     Follow {
@@ -24,7 +24,7 @@ pub enum Decision {
     },
 }
 
-impl Decision {
+impl EntryDecision {
     /// Whether all of `children` take part and none has missed an acknowledged change. Then they can differ only after
     /// a power cut of all, or after a change that was left half-way.
     pub fn is_among_equals(&self, children: ChildSet) -> bool {
@@ -32,11 +32,11 @@ impl Decision {
     }
 }
 
-pub fn decide(direction: &Direction, locked: ChildSet) -> Decision {
+pub fn decide(direction: &Direction, locked: ChildSet) -> EntryDecision {
     let accused = direction.sinks.and(locked);
     let sources = direction.sources.and(locked);
     if sources.is_empty() || accused == locked {
-        return Decision::Merge { children: locked, right: direction.acknowledged };
+        return EntryDecision::Merge { children: locked, right: direction.acknowledged };
     }
     if direction.has_witness() {
         // Every unaccused copy has every acknowledged change, and an accused one may hold names that were removed. AFR
@@ -46,15 +46,15 @@ pub fn decide(direction: &Direction, locked: ChildSet) -> Decision {
         return match least.filter(|_| direction.pending && !accused.is_empty()) {
             Some(source) => {
                 let sources = ChildSet::only(source);
-                Decision::Follow { source, sources, sinks: locked.minus(sources) }
+                EntryDecision::Follow { source, sources, sinks: locked.minus(sources) }
             }
-            None => Decision::Merge { children: locked, right: sources },
+            None => EntryDecision::Merge { children: locked, right: sources },
         };
     }
     let sinks = locked.minus(sources);
     match sources.first() {
-        Some(source) if !sinks.is_empty() => Decision::Follow { source, sources, sinks },
-        _ => Decision::Clean,
+        Some(source) if !sinks.is_empty() => EntryDecision::Follow { source, sources, sinks },
+        _ => EntryDecision::Clean,
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
     use crate::heal::find_direction;
     use crate::replicate::changelog::Slot;
 
-    fn check(matrix: &Matrix) -> Decision {
+    fn check(matrix: &Matrix) -> EntryDecision {
         decide(&find_direction(Slot::Entry, matrix, matrix.children(), None), matrix.children())
     }
 
@@ -79,7 +79,7 @@ mod tests {
         let matrix = Matrix::from_rows(&[&[0, 4], &[0, 0]], &[0, 0]);
         assert_eq!(
             check(&matrix),
-            Decision::Follow {
+            EntryDecision::Follow {
                 source: SubvolId(0),
                 sources: ChildSet::only(SubvolId(0)),
                 sinks: ChildSet::only(SubvolId(1)),
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn mutual_accusation_and_dirty_marks_merge() {
-        let merge = |right| Decision::Merge { children: ChildSet::all(2), right };
+        let merge = |right| EntryDecision::Merge { children: ChildSet::all(2), right };
         assert_eq!(check(&Matrix::from_rows(&[&[0, 1], &[1, 0]], &[0, 0])), merge(ChildSet::NONE));
         assert_eq!(check(&Matrix::from_rows(&[&[0, 0], &[0, 0]], &[1, 0])), merge(ChildSet::all(2)));
     }
@@ -99,12 +99,12 @@ mod tests {
         let matrix = Matrix::from_rows(&[&[0, 1, 1], &[0, 0, 1], &[1, 1, 0]], &[0, 0, 0]);
         let direction = find_direction(Slot::Entry, &matrix, matrix.children(), Some(2));
         let right = ChildSet::only(SubvolId(0));
-        assert_eq!(decide(&direction, matrix.children()), Decision::Merge { children: matrix.children(), right });
+        assert_eq!(decide(&direction, matrix.children()), EntryDecision::Merge { children: matrix.children(), right });
     }
 
     #[test]
     fn a_doubtful_source_still_counts_more_than_an_accused_copy() {
-        let follow = |source, sinks: &[usize]| Decision::Follow {
+        let follow = |source, sinks: &[usize]| EntryDecision::Follow {
             source: SubvolId(source),
             sources: ChildSet::only(SubvolId(source)),
             sinks: sinks.iter().copied().map(SubvolId).collect(),
@@ -117,6 +117,6 @@ mod tests {
 
     #[test]
     fn a_clean_directory_is_left_alone() {
-        assert_eq!(check(&Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 0])), Decision::Clean);
+        assert_eq!(check(&Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 0])), EntryDecision::Clean);
     }
 }

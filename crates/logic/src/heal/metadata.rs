@@ -73,14 +73,14 @@ pub fn is_healed_xattr(name: &str) -> bool {
 
 /// What to do about an inode's attributes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Decision {
+pub enum MetadataDecision {
     Clean,
-    Heal(Plan),
+    Heal(MetadataPlan),
     SplitBrain,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct MetadataPlan {
     pub source: SubvolId,
     pub sources: ChildSet,
     pub sinks: ChildSet,
@@ -96,7 +96,7 @@ pub fn decide(
     locked: ChildSet,
     copies: &SubvolMap<Option<Attributes>>,
     resolve: Resolve,
-) -> Decision {
+) -> MetadataDecision {
     let locked = locked.filter(|child| copies[child].is_some());
     let accused = direction.sinks.and(locked);
     let sources = direction.sources.and(locked);
@@ -104,7 +104,7 @@ pub fn decide(
         return settle(locked, copies, resolve);
     }
     let witnesses = sources.filter(|child| direction.witness[child] != 0);
-    let Some(source) = witnesses.first().or_else(|| sources.first()) else { return Decision::SplitBrain };
+    let Some(source) = witnesses.first().or_else(|| sources.first()) else { return MetadataDecision::SplitBrain };
     let is_like_source = |child: SubvolId| match (&copies[child], &copies[source]) {
         (Some(copy), Some(model)) => copy.is_like(model),
         _ => false,
@@ -121,9 +121,9 @@ pub fn decide(
     );
     let sinks = locked.minus(good);
     if sinks.is_empty() {
-        return Decision::Clean;
+        return MetadataDecision::Clean;
     }
-    Decision::Heal(Plan {
+    MetadataDecision::Heal(MetadataPlan {
         source,
         sources: good,
         sinks,
@@ -132,7 +132,7 @@ pub fn decide(
     })
 }
 
-fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Resolve) -> Decision {
+fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Resolve) -> MetadataDecision {
     let attributes: Vec<_> = locked.iter().filter_map(|child| copies[child].as_ref()).collect();
     let equal = attributes.windows(2).all(|pair| pair[0].is_like(pair[1]));
     let is_dir = attributes.first().is_some_and(|copy| FileType::from_mode(copy.mode) == Some(FileType::Directory));
@@ -158,10 +158,16 @@ fn settle(locked: ChildSet, copies: &SubvolMap<Option<Attributes>>, resolve: Res
             other => other.winner(locked, &as_copy),
         },
     };
-    let Some(source) = winner else { return Decision::SplitBrain };
+    let Some(source) = winner else { return MetadataDecision::SplitBrain };
     let sources = ChildSet::only(source);
     let sinks = locked.minus(sources);
-    Decision::Heal(Plan { source, sources, sinks, unmarked_sinks: ChildSet::NONE, resolved_split_brain: true })
+    MetadataDecision::Heal(MetadataPlan {
+        source,
+        sources,
+        sinks,
+        unmarked_sinks: ChildSet::NONE,
+        resolved_split_brain: true,
+    })
 }
 
 #[cfg(test)]
@@ -174,7 +180,7 @@ mod tests {
         Some(Attributes { uid, mode: 0o100_644, ..Attributes::default() })
     }
 
-    fn check(matrix: &Matrix, copies: &[Option<Attributes>]) -> Decision {
+    fn check(matrix: &Matrix, copies: &[Option<Attributes>]) -> MetadataDecision {
         let direction = find_direction(Slot::Metadata, matrix, matrix.children(), None);
         decide(&direction, matrix.children(), &copies.to_vec().into(), Resolve::Leave)
     }
@@ -186,38 +192,38 @@ mod tests {
     #[test]
     fn clean_and_equal_heals_nothing() {
         let matrix = Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 0]);
-        assert_eq!(check(&matrix, &[owned_by(1), owned_by(1)]), Decision::Clean);
+        assert_eq!(check(&matrix, &[owned_by(1), owned_by(1)]), MetadataDecision::Clean);
     }
 
     #[test]
     fn copies_that_differ_unaccused_follow_the_first_and_are_marked() {
         let matrix = Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 0]);
-        let Decision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
+        let MetadataDecision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
         assert_eq!((plan.source, plan.sinks, plan.unmarked_sinks), (SubvolId(0), only(1), only(1)));
     }
 
     #[test]
     fn the_accused_follows_its_accuser() {
         let matrix = Matrix::from_rows(&[&[0, 0], &[2, 0]], &[0, 0]);
-        let Decision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
+        let MetadataDecision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
         assert_eq!((plan.source, plan.sinks, plan.unmarked_sinks), (SubvolId(1), only(0), ChildSet::NONE));
     }
 
     #[test]
     fn a_witness_is_the_only_model() {
         let matrix = Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 1]);
-        assert_eq!(check(&matrix, &[owned_by(1), owned_by(1)]), Decision::Clean);
-        let Decision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
+        assert_eq!(check(&matrix, &[owned_by(1), owned_by(1)]), MetadataDecision::Clean);
+        let MetadataDecision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
         assert_eq!((plan.source, plan.sinks), (SubvolId(1), only(0)));
     }
 
     #[test]
     fn split_brain_is_left_alone_unless_the_copies_agree() {
         let matrix = Matrix::from_rows(&[&[0, 1], &[1, 0]], &[0, 0]);
-        assert_eq!(check(&matrix, &[owned_by(1), owned_by(2)]), Decision::SplitBrain);
+        assert_eq!(check(&matrix, &[owned_by(1), owned_by(2)]), MetadataDecision::SplitBrain);
         assert!(matches!(
             check(&matrix, &[owned_by(1), owned_by(1)]),
-            Decision::Heal(Plan { source: SubvolId(0), resolved_split_brain: true, .. })
+            MetadataDecision::Heal(MetadataPlan { source: SubvolId(0), resolved_split_brain: true, .. })
         ));
     }
 
@@ -229,8 +235,11 @@ mod tests {
             let xattrs = vec![(name.to_owned(), Bytes::from_static(b"1"))];
             [Some(bare.clone()), Some(Attributes { xattrs, ctime: Timespec::new(5, 0), ..bare.clone() })]
         };
-        assert!(matches!(check(&matrix, &with(keys::XATTR_DHT)), Decision::Heal(Plan { source: SubvolId(1), .. })));
-        assert_eq!(check(&matrix, &with("user.note")), Decision::SplitBrain);
+        assert!(matches!(
+            check(&matrix, &with(keys::XATTR_DHT)),
+            MetadataDecision::Heal(MetadataPlan { source: SubvolId(1), .. })
+        ));
+        assert_eq!(check(&matrix, &with("user.note")), MetadataDecision::SplitBrain);
     }
 
     #[test]
@@ -239,7 +248,7 @@ mod tests {
         let dir = |sec| Some(Attributes { mode: 0o040_755, mtime: Timespec::new(sec, 0), ..Attributes::default() });
         assert!(matches!(
             check(&matrix, &[dir(1), dir(2)]),
-            Decision::Heal(Plan { source: SubvolId(1), resolved_split_brain: true, .. })
+            MetadataDecision::Heal(MetadataPlan { source: SubvolId(1), resolved_split_brain: true, .. })
         ));
     }
 

@@ -20,7 +20,7 @@ pub mod verdict;
 pub use direction::{Direction, find_direction};
 pub use matrix::{Matrix, SLOTS};
 pub use undo::{Correction, undo, undo_among};
-pub use verdict::{Inspection, Locks, Verdict, verdict};
+pub use verdict::{HealVerdict, Inspection, Locks, verdict};
 
 /// How a split-brain may be settled: by nothing (the default), by the volume's standing policy
 /// (`cluster.favorite-child-policy`) or by a person's command.

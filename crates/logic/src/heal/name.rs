@@ -5,11 +5,11 @@ use mortar_types::{ChildSet, Errno, FileType, Gfid, SubvolId, SubvolMap};
 
 use crate::heal::Resolve;
 use crate::heal::data::Copy;
-use crate::heal::entry::Decision as Direction;
+use crate::heal::entry::EntryDecision;
 
 /// What a child says about the name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Seen {
+pub enum NameOnChild {
     Absent,
     Present {
         gfid: Gfid,
@@ -21,7 +21,7 @@ pub enum Seen {
 
 /// What to do. Deletions come before creations.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Plan {
+pub struct NamePlan {
     /// Remove the name here (it names the wrong inode, or nothing is to be there).
     pub delete: ChildSet,
     /// Make the name here, as it is on `from`.
@@ -35,7 +35,7 @@ pub struct Plan {
     pub settles: bool,
 }
 
-impl Plan {
+impl NamePlan {
     pub fn is_nothing(&self) -> bool {
         self.delete.is_empty() && self.create.is_empty() && self.assign.is_empty()
     }
@@ -55,25 +55,25 @@ pub enum Conflict {
 }
 
 /// Decides for one name, by the directory's direction.
-pub fn decide(direction: &Direction, seen: &SubvolMap<Seen>) -> Result<Plan, Conflict> {
+pub fn decide(direction: &EntryDecision, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, Conflict> {
     match *direction {
-        Direction::Clean => Ok(Plan::default()),
-        Direction::Follow { source, sinks, .. } => follow(source, sinks, seen),
-        Direction::Merge { children, right } => match merge(children, seen) {
+        EntryDecision::Clean => Ok(NamePlan::default()),
+        EntryDecision::Follow { source, sinks, .. } => follow(source, sinks, seen),
+        EntryDecision::Merge { children, right } => match merge(children, seen) {
             Err(conflict @ (Conflict::Gfid { .. } | Conflict::Type { .. })) => {
                 let plan = follow_majority(children, right, seen).or_else(|| follow_right(children, right, seen));
-                plan.map(|plan| Plan { settles: true, ..plan }).ok_or(conflict)
+                plan.map(|plan| NamePlan { settles: true, ..plan }).ok_or(conflict)
             }
             plan => plan,
         },
     }
 }
 
-fn follow(source: SubvolId, sinks: ChildSet, seen: &SubvolMap<Seen>) -> Result<Plan, Conflict> {
+fn follow(source: SubvolId, sinks: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, Conflict> {
     require_answers(sinks.or(ChildSet::only(source)), seen)?;
-    let mut plan = Plan::default();
-    let Seen::Present { gfid, kind } = seen[source] else {
-        plan.delete = sinks.filter(|sink| matches!(seen[sink], Seen::Present { .. }));
+    let mut plan = NamePlan::default();
+    let NameOnChild::Present { gfid, kind } = seen[source] else {
+        plan.delete = sinks.filter(|sink| matches!(seen[sink], NameOnChild::Present { .. }));
         return Ok(plan);
     };
     if gfid.is_null() {
@@ -81,9 +81,9 @@ fn follow(source: SubvolId, sinks: ChildSet, seen: &SubvolMap<Seen>) -> Result<P
     }
     for sink in sinks.iter() {
         match seen[sink] {
-            Seen::Absent => plan.create.insert(sink),
-            Seen::Present { gfid: theirs, kind: their_kind } if theirs == gfid && their_kind == kind => {}
-            Seen::Present { gfid: theirs, kind: their_kind } if theirs.is_null() && their_kind == kind => {
+            NameOnChild::Absent => plan.create.insert(sink),
+            NameOnChild::Present { gfid: theirs, kind: their_kind } if theirs == gfid && their_kind == kind => {}
+            NameOnChild::Present { gfid: theirs, kind: their_kind } if theirs.is_null() && their_kind == kind => {
                 plan.assign.insert(sink);
             }
             _ => {
@@ -96,17 +96,17 @@ fn follow(source: SubvolId, sinks: ChildSet, seen: &SubvolMap<Seen>) -> Result<P
     Ok(plan)
 }
 
-fn merge(children: ChildSet, seen: &SubvolMap<Seen>) -> Result<Plan, Conflict> {
+fn merge(children: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, Conflict> {
     require_answers(children, seen)?;
-    let has_gfid = |child: SubvolId| matches!(seen[child], Seen::Present { gfid, .. } if !gfid.is_null());
-    let present = children.filter(|child| matches!(seen[child], Seen::Present { .. }));
+    let has_gfid = |child: SubvolId| matches!(seen[child], NameOnChild::Present { gfid, .. } if !gfid.is_null());
+    let present = children.filter(|child| matches!(seen[child], NameOnChild::Present { .. }));
     let Some(model) = present.filter(has_gfid).first() else {
-        return if present.is_empty() { Ok(Plan::default()) } else { Err(Conflict::NoGfid) };
+        return if present.is_empty() { Ok(NamePlan::default()) } else { Err(Conflict::NoGfid) };
     };
-    let Seen::Present { gfid, kind } = seen[model] else { return Ok(Plan::default()) };
-    let mut plan = Plan { create: children.minus(present), ..Plan::default() };
+    let NameOnChild::Present { gfid, kind } = seen[model] else { return Ok(NamePlan::default()) };
+    let mut plan = NamePlan { create: children.minus(present), ..NamePlan::default() };
     for child in present.iter() {
-        let Seen::Present { gfid: theirs, kind: their_kind } = seen[child] else { continue };
+        let NameOnChild::Present { gfid: theirs, kind: their_kind } = seen[child] else { continue };
         if their_kind != kind {
             return Err(Conflict::Type { one: model, other: child });
         }
@@ -123,7 +123,7 @@ fn merge(children: ChildSet, seen: &SubvolMap<Seen>) -> Result<Plan, Conflict> {
 /// A name that leads to different inodes although no copy is accused: a rename or a creation was given up half-way and
 /// never acknowledged. If more than half of all copies agree, they are right. `None`: they do not, or an accused copy
 /// takes part.
-fn follow_majority(children: ChildSet, right: ChildSet, seen: &SubvolMap<Seen>) -> Option<Plan> {
+fn follow_majority(children: ChildSet, right: ChildSet, seen: &SubvolMap<NameOnChild>) -> Option<NamePlan> {
     if right != children {
         return None;
     }
@@ -131,17 +131,17 @@ fn follow_majority(children: ChildSet, right: ChildSet, seen: &SubvolMap<Seen>) 
     let majority = children.iter().map(alike).find(|alike| alike.len() * 2 > seen.len())?;
     let model = majority.first()?;
     let wrong = children.minus(majority);
-    let delete = wrong.filter(|child| matches!(seen[child], Seen::Present { .. }));
-    let is_present = matches!(seen[model], Seen::Present { gfid, .. } if !gfid.is_null());
+    let delete = wrong.filter(|child| matches!(seen[child], NameOnChild::Present { .. }));
+    let is_present = matches!(seen[model], NameOnChild::Present { gfid, .. } if !gfid.is_null());
     let create = if is_present { wrong } else { ChildSet::NONE };
-    Some(Plan { delete, create, from: (!create.is_empty()).then_some(model), ..Plan::default() })
+    Some(NamePlan { delete, create, from: (!create.is_empty()).then_some(model), ..NamePlan::default() })
 }
 
 /// Settles a name that leads to different inodes by following the copies in `right`, which have missed no change.
 /// `None`: those copies disagree or lack the name, or no copy has missed changes.
-fn follow_right(children: ChildSet, right: ChildSet, seen: &SubvolMap<Seen>) -> Option<Plan> {
+fn follow_right(children: ChildSet, right: ChildSet, seen: &SubvolMap<NameOnChild>) -> Option<NamePlan> {
     let source = right.first()?;
-    let is_plain = matches!(seen[source], Seen::Present { gfid, .. } if !gfid.is_null());
+    let is_plain = matches!(seen[source], NameOnChild::Present { gfid, .. } if !gfid.is_null());
     let agree = right.iter().all(|child| seen[child] == seen[source]);
     if right == children || !agree || !is_plain { None } else { follow(source, children.minus(right), seen).ok() }
 }
@@ -149,40 +149,44 @@ fn follow_right(children: ChildSet, right: ChildSet, seen: &SubvolMap<Seen>) -> 
 /// Settles a name that leads to different inodes by `resolve`: the winner's inode stays, wherever it is, and the others
 /// get it (`afr_selfheal_name`'s gfid split-brain, `afr_gfid_split_brain_source`). `None`: the rule settles nothing, or
 /// a directory would have to be thrown away.
-pub fn settle(seen: &SubvolMap<Seen>, copies: &SubvolMap<Option<Copy>>, resolve: Resolve) -> Option<Plan> {
-    let is_directory = |child| matches!(seen[child], Seen::Present { kind: FileType::Directory, .. });
+pub fn settle(seen: &SubvolMap<NameOnChild>, copies: &SubvolMap<Option<Copy>>, resolve: Resolve) -> Option<NamePlan> {
+    let is_directory = |child| matches!(seen[child], NameOnChild::Present { kind: FileType::Directory, .. });
     choose(seen, copies, resolve).filter(|plan| !plan.delete.iter().any(is_directory))
 }
 
 /// Settles a name that leads to different inodes although no copy of the directory has missed a change: a power cut of
 /// all copies has undone more on one than on others, or a change was left half-way. The inode with the newest ctime had
 /// the name last, and wins. `None`: some copy has missed changes or is absent.
-pub fn settle_undone(direction: &Direction, seen: &SubvolMap<Seen>, copies: &SubvolMap<Option<Copy>>) -> Option<Plan> {
+pub fn settle_undone(
+    direction: &EntryDecision,
+    seen: &SubvolMap<NameOnChild>,
+    copies: &SubvolMap<Option<Copy>>,
+) -> Option<NamePlan> {
     if !direction.is_among_equals(ChildSet::all(seen.len())) {
         return None;
     }
-    choose(seen, copies, Resolve::Ctime).map(|plan| Plan { settles: true, ..plan })
+    choose(seen, copies, Resolve::Ctime).map(|plan| NamePlan { settles: true, ..plan })
 }
 
 /// Gives all copies what the name stands for on the one that `resolve` chooses.
-fn choose(seen: &SubvolMap<Seen>, copies: &SubvolMap<Option<Copy>>, resolve: Resolve) -> Option<Plan> {
+fn choose(seen: &SubvolMap<NameOnChild>, copies: &SubvolMap<Option<Copy>>, resolve: Resolve) -> Option<NamePlan> {
     let copy = |child: SubvolId| copies[child].unwrap_or_default();
     let all = ChildSet::all(seen.len());
-    let present = all.filter(|child| matches!(seen[child], Seen::Present { .. }) && copies[child].is_some());
+    let present = all.filter(|child| matches!(seen[child], NameOnChild::Present { .. }) && copies[child].is_some());
     let with_content = present.filter(|child| !copy(child).is_arbiter);
     let winner = resolve.winner(with_content, &copy)?;
-    let Seen::Present { gfid, .. } = seen[winner] else { return None };
-    if gfid.is_null() || all.iter().any(|child| matches!(seen[child], Seen::Unknown(_))) {
+    let NameOnChild::Present { gfid, .. } = seen[winner] else { return None };
+    if gfid.is_null() || all.iter().any(|child| matches!(seen[child], NameOnChild::Unknown(_))) {
         return None;
     }
     let losers = present.filter(|child| seen[child] != seen[winner]);
-    let create = losers.or(all.filter(|child| seen[child] == Seen::Absent));
-    Some(Plan { delete: losers, create, from: (!create.is_empty()).then_some(winner), ..Plan::default() })
+    let create = losers.or(all.filter(|child| seen[child] == NameOnChild::Absent));
+    Some(NamePlan { delete: losers, create, from: (!create.is_empty()).then_some(winner), ..NamePlan::default() })
 }
 
-fn require_answers(children: ChildSet, seen: &SubvolMap<Seen>) -> Result<(), Conflict> {
+fn require_answers(children: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<(), Conflict> {
     children.iter().try_for_each(|child| match seen[child] {
-        Seen::Unknown(errno) => Err(Conflict::NoAnswer { child, errno }),
+        NameOnChild::Unknown(errno) => Err(Conflict::NoAnswer { child, errno }),
         _ => Ok(()),
     })
 }
@@ -194,12 +198,12 @@ mod tests {
     const A: Gfid = Gfid([0xa; 16]);
     const B: Gfid = Gfid([0xb; 16]);
 
-    fn file(gfid: Gfid) -> Seen {
-        Seen::Present { gfid, kind: FileType::Regular }
+    fn file(gfid: Gfid) -> NameOnChild {
+        NameOnChild::Present { gfid, kind: FileType::Regular }
     }
 
-    fn dir(gfid: Gfid) -> Seen {
-        Seen::Present { gfid, kind: FileType::Directory }
+    fn dir(gfid: Gfid) -> NameOnChild {
+        NameOnChild::Present { gfid, kind: FileType::Directory }
     }
 
     fn only(child: usize) -> ChildSet {
@@ -208,70 +212,71 @@ mod tests {
 
     #[test]
     fn where_two_copies_have_missed_changes_a_name_is_what_the_third_one_says() {
-        let seen: SubvolMap<Seen> = vec![file(A), file(B), Seen::Absent].into();
-        let merge = |right| decide(&Direction::Merge { children: ChildSet::all(3), right }, &seen);
+        let seen: SubvolMap<NameOnChild> = vec![file(A), file(B), NameOnChild::Absent].into();
+        let merge = |right| decide(&EntryDecision::Merge { children: ChildSet::all(3), right }, &seen);
         let others = only(1).or(only(2));
-        let plan = Plan { delete: only(1), create: others, from: Some(SubvolId(0)), settles: true, ..Plan::default() };
+        let plan =
+            NamePlan { delete: only(1), create: others, from: Some(SubvolId(0)), settles: true, ..NamePlan::default() };
         assert_eq!(merge(only(0)), Ok(plan));
         assert!(merge(ChildSet::NONE).is_err());
         assert!(merge(only(0).or(only(1))).is_err(), "they disagree");
     }
 
-    fn from_zero() -> Direction {
-        Direction::Follow { source: SubvolId(0), sources: only(0), sinks: only(1) }
+    fn from_zero() -> EntryDecision {
+        EntryDecision::Follow { source: SubvolId(0), sources: only(0), sinks: only(1) }
     }
 
-    fn both() -> Direction {
-        Direction::Merge { children: ChildSet::all(2), right: ChildSet::all(2) }
+    fn both() -> EntryDecision {
+        EntryDecision::Merge { children: ChildSet::all(2), right: ChildSet::all(2) }
     }
 
-    fn check(direction: Direction, seen: [Seen; 2]) -> Result<Plan, Conflict> {
+    fn check(direction: EntryDecision, seen: [NameOnChild; 2]) -> Result<NamePlan, Conflict> {
         decide(&direction, &seen.to_vec().into())
     }
 
     #[test]
     fn equal_names_need_nothing() {
-        assert_eq!(check(from_zero(), [file(A), file(A)]), Ok(Plan::default()));
-        assert_eq!(check(both(), [file(A), file(A)]), Ok(Plan::default()));
-        assert_eq!(check(both(), [Seen::Absent, Seen::Absent]), Ok(Plan::default()));
+        assert_eq!(check(from_zero(), [file(A), file(A)]), Ok(NamePlan::default()));
+        assert_eq!(check(both(), [file(A), file(A)]), Ok(NamePlan::default()));
+        assert_eq!(check(both(), [NameOnChild::Absent, NameOnChild::Absent]), Ok(NamePlan::default()));
     }
 
     #[test]
     fn a_name_that_the_source_lacks_goes() {
-        let plan = Plan { delete: only(1), ..Plan::default() };
-        assert_eq!(check(from_zero(), [Seen::Absent, file(A)]), Ok(plan));
+        let plan = NamePlan { delete: only(1), ..NamePlan::default() };
+        assert_eq!(check(from_zero(), [NameOnChild::Absent, file(A)]), Ok(plan));
     }
 
     #[test]
     fn a_name_that_the_sink_lacks_comes() {
-        let plan = Plan { create: only(1), from: Some(SubvolId(0)), ..Plan::default() };
-        assert_eq!(check(from_zero(), [file(A), Seen::Absent]), Ok(plan));
+        let plan = NamePlan { create: only(1), from: Some(SubvolId(0)), ..NamePlan::default() };
+        assert_eq!(check(from_zero(), [file(A), NameOnChild::Absent]), Ok(plan));
     }
 
     #[test]
     fn another_inode_under_the_name_is_replaced_when_there_is_a_source() {
-        let plan = Plan { delete: only(1), create: only(1), from: Some(SubvolId(0)), ..Plan::default() };
+        let plan = NamePlan { delete: only(1), create: only(1), from: Some(SubvolId(0)), ..NamePlan::default() };
         assert_eq!(check(from_zero(), [file(A), file(B)]), Ok(plan.clone()));
         assert_eq!(check(from_zero(), [dir(A), file(B)]), Ok(plan));
     }
 
     #[test]
     fn a_merge_creates_and_never_deletes() {
-        let plan = Plan { create: only(0), from: Some(SubvolId(1)), ..Plan::default() };
-        assert_eq!(check(both(), [Seen::Absent, file(A)]), Ok(plan));
+        let plan = NamePlan { create: only(0), from: Some(SubvolId(1)), ..NamePlan::default() };
+        assert_eq!(check(both(), [NameOnChild::Absent, file(A)]), Ok(plan));
     }
 
     #[test]
     fn what_was_changed_last_has_the_name_where_nobody_missed_a_change() {
-        let seen: SubvolMap<Seen> = vec![dir(A), dir(B)].into();
+        let seen: SubvolMap<NameOnChild> = vec![dir(A), dir(B)].into();
         let changed = |sec| Some(Copy { ctime: mortar_types::Timespec::new(sec, 0), ..Copy::default() });
         let settle = |direction, times: [i64; 2]| settle_undone(&direction, &seen, &times.map(changed).to_vec().into());
         let plan = settle(both(), [1, 2]).unwrap();
         assert_eq!((plan.from, plan.delete, plan.create), (Some(SubvolId(1)), only(0), only(0)));
         assert!(plan.settles);
         assert_eq!(settle(both(), [3, 2]).unwrap().delete, only(1));
-        assert_eq!(settle(Direction::Merge { children: ChildSet::all(2), right: ChildSet::NONE }, [1, 2]), None);
-        assert_eq!(settle(Direction::Merge { children: only(0), right: only(0) }, [1, 2]), None);
+        assert_eq!(settle(EntryDecision::Merge { children: ChildSet::all(2), right: ChildSet::NONE }, [1, 2]), None);
+        assert_eq!(settle(EntryDecision::Merge { children: only(0), right: only(0) }, [1, 2]), None);
     }
 
     #[test]
@@ -284,25 +289,28 @@ mod tests {
     #[test]
     fn a_rename_that_a_minority_took_is_undone_unless_copies_accuse_each_other() {
         let seen = vec![file(A), file(B), file(B)].into();
-        let merge = |right| Direction::Merge { children: ChildSet::all(3), right };
+        let merge = |right| EntryDecision::Merge { children: ChildSet::all(3), right };
         let conflict = Conflict::Gfid { one: SubvolId(0), other: SubvolId(1) };
         let from = Some(SubvolId(1));
-        let plan = Plan { delete: only(0), create: only(0), from, settles: true, ..Plan::default() };
+        let plan = NamePlan { delete: only(0), create: only(0), from, settles: true, ..NamePlan::default() };
         assert_eq!(decide(&merge(ChildSet::all(3)), &seen), Ok(plan));
         assert_eq!(decide(&merge(ChildSet::NONE), &seen), Err(conflict));
-        assert_eq!(decide(&merge(ChildSet::all(3)), &vec![file(A), file(B), Seen::Absent].into()), Err(conflict));
+        assert_eq!(
+            decide(&merge(ChildSet::all(3)), &vec![file(A), file(B), NameOnChild::Absent].into()),
+            Err(conflict)
+        );
     }
 
     #[test]
     fn a_missing_gfid_is_taken_from_the_other_copy() {
-        let plan = Plan { assign: only(0), from: Some(SubvolId(1)), ..Plan::default() };
+        let plan = NamePlan { assign: only(0), from: Some(SubvolId(1)), ..NamePlan::default() };
         assert_eq!(check(both(), [file(Gfid::NULL), file(A)]), Ok(plan));
-        assert_eq!(check(both(), [file(Gfid::NULL), Seen::Absent]), Err(Conflict::NoGfid));
+        assert_eq!(check(both(), [file(Gfid::NULL), NameOnChild::Absent]), Err(Conflict::NoGfid));
     }
 
     #[test]
     fn silence_concludes_nothing() {
-        let unknown = Seen::Unknown(Errno::ENOTCONN);
+        let unknown = NameOnChild::Unknown(Errno::ENOTCONN);
         let conflict = Conflict::NoAnswer { child: SubvolId(0), errno: Errno::ENOTCONN };
         assert_eq!(check(from_zero(), [unknown, file(A)]), Err(conflict));
         assert_eq!(check(both(), [unknown, file(A)]), Err(conflict));
@@ -314,7 +322,7 @@ mod tests {
 
     #[test]
     fn of_two_inodes_under_a_name_the_rule_keeps_one_and_gives_it_to_all() {
-        let seen = vec![file(A), file(B), Seen::Absent].into();
+        let seen = vec![file(A), file(B), NameOnChild::Absent].into();
         let copies = vec![sized(&[1])[SubvolId(0)], sized(&[2])[SubvolId(0)], None].into();
         let plan = settle(&seen, &copies, Resolve::Size).unwrap();
         assert_eq!((plan.delete, plan.create, plan.from), (only(0), only(0).or(only(2)), Some(SubvolId(1))));

@@ -5,7 +5,7 @@ use crate::heal::Matrix;
 /// The answer, in GlusterFS's words (`glusterfs.heal-info`). "…Pending": some brick accuses another; otherwise only dirty
 /// marks or differing attributes stand.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum HealVerdict {
     NoHeal,
     Heal,
     HealPending,
@@ -15,7 +15,7 @@ pub enum Verdict {
     PossiblyHealingPending,
 }
 
-impl Verdict {
+impl HealVerdict {
     pub const fn text(self) -> &'static str {
         match self {
             Self::NoHeal => "no-heal",
@@ -58,24 +58,24 @@ pub struct Locks {
 }
 
 /// Sums up the three kinds.
-pub fn verdict(kinds: &[Inspection], locks: Locks) -> Verdict {
+pub fn verdict(kinds: &[Inspection], locks: Locks) -> HealVerdict {
     let any = |test: fn(&Inspection) -> bool| kinds.iter().any(test);
     let pending = any(|kind| kind.pending);
     if any(|kind| kind.split_brain) {
-        return if pending { Verdict::SplitBrainPending } else { Verdict::SplitBrain };
+        return if pending { HealVerdict::SplitBrainPending } else { HealVerdict::SplitBrain };
     }
     if !any(|kind| kind.needs_heal) {
-        return Verdict::NoHeal;
+        return HealVerdict::NoHeal;
     }
     if pending {
-        return if locks.heal { Verdict::PossiblyHealingPending } else { Verdict::HealPending };
+        return if locks.heal { HealVerdict::PossiblyHealingPending } else { HealVerdict::HealPending };
     }
     // A dirty mark under a held lock is an operation under way, not one that was lost.
     let dirty_max = kinds.iter().map(|kind| kind.dirty_max).max().unwrap_or(0);
     match (dirty_max > 1 || !locks.operation, locks.heal) {
-        (_, true) => Verdict::PossiblyHealing,
-        (true, false) => Verdict::Heal,
-        (false, false) => Verdict::NoHeal,
+        (_, true) => HealVerdict::PossiblyHealing,
+        (true, false) => HealVerdict::Heal,
+        (false, false) => HealVerdict::NoHeal,
     }
 }
 
@@ -91,21 +91,21 @@ mod tests {
 
     #[test]
     fn a_dirty_mark_in_use_is_no_work() {
-        assert_eq!(verdict(&[DIRTY, NOTHING], BUSY), Verdict::NoHeal);
-        assert_eq!(verdict(&[DIRTY, NOTHING], FREE), Verdict::Heal);
-        assert_eq!(verdict(&[Inspection { dirty_max: 2, ..DIRTY }], BUSY), Verdict::Heal);
+        assert_eq!(verdict(&[DIRTY, NOTHING], BUSY), HealVerdict::NoHeal);
+        assert_eq!(verdict(&[DIRTY, NOTHING], FREE), HealVerdict::Heal);
+        assert_eq!(verdict(&[Inspection { dirty_max: 2, ..DIRTY }], BUSY), HealVerdict::Heal);
     }
 
     #[test]
     fn pending_work_shows_whatever_clients_do() {
-        assert_eq!(verdict(&[PENDING], BUSY), Verdict::HealPending);
-        assert_eq!(verdict(&[PENDING], Locks { heal: true, ..FREE }), Verdict::PossiblyHealingPending);
+        assert_eq!(verdict(&[PENDING], BUSY), HealVerdict::HealPending);
+        assert_eq!(verdict(&[PENDING], Locks { heal: true, ..FREE }), HealVerdict::PossiblyHealingPending);
     }
 
     #[test]
     fn split_brain_outranks_everything() {
         let split = Inspection { split_brain: true, ..PENDING };
-        assert_eq!(verdict(&[DIRTY, split], Locks { operation: true, heal: true }), Verdict::SplitBrainPending);
-        assert_eq!(verdict(&[NOTHING], FREE), Verdict::NoHeal);
+        assert_eq!(verdict(&[DIRTY, split], Locks { operation: true, heal: true }), HealVerdict::SplitBrainPending);
+        assert_eq!(verdict(&[NOTHING], FREE), HealVerdict::NoHeal);
     }
 }

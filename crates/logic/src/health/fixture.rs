@@ -7,17 +7,17 @@ use mortar_api::status::{
 };
 use uuid::Uuid;
 
-use super::{Seen, Snapshot, look};
+use super::{SeenMember, Snapshot, look};
 use crate::pool::{
-    Brick, Command, Layout, Member, NodePart, State, Task, TaskMode, TaskState, Volume, VolumeState, apply,
+    Brick, Command, Member, NodePart, PoolConfig, Task, TaskMode, TaskState, Volume, VolumeLayout, VolumeState, apply,
 };
 
 const MINUTE_MS: u64 = 60_000;
 
 #[derive(Clone)]
 pub(super) struct Pool {
-    state: State,
-    nodes: BTreeMap<Uuid, Seen>,
+    state: PoolConfig,
+    nodes: BTreeMap<Uuid, SeenMember>,
     local: Uuid,
     has_quorum: bool,
 }
@@ -74,7 +74,7 @@ impl Pool {
             name: "imap0".to_owned(),
             id: Uuid::from_u128(99),
             state: VolumeState::Started,
-            layout: Layout::Replicate { replica: u32::try_from(count).expect("a few"), arbiter: 0 },
+            layout: VolumeLayout::Replicate { replica: u32::try_from(count).expect("a few"), arbiter: 0 },
             bricks: (1..=count).map(brick).collect(),
             options: Vec::new(),
             username: Uuid::nil(),
@@ -84,12 +84,12 @@ impl Pool {
             created_ms: 0,
             task: None,
         };
-        let state = State {
+        let state = PoolConfig {
             members: members.map(|member| (member.uuid, member)).collect(),
             volumes: BTreeMap::from([("imap0".to_owned(), volume)]),
-            ..State::default()
+            ..PoolConfig::default()
         };
-        let seen = || Seen { report: Some(report()), connected: true, clock_ahead_ms: Some(0), is_public: false };
+        let seen = || SeenMember { report: Some(report()), connected: true, clock_ahead_ms: Some(0), is_public: false };
         let nodes = (1..=count).map(|number| (Uuid::from_u128(number), seen())).collect();
         Self { state, nodes, local: Uuid::from_u128(1), has_quorum: true }
     }
@@ -106,7 +106,7 @@ impl Pool {
         self.state.volumes.get_mut("imap0").expect("is there")
     }
 
-    fn seen(&mut self, node: u128) -> &mut Seen {
+    fn seen(&mut self, node: u128) -> &mut SeenMember {
         self.nodes.get_mut(&Uuid::from_u128(node)).expect("is a member")
     }
 
@@ -130,7 +130,7 @@ impl Pool {
 
     /// Makes the node unreachable for all members.
     pub(super) fn without(mut self, node: u128, trouble: Trouble) -> Self {
-        *self.seen(node) = Seen::default();
+        *self.seen(node) = SeenMember::default();
         for seen in self.nodes.values_mut() {
             if let Some(report) = &mut seen.report {
                 report.unreached.insert(Uuid::from_u128(node), trouble.clone());
@@ -170,7 +170,7 @@ impl Pool {
 
     /// Each brick has files of its own.
     pub(super) fn distributed(mut self) -> Self {
-        self.volume().layout = Layout::Distribute;
+        self.volume().layout = VolumeLayout::Distribute;
         self
     }
 

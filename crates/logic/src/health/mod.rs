@@ -22,26 +22,26 @@ use mortar_api::status::{BrickReport, Finding, NodeReport, PoolStatus, Remedy, T
 use mortar_api::volume::BrickRef;
 use uuid::Uuid;
 
-use crate::pool::{Brick, Member, State, Volume, VolumeState};
+use crate::pool::{Brick, Member, PoolConfig, Volume, VolumeState};
 use crate::terminal_text::shell_word;
 use faults::Fault;
 
 /// Everything that one member knows of the pool at one moment.
 #[derive(Debug, Clone)]
 pub struct Snapshot<'a> {
-    pub state: &'a State,
+    pub state: &'a PoolConfig,
     /// The local member, which took the snapshot.
     pub local: Uuid,
     /// The local clock, in milliseconds since 1970.
     pub now_ms: u64,
     /// The pool has a leader that a majority follows.
     pub has_quorum: bool,
-    pub nodes: BTreeMap<Uuid, Seen>,
+    pub nodes: BTreeMap<Uuid, SeenMember>,
 }
 
 /// A member as the local node sees it.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct SeenMember {
     /// The member's report. `None`: it did not answer.
     pub report: Option<NodeReport>,
     /// The member answers heartbeats. If it sends no report nevertheless, its program is too old to know the request.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use mortar_api::status::{Brick, Client, Heal, Job, Node, Rates, Room, Volume};
-use mortar_api::volume::State;
+use mortar_api::status::{BrickSummary, Client, HealSummary, Job, Node, Rates, Room, VolumeSummary};
+use mortar_api::volume::VolumePhase;
 
 use super::{Snapshot, Standing, at};
 use crate::pool::{self, TaskMode, VolumeState};
@@ -29,16 +29,16 @@ fn by_number(name: &str) -> (&str, usize, &str) {
     (name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default(), name.len(), name)
 }
 
-pub(super) fn volumes(snapshot: &Snapshot<'_>) -> Vec<Volume> {
+pub(super) fn volumes(snapshot: &Snapshot<'_>) -> Vec<VolumeSummary> {
     snapshot.state.volumes.values().map(|volume| of_volume(snapshot, volume)).collect()
 }
 
-fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Volume {
+fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> VolumeSummary {
     let group = volume.layout.group().max(1) as usize;
     let of_brick = |(index, brick): (usize, &pool::Brick)| {
         let report = snapshot.brick_report(volume, brick);
         let standing = (volume.state == VolumeState::Started).then(|| snapshot.standing(volume, brick));
-        Brick {
+        BrickSummary {
             at: at(brick),
             node: brick.node,
             set: index / group,
@@ -49,7 +49,7 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Volume {
             rates: report.map(|report| report.rates).unwrap_or_default(),
         }
     };
-    let bricks: Vec<Brick> = volume.bricks.iter().enumerate().map(of_brick).collect();
+    let bricks: Vec<BrickSummary> = volume.bricks.iter().enumerate().map(of_brick).collect();
     let copies = volume.bricks.iter().take(group).filter(|brick| !brick.arbiter).count();
     let clients = volume.bricks.iter().filter_map(|brick| snapshot.brick_report(volume, brick));
     let mut clients: Vec<Client> = clients.flat_map(|report| report.clients.iter().cloned()).collect();
@@ -64,12 +64,12 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Volume {
         }
         is_same
     });
-    Volume {
+    VolumeSummary {
         name: volume.name.clone(),
         state: match volume.state {
-            VolumeState::Created => State::Created,
-            VolumeState::Started => State::Started,
-            VolumeState::Stopped => State::Stopped,
+            VolumeState::Created => VolumePhase::Created,
+            VolumeState::Started => VolumePhase::Started,
+            VolumeState::Stopped => VolumePhase::Stopped,
         },
         copies: u32::try_from(copies).unwrap_or(u32::MAX),
         room: room(&bricks),
@@ -83,9 +83,9 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Volume {
 
 /// The volume's space: each replica set counts with its smallest disk, and bricks on one disk share it equally. `None`
 /// if no disk of some set is known.
-fn room(bricks: &[Brick]) -> Option<Room> {
-    let sharing = |brick: &Brick, mounted: &str| {
-        let same = |other: &&Brick| {
+fn room(bricks: &[BrickSummary]) -> Option<Room> {
+    let sharing = |brick: &BrickSummary, mounted: &str| {
+        let same = |other: &&BrickSummary| {
             other.node == brick.node && other.disk.as_ref().is_some_and(|disk| disk.mounted_at == mounted)
         };
         bricks.iter().filter(same).count().max(1) as u64
@@ -109,7 +109,7 @@ fn room(bricks: &[Brick]) -> Option<Room> {
 }
 
 /// The volume's rates as clients see them: they read from one copy and write to all.
-fn rates(bricks: &[Brick]) -> Rates {
+fn rates(bricks: &[BrickSummary]) -> Rates {
     let sets: BTreeSet<usize> = bricks.iter().map(|brick| brick.set).collect();
     let most = |set: usize, of: fn(&Rates) -> f64| {
         bricks.iter().filter(|brick| brick.set == set).map(|brick| of(&brick.rates)).fold(0.0, f64::max)
@@ -122,9 +122,9 @@ fn rates(bricks: &[Brick]) -> Rates {
     }
 }
 
-fn heal(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Option<Heal> {
+fn heal(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Option<HealSummary> {
     let reports = snapshot.reports().flat_map(|(_, report)| &report.heals).filter(|heal| heal.volume == volume.name);
-    reports.map(|report| report.heal.clone()).reduce(|one, other| Heal {
+    reports.map(|report| report.heal.clone()).reduce(|one, other| HealSummary {
         pending: one.pending.max(other.pending),
         split_brain: one.split_brain.max(other.split_brain),
         entries_per_s: one.entries_per_s + other.entries_per_s,

@@ -19,7 +19,7 @@ const LATE_TICKS: u32 = 3;
 
 /// What a tick asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum LivenessVerdict {
     Alive,
     /// Send a ping; [`Liveness::pinged`] follows.
     Ping,
@@ -66,8 +66,8 @@ impl Liveness {
     }
 
     /// Checks the peer. `owes`: calls are waiting for its replies.
-    pub fn tick(&mut self, now: Duration, owes: bool) -> Verdict {
-        let Some(period) = self.period() else { return Verdict::Alive };
+    pub fn tick(&mut self, now: Duration, owes: bool) -> LivenessVerdict {
+        let Some(period) = self.period() else { return LivenessVerdict::Alive };
         let gap = now.saturating_sub(self.ticked);
         self.ticked = now;
         if gap > period * LATE_TICKS {
@@ -79,12 +79,14 @@ impl Liveness {
         } else if self.owing.is_none() {
             self.owing = Some(now);
         }
-        let Some(quiet) = self.quiet() else { return Verdict::Alive };
+        let Some(quiet) = self.quiet() else { return LivenessVerdict::Alive };
         match self.pinged {
             // A ping gets at least half of the timeout for its reply, whenever it was sent.
-            Some(sent) if quiet >= self.silence && now.saturating_sub(sent) >= self.silence / 2 => Verdict::Dead,
-            None if quiet >= self.silence / 4 => Verdict::Ping,
-            _ => Verdict::Alive,
+            Some(sent) if quiet >= self.silence && now.saturating_sub(sent) >= self.silence / 2 => {
+                LivenessVerdict::Dead
+            }
+            None if quiet >= self.silence / 4 => LivenessVerdict::Ping,
+            _ => LivenessVerdict::Alive,
         }
     }
 
@@ -117,10 +119,10 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Ticks from `from` to `to`. Returns the first verdict other than [`Verdict::Alive`], with its time.
-    fn run(liveness: &mut Liveness, from: u64, to: u64, owes: bool) -> Option<(u64, Verdict)> {
+    /// Ticks from `from` to `to`. Returns the first verdict other than [`LivenessVerdict::Alive`], with its time.
+    fn run(liveness: &mut Liveness, from: u64, to: u64, owes: bool) -> Option<(u64, LivenessVerdict)> {
         (from..=to).step_by(125).find_map(|at| match liveness.tick(ms(at), owes) {
-            Verdict::Alive => None,
+            LivenessVerdict::Alive => None,
             verdict => Some((at, verdict)),
         })
     }
@@ -128,9 +130,9 @@ mod tests {
     #[test]
     fn a_silent_peer_is_pinged_after_a_quarter_and_dead_after_the_whole() {
         let mut liveness = Liveness::new(SECOND, ms(0));
-        assert_eq!(run(&mut liveness, 0, 5000, true), Some((250, Verdict::Ping)));
+        assert_eq!(run(&mut liveness, 0, 5000, true), Some((250, LivenessVerdict::Ping)));
         liveness.pinged(ms(250));
-        assert_eq!(run(&mut liveness, 375, 5000, true), Some((1000, Verdict::Dead)));
+        assert_eq!(run(&mut liveness, 375, 5000, true), Some((1000, LivenessVerdict::Dead)));
     }
 
     #[test]
@@ -148,7 +150,7 @@ mod tests {
         let mut at = 0;
         while at < 60_000 {
             let (when, verdict) = run(&mut liveness, at, at + 1000, true).expect("a ping");
-            assert_eq!(verdict, Verdict::Ping);
+            assert_eq!(verdict, LivenessVerdict::Ping);
             liveness.pinged(ms(when));
             at = when + 375;
             assert_eq!(run(&mut liveness, when + 125, at, true), None);
@@ -163,17 +165,17 @@ mod tests {
         let mut liveness = Liveness::new(SECOND, ms(0));
         assert_eq!(run(&mut liveness, 0, 10_000, false), None);
         // The time before the call does not count.
-        assert_eq!(run(&mut liveness, 10_125, 20_000, true), Some((10_375, Verdict::Ping)));
+        assert_eq!(run(&mut liveness, 10_125, 20_000, true), Some((10_375, LivenessVerdict::Ping)));
     }
 
     #[test]
     fn time_in_which_we_did_not_run_is_not_its_silence() {
         let mut liveness = Liveness::new(SECOND, ms(0));
-        assert_eq!(run(&mut liveness, 0, 500, true), Some((250, Verdict::Ping)));
+        assert_eq!(run(&mut liveness, 0, 500, true), Some((250, LivenessVerdict::Ping)));
         liveness.pinged(ms(250));
-        assert_eq!(liveness.tick(ms(375), true), Verdict::Alive);
-        assert_eq!(liveness.tick(ms(60_000), true), Verdict::Alive);
-        assert_eq!(run(&mut liveness, 60_125, 70_000, true), Some((60_500, Verdict::Dead)));
+        assert_eq!(liveness.tick(ms(375), true), LivenessVerdict::Alive);
+        assert_eq!(liveness.tick(ms(60_000), true), LivenessVerdict::Alive);
+        assert_eq!(run(&mut liveness, 60_125, 70_000, true), Some((60_500, LivenessVerdict::Dead)));
     }
 
     #[test]
@@ -203,13 +205,13 @@ mod tests {
                 owing = first_owing;
                 let silent_for = now - last_heard.max(owing.unwrap_or(now));
                 match liveness.tick(ms(now), owes) {
-                    Verdict::Dead => prop_assert!(now - last_heard >= 1000),
-                    Verdict::Ping => liveness.pinged(ms(now)),
-                    Verdict::Alive => {}
+                    LivenessVerdict::Dead => prop_assert!(now - last_heard >= 1000),
+                    LivenessVerdict::Ping => liveness.pinged(ms(now)),
+                    LivenessVerdict::Alive => {}
                 }
                 // This test can answer a ping without sending a byte, which a real peer cannot. That restarts the wait.
                 if event != 1 && silent_for > 2500 {
-                    prop_assert_eq!(liveness.tick(ms(now), true), Verdict::Dead);
+                    prop_assert_eq!(liveness.tick(ms(now), true), LivenessVerdict::Dead);
                 }
                 if event == 1 {
                     last_heard = now;

@@ -11,7 +11,7 @@ use super::{Caller, Holder, Mode, Range};
 
 /// One lock that is held.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Held {
+pub struct BookedLock {
     pub gfid: Gfid,
     /// The open file through which it was asked for last.
     pub fd: Fd,
@@ -62,13 +62,13 @@ impl Book {
     }
 
     /// What is held through an open file.
-    pub fn through(&self, gfid: Gfid, fd: Fd) -> Vec<Held> {
+    pub fn through(&self, gfid: Gfid, fd: Fd) -> Vec<BookedLock> {
         let locks = self.inodes.get(&gfid).into_iter().flat_map(|locks| &locks.granted);
         locks.filter(|lock| lock.fd == fd).map(|lock| held(gfid, lock)).collect()
     }
 
     /// Everything that is held.
-    pub fn all(&self) -> Vec<Held> {
+    pub fn all(&self) -> Vec<BookedLock> {
         self.inodes.iter().flat_map(|(gfid, locks)| locks.granted.iter().map(|lock| held(*gfid, lock))).collect()
     }
 
@@ -85,8 +85,8 @@ impl Book {
     }
 }
 
-fn held(gfid: Gfid, lock: &PosixLock) -> Held {
-    Held { gfid, fd: lock.fd, flock: lock.to_flock() }
+fn held(gfid: Gfid, lock: &PosixLock) -> BookedLock {
+    BookedLock { gfid, fd: lock.fd, flock: lock.to_flock() }
 }
 
 fn holder(owner: &LkOwner) -> Holder {

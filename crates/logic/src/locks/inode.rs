@@ -61,12 +61,12 @@ impl Claim for EntryClaim {
 }
 
 /// A removal that waits for inodelks.
-struct Removal {
+struct WaitingRemoval {
     client: ClientId,
     ticket: Ticket,
 }
 
-impl Waiter for Removal {
+impl Waiter for WaitingRemoval {
     fn ticket(&self) -> Ticket {
         self.ticket
     }
@@ -77,12 +77,12 @@ pub(super) struct Inode {
     pub(super) inodelks: Vec<(Bytes, Queue<InodeClaim>)>,
     pub(super) entrylks: Vec<(Bytes, Queue<EntryClaim>)>,
     pub(super) posix: PosixLocks,
-    removals_waiting: VecDeque<Removal>,
+    removals_waiting: VecDeque<WaitingRemoval>,
     removals_running: usize,
 }
 
 /// What every event needs: limits, the clock, the inode's gfid, and the list that collects actions.
-pub(super) struct Scope<'a> {
+pub(super) struct EventScope<'a> {
     pub(super) config: &'a Config,
     pub(super) now: Duration,
     pub(super) gfid: Gfid,
@@ -92,7 +92,7 @@ pub(super) struct Scope<'a> {
 impl Inode {
     pub(super) fn inodelk(
         &mut self,
-        scope: &mut Scope<'_>,
+        scope: &mut EventScope<'_>,
         domain: Bytes,
         request: Waiting<InodeClaim>,
         on_conflict: OnConflict,
@@ -104,7 +104,7 @@ impl Inode {
         let refused = if barred {
             Some(request)
         } else {
-            let Scope { config, now, gfid, actions } = scope;
+            let EventScope { config, now, gfid, actions } = scope;
             let mut notice = |lock: &Granted<InodeClaim>| actions.push(inodelk_notice(*gfid, &domain, lock));
             match queue.attempt(request, config, *now, &mut notice) {
                 Attempt::Granted => None,
@@ -117,7 +117,7 @@ impl Inode {
 
     pub(super) fn inodelk_unlock(
         &mut self,
-        scope: &mut Scope<'_>,
+        scope: &mut EventScope<'_>,
         domain: &Bytes,
         holder: &Holder,
         asked: &InodeClaim,
@@ -135,7 +135,7 @@ impl Inode {
 
     pub(super) fn entrylk(
         &mut self,
-        scope: &mut Scope<'_>,
+        scope: &mut EventScope<'_>,
         domain: Bytes,
         request: Waiting<EntryClaim>,
         on_conflict: OnConflict,
@@ -143,7 +143,7 @@ impl Inode {
         let ticket = request.ticket;
         let full = self.is_full(scope.config);
         let queue = domain_mut(&mut self.entrylks, domain.clone());
-        let Scope { config, now, gfid, actions } = scope;
+        let EventScope { config, now, gfid, actions } = scope;
         let mut notice = |lock: &Granted<EntryClaim>| actions.push(entrylk_notice(*gfid, &domain, lock));
         let refused = match queue.attempt(request, config, *now, &mut notice) {
             Attempt::Granted => None,
@@ -154,7 +154,7 @@ impl Inode {
 
     pub(super) fn entrylk_unlock(
         &mut self,
-        scope: &mut Scope<'_>,
+        scope: &mut EventScope<'_>,
         domain: &Bytes,
         holder: &Holder,
         asked: &EntryClaim,
@@ -170,7 +170,7 @@ impl Inode {
     }
 
     /// Lets the removal run, unless another client holds inodelks. Then it waits, and the holders get a notice.
-    pub(super) fn removal_begin(&mut self, scope: &mut Scope<'_>, client: ClientId, ticket: Ticket) {
+    pub(super) fn removal_begin(&mut self, scope: &mut EventScope<'_>, client: ClientId, ticket: Ticket) {
         if !self.holds_up_removal_by(client) {
             self.removals_running += 1;
             scope.actions.push(Action::Grant(ticket));
@@ -179,15 +179,15 @@ impl Inode {
         if self.removals_waiting.len() >= scope.config.waiting_per_inode_max {
             scope.actions.push(Action::Deny(ticket, Errno::ENOLCK));
         } else {
-            self.removals_waiting.push_back(Removal { client, ticket });
+            self.removals_waiting.push_back(WaitingRemoval { client, ticket });
             self.hurry_holders(scope);
         }
     }
 
     /// Notifies the holders that a removal waits for. This includes locks granted during the wait, which their clients
     /// would otherwise keep.
-    fn hurry_holders(&mut self, scope: &mut Scope<'_>) {
-        let Scope { config, now, gfid, actions } = scope;
+    fn hurry_holders(&mut self, scope: &mut EventScope<'_>) {
+        let EventScope { config, now, gfid, actions } = scope;
         let removals = &self.removals_waiting;
         if removals.is_empty() {
             return;
@@ -203,13 +203,13 @@ impl Inode {
         }
     }
 
-    pub(super) fn removal_end(&mut self, scope: &mut Scope<'_>) {
+    pub(super) fn removal_end(&mut self, scope: &mut EventScope<'_>) {
         self.removals_running = self.removals_running.saturating_sub(1);
         self.regrant_inodelks(scope);
     }
 
     /// Drops everything of the client; what waited is denied with `errno`.
-    pub(super) fn forget_client(&mut self, scope: &mut Scope<'_>, client: ClientId, errno: Errno) {
+    pub(super) fn forget_client(&mut self, scope: &mut EventScope<'_>, client: ClientId, errno: Errno) {
         let mut waiters = self.take_client_locks(client);
         waiters.extend(self.posix.forget_client(client));
         waiters.extend(take_waiters(&mut self.removals_waiting, |removal| removal.client == client));
@@ -218,7 +218,7 @@ impl Inode {
     }
 
     /// Drops the client's inodelks and entrylks, and denies the waiting ones with `errno`. POSIX locks stay.
-    pub(super) fn revoke(&mut self, scope: &mut Scope<'_>, client: ClientId, errno: Errno) {
+    pub(super) fn revoke(&mut self, scope: &mut EventScope<'_>, client: ClientId, errno: Errno) {
         let waiters = self.take_client_locks(client);
         scope.actions.extend(waiters.into_iter().map(|ticket| Action::Deny(ticket, errno)));
         self.settle_all(scope);
@@ -232,7 +232,7 @@ impl Inode {
     }
 
     /// Takes one waiter out without an answer.
-    pub(super) fn cancel(&mut self, scope: &mut Scope<'_>, ticket: Ticket) {
+    pub(super) fn cancel(&mut self, scope: &mut EventScope<'_>, ticket: Ticket) {
         for (_, queue) in &mut self.inodelks {
             take_waiters(&mut queue.waiting, |waiter| waiter.ticket == ticket);
         }
@@ -245,14 +245,14 @@ impl Inode {
     }
 
     /// Wakes and grants whatever can go on.
-    pub(super) fn settle_all(&mut self, scope: &mut Scope<'_>) {
+    pub(super) fn settle_all(&mut self, scope: &mut EventScope<'_>) {
         self.wake_removals(scope);
         self.regrant_inodelks(scope);
         self.regrant_entrylks(scope);
         self.regrant_posix(scope);
     }
 
-    pub(super) fn regrant_posix(&mut self, scope: &mut Scope<'_>) {
+    pub(super) fn regrant_posix(&mut self, scope: &mut EventScope<'_>) {
         scope.actions.extend(self.posix.regrant().into_iter().map(Action::Grant));
     }
 
@@ -331,7 +331,7 @@ impl Inode {
             && self.removals_running == 0
     }
 
-    fn wake_removals(&mut self, scope: &mut Scope<'_>) {
+    fn wake_removals(&mut self, scope: &mut EventScope<'_>) {
         let inodelks = &self.inodelks;
         let woken = take_waiters(&mut self.removals_waiting, |removal| {
             !inodelk_callers(inodelks).any(|caller| holds_up(caller, removal.client))
@@ -340,7 +340,7 @@ impl Inode {
         scope.actions.extend(woken.into_iter().map(Action::Grant));
     }
 
-    fn regrant_inodelks(&mut self, scope: &mut Scope<'_>) {
+    fn regrant_inodelks(&mut self, scope: &mut EventScope<'_>) {
         if self.inodelks.iter().all(|(_, queue)| queue.waiting.is_empty()) {
             return;
         }
@@ -350,7 +350,7 @@ impl Inode {
             true => inodelk_callers(&self.inodelks).map(|caller| caller.holder.client).collect(),
             false => Vec::new(),
         };
-        let Scope { config, now, gfid, actions } = scope;
+        let EventScope { config, now, gfid, actions } = scope;
         for (domain, queue) in &mut self.inodelks {
             let is_open = !closed || is_of_distribute(domain);
             let may_try = |caller: &Caller| {
@@ -365,8 +365,8 @@ impl Inode {
         self.hurry_holders(scope);
     }
 
-    fn regrant_entrylks(&mut self, scope: &mut Scope<'_>) {
-        let Scope { config, now, gfid, actions } = scope;
+    fn regrant_entrylks(&mut self, scope: &mut EventScope<'_>) {
+        let EventScope { config, now, gfid, actions } = scope;
         for (domain, queue) in &mut self.entrylks {
             let mut notices = Vec::new();
             let mut notice = |lock: &Granted<EntryClaim>| notices.push(entrylk_notice(*gfid, domain, lock));

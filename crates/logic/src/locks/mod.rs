@@ -28,7 +28,7 @@ use bytes::Bytes;
 use mortar_types::fop::{EntrylkType, Flock};
 use mortar_types::{ClientId, Errno, Fd, Gfid, LkOwner, Pid};
 
-pub use book::{Book, Held};
+pub use book::{Book, BookedLock};
 pub use clear::{ClearCommand, ClearFilter, ClearKind, ClearType, Cleared, InvalidClearCommand};
 pub use range::Range;
 pub use table::LockTable;

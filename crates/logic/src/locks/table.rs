@@ -8,7 +8,7 @@ use mortar_types::fop::{Flock, LockType};
 use mortar_types::{ClientId, Errno, Fd, Gfid};
 
 use super::clear::{ClearCommand, ClearFilter, ClearType, Cleared};
-use super::inode::{EntryClaim, Inode, InodeClaim, Scope};
+use super::inode::{EntryClaim, EventScope, Inode, InodeClaim};
 use super::posix::{PosixLock, PosixWaiter, is_interrupted};
 use super::queue::{Claim, Queue, Waiting};
 use super::waiters::take_waiters;
@@ -63,7 +63,7 @@ impl LockTable {
         &mut self,
         client: ClientId,
         now: Duration,
-        change: impl Fn(&mut Inode, &mut Scope<'_>),
+        change: impl Fn(&mut Inode, &mut EventScope<'_>),
     ) -> Vec<Action> {
         let mut gfids: Vec<Gfid> =
             self.inodes.iter().filter(|(_, inode)| inode.mentions(client)).map(|(gfid, _)| *gfid).collect();
@@ -284,10 +284,10 @@ impl LockTable {
         gfid: Gfid,
         now: Duration,
         actions: &mut Vec<Action>,
-        event: impl FnOnce(&mut Inode, &mut Scope<'_>),
+        event: impl FnOnce(&mut Inode, &mut EventScope<'_>),
     ) {
         let inode = self.inodes.entry(gfid).or_default();
-        event(inode, &mut Scope { config: &self.config, now, gfid, actions });
+        event(inode, &mut EventScope { config: &self.config, now, gfid, actions });
         if cfg!(debug_assertions) {
             inode.assert_invariants();
         }
@@ -301,7 +301,7 @@ impl LockTable {
         &mut self,
         gfid: Gfid,
         now: Duration,
-        event: impl FnOnce(&mut Inode, &mut Scope<'_>),
+        event: impl FnOnce(&mut Inode, &mut EventScope<'_>),
     ) -> Vec<Action> {
         let mut actions = Vec::new();
         if self.inodes.contains_key(&gfid) {
@@ -335,7 +335,7 @@ fn posix_lock(request: Posixlk) -> Result<PosixLock, Errno> {
 
 fn posixlk(
     inode: &mut Inode,
-    scope: &mut Scope<'_>,
+    scope: &mut EventScope<'_>,
     kind: LockType,
     lock: PosixLock,
     on_conflict: OnConflict,
@@ -384,7 +384,7 @@ fn is_named_entrylk(claim: &EntryClaim, filter: &ClearFilter) -> bool {
 fn clear_domains<C: Claim>(
     domains: &mut [(Bytes, Queue<C>)],
     command: &ClearCommand,
-    scope: &mut Scope<'_>,
+    scope: &mut EventScope<'_>,
     is_named: fn(&C, &ClearFilter) -> bool,
 ) -> Cleared {
     let mut cleared = Cleared::default();
@@ -403,7 +403,7 @@ fn clear_domains<C: Claim>(
     cleared
 }
 
-fn clear_posix(inode: &mut Inode, command: &ClearCommand, scope: &mut Scope<'_>) -> Cleared {
+fn clear_posix(inode: &mut Inode, command: &ClearCommand, scope: &mut EventScope<'_>) -> Cleared {
     let is_named = |lock: &PosixLock| {
         let in_range = match &command.filter {
             ClearFilter::Any => true,

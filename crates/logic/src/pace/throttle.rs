@@ -4,7 +4,7 @@
 //! worked on one at a time with rests in between. Each window of probe latencies gives one p99: while it stays below 1.3
 //! times the quiet one, the rests become shorter, down to [`REST_MIN`]; otherwise they become longer. The quiet p99 is
 //! measured whenever nothing is worked on; it never counts as less than a noise below which ratios mean nothing
-//! ([`Limits`]).
+//! ([`PaceLimits`]).
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Level {
 
 /// How a kind of work behaves at the normal level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct PaceLimits {
     /// How many files are worked on concurrently while no application is active.
     alone: u32,
     /// The first and the longest rest while applications are active, as multiples of the work before the rest.
@@ -47,7 +47,7 @@ pub struct Limits {
     noise_us: u64,
 }
 
-impl Limits {
+impl PaceLimits {
     /// No user waits for a rebalance, so it may add no more than scheduling noise.
     pub const REBALANCE: Self = Self { alone: 48, rest_first: 3, rest_max: 7, noise_us: 400 };
     /// Until a heal is done, another failure may lose data. So a heal rests less, and replies may take as long as a
@@ -94,14 +94,14 @@ impl Pace {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Throttle {
     level: Level,
-    limits: Limits,
+    limits: PaceLimits,
     quiet_p99_us: Option<u64>,
     last_p99_us: u64,
     pace: Pace,
 }
 
 impl Throttle {
-    pub const fn new(level: Level, limits: Limits) -> Self {
+    pub const fn new(level: Level, limits: PaceLimits) -> Self {
         let pace = match level {
             Level::Aggressive => Pace::at_once(limits.alone),
             Level::Fixed(count) => Pace::at_once(count),
@@ -194,12 +194,12 @@ fn p99(latencies: &[u64]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const GENTLE: Pace = Limits::REBALANCE.gentle();
+    const GENTLE: Pace = PaceLimits::REBALANCE.gentle();
     const REST_FIRST: u32 = GENTLE.rest;
-    const REST_MAX: u32 = Limits::REBALANCE.rest_max;
+    const REST_MAX: u32 = PaceLimits::REBALANCE.rest_max;
 
     fn normal(quiet: u64) -> Throttle {
-        let mut throttle = Throttle::new(Level::Normal, Limits::REBALANCE);
+        let mut throttle = Throttle::new(Level::Normal, PaceLimits::REBALANCE);
         throttle.quiet_window(&[quiet; 20]);
         throttle
     }
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn beside_applications_a_heal_rests_longer_while_they_wait_for_their_disk() {
-        let mut throttle = Throttle::new(Level::Normal, Limits::HEAL);
+        let mut throttle = Throttle::new(Level::Normal, PaceLimits::HEAL);
         throttle.quiet_window(&[10_000; 20]);
         let mut paces = |answer_us: u64, windows: usize| -> Vec<(u32, u32)> {
             let paces = (0..windows).map(|_| throttle.busy_window(&[answer_us; 20]));
@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(throttle.overlap(), OVERLAP_MAX, "but not for ever");
         throttle.company(true);
         assert_eq!(throttle.overlap(), OVERLAP_ALONE);
-        let mut aggressive = Throttle::new(Level::Aggressive, Limits::REBALANCE);
+        let mut aggressive = Throttle::new(Level::Aggressive, PaceLimits::REBALANCE);
         assert_eq!(aggressive.overlap(), OVERLAP_MIN, "somebody may be there");
         aggressive.busy_window(&[8000; 20]);
         assert_eq!(aggressive.overlap(), Duration::from_millis(32));
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_lazy_one_waits_for_quiet() {
-        let mut throttle = Throttle::new(Level::Lazy, Limits::REBALANCE);
+        let mut throttle = Throttle::new(Level::Lazy, PaceLimits::REBALANCE);
         throttle.quiet_window(&[1000; 10]);
         assert_eq!(throttle.busy_window(&[2000; 10]), Pace::at_once(0));
         assert_eq!(throttle.company(true), Pace::at_once(0));
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn an_aggressive_one_never_yields() {
-        let mut throttle = Throttle::new(Level::Aggressive, Limits::REBALANCE);
+        let mut throttle = Throttle::new(Level::Aggressive, PaceLimits::REBALANCE);
         throttle.quiet_window(&[100; 10]);
         assert!(throttle.busy_window(&[1_000_000; 10]).parallel >= 16);
         assert!(throttle.company(false).parallel >= 16);

@@ -71,7 +71,7 @@ pub struct Other {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AgeVerdict {
     /// The brick was not set back, as far as the others know.
     Current,
     /// The brick was set back. The bricks in `good` have all changes.
@@ -81,12 +81,12 @@ pub enum Verdict {
 }
 
 /// Compares a brick with those that answer.
-pub fn judge(own: &Record, others: &[Other]) -> Verdict {
+pub fn judge(own: &Record, others: &[Other]) -> AgeVerdict {
     if !is_set_back(own, own, others) {
-        return Verdict::Current;
+        return AgeVerdict::Current;
     }
     let good = good_ones(own, others);
-    if good.is_empty() { Verdict::NoneIsBetter } else { Verdict::SetBack { good } }
+    if good.is_empty() { AgeVerdict::NoneIsBetter } else { AgeVerdict::SetBack { good } }
 }
 
 /// The other bricks that are completely healed and not known to be set back.
@@ -120,9 +120,9 @@ mod tests {
     }
 
     /// One brick's node compares and raises the age, and sends it to the bricks that answer.
-    fn meet(bricks: &mut [Record], one: usize, there: impl Fn(usize) -> bool) -> Verdict {
+    fn meet(bricks: &mut [Record], one: usize, there: impl Fn(usize) -> bool) -> AgeVerdict {
         let verdict = look(bricks, one, &there);
-        if verdict == Verdict::Current && (0..bricks.len()).any(|other| other != one && there(other)) {
+        if verdict == AgeVerdict::Current && (0..bricks.len()).any(|other| other != one && there(other)) {
             bricks[one].age += 1;
             let (name, age) = (bricks[one].brick.clone(), bricks[one].age);
             for other in (0..bricks.len()).filter(|other| *other != one && there(*other)) {
@@ -132,7 +132,7 @@ mod tests {
         verdict
     }
 
-    fn look(bricks: &[Record], one: usize, there: impl Fn(usize) -> bool) -> Verdict {
+    fn look(bricks: &[Record], one: usize, there: impl Fn(usize) -> bool) -> AgeVerdict {
         let others = bricks.iter().enumerate().filter(|(at, _)| *at != one && there(*at));
         let others = others.map(|(_, record)| Other { record: record.clone(), is_whole: true });
         judge(&bricks[one], &others.collect::<Vec<_>>())
@@ -156,8 +156,8 @@ mod tests {
         meet(&mut bricks, 1, |_| true);
         bricks[1] = copy;
         let good = vec![NAMES[0].to_owned(), NAMES[2].to_owned()];
-        assert_eq!(look(&bricks, 1, |_| true), Verdict::SetBack { good });
-        assert_eq!(look(&bricks, 0, |_| true), Verdict::Current, "what the old copy remembers harms nobody");
+        assert_eq!(look(&bricks, 1, |_| true), AgeVerdict::SetBack { good });
+        assert_eq!(look(&bricks, 0, |_| true), AgeVerdict::Current, "what the old copy remembers harms nobody");
     }
 
     #[test]
@@ -168,9 +168,9 @@ mod tests {
         meet(&mut bricks, 1, |_| true);
         bricks[1] = copy;
         for _ in 0..10 {
-            assert_eq!(meet(&mut bricks, 1, |other| other == 1), Verdict::Current);
+            assert_eq!(meet(&mut bricks, 1, |other| other == 1), AgeVerdict::Current);
         }
-        assert_eq!(meet(&mut bricks, 1, |_| true), Verdict::SetBack { good: vec![NAMES[0].to_owned()] });
+        assert_eq!(meet(&mut bricks, 1, |_| true), AgeVerdict::SetBack { good: vec![NAMES[0].to_owned()] });
     }
 
     #[test]
@@ -183,7 +183,7 @@ mod tests {
         let mut bricks = copies;
         assert_eq!(
             (meet(&mut bricks, 0, |_| true), meet(&mut bricks, 1, |_| true)),
-            (Verdict::Current, Verdict::Current)
+            (AgeVerdict::Current, AgeVerdict::Current)
         );
     }
 
@@ -193,12 +193,12 @@ mod tests {
         let copies = bricks.clone();
         meet(&mut bricks, 1, |_| true);
         let filling = Other { record: bricks[0].clone(), is_whole: false };
-        assert_eq!(judge(&copies[1], std::slice::from_ref(&filling)), Verdict::NoneIsBetter);
+        assert_eq!(judge(&copies[1], std::slice::from_ref(&filling)), AgeVerdict::NoneIsBetter);
         // Each of two has forgotten something that the other one has seen.
         let (mut one, mut other) = (copies[0].clone(), copies[1].clone());
         one.hear(NAMES[1], 5);
         other.hear(NAMES[0], 5);
-        assert_eq!(judge(&one, &[Other { record: other, is_whole: true }]), Verdict::NoneIsBetter);
+        assert_eq!(judge(&one, &[Other { record: other, is_whole: true }]), AgeVerdict::NoneIsBetter);
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
         fn absence_is_not_forgetting(steps in proptest::collection::vec((0..3_usize, 0..8_u8), 0..60)) {
             let mut bricks = set(3);
             for (one, up) in steps {
-                prop_assert_eq!(meet(&mut bricks, one, |other| up & (1 << other) != 0), Verdict::Current);
+                prop_assert_eq!(meet(&mut bricks, one, |other| up & (1 << other) != 0), AgeVerdict::Current);
             }
         }
 
@@ -231,8 +231,8 @@ mod tests {
             }
             let has_forgotten = copy.age < bricks[0].remembers(NAMES[1]).max(bricks[2].remembers(NAMES[1]));
             bricks[1] = copy;
-            prop_assert_eq!(look(&bricks, 1, |_| true) != Verdict::Current, has_forgotten);
-            prop_assert_eq!(look(&bricks, 0, |_| true), Verdict::Current);
+            prop_assert_eq!(look(&bricks, 1, |_| true) != AgeVerdict::Current, has_forgotten);
+            prop_assert_eq!(look(&bricks, 0, |_| true), AgeVerdict::Current);
         }
     }
 }

@@ -5,14 +5,14 @@ use uuid::Uuid;
 use super::command::{Applied, Command};
 use super::options::{self, Scope};
 use super::refusal::Refusal;
-use super::v1::{Member, NewVolume, State, Volume, VolumeState, put};
+use super::v1::{Member, NewVolume, PoolConfig, Volume, VolumeState, put};
 use super::{change, create, fence, validate, version};
 
 /// Applies a command; a refused one changes nothing.
 ///
 /// # Errors
-/// [`Refusal`] with the reason in GlusterFS's words.
-pub fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
+/// [`ChangeRefusal`] with the reason in GlusterFS's words.
+pub fn apply(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusal> {
     let before = cfg!(debug_assertions).then(|| state.clone());
     let outcome = carry_out(state, command);
     debug_assert!(outcome.is_ok() || before.as_ref() == Some(&*state), "a refused command leaves the state as it was");
@@ -23,7 +23,7 @@ pub fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
     Ok(applied)
 }
 
-fn carry_out(state: &mut State, command: Command) -> Result<Applied, Refusal> {
+fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusal> {
     match command {
         Command::Form { pool_id, member, born } => form(state, pool_id, member, born),
         Command::RaiseVersion { to } => raise_version(state, to),
@@ -72,7 +72,7 @@ fn carry_out(state: &mut State, command: Command) -> Result<Applied, Refusal> {
 ///
 /// # Errors
 /// As [`apply`].
-pub fn check(state: &State, command: &Command) -> Result<Applied, Refusal> {
+pub fn check(state: &PoolConfig, command: &Command) -> Result<Applied, Refusal> {
     apply(&mut state.clone(), command.clone())
 }
 
@@ -84,7 +84,7 @@ fn changed_volume(volume: &Volume) -> Applied {
     Applied { volume: Some((volume.name.clone(), volume.id)), changed: true, warnings: Vec::new() }
 }
 
-fn form(state: &mut State, pool_id: Uuid, member: Member, born: u32) -> Result<Applied, Refusal> {
+fn form(state: &mut PoolConfig, pool_id: Uuid, member: Member, born: u32) -> Result<Applied, Refusal> {
     if !state.pool_id.is_nil() {
         return Err(Refusal::AlreadyFormed);
     }
@@ -94,7 +94,7 @@ fn form(state: &mut State, pool_id: Uuid, member: Member, born: u32) -> Result<A
     Ok(changed())
 }
 
-fn raise_version(state: &mut State, to: u32) -> Result<Applied, Refusal> {
+fn raise_version(state: &mut PoolConfig, to: u32) -> Result<Applied, Refusal> {
     if to > version::NEWEST {
         return Err(Refusal::UnknownVersion(to));
     }
@@ -105,14 +105,14 @@ fn raise_version(state: &mut State, to: u32) -> Result<Applied, Refusal> {
     Ok(Applied { changed: is_newer, ..Applied::default() })
 }
 
-fn add_member(state: &mut State, member: Member) -> Applied {
+fn add_member(state: &mut PoolConfig, member: Member) -> Applied {
     state.removed.remove(&member.uuid);
     let same = state.members.get(&member.uuid) == Some(&member);
     state.members.insert(member.uuid, member);
     Applied { changed: !same, ..Applied::default() }
 }
 
-fn remove_member(state: &mut State, uuid: Uuid) -> Result<Applied, Refusal> {
+fn remove_member(state: &mut PoolConfig, uuid: Uuid) -> Result<Applied, Refusal> {
     let member = state.members.get(&uuid).ok_or_else(|| Refusal::NotAMember(uuid.to_string()))?;
     if state.members.len() == 1 {
         return Err(Refusal::LastMember(member.hostname.clone()));
@@ -125,7 +125,7 @@ fn remove_member(state: &mut State, uuid: Uuid) -> Result<Applied, Refusal> {
     Ok(changed())
 }
 
-fn name_member(state: &mut State, uuid: Uuid, name: String) -> Result<Applied, Refusal> {
+fn name_member(state: &mut PoolConfig, uuid: Uuid, name: String) -> Result<Applied, Refusal> {
     let member = state.members.get_mut(&uuid).ok_or_else(|| Refusal::NotAMember(name.clone()))?;
     if member.is_named(&name) {
         return Ok(Applied::default());
@@ -134,7 +134,7 @@ fn name_member(state: &mut State, uuid: Uuid, name: String) -> Result<Applied, R
     Ok(changed())
 }
 
-fn update_member(state: &mut State, member: Member) -> Result<Applied, Refusal> {
+fn update_member(state: &mut PoolConfig, member: Member) -> Result<Applied, Refusal> {
     match state.members.get_mut(&member.uuid) {
         None => Err(Refusal::NotAMember(member.hostname)),
         Some(known) if *known == member => Ok(Applied::default()),
@@ -145,7 +145,7 @@ fn update_member(state: &mut State, member: Member) -> Result<Applied, Refusal> 
     }
 }
 
-fn create_volume(state: &mut State, new: &NewVolume) -> Result<Applied, Refusal> {
+fn create_volume(state: &mut PoolConfig, new: &NewVolume) -> Result<Applied, Refusal> {
     let volume = create::volume(state, new)?;
     debug_assert!(!state.volumes.contains_key(&volume.name), "a new volume never takes the place of an existing one");
     let applied = changed_volume(&volume);
@@ -154,7 +154,7 @@ fn create_volume(state: &mut State, new: &NewVolume) -> Result<Applied, Refusal>
 }
 
 /// Puts a changed volume in the place of the old one.
-fn enter(state: &mut State, volume: Volume) -> Applied {
+fn enter(state: &mut PoolConfig, volume: Volume) -> Applied {
     let old = state.volumes.get(&volume.name);
     debug_assert!(old.is_none_or(|old| old.id == volume.id), "a changed volume keeps its id, which its bricks carry");
     debug_assert!(
@@ -166,15 +166,15 @@ fn enter(state: &mut State, volume: Volume) -> Applied {
     applied
 }
 
-fn enter_if_changed(state: &mut State, volume: Option<Volume>) -> Applied {
+fn enter_if_changed(state: &mut PoolConfig, volume: Option<Volume>) -> Applied {
     volume.map_or_else(Applied::default, |volume| enter(state, volume))
 }
 
-fn volume_mut<'a>(state: &'a mut State, name: &str) -> Result<&'a mut Volume, Refusal> {
+fn volume_mut<'a>(state: &'a mut PoolConfig, name: &str) -> Result<&'a mut Volume, Refusal> {
     state.volumes.get_mut(name).ok_or_else(|| Refusal::NoSuchVolume(name.to_owned()))
 }
 
-fn start_volume(state: &mut State, name: &str, force: bool) -> Result<Applied, Refusal> {
+fn start_volume(state: &mut PoolConfig, name: &str, force: bool) -> Result<Applied, Refusal> {
     let volume = volume_mut(state, name)?;
     if volume.state == VolumeState::Started {
         if !force {
@@ -187,7 +187,7 @@ fn start_volume(state: &mut State, name: &str, force: bool) -> Result<Applied, R
     Ok(changed_volume(volume))
 }
 
-fn stop_volume(state: &mut State, name: &str, force: bool) -> Result<Applied, Refusal> {
+fn stop_volume(state: &mut PoolConfig, name: &str, force: bool) -> Result<Applied, Refusal> {
     let volume = volume_mut(state, name)?;
     if volume.state != VolumeState::Started {
         if !force {
@@ -196,14 +196,14 @@ fn stop_volume(state: &mut State, name: &str, force: bool) -> Result<Applied, Re
         return Ok(Applied { changed: false, ..changed_volume(volume) });
     }
     if volume.task_in_progress().is_some() && !force {
-        return Err(change::Refusal::RebalanceSession(name.to_owned()).into());
+        return Err(change::ChangeRefusal::RebalanceSession(name.to_owned()).into());
     }
     volume.state = VolumeState::Stopped;
     volume.version += 1;
     Ok(changed_volume(volume))
 }
 
-fn delete_volume(state: &mut State, name: &str) -> Result<Applied, Refusal> {
+fn delete_volume(state: &mut PoolConfig, name: &str) -> Result<Applied, Refusal> {
     let volume = volume_mut(state, name)?;
     if volume.state == VolumeState::Started {
         return Err(Refusal::DeleteStarted(name.to_owned()));
@@ -215,7 +215,7 @@ fn delete_volume(state: &mut State, name: &str) -> Result<Applied, Refusal> {
     Ok(applied)
 }
 
-fn set_options(state: &mut State, name: &str, wanted: &[(String, String)]) -> Result<Applied, Refusal> {
+fn set_options(state: &mut PoolConfig, name: &str, wanted: &[(String, String)]) -> Result<Applied, Refusal> {
     if wanted.is_empty() {
         return Err(Refusal::NoOptions);
     }
@@ -273,7 +273,7 @@ fn rehashes(volume: &Volume, options: &[(String, String)]) -> bool {
         && options.iter().any(changes)
 }
 
-fn set_heal_option(state: &mut State, name: &str, key: &str, value: String) -> Result<Applied, Refusal> {
+fn set_heal_option(state: &mut PoolConfig, name: &str, key: &str, value: String) -> Result<Applied, Refusal> {
     let volume = volume_mut(state, name)?;
     validate::value_of(volume, key, &value)?;
     volume.put(key, &value);
@@ -281,7 +281,7 @@ fn set_heal_option(state: &mut State, name: &str, key: &str, value: String) -> R
     Ok(changed_volume(volume))
 }
 
-fn reset_options(state: &mut State, name: &str, key: Option<&str>, force: bool) -> Result<Applied, Refusal> {
+fn reset_options(state: &mut PoolConfig, name: &str, key: Option<&str>, force: bool) -> Result<Applied, Refusal> {
     let key = key.filter(|key| *key != "all");
     let known = key.map(|key| validate::key_to_reset(key, if name == "all" { Scope::Pool } else { Scope::Volume }));
     if name == "all" {
@@ -332,7 +332,7 @@ fn reset_options(state: &mut State, name: &str, key: Option<&str>, force: bool) 
     Ok(applied)
 }
 
-fn recover(state: &mut State, survivor: Uuid, pool_id: Uuid, kept: State) -> Result<Applied, Refusal> {
+fn recover(state: &mut PoolConfig, survivor: Uuid, pool_id: Uuid, kept: PoolConfig) -> Result<Applied, Refusal> {
     if !kept.members.contains_key(&survivor) {
         return Err(Refusal::NotAMember(survivor.to_string()));
     }

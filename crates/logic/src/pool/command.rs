@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::change::{AddBricks, Removal, ReplaceBrick, Report, Reset, StartRemoval, StartTask, Steer};
-use super::v1::{Member, NewBrick, NewVolume, State};
+use super::change::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
+use super::v1::{Member, NewBrick, NewVolume, PoolConfig};
 
 /// An entry of the pool's log. Part of the stored format: variants and fields are only ever added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ pub enum Command {
         volume: String,
         what: Steer,
     },
-    ReportTask(Report),
+    ReportTask(TaskReport),
     /// A client works without this brick from now on (`cluster.quorum-type witness`).
     Fence {
         volume: String,
@@ -102,7 +102,7 @@ pub enum Command {
     Recover {
         survivor: Uuid,
         pool_id: Uuid,
-        state: Box<State>,
+        state: Box<PoolConfig>,
     },
 }
 

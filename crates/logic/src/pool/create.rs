@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mortar_types::ChildSet;
 
 use super::refusal::Refusal;
-use super::v1::{Brick, Layout, NewBrick, NewVolume, State, Volume, VolumeState};
+use super::v1::{Brick, NewBrick, NewVolume, PoolConfig, Volume, VolumeLayout, VolumeState};
 
 /// GlusterFS's limit (`GD_VOLUME_NAME_MAX` less the NUL).
 const NAME_BYTES_MAX: usize = 255;
@@ -16,7 +16,7 @@ pub(super) const fn defaults_after_reset() -> &'static [(&'static str, &'static 
 }
 
 /// Checks in GlusterFS's order, so that of several faults the same one is named.
-pub(super) fn volume(state: &State, new: &NewVolume) -> Result<Volume, Refusal> {
+pub(super) fn volume(state: &PoolConfig, new: &NewVolume) -> Result<Volume, Refusal> {
     name_is_fit(&new.name)?;
     if state.volumes.contains_key(&new.name) {
         return Err(Refusal::VolumeExists(new.name.clone()));
@@ -65,21 +65,21 @@ fn name_is_fit(name: &str) -> Result<(), Refusal> {
 }
 
 /// Checks that a replica set fits into a [`ChildSet`], which is one 64-bit word.
-pub(super) fn set_fits(layout: Layout) -> Result<(), Refusal> {
+pub(super) fn set_fits(layout: VolumeLayout) -> Result<(), Refusal> {
     match layout {
-        Layout::Replicate { replica, .. } if replica as usize > ChildSet::COUNT_MAX => {
+        VolumeLayout::Replicate { replica, .. } if replica as usize > ChildSet::COUNT_MAX => {
             Err(Refusal::LargeReplicaSet { replica })
         }
         _ => Ok(()),
     }
 }
 
-fn count_fits(layout: Layout, bricks: usize) -> Result<(), Refusal> {
+fn count_fits(layout: VolumeLayout, bricks: usize) -> Result<(), Refusal> {
     set_fits(layout)?;
     let possible = match layout {
-        Layout::Distribute => true,
-        Layout::Replicate { replica, arbiter } => replica >= 2 && arbiter <= 1 && (arbiter == 0 || replica >= 3),
-        Layout::Disperse { data, redundancy } => redundancy >= 1 && redundancy < data,
+        VolumeLayout::Distribute => true,
+        VolumeLayout::Replicate { replica, arbiter } => replica >= 2 && arbiter <= 1 && (arbiter == 0 || replica >= 3),
+        VolumeLayout::Disperse { data, redundancy } => redundancy >= 1 && redundancy < data,
     };
     let group = layout.group() as usize;
     if !possible || bricks == 0 || !bricks.is_multiple_of(group) {
@@ -89,18 +89,24 @@ fn count_fits(layout: Layout, bricks: usize) -> Result<(), Refusal> {
 }
 
 /// Whether the brick at this place in the volume holds no data.
-pub(super) const fn is_arbiter(layout: Layout, index: usize) -> bool {
+pub(super) const fn is_arbiter(layout: VolumeLayout, index: usize) -> bool {
     match layout {
-        Layout::Replicate { replica, arbiter } => {
+        VolumeLayout::Replicate { replica, arbiter } => {
             let group = replica as usize;
             index % group >= group - arbiter as usize
         }
-        Layout::Distribute | Layout::Disperse { .. } => false,
+        VolumeLayout::Distribute | VolumeLayout::Disperse { .. } => false,
     }
 }
 
 /// The brick number `id` of a volume, on the member that its host names.
-pub(super) fn place(state: &State, volume: &str, id: u32, brick: &NewBrick, arbiter: bool) -> Result<Brick, Refusal> {
+pub(super) fn place(
+    state: &PoolConfig,
+    volume: &str,
+    id: u32,
+    brick: &NewBrick,
+    arbiter: bool,
+) -> Result<Brick, Refusal> {
     let node = brick
         .node
         .filter(|node| state.members.contains_key(node))
@@ -116,11 +122,11 @@ pub(super) fn place(state: &State, volume: &str, id: u32, brick: &NewBrick, arbi
     })
 }
 
-pub(super) fn groups_are_spread(layout: Layout, bricks: &[Brick]) -> Result<(), Refusal> {
+pub(super) fn groups_are_spread(layout: VolumeLayout, bricks: &[Brick]) -> Result<(), Refusal> {
     let kind = match layout {
-        Layout::Distribute => return Ok(()),
-        Layout::Replicate { .. } => "replicate",
-        Layout::Disperse { .. } => "disperse",
+        VolumeLayout::Distribute => return Ok(()),
+        VolumeLayout::Replicate { .. } => "replicate",
+        VolumeLayout::Disperse { .. } => "disperse",
     };
     for group in bricks.chunks(layout.group().max(1) as usize) {
         let nodes: BTreeSet<_> = group.iter().map(|brick| brick.node).collect();
@@ -131,7 +137,7 @@ pub(super) fn groups_are_spread(layout: Layout, bricks: &[Brick]) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn no_brick_overlaps(state: &State, bricks: &[Brick]) -> Result<(), Refusal> {
+pub(super) fn no_brick_overlaps(state: &PoolConfig, bricks: &[Brick]) -> Result<(), Refusal> {
     for (index, brick) in bricks.iter().enumerate() {
         let existing = state.volumes.values().flat_map(|volume| &volume.bricks);
         let clash = existing
@@ -158,8 +164,8 @@ fn contains_or_contained(left: &str, right: &str) -> bool {
 }
 
 /// What a new volume is set to without being asked, oldest first (`glusterd_op_create_volume`).
-fn first_options(layout: Layout) -> Vec<(String, String)> {
-    let replicate = matches!(layout, Layout::Replicate { .. });
+fn first_options(layout: VolumeLayout) -> Vec<(String, String)> {
+    let replicate = matches!(layout, VolumeLayout::Replicate { .. });
     let before: &[(&str, &str)] = if replicate { &[("performance.client-io-threads", "off")] } else { &[] };
     let after: &[(&str, &str)] = if replicate { &[("cluster.granular-entry-heal", "on")] } else { &[] };
     before

@@ -8,7 +8,7 @@
 use super::command::Applied;
 use super::refusal::Refusal;
 pub use super::v1::Fence;
-use super::v1::{State, Volume};
+use super::v1::{PoolConfig, Volume};
 
 /// `cluster.quorum-type`, and its value that asks for fences.
 pub const OPTION: &str = "cluster.quorum-type";
@@ -27,7 +27,7 @@ pub fn may_split(volume: &Volume) -> bool {
     volume.is_replicate() && volume.layout.group() == 2 && !has_quorum
 }
 
-pub(super) fn fence(state: &mut State, volume: &str, brick: &str) -> Result<Applied, Refusal> {
+pub(super) fn fence(state: &mut PoolConfig, volume: &str, brick: &str) -> Result<Applied, Refusal> {
     let pair = pair_of(state, volume, brick)?;
     let before = state.fences.get(&pair.key);
     match before {
@@ -51,7 +51,13 @@ pub(super) fn fence(state: &mut State, volume: &str, brick: &str) -> Result<Appl
 }
 
 /// One step of lifting a fence. `done`: the second step, refused if a client has fenced the brick since the first.
-pub(super) fn lift(state: &mut State, volume: &str, brick: &str, number: u64, done: bool) -> Result<Applied, Refusal> {
+pub(super) fn lift(
+    state: &mut PoolConfig,
+    volume: &str,
+    brick: &str,
+    number: u64,
+    done: bool,
+) -> Result<Applied, Refusal> {
     let pair = pair_of(state, volume, brick)?;
     let Some(fence) = state.fences.get_mut(&pair.key).filter(|fence| fence.brick == brick) else {
         return Ok(Applied::default());
@@ -71,14 +77,14 @@ pub(super) fn lift(state: &mut State, volume: &str, brick: &str, number: u64, do
 }
 
 /// Drops all fences of the volume, when it loses its witness or is deleted.
-pub(super) fn forget(state: &mut State, volume: &Volume) {
+pub(super) fn forget(state: &mut PoolConfig, volume: &Volume) {
     let prefix = format!("{}/", volume.id);
     state.fences.retain(|key, _| !key.starts_with(&prefix));
 }
 
 /// Fences are stored by the position of their pair. After bricks were removed or options were reset, this moves each fence to the
 /// position that its brick has now, and drops the fences of bricks that are gone and of a volume without a witness.
-pub(super) fn follow_bricks(state: &mut State, name: &str) {
+pub(super) fn follow_bricks(state: &mut PoolConfig, name: &str) {
     let Some(volume) = state.volumes.get(name).cloned() else { return };
     let prefix = format!("{}/", volume.id);
     let fences: Vec<Fence> =
@@ -98,7 +104,7 @@ struct Pair {
     other: String,
 }
 
-fn pair_of(state: &State, name: &str, brick: &str) -> Result<Pair, Refusal> {
+fn pair_of(state: &PoolConfig, name: &str, brick: &str) -> Result<Pair, Refusal> {
     let volume = state.volumes.get(name).ok_or_else(|| Refusal::NoSuchVolume(name.to_owned()))?;
     let unknown = || Refusal::OtherCommand(format!("{brick} is no brick that volume {name} can be worked without"));
     if !is_used(volume) {
@@ -110,7 +116,7 @@ fn pair_of(state: &State, name: &str, brick: &str) -> Result<Pair, Refusal> {
 }
 
 /// The fenced bricks of a volume.
-pub fn fenced<'a>(state: &'a State, volume: &Volume) -> impl Iterator<Item = &'a str> {
+pub fn fenced<'a>(state: &'a PoolConfig, volume: &Volume) -> impl Iterator<Item = &'a str> {
     let prefix = format!("{}/", volume.id);
     state.fences.iter().filter(move |(key, _)| key.starts_with(&prefix)).map(|(_, fence)| fence.brick.as_str())
 }
@@ -125,7 +131,7 @@ pub enum Needed {
 
 /// The needed bricks of each pair of the volume: both, or the one that is not fenced. A fence that is being lifted no
 /// longer counts.
-pub fn needed(state: &State, volume: &Volume) -> Vec<Needed> {
+pub fn needed(state: &PoolConfig, volume: &Volume) -> Vec<Needed> {
     let pairs = volume.bricks.chunks(2).enumerate();
     let fenced = pairs.map(|(number, pair)| {
         let fence = state.fences.get(&format!("{}/{number}", volume.id)).filter(|fence| fence.lifting.is_none())?;
@@ -135,7 +141,7 @@ pub fn needed(state: &State, volume: &Volume) -> Vec<Needed> {
 }
 
 /// The fenced bricks of a volume whose fence is not being lifted.
-pub fn fenced_for_good<'a>(state: &'a State, volume: &Volume) -> impl Iterator<Item = &'a str> {
+pub fn fenced_for_good<'a>(state: &'a PoolConfig, volume: &Volume) -> impl Iterator<Item = &'a str> {
     let prefix = format!("{}/", volume.id);
     let fences = state.fences.iter().filter(move |(key, fence)| key.starts_with(&prefix) && fence.lifting.is_none());
     fences.map(|(_, fence)| fence.brick.as_str())
@@ -146,11 +152,11 @@ mod tests {
     use uuid::Uuid;
 
     use super::super::change::Removal;
-    use super::super::{Command, Layout, Member, NewBrick, NewVolume, apply};
+    use super::super::{Command, Member, NewBrick, NewVolume, VolumeLayout, apply};
     use super::*;
 
-    fn pool(members: u128) -> State {
-        let mut state = State::default();
+    fn pool(members: u128) -> PoolConfig {
+        let mut state = PoolConfig::default();
         let mut bricks = Vec::new();
         for number in 1..=members {
             let (uuid, hostname) = (Uuid::from_u128(number), format!("gfs{number}"));
@@ -160,17 +166,17 @@ mod tests {
             let member = Member { uuid, hostname, other_names: Vec::new(), peer_port: 1, port: 2 };
             apply(&mut state, Command::AddMember { member }).expect("adds");
         }
-        let volume = NewVolume::for_test(Layout::Replicate { replica: 2, arbiter: 0 }, bricks);
+        let volume = NewVolume::for_test(VolumeLayout::Replicate { replica: 2, arbiter: 0 }, bricks);
         apply(&mut state, Command::CreateVolume(volume)).expect("creates");
         state
     }
 
-    fn set(state: &mut State, value: &str) -> Result<Applied, Refusal> {
+    fn set(state: &mut PoolConfig, value: &str) -> Result<Applied, Refusal> {
         let options = vec![(OPTION.to_owned(), value.to_owned())];
         apply(state, Command::SetOptions { volume: "v".to_owned(), options })
     }
 
-    fn fenced_now(state: &State) -> Vec<&str> {
+    fn fenced_now(state: &PoolConfig) -> Vec<&str> {
         fenced(state, &state.volumes["v"]).collect()
     }
 
@@ -207,7 +213,7 @@ mod tests {
     fn who_cannot_ask_needs_the_brick_that_is_not_fenced() {
         let mut state = pool(3);
         set(&mut state, WITNESS).expect("three members");
-        let now = |state: &State| needed(state, &state.volumes["v"]);
+        let now = |state: &PoolConfig| needed(state, &state.volumes["v"]);
         assert_eq!(now(&state), [Needed::Both]);
         fence(&mut state, "v", "v-client-0").expect("none is");
         assert_eq!(now(&state), [Needed::Second]);
@@ -228,7 +234,7 @@ mod tests {
             path: path.to_owned(),
         };
         let bricks = vec![brick(1, "/a"), brick(2, "/a"), brick(1, "/b"), brick(2, "/b")];
-        let volume = NewVolume::for_test(Layout::Replicate { replica: 2, arbiter: 0 }, bricks.clone());
+        let volume = NewVolume::for_test(VolumeLayout::Replicate { replica: 2, arbiter: 0 }, bricks.clone());
         apply(&mut state, Command::CreateVolume(volume)).expect("creates");
         set(&mut state, WITNESS).expect("three members");
         fence(&mut state, "v", "v-client-0").expect("none is");

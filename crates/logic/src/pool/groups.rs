@@ -121,10 +121,10 @@ mod tests {
     use uuid::Uuid;
 
     use super::{BadFile, built_in, names, parse, read, spare_quorum};
-    use crate::pool::{Command, Layout, Member, NewBrick, NewVolume, State, apply, check};
+    use crate::pool::{Command, Member, NewBrick, NewVolume, PoolConfig, VolumeLayout, apply, check};
 
-    fn volume(layout: Layout) -> State {
-        let mut state = State::default();
+    fn volume(layout: VolumeLayout) -> PoolConfig {
+        let mut state = PoolConfig::default();
         let mut bricks = Vec::new();
         for number in 1..=2 {
             let uuid = Uuid::from_u128(number);
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn every_set_can_be_set() {
-        let state = volume(Layout::Replicate { replica: 2, arbiter: 0 });
+        let state = volume(VolumeLayout::Replicate { replica: 2, arbiter: 0 });
         for name in names() {
             let options = parse(built_in(name).expect("is there")).expect("parses");
             assert!(!options.is_empty());
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn no_set_weakens_what_keeps_two_replicas_apart() {
         let is_left_out = |now: &str, line: &str| {
-            let mut pair = volume(Layout::Replicate { replica: 2, arbiter: 0 }).volumes["v"].clone();
+            let mut pair = volume(VolumeLayout::Replicate { replica: 2, arbiter: 0 }).volumes["v"].clone();
             pair.options.push(("cluster.quorum-type".to_owned(), now.to_owned()));
             let mut options = parse(line).expect("parses");
             let why = spare_quorum(&pair, &mut options);

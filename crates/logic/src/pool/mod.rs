@@ -1,6 +1,6 @@
 //! The pool's configuration as a pure state machine.
 //!
-//! [`State`] is what the members agree on, [`Command`] is an entry of their log, [`apply`] is the only way to change one
+//! [`PoolConfig`] is what the members agree on, [`Command`] is an entry of their log, [`apply`] is the only way to change one
 //! by the other. It is deterministic: ids, passwords and times come with the command, so that every member that applies
 //! the same log holds the same state. A command that is refused leaves the state as it was.
 //!
@@ -34,10 +34,10 @@ pub mod version;
 
 pub use apply::{apply, check};
 pub use command::{Applied, Command};
-pub use refusal::{Kind, Refusal};
+pub use refusal::{Refusal, RefusalKind};
 pub use v1::{
-    Brick, Exchange, Layout, Member, NewBrick, NewVolume, NodePart, State, Task, TaskMode, TaskState, Volume,
-    VolumeState,
+    Brick, Exchange, Member, NewBrick, NewVolume, NodePart, PoolConfig, Task, TaskMode, TaskState, Volume,
+    VolumeLayout, VolumeState,
 };
 
 #[cfg(test)]

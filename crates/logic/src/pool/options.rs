@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 /// An option of the table.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Known {
+pub struct OptionDefinition {
     /// The full name, such as `cluster.quorum-type`.
     pub key: &'static str,
     /// The translator it is for, such as `cluster/replicate`.
@@ -26,7 +26,7 @@ pub struct Known {
     /// A further check by name (`replica`, `quorum_count`, …), or empty.
     pub(super) validator: &'static str,
     pub kind: ValueKind,
-    pub(super) range: Range,
+    pub(super) range: ValueRange,
     /// The values a `Text` option takes; empty: any.
     pub values: Vec<&'static str>,
     /// The translator's own default, or empty.
@@ -58,7 +58,7 @@ pub enum ValueKind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Range {
+pub(super) struct ValueRange {
     pub(super) rule: Rule,
     pub(super) min: f64,
     pub(super) max: f64,
@@ -71,7 +71,7 @@ pub(super) enum Rule {
     Maximum,
 }
 
-impl Known {
+impl OptionDefinition {
     /// Whether `volume reset` needs `force` to reset the option.
     pub fn needs_force(&self) -> bool {
         self.flags.split('|').any(|flag| flag == "FORCE")
@@ -109,23 +109,23 @@ const POOL_OPTIONS: &[&str] = &[
     "cluster.daemon-log-level",
 ];
 
-static TABLE: LazyLock<Vec<Known>> = LazyLock::new(|| {
+static TABLE: LazyLock<Vec<OptionDefinition>> = LazyLock::new(|| {
     include_str!("options.tsv").lines().filter(|line| !line.starts_with('#')).filter_map(parse).collect()
 });
 
 /// All options, in GlusterFS's order. A few keys come twice because two translators take them.
-pub fn all() -> &'static [Known] {
+pub fn all() -> &'static [OptionDefinition] {
     &TABLE
 }
 
 /// The option with this full name, if any.
-pub fn find(key: &str) -> Option<&'static Known> {
+pub fn find(key: &str) -> Option<&'static OptionDefinition> {
     all().iter().find(|known| known.key == key)
 }
 
 /// By what the admin typed: the full name, or the part behind the first dot when only one option ends so
 /// (`cache-size`, `quorum-type`; `glusterd-volgen.c: option_complete`).
-pub fn complete(typed: &str) -> Option<&'static Known> {
+pub fn complete(typed: &str) -> Option<&'static OptionDefinition> {
     if typed.contains('.') {
         return find(typed);
     }
@@ -170,19 +170,19 @@ fn without_blanks(kind: ValueKind, value: &str) -> Option<String> {
 }
 
 /// GlusterFS reads a number with a 0 in front as octal (`storage.create-mask 0750`). Volumes keep it in decimal.
-fn octal(known: &Known, value: &str) -> Option<String> {
+fn octal(known: &OptionDefinition, value: &str) -> Option<String> {
     let digits = value.strip_prefix('0').filter(|digits| !digits.is_empty() && known.kind == ValueKind::Integer)?;
     u32::from_str_radix(digits, 8).ok().map(|number| number.to_string())
 }
 
-fn parse(line: &'static str) -> Option<Known> {
+fn parse(line: &'static str) -> Option<OptionDefinition> {
     let mut fields = line.split('\t');
     let mut next = || fields.next();
     let (key, translator, option) = (next()?, next()?, next()?);
     let map_default = next()?;
     let doc = next()?;
     let (flags, op_version, validator, kind) = (next()?, next()?, next()?, next()?);
-    let range = Range {
+    let range = ValueRange {
         rule: match next()? {
             "1" => Rule::Minimum,
             "2" => Rule::Maximum,
@@ -193,7 +193,7 @@ fn parse(line: &'static str) -> Option<Known> {
     };
     let values = next()?;
     let (default, shown) = (next()?, next()?);
-    Some(Known {
+    Some(OptionDefinition {
         key,
         translator,
         option,
@@ -241,8 +241,11 @@ mod tests {
     fn shown_defaults_are_those_of_volume_get_all() {
         let heal = find("cluster.heal-timeout").expect("in the table");
         assert_eq!(heal.shown(), Some(("600", true)));
-        assert_eq!(find("diagnostics.client-log-level").and_then(super::Known::shown), Some(("INFO", false)));
-        assert_eq!(find("nfs.acl").and_then(super::Known::shown), None);
+        assert_eq!(
+            find("diagnostics.client-log-level").and_then(super::OptionDefinition::shown),
+            Some(("INFO", false))
+        );
+        assert_eq!(find("nfs.acl").and_then(super::OptionDefinition::shown), None);
     }
 
     #[test]

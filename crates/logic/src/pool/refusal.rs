@@ -84,7 +84,7 @@ pub enum Refusal {
     #[error("Brick {host}:{path} is not part of volume {volume}")]
     NoSuchBrick { volume: String, host: String, path: String },
     #[error(transparent)]
-    Change(#[from] super::change::refusal::Refusal),
+    Change(#[from] super::change::refusal::ChangeRefusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,
@@ -92,18 +92,18 @@ pub enum Refusal {
 
 /// What kind of refusal, for programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum RefusalKind {
     Invalid,
     NotFound,
     Conflict,
 }
 
 impl Refusal {
-    pub const fn kind(&self) -> Kind {
+    pub const fn kind(&self) -> RefusalKind {
         match self {
             Self::Change(refusal) => refusal.kind(),
-            Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => Kind::NotFound,
-            Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => Kind::NotFound,
+            Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,
+            Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => RefusalKind::NotFound,
             Self::VolumeExists(_)
             | Self::BrickOverlaps { .. }
             | Self::AlreadyStarted(_)
@@ -116,7 +116,7 @@ impl Refusal {
             | Self::NoWitness { .. }
             | Self::StopFirst(_)
             | Self::Protected(_)
-            | Self::AlreadyFormed => Kind::Conflict,
+            | Self::AlreadyFormed => RefusalKind::Conflict,
             Self::ReservedName(_)
             | Self::BadVolumeName(_)
             | Self::LongVolumeName(_)
@@ -130,7 +130,7 @@ impl Refusal {
             | Self::OnlyGlobalOption
             | Self::NotSettable
             | Self::WrongVolumeKind { .. }
-            | Self::OtherCommand(_) => Kind::Invalid,
+            | Self::OtherCommand(_) => RefusalKind::Invalid,
         }
     }
 }

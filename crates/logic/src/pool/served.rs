@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use super::options::{self, Known};
+use super::options::{self, OptionDefinition};
 use super::v1::Volume;
 use crate::values::boolean;
 
@@ -72,18 +72,18 @@ impl Row {
 }
 
 /// Whether the value is GlusterFS's default or one of the row's usual values.
-fn is_usual(row: &Row, known: &Known, value: &str) -> bool {
+fn is_usual(row: &Row, known: &OptionDefinition, value: &str) -> bool {
     let is_same = |usual: &str| {
         usual.eq_ignore_ascii_case(value) || boolean(usual).is_some_and(|meaning| boolean(value) == Some(meaning))
     };
     // Some names stand for an option of two translators, each with its default.
-    let mut defaults = options::all().iter().filter(|other| other.key == known.key).filter_map(Known::shown);
+    let mut defaults = options::all().iter().filter(|other| other.key == known.key).filter_map(OptionDefinition::shown);
     defaults.any(|(default, _)| is_same(default)) || row.usual.iter().any(|usual| is_same(usual))
 }
 
 /// Options as they are wanted, sorted by what becomes of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Judgement {
+pub struct JudgedOptions {
     /// The options that can be set.
     pub taken: Vec<(String, String)>,
     /// One sentence for each refused option.
@@ -93,8 +93,8 @@ pub struct Judgement {
 }
 
 /// Judges options that are valid. Names may be short.
-pub fn judge(wanted: &[(String, String)]) -> Judgement {
-    let mut judgement = Judgement::default();
+pub fn judge(wanted: &[(String, String)]) -> JudgedOptions {
+    let mut judgement = JudgedOptions::default();
     let mut for_clients = Vec::new();
     let mut without_effect: Vec<(&str, Vec<&str>)> = Vec::new();
     for (key, value) in wanted {
@@ -139,7 +139,7 @@ mod tests {
     use super::{Effect, TABLE, judge, row_of};
     use crate::pool::options::all;
 
-    fn set(key: &str, value: &str) -> super::Judgement {
+    fn set(key: &str, value: &str) -> super::JudgedOptions {
         judge(&[(key.to_owned(), value.to_owned())])
     }
 

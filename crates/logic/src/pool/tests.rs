@@ -3,7 +3,9 @@
 use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use uuid::Uuid;
 
-use super::{Applied, Command, Layout, Member, NewBrick, NewVolume, Refusal, State, VolumeState, apply, check};
+use super::{
+    Applied, Command, Member, NewBrick, NewVolume, PoolConfig, Refusal, VolumeLayout, VolumeState, apply, check,
+};
 
 fn node(number: u128) -> Uuid {
     Uuid::from_u128(number)
@@ -19,8 +21,8 @@ fn member(number: u128) -> Member {
     }
 }
 
-fn pool() -> State {
-    let mut state = State::default();
+fn pool() -> PoolConfig {
+    let mut state = PoolConfig::default();
     apply(&mut state, Command::Form { pool_id: node(99), member: member(1), born: 0 }).expect("forms");
     for number in 2..=3 {
         apply(&mut state, Command::AddMember { member: member(number) }).expect("adds");
@@ -28,7 +30,7 @@ fn pool() -> State {
     state
 }
 
-fn new(name: &str, layout: Layout, bricks: &[&str]) -> NewVolume {
+fn new(name: &str, layout: VolumeLayout, bricks: &[&str]) -> NewVolume {
     let bricks = bricks
         .iter()
         .map(|brick| {
@@ -49,33 +51,33 @@ fn new(name: &str, layout: Layout, bricks: &[&str]) -> NewVolume {
     }
 }
 
-const REPLICA_2: Layout = Layout::Replicate { replica: 2, arbiter: 0 };
+const REPLICA_2: VolumeLayout = VolumeLayout::Replicate { replica: 2, arbiter: 0 };
 
-fn create(state: &mut State, name: &str, layout: Layout, bricks: &[&str]) -> Result<Applied, Refusal> {
+fn create(state: &mut PoolConfig, name: &str, layout: VolumeLayout, bricks: &[&str]) -> Result<Applied, Refusal> {
     apply(state, Command::CreateVolume(new(name, layout, bricks)))
 }
 
-fn with_one() -> State {
+fn with_one() -> PoolConfig {
     let mut state = pool();
-    create(&mut state, "one", Layout::Distribute, &["node1:/bricks/one"]).expect("creates");
+    create(&mut state, "one", VolumeLayout::Distribute, &["node1:/bricks/one"]).expect("creates");
     state
 }
 
-fn with_rep2() -> State {
+fn with_rep2() -> PoolConfig {
     let mut state = pool();
     create(&mut state, "rep2", REPLICA_2, &["node1:/b/r", "node2:/b/r"]).expect("creates");
     state
 }
 
-fn refused(state: &State, command: Command) -> String {
+fn refused(state: &PoolConfig, command: Command) -> String {
     check(state, &command).expect_err("is refused").to_string()
 }
 
-fn create_refused(state: &State, layout: Layout, bricks: &[&str]) -> String {
+fn create_refused(state: &PoolConfig, layout: VolumeLayout, bricks: &[&str]) -> String {
     refused(state, Command::CreateVolume(new("two", layout, bricks)))
 }
 
-fn set(state: &State, volume: &str, key: &str, value: &str) -> Result<State, String> {
+fn set(state: &PoolConfig, volume: &str, key: &str, value: &str) -> Result<PoolConfig, String> {
     let mut state = state.clone();
     let options = vec![(key.to_owned(), value.to_owned())];
     apply(&mut state, Command::SetOptions { volume: volume.to_owned(), options })
@@ -85,7 +87,7 @@ fn set(state: &State, volume: &str, key: &str, value: &str) -> Result<State, Str
 
 #[test]
 fn a_name_is_used_once() {
-    let command = Command::CreateVolume(new("one", Layout::Distribute, &["node1:/bricks/one2"]));
+    let command = Command::CreateVolume(new("one", VolumeLayout::Distribute, &["node1:/bricks/one2"]));
     assert_eq!(refused(&with_one(), command), "Volume one already exists");
 }
 
@@ -95,18 +97,18 @@ fn bricks_do_not_overlap() {
         format!("Brick: node1:{path} not available. Brick may be containing or be contained by an existing brick.")
     };
     for path in ["/bricks/one", "/bricks/one/sub", "/bricks", "/bricks//one/"] {
-        assert_eq!(create_refused(&with_one(), Layout::Distribute, &[&format!("node1:{path}")]), text(path));
+        assert_eq!(create_refused(&with_one(), VolumeLayout::Distribute, &[&format!("node1:{path}")]), text(path));
     }
-    assert!(create(&mut with_one(), "two", Layout::Distribute, &["node1:/bricks/one2"]).is_ok());
-    assert!(create(&mut with_one(), "two", Layout::Distribute, &["node2:/bricks/one"]).is_ok());
-    assert_eq!(create_refused(&pool(), Layout::Distribute, &["node1:/b", "node1:/b"]), text("/b"));
+    assert!(create(&mut with_one(), "two", VolumeLayout::Distribute, &["node1:/bricks/one2"]).is_ok());
+    assert!(create(&mut with_one(), "two", VolumeLayout::Distribute, &["node2:/bricks/one"]).is_ok());
+    assert_eq!(create_refused(&pool(), VolumeLayout::Distribute, &["node1:/b", "node1:/b"]), text("/b"));
 }
 
 #[test]
 fn the_host_must_be_a_member() {
-    let text = create_refused(&pool(), Layout::Distribute, &["otherhost:/x"]);
+    let text = create_refused(&pool(), VolumeLayout::Distribute, &["otherhost:/x"]);
     assert_eq!(text, "Host otherhost is not in 'Peer in Cluster' state");
-    let text = create_refused(&pool(), Layout::Distribute, &["node9:/x"]);
+    let text = create_refused(&pool(), VolumeLayout::Distribute, &["node9:/x"]);
     assert_eq!(text, "Host node9 is not in 'Peer in Cluster' state");
 }
 
@@ -114,16 +116,16 @@ fn the_host_must_be_a_member() {
 fn brick_count_must_be_a_multiple_of_the_group() {
     let bricks = ["node1:/x", "node2:/x", "node3:/x"];
     assert_eq!(create_refused(&pool(), REPLICA_2, &bricks), "Failed to create volume files");
-    let impossible = Layout::Disperse { data: 1, redundancy: 1 };
+    let impossible = VolumeLayout::Disperse { data: 1, redundancy: 1 };
     assert_eq!(create_refused(&pool(), impossible, &bricks[..2]), "Failed to create volume files");
-    assert_eq!(create_refused(&pool(), Layout::Distribute, &[]), "Failed to create volume files");
+    assert_eq!(create_refused(&pool(), VolumeLayout::Distribute, &[]), "Failed to create volume files");
 }
 
 #[test]
 fn a_replica_set_has_at_most_64_bricks() {
     let bricks: Vec<String> = (0..65).map(|at| format!("node1:/b{at}")).collect();
     let bricks: Vec<&str> = bricks.iter().map(String::as_str).collect();
-    let text = create_refused(&pool(), Layout::Replicate { replica: 65, arbiter: 0 }, &bricks);
+    let text = create_refused(&pool(), VolumeLayout::Replicate { replica: 65, arbiter: 0 }, &bricks);
     assert_eq!(text, "A replica set has at most 64 bricks, not 65.");
 }
 
@@ -141,7 +143,7 @@ fn replicas_on_one_host_need_force() {
 
 #[test]
 fn bad_names() {
-    let bad = |name: &str| refused(&pool(), Command::CreateVolume(new(name, Layout::Distribute, &["node1:/x"])));
+    let bad = |name: &str| refused(&pool(), Command::CreateVolume(new(name, VolumeLayout::Distribute, &["node1:/x"])));
     assert_eq!(bad("all"), "\"all\" cannot be the name of a volume.");
     assert!(bad("a/b").starts_with("Volume name a/b contains"));
     assert!(bad("../x").contains("cannot be"));
@@ -170,7 +172,7 @@ fn a_new_replicated_volume() {
 #[test]
 fn the_last_brick_of_each_group_is_the_arbiter() {
     let mut state = pool();
-    let layout = Layout::Replicate { replica: 3, arbiter: 1 };
+    let layout = VolumeLayout::Replicate { replica: 3, arbiter: 1 };
     create(&mut state, "arb", layout, &["node1:/a", "node2:/a", "node3:/a"]).expect("creates");
     let arbiters: Vec<_> = state.volumes["arb"].bricks.iter().map(|brick| brick.arbiter).collect();
     assert_eq!(arbiters, [false, false, true]);
@@ -341,7 +343,7 @@ fn granular_entry_heal_is_not_set_by_volume_set_once_started() {
 
 #[test]
 fn recover_keeps_members_that_own_bricks() {
-    let mut state = State::default();
+    let mut state = PoolConfig::default();
     let kept = Box::new(with_rep2());
     apply(&mut state, Command::Recover { survivor: node(1), pool_id: node(98), state: kept }).expect("recovers");
     assert!(state.volumes.contains_key("rep2"));
@@ -354,7 +356,7 @@ fn recover_keeps_members_that_own_bricks() {
 #[test]
 fn names_that_hash_anew_are_looked_for_everywhere() {
     let mut state = pool();
-    create(&mut state, "dist", Layout::Distribute, &["node1:/d", "node2:/d"]).expect("creates");
+    create(&mut state, "dist", VolumeLayout::Distribute, &["node1:/d", "node2:/d"]).expect("creates");
     let fresh = set(&state, "dist", "cluster.extra-hash-regex", "^(x)y$").expect("sets");
     assert_eq!(fresh.volumes["dist"].option("cluster.lookup-optimize"), None, "nothing is there yet");
     apply(&mut state, Command::StartVolume { name: "dist".to_owned(), force: false }).expect("starts");
@@ -374,7 +376,8 @@ fn any_command() -> impl Strategy<Value = Command> {
     let name = prop_oneof!["a", "b", "all", "x/y"];
     let bricks = proptest::collection::vec((1..5_u128, "/[ab](/[cd])?"), 0..4);
     let created = (name.clone(), bricks, any::<bool>(), 1..4_u32).prop_map(|(name, bricks, force, replica)| {
-        let layout = if replica == 1 { Layout::Distribute } else { Layout::Replicate { replica, arbiter: 0 } };
+        let layout =
+            if replica == 1 { VolumeLayout::Distribute } else { VolumeLayout::Replicate { replica, arbiter: 0 } };
         let bricks = bricks
             .into_iter()
             .map(|(number, path)| NewBrick { host: format!("node{number}"), node: Some(node(number)), path })
@@ -407,6 +410,6 @@ proptest! {
             }
         }
         let stored = serde_json::to_string(&state).expect("serialises");
-        assert_eq!(serde_json::from_str::<State>(&stored).expect("reads back"), state);
+        assert_eq!(serde_json::from_str::<PoolConfig>(&stored).expect("reads back"), state);
     }
 }

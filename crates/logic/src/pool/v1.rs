@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 /// Everything the members agree on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct PoolConfig {
     /// Made by the pool's first member; a node belongs to one pool.
     pub pool_id: Uuid,
     pub members: BTreeMap<Uuid, Member>,
@@ -82,7 +82,7 @@ pub enum VolumeState {
 /// How bricks hold the data; brick order is subvolume order, consecutive groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
-pub enum Layout {
+pub enum VolumeLayout {
     Distribute,
     /// The last `arbiter` bricks (0 or 1) of each group of `replica` hold no data.
     Replicate {
@@ -95,7 +95,7 @@ pub enum Layout {
     },
 }
 
-impl Layout {
+impl VolumeLayout {
     /// Bricks per subvolume.
     pub const fn group(self) -> u32 {
         match self {
@@ -111,7 +111,7 @@ pub struct Volume {
     pub name: String,
     pub id: Uuid,
     pub state: VolumeState,
-    pub layout: Layout,
+    pub layout: VolumeLayout,
     pub bricks: Vec<Brick>,
     /// Options that were set, at creation or by the admin; newest last, a changed one keeps its place.
     pub options: Vec<(String, String)>,
@@ -161,7 +161,7 @@ impl Volume {
     }
 
     pub const fn is_replicate(&self) -> bool {
-        matches!(self.layout, Layout::Replicate { .. })
+        matches!(self.layout, VolumeLayout::Replicate { .. })
     }
 }
 
@@ -266,7 +266,7 @@ pub struct Fence {
 pub struct NewVolume {
     pub name: String,
     pub id: Uuid,
-    pub layout: Layout,
+    pub layout: VolumeLayout,
     pub bricks: Vec<NewBrick>,
     pub force: bool,
     pub username: Uuid,
@@ -277,7 +277,7 @@ pub struct NewVolume {
 #[cfg(test)]
 impl NewVolume {
     /// A volume `v` for tests of what comes after its creation.
-    pub(crate) fn for_test(layout: Layout, bricks: Vec<NewBrick>) -> Self {
+    pub(crate) fn for_test(layout: VolumeLayout, bricks: Vec<NewBrick>) -> Self {
         let (name, id, username, password) = ("v".to_owned(), Uuid::from_u128(7), Uuid::nil(), Uuid::nil());
         Self { name, id, layout, bricks, force: false, username, password, created_ms: 0 }
     }

@@ -3,9 +3,9 @@
 
 use super::fence;
 use super::hint::did_you_mean;
-use super::options::{self, Known, Rule, Scope, ValueKind};
+use super::options::{self, OptionDefinition, Rule, Scope, ValueKind};
 use super::refusal::Refusal;
-use super::v1::{Layout, Volume, VolumeState};
+use super::v1::{Volume, VolumeLayout, VolumeState};
 use crate::pace::throttle::{Level, PARALLEL_MAX};
 use crate::values::{boolean, byte_size, decimal_or_hex, number, seconds};
 
@@ -40,7 +40,7 @@ fn checked(volume: &Volume, key: &str, value: &str) -> Result<(String, String), 
     fits_volume(volume, known, key, value)?;
     // `witness` is Mortar's own value, so GlusterFS's table does not list it.
     let is_witness = known.key == fence::OPTION && value == fence::WITNESS;
-    if !(is_witness && volume.layout == (Layout::Replicate { replica: 2, arbiter: 0 })) {
+    if !(is_witness && volume.layout == (VolumeLayout::Replicate { replica: 2, arbiter: 0 })) {
         takes(known, value)?;
     }
     Ok((known.key.to_owned(), value.to_owned()))
@@ -107,7 +107,7 @@ pub(super) fn key_to_reset(typed: &str, scope: Scope) -> Result<&str, Refusal> {
     }
 }
 
-fn resolve(key: &str) -> Result<&'static Known, Refusal> {
+fn resolve(key: &str) -> Result<&'static OptionDefinition, Refusal> {
     options::complete(key).ok_or_else(|| Refusal::NoSuchOption { key: key.to_owned(), hint: did_you_mean(key) })
 }
 
@@ -164,12 +164,12 @@ fn other_command(key: &str, value: &str) -> Result<(), Refusal> {
     Err(Refusal::OtherCommand(text))
 }
 
-fn fits_volume(volume: &Volume, known: &Known, typed: &str, value: &str) -> Result<(), Refusal> {
+fn fits_volume(volume: &Volume, known: &OptionDefinition, typed: &str, value: &str) -> Result<(), Refusal> {
     let wrong = |kind: &str| Refusal::WrongVolumeKind { key: typed.to_owned(), kind: kind.to_owned() };
     match known.validator {
         "replica" | "replica_heal_enable_disable" | "quorum_count" if !volume.is_replicate() => Err(wrong("replicate")),
         "disperse" | "disperse_heal_enable_disable" | "disperse_quorum_count"
-            if !matches!(volume.layout, Layout::Disperse { .. }) =>
+            if !matches!(volume.layout, VolumeLayout::Disperse { .. }) =>
         {
             Err(wrong("disperse"))
         }
@@ -192,7 +192,7 @@ fn fits_volume(volume: &Volume, known: &Known, typed: &str, value: &str) -> Resu
     }
 }
 
-fn quorum_count(volume: &Volume, known: &Known, value: &str) -> Result<(), Refusal> {
+fn quorum_count(volume: &Volume, known: &OptionDefinition, value: &str) -> Result<(), Refusal> {
     let replica = volume.layout.group();
     match value.parse::<u32>() {
         Ok(count) if (1..=replica).contains(&count) => Ok(()),
@@ -218,7 +218,7 @@ fn must_be_boolean(key: &str, value: &str) -> Result<(), Refusal> {
 }
 
 /// The name GlusterFS's messages use: the option's own, without the mark of those that are handled apart.
-fn name_in_messages(known: &Known) -> &'static str {
+fn name_in_messages(known: &OptionDefinition) -> &'static str {
     match known.option.strip_prefix('!') {
         Some("perf" | "server-auth") => known.key.split_once('.').map_or(known.key, |(_, rest)| rest),
         Some(name) => name,
@@ -226,7 +226,7 @@ fn name_in_messages(known: &Known) -> &'static str {
     }
 }
 
-fn takes(known: &Known, value: &str) -> Result<(), Refusal> {
+fn takes(known: &OptionDefinition, value: &str) -> Result<(), Refusal> {
     let name = name_in_messages(known);
     let outcome = match known.kind {
         ValueKind::Any => Ok(()),
@@ -255,7 +255,7 @@ fn fits_a_volfile(name: &str, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn text(known: &Known, name: &str, value: &str) -> Result<(), String> {
+fn text(known: &OptionDefinition, name: &str, value: &str) -> Result<(), String> {
     if known.values.is_empty() || known.values.contains(&value) {
         return Ok(());
     }
@@ -263,7 +263,7 @@ fn text(known: &Known, name: &str, value: &str) -> Result<(), String> {
     Err(format!("option {name} {value}: '{value}' is not valid (possible options are {possible}.)"))
 }
 
-fn integer(known: &Known, name: &str, value: &str) -> Result<(), String> {
+fn integer(known: &OptionDefinition, name: &str, value: &str) -> Result<(), String> {
     let Some(number) = decimal_or_hex(value) else {
         return Err(format!("invalid number format \"{value}\" in option \"{name}\""));
     };
@@ -284,15 +284,15 @@ fn integer(known: &Known, name: &str, value: &str) -> Result<(), String> {
     }
 }
 
-fn has_range(known: &Known) -> bool {
+fn has_range(known: &OptionDefinition) -> bool {
     known.range.min != 0.0 || known.range.max != 0.0
 }
 
-fn out_of_range(known: &Known, name: &str, number: &str, value: &str) -> String {
+fn out_of_range(known: &OptionDefinition, name: &str, number: &str, value: &str) -> String {
     format!("'{number}' in 'option {name} {value}' is out of range [{:.0} - {:.0}]", known.range.min, known.range.max)
 }
 
-fn size(known: &Known, name: &str, value: &str) -> Result<(), String> {
+fn size(known: &OptionDefinition, name: &str, value: &str) -> Result<(), String> {
     let Some(bytes) = byte_size(value) else {
         return Err(format!("invalid number format \"{value}\" in option \"{name}\""));
     };
@@ -312,7 +312,7 @@ fn percent(name: &str, value: &str) -> Result<(), String> {
     Err(format!("'{number:.6}' in 'option {name} {value}' is out of range [0 - 100]"))
 }
 
-fn percent_or_size(known: &Known, name: &str, value: &str) -> Result<(), String> {
+fn percent_or_size(known: &OptionDefinition, name: &str, value: &str) -> Result<(), String> {
     if value.ends_with('%') {
         return percent(name, value).map_err(|error| error.replace("invalid percent format", "invalid number format"));
     }
@@ -340,7 +340,7 @@ fn path(name: &str, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn time(known: &Known, name: &str, value: &str) -> Result<(), String> {
+fn time(known: &OptionDefinition, name: &str, value: &str) -> Result<(), String> {
     let Some(seconds) = seconds(value) else {
         return Err(format!("invalid time format \"{value}\" in \"option {name}\""));
     };

@@ -5,14 +5,14 @@
 //! which older programs cannot come back, or automatically, when a command needs it and the pool was made by a program
 //! that knew it.
 //!
-//! **When you add a variant or a field to [`Command`] or [`State`]**, raise [`NEWEST`] with the next release and make
+//! **When you add a variant or a field to [`Command`] or [`PoolConfig`]**, raise [`NEWEST`] with the next release and make
 //! [`Command::needs`] require it: a member that does not know a variant stops following the log, and one that does not
 //! know a field drops it.
 
 use uuid::Uuid;
 
 use super::command::Command;
-use super::v1::State;
+use super::v1::PoolConfig;
 
 /// The version assumed for programs and pools that state none.
 pub const FIRST: u32 = 1;
@@ -30,7 +30,7 @@ impl Command {
     }
 }
 
-impl State {
+impl PoolConfig {
     /// The pool's version, which all members know.
     pub fn version(&self) -> u32 {
         self.version.max(FIRST)
@@ -39,7 +39,7 @@ impl State {
 
 /// What is to be done before a command of a newer version can be agreed on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum VersionStep {
     /// The pool has the version already.
     Free,
     /// Raise the version first.
@@ -51,18 +51,18 @@ pub enum Way {
 }
 
 /// How a pool gets to version `needed`; `known` tells the newest version that a member knows, if that was heard.
-pub fn way(state: &State, needed: u32, known: impl Fn(Uuid) -> Option<u32>) -> Way {
+pub fn way(state: &PoolConfig, needed: u32, known: impl Fn(Uuid) -> Option<u32>) -> VersionStep {
     if needed <= state.version() {
-        return Way::Free;
+        return VersionStep::Free;
     }
     let is_older = |member: &&Uuid| known(**member).is_none_or(|newest| newest < needed);
     let older: Vec<Uuid> = state.members.keys().filter(is_older).copied().collect();
     if !older.is_empty() {
-        Way::Older(older)
+        VersionStep::Older(older)
     } else if state.born >= needed {
-        Way::Raise
+        VersionStep::Raise
     } else {
-        Way::AskAdmin
+        VersionStep::AskAdmin
     }
 }
 
@@ -76,8 +76,8 @@ mod tests {
         Member { uuid, hostname: format!("gfs{number}"), other_names: Vec::new(), peer_port: 1, port: 2 }
     }
 
-    fn pool(born: u32) -> State {
-        let mut state = State::default();
+    fn pool(born: u32) -> PoolConfig {
+        let mut state = PoolConfig::default();
         for command in [
             Command::Form { pool_id: Uuid::from_u128(9), member: member(1), born },
             Command::AddMember { member: member(2) },
@@ -91,15 +91,15 @@ mod tests {
     fn a_version_that_a_member_does_not_know_is_out_of_reach() {
         let state = pool(0);
         let old = |uuid| Some(if uuid == Uuid::from_u128(2) { 1 } else { 2 });
-        assert_eq!(way(&state, 1, old), Way::Free);
-        assert_eq!(way(&state, 2, old), Way::Older(vec![Uuid::from_u128(2)]));
-        assert_eq!(way(&state, 2, |_| None), Way::Older(vec![Uuid::from_u128(1), Uuid::from_u128(2)]));
+        assert_eq!(way(&state, 1, old), VersionStep::Free);
+        assert_eq!(way(&state, 2, old), VersionStep::Older(vec![Uuid::from_u128(2)]));
+        assert_eq!(way(&state, 2, |_| None), VersionStep::Older(vec![Uuid::from_u128(1), Uuid::from_u128(2)]));
     }
 
     #[test]
     fn only_a_pool_that_never_was_older_raises_its_version_itself() {
-        assert_eq!(way(&pool(0), 2, |_| Some(2)), Way::AskAdmin);
-        assert_eq!(way(&pool(2), 2, |_| Some(3)), Way::Raise);
+        assert_eq!(way(&pool(0), 2, |_| Some(2)), VersionStep::AskAdmin);
+        assert_eq!(way(&pool(2), 2, |_| Some(3)), VersionStep::Raise);
     }
 
     #[test]
@@ -117,6 +117,6 @@ mod tests {
     fn what_version_1_wrote_is_read_and_what_is_written_for_it_has_no_new_words() {
         let text = serde_json::to_string(&pool(0)).unwrap();
         assert!(!text.contains("version\":0") && !text.contains("born"), "{text}");
-        assert_eq!(serde_json::from_str::<State>(&text).unwrap().version(), 1);
+        assert_eq!(serde_json::from_str::<PoolConfig>(&text).unwrap().version(), 1);
     }
 }

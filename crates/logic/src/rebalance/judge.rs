@@ -4,15 +4,15 @@ use mortar_types::SubvolId;
 
 /// A name in the listing of one subvolume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Met {
+pub struct ListedName {
     pub at: SubvolId,
     /// Where the layout has it; `None` in a hole.
     pub hashed: Option<SubvolId>,
-    pub kind: Kind,
+    pub kind: ListedKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ListedKind {
     Directory,
     /// A link file, and the subvolume that it names; `None`: none of this volume.
     Link(Option<SubvolId>),
@@ -46,15 +46,17 @@ pub enum Judged {
 }
 
 /// `leaving`: the job empties this subvolume. `only_leaving`: files elsewhere stay where they are.
-pub fn judge(met: &Met, only_leaving: bool, leaving: bool) -> Judged {
+pub fn judge(met: &ListedName, only_leaving: bool, leaving: bool) -> Judged {
     match (met.kind, met.hashed) {
-        (Kind::Directory, _) => Judged::Directory,
-        (Kind::Link(_), Some(hashed)) if hashed == met.at => Judged::Pointer,
-        (Kind::Link(_), Some(hashed)) => Judged::Leftover { hashed },
+        (ListedKind::Directory, _) => Judged::Directory,
+        (ListedKind::Link(_), Some(hashed)) if hashed == met.at => Judged::Pointer,
+        (ListedKind::Link(_), Some(hashed)) => Judged::Leftover { hashed },
         (_, None) => Judged::Ignored,
-        (Kind::File, Some(hashed)) if hashed == met.at => Judged::InPlace,
-        (Kind::Copied, Some(hashed)) if hashed == met.at => Judged::Marked,
-        (Kind::File | Kind::Copied, Some(hashed)) => Judged::Misplaced { hashed, moves: leaving || !only_leaving },
+        (ListedKind::File, Some(hashed)) if hashed == met.at => Judged::InPlace,
+        (ListedKind::Copied, Some(hashed)) if hashed == met.at => Judged::Marked,
+        (ListedKind::File | ListedKind::Copied, Some(hashed)) => {
+            Judged::Misplaced { hashed, moves: leaving || !only_leaving }
+        }
     }
 }
 
@@ -66,33 +68,33 @@ mod tests {
     const B: SubvolId = SubvolId(1);
     const C: SubvolId = SubvolId(2);
 
-    fn judged(at: SubvolId, hashed: Option<SubvolId>, kind: Kind) -> Judged {
-        judge(&Met { at, hashed, kind }, false, false)
+    fn judged(at: SubvolId, hashed: Option<SubvolId>, kind: ListedKind) -> Judged {
+        judge(&ListedName { at, hashed, kind }, false, false)
     }
 
     #[test]
     fn files_belong_where_their_names_lie() {
-        assert_eq!(judged(A, Some(A), Kind::File), Judged::InPlace);
-        assert_eq!(judged(A, Some(B), Kind::File), Judged::Misplaced { hashed: B, moves: true });
-        assert_eq!(judged(A, None, Kind::File), Judged::Ignored);
-        assert_eq!(judged(A, Some(A), Kind::Copied), Judged::Marked);
-        assert_eq!(judged(A, Some(B), Kind::Copied), Judged::Misplaced { hashed: B, moves: true });
-        assert_eq!(judged(A, Some(B), Kind::Directory), Judged::Directory);
+        assert_eq!(judged(A, Some(A), ListedKind::File), Judged::InPlace);
+        assert_eq!(judged(A, Some(B), ListedKind::File), Judged::Misplaced { hashed: B, moves: true });
+        assert_eq!(judged(A, None, ListedKind::File), Judged::Ignored);
+        assert_eq!(judged(A, Some(A), ListedKind::Copied), Judged::Marked);
+        assert_eq!(judged(A, Some(B), ListedKind::Copied), Judged::Misplaced { hashed: B, moves: true });
+        assert_eq!(judged(A, Some(B), ListedKind::Directory), Judged::Directory);
     }
 
     #[test]
     fn only_what_leaves_is_moved_when_bricks_leave() {
-        let met = Met { at: A, hashed: Some(B), kind: Kind::File };
+        let met = ListedName { at: A, hashed: Some(B), kind: ListedKind::File };
         assert_eq!(judge(&met, true, false), Judged::Misplaced { hashed: B, moves: false });
         assert_eq!(judge(&met, true, true), Judged::Misplaced { hashed: B, moves: true });
     }
 
     #[test]
     fn link_files_are_pointers_or_left_over() {
-        assert_eq!(judged(A, Some(A), Kind::Link(Some(B))), Judged::Pointer);
-        assert_eq!(judged(A, Some(B), Kind::Link(Some(B))), Judged::Leftover { hashed: B });
-        assert_eq!(judged(A, Some(B), Kind::Link(Some(C))), Judged::Leftover { hashed: B });
-        assert_eq!(judged(A, Some(B), Kind::Link(None)), Judged::Leftover { hashed: B });
-        assert_eq!(judged(A, None, Kind::Link(Some(B))), Judged::Ignored);
+        assert_eq!(judged(A, Some(A), ListedKind::Link(Some(B))), Judged::Pointer);
+        assert_eq!(judged(A, Some(B), ListedKind::Link(Some(B))), Judged::Leftover { hashed: B });
+        assert_eq!(judged(A, Some(B), ListedKind::Link(Some(C))), Judged::Leftover { hashed: B });
+        assert_eq!(judged(A, Some(B), ListedKind::Link(None)), Judged::Leftover { hashed: B });
+        assert_eq!(judged(A, None, ListedKind::Link(Some(B))), Judged::Ignored);
     }
 }

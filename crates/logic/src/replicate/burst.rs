@@ -9,7 +9,7 @@ use super::quorum::Quorum;
 
 /// How a change of contents counts in its burst.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum BurstChange {
     /// A write: one accusation stands for all writes of the burst. `durable`: the brick syncs before it answers.
     Write { durable: bool },
     /// An fsync, which makes the writes before it durable.
@@ -18,7 +18,7 @@ pub enum Kind {
     Alone { flush: bool },
 }
 
-impl Kind {
+impl BurstChange {
     /// Whether the change is on disk when it is answered. If so, the accusation of copies that missed it must be, too.
     pub const fn lasts(self) -> bool {
         matches!(self, Self::Write { durable: true } | Self::Flush)
@@ -107,14 +107,14 @@ impl Burst {
     /// Counts a change as unstable or as flushed. `is_append`: the file's size shows whether it got lost, so it needs no flush
     /// (`afr/afr-inode-write.c`). `is_complete`: no copy failed it. `unstable_before`: what [`Self::unstable`] was when the
     /// change was sent.
-    pub fn count(&mut self, kind: Kind, is_append: bool, is_complete: bool, unstable_before: u64) {
+    pub fn count(&mut self, kind: BurstChange, is_append: bool, is_complete: bool, unstable_before: u64) {
         debug_assert!(unstable_before <= self.unstable, "a flush covers only changes that this burst has counted");
         match kind {
-            Kind::Write { durable: true } | Kind::Alone { flush: false } => {}
-            Kind::Write { durable: false } if is_append => {}
-            Kind::Write { durable: false } | Kind::Alone { flush: true } => self.unstable += 1,
-            Kind::Flush if is_complete => self.flushed = self.flushed.max(unstable_before),
-            Kind::Flush => {}
+            BurstChange::Write { durable: true } | BurstChange::Alone { flush: false } => {}
+            BurstChange::Write { durable: false } if is_append => {}
+            BurstChange::Write { durable: false } | BurstChange::Alone { flush: true } => self.unstable += 1,
+            BurstChange::Flush if is_complete => self.flushed = self.flushed.max(unstable_before),
+            BurstChange::Flush => {}
         }
     }
 
@@ -130,14 +130,14 @@ impl Burst {
 
     /// Excludes the copies that missed a change from further ones. Returns the copies that have to be accused of it now.
     #[must_use]
-    pub fn exclude(&mut self, kind: Kind, missed: ChildSet, targets: ChildSet) -> ChildSet {
+    pub fn exclude(&mut self, kind: BurstChange, missed: ChildSet, targets: ChildSet) -> ChildSet {
         self.failed = self.failed.or(missed.and(targets));
-        if matches!(kind, Kind::Alone { .. }) { missed } else { missed.minus(self.accused) }
+        if matches!(kind, BurstChange::Alone { .. }) { missed } else { missed.minus(self.accused) }
     }
 
     /// The accusation of the copies in `missed` is recorded.
-    pub fn set_accused(&mut self, kind: Kind, missed: ChildSet) {
-        self.accused = if matches!(kind, Kind::Alone { .. }) { ChildSet::NONE } else { missed };
+    pub fn set_accused(&mut self, kind: BurstChange, missed: ChildSet) {
+        self.accused = if matches!(kind, BurstChange::Alone { .. }) { ChildSet::NONE } else { missed };
     }
 
     /// What clearing the mark involves, when the lock still holds on the copies in `valid`.
@@ -190,7 +190,7 @@ impl Release {
 mod tests {
     use super::*;
 
-    const WRITE: Kind = Kind::Write { durable: false };
+    const WRITE: BurstChange = BurstChange::Write { durable: false };
 
     fn set(members: &[u8]) -> ChildSet {
         members.iter().map(|member| *member == 1).collect()
@@ -208,7 +208,7 @@ mod tests {
         let targets = burst.targets(both, None);
         assert_eq!((targets.all, targets.good), (set(&[1, 0]), set(&[1, 0])));
         assert!(burst.exclude(WRITE, second, targets.all).is_empty(), "one count stands for all writes");
-        assert_eq!(burst.exclude(Kind::Alone { flush: true }, second, targets.all), second);
+        assert_eq!(burst.exclude(BurstChange::Alone { flush: true }, second, targets.all), second);
     }
 
     #[test]
@@ -228,9 +228,9 @@ mod tests {
         assert!(!needs_flush(&burst));
         burst.count(WRITE, false, true, 0);
         assert!(needs_flush(&burst));
-        burst.count(Kind::Flush, false, false, burst.unstable());
+        burst.count(BurstChange::Flush, false, false, burst.unstable());
         assert!(needs_flush(&burst), "a copy failed the flush");
-        burst.count(Kind::Flush, false, true, burst.unstable());
+        burst.count(BurstChange::Flush, false, true, burst.unstable());
         assert!(!needs_flush(&burst));
     }
 

@@ -145,7 +145,7 @@ impl Counters {
 }
 
 /// Counters of one inode by the brick that reported them; `None` where a brick did not answer.
-pub type Matrix = SubvolMap<Option<Counters>>;
+pub type CountersByChild = SubvolMap<Option<Counters>>;
 
 #[cfg(test)]
 mod tests {

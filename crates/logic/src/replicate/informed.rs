@@ -8,7 +8,7 @@ use super::verdict::Outcome;
 
 /// What one child said of the object.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Report {
+pub enum PresenceReport {
     Present(Counters),
     Absent,
     Silent,
@@ -18,7 +18,7 @@ pub enum Report {
 /// object, the others may have missed its creation, and are then accused on the object itself
 /// (`verdict::new_inode_accusations`). `None`: a copy lacks it and is not accused, so the directories above must decide
 /// ([`by_directory_above`]).
-pub fn find(reports: &SubvolMap<Report>, quorum: Quorum) -> Option<ChildSet> {
+pub fn find(reports: &SubvolMap<PresenceReport>, quorum: Quorum) -> Option<ChildSet> {
     let (present, absent) = (present(reports), absent(reports));
     if present.is_empty() {
         return Some(absent);
@@ -31,21 +31,23 @@ pub fn find(reports: &SubvolMap<Report>, quorum: Quorum) -> Option<ChildSet> {
 /// The copies to believe about an object that some have and others have not, from what all say of a directory above it.
 /// Copies that have seen it removed accuse there those that still have it; new and empty copies accuse none. `None`: the
 /// copies that lack the object lack this directory, too.
-pub fn by_directory_above(reports: &SubvolMap<Report>, above: &SubvolMap<Report>) -> Option<ChildSet> {
+pub fn by_directory_above(reports: &SubvolMap<PresenceReport>, above: &SubvolMap<PresenceReport>) -> Option<ChildSet> {
     let (having, lacking) = (present(reports), absent(reports));
     let witnesses = present(above).and(lacking);
     if witnesses.is_empty() {
         return None;
     }
     let have_seen_it_go = above.iter().any(|(id, report)| match report {
-        Report::Present(counters) if witnesses[id] => having.iter().any(|other| counters.accuses(other, Slot::Entry)),
+        PresenceReport::Present(counters) if witnesses[id] => {
+            having.iter().any(|other| counters.accuses(other, Slot::Entry))
+        }
         _ => false,
     });
     Some(unaccused(above, if have_seen_it_go { lacking } else { having }))
 }
 
 /// The copies that lack an object and are accused on it: they have missed that it was made.
-pub fn missed_birth(reports: &SubvolMap<Report>) -> ChildSet {
+pub fn missed_birth(reports: &SubvolMap<PresenceReport>) -> ChildSet {
     let is_accused = |id| [Slot::Data, Slot::Metadata, Slot::Entry].iter().any(|slot| is_accused(reports, id, *slot));
     absent(reports).filter(is_accused)
 }
@@ -55,8 +57,8 @@ pub fn missed_birth(reports: &SubvolMap<Report>) -> ChildSet {
 /// it is accused. For a directory higher up, a copy has missed the object unless the copies that have it are known to
 /// have missed a removal.
 pub fn missed_below(
-    above: &SubvolMap<Report>,
-    reports: &SubvolMap<Report>,
+    above: &SubvolMap<PresenceReport>,
+    reports: &SubvolMap<PresenceReport>,
     is_parent: bool,
 ) -> SubvolMap<Option<bool>> {
     let having = present(reports);
@@ -65,20 +67,20 @@ pub fn missed_below(
     above.map(|id, _| witnesses[id].then(|| is_accused(above, id, Slot::Entry) || !is_parent && !is_removed))
 }
 
-fn present(reports: &SubvolMap<Report>) -> ChildSet {
-    reports.select(|_, report| matches!(report, Report::Present(_)))
+fn present(reports: &SubvolMap<PresenceReport>) -> ChildSet {
+    reports.select(|_, report| matches!(report, PresenceReport::Present(_)))
 }
 
-fn absent(reports: &SubvolMap<Report>) -> ChildSet {
-    reports.select(|_, report| *report == Report::Absent)
+fn absent(reports: &SubvolMap<PresenceReport>) -> ChildSet {
+    reports.select(|_, report| *report == PresenceReport::Absent)
 }
 
-fn is_accused(reports: &SubvolMap<Report>, id: SubvolId, slot: Slot) -> bool {
-    reports.iter().any(|(_, report)| matches!(report, Report::Present(counters) if counters.accuses(id, slot)))
+fn is_accused(reports: &SubvolMap<PresenceReport>, id: SubvolId, slot: Slot) -> bool {
+    reports.iter().any(|(_, report)| matches!(report, PresenceReport::Present(counters) if counters.accuses(id, slot)))
 }
 
 /// Those of `some` that have missed no names.
-fn unaccused(reports: &SubvolMap<Report>, some: ChildSet) -> ChildSet {
+fn unaccused(reports: &SubvolMap<PresenceReport>, some: ChildSet) -> ChildSet {
     some.filter(|id| !is_accused(reports, id, Slot::Entry))
 }
 
@@ -113,64 +115,67 @@ mod tests {
         members.iter().map(|member| *member == 1).collect()
     }
 
-    fn present(accused: &[(usize, Slot)]) -> Report {
+    fn present(accused: &[(usize, Slot)]) -> PresenceReport {
         let mut counters = Counters::clean(3);
         for (child, slot) in accused {
             counters.pending[SubvolId(*child)] = Changelog::in_slot(*slot, 1);
         }
-        Report::Present(counters)
+        PresenceReport::Present(counters)
     }
 
-    fn check(reports: [Report; 3], quorum: Quorum) -> Option<ChildSet> {
+    fn check(reports: [PresenceReport; 3], quorum: Quorum) -> Option<ChildSet> {
         find(&reports.to_vec().into(), quorum)
     }
 
     #[test]
     fn who_missed_names_is_not_informed() {
-        let check = |accused| check([present(accused), present(&[]), Report::Silent], Quorum::Auto);
+        let check = |accused| check([present(accused), present(&[]), PresenceReport::Silent], Quorum::Auto);
         assert_eq!(check(&[(1, Slot::Entry)]), Some(set(&[1, 0, 0])));
         assert_eq!(check(&[(1, Slot::Data)]), Some(set(&[1, 1, 0])));
     }
 
     #[test]
     fn who_lacks_it_and_is_not_accused_may_have_seen_it_go_unless_most_have_it() {
-        assert_eq!(check([present(&[]), Report::Absent, Report::Silent], Quorum::None), None);
+        assert_eq!(check([present(&[]), PresenceReport::Absent, PresenceReport::Silent], Quorum::None), None);
         let new = present(&[(1, Slot::Metadata)]);
-        assert_eq!(check([new.clone(), Report::Absent, Report::Silent], Quorum::None), Some(set(&[1, 0, 0])));
         assert_eq!(
-            check([new, Report::Absent, Report::Absent], Quorum::Auto),
+            check([new.clone(), PresenceReport::Absent, PresenceReport::Silent], Quorum::None),
+            Some(set(&[1, 0, 0]))
+        );
+        assert_eq!(
+            check([new, PresenceReport::Absent, PresenceReport::Absent], Quorum::Auto),
             None,
             "the last one may have seen it go"
         );
-        assert_eq!(check([present(&[]), Report::Absent, present(&[])], Quorum::Auto), Some(set(&[1, 0, 1])));
+        assert_eq!(check([present(&[]), PresenceReport::Absent, present(&[])], Quorum::Auto), Some(set(&[1, 0, 1])));
     }
 
     #[test]
     fn the_directory_above_tells_who_has_seen_it_go_and_who_is_new() {
-        let check = |first: Report, second: Report| {
-            let reports = vec![present(&[]), Report::Absent, Report::Silent];
-            by_directory_above(&reports.into(), &vec![first, second, Report::Silent].into())
+        let check = |first: PresenceReport, second: PresenceReport| {
+            let reports = vec![present(&[]), PresenceReport::Absent, PresenceReport::Silent];
+            by_directory_above(&reports.into(), &vec![first, second, PresenceReport::Silent].into())
         };
         assert_eq!(check(present(&[]), present(&[(0, Slot::Entry)])), Some(set(&[0, 1, 0])));
         assert_eq!(check(present(&[(1, Slot::Entry)]), present(&[])), Some(set(&[1, 0, 0])));
         assert_eq!(check(present(&[]), present(&[])), Some(set(&[1, 0, 0])));
         assert_eq!(check(present(&[(1, Slot::Entry)]), present(&[(0, Slot::Entry)])), Some(set(&[0, 0, 0])));
-        assert_eq!(check(present(&[]), Report::Absent), None);
+        assert_eq!(check(present(&[]), PresenceReport::Absent), None);
     }
 
     #[test]
     fn a_copy_that_lacks_something_has_missed_it_if_it_is_accused_on_it_or_above_it() {
         let new = present(&[(1, Slot::Data)]);
-        assert_eq!(missed_birth(&vec![new, Report::Absent, Report::Absent].into()), set(&[0, 1, 0]));
-        let reports = vec![present(&[]), Report::Absent, Report::Absent].into();
-        let check = |first: Report, is_parent| {
-            let above = vec![first, present(&[]), Report::Absent].into();
+        assert_eq!(missed_birth(&vec![new, PresenceReport::Absent, PresenceReport::Absent].into()), set(&[0, 1, 0]));
+        let reports = vec![present(&[]), PresenceReport::Absent, PresenceReport::Absent].into();
+        let check = |first: PresenceReport, is_parent| {
+            let above = vec![first, present(&[]), PresenceReport::Absent].into();
             missed_below(&above, &reports, is_parent)[SubvolId(1)]
         };
         assert_eq!(check(present(&[(1, Slot::Entry)]), true), Some(true));
         assert_eq!(check(present(&[]), true), Some(false), "another client is removing it");
         assert_eq!(check(present(&[]), false), Some(true), "a new brick has no directories");
-        let above = vec![present(&[]), present(&[(0, Slot::Entry)]), Report::Absent].into();
+        let above = vec![present(&[]), present(&[(0, Slot::Entry)]), PresenceReport::Absent].into();
         assert_eq!(
             missed_below(&above, &reports, false),
             vec![None, Some(false), None].into(),

@@ -6,7 +6,7 @@ use super::quorum::Quorum;
 
 /// What one child said of the name or gfid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Report {
+pub enum LookupReport {
     /// Down when the lookup was sent.
     NotAsked,
     Found {
@@ -16,7 +16,7 @@ pub enum Report {
     Failed(Errno),
 }
 
-impl Report {
+impl LookupReport {
     /// Whether the child surely lacks the object. Unlike a broken connection, this counts as an answer.
     const fn is_missing(self) -> bool {
         matches!(self, Self::Failed(Errno::ENOENT | Errno::ESTALE))
@@ -25,7 +25,7 @@ impl Report {
 
 /// What to answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Decision {
+pub enum LookupDecision {
     /// The object exists; any of these children holds it under the same gfid.
     Found {
         among: ChildSet,
@@ -36,15 +36,15 @@ pub enum Decision {
 /// A decision, and whether the copies disagree so that the name should be healed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Judgement {
-    pub decision: Decision,
+    pub decision: LookupDecision,
     pub suspect: bool,
 }
 
 /// Whether the copies contradict each other, so that [`judge`] needs `parent_readable`.
-pub fn is_contradictory(reports: &SubvolMap<Report>) -> bool {
+pub fn is_contradictory(reports: &SubvolMap<LookupReport>) -> bool {
     let missing = reports.iter().any(|(_, report)| report.is_missing());
     let mut found = reports.iter().filter_map(|(_, report)| match report {
-        Report::Found { gfid, kind } => Some((*gfid, *kind)),
+        LookupReport::Found { gfid, kind } => Some((*gfid, *kind)),
         _ => None,
     });
     let Some(first) = found.next() else { return false };
@@ -52,15 +52,16 @@ pub fn is_contradictory(reports: &SubvolMap<Report>) -> bool {
 }
 
 /// Whether one name leads to two inodes.
-pub fn is_gfid_mismatch(reports: &SubvolMap<Report>) -> bool {
-    gfids_differ(reports, reports.select(|_, report| matches!(report, Report::Found { .. })))
+pub fn is_gfid_mismatch(reports: &SubvolMap<LookupReport>) -> bool {
+    gfids_differ(reports, reports.select(|_, report| matches!(report, LookupReport::Found { .. })))
 }
 
 /// The children that report the object with a null gfid. Empty if some child knows a gfid, does not answer, or has an
 /// object of another type.
-pub fn without_gfid(reports: &SubvolMap<Report>) -> ChildSet {
-    let found = reports.select(|_, report| matches!(report, Report::Found { .. }));
-    let is_known = reports.iter().any(|(_, report)| matches!(report, Report::Found { gfid, .. } if !gfid.is_null()));
+pub fn without_gfid(reports: &SubvolMap<LookupReport>) -> ChildSet {
+    let found = reports.select(|_, report| matches!(report, LookupReport::Found { .. }));
+    let is_known =
+        reports.iter().any(|(_, report)| matches!(report, LookupReport::Found { gfid, .. } if !gfid.is_null()));
     if is_known || any_silent(reports) || gfids_differ(reports, found) { ChildSet::NONE } else { found }
 }
 
@@ -68,33 +69,35 @@ pub fn without_gfid(reports: &SubvolMap<Report>) -> ChildSet {
 /// missed the creation or the removal of the name, so where children contradict each other only the others count.
 /// `entry_locked`: some child reports a lock on the name, that is, a change under way.
 pub fn judge(
-    reports: &SubvolMap<Report>,
+    reports: &SubvolMap<LookupReport>,
     parent_readable: Option<ChildSet>,
     quorum: Quorum,
     entry_locked: bool,
 ) -> Judgement {
-    let suspect = is_contradictory(reports) || reports.iter().any(|(_, r)| *r == Report::Failed(Errno::ENODATA));
+    let suspect = is_contradictory(reports) || reports.iter().any(|(_, r)| *r == LookupReport::Failed(Errno::ENODATA));
     let believed = believed(reports, parent_readable);
-    let found = reports.select(|id, report| believed[id] && matches!(report, Report::Found { .. }));
+    let found = reports.select(|id, report| believed[id] && matches!(report, LookupReport::Found { .. }));
     // The copies differ, and all that answer have missed names of the directory. With a quorum, an informed copy will
     // come back, so fail rather than risk a wrong answer.
     let is_undecidable = quorum.is_configured()
         && is_contradictory(reports)
         && parent_readable.is_some_and(|readable| !reports.iter().any(|(id, r)| readable[id] && answered(*r)));
     let decision = if is_undecidable {
-        Decision::Fail(Errno::EIO)
+        LookupDecision::Fail(Errno::EIO)
     } else if found.is_empty() && is_absence_doubtful(reports, parent_readable, quorum) {
         let failed = reports.iter().filter(|(_, report)| !answered(**report)).filter_map(|(_, r)| errno_of(r));
-        Decision::Fail(final_errno(failed))
+        LookupDecision::Fail(final_errno(failed))
     } else if found.is_empty() {
-        Decision::Fail(final_errno(reports.iter().filter(|(id, _)| believed[*id]).filter_map(|(_, r)| errno_of(r))))
+        LookupDecision::Fail(final_errno(
+            reports.iter().filter(|(id, _)| believed[*id]).filter_map(|(_, r)| errno_of(r)),
+        ))
     } else if gfids_differ(reports, found) {
         match found.first() {
-            Some(first) if entry_locked => Decision::Found { among: ChildSet::only(first) },
-            _ => Decision::Fail(Errno::EIO),
+            Some(first) if entry_locked => LookupDecision::Found { among: ChildSet::only(first) },
+            _ => LookupDecision::Fail(Errno::EIO),
         }
     } else if quorum.is_configured() && !quorum.is_met(reports.select(|_, r| answered(*r)), reports.len()) {
-        Decision::Fail(Quorum::ERRNO)
+        LookupDecision::Fail(Quorum::ERRNO)
     } else if entry_locked
         && quorum.is_configured()
         && !quorum.is_met(found, reports.len())
@@ -102,16 +105,16 @@ pub fn judge(
     {
         // A create under way that has not reached enough children: to others it does not exist yet. Where only children
         // that missed it earlier lack the name, it is an old one.
-        Decision::Fail(Errno::ENOENT)
+        LookupDecision::Fail(Errno::ENOENT)
     } else {
-        Decision::Found { among: found }
+        LookupDecision::Found { among: found }
     };
     Judgement { decision, suspect }
 }
 
 /// Whether the name may only seem to be missing because the copies that would have it did not answer: fewer answered than
 /// a change needs, or none of those whose listing of the parent is right.
-fn is_absence_doubtful(reports: &SubvolMap<Report>, parent_readable: Option<ChildSet>, quorum: Quorum) -> bool {
+fn is_absence_doubtful(reports: &SubvolMap<LookupReport>, parent_readable: Option<ChildSet>, quorum: Quorum) -> bool {
     let answers = reports.select(|_, report| answered(*report));
     let has_quorum = !quorum.is_configured() || quorum.is_met(answers, reports.len());
     (any_silent(reports) && !has_quorum) || parent_readable.is_some_and(|trusted| only_doubted_answer(reports, trusted))
@@ -119,35 +122,35 @@ fn is_absence_doubtful(reports: &SubvolMap<Report>, parent_readable: Option<Chil
 
 /// Whether the copies in `trusted`, which know the parent's names, are silent and only others answer. Then it is worth
 /// asking again which copies can be trusted, because one may have been healed since.
-pub fn only_doubted_answer(reports: &SubvolMap<Report>, trusted: ChildSet) -> bool {
+pub fn only_doubted_answer(reports: &SubvolMap<LookupReport>, trusted: ChildSet) -> bool {
     any_silent(reports) && !reports.iter().any(|(id, report)| trusted[id] && answered(*report))
 }
 
 /// Whether some copy was asked and did not answer about the name.
-fn any_silent(reports: &SubvolMap<Report>) -> bool {
-    reports.iter().any(|(_, report)| *report != Report::NotAsked && !answered(*report))
+fn any_silent(reports: &SubvolMap<LookupReport>) -> bool {
+    reports.iter().any(|(_, report)| *report != LookupReport::NotAsked && !answered(*report))
 }
 
 /// The copies whose answers count: all, unless they contradict each other and some of them are not in doubt.
-fn believed(reports: &SubvolMap<Report>, parent_readable: Option<ChildSet>) -> ChildSet {
-    let everyone = reports.select(|_, report| *report != Report::NotAsked);
+fn believed(reports: &SubvolMap<LookupReport>, parent_readable: Option<ChildSet>) -> ChildSet {
+    let everyone = reports.select(|_, report| *report != LookupReport::NotAsked);
     let Some(parent_readable) = parent_readable.filter(|_| is_contradictory(reports)) else { return everyone };
     let trusted = reports.select(|id, report| parent_readable[id] && answered(*report));
     if trusted.is_empty() { everyone } else { trusted }
 }
 
-const fn answered(report: Report) -> bool {
-    matches!(report, Report::Found { .. }) || report.is_missing()
+const fn answered(report: LookupReport) -> bool {
+    matches!(report, LookupReport::Found { .. }) || report.is_missing()
 }
 
-const fn errno_of(report: &Report) -> Option<Errno> {
+const fn errno_of(report: &LookupReport) -> Option<Errno> {
     match report {
-        Report::Failed(errno) => Some(*errno),
+        LookupReport::Failed(errno) => Some(*errno),
         _ => None,
     }
 }
 
-fn gfids_differ(reports: &SubvolMap<Report>, among: ChildSet) -> bool {
+fn gfids_differ(reports: &SubvolMap<LookupReport>, among: ChildSet) -> bool {
     let mut identities = reports.iter().filter(|(id, _)| among[*id]).map(|(_, report)| report);
     let first = identities.next();
     identities.any(|other| Some(other) != first)
@@ -172,17 +175,17 @@ mod tests {
 
     use super::*;
 
-    const A: Report = Report::Found { gfid: Gfid([1; 16]), kind: FileType::Regular };
-    const B: Report = Report::Found { gfid: Gfid([2; 16]), kind: FileType::Regular };
-    const GONE: Report = Report::Failed(Errno::ENOENT);
-    const DOWN: Report = Report::Failed(Errno::ENOTCONN);
+    const A: LookupReport = LookupReport::Found { gfid: Gfid([1; 16]), kind: FileType::Regular };
+    const B: LookupReport = LookupReport::Found { gfid: Gfid([2; 16]), kind: FileType::Regular };
+    const GONE: LookupReport = LookupReport::Failed(Errno::ENOENT);
+    const DOWN: LookupReport = LookupReport::Failed(Errno::ENOTCONN);
 
-    fn run(reports: &[Report], parent: Option<&[bool]>, quorum: Quorum) -> (Result<Vec<bool>, Errno>, bool) {
+    fn run(reports: &[LookupReport], parent: Option<&[bool]>, quorum: Quorum) -> (Result<Vec<bool>, Errno>, bool) {
         let parent = parent.map(|parent| parent.iter().copied().collect::<ChildSet>());
         let judgement = judge(&reports.to_vec().into(), parent, quorum, false);
         let decision = match judgement.decision {
-            Decision::Found { among } => Ok((0..reports.len()).map(|at| among[SubvolId(at)]).collect()),
-            Decision::Fail(errno) => Err(errno),
+            LookupDecision::Found { among } => Ok((0..reports.len()).map(|at| among[SubvolId(at)]).collect()),
+            LookupDecision::Fail(errno) => Err(errno),
         };
         (decision, judgement.suspect)
     }
@@ -191,7 +194,7 @@ mod tests {
     fn agreement_needs_no_heal() {
         assert_eq!(run(&[A, A], None, Quorum::None), (Ok(vec![true, true]), false));
         assert_eq!(run(&[GONE, GONE], None, Quorum::None), (Err(Errno::ENOENT), false));
-        assert_eq!(run(&[A, Report::NotAsked], None, Quorum::None), (Ok(vec![true, false]), false));
+        assert_eq!(run(&[A, LookupReport::NotAsked], None, Quorum::None), (Ok(vec![true, false]), false));
         assert_eq!(run(&[DOWN, DOWN], None, Quorum::None), (Err(Errno::ENOTCONN), false));
     }
 
@@ -204,9 +207,9 @@ mod tests {
 
     #[test]
     fn a_gfid_is_given_only_where_nobody_knows_one() {
-        let bare = |kind| Report::Found { gfid: Gfid::NULL, kind };
+        let bare = |kind| LookupReport::Found { gfid: Gfid::NULL, kind };
         let (file, dir) = (bare(FileType::Regular), bare(FileType::Directory));
-        let of = |reports: [Report; 3]| without_gfid(&reports.to_vec().into());
+        let of = |reports: [LookupReport; 3]| without_gfid(&reports.to_vec().into());
         assert_eq!(of([file, GONE, file]), [true, false, true].into_iter().collect());
         for reports in [[file, A, GONE], [file, DOWN, GONE], [file, dir, GONE], [GONE; 3]] {
             assert!(of(reports).is_empty(), "{reports:?}");
@@ -225,7 +228,7 @@ mod tests {
 
     #[test]
     fn a_name_is_not_absent_because_those_who_have_it_are_silent() {
-        assert_eq!(run(&[DOWN, GONE, Report::NotAsked], None, Quorum::Auto), (Err(Errno::ENOTCONN), false));
+        assert_eq!(run(&[DOWN, GONE, LookupReport::NotAsked], None, Quorum::Auto), (Err(Errno::ENOTCONN), false));
         assert_eq!(run(&[DOWN, GONE], Some(&[true, false]), Quorum::None), (Err(Errno::ENOTCONN), false));
         assert_eq!(run(&[DOWN, GONE], Some(&[true, true]), Quorum::None), (Err(Errno::ENOENT), false));
     }
@@ -235,8 +238,8 @@ mod tests {
         let reports = vec![DOWN, A, GONE].into();
         let decide =
             |trusted: Vec<bool>| judge(&reports, Some(trusted.into_iter().collect()), Quorum::Auto, true).decision;
-        assert_eq!(decide(vec![true, true, false]), Decision::Found { among: ChildSet::only(SubvolId(1)) });
-        assert_eq!(decide(vec![true, true, true]), Decision::Fail(Errno::ENOENT));
+        assert_eq!(decide(vec![true, true, false]), LookupDecision::Found { among: ChildSet::only(SubvolId(1)) });
+        assert_eq!(decide(vec![true, true, true]), LookupDecision::Fail(Errno::ENOENT));
     }
 
     #[test]
@@ -254,7 +257,7 @@ mod tests {
     #[test]
     fn a_create_under_way_below_quorum_does_not_exist_yet() {
         let reports = SubvolMap::from(vec![A, GONE, GONE]);
-        assert_eq!(judge(&reports, None, Quorum::Auto, true).decision, Decision::Fail(Errno::ENOENT));
+        assert_eq!(judge(&reports, None, Quorum::Auto, true).decision, LookupDecision::Fail(Errno::ENOENT));
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub struct Start {
 
 /// How to go on after the marks are raised.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum NameChangeStep {
     /// Send the change.
     Begin,
     /// No copy that knows all names takes part: refuse the change.
@@ -45,24 +45,24 @@ impl Start {
     /// Decides the next step. `informed`: for each directory, the copies that have all names, as the bricks reported
     /// with their marks; empty without marks. `witnesses`: the copies that took part in every unfinished change of
     /// names.
-    pub fn next(&self, informed: &[ChildSet], witnesses: ChildSet) -> Step {
+    pub fn next(&self, informed: &[ChildSet], witnesses: ChildSet) -> NameChangeStep {
         let has_quorum = self.quorum.is_configured();
         // Without a quorum the change may begin if no copy has all names. If some copy has, one such copy must take
         // part.
         let is_barred =
             |informed: ChildSet| if informed.is_empty() { has_quorum } else { informed.and(self.targets).is_empty() };
         if informed.iter().copied().any(is_barred) {
-            return Step::Refuse;
+            return NameChangeStep::Refuse;
         }
-        let Some(informed) = informed.iter().copied().reduce(ChildSet::and) else { return Step::Begin };
+        let Some(informed) = informed.iter().copied().reduce(ChildSet::and) else { return NameChangeStep::Begin };
         let is_sure = self.is_on_all() && self.targets.minus(witnesses).is_empty();
         if !self.takes_away || is_sure || !has_quorum && informed.is_empty() {
-            return Step::Begin;
+            return NameChangeStep::Begin;
         }
         // If no copy has all names of both directories, the names must at least agree on a quorum. The same holds while
         // a copy is away: it cannot learn that another copy has lost the contents together with the last name it knew.
         let models = [witnesses, informed].into_iter().find(|models| !models.is_empty());
-        Step::Compare(models.unwrap_or(self.targets))
+        NameChangeStep::Compare(models.unwrap_or(self.targets))
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
         members.iter().map(|member| *member == 1).collect()
     }
 
-    fn next(targets: &[u8], quorum: Quorum, informed: &[&[u8]], witnesses: &[u8]) -> Step {
+    fn next(targets: &[u8], quorum: Quorum, informed: &[&[u8]], witnesses: &[u8]) -> NameChangeStep {
         let informed: Vec<ChildSet> = informed.iter().map(|members| set(members)).collect();
         Start { targets: set(targets), children: targets.len(), quorum, takes_away: true }
             .next(&informed, set(witnesses))
@@ -96,20 +96,20 @@ mod tests {
 
     #[test]
     fn a_change_is_refused_without_a_copy_that_has_all_names() {
-        assert_eq!(next(&[1, 0], Quorum::None, &[&[0, 1]], &[1, 0]), Step::Refuse);
-        assert_eq!(next(&[1, 1, 1], Quorum::Auto, &[&[0, 0, 0]], &[1, 1, 1]), Step::Refuse);
-        assert_eq!(next(&[1, 1], Quorum::None, &[&[0, 0]], &[1, 0]), Step::Begin);
-        assert_eq!(next(&[1, 1], Quorum::None, &[], &[1, 0]), Step::Begin, "nothing was doubted");
+        assert_eq!(next(&[1, 0], Quorum::None, &[&[0, 1]], &[1, 0]), NameChangeStep::Refuse);
+        assert_eq!(next(&[1, 1, 1], Quorum::Auto, &[&[0, 0, 0]], &[1, 1, 1]), NameChangeStep::Refuse);
+        assert_eq!(next(&[1, 1], Quorum::None, &[&[0, 0]], &[1, 0]), NameChangeStep::Begin);
+        assert_eq!(next(&[1, 1], Quorum::None, &[], &[1, 0]), NameChangeStep::Begin, "nothing was doubted");
     }
 
     #[test]
     fn names_are_compared_where_some_copy_may_have_missed_a_change_under_way() {
-        assert_eq!(next(&[1, 1], Quorum::None, &[&[1, 1]], &[1, 1]), Step::Begin);
-        assert_eq!(next(&[1, 1], Quorum::None, &[&[1, 1]], &[1, 0]), Step::Compare(set(&[1, 0])));
+        assert_eq!(next(&[1, 1], Quorum::None, &[&[1, 1]], &[1, 1]), NameChangeStep::Begin);
+        assert_eq!(next(&[1, 1], Quorum::None, &[&[1, 1]], &[1, 0]), NameChangeStep::Compare(set(&[1, 0])));
         assert_eq!(
             next(&[1, 1, 0], Quorum::Auto, &[&[1, 0, 0], &[0, 1, 0]], &[0, 0, 0]),
-            Step::Compare(set(&[1, 1, 0]))
+            NameChangeStep::Compare(set(&[1, 1, 0]))
         );
-        assert_eq!(next(&[1, 1, 0], Quorum::Auto, &[&[0, 1, 0]], &[0, 0, 0]), Step::Compare(set(&[0, 1, 0])));
+        assert_eq!(next(&[1, 1, 0], Quorum::Auto, &[&[0, 1, 0]], &[0, 0, 0]), NameChangeStep::Compare(set(&[0, 1, 0])));
     }
 }

@@ -6,7 +6,7 @@ use super::changelog::{Changelog, Counters, Slot};
 
 /// What one child said of the inode.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Report {
+pub struct InodeReport {
     pub kind: FileType,
     /// The size in bytes.
     pub size: u64,
@@ -45,7 +45,7 @@ pub const fn content_slot(kind: FileType) -> Slot {
 }
 
 /// From the replies of a lookup by gfid; `None` where a child failed or was not asked. `arbiter` children hold no data.
-pub fn interpret(reports: &SubvolMap<Option<Report>>, arbiter: Option<ChildSet>) -> Readable {
+pub fn interpret(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<ChildSet>) -> Readable {
     let answered = reports.select(|_, report| report.is_some());
     let latest = latest(reports);
     let mut readable = Readable { data: answered, metadata: answered, informed: answered, latest };
@@ -60,7 +60,7 @@ pub fn interpret(reports: &SubvolMap<Option<Report>>, arbiter: Option<ChildSet>)
             }
         }
     }
-    let is_directory = |report: &Report| content_slot(report.kind) == Slot::Entry;
+    let is_directory = |report: &InodeReport| content_slot(report.kind) == Slot::Entry;
     readable.informed = if reports.iter().any(|(_, report)| report.as_ref().is_some_and(is_directory)) {
         most_marked(&reports.map(|_, report| report.as_ref().map(|report| report.counters.dirty)), readable.data)
     } else {
@@ -75,7 +75,7 @@ pub fn interpret(reports: &SubvolMap<Option<Report>>, arbiter: Option<ChildSet>)
 }
 
 /// Where the copies of a file disagree about the number of its names: those that changed last. Otherwise all.
-fn latest(reports: &SubvolMap<Option<Report>>) -> ChildSet {
+fn latest(reports: &SubvolMap<Option<InodeReport>>) -> ChildSet {
     let files = || reports.iter().filter_map(|(_, report)| report.as_ref()).filter(|of| of.kind != FileType::Directory);
     let links = files().next().map(|report| report.links);
     if files().all(|report| Some(report.links) == links) {
@@ -96,12 +96,15 @@ pub fn most_marked(dirty: &SubvolMap<Option<Changelog>>, unaccused: ChildSet) ->
 }
 
 /// A regular file that is smaller than the largest unaccused copy has missed an append, unless a client is writing.
-fn accuse_small_files(reports: &SubvolMap<Option<Report>>, data: &mut ChildSet) {
+fn accuse_small_files(reports: &SubvolMap<Option<InodeReport>>, data: &mut ChildSet) {
     if reports.iter().any(|(_, report)| report.as_ref().is_some_and(|report| report.locked)) {
         return;
     }
     let regular_size = |child| {
-        reports[child].as_ref().filter(|report| report.kind == FileType::Regular).map(|report: &Report| report.size)
+        reports[child]
+            .as_ref()
+            .filter(|report| report.kind == FileType::Regular)
+            .map(|report: &InodeReport| report.size)
     };
     let Some(largest) = data.iter().filter_map(regular_size).max() else { return };
     for child in reports.ids() {
@@ -112,7 +115,7 @@ fn accuse_small_files(reports: &SubvolMap<Option<Report>>, data: &mut ChildSet) 
 }
 
 /// Whether any child that answered accuses some child: work for a heal.
-pub fn needs_heal(reports: &SubvolMap<Option<Report>>) -> bool {
+pub fn needs_heal(reports: &SubvolMap<Option<InodeReport>>) -> bool {
     reports.iter().any(|(_, report)| {
         report.as_ref().is_some_and(|report| report.counters.pending.iter().any(|(_, value)| !value.is_clean()))
     })
@@ -123,12 +126,19 @@ mod tests {
     use super::*;
     use mortar_types::SubvolId;
 
-    fn report(size: u64, accused: &[(usize, Slot)]) -> Option<Report> {
+    fn report(size: u64, accused: &[(usize, Slot)]) -> Option<InodeReport> {
         let mut counters = Counters::clean(2);
         for (child, slot) in accused {
             counters.pending[SubvolId(*child)] = Changelog::in_slot(*slot, 1);
         }
-        Some(Report { kind: FileType::Regular, size, counters, locked: false, links: 1, changed: Timespec::default() })
+        Some(InodeReport {
+            kind: FileType::Regular,
+            size,
+            counters,
+            locked: false,
+            links: 1,
+            changed: Timespec::default(),
+        })
     }
 
     fn sets(readable: &Readable) -> (Vec<bool>, Vec<bool>) {
@@ -182,7 +192,7 @@ mod tests {
 
     #[test]
     fn the_copy_that_missed_a_link_or_an_unlink_is_not_the_latest() {
-        let copy = |(links, sec)| Report { links, changed: Timespec { sec, nsec: 0 }, ..report(4, &[]).unwrap() };
+        let copy = |(links, sec)| InodeReport { links, changed: Timespec { sec, nsec: 0 }, ..report(4, &[]).unwrap() };
         let reports = |of: [(u32, i64); 2]| SubvolMap::from(of.map(|of| Some(copy(of))).to_vec());
         let latest = |of| interpret(&reports(of), None).latest;
         assert_eq!(latest([(2, 7), (1, 9)]), ChildSet::from_iter([false, true]));

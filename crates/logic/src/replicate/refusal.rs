@@ -12,7 +12,7 @@ use super::verdict::Outcome;
 
 /// A refusal that overrules the copies that made the change.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refusal {
+pub struct InformedRefusal {
     pub errno: Errno,
     /// The copies that refused and know all names. They accuse the others.
     pub witnesses: ChildSet,
@@ -27,7 +27,7 @@ pub struct Refusal {
 ///
 /// Without a quorum, a name that exists on one copy outweighs its absence on the other: after a power cut of both, it
 /// may be a name that was synced there.
-pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -> Option<Refusal> {
+pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -> Option<InformedRefusal> {
     let strayed = outcomes.select(|_, outcome| *outcome == Outcome::Done);
     let witnesses =
         outcomes.select(|id, outcome| informed[id] && matches!(outcome, Outcome::Failed(errno) if is_refusal(*errno)));
@@ -39,7 +39,12 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
         // too.
         let having = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::EEXIST));
         let exists = informed.is_empty() && quorum.is_configured() && quorum.is_met(having, outcomes.len());
-        return exists.then_some(Refusal { errno: Errno::EEXIST, witnesses: having, strayed, is_certain: false });
+        return exists.then_some(InformedRefusal {
+            errno: Errno::EEXIST,
+            witnesses: having,
+            strayed,
+            is_certain: false,
+        });
     }
     // If all copies that made the change are known to be wrong, those that answered must be enough to be sure of that.
     let is_clear = informed.and(strayed).is_empty() && quorum.is_met(strayed.or(witnesses), outcomes.len());
@@ -54,16 +59,16 @@ pub fn find(outcomes: &SubvolMap<Outcome>, informed: ChildSet, quorum: Quorum) -
         _ => None,
     });
     let errno = final_errno(errnos);
-    Some(Refusal { errno, witnesses, strayed, is_certain })
+    Some(InformedRefusal { errno, witnesses, strayed, is_certain })
 }
 
 /// Handles EEXIST beside lost copies. A copy that was lost before it answered may have made the name for another inode.
 /// The caller gets EEXIST, so a heal must keep the inode of the copies that reported it.
-fn beside_lost_copies(outcomes: &SubvolMap<Outcome>, witnesses: ChildSet, quorum: Quorum) -> Option<Refusal> {
+fn beside_lost_copies(outcomes: &SubvolMap<Outcome>, witnesses: ChildSet, quorum: Quorum) -> Option<InformedRefusal> {
     let lost = outcomes.select(|_, outcome| *outcome == Outcome::Failed(Errno::ENOTCONN));
     let having = witnesses.filter(|id| outcomes[id] == Outcome::Failed(Errno::EEXIST));
     let is_certain = !lost.is_empty() && !having.is_empty() && quorum.is_met(having, outcomes.len());
-    is_certain.then_some(Refusal { errno: Errno::EEXIST, witnesses: having, strayed: lost, is_certain })
+    is_certain.then_some(InformedRefusal { errno: Errno::EEXIST, witnesses: having, strayed: lost, is_certain })
 }
 
 /// Whether an errno says that a change of names was impossible, not that it went wrong.

@@ -17,7 +17,7 @@ pub type Sessions = SubvolMap<Option<u64>>;
 
 /// What was changed of an inode.
 #[derive(Clone, Copy, Debug)]
-pub enum What<'a> {
+pub enum ChangedAspect<'a> {
     Contents,
     Attributes,
     Name(&'a Bytes),
@@ -25,7 +25,7 @@ pub enum What<'a> {
 
 /// The unsynced changes of one inode, each with the copies that made it.
 #[derive(Clone, Default, Debug)]
-pub struct Changes {
+pub struct InodeChanges {
     pub contents: Option<Arc<Sessions>>,
     pub attributes: Option<Arc<Sessions>>,
     pub names: Vec<(Bytes, Arc<Sessions>)>,
@@ -33,7 +33,7 @@ pub struct Changes {
     pub more_names: Option<Arc<Sessions>>,
 }
 
-impl Changes {
+impl InodeChanges {
     pub const fn is_nothing(&self) -> bool {
         let Self { contents, attributes, names, more_names } = self;
         contents.is_none() && attributes.is_none() && names.is_empty() && more_names.is_none()
@@ -46,12 +46,12 @@ impl Changes {
         all.fold(ChildSet::NONE, |by, made| by.or(made.select(|_, session| session.is_some())))
     }
 
-    pub fn note(&mut self, what: What<'_>, by: Arc<Sessions>) {
+    pub fn note(&mut self, what: ChangedAspect<'_>, by: Arc<Sessions>) {
         match what {
-            What::Contents => self.contents = Some(by),
-            What::Attributes => self.attributes = Some(by),
-            What::Name(name) if self.names.len() < NAMES_MAX => self.names.push((name.clone(), by)),
-            What::Name(_) => self.more_names = by_any(self.more_names.take(), Some(by)),
+            ChangedAspect::Contents => self.contents = Some(by),
+            ChangedAspect::Attributes => self.attributes = Some(by),
+            ChangedAspect::Name(name) if self.names.len() < NAMES_MAX => self.names.push((name.clone(), by)),
+            ChangedAspect::Name(_) => self.more_names = by_any(self.more_names.take(), Some(by)),
         }
         debug_assert!(self.names.len() <= NAMES_MAX, "the names that are remembered of a directory are bounded");
     }
@@ -180,8 +180,8 @@ mod tests {
         members.into_iter().collect()
     }
 
-    fn changes(list: &[(What<'_>, [Option<u64>; 2])]) -> Changes {
-        let mut changes = Changes::default();
+    fn changes(list: &[(ChangedAspect<'_>, [Option<u64>; 2])]) -> InodeChanges {
+        let mut changes = InodeChanges::default();
         for (what, by) in list {
             changes.note(*what, Arc::new(sessions(*by)));
         }
@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_copy_in_another_session_may_have_forgotten_the_change_and_the_other_one_kept_it() {
-        let changes = changes(&[(What::Contents, [Some(0), Some(3)]), (What::Attributes, [Some(0), Some(4)])]);
+        let changes =
+            changes(&[(ChangedAspect::Contents, [Some(0), Some(3)]), (ChangedAspect::Attributes, [Some(0), Some(4)])]);
         let forgotten = changes.forgotten(&sessions([Some(0), Some(4)]), None);
         assert_eq!(forgotten.contents, Lost { by: set([false, true]), kept: set([true, false]) });
         assert!(forgotten.attributes.by.is_empty() && forgotten.is_kept() && !forgotten.is_nothing());
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn contents_that_only_an_arbiter_has_heard_of_are_kept_by_no_copy() {
-        let changes = changes(&[(What::Contents, [Some(0), Some(0)])]);
+        let changes = changes(&[(ChangedAspect::Contents, [Some(0), Some(0)])]);
         let forgotten = changes.forgotten(&sessions([Some(1), Some(0)]), Some(set([false, true])));
         assert!(forgotten.contents.kept.is_empty() && !forgotten.is_kept());
     }
@@ -206,7 +207,8 @@ mod tests {
     #[test]
     fn of_several_changes_of_a_name_the_last_one_tells_which_copy_has_it() {
         let name = Bytes::from_static(b"a");
-        let changes = changes(&[(What::Name(&name), [Some(0), None]), (What::Name(&name), [None, Some(0)])]);
+        let changes =
+            changes(&[(ChangedAspect::Name(&name), [Some(0), None]), (ChangedAspect::Name(&name), [None, Some(0)])]);
         let forgotten = changes.forgotten(&sessions([Some(1), Some(0)]), None);
         assert_eq!(forgotten.names, [(name, Lost { by: set([true, false]), kept: set([false, true]) })]);
     }
@@ -214,14 +216,16 @@ mod tests {
     #[test]
     fn a_copy_that_kept_the_last_change_of_a_name_has_forgotten_nothing_of_it() {
         let name = Bytes::from_static(b"a");
-        let changes = changes(&[(What::Name(&name), [Some(0), Some(0)]), (What::Name(&name), [Some(1), None])]);
+        let changes =
+            changes(&[(ChangedAspect::Name(&name), [Some(0), Some(0)]), (ChangedAspect::Name(&name), [Some(1), None])]);
         let forgotten = changes.forgotten(&sessions([Some(1), Some(1)]), None);
         assert_eq!(forgotten.names, [(name, Lost { by: set([false, true]), kept: set([true, false]) })]);
     }
 
     #[test]
     fn an_accused_copy_counts_as_never_having_made_the_change() {
-        let mut changes = changes(&[(What::Contents, [Some(0), Some(0)]), (What::Attributes, [None, Some(0)])]);
+        let mut changes =
+            changes(&[(ChangedAspect::Contents, [Some(0), Some(0)]), (ChangedAspect::Attributes, [None, Some(0)])]);
         changes.drop_forgetful(&sessions([Some(0), Some(1)]));
         assert!(changes.attributes.is_none());
         assert!(changes.forgotten(&sessions([Some(0), Some(2)]), None).is_nothing());

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use mortar_logic::distribute::assign::{self, Member, Terms, fix, new_directory};
+use mortar_logic::distribute::assign::{self, LayoutCandidate, LayoutTerms, fix, new_directory};
 use mortar_logic::distribute::hash::davies_meyer;
-use mortar_logic::distribute::layout::{Layout, Part, Slot};
+use mortar_logic::distribute::layout::{Layout, LayoutSlot, Part};
 use mortar_types::{SubvolId, SubvolMap};
 
 type State = BTreeMap<String, Vec<Option<Part>>>;
@@ -30,8 +30,8 @@ fn states() -> Vec<State> {
     states
 }
 
-fn members(count: usize) -> SubvolMap<Member> {
-    SubvolMap::from_fn(count, |id| Member {
+fn members(count: usize) -> SubvolMap<LayoutCandidate> {
+    SubvolMap::from_fn(count, |id| LayoutCandidate {
         name: format!("dr-replicate-{}", id.0),
         size_mib: 1000,
         usable: true,
@@ -39,8 +39,8 @@ fn members(count: usize) -> SubvolMap<Member> {
     })
 }
 
-fn terms(path: &str) -> Terms {
-    Terms { weighted: true, spread: None, seed: davies_meyer(path.as_bytes()), commit_hash: 0 }
+fn terms(path: &str) -> LayoutTerms {
+    LayoutTerms { weighted: true, spread: None, seed: davies_meyer(path.as_bytes()), commit_hash: 0 }
 }
 
 fn range(part: &Part) -> (u32, u32) {
@@ -64,7 +64,7 @@ fn a_fixed_layout_is_the_one_that_glusterfs_chose() {
     let states = states();
     assert_eq!(states[0].len(), 10);
     for (path, before) in &states[0] {
-        let slots = before.iter().map(|part| part.map_or(Slot::Missing, Slot::Part)).collect::<Vec<_>>();
+        let slots = before.iter().map(|part| part.map_or(LayoutSlot::Missing, LayoutSlot::Part)).collect::<Vec<_>>();
         let old = Layout::new(slots.into());
         let ours = fix(&old, &members(3), &terms(path));
         for (id, part) in ours.iter() {

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortar_logic::heal::data::{self, Copy};
-use mortar_logic::heal::{Inspection, Locks, Matrix, Resolve, SLOTS, Verdict};
+use mortar_logic::heal::{HealVerdict, Inspection, Locks, Matrix, Resolve, SLOTS};
 use mortar_logic::heal::{entry, find_direction, metadata, name, verdict};
 use mortar_logic::replicate::changelog::{Changelog, Counters, Slot};
 use mortar_types::{ChildSet, FileType, Gfid, SubvolId, SubvolMap};
@@ -123,8 +123,8 @@ fn the_eleven_entries_of_heal_info_are_the_ones_that_verdict_names() {
             Inspection::new(&matrix, !sinks.is_empty(), false)
         });
         match verdict(&kinds, Locks::default()) {
-            Verdict::NoHeal => {}
-            Verdict::HealPending => {
+            HealVerdict::NoHeal => {}
+            HealVerdict::HealPending => {
                 found.insert(path);
             }
             other => panic!("{path}: {other:?}"),
@@ -148,7 +148,7 @@ fn data_split_brain_is_recognised_and_left_alone() {
     assert_eq!(sources, ChildSet::NONE);
     let direction = find_direction(Slot::Data, &matrix, matrix.children(), None);
     let copies = vec![Some(Copy { size: 3, ..Copy::default() }); 2].into();
-    assert_eq!(data::decide(&direction, matrix.children(), &copies, Resolve::Leave), data::Decision::SplitBrain);
+    assert_eq!(data::decide(&direction, matrix.children(), &copies, Resolve::Leave), data::DataDecision::SplitBrain);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn metadata_split_brain_is_recognised_and_left_alone() {
     let copy = |mode| Some(metadata::Attributes { mode, ..metadata::Attributes::default() });
     let copies = vec![copy(0o100_600), copy(0o100_640)].into();
     let decision = metadata::decide(&direction, matrix.children(), &copies, Resolve::Leave);
-    assert_eq!(decision, metadata::Decision::SplitBrain);
+    assert_eq!(decision, metadata::MetadataDecision::SplitBrain);
 }
 
 #[test]
@@ -167,14 +167,15 @@ fn entry_split_brain_merges_what_exists_once_and_refuses_what_differs() {
     let (matrix, sources, _) = fixture.directions(0, "dir", Slot::Entry);
     assert_eq!(sources, ChildSet::NONE);
     let direction = entry::decide(&find_direction(Slot::Entry, &matrix, matrix.children(), None), matrix.children());
-    assert_eq!(direction, entry::Decision::Merge { children: set(&[0, 1]), right: set(&[]) });
+    assert_eq!(direction, entry::EntryDecision::Merge { children: set(&[0, 1]), right: set(&[]) });
 
-    let seen = |path: &str, kinds: [FileType; 2]| -> SubvolMap<name::Seen> {
+    let seen = |path: &str, kinds: [FileType; 2]| -> SubvolMap<name::NameOnChild> {
         let on = |brick: usize| match fixture.bricks[brick].get(path) {
-            Some(xattrs) => {
-                name::Seen::Present { gfid: Gfid::from_slice(&xattrs["trusted.gfid"]).unwrap(), kind: kinds[brick] }
-            }
-            None => name::Seen::Absent,
+            Some(xattrs) => name::NameOnChild::Present {
+                gfid: Gfid::from_slice(&xattrs["trusted.gfid"]).unwrap(),
+                kind: kinds[brick],
+            },
+            None => name::NameOnChild::Absent,
         };
         vec![on(0), on(1)].into()
     };
@@ -212,7 +213,7 @@ fn a_killed_data_brick_is_healed_from_the_other_one_with_the_arbiter_as_witness(
     let direction = find_direction(Slot::Data, &matrix, matrix.children(), Some(2));
     let copy = |size, is_arbiter| Some(Copy { size, is_arbiter, ..Copy::default() });
     let copies = vec![copy(8, false), copy(3, false), copy(0, true)].into();
-    let data::Decision::Heal(plan) = data::decide(&direction, matrix.children(), &copies, Resolve::Leave) else {
+    let data::DataDecision::Heal(plan) = data::decide(&direction, matrix.children(), &copies, Resolve::Leave) else {
         panic!("must heal")
     };
     assert_eq!((plan.source, plan.sinks), (SubvolId(0), set(&[1])));

@@ -58,7 +58,7 @@ proptest! {
     ) {
         let all = matrix.children();
         let direction = find_direction(Slot::Data, &matrix, all, None);
-        if let data::Decision::Heal(plan) = data::decide(&direction, all, &copies.into(), Resolve::Leave) {
+        if let data::DataDecision::Heal(plan) = data::decide(&direction, all, &copies.into(), Resolve::Leave) {
             prop_assert!(plan.sources.contains(plan.source));
             prop_assert!(plan.sources.and(plan.sinks).is_empty());
             prop_assert_eq!(plan.sources.or(plan.sinks), all);
@@ -76,12 +76,12 @@ proptest! {
         let all = matrix.children();
         let copies = vec![Some(Copy { size, ..Copy::default() }); count].into();
         let data = data::decide(&find_direction(Slot::Data, &matrix, all, None), all, &copies, Resolve::Leave);
-        prop_assert_eq!(data, data::Decision::Clean);
+        prop_assert_eq!(data, data::DataDecision::Clean);
         let entry = entry::decide(&find_direction(Slot::Entry, &matrix, all, None), all);
-        prop_assert_eq!(entry, entry::Decision::Clean);
+        prop_assert_eq!(entry, entry::EntryDecision::Clean);
         let copies = vec![Some(metadata::Attributes::default()); count].into();
         let direction = find_direction(Slot::Metadata, &matrix, all, None);
-        prop_assert_eq!(metadata::decide(&direction, all, &copies, Resolve::Leave), metadata::Decision::Clean);
+        prop_assert_eq!(metadata::decide(&direction, all, &copies, Resolve::Leave), metadata::MetadataDecision::Clean);
     }
 
     #[test]
@@ -128,14 +128,14 @@ proptest! {
 #[derive(PartialEq, Debug)]
 enum Decided {
     Clean,
-    Plan(data::Plan),
+    Plan(data::DataPlan),
     Left,
 }
 
 fn decided(direction: &mortar_logic::heal::Direction, all: ChildSet, copies: &[Option<Copy>]) -> Decided {
     match data::decide(direction, all, &copies.to_vec().into(), Resolve::Leave) {
-        data::Decision::Clean => Decided::Clean,
-        data::Decision::Heal(plan) => Decided::Plan(plan),
+        data::DataDecision::Clean => Decided::Clean,
+        data::DataDecision::Heal(plan) => Decided::Plan(plan),
         _ => Decided::Left,
     }
 }

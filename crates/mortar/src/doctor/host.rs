@@ -130,7 +130,7 @@ fn daemon(status: Option<&PoolStatus>) -> Vec<Check> {
 }
 
 fn disks(status: &PoolStatus) -> Vec<Check> {
-    let of = |(brick, disk): (&mortar_api::status::Brick, &mortar_api::status::Disk)| {
+    let of = |(brick, disk): (&mortar_api::status::BrickSummary, &mortar_api::status::Disk)| {
         if disk.mounted_at == "/" {
             let found = format!("{} is on the system's own disk, which it can fill", brick.at);
             return Check::doubtful(
@@ -146,14 +146,17 @@ fn disks(status: &PoolStatus) -> Vec<Check> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::State;
+    use super::super::CheckStatus;
     use super::*;
 
     #[test]
     fn kernels_are_judged_by_their_numbers() {
-        for (release, state) in
-            [("6.1.0-18-amd64", State::Good), ("5.13", State::Good), ("5.12.0-9", State::Bad), ("4.18", State::Bad)]
-        {
+        for (release, state) in [
+            ("6.1.0-18-amd64", CheckStatus::Good),
+            ("5.13", CheckStatus::Good),
+            ("5.12.0-9", CheckStatus::Bad),
+            ("4.18", CheckStatus::Bad),
+        ] {
             assert_eq!(judge_kernel(release, true).state, state, "{release}");
         }
     }
@@ -162,7 +165,7 @@ mod tests {
     fn bricks_need_their_call_whatever_the_number() {
         for release in ["5.4.0-42", "6.1.0"] {
             let check = judge_kernel(release, false);
-            assert!(check.state == State::Bad && check.found.contains("bricks need it"), "{release}");
+            assert!(check.state == CheckStatus::Bad && check.found.contains("bricks need it"), "{release}");
         }
     }
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use mortar_api::status::{GetStatus, PoolStatus};
+use mortar_api::status::{GetPoolStatus, PoolStatus};
 use mortar_cli::Output;
 use mortar_cli::client::Client;
 use mortar_cli::grammar::Doctor;
@@ -23,7 +23,7 @@ const DAEMON_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Check {
     /// `kernel`, `clock`, …
     what: &'static str,
-    state: State,
+    state: CheckStatus,
     /// What was found.
     found: String,
     /// How to fix the problem: a command or a sentence.
@@ -33,7 +33,7 @@ pub(crate) struct Check {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum State {
+pub(crate) enum CheckStatus {
     Good,
     /// It works now, but is likely to cause trouble.
     Doubtful,
@@ -42,22 +42,22 @@ pub(crate) enum State {
 
 impl Check {
     fn good(what: &'static str, found: impl Into<String>) -> Self {
-        Self { what, state: State::Good, found: found.into(), remedy: None }
+        Self { what, state: CheckStatus::Good, found: found.into(), remedy: None }
     }
 
     fn doubtful(what: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { what, state: State::Doubtful, found: found.into(), remedy: Some(remedy.into()) }
+        Self { what, state: CheckStatus::Doubtful, found: found.into(), remedy: Some(remedy.into()) }
     }
 
     fn bad(what: &'static str, found: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { state: State::Bad, ..Self::doubtful(what, found, remedy) }
+        Self { state: CheckStatus::Bad, ..Self::doubtful(what, found, remedy) }
     }
 }
 
 /// Runs the checks, and writes the report if one was requested.
 pub(crate) async fn run(options: &Doctor) -> Result<Output> {
     let socket = options.socket.clone().unwrap_or_else(mortar_cli::globals::default_socket);
-    let status = Client::new(&socket, DAEMON_TIMEOUT).call(&GetStatus {}).await.ok();
+    let status = Client::new(&socket, DAEMON_TIMEOUT).call(&GetPoolStatus {}).await.ok();
     let mut checks = host::checks(status.as_ref());
     for name in &options.hosts {
         checks.extend(reach::checks(name).await);
@@ -66,7 +66,7 @@ pub(crate) async fn run(options: &Doctor) -> Result<Output> {
         let text = report::text(&checks, status.as_ref(), &socket).await;
         write_private(file, &text).with_context(|| format!("the report cannot be written to {}", file.display()))?;
     }
-    let worst = checks.iter().map(|check| check.state).max().unwrap_or(State::Good);
+    let worst = checks.iter().map(|check| check.state).max().unwrap_or(CheckStatus::Good);
     let mut stdout = if options.json { serde_json::to_string_pretty(&checks)? + "\n" } else { told(&checks) };
     if let (Some(file), false) = (&options.report, options.json) {
         stdout.push_str(&format!("The report is in {}. Read it before you give it away.\n", file.display()));
@@ -86,9 +86,9 @@ fn told(checks: &[Check]) -> String {
     let mut text = String::new();
     for Check { what, state, found, remedy } in checks {
         let mark = match state {
-            State::Good => "ok ",
-            State::Doubtful => "?? ",
-            State::Bad => "NO ",
+            CheckStatus::Good => "ok ",
+            CheckStatus::Doubtful => "?? ",
+            CheckStatus::Bad => "NO ",
         };
         text.push_str(&format!("{mark} {what:<width$}  {}\n", visible(found)));
         if let Some(remedy) = remedy {
@@ -99,7 +99,9 @@ fn told(checks: &[Check]) -> String {
 }
 
 /// This host's bricks with their disks, as the daemon reports them.
-fn own_disks(status: &PoolStatus) -> impl Iterator<Item = (&mortar_api::status::Brick, &mortar_api::status::Disk)> {
+fn own_disks(
+    status: &PoolStatus,
+) -> impl Iterator<Item = (&mortar_api::status::BrickSummary, &mortar_api::status::Disk)> {
     let own = status.nodes.iter().find(|node| node.name == status.by).map(|node| node.uuid);
     let bricks = status.volumes.iter().flat_map(|volume| &volume.bricks);
     bricks.filter(move |brick| Some(brick.node) == own).filter_map(|brick| Some((brick, brick.disk.as_ref()?)))

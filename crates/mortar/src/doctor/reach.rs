@@ -55,15 +55,15 @@ fn judge(host: &str, port: u16, used_for: &str, tried: Option<std::io::Result<()
 
 #[cfg(test)]
 mod tests {
-    use super::super::State;
+    use super::super::CheckStatus;
     use super::*;
 
     #[test]
     fn a_firewall_is_told_from_a_daemon_that_does_not_run() {
         let judge = |tried| judge("gfs1", 24007, "volfiles", tried).state;
-        assert_eq!(judge(Some(Ok(()))), State::Good);
-        assert_eq!(judge(Some(Err(ErrorKind::ConnectionRefused.into()))), State::Doubtful);
-        assert_eq!(judge(Some(Err(ErrorKind::HostUnreachable.into()))), State::Bad);
-        assert_eq!(judge(None), State::Bad);
+        assert_eq!(judge(Some(Ok(()))), CheckStatus::Good);
+        assert_eq!(judge(Some(Err(ErrorKind::ConnectionRefused.into()))), CheckStatus::Doubtful);
+        assert_eq!(judge(Some(Err(ErrorKind::HostUnreachable.into()))), CheckStatus::Bad);
+        assert_eq!(judge(None), CheckStatus::Bad);
     }
 }

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
 use mortar_api::peer::{List, Probe};
-use mortar_api::volume::{BrickRef, Create, Info, Layout, Start, State, Status};
+use mortar_api::volume::{BrickRef, Create, GetVolumeStatus, Info, Layout, Start, VolumePhase};
 use mortar_cli::grammar::Quickstart;
 
 use self::node::Node;
@@ -99,14 +99,14 @@ impl Cluster {
             let layout = Layout::Replicate { replica: 2, arbiter: 0 };
             client.call(&Create { name: VOLUME.to_owned(), layout, bricks, force: true }).await?;
         }
-        if state != Some(State::Started) {
+        if state != Some(VolumePhase::Started) {
             client.call(&Start { name: VOLUME.to_owned(), force: false }).await?;
         }
         self.wait_for_bricks().await
     }
 
     async fn wait_for_bricks(&self) -> Result<()> {
-        let status = Status { name: Some(VOLUME.to_owned()), brick: None, detail: false, clients: false };
+        let status = GetVolumeStatus { name: Some(VOLUME.to_owned()), brick: None, detail: false, clients: false };
         for _ in 0..100 {
             let volumes = self.nodes[0].client().call(&status).await?;
             if volumes.iter().flat_map(|volume| &volume.processes).all(|process| process.online) {

@@ -5,18 +5,18 @@ use mortar_types::Gfid;
 use mortar_types::open_flags::O_TRUNC;
 
 use crate::kernel::request::Operation;
-use crate::nodes::{NodeId, Place};
+use crate::nodes::{NameInDirectory, NodeId};
 
 /// The name that an operation on `parent` creates, if any.
-pub(super) fn made_by(parent: NodeId, operation: &Operation) -> Option<Place> {
+pub(super) fn made_by(parent: NodeId, operation: &Operation) -> Option<NameInDirectory> {
     match operation {
         Operation::Create { name, .. }
         | Operation::Mknod { name, .. }
         | Operation::Mkdir { name, .. }
         | Operation::Symlink { name, .. }
-        | Operation::Link { name, .. } => Some(Place { parent, name: name.clone() }),
+        | Operation::Link { name, .. } => Some(NameInDirectory { parent, name: name.clone() }),
         Operation::Rename { new_parent, new_name, .. } => {
-            Some(Place { parent: NodeId(*new_parent), name: new_name.clone() })
+            Some(NameInDirectory { parent: NodeId(*new_parent), name: new_name.clone() })
         }
         _ => None,
     }

@@ -83,7 +83,7 @@ pub(super) fn release(volume: &Volume, dir: Arc<DirHandle>) {
 
 /// What a READDIR(PLUS) asks for.
 #[derive(Clone, Copy)]
-pub(super) struct Wanted {
+pub(super) struct ReaddirWindow {
     pub(super) offset: u64,
     /// The most bytes that the answer may have.
     pub(super) size: u32,
@@ -98,7 +98,7 @@ pub(super) async fn readdir(
     inode: Inode<'_>,
     dir: &DirHandle,
     changes: &Arc<Changes>,
-    wanted: Wanted,
+    wanted: ReaddirWindow,
 ) -> Result<Response> {
     // Taken, not borrowed: a concurrent reader of the same open directory fetches its own entries.
     let mut listing = std::mem::take(&mut *dir.listing.lock());
@@ -121,7 +121,7 @@ async fn give(
     fd: Fd,
     changes: &Arc<Changes>,
     listing: &mut Listing,
-    Wanted { offset, size, plus }: Wanted,
+    ReaddirWindow { offset, size, plus }: ReaddirWindow,
 ) -> Result<Page> {
     let (volume, timeout) = (call.volume, inode.known.trust.now().attributes);
     let question = |offset| Question { ctx: call.ctx.clone(), gfid: inode.gfid, fd, offset, plus };

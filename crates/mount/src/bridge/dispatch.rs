@@ -2,7 +2,7 @@
 
 use mortar_types::{Errno, Pid, TraceId};
 
-use super::entries::Names;
+use super::entries::NameOperations;
 use super::inodes::Inode;
 use super::locking::Interrupted;
 use super::opening::Opening;
@@ -12,7 +12,7 @@ use super::{Bridge, attributes, directory, entries, exported, files, lookup, ope
 use crate::kernel::abi::O_DIRECT;
 use crate::kernel::reply::Answer;
 use crate::kernel::request::{Header, Operation};
-use crate::nodes::{NodeId, Place};
+use crate::nodes::{NameInDirectory, NodeId};
 
 impl Bridge {
     pub(super) async fn perform(
@@ -28,7 +28,7 @@ impl Bridge {
         let thread = Pid(header.pid.cast_signed());
         let gfid = known.nodes.gfid(node).ok_or(Errno::ESTALE);
         let inode = gfid.map(|gfid| Inode { node, gfid, known });
-        let names = || inode.map(|parent| Names { call, parent, directories: &memory.directories });
+        let names = || inode.map(|parent| NameOperations { call, parent, directories: &memory.directories });
         let xattrs = || inode.map(|inode| Xattrs { call, inode, served: Served::from(&self.config) });
         match operation {
             Operation::Lookup { name } if matches!(&name[..], b"." | b"..") => {
@@ -46,7 +46,7 @@ impl Bridge {
             Operation::Unlink { name } => names()?.unlink(name).await,
             Operation::Rmdir { name } => names()?.rmdir(name).await,
             Operation::Rename { new_parent, flags, name, new_name } => {
-                let place = Place { parent: NodeId(new_parent), name: new_name };
+                let place = NameInDirectory { parent: NodeId(new_parent), name: new_name };
                 let new_parent = known.nodes.gfid(place.parent).ok_or(Errno::ESTALE)?;
                 names()?.rename(name, place, new_parent, flags).await
             }
@@ -85,7 +85,7 @@ impl Bridge {
             Operation::Fsync { fh, datasync } => files::fsync(call, &*known.file(fh)?, datasync).await,
             Operation::Opendir => directory::opendir(call, inode?).await,
             Operation::Readdir { fh, offset, size, plus } => {
-                let (dir, wanted) = (known.dir(fh)?, directory::Wanted { offset, size, plus });
+                let (dir, wanted) = (known.dir(fh)?, directory::ReaddirWindow { offset, size, plus });
                 known.nodes.cached(node);
                 directory::readdir(call, Inode { node, gfid: dir.gfid, known }, &dir, &memory.changes, wanted).await
             }

@@ -11,7 +11,7 @@ use super::response::{Response, Result};
 use super::volume::Call;
 use crate::caches::directories::Directories;
 use crate::kernel::reply::{Answer, Entry, Validity};
-use crate::nodes::Place;
+use crate::nodes::NameInDirectory;
 
 /// Longest symlink target plus its NUL (Linux `PATH_MAX`).
 const TARGET_BYTES_MAX: u32 = 4096;
@@ -47,13 +47,13 @@ pub(super) async fn readlink(call: Call<'_>, gfid: Gfid) -> Result<Response> {
 
 /// Changes names in a directory.
 #[derive(Clone, Copy)]
-pub(super) struct Names<'a> {
+pub(super) struct NameOperations<'a> {
     pub(super) call: Call<'a>,
     pub(super) parent: Inode<'a>,
     pub(super) directories: &'a Directories,
 }
 
-impl Names<'_> {
+impl NameOperations<'_> {
     /// Caches a directory's attributes after a change, unless some brick may not recall them: a lead made the change,
     /// or the directory is shared. Bricks that had no part in the change report only once that it is shared. `xdata`:
     /// that of the reply.
@@ -123,7 +123,13 @@ impl Names<'_> {
     /// Moves `name` to `place`, whose directory has the gfid `new_parent`. The wire's RENAME has no flags.
     /// RENAME_NOREPLACE is built from fops that refuse an existing name atomically. EXCHANGE and WHITEOUT cannot be
     /// built that way, and get EINVAL as on every file system without them.
-    pub(super) async fn rename(self, name: Bytes, place: Place, new_parent: Gfid, flags: u32) -> Result<Response> {
+    pub(super) async fn rename(
+        self,
+        name: Bytes,
+        place: NameInDirectory,
+        new_parent: Gfid,
+        flags: u32,
+    ) -> Result<Response> {
         let (name, new) = (checked(name)?, (new_parent, checked(place.name.clone())?));
         match flags {
             0 => self.rename_over(name.clone(), new).await?,

@@ -17,7 +17,7 @@ use super::response::{Response, Result};
 use super::timeouts::{Timeouts, Trust};
 use crate::kernel::reply::{Body, Entry};
 use crate::kernel::request::HandleId;
-use crate::nodes::{FileHandle, NodeId, NodeTable, Place};
+use crate::nodes::{FileHandle, NameInDirectory, NodeId, NodeTable};
 
 /// The inodes of a mount.
 pub(super) struct Inodes {
@@ -54,22 +54,22 @@ impl Inodes {
 
     /// The entry of an inode that the volume reported under a name; counts a lookup.
     pub(super) fn entry(&self, parent: NodeId, name: &Bytes, stat: &Iatt) -> Result<Entry> {
-        self.entry_at(Some(Place { parent, name: name.clone() }), stat, Instant::now())
+        self.entry_at(Some(NameInDirectory { parent, name: name.clone() }), stat, Instant::now())
     }
 
     /// Builds an entry with the current timeouts; counts a lookup. `asked`: when `stat` was requested.
-    pub(super) fn entry_at(&self, place: Option<Place>, stat: &Iatt, asked: Instant) -> Result<Entry> {
+    pub(super) fn entry_at(&self, place: Option<NameInDirectory>, stat: &Iatt, asked: Instant) -> Result<Entry> {
         self.told(place, stat, asked, &self.trust.now())
     }
 
     /// Builds an entry from cached or prefetched attributes; counts a lookup. `left`: what remains of their timeouts.
     pub(super) fn entry_ahead(&self, parent: NodeId, name: &Bytes, stat: &Iatt, left: &Timeouts) -> Result<Entry> {
-        self.told(Some(Place { parent, name: name.clone() }), stat, Instant::now(), left)
+        self.told(Some(NameInDirectory { parent, name: name.clone() }), stat, Instant::now(), left)
     }
 
     /// Builds an entry and counts a lookup. If the size in `stat` cannot be given to the kernel
     /// ([`NodeTable::tell_along`]), the attributes get a timeout of zero.
-    fn told(&self, place: Option<Place>, stat: &Iatt, asked: Instant, valid: &Timeouts) -> Result<Entry> {
+    fn told(&self, place: Option<NameInDirectory>, stat: &Iatt, asked: Instant, valid: &Timeouts) -> Result<Entry> {
         if stat.gfid.is_null() || stat.file_type().is_none() {
             return Err(Errno::EIO);
         }

@@ -16,7 +16,7 @@ use super::volume::Volume;
 use crate::kernel::reply::Body;
 use crate::kernel::request::{HandleId, Lock};
 use crate::locks::book::{END, LockBook, whole_file};
-use crate::locks::kept::{KeptLocks, Last, Settling, Way};
+use crate::locks::kept::{KeptLocks, LastLock, LockRoute, PendingUnlock};
 use crate::nodes::FileHandle;
 
 /// Signals that the caller of a waiting request was interrupted.
@@ -159,9 +159,9 @@ impl Locks {
     async fn ask_for(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: &Lock, wait: bool) -> Result<()> {
         let (given_back, asking) = loop {
             match self.kept.ask(file.gfid, lock, Instant::now()) {
-                Way::Alone => return Ok(()),
-                Way::Bricks(given_back, asking) => break (given_back, asking),
-                Way::Later => self.kept.wait_settled(file.gfid).await,
+                LockRoute::Alone => return Ok(()),
+                LockRoute::Bricks(given_back, asking) => break (given_back, asking),
+                LockRoute::Later => self.kept.wait_settled(file.gfid).await,
             }
         };
         self.settle(given_back).await;
@@ -177,15 +177,15 @@ impl Locks {
         Ok(())
     }
 
-    async fn settle_due(&self, due: Vec<Settling<'_>>) {
+    async fn settle_due(&self, due: Vec<PendingUnlock<'_>>) {
         for settling in due {
             self.settle(Some(settling.last.clone())).await;
         }
     }
 
     /// Unlocks on the bricks a kept lock that its process has already released.
-    async fn settle(&self, given_back: Option<Last>) {
-        let Some(Last { lock, file, .. }) = given_back else { return };
+    async fn settle(&self, given_back: Option<LastLock>) {
+        let Some(LastLock { lock, file, .. }) = given_back else { return };
         let unlock = Lock { kind: LockType::Unlock.raw(), ..lock };
         if let Err(errno) = self.ask(&Context::default(), &file, &unlock, LockCmd::Set).await {
             tracing::warn!(gfid = %file.gfid, %errno, "a lock that no process needs stays on the bricks");

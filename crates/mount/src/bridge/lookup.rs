@@ -17,7 +17,7 @@ use super::volume::Call;
 use super::walk::Walker;
 use crate::caches::shared_names::Sighting;
 use crate::kernel::reply::{Body, Entry, Validity};
-use crate::nodes::Place;
+use crate::nodes::NameInDirectory;
 
 /// Answers a LOOKUP. `thread`: the calling thread, as the kernel's header names it.
 pub(super) async fn lookup(
@@ -30,7 +30,7 @@ pub(super) async fn lookup(
 ) -> Result<Response> {
     let Inode { node, gfid, known } = parent;
     let name = checked(name)?;
-    let place = Place { parent: node, name: name.clone() };
+    let place = NameInDirectory { parent: node, name: name.clone() };
     let check = |stat: &Iatt| {
         let names = if stat.is_dir() { 1 } else { stat.nlink };
         known.nodes.check_names(stat.gfid, &place, names, thread)

@@ -68,7 +68,7 @@ use crate::nodes::{NodeId, NodeTable};
 pub use config::{Config, DirectIo};
 pub use locking::Interrupted;
 pub use response::{Grant, Response};
-pub use settling::Ahead;
+pub use settling::AnswersEarly;
 
 /// The adapter of one mount.
 pub struct Bridge {
@@ -120,7 +120,7 @@ impl Bridge {
     }
 
     /// Sets the layer of the volume that answers changes before the bricks have them.
-    pub fn attach_ahead(&self, ahead: Arc<dyn Ahead>) {
+    pub fn attach_ahead(&self, ahead: Arc<dyn AnswersEarly>) {
         self.settling.attach(ahead);
     }
 
@@ -174,7 +174,7 @@ impl Bridge {
         let (nodes, directories) = (&self.inodes.nodes, &self.memory.directories);
         let change = change_by(header.node, &operation, |node| nodes.gfid(NodeId(node)));
         let changing = change.as_ref().map(|change| directories.change(change.inodes, Instant::now()));
-        let (node, place) = (NodeId(header.node), Inside::of(&operation));
+        let (node, place) = (NodeId(header.node), DirectoryUse::of(&operation));
         let thread = Pid(header.pid.cast_signed());
         if self.opens_by_late_name(&operation, node, thread) {
             nodes.repeats_path(node, thread);
@@ -183,7 +183,7 @@ impl Bridge {
         let held = match operation {
             // The directory that is removed or replaced is known only by name, so any directory may be locked.
             Operation::Rmdir { .. } | Operation::Rename { .. } => Some(Gfid::NULL),
-            _ if change.is_none() && place != Inside::Nothing => nodes.gfid(node),
+            _ if change.is_none() && place != DirectoryUse::Nothing => nodes.gfid(node),
             _ => None,
         };
         let _held = held.map(|gfid| directories.hold(gfid));
@@ -219,20 +219,20 @@ impl Bridge {
     }
 
     /// The answer to an operation that has failed. If its node is gone, prepares for the kernel's next lookup.
-    fn fail(&self, errno: Errno, node: NodeId, place: Inside, thread: Pid) -> Response {
+    fn fail(&self, errno: Errno, node: NodeId, place: DirectoryUse, thread: Pid) -> Response {
         let nodes = &self.inodes.nodes;
-        let is_gone = matches!((errno, place), (Errno::ESTALE, _) | (Errno::ENOENT, Inside::Nothing));
+        let is_gone = matches!((errno, place), (Errno::ESTALE, _) | (Errno::ENOENT, DirectoryUse::Nothing));
         if is_gone && let Some(gfid) = nodes.gfid(node) {
             // The kernel looks the name up once more, perhaps before the recall has arrived.
             self.memory.shared_names.forget(gfid);
-            if place == Inside::Nothing {
+            if place == DirectoryUse::Nothing {
                 nodes.repeats_path(node, thread);
             }
         }
         Response::failed(match errno {
             Errno::ESTALE => place.gone(|| nodes.tell_stale(node)),
             // Another file may have the node's name by now.
-            Errno::ENOENT if place == Inside::Nothing => Errno::ESTALE,
+            Errno::ENOENT if place == DirectoryUse::Nothing => Errno::ESTALE,
             errno => errno,
         })
     }
@@ -338,14 +338,14 @@ impl ErrorRules {
 
 /// What an operation does inside the directory that it names.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Inside {
+enum DirectoryUse {
     Names,
     /// Reads an open directory. The kernel does not resolve a path again for that.
     Listing,
     Nothing,
 }
 
-impl Inside {
+impl DirectoryUse {
     const fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Lookup { .. }
@@ -381,8 +381,8 @@ mod tests {
 
     #[test]
     fn a_directory_that_is_gone_is_stale_once_and_then_empty() {
-        assert_eq!([false, true].map(|told| Inside::Names.gone(|| told)), [Errno::ESTALE, Errno::ENOENT]);
-        assert_eq!(Inside::Listing.gone(|| false), Errno::ENOENT);
-        assert_eq!(Inside::Nothing.gone(|| true), Errno::ESTALE);
+        assert_eq!([false, true].map(|told| DirectoryUse::Names.gone(|| told)), [Errno::ESTALE, Errno::ENOENT]);
+        assert_eq!(DirectoryUse::Listing.gone(|| false), Errno::ENOENT);
+        assert_eq!(DirectoryUse::Nothing.gone(|| true), Errno::ESTALE);
     }
 }

@@ -10,7 +10,7 @@ use mortar_types::open_flags::{
 use mortar_types::{Errno, Fd, Gfid, keys};
 
 use super::config::{Config, DirectIo};
-use super::entries::{Names, believed, checked, is_led};
+use super::entries::{NameOperations, believed, checked, is_led};
 use super::inodes::Inode;
 use super::locking::Locks;
 use super::pages::Pages;
@@ -60,7 +60,7 @@ impl Opening<'_> {
 
 /// Answers a CREATE. `flags`: those of open(2). `open_flags`: the kernel's `FUSE_OPEN_*`.
 pub(super) async fn create(
-    names @ Names { call, parent, .. }: Names<'_>,
+    names @ NameOperations { call, parent, .. }: NameOperations<'_>,
     config: &Config,
     name: Bytes,
     (flags, open_flags): (u32, u32),

@@ -20,13 +20,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// A layer that answers changes before the bricks have them.
 #[async_trait]
-pub trait Ahead: Send + Sync {
+pub trait AnswersEarly: Send + Sync {
     /// Waits until the bricks have done all that was answered.
     async fn all_done(&self);
 }
 
 #[async_trait]
-impl Ahead for WriteBehind {
+impl AnswersEarly for WriteBehind {
     async fn all_done(&self) {
         Self::all_done(self).await;
     }
@@ -34,11 +34,11 @@ impl Ahead for WriteBehind {
 
 /// The part of the volume that is ahead of the bricks, if there is one.
 #[derive(Default)]
-pub(super) struct Settling(OnceLock<Arc<dyn Ahead>>);
+pub(super) struct Settling(OnceLock<Arc<dyn AnswersEarly>>);
 
 impl Settling {
     /// To be called once.
-    pub(super) fn attach(&self, ahead: Arc<dyn Ahead>) {
+    pub(super) fn attach(&self, ahead: Arc<dyn AnswersEarly>) {
         self.0.get_or_init(|| ahead);
     }
 

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 const KNOWN_MAX: usize = 1024;
 
 #[derive(Debug)]
-struct Known {
+struct DirectoryAttributes {
     /// Changes that have begun and not ended.
     under_way: usize,
     /// No other change ran since the last one began.
@@ -35,7 +35,7 @@ struct Known {
 /// The directories that a mount is changing or has just changed.
 #[derive(Debug, Default)]
 pub struct Directories {
-    known: Mutex<HashMap<Gfid, Known>>,
+    known: Mutex<HashMap<Gfid, DirectoryAttributes>>,
     /// Counts the beginnings and ends of changes, by any client. Attributes requested before the last increment may be
     /// stale.
     changes: AtomicU64,
@@ -47,12 +47,12 @@ pub struct Directories {
 
 /// Marks a directory as possibly locked by the kernel, until this is dropped.
 #[derive(Debug)]
-pub struct Held<'a> {
+pub struct DirectoryHold<'a> {
     directories: &'a Directories,
     gfid: Gfid,
 }
 
-impl Drop for Held<'_> {
+impl Drop for DirectoryHold<'_> {
     fn drop(&mut self) {
         let mut held = self.directories.held.lock();
         if let Some(count) = held.get_mut(&self.gfid) {
@@ -78,9 +78,9 @@ impl Drop for Changing<'_> {
 }
 
 impl Directories {
-    pub fn hold(&self, gfid: Gfid) -> Held<'_> {
+    pub fn hold(&self, gfid: Gfid) -> DirectoryHold<'_> {
         *self.held.lock().entry(gfid).or_default() += 1;
-        Held { directories: self, gfid }
+        DirectoryHold { directories: self, gfid }
     }
 
     /// Whether the kernel may have locked the directory for a request that changes nothing in it.
@@ -107,8 +107,13 @@ impl Directories {
         if known.len() >= KNOWN_MAX {
             known.retain(|_, directory| directory.under_way > 0);
         }
-        let directory =
-            known.entry(gfid).or_insert(Known { under_way: 0, alone: true, begun: now, stat: None, before: None });
+        let directory = known.entry(gfid).or_insert(DirectoryAttributes {
+            under_way: 0,
+            alone: true,
+            begun: now,
+            stat: None,
+            before: None,
+        });
         directory.alone = directory.under_way == 0;
         directory.under_way += 1;
         directory.begun = now;
@@ -145,7 +150,10 @@ impl Directories {
         let mut known = self.known.lock();
         let is_changing = known.get(&stat.gfid).is_some_and(|directory| directory.under_way > 0);
         if changes == self.changes() && !is_changing && known.len() < KNOWN_MAX {
-            known.insert(stat.gfid, Known { under_way: 0, alone: true, begun: asked, stat: Some(*stat), before: None });
+            known.insert(
+                stat.gfid,
+                DirectoryAttributes { under_way: 0, alone: true, begun: asked, stat: Some(*stat), before: None },
+            );
         }
     }
 

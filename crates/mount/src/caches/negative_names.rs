@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::nodes::{NodeId, Place};
+use crate::nodes::{NameInDirectory, NodeId};
 
 /// The most names that the kernel may cache as missing. Further names get a plain ENOENT, which is not cached.
 const NAMES_MAX: usize = 8192;
@@ -18,18 +18,18 @@ const NAMES_MAX: usize = 8192;
 /// The names that the kernel may still have cached as missing.
 #[derive(Debug, Default)]
 pub struct Missing {
-    told: Mutex<Told>,
+    told: Mutex<MissingTable>,
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct MissingTable {
     /// When each name was last reported as missing.
-    names: HashMap<Place, Instant>,
+    names: HashMap<NameInDirectory, Instant>,
     /// The reports, oldest first. A name appears once for each report.
-    order: VecDeque<(Instant, Place)>,
+    order: VecDeque<(Instant, NameInDirectory)>,
 }
 
-impl Told {
+impl MissingTable {
     fn drop_older(&mut self, now: Instant, believed_for: Duration) {
         while self.order.front().is_some_and(|(at, _)| now.saturating_duration_since(*at) > believed_for) {
             if let Some((at, place)) = self.order.pop_front()
@@ -49,7 +49,7 @@ impl Missing {
         told.drop_older(now, believed_for);
         let has_room = told.order.len() < NAMES_MAX;
         if has_room {
-            let place = Place { parent, name: name.clone() };
+            let place = NameInDirectory { parent, name: name.clone() };
             told.order.push_back((now, place.clone()));
             told.names.insert(place, now);
         }
@@ -57,7 +57,7 @@ impl Missing {
     }
 
     /// Whether the kernel may have cached the name as missing.
-    pub fn contains(&self, place: &Place) -> bool {
+    pub fn contains(&self, place: &NameInDirectory) -> bool {
         self.told.lock().names.contains_key(place)
     }
 
@@ -74,7 +74,7 @@ impl Missing {
     }
 
     /// Removes a name that this mount has created.
-    pub fn made(&self, place: &Place) {
+    pub fn made(&self, place: &NameInDirectory) {
         self.told.lock().names.remove(place);
     }
 }
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(missing.take().count(), 0);
         assert!(missing.tell(NodeId(7), &name(2), now, long) && missing.tell(NodeId::ROOT, &name(3), now, long));
         assert_eq!(missing.names_in(NodeId(7)), [name(2)]);
-        missing.made(&Place { parent: NodeId(7), name: name(2) });
+        missing.made(&NameInDirectory { parent: NodeId(7), name: name(2) });
         assert_eq!(missing.take().collect::<Vec<_>>(), [(NodeId::ROOT, name(3))]);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::command::helper::{Asked, HelperError};
+use crate::command::helper::{HelperAction, HelperError};
 use crate::options::source::Source;
 use crate::options::{Face, Options};
 
@@ -75,7 +75,7 @@ struct Words<'a> {
 }
 
 /// Parses the arguments after `glusterfs`.
-pub fn parse(words: &[String]) -> Result<Asked, HelperError> {
+pub fn parse(words: &[String]) -> Result<HelperAction, HelperError> {
     let mut found = Words::default();
     let mut rest = words.iter().map(String::as_str);
     while let Some(word) = rest.next() {
@@ -86,8 +86,8 @@ pub fn parse(words: &[String]) -> Result<Asked, HelperError> {
         let name = match SHORT.iter().find(|(short, _)| *short == name) {
             Some((_, long)) => long,
             None => match name {
-                "-V" | "--version" => return Ok(Asked::Version),
-                "-?" | "--help" | "--usage" => return Ok(Asked::Usage(usage())),
+                "-V" | "--version" => return Ok(HelperAction::Version),
+                "-?" | "--help" | "--usage" => return Ok(HelperAction::Usage(usage())),
                 "-N" => "no-daemon",
                 _ => match name.strip_prefix("--") {
                     Some(long) => long,
@@ -109,7 +109,7 @@ pub fn parse(words: &[String]) -> Result<Asked, HelperError> {
         };
         found.value(name, value).ok_or_else(|| unknown(word))?;
     }
-    found.options().map(|options| Asked::Mount(Box::new(options)))
+    found.options().map(|options| HelperAction::Mount(Box::new(options)))
 }
 
 impl<'a> Words<'a> {
@@ -226,7 +226,7 @@ mod tests {
     fn parsed(line: &str) -> Result<Options, HelperError> {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         match parse(&words)? {
-            Asked::Mount(options) => Ok(*options),
+            HelperAction::Mount(options) => Ok(*options),
             other => panic!("{other:?}"),
         }
     }

@@ -17,7 +17,7 @@ use crate::options::{Face, OptionError, Options};
 
 /// What the helper's arguments ask for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum HelperAction {
     Mount(Box<Options>),
     /// `-V`.
     Version,
@@ -48,15 +48,15 @@ impl From<OptionError> for HelperError {
 
 /// Parses the arguments after the helper's `name`. The name selects the [`Face`]: Mortar's if it ends in `mortar`,
 /// otherwise GlusterFS's.
-pub fn parse(name: &str, words: &[String]) -> Result<Asked, HelperError> {
+pub fn parse(name: &str, words: &[String]) -> Result<HelperAction, HelperError> {
     let mut positional: Vec<&str> = Vec::new();
     let mut lists: Vec<&str> = Vec::new();
     let (mut foreground, mut dry_run) = (false, false);
     let mut rest = words.iter().map(String::as_str);
     while let Some(word) = rest.next() {
         match word {
-            "-V" | "--version" => return Ok(Asked::Version),
-            "-h" | "--help" => return Ok(Asked::Usage(usage(name))),
+            "-V" | "--version" => return Ok(HelperAction::Version),
+            "-h" | "--help" => return Ok(HelperAction::Usage(usage(name))),
             "-o" => lists.push(rest.next().ok_or_else(|| HelperError::new(1, usage(name)))?),
             "-f" | "--fake" => dry_run = true,
             "-n" | "-s" | "-v" => {}
@@ -66,7 +66,7 @@ pub fn parse(name: &str, words: &[String]) -> Result<Asked, HelperError> {
             _ => match word.strip_prefix("-o") {
                 Some(list) if positional.len() >= 2 => lists.push(list),
                 Some(_) => return Err(HelperError::new(1, misplaced_options(name))),
-                None if word.starts_with('-') => return Ok(Asked::Usage(usage(name))),
+                None if word.starts_with('-') => return Ok(HelperAction::Usage(usage(name))),
                 None => positional.push(word),
             },
         }
@@ -75,17 +75,17 @@ pub fn parse(name: &str, words: &[String]) -> Result<Asked, HelperError> {
     let mut options = options(name, source, directory, &lists)?;
     options.foreground = foreground;
     options.dry_run = dry_run;
-    Ok(Asked::Mount(Box::new(options)))
+    Ok(HelperAction::Mount(Box::new(options)))
 }
 
 fn options(name: &str, source: &str, directory: &str, lists: &[&str]) -> Result<Options, HelperError> {
     let face = if name.ends_with("mortar") { Face::Mortar } else { Face::Glusterfs };
     let parsed = Source::parse(source).map_err(|error| match (face, error) {
         (Face::Mortar, error) => HelperError::new(1, error.to_string()),
-        (_, source::Error::NoServer(_)) => {
+        (_, source::SourceError::NoServer(_)) => {
             HelperError::new(1, "ERROR: No valid servers found on command line.. exiting")
         }
-        (_, source::Error::Malformed(_)) => HelperError::new(
+        (_, source::SourceError::Malformed(_)) => HelperError::new(
             1,
             format!(
                 "ERROR: Server name/volume name unspecified cannot proceed further..\nPlease specify correct format\n\
@@ -223,7 +223,7 @@ mod tests {
 
     fn mount(line: &str) -> Options {
         match parse("mount.glusterfs", &words(line)) {
-            Ok(Asked::Mount(options)) => *options,
+            Ok(HelperAction::Mount(options)) => *options,
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -256,15 +256,15 @@ mod tests {
 
     #[test]
     fn the_name_chooses_the_face() {
-        let Ok(Asked::Mount(options)) = parse("mount.mortar", &words("gfs1:/v /mnt")) else { panic!() };
+        let Ok(HelperAction::Mount(options)) = parse("mount.mortar", &words("gfs1:/v /mnt")) else { panic!() };
         assert_eq!(options.face, Face::Mortar);
         assert_eq!(mount("gfs1:/v /mnt").face, Face::Glusterfs);
     }
 
     #[test]
     fn version_usage_and_ignored_flags() {
-        assert_eq!(parse("mount.glusterfs", &words("-V")), Ok(Asked::Version));
-        assert!(matches!(parse("mount.glusterfs", &words("-h")), Ok(Asked::Usage(_))));
+        assert_eq!(parse("mount.glusterfs", &words("-V")), Ok(HelperAction::Version));
+        assert!(matches!(parse("mount.glusterfs", &words("-h")), Ok(HelperAction::Usage(_))));
         mount("gfs1:/v /mnt -n -s -o ro");
     }
 

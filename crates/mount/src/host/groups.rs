@@ -16,7 +16,7 @@ struct Caller {
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct CachedGroups {
     groups: Arc<[u32]>,
     until: Instant,
 }
@@ -25,7 +25,7 @@ struct Known {
 #[derive(Debug)]
 pub struct GroupCache {
     validity: Duration,
-    known: Mutex<HashMap<Caller, Known>>,
+    known: Mutex<HashMap<Caller, CachedGroups>>,
     none: Arc<[u32]>,
 }
 
@@ -64,7 +64,7 @@ impl GroupCache {
                 known.clear();
             }
         }
-        known.insert(caller, Known { groups: Arc::clone(groups), until: now + self.validity });
+        known.insert(caller, CachedGroups { groups: Arc::clone(groups), until: now + self.validity });
     }
 }
 

@@ -31,7 +31,7 @@ pub struct Attachment {
 
 /// Why the device could not be attached.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum AttachError {
     #[error("{} does not exist; create it with: mkdir -p {}", .0.display(), .0.display())]
     Missing(PathBuf),
     #[error("{} is not a directory", .0.display())]
@@ -57,18 +57,18 @@ pub struct Mounted {
 }
 
 /// Mounts a new device on a directory.
-pub fn attach(directory: &Path, attachment: &Attachment) -> Result<(Arc<Device>, Mounted), Error> {
+pub fn attach(directory: &Path, attachment: &Attachment) -> Result<(Arc<Device>, Mounted), AttachError> {
     check_directory(directory)?;
-    let device = Device::open().map_err(Error::NoDevice)?;
+    let device = Device::open().map_err(AttachError::NoDevice)?;
     let options = attachment.options(device.as_raw_fd());
-    let text = |text: &[u8]| CString::new(text).map_err(|_| Error::Nul);
+    let text = |text: &[u8]| CString::new(text).map_err(|_| AttachError::Nul);
     let (source, kind) =
         (text(attachment.source.as_bytes())?, text(format!("fuse.{}", attachment.subtype).as_bytes())?);
     let (target, data) = (text(directory.as_os_str().as_bytes())?, text(options.as_bytes())?);
     match mount(source.as_c_str(), target.as_c_str(), kind.as_c_str(), attachment.flags, data.as_c_str()) {
         Ok(()) => Ok((Arc::new(device), Mounted { directory: directory.to_path_buf() })),
-        Err(rustix::io::Errno::PERM) => Err(Error::NotPermitted(directory.to_path_buf())),
-        Err(error) => Err(Error::Refused { directory: directory.to_path_buf(), options, error: error.into() }),
+        Err(rustix::io::Errno::PERM) => Err(AttachError::NotPermitted(directory.to_path_buf())),
+        Err(error) => Err(AttachError::Refused { directory: directory.to_path_buf(), options, error: error.into() }),
     }
 }
 
@@ -112,12 +112,12 @@ impl Mounted {
     }
 }
 
-fn check_directory(directory: &Path) -> Result<(), Error> {
+fn check_directory(directory: &Path) -> Result<(), AttachError> {
     match std::fs::metadata(directory) {
         Ok(metadata) if metadata.is_dir() => Ok(()),
-        Ok(_) => Err(Error::NotDirectory(directory.to_path_buf())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::Missing(directory.to_path_buf())),
-        Err(error) => Err(Error::Unusable { directory: directory.to_path_buf(), error }),
+        Ok(_) => Err(AttachError::NotDirectory(directory.to_path_buf())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(AttachError::Missing(directory.to_path_buf())),
+        Err(error) => Err(AttachError::Unusable { directory: directory.to_path_buf(), error }),
     }
 }
 
@@ -148,8 +148,8 @@ mod tests {
     #[test]
     fn a_mount_point_that_is_missing_or_a_file_is_named() {
         let missing = attach(Path::new("/nowhere/at/all"), &attachment()).unwrap_err();
-        assert!(matches!(missing, Error::Missing(_)), "{missing}");
+        assert!(matches!(missing, AttachError::Missing(_)), "{missing}");
         let file = attach(Path::new("/proc/self/status"), &attachment()).unwrap_err();
-        assert!(matches!(file, Error::NotDirectory(_)), "{file}");
+        assert!(matches!(file, AttachError::NotDirectory(_)), "{file}");
     }
 }

@@ -16,17 +16,17 @@ use crate::host::mount_table::is_own_kind;
 /// hundreds of containers.
 const REST_FACTOR: u32 = 20;
 
-pub(crate) type Names = HashSet<Vec<u8>>;
+pub(crate) type MountPathNames = HashSet<Vec<u8>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Submounts {
     /// The names that were last read, and when they expire.
-    read: Mutex<Option<(Arc<Names>, Instant)>>,
+    read: Mutex<Option<(Arc<MountPathNames>, Instant)>>,
 }
 
 impl Submounts {
     /// The names in volumes that lead to a mount point. Reads files, so not for the thread that answers the kernel.
-    pub(crate) fn names(&self) -> Arc<Names> {
+    pub(crate) fn names(&self) -> Arc<MountPathNames> {
         let (mut read, began) = (self.read.lock(), Instant::now());
         if let Some((names, _)) = read.as_ref().filter(|(_, until)| began < *until) {
             return Arc::clone(names);
@@ -37,8 +37,8 @@ impl Submounts {
     }
 }
 
-fn read_all() -> Names {
-    let (mut namespaces, mut names) = (HashSet::new(), Names::new());
+fn read_all() -> MountPathNames {
+    let (mut namespaces, mut names) = (HashSet::new(), MountPathNames::new());
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Ok(namespace) = fs::read_link(process.path().join("ns/mnt")) else { continue };
         if namespaces.insert(namespace)
@@ -69,7 +69,7 @@ impl<'a> Line<'a> {
     }
 }
 
-fn names_in(table: &[u8]) -> Names {
+fn names_in(table: &[u8]) -> MountPathNames {
     let lines: Vec<Line<'_>> = table.split(|byte| *byte == b'\n').filter_map(Line::parse).collect();
     let volumes: HashMap<_, _> = lines.iter().filter(|line| line.is_volume).map(|line| (line.id, line)).collect();
     let paths = lines.iter().filter_map(|line| {
@@ -93,6 +93,6 @@ mod tests {
 37 20 0:41 /other /mnt/w rw - fuse.mortar gfs1:/w rw
 ";
         let expected = ["site", "etc", "my notes.conf"].map(|name| name.as_bytes().to_vec());
-        assert_eq!(names_in(table), Names::from(expected));
+        assert_eq!(names_in(table), MountPathNames::from(expected));
     }
 }

@@ -20,11 +20,11 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use self::names::{Doubt, TAKEN_WITHIN, Way};
+use self::names::{Doubt, NameInvalidation, TAKEN_WITHIN};
 use crate::bridge::Bridge;
 use crate::caches::late_names::Forgetting;
 use crate::kernel::device::Device;
-use crate::nodes::{NodeId, Place};
+use crate::nodes::{NameInDirectory, NodeId};
 
 /// `UP_*` of GlusterFS's `upcall-utils.h`.
 mod up {
@@ -156,12 +156,12 @@ impl UpcallSink for Invalidator {
 struct Step {
     inode: Gfid,
     node: NodeId,
-    name: Option<(Bytes, Way)>,
+    name: Option<(Bytes, NameInvalidation)>,
 }
 
 impl Step {
     fn drop_name(inode: Gfid, node: NodeId, name: Bytes) -> Self {
-        Self { inode, node, name: Some((name, Way::Drop)) }
+        Self { inode, node, name: Some((name, NameInvalidation::Drop)) }
     }
 }
 
@@ -198,10 +198,12 @@ impl Order {
         Arc::new(Self { bridge, steps, taken: AtomicUsize::new(0), forgetting: Arc::default() })
     }
 
-    /// Expires the names of [`Way::ExpireTwice`] again after [`TAKEN_WITHIN`], in the background.
+    /// Expires the names of [`NameInvalidation::ExpireTwice`] again after [`TAKEN_WITHIN`], in the background.
     fn repeat_later(&self, device: &Arc<Device>, threads: &Arc<Semaphore>) {
         let again = |step: &Step| match &step.name {
-            Some((name, Way::ExpireTwice)) => Some(Step { name: Some((name.clone(), Way::Expire)), ..*step }),
+            Some((name, NameInvalidation::ExpireTwice)) => {
+                Some(Step { name: Some((name.clone(), NameInvalidation::Expire)), ..*step })
+            }
             _ => None,
         };
         let steps: Vec<Step> = self.steps.iter().filter_map(again).collect();
@@ -240,7 +242,7 @@ impl Order {
         // finds the directory shared.
         let becomes_shared = recalled.name.is_some() && nodes.share(node, now);
         if let Some(name) = &recalled.name {
-            let place = Place { parent: node, name: name.clone() };
+            let place = NameInDirectory { parent: node, name: name.clone() };
             if nodes.believes(&place, now) || missing.contains(&place) {
                 steps.push(Step::drop_name(recalled.gfid, node, place.name));
             }
@@ -259,7 +261,7 @@ impl Order {
         };
         for place in nodes.believed_names(node, now) {
             let (Some(parent), Some(told)) = (nodes.gfid(place.parent), nodes.told_at(&place)) else { continue };
-            let way = Way::of(doubt, now.saturating_duration_since(told), expires);
+            let way = NameInvalidation::of(doubt, now.saturating_duration_since(told), expires);
             steps.push(Step { inode: parent, node: place.parent, name: Some((place.name, way)) });
         }
     }
@@ -319,9 +321,11 @@ impl Order {
             };
             let Some(bridge) = self.bridge.upgrade() else { return };
             let _ = match way {
-                Way::DropUnlessMounted if bridge.memory().submounts.names().contains(&name[..]) => continue,
-                Way::Drop | Way::DropUnlessMounted => device.invalidate_entry(node.0, name),
-                Way::Expire | Way::ExpireTwice => device.expire_entry(node.0, name),
+                NameInvalidation::DropUnlessMounted if bridge.memory().submounts.names().contains(&name[..]) => {
+                    continue;
+                }
+                NameInvalidation::Drop | NameInvalidation::DropUnlessMounted => device.invalidate_entry(node.0, name),
+                NameInvalidation::Expire | NameInvalidation::ExpireTwice => device.expire_entry(node.0, name),
             };
             bridge.nodes().invalidated(*node, name);
         }

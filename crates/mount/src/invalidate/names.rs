@@ -22,7 +22,7 @@ pub(super) enum Doubt {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Way {
+pub(super) enum NameInvalidation {
     Drop,
     /// Drops the name, unless it leads to a mount point; such a name stays cached until its timeout.
     DropUnlessMounted,
@@ -31,7 +31,7 @@ pub(super) enum Way {
     ExpireTwice,
 }
 
-impl Way {
+impl NameInvalidation {
     /// `age`: how long ago the name was sent to the kernel. `expires`: whether the kernel can expire a name.
     pub(super) fn of(doubt: Doubt, age: Duration, expires: bool) -> Self {
         match doubt {
@@ -47,18 +47,27 @@ impl Way {
 mod tests {
     use super::*;
 
-    fn ways(age: Duration, expires: bool) -> [Way; 3] {
-        [Doubt::Gone, Doubt::Links, Doubt::Unwatched].map(|doubt| Way::of(doubt, age, expires))
+    fn ways(age: Duration, expires: bool) -> [NameInvalidation; 3] {
+        [Doubt::Gone, Doubt::Links, Doubt::Unwatched].map(|doubt| NameInvalidation::of(doubt, age, expires))
     }
 
     #[test]
     fn a_name_that_may_have_changed_is_not_left_to_a_lookup_under_way() {
-        assert_eq!(ways(Duration::ZERO, true), [Way::Drop, Way::Drop, Way::ExpireTwice]);
-        assert_eq!(ways(TAKEN_WITHIN, true), [Way::Drop, Way::Expire, Way::Expire]);
+        assert_eq!(
+            ways(Duration::ZERO, true),
+            [NameInvalidation::Drop, NameInvalidation::Drop, NameInvalidation::ExpireTwice]
+        );
+        assert_eq!(
+            ways(TAKEN_WITHIN, true),
+            [NameInvalidation::Drop, NameInvalidation::Expire, NameInvalidation::Expire]
+        );
     }
 
     #[test]
     fn an_old_kernel_keeps_mounts_while_nothing_has_changed() {
-        assert_eq!(ways(TAKEN_WITHIN, false), [Way::Drop, Way::Drop, Way::DropUnlessMounted]);
+        assert_eq!(
+            ways(TAKEN_WITHIN, false),
+            [NameInvalidation::Drop, NameInvalidation::Drop, NameInvalidation::DropUnlessMounted]
+        );
     }
 }

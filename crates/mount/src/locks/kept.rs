@@ -27,7 +27,7 @@ const UNUSED_FOR: Duration = Duration::from_millis(100);
 
 /// The last lock that was granted on an inode.
 #[derive(Clone, Debug)]
-pub struct Last {
+pub struct LastLock {
     pub lock: Lock,
     pub file: Arc<FileHandle>,
     /// When the bricks' permission ends.
@@ -36,8 +36,8 @@ pub struct Last {
 }
 
 #[derive(Debug, Default)]
-struct Inode {
-    last: Option<Last>,
+struct InodeKeptLock {
+    last: Option<LastLock>,
     /// The number of lock requests in flight to the bricks.
     asking: usize,
     recalled: Option<Instant>,
@@ -45,9 +45,9 @@ struct Inode {
     is_settling: bool,
 }
 
-impl Inode {
+impl InodeKeptLock {
     /// Forgets the last lock. Returns it if its unlock was deferred; the caller must send that unlock first.
-    fn settle(&mut self) -> Option<Last> {
+    fn settle(&mut self) -> Option<LastLock> {
         self.last.take().filter(|last| last.given_back.is_some())
     }
 
@@ -59,23 +59,23 @@ impl Inode {
 
 /// How a request for a lock is answered.
 #[derive(Debug)]
-pub enum Way<'a> {
+pub enum LockRoute<'a> {
     /// Locally, without a message.
     Alone,
     /// By the bricks, after the deferred unlock of this lock, if any, has been sent.
-    Bricks(Option<Last>, Asking<'a>),
+    Bricks(Option<LastLock>, Asking<'a>),
     /// Not yet: ask again when the unlock in flight is done ([`KeptLocks::wait_settled`]).
     Later,
 }
 
 /// A deferred unlock that is being sent. Until this is dropped, other lock requests on the inode wait.
 #[derive(Debug)]
-pub struct Settling<'a> {
+pub struct PendingUnlock<'a> {
     locks: &'a KeptLocks,
-    pub last: Last,
+    pub last: LastLock,
 }
 
-impl Drop for Settling<'_> {
+impl Drop for PendingUnlock<'_> {
     fn drop(&mut self) {
         if let Some(inode) = self.locks.inodes.lock().get_mut(&self.last.file.gfid) {
             debug_assert!(inode.is_settling, "requests for locks wait until the bricks know of the unlock");
@@ -104,9 +104,9 @@ impl Drop for Asking<'_> {
 
 #[derive(Debug, Default)]
 pub struct KeptLocks {
-    inodes: Mutex<HashMap<Gfid, Inode>>,
+    inodes: Mutex<HashMap<Gfid, InodeKeptLock>>,
     is_swept: AtomicBool,
-    /// Notified each time that a [`Settling`] ends.
+    /// Notified each time that a [`PendingUnlock`] ends.
     settled: Notify,
 }
 
@@ -116,25 +116,25 @@ fn is_same(a: &Lock, b: &Lock) -> bool {
 
 impl KeptLocks {
     /// Decides how a request to lock or unlock is answered.
-    pub fn ask(&self, gfid: Gfid, lock: &Lock, now: Instant) -> Way<'_> {
+    pub fn ask(&self, gfid: Gfid, lock: &Lock, now: Instant) -> LockRoute<'_> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.entry(gfid).or_default();
         if inode.is_settling {
-            return Way::Later;
+            return LockRoute::Later;
         }
         let gives_back = lock.kind == LockType::Unlock.raw();
         if let Some(last) = inode.last.as_mut().filter(|last| is_same(&last.lock, lock) && now < last.until) {
             if gives_back && last.given_back.is_none() && inode.asking == 0 {
                 last.given_back = Some(now);
-                return Way::Alone;
+                return LockRoute::Alone;
             }
             if last.given_back.is_some() && last.lock.kind == lock.kind {
                 last.given_back = None;
-                return Way::Alone;
+                return LockRoute::Alone;
             }
         }
         inode.asking += 1;
-        Way::Bricks(inode.settle(), Asking { locks: self, gfid, since: now })
+        LockRoute::Bricks(inode.settle(), Asking { locks: self, gfid, since: now })
     }
 
     /// Records a lock that the bricks have granted with permission to keep it.
@@ -145,13 +145,13 @@ impl KeptLocks {
         // A recall that was sent after the permission may have overtaken it.
         if inode.recalled.is_none_or(|at| at + REST < asking.since) {
             let until = asking.since + PROMISED_FOR;
-            inode.last = Some(Last { lock: *lock, file: Arc::clone(file), until, given_back: None });
+            inode.last = Some(LastLock { lock: *lock, file: Arc::clone(file), until, given_back: None });
         }
     }
 
     /// For F_GETLK: returns the lock that another owner has released only locally, if any. The caller must unlock it on
     /// the bricks first, or they would report it as held.
-    pub fn settle_others(&self, gfid: Gfid, owner: u64) -> Option<Last> {
+    pub fn settle_others(&self, gfid: Gfid, owner: u64) -> Option<LastLock> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.get_mut(&gfid)?;
         let is_others = inode.last.as_ref().is_some_and(|last| last.lock.owner != owner);
@@ -159,7 +159,7 @@ impl KeptLocks {
     }
 
     /// Records that another client asks for a lock on the inode. Returns the lock that must now be unlocked, if any.
-    pub fn recall(&self, gfid: Gfid, now: Instant) -> Option<Last> {
+    pub fn recall(&self, gfid: Gfid, now: Instant) -> Option<LastLock> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.entry(gfid).or_default();
         inode.recalled = Some(now);
@@ -195,11 +195,11 @@ impl KeptLocks {
 
     /// Returns the deferred unlocks that are due, and whether more sweeps are needed. With `all` (a connection has
     /// ended), every deferred unlock is due.
-    pub fn sweep(&self, now: Instant, all: bool) -> (Vec<Settling<'_>>, bool) {
+    pub fn sweep(&self, now: Instant, all: bool) -> (Vec<PendingUnlock<'_>>, bool) {
         let mut inodes = self.inodes.lock();
         let mut due = Vec::new();
         inodes.retain(|_, inode| {
-            let is_unused = |last: &Last| last.given_back.is_some_and(|at| now >= at + UNUSED_FOR);
+            let is_unused = |last: &LastLock| last.given_back.is_some_and(|at| now >= at + UNUSED_FOR);
             if all || inode.last.as_ref().is_some_and(|last| last.until <= now || is_unused(last)) {
                 let last = inode.settle();
                 debug_assert!(
@@ -207,7 +207,7 @@ impl KeptLocks {
                     "the bricks have at most one lock more than the processes"
                 );
                 inode.is_settling |= last.is_some();
-                due.extend(last.map(|last| Settling { locks: self, last }));
+                due.extend(last.map(|last| PendingUnlock { locks: self, last }));
             }
             !inode.is_idle(now)
         });
@@ -246,12 +246,12 @@ mod tests {
     /// Takes a lock that the bricks permit to keep.
     fn locked_once(locks: &KeptLocks, now: Instant) {
         let wanted = lock(LockType::Write, 5);
-        let Way::Bricks(None, asking) = locks.ask(GFID, &wanted, now) else { panic!("the bricks must be asked") };
+        let LockRoute::Bricks(None, asking) = locks.ask(GFID, &wanted, now) else { panic!("the bricks must be asked") };
         locks.granted(&asking, &wanted, &file());
     }
 
     fn is_alone(locks: &KeptLocks, lock: &Lock, now: Instant) -> bool {
-        matches!(locks.ask(GFID, lock, now), Way::Alone)
+        matches!(locks.ask(GFID, lock, now), LockRoute::Alone)
     }
 
     #[test]
@@ -270,7 +270,7 @@ mod tests {
         for other in [lock(LockType::Write, 6), lock(LockType::Read, 5), Lock { end: 8, ..lock(LockType::Write, 5) }] {
             locked_once(&locks, now);
             assert!(is_alone(&locks, &lock(LockType::Unlock, 5), now));
-            let Way::Bricks(given_back, _) = locks.ask(GFID, &other, now) else { panic!("{other:?}") };
+            let LockRoute::Bricks(given_back, _) = locks.ask(GFID, &other, now) else { panic!("{other:?}") };
             assert_eq!(given_back.map(|last| last.lock), Some(lock(LockType::Write, 5)));
         }
     }
@@ -280,7 +280,7 @@ mod tests {
         let (locks, now) = (KeptLocks::default(), Instant::now());
         locked_once(&locks, now);
         let waiting = locks.ask(GFID, &lock(LockType::Write, 6), now);
-        assert!(matches!(&waiting, Way::Bricks(None, _)));
+        assert!(matches!(&waiting, LockRoute::Bricks(None, _)));
         assert!(!is_alone(&locks, &lock(LockType::Unlock, 5), now));
     }
 
@@ -306,9 +306,9 @@ mod tests {
         assert_eq!(locks.sweep(now + UNUSED_FOR / 2, false).0.len(), 0);
         let due = locks.sweep(now + UNUSED_FOR, false).0;
         assert_eq!(due.len(), 1);
-        assert!(matches!(locks.ask(GFID, &lock(LockType::Write, 5), now), Way::Later));
+        assert!(matches!(locks.ask(GFID, &lock(LockType::Write, 5), now), LockRoute::Later));
         drop(due);
-        assert!(matches!(locks.ask(GFID, &lock(LockType::Write, 5), now), Way::Bricks(None, _)));
+        assert!(matches!(locks.ask(GFID, &lock(LockType::Write, 5), now), LockRoute::Bricks(None, _)));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
-use self::names::{Names, Repeating};
+use self::names::{NameTable, Repeating};
 use crate::kernel::abi::ROOT_ID;
 use crate::kernel::request::HandleId;
 use crate::nodes::size::Size;
@@ -48,7 +48,7 @@ impl NodeId {
 
 /// A name in a directory: what to invalidate when the volume says that it changed.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct Place {
+pub struct NameInDirectory {
     pub parent: NodeId,
     pub name: Bytes,
 }
@@ -59,7 +59,7 @@ struct Node {
     /// Lookups that the kernel has not forgotten.
     lookups: u64,
     /// The names under which the kernel has found the node, oldest first.
-    places: SmallVec<[Place; 1]>,
+    places: SmallVec<[NameInDirectory; 1]>,
     /// Permission bits as last reported: whether a write must clear set-user-id bits is decided by them.
     mode: u32,
     /// For a regular file: its size as the kernel knows it.
@@ -107,7 +107,7 @@ struct Table {
     nodes: HashMap<NodeId, Node>,
     /// The ids that do not follow from the gfid: the root's, and those of inodes whose id was already taken.
     odd: HashMap<Gfid, NodeId>,
-    names: Names,
+    names: NameTable,
     /// The threads that are resolving a path again after an ESTALE.
     repeating: HashMap<Pid, Repeating>,
     /// The nodes that are not directories, oldest first. May hold forgotten nodes and duplicates.
@@ -130,18 +130,19 @@ impl NodeTable {
     pub fn new(root: Gfid, limit: usize) -> Self {
         let nodes = HashMap::from([(NodeId::ROOT, Node::new(root, 0))]);
         let odd = HashMap::from([(root, NodeId::ROOT)]);
-        let table = Table { nodes, odd, names: Names::default(), repeating: HashMap::new(), files: VecDeque::new() };
+        let table =
+            Table { nodes, odd, names: NameTable::default(), repeating: HashMap::new(), files: VecDeque::new() };
         Self { table: Mutex::new(table), limit, surplus: Notify::new() }
     }
 
     /// Counts a lookup of a gfid that is about to be sent to the kernel, and returns its node. `until`: when the
     /// kernel's cached name `place` expires.
-    pub fn looked_up(&self, gfid: Gfid, mode: u32, place: Option<Place>, until: Instant) -> NodeId {
+    pub fn looked_up(&self, gfid: Gfid, mode: u32, place: Option<NameInDirectory>, until: Instant) -> NodeId {
         let mut table = self.table.lock();
         let id = table.looked_up(gfid, mode);
         if let Some(place) = place {
             // Copy the name: a slice of a listing would keep the listing's whole buffer alive.
-            let place = Place { name: Bytes::copy_from_slice(&place.name), ..place };
+            let place = NameInDirectory { name: Bytes::copy_from_slice(&place.name), ..place };
             table.tell_name(id, place, until);
         }
         if self.limit > 0 && table.nodes.len() > self.limit {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mortar_types::{Errno, Gfid, Pid};
 use smallvec::SmallVec;
 
-use super::{NodeId, Place, Table};
+use super::{NameInDirectory, NodeId, Table};
 
 /// The most names tracked for one node. Older names cannot be invalidated, and stay cached until their timeout.
 const PLACES_MAX: usize = 8;
@@ -30,8 +30,8 @@ const FOUND_MAX: usize = 64;
 
 /// Where names lead, by their directory and hash.
 #[derive(Debug, Default)]
-pub(super) struct Names {
-    leads: HashMap<(NodeId, u64), Told>,
+pub(super) struct NameTable {
+    leads: HashMap<(NodeId, u64), NameRecord>,
     /// Each thread's last lookup result, if it has made no other request since: perhaps the old name of a rename(2).
     found: HashMap<Pid, Finding>,
     hasher: RandomState,
@@ -47,7 +47,7 @@ struct Finding {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct NameRecord {
     node: NodeId,
     /// When the name was last sent to the kernel.
     at: Instant,
@@ -62,7 +62,7 @@ struct Told {
 #[derive(Debug)]
 pub(super) struct Repeating {
     /// The name for which the thread got ESTALE.
-    place: Place,
+    place: NameInDirectory,
     /// The inodes that the thread has found since.
     found: SmallVec<[Gfid; 4]>,
     /// Whether `place` was looked up first, so that it may be the old name of a rename(2).
@@ -70,13 +70,13 @@ pub(super) struct Repeating {
 }
 
 impl Repeating {
-    fn of(place: Place) -> Self {
+    fn of(place: NameInDirectory) -> Self {
         Self { place, found: SmallVec::new(), is_old: false }
     }
 
     /// Records that the thread finds an inode under a name. Returns whether this lookup ends the retry, and whether the
     /// thread has found the same inode under another name.
-    fn meet(&mut self, gfid: Gfid, place: &Place) -> (bool, bool) {
+    fn meet(&mut self, gfid: Gfid, place: &NameInDirectory) -> (bool, bool) {
         let (is_doubted, has_moved) = (self.place == *place, self.found.contains(&gfid));
         if is_doubted && (self.is_old || self.found.is_empty()) {
             // This may happen twice: the kernel revalidates a cached name, and looks it up again if it has changed.
@@ -88,12 +88,12 @@ impl Repeating {
     }
 }
 
-impl Names {
+impl NameTable {
     fn key(&self, parent: NodeId, name: &[u8]) -> (NodeId, u64) {
         (parent, self.hasher.hash_one(name))
     }
 
-    fn get(&self, place: &Place) -> Option<&Told> {
+    fn get(&self, place: &NameInDirectory) -> Option<&NameRecord> {
         self.leads.get(&self.key(place.parent, &place.name))
     }
 
@@ -115,12 +115,12 @@ impl Names {
 
 impl Table {
     /// Records that the kernel is about to cache the name for this node until `until`.
-    pub(super) fn tell_name(&mut self, id: NodeId, place: Place, until: Instant) {
+    pub(super) fn tell_name(&mut self, id: NodeId, place: NameInDirectory, until: Instant) {
         let key = self.names.key(place.parent, &place.name);
         let earlier = || self.names.leads.get(&key).filter(|told| told.node == id)?.unasked_until;
         let at = Instant::now();
         let unasked_until = (at < until).then_some(until).or_else(earlier);
-        if let Some(before) = self.names.leads.insert(key, Told { node: id, at, until, unasked_until })
+        if let Some(before) = self.names.leads.insert(key, NameRecord { node: id, at, until, unasked_until })
             && before.node != id
             && let Some(node) = self.nodes.get_mut(&before.node)
         {
@@ -138,7 +138,7 @@ impl Table {
 
     /// Removes a name that the kernel no longer caches. Returns its node and its expiry, if the name was tracked.
     pub(super) fn forget_name(&mut self, parent: NodeId, name: &Bytes) -> Option<(NodeId, Instant)> {
-        let Told { node: id, until, .. } = self.names.leads.remove(&self.names.key(parent, name))?;
+        let NameRecord { node: id, until, .. } = self.names.leads.remove(&self.names.key(parent, name))?;
         if let Some(node) = self.nodes.get_mut(&id) {
             node.places.retain(|known| known.parent != parent || known.name != *name);
         }
@@ -146,7 +146,7 @@ impl Table {
     }
 
     /// Removes the names of a node that the kernel has forgotten.
-    pub(super) fn forget_names_of(&mut self, id: NodeId, places: &[Place]) {
+    pub(super) fn forget_names_of(&mut self, id: NodeId, places: &[NameInDirectory]) {
         for place in places {
             let key = self.names.key(place.parent, &place.name);
             if self.names.leads.get(&key).is_some_and(|told| told.node == id) {
@@ -155,11 +155,11 @@ impl Table {
         }
     }
 
-    pub(super) fn believes(&self, place: &Place, now: Instant) -> bool {
+    pub(super) fn believes(&self, place: &NameInDirectory, now: Instant) -> bool {
         self.names.get(place).is_some_and(|told| now < told.until)
     }
 
-    pub(super) fn told_at(&self, place: &Place) -> Option<Instant> {
+    pub(super) fn told_at(&self, place: &NameInDirectory) -> Option<Instant> {
         self.names.get(place).map(|told| told.at)
     }
 
@@ -167,7 +167,7 @@ impl Table {
     pub(super) fn check_names(
         &mut self,
         gfid: Gfid,
-        place: &Place,
+        place: &NameInDirectory,
         names: u32,
         thread: Pid,
         now: Instant,
@@ -210,7 +210,7 @@ impl Table {
         }
     }
 
-    fn repeat(&mut self, thread: Pid, place: Place) {
+    fn repeat(&mut self, thread: Pid, place: NameInDirectory) {
         if self.repeating.len() >= REPEATING_MAX {
             self.repeating.clear();
         }
@@ -248,8 +248,9 @@ impl Table {
     }
 
     /// The names of a node, other than `than`, that a rename(2) in progress may have found.
-    fn other_names(&self, id: NodeId, than: &Place, now: Instant) -> Vec<Place> {
-        let is_recent = |place: &&Place| self.names.get(place).is_some_and(|told| now < told.until + RENAMED_WITHIN);
+    fn other_names(&self, id: NodeId, than: &NameInDirectory, now: Instant) -> Vec<NameInDirectory> {
+        let is_recent =
+            |place: &&NameInDirectory| self.names.get(place).is_some_and(|told| now < told.until + RENAMED_WITHIN);
         let places = self.nodes.get(&id).into_iter().flat_map(|node| &node.places);
         places.filter(|place| *place != than).filter(is_recent).cloned().collect()
     }

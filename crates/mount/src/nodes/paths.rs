@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use mortar_types::{Errno, Gfid, Pid};
 
-use super::{NodeId, NodeTable, Place};
+use super::{NameInDirectory, NodeId, NodeTable};
 
 impl NodeTable {
     /// The directory in which the node was last seen.
@@ -33,19 +33,19 @@ impl NodeTable {
     }
 
     /// The names of a node that the kernel may still have cached.
-    pub fn believed_names(&self, id: NodeId, now: Instant) -> Vec<Place> {
+    pub fn believed_names(&self, id: NodeId, now: Instant) -> Vec<NameInDirectory> {
         let table = self.table.lock();
         let places = table.nodes.get(&id).into_iter().flat_map(|node| &node.places);
         places.filter(|place| table.believes(place, now)).cloned().collect()
     }
 
     /// Whether the kernel may still have the name cached as existing.
-    pub fn believes(&self, place: &Place, now: Instant) -> bool {
+    pub fn believes(&self, place: &NameInDirectory, now: Instant) -> bool {
         self.table.lock().believes(place, now)
     }
 
     /// When the name was last sent to the kernel; `None` if it is not tracked.
-    pub(crate) fn told_at(&self, place: &Place) -> Option<Instant> {
+    pub(crate) fn told_at(&self, place: &NameInDirectory) -> Option<Instant> {
         self.table.lock().told_at(place)
     }
 
@@ -55,7 +55,7 @@ impl NodeTable {
     }
 
     /// Records that this mount has moved a name.
-    pub fn renamed(&self, parent: NodeId, name: &Bytes, new: Place) {
+    pub fn renamed(&self, parent: NodeId, name: &Bytes, new: NameInDirectory) {
         let mut table = self.table.lock();
         if let Some((id, until)) = table.forget_name(parent, name) {
             table.tell_name(id, new, until);
@@ -65,7 +65,7 @@ impl NodeTable {
     /// Checks a lookup result before the kernel gets it. Returns the error to answer instead if the kernel would know
     /// the inode by more names than it has (`names`), so that one of them must be stale. That would break rename(2):
     /// for two names of one inode, the kernel reports success without sending a request.
-    pub fn check_names(&self, gfid: Gfid, place: &Place, names: u32, thread: Pid) -> Result<(), Errno> {
+    pub fn check_names(&self, gfid: Gfid, place: &NameInDirectory, names: u32, thread: Pid) -> Result<(), Errno> {
         self.table.lock().check_names(gfid, place, names, thread, Instant::now())
     }
 

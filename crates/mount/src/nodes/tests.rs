@@ -88,8 +88,8 @@ async fn with_too_many_nodes_the_kernel_is_to_forget_the_files_that_it_has_known
 
 const LONG: Duration = Duration::from_secs(100);
 
-fn place(name: &'static str) -> Place {
-    Place { parent: NodeId::ROOT, name: Bytes::from(name) }
+fn place(name: &'static str) -> NameInDirectory {
+    NameInDirectory { parent: NodeId::ROOT, name: Bytes::from(name) }
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub enum Source {
 
 /// Why a source cannot be parsed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Error {
+pub enum SourceError {
     #[error("{0:?} names no server and volume; write it as SERVER:/VOLUME")]
     Malformed(String),
     #[error("{0:?} has no server name that can be used")]
@@ -30,19 +30,19 @@ pub enum Error {
 impl Source {
     /// Reads the first argument of a mount. A readable file is a volfile; otherwise the last colon ends the servers,
     /// whose addresses may have colons of their own.
-    pub fn parse(text: &str) -> Result<Self, Error> {
+    pub fn parse(text: &str) -> Result<Self, SourceError> {
         let path = Path::new(text);
         if path.is_file() {
             return Ok(Self::File(path.to_path_buf()));
         }
-        let malformed = || Error::Malformed(text.to_owned());
+        let malformed = || SourceError::Malformed(text.to_owned());
         let (servers, volume) = text.rsplit_once(':').ok_or_else(malformed)?;
         let servers: Option<Vec<&str>> = servers.split(',').map(without_brackets).collect();
         let servers = servers.filter(|servers| servers.iter().flat_map(|server| server.bytes()).all(is_server_byte));
         let servers = servers.filter(|servers| servers != &[""]).ok_or_else(malformed)?;
         let servers = server_list(servers);
         if servers.is_empty() {
-            return Err(Error::NoServer(text.to_owned()));
+            return Err(SourceError::NoServer(text.to_owned()));
         }
         let (volfile_id, subdir) = split_volume(volume).ok_or_else(malformed)?;
         Ok(Self::Volume { servers, volfile_id, subdir })
@@ -207,7 +207,7 @@ mod tests {
     fn a_name_beyond_64_bytes_is_passed_over() {
         let long = "x".repeat(64);
         assert_eq!(volume(&format!("{long},gfs2:/imap0")).0, owned(&["gfs2"]));
-        assert!(matches!(Source::parse(&format!("{long}:/imap0")), Err(Error::NoServer(_))));
+        assert!(matches!(Source::parse(&format!("{long}:/imap0")), Err(SourceError::NoServer(_))));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use mortar_api::process::{Reply, Request, StatusReply};
 use mortar_api::status::{MOUNTS_DIR, Mount, Observed};
 use mortar_observe::metrics::names;
 use mortar_observe::trace;
-use mortar_rpc::control::{Handler, Server, serve};
+use mortar_rpc::control::{ControlServer, Handler, serve};
 use mortar_volume::switch::Switch;
 
 use crate::bridge::Bridge;
@@ -24,7 +24,7 @@ pub(crate) struct Control {
 impl Control {
     /// Serves the socket until the result is dropped. `None` if it cannot be created, for example in a folder that
     /// cannot be written; the mount works without it.
-    pub(crate) fn answer(self) -> Option<Server> {
+    pub(crate) fn answer(self) -> Option<ControlServer> {
         let path = socket();
         let served = std::fs::create_dir_all(MOUNTS_DIR).and_then(|()| serve(&path, Arc::new(self)));
         served.inspect_err(|error| tracing::info!(%error, "nobody can look into this mount: no control socket")).ok()

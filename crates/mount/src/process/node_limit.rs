@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::bridge::Bridge;
-use crate::host::submounts::Names;
+use crate::host::submounts::MountPathNames;
 use crate::kernel::device::Device;
-use crate::nodes::Place;
+use crate::nodes::NameInDirectory;
 
 /// The pause between two rounds of dropping files from the kernel's cache.
 const FORGETS_EVERY: Duration = Duration::from_millis(100);
@@ -23,7 +23,7 @@ pub(crate) async fn forget(device: Arc<Device>, bridge: Arc<Bridge>) {
 }
 
 /// Drops the names of `files`, except those in `mounted_on`: dropping a name would also remove a mount on it.
-fn forget_all(device: &Device, files: &[Place], mounted_on: &Names) {
+fn forget_all(device: &Device, files: &[NameInDirectory], mounted_on: &MountPathNames) {
     for file in files.iter().filter(|file| !mounted_on.contains(&file.name[..])) {
         // The kernel answers ENOENT for what it has already dropped.
         let _ = device.invalidate_entry(file.parent.0, &file.name);

@@ -21,7 +21,7 @@ use mortar_wire::volfile::{ParseError, Volfile};
 use rustix::mount::{MountFlags, mount_remount};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::bridge::Ahead;
+use crate::bridge::AnswersEarly;
 use crate::host::mount_table;
 use crate::host::mountpoint::Attachment;
 use crate::options::source::{PORT, Source};
@@ -50,7 +50,7 @@ pub enum Error {
     #[error("volume {volume} cannot be read: {errno}")]
     Root { volume: String, errno: Errno },
     #[error(transparent)]
-    Mount(#[from] running::Error),
+    Mount(#[from] running::RunningError),
     #[error("no volume is mounted on {}", .0.display())]
     NotMounted(PathBuf),
     #[error("{} is mounted from {found}, not from {asked}", directory.display())]
@@ -206,7 +206,7 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     let mut terminate = signal(SignalKind::terminate()).map_err(system("handle signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(system("handle signals"))?;
     tokio::spawn(mortar_observe::follow_signals().map_err(system("handle signals"))?);
-    let volume = Volume::open(options).await?;
+    let volume = OpenedVolume::open(options).await?;
     let switch = Arc::clone(&volume.switch);
     let top = WriteBehind::new(volume.top(), move || switch.window_bytes());
     let (attachment, wishes) = (attachment(options), options.wishes());
@@ -219,7 +219,7 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
         &wishes,
     )
     .await?;
-    running.bridge().attach_ahead(Arc::clone(&top) as Arc<dyn Ahead>);
+    running.bridge().attach_ahead(Arc::clone(&top) as Arc<dyn AnswersEarly>);
     tracing::info!(source = %options.source_text, directory = %options.directory.display(), "mounted");
     ready.tell();
     let mounted = running.mounted().clone();
@@ -286,12 +286,12 @@ fn attachment(options: &Options) -> Attachment {
 }
 
 /// The volume behind a mount, and the server that tells of its changes.
-struct Volume {
+struct OpenedVolume {
     switch: Arc<Switch>,
     server: Option<VolfileServer>,
 }
 
-impl Volume {
+impl OpenedVolume {
     /// Finds the volume's description, connects to its bricks, and makes sure that its root can be read.
     async fn open(options: &Options) -> Result<Self, Error> {
         let begun = Instant::now();
@@ -308,9 +308,9 @@ impl Volume {
                     }
                 };
                 let servers = servers.iter().map(endpoint).collect();
-                let asked = getspec::Options {
+                let asked = getspec::GetspecOptions {
                     timeout: options.wait.min(Duration::from_secs(10)),
-                    ..getspec::Options::new(servers, volfile_id)
+                    ..getspec::GetspecOptions::new(servers, volfile_id)
                 };
                 let server = volfile_server(&asked, options, begun).await?;
                 let text = Arc::clone(&server.volfile().borrow());
@@ -375,7 +375,7 @@ const FETCH_PAUSE: Duration = Duration::from_secs(1);
 /// Fetches the volfile, with as many attempts as the options say. At boot it retries until the mount timeout. A
 /// server's refusal is final.
 async fn volfile_server(
-    asked: &getspec::Options,
+    asked: &getspec::GetspecOptions,
     options: &Options,
     begun: Instant,
 ) -> Result<VolfileServer, GetspecError> {

@@ -16,11 +16,11 @@ use crate::process::session::{self, Session};
 
 /// Why a mount did not come up or ended badly.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum RunningError {
     #[error(transparent)]
-    Attach(#[from] mountpoint::Error),
+    Attach(#[from] mountpoint::AttachError),
     #[error(transparent)]
-    Session(#[from] session::Error),
+    Session(#[from] session::SessionError),
 }
 
 /// A mount that serves.
@@ -28,7 +28,7 @@ pub enum Error {
 pub struct Running {
     mounted: Mounted,
     bridge: Arc<Bridge>,
-    serving: JoinHandle<Result<(), session::Error>>,
+    serving: JoinHandle<Result<(), session::SessionError>>,
     _forgetting: AbortOnDropHandle<()>,
 }
 
@@ -41,7 +41,7 @@ impl Running {
         attachment: &Attachment,
         config: Config,
         wishes: &Wishes,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, RunningError> {
         let (device, mounted) = attach(directory, attachment)?;
         let bridge = Arc::new(Bridge::new(Arc::clone(&volume), root, config));
         let session = Session::begin(Arc::clone(&device), Arc::clone(&bridge), wishes).await.inspect_err(|_| {
@@ -67,7 +67,7 @@ impl Running {
     }
 
     /// Waits until the kernel has unmounted and the background tasks are done.
-    pub async fn ended(self) -> Result<(), Error> {
+    pub async fn ended(self) -> Result<(), RunningError> {
         match self.serving.await {
             Ok(ended) => Ok(ended?),
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),

@@ -74,7 +74,7 @@ pub struct Session {
 
 /// Why a session could not begin.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum SessionError {
     #[error("the kernel's FUSE is too old: Linux 5.13 or newer is needed")]
     KernelTooOld,
     #[error("the mount was taken away before it was ready")]
@@ -85,7 +85,7 @@ pub enum Error {
 
 impl Session {
     /// Agrees with the kernel on the protocol. The device must have been mounted; to be called inside the runtime.
-    pub async fn begin(device: Arc<Device>, bridge: Arc<Bridge>, wishes: &Wishes) -> Result<Self, Error> {
+    pub async fn begin(device: Arc<Device>, bridge: Arc<Bridge>, wishes: &Wishes) -> Result<Self, SessionError> {
         let payload_bytes_max = wishes.transfer_bytes_max as usize;
         #[expect(
             deprecated,
@@ -102,11 +102,11 @@ impl Session {
         let message = loop {
             match session.device.get_ref().receive(&mut session.buffer)? {
                 Received::Message(message) => break message,
-                Received::Unmounted => return Err(Error::Unmounted),
+                Received::Unmounted => return Err(SessionError::Unmounted),
                 Received::Empty => session.device.ready(EVENTS).await?.clear_ready(),
             }
         };
-        let offer = InitRequest::parse(&message).ok_or(Error::KernelTooOld)?;
+        let offer = InitRequest::parse(&message).ok_or(SessionError::KernelTooOld)?;
         let agreed = negotiate(&offer, wishes);
         tracing::debug!(?offer, ?agreed, "FUSE session begins");
         session.offered = offer.flags;
@@ -121,7 +121,7 @@ impl Session {
     }
 
     /// Serves until the kernel unmounts.
-    pub async fn serve(mut self) -> Result<(), Error> {
+    pub async fn serve(mut self) -> Result<(), SessionError> {
         let device = Arc::clone(&self.device);
         let mut taken: u32 = 0;
         'mounted: loop {

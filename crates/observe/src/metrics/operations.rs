@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use mortar_api::metrics::{Counted, Operation, SLOTS_US, Value};
+use mortar_api::metrics::{Counted, OperationCounts, SLOTS_US, Value};
 
 /// Upper bound of kind numbers, which are fop numbers or FUSE opcodes.
 const KINDS: usize = 64;
@@ -15,10 +15,10 @@ static IS_ON: LazyLock<bool> = LazyLock::new(|| std::env::var_os("MORTAR_METRICS
 
 /// Calls by kind. Threads may count at the same time; a reader sees each counter as of some moment around the reading.
 #[derive(Debug)]
-pub struct Operations([One; KINDS]);
+pub struct Operations([CallCounters; KINDS]);
 
 #[derive(Debug)]
-struct One {
+struct CallCounters {
     failed: AtomicU64,
     total_ns: AtomicU64,
     min_ns: AtomicU64,
@@ -29,7 +29,7 @@ struct One {
 
 impl Default for Operations {
     fn default() -> Self {
-        Self([const { One::new() }; KINDS])
+        Self([const { CallCounters::new() }; KINDS])
     }
 }
 
@@ -49,13 +49,13 @@ impl Operations {
     }
 
     /// The counters of all kinds that have occurred, named by `label`.
-    pub fn read(&self, label: impl Fn(u32) -> &'static str) -> Vec<Operation> {
+    pub fn read(&self, label: impl Fn(u32) -> &'static str) -> Vec<OperationCounts> {
         let kinds = (0..).zip(&self.0);
         kinds.filter_map(|(kind, one)| one.read(label(kind))).collect()
     }
 }
 
-impl One {
+impl CallCounters {
     const fn new() -> Self {
         Self {
             failed: AtomicU64::new(0),
@@ -83,10 +83,10 @@ impl One {
         }
     }
 
-    fn read(&self, kind: &str) -> Option<Operation> {
+    fn read(&self, kind: &str) -> Option<OperationCounts> {
         let slots: Vec<u64> = self.slots.iter().map(|slot| slot.load(Ordering::Relaxed)).collect();
         let count = slots.iter().sum();
-        (count > 0).then(|| Operation {
+        (count > 0).then(|| OperationCounts {
             kind: kind.to_owned(),
             count,
             failed: self.failed.load(Ordering::Relaxed),

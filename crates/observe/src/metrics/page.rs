@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use mortar_api::metrics::{Operation, SLOTS_US};
+use mortar_api::metrics::{OperationCounts, SLOTS_US};
 
 use super::{Kind, Metric};
 
@@ -26,7 +26,7 @@ impl Page {
     }
 
     /// Adds the times of one kind of operation.
-    pub fn time(&mut self, metric: &'static Metric, labels: &[&str], operation: &Operation) {
+    pub fn time(&mut self, metric: &'static Metric, labels: &[&str], operation: &OperationCounts) {
         debug_assert!(metric.labels.len() == labels.len() && metric.kind == Kind::Histogram, "{}", metric.name);
         let (name, own) = (metric.name, pairs(metric, labels));
         let lines = self.lines(metric);
@@ -93,7 +93,8 @@ mod tests {
     fn times_are_a_histogram_that_counts_up() {
         let mut slots = vec![0; SLOTS_US.len() + 1];
         (slots[0], slots[2], slots[SLOTS_US.len()]) = (5, 3, 1);
-        let operation = Operation { kind: "READ".to_owned(), total_ns: 1_500_000_000, slots, ..Operation::default() };
+        let operation =
+            OperationCounts { kind: "READ".to_owned(), total_ns: 1_500_000_000, slots, ..OperationCounts::default() };
         let mut page = Page::default();
         page.time(names::BRICK_SECONDS, &["v", "gfs1:/b", "READ"], &operation);
         let text = page.text();

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{NewBrick, Refusal, State, Volume};
+use mortar_logic::pool::{NewBrick, PoolConfig, Refusal, Volume};
 use uuid::Uuid;
 
 use super::messages::{Prepare, Step};
-use crate::bricks::{self, Before, Place};
+use crate::bricks::{self, BrickDirectory, UndoRecord};
 use crate::members::ask::ask;
 use crate::members::node::{Node, refusal_error};
 use crate::members::resolve;
@@ -24,7 +24,7 @@ pub(super) const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// When a path cannot be a brick's.
 pub(super) async fn named(
     node: &Node,
-    state: &State,
+    state: &PoolConfig,
     volume: &str,
     bricks: &[BrickRef],
 ) -> Result<Vec<NewBrick>, Error> {
@@ -42,14 +42,14 @@ pub(super) async fn named(
 ///
 /// # Errors
 /// When the path cannot be a brick's.
-pub(super) async fn known(node: &Node, state: &State, brick: &BrickRef) -> Result<NewBrick, Error> {
+pub(super) async fn known(node: &Node, state: &PoolConfig, brick: &BrickRef) -> Result<NewBrick, Error> {
     let owner = resolve::member(state, node.uuid(), node.options.listen, &brick.host).await;
     Ok(NewBrick { host: resolve::plain_host(&brick.host).to_owned(), node: owner, path: clean_path(&brick.path)? })
 }
 
 /// The brick `asked` under the host name that the volume lists; `asked` may use any name or address of that host.
 /// Returns `asked` unchanged if the volume has no such brick.
-pub(super) async fn as_listed(node: &Node, state: &State, volume: &Volume, asked: &BrickRef) -> BrickRef {
+pub(super) async fn as_listed(node: &Node, state: &PoolConfig, volume: &Volume, asked: &BrickRef) -> BrickRef {
     let at_path = || volume.bricks.iter().filter(|brick| brick.path == asked.path);
     let mut found = at_path().find(|brick| brick.host.eq_ignore_ascii_case(&asked.host));
     if found.is_none() && at_path().next().is_some() {
@@ -61,7 +61,7 @@ pub(super) async fn as_listed(node: &Node, state: &State, volume: &Volume, asked
 
 /// The API error for a refused change of bricks. In GlusterFS the member that owns a brick detects an overlap, so that
 /// message names the member.
-pub(super) fn change_error(node: &Node, state: &State, bricks: &[NewBrick], refusal: &Refusal) -> Error {
+pub(super) fn change_error(node: &Node, state: &PoolConfig, bricks: &[NewBrick], refusal: &Refusal) -> Error {
     let error = refusal_error(refusal);
     let Refusal::BrickOverlaps { host, path } = refusal else { return error };
     let owner = bricks.iter().find(|brick| brick.host == *host && brick.path == *path).and_then(|brick| brick.node);
@@ -96,13 +96,13 @@ pub(super) fn clean_path(path: &str) -> Result<String, Error> {
 }
 
 /// The new bricks to prepare, grouped by the member that owns them.
-pub(super) struct Work {
+pub(super) struct BrickSetup {
     volume_id: Uuid,
     force: bool,
     /// The bricks belong to the volume already and come back.
     returning: bool,
     joining: bool,
-    places: BTreeMap<Uuid, Vec<Place>>,
+    places: BTreeMap<Uuid, Vec<BrickDirectory>>,
 }
 
 /// A member refused a request or did not answer.
@@ -114,7 +114,7 @@ pub(super) struct Failed {
 
 impl Failed {
     /// The error, with the member's name if it is another node (`glusterd-mgmt.c: gd_mgmt_v3_collate_errors`).
-    pub(super) fn named(self, node: &Node, state: &State, phase: &str) -> Error {
+    pub(super) fn named(self, node: &Node, state: &PoolConfig, phase: &str) -> Error {
         if self.owner == node.uuid() {
             return self.error;
         }
@@ -126,12 +126,15 @@ impl Failed {
     }
 }
 
-impl Work {
-    pub(super) fn of(state: &State, volume_id: Uuid, force: bool, bricks: &[NewBrick]) -> Self {
-        let mut places: BTreeMap<Uuid, Vec<Place>> = BTreeMap::new();
+impl BrickSetup {
+    pub(super) fn of(state: &PoolConfig, volume_id: Uuid, force: bool, bricks: &[NewBrick]) -> Self {
+        let mut places: BTreeMap<Uuid, Vec<BrickDirectory>> = BTreeMap::new();
         for brick in bricks {
             if let Some(owner) = brick.node.filter(|owner| state.members.contains_key(owner)) {
-                places.entry(owner).or_default().push(Place { host: brick.host.clone(), path: brick.path.clone() });
+                places
+                    .entry(owner)
+                    .or_default()
+                    .push(BrickDirectory { host: brick.host.clone(), path: brick.path.clone() });
             }
         }
         Self { volume_id, force, returning: false, joining: false, places }
@@ -152,9 +155,9 @@ impl Work {
     }
 
     /// Checks all bricks, then makes them. On a failure, undoes the bricks that were made.
-    pub(super) async fn make(&self, node: &Node, state: &State) -> Result<Vec<(Uuid, Vec<Before>)>, Error> {
+    pub(super) async fn make(&self, node: &Node, state: &PoolConfig) -> Result<Vec<(Uuid, Vec<UndoRecord>)>, Error> {
         self.everywhere(node, &Step::Check).await.map_err(|failed| failed.named(node, state, "Pre Validation"))?;
-        let mut made: Vec<(Uuid, Vec<Before>)> = Vec::new();
+        let mut made: Vec<(Uuid, Vec<UndoRecord>)> = Vec::new();
         for (owner, places) in &self.places {
             match self.on(node, *owner, places, Step::Make).await {
                 Ok(before) => made.push((*owner, before)),
@@ -176,7 +179,13 @@ impl Work {
         Ok(())
     }
 
-    async fn on(&self, node: &Node, owner: Uuid, places: &[Place], step: Step) -> Result<Vec<Before>, Failed> {
+    async fn on(
+        &self,
+        node: &Node,
+        owner: Uuid,
+        places: &[BrickDirectory],
+        step: Step,
+    ) -> Result<Vec<UndoRecord>, Failed> {
         let request = Prepare {
             volume_id: self.volume_id,
             bricks: places.to_vec(),
@@ -192,7 +201,7 @@ impl Work {
         })
     }
 
-    pub(super) async fn undo(&self, node: &Node, made: Vec<(Uuid, Vec<Before>)>) {
+    pub(super) async fn undo(&self, node: &Node, made: Vec<(Uuid, Vec<UndoRecord>)>) {
         for (owner, before) in made {
             let Some(places) = self.places.get(&owner) else { continue };
             if let Err(failed) = self.on(node, owner, places, Step::Undo { before }).await {

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use axum::Router;
 use mortar_api::brick as api;
-use mortar_api::rebalance::Status;
-use mortar_api::volume::{BrickRef, Changed, Process, Status as AskStatus};
+use mortar_api::rebalance::RebalanceReport;
+use mortar_api::volume::{BrickRef, Changed, GetVolumeStatus, Process};
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::change::{AddBricks, Refusal as Why, Removal, ReplaceBrick, Reset, StartRemoval};
-use mortar_logic::pool::{Command, NewBrick, State, TaskMode, Volume, VolumeState, check};
+use mortar_logic::pool::change::{AddBricks, ChangeRefusal, Removal, ReplaceBrick, Reset, StartRemoval};
+use mortar_logic::pool::{Command, NewBrick, PoolConfig, TaskMode, Volume, VolumeState, check};
 use uuid::Uuid;
 
-use super::brick_placement::{self, Failed, Work, change_error};
+use super::brick_placement::{self, BrickSetup, Failed, change_error};
 use super::rebalance::{absent, can_move_files, gathered};
 use super::routing::route;
 use super::volume::{changed, settle};
 use super::{heal, hooks, status};
-use crate::bricks::Before;
-use crate::bricks::mark_empty_bricks::{Witness, accuse};
+use crate::bricks::UndoRecord;
+use crate::bricks::mark_empty_bricks::{Accuser, accuse};
 use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
@@ -55,7 +55,7 @@ async fn resolved(node: &Node, bricks: &[BrickRef]) -> Result<Vec<NewBrick>, Err
 }
 
 /// Checks that the state machine would accept the command, before any brick is touched.
-fn checked(node: &Node, state: &State, bricks: &[NewBrick], command: &Command) -> Result<(), Error> {
+fn checked(node: &Node, state: &PoolConfig, bricks: &[NewBrick], command: &Command) -> Result<(), Error> {
     check(state, command).map(drop).map_err(|refusal| change_error(node, state, bricks, &refusal))
 }
 
@@ -63,7 +63,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     let node = &mortard.node;
     let view = node.view();
     let Some(before) = view.state.volumes.get(&request.volume) else {
-        return Err(refusal_error(&Why::NoVolumeToGrow(request.volume).into()));
+        return Err(refusal_error(&ChangeRefusal::NoVolumeToGrow(request.volume).into()));
     };
     let bricks = brick_placement::named(node, &view.state, &request.volume, &request.bricks).await?;
     let command = Command::AddBricks(AddBricks {
@@ -87,7 +87,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
         all_are_up(mortard, before).await?;
     }
     let grows_sets = after.as_ref().is_some_and(|after| after.layout != before.layout);
-    let work = Work::of(&view.state, before.id, request.force, &bricks).joining(grows_sets);
+    let work = BrickSetup::of(&view.state, before.id, request.force, &bricks).joining(grows_sets);
     let made = work.make(node, &view.state).await?;
     let written = async {
         if !witnesses.is_empty() {
@@ -111,25 +111,25 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
 }
 
 /// The volume as the command would leave it.
-fn volume_after(state: &State, command: &Command, name: &str) -> Option<Volume> {
+fn volume_after(state: &PoolConfig, command: &Command, name: &str) -> Option<Volume> {
     let mut state = state.clone();
     mortar_logic::pool::apply(&mut state, command.clone()).ok()?;
     state.volumes.remove(name)
 }
 
 /// Each set's old bricks, and the new ones that join it.
-fn newcomers(before: &Volume, after: &Volume) -> Vec<Witness> {
+fn newcomers(before: &Volume, after: &Volume) -> Vec<Accuser> {
     let (old, new) = (before.layout.group().max(1) as usize, after.layout.group().max(1) as usize);
     let sets = after.bricks.chunks(new).enumerate();
     sets.flat_map(|(set, bricks)| {
         let empty: Vec<String> = bricks.iter().skip(old).map(|brick| brick.brick_id.clone()).collect();
-        (set * old..(set + 1) * old).map(move |brick| Witness { brick, empty: empty.clone() })
+        (set * old..(set + 1) * old).map(move |brick| Accuser { brick, empty: empty.clone() })
     })
     .collect()
 }
 
 async fn processes(mortard: &Mortard, volume: &str) -> Result<Vec<Process>, Error> {
-    let request = AskStatus { name: Some(volume.to_owned()), brick: None, detail: false, clients: false };
+    let request = GetVolumeStatus { name: Some(volume.to_owned()), brick: None, detail: false, clients: false };
     Ok(status::status(mortard, &request).await?.into_iter().flat_map(|status| status.processes).collect())
 }
 
@@ -162,7 +162,7 @@ async fn settled(node: &Node, name: &str) -> Vec<String> {
 
 /// Starts the heal that fills the new bricks. Sets the marks again, now that every heald knows the bricks: a heald that
 /// did not know them yet may have found nothing to do on the root and dropped it from its index.
-fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Witness>) {
+fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>) {
     let node = Arc::clone(node);
     tokio::spawn(async move {
         for attempt in 1..=HEAL_ATTEMPTS {
@@ -200,7 +200,7 @@ async fn remove_start(mortard: &Mortard, request: api::RemoveStart) -> Result<ap
 }
 
 /// Checks that the bricks run: files cannot be moved off a stopped brick (`glusterd_remove_brick_validate_bricks`).
-async fn can_be_emptied(mortard: &Mortard, state: &State, volume: &str, bricks: &[NewBrick]) -> Result<(), Error> {
+async fn can_be_emptied(mortard: &Mortard, state: &PoolConfig, volume: &str, bricks: &[NewBrick]) -> Result<(), Error> {
     let node = &mortard.node;
     let running = processes(mortard, volume).await?;
     for brick in bricks {
@@ -221,12 +221,12 @@ async fn can_be_emptied(mortard: &Mortard, state: &State, volume: &str, bricks: 
     Ok(())
 }
 
-async fn remove_status(mortard: &Mortard, name: &str, bricks: &[NewBrick]) -> Result<Status, Error> {
+async fn remove_status(mortard: &Mortard, name: &str, bricks: &[NewBrick]) -> Result<RebalanceReport, Error> {
     let node = &mortard.node;
     let view = node.view();
     let volume = Node::find_volume(&view.state, name)?;
     let task = volume.task.as_ref().filter(|task| task.mode == TaskMode::Decommission);
-    let task = task.ok_or_else(|| refusal_error(&Why::NoRemoval(name.to_owned()).into()))?;
+    let task = task.ok_or_else(|| refusal_error(&ChangeRefusal::NoRemoval(name.to_owned()).into()))?;
     let is_unknown = |brick: &&NewBrick| {
         !volume.bricks.iter().any(|known| Some(known.node) == brick.node && known.path == brick.path)
     };
@@ -236,7 +236,7 @@ async fn remove_status(mortard: &Mortard, name: &str, bricks: &[NewBrick]) -> Re
     Ok(gathered(mortard, volume, task).await)
 }
 
-async fn remove_stop(mortard: &Mortard, request: api::RemoveStop) -> Result<Status, Error> {
+async fn remove_stop(mortard: &Mortard, request: api::RemoveStop) -> Result<RebalanceReport, Error> {
     let node = &mortard.node;
     let view = node.view();
     let bricks = resolved(node, &request.bricks).await?;
@@ -259,12 +259,12 @@ async fn remove_commit(node: &Node, request: api::RemoveCommit) -> Result<api::R
 }
 
 /// The bricks of the same set, as witnesses that the brick at `index` is empty.
-fn others_of_set(volume: &Volume, index: usize) -> Vec<Witness> {
+fn others_of_set(volume: &Volume, index: usize) -> Vec<Accuser> {
     let group = volume.layout.group().max(1) as usize;
     let first = index - index % group;
     let empty = vec![volume.bricks[index].brick_id.clone()];
     let others = (first..first + group).filter(|other| *other != index && !volume.bricks[*other].reset);
-    others.map(|brick| Witness { brick, empty: empty.clone() }).collect()
+    others.map(|brick| Accuser { brick, empty: empty.clone() }).collect()
 }
 
 fn place_of(volume: &Volume, brick: &NewBrick) -> Option<usize> {
@@ -294,7 +294,7 @@ pub(super) async fn exchange_for(
     let command = Command::ReplaceBrick(replace);
     checked(node, &view.state, std::slice::from_ref(&to), &command)?;
     let before = Node::find_volume(&view.state, volume)?;
-    let work = Work::of(&view.state, before.id, force, std::slice::from_ref(&to)).joining(before.is_replicate());
+    let work = BrickSetup::of(&view.state, before.id, force, std::slice::from_ref(&to)).joining(before.is_replicate());
     let made = work.make(node, &view.state).await?;
     let reset = Reset { volume: volume.to_owned(), brick: from };
     let done = exchange(node, before, &reset, command).await;
@@ -306,9 +306,9 @@ pub(super) async fn exchange_for(
 async fn joined(
     node: &Arc<Node>,
     before: &Volume,
-    work: &Work,
-    made: Vec<(Uuid, Vec<Before>)>,
-    done: Result<(Changed, Vec<Witness>), Error>,
+    work: &BrickSetup,
+    made: Vec<(Uuid, Vec<UndoRecord>)>,
+    done: Result<(Changed, Vec<Accuser>), Error>,
 ) -> Result<Changed, Error> {
     match done {
         Ok((mut answer, witnesses)) => {
@@ -330,7 +330,7 @@ async fn exchange(
     before: &Volume,
     reset: &Reset,
     command: Command,
-) -> Result<(Changed, Vec<Witness>), Error> {
+) -> Result<(Changed, Vec<Accuser>), Error> {
     node.write(Command::StartReset(reset.clone())).await?;
     // The old brick's host may be gone for good.
     settled(node, &before.name).await;
@@ -369,7 +369,7 @@ async fn reset_commit(node: &Arc<Node>, request: api::ResetCommit) -> Result<Cha
     let command = Command::CommitReset { reset: reset.clone(), to: to.clone() };
     checked(node, &view.state, std::slice::from_ref(&to), &command)?;
     let before = Node::find_volume(&view.state, &request.volume)?;
-    let work = Work::of(&view.state, before.id, request.force, std::slice::from_ref(&to));
+    let work = BrickSetup::of(&view.state, before.id, request.force, std::slice::from_ref(&to));
     let work = work.returning().joining(before.is_replicate());
     let made = work.make(node, &view.state).await?;
     let witnesses = place_of(before, &reset.brick).map(|index| others_of_set(before, index)).unwrap_or_default();

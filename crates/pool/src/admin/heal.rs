@@ -6,13 +6,13 @@ use std::time::Duration;
 use axum::Router;
 use mortar_api::heal::SubvolumeCrawls;
 use mortar_api::heal::{
-    Action, AskCrawls, AskProgress, BrickCrawls, BrickPending, Heal, Info, NodeProgress, Progress, Rule, Settle,
-    Settled, Statistics, Verified, Verify,
+    AskCrawls, AskHealProgress, BrickCrawls, BrickPending, GetHealInfo, GetHealProgress, Heal, HealAction,
+    NodeProgress, Rule, Settle, Settled, Statistics, Verified, Verify,
 };
 use mortar_api::process::Request;
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Command, Layout, Volume, VolumeState};
+use mortar_logic::pool::{Command, Volume, VolumeLayout, VolumeState};
 use mortar_logic::values::boolean;
 use mortar_rpc::control::Client;
 
@@ -28,18 +28,18 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: Heal| async move { heal(&mortard, request).await });
-    let router = route(router, |mortard, request: Info| async move { info(&mortard, &request).await });
+    let router = route(router, |mortard, request: GetHealInfo| async move { info(&mortard, &request).await });
     let router = route(router, |mortard, request: Settle| async move { settle(&mortard, request).await });
     let router = route(router, |mortard, request: Verify| async move { verify(&mortard, &request).await });
     let router = route(router, |mortard, request: Statistics| async move { statistics(&mortard.node, &request).await });
-    route(router, |mortard, request: Progress| async move { progress(&mortard.node, &request).await })
+    route(router, |mortard, request: GetHealProgress| async move { progress(&mortard.node, &request).await })
 }
 
 fn healable(volume: &Volume) -> Result<&Volume, Error> {
     if volume.is_replicate() {
         return Ok(volume);
     }
-    if matches!(volume.layout, Layout::Disperse { .. }) {
+    if matches!(volume.layout, VolumeLayout::Disperse { .. }) {
         let words = "is a disperse volume, and Mortar has no erasure coding yet: nothing of it is healed or changed here. \
                      GlusterFS's clients can use its bricks, and heal what they access.";
         return Err(Error::new(ErrorKind::Invalid, format!("Volume {} {words}", volume.name)));
@@ -59,16 +59,16 @@ async fn heal(mortard: &Mortard, request: Heal) -> Result<(), Error> {
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;
     let switch = match request.action {
-        Action::Index | Action::Full => {
+        HealAction::Index | HealAction::Full => {
             started(volume)?;
-            return run(node, volume, request.action == Action::Full).await;
+            return run(node, volume, request.action == HealAction::Full).await;
         }
-        Action::Enable => ("cluster.self-heal-daemon", "enable"),
-        Action::Disable => ("cluster.self-heal-daemon", "disable"),
-        Action::GranularEnable => ("cluster.granular-entry-heal", "enable"),
-        Action::GranularDisable => ("cluster.granular-entry-heal", "disable"),
+        HealAction::Enable => ("cluster.self-heal-daemon", "enable"),
+        HealAction::Disable => ("cluster.self-heal-daemon", "disable"),
+        HealAction::GranularEnable => ("cluster.granular-entry-heal", "enable"),
+        HealAction::GranularDisable => ("cluster.granular-entry-heal", "disable"),
     };
-    if request.action == Action::GranularEnable && volume.option(switch.0).and_then(boolean) != Some(true) {
+    if request.action == HealAction::GranularEnable && volume.option(switch.0).and_then(boolean) != Some(true) {
         nothing_is_pending(mortard, volume).await?;
     }
     let (key, value) = (switch.0.to_owned(), switch.1.to_owned());
@@ -138,13 +138,13 @@ pub(super) async fn local_heal(node: &Node, request: &LocalHeal) -> Result<(), E
 pub(super) async fn local_progress(node: &Node, request: &LocalProgress) -> NodeProgress {
     let asking = async {
         let client = Client::connect(&node.paths.heald_control()).await.ok()?;
-        client.ask(AskProgress { volume: request.volume.clone() }).await.ok()
+        client.ask(AskHealProgress { volume: request.volume.clone() }).await.ok()
     };
     let progress = tokio::time::timeout(CONTROL_TIMEOUT, asking).await.ok().flatten().unwrap_or_default();
     NodeProgress { host: node.options.own_name(), ..progress }
 }
 
-async fn progress(node: &Node, request: &Progress) -> Result<Vec<NodeProgress>, Error> {
+async fn progress(node: &Node, request: &GetHealProgress) -> Result<Vec<NodeProgress>, Error> {
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;
     let as_typed = |subvolume: &str| {
@@ -166,7 +166,7 @@ async fn progress(node: &Node, request: &Progress) -> Result<Vec<NodeProgress>, 
     Ok(futures::future::join_all(answers).await)
 }
 
-async fn info(mortard: &Mortard, request: &Info) -> Result<Vec<BrickPending>, Error> {
+async fn info(mortard: &Mortard, request: &GetHealInfo) -> Result<Vec<BrickPending>, Error> {
     let node = &mortard.node;
     let view = node.view();
     let volume = healable(Node::find_volume(&view.state, &request.volume)?)?;

@@ -21,7 +21,7 @@ use super::messages::{
 use super::routing::{Caller, guarded, json, pool_of, refusal, route};
 use crate::bricks::ages::{self, Meet};
 use crate::bricks::path::check_overlap;
-use crate::bricks::{self, Before, Place};
+use crate::bricks::{self, BrickDirectory, UndoRecord};
 use crate::members::node::Node;
 use crate::members::peers::messages::{Reached, Write, Written};
 use crate::members::peers::{HEARTBEAT, Heartbeat, HeartbeatAnswer, Standing};
@@ -116,7 +116,7 @@ fn heartbeat(node: &Node, caller: Caller, request: &Heartbeat) -> HeartbeatAnswe
     HeartbeatAnswer { pool_id, applied: view.applied_index, standing, out_of_log }
 }
 
-async fn prepare(node: Arc<Node>, request: Prepare) -> Result<Vec<Before>, Error> {
+async fn prepare(node: Arc<Node>, request: Prepare) -> Result<Vec<UndoRecord>, Error> {
     let data_dir = node.data_dir();
     let view = node.view();
     let local = node.uuid();
@@ -140,7 +140,7 @@ async fn prepare(node: Arc<Node>, request: Prepare) -> Result<Vec<Before>, Error
     .map_err(Error::internal)?
 }
 
-fn prepare_now(request: &Prepare, data_dir: &Path) -> Result<Vec<Before>, Error> {
+fn prepare_now(request: &Prepare, data_dir: &Path) -> Result<Vec<UndoRecord>, Error> {
     match &request.step {
         Step::Check => {
             for place in &request.bricks {
@@ -149,7 +149,7 @@ fn prepare_now(request: &Prepare, data_dir: &Path) -> Result<Vec<Before>, Error>
             Ok(Vec::new())
         }
         Step::Make => {
-            let mut made: Vec<Before> = Vec::new();
+            let mut made: Vec<UndoRecord> = Vec::new();
             for place in &request.bricks {
                 match bricks::make(place, request.volume_id, request.force, request.joining, data_dir) {
                     Ok(before) => made.push(before),
@@ -182,7 +182,7 @@ async fn start_check(mortard: &Mortard, request: &StartCheck) -> Result<(), Erro
     }
     tokio::task::spawn_blocking(move || {
         volume.bricks.iter().filter(|brick| brick.node == local && !brick.reset).try_for_each(|brick| {
-            let place = Place { host: brick.host.clone(), path: brick.path.clone() };
+            let place = BrickDirectory { host: brick.host.clone(), path: brick.path.clone() };
             bricks::check_before_start(&place, &volume.name, volume.id)
         })
     })

@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use super::routing::Caller;
 use super::strangers::STRANGER_TIMEOUT;
-use crate::connection_limit::Crowd;
+use crate::connection_limit::BoundedTasks;
 use crate::members::node::Node;
 use crate::members::tls::Material;
 
@@ -61,7 +61,7 @@ impl PeerListener {
 /// Serves members, and strangers (callers without a certificate) that want to claim this node, until dropped. Each kind
 /// has its own connection limit, so that strangers cannot keep members out.
 pub(crate) async fn serve_peers(listener: PeerListener, node: Arc<Node>, router: Router) {
-    let mut handshakes = Crowd::new(HANDSHAKES_MAX);
+    let mut handshakes = BoundedTasks::new(HANDSHAKES_MAX);
     let (mut members, mut strangers) = (JoinSet::new(), JoinSet::new());
     loop {
         tokio::select! {

@@ -5,7 +5,7 @@ use mortar_api::volume::Process;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::bricks::{Before, Place};
+use crate::bricks::{BrickDirectory, UndoRecord};
 use crate::members::peers::messages::internal_operation;
 use crate::supervisor::Missing;
 
@@ -13,7 +13,7 @@ use crate::supervisor::Missing;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Prepare {
     pub volume_id: Uuid,
-    pub bricks: Vec<Place>,
+    pub bricks: Vec<BrickDirectory>,
     pub force: bool,
     pub step: Step,
     /// The bricks belong to the volume already and come back.
@@ -23,7 +23,7 @@ pub(crate) struct Prepare {
     #[serde(default)]
     pub joining: bool,
 }
-internal_operation!(Prepare, "internal/bricks" -> Vec<Before>);
+internal_operation!(Prepare, "internal/bricks" -> Vec<UndoRecord>);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -32,7 +32,7 @@ pub(crate) enum Step {
     Make,
     /// Undoes `Make`. `before` is the reply of `Make`, one entry per brick.
     Undo {
-        before: Vec<Before>,
+        before: Vec<UndoRecord>,
     },
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Router;
 use mortar_api::volume as api;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Command, State, Volume, apply, check};
+use mortar_logic::pool::{Command, PoolConfig, Volume, apply, check};
 use mortar_logic::pool::{fence, groups, options, served};
 
 use super::hooks;
@@ -101,7 +101,7 @@ fn read_bounded(file: &Path) -> std::io::Result<Vec<u8>> {
 
 /// Refuses values that GlusterFS's rules allow but Mortar's bricks or mounts cannot read. The volume would otherwise
 /// fail at the next start of such a process.
-fn fits_our_processes(state: &State, command: &Command, name: &str) -> Result<(), Error> {
+fn fits_our_processes(state: &PoolConfig, command: &Command, name: &str) -> Result<(), Error> {
     let Some(before) = state.volumes.get(name) else { return Ok(()) };
     let mut state = state.clone();
     apply(&mut state, command.clone()).map_err(|refusal| refusal_error(&refusal))?;
@@ -147,7 +147,7 @@ fn get(node: &Node, request: &api::Get) -> Result<Vec<api::OptionValue>, Error> 
     Ok(value_of(volume, known).into_iter().collect())
 }
 
-fn value_of(volume: &Volume, known: &options::Known) -> Option<api::OptionValue> {
+fn value_of(volume: &Volume, known: &options::OptionDefinition) -> Option<api::OptionValue> {
     let key = known.key.to_owned();
     if let Some(value) = volume.option(known.key) {
         return Some(api::OptionValue { key, value: value.to_owned(), default: false });
@@ -179,7 +179,7 @@ const POOL_DEFAULTS: &[(&str, &str)] = &[
     ("cluster.daemon-log-level", "INFO"),
 ];
 
-fn get_pool_option(state: &State, key: &str) -> Result<Vec<api::OptionValue>, Error> {
+fn get_pool_option(state: &PoolConfig, key: &str) -> Result<Vec<api::OptionValue>, Error> {
     let value = |(key, default): &(&str, &str)| {
         let set = state.global_options.iter().find(|(known, _)| known == key).map(|(_, value)| value.clone());
         api::OptionValue {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use futures::future::join_all;
 use mortar_api::process::{Reply, Request};
-use mortar_api::profile::{Action, BrickProfile, BrickTop, Profile, Top};
+use mortar_api::profile::{BrickProfile, BrickTop, Profile, ProfileAction, Top};
 use mortar_api::status::Observe;
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
@@ -56,24 +56,24 @@ async fn profile(mortard: &Mortard, request: Profile) -> Result<Vec<BrickProfile
     let conflict = |words: &str| Err(Error::new(ErrorKind::Conflict, words.to_owned()));
     let (name, is_profiled) = (&volume.name, OPTIONS.iter().all(|option| volume.option(option).is_some_and(is_on)));
     match request.action {
-        Action::Start if is_profiled => conflict(&format!("Profile on Volume {name} is already started")),
-        Action::Start => {
+        ProfileAction::Start if is_profiled => conflict(&format!("Profile on Volume {name} is already started")),
+        ProfileAction::Start => {
             let options = OPTIONS.iter().map(|option| ((*option).to_owned(), "on".to_owned())).collect();
             node.write(Command::SetOptions { volume: name.clone(), options }).await?;
             Ok(Vec::new())
         }
         _ if !is_profiled => conflict(&format!("Profile on Volume {name} is not started")),
-        Action::Stop => {
+        ProfileAction::Stop => {
             for option in OPTIONS {
                 let key = Some(option.to_owned());
                 node.write(Command::ResetOptions { volume: name.clone(), key, force: false }).await?;
             }
             Ok(Vec::new())
         }
-        Action::Info { .. } | Action::Clear if volume.state != VolumeState::Started => {
+        ProfileAction::Info { .. } | ProfileAction::Clear if volume.state != VolumeState::Started => {
             conflict(&format!("Volume {name} is not started."))
         }
-        Action::Info { .. } | Action::Clear => {
+        ProfileAction::Info { .. } | ProfileAction::Clear => {
             let bricks = volume.bricks.iter().map(|brick| async move {
                 let counted = counted(node, volume, brick, 0).await;
                 let brick = named(brick);

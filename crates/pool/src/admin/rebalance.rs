@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use axum::Router;
 use mortar_api::rebalance::{
-    Control, GetStatus, Mode, NodeStatus, Progress, RESET_BY_REPLACE, RESET_BY_RESET, Start, Started,
-    State as JobState, Status, Steer,
+    Control, GetRebalanceStatus, Mode, NodeStatus, Progress, RESET_BY_REPLACE, RESET_BY_RESET, RebalanceReport,
+    RebalanceState, StartRebalance, Started, Steer,
 };
 use mortar_api::volume::{BrickRef, Task as ApiTask};
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::change::{Refusal as Why, StartTask, Steer as Order};
-use mortar_logic::pool::{Command, Exchange, NodePart, State, Task, TaskMode, Volume, check};
+use mortar_logic::pool::change::{ChangeRefusal, StartTask, Steer as Order};
+use mortar_logic::pool::{Command, Exchange, NodePart, PoolConfig, Task, TaskMode, Volume, check};
 use uuid::Uuid;
 
 use super::messages::LocalRebalance;
@@ -25,9 +25,9 @@ use crate::supervisor::rebalance_reports::{api_mode, api_state};
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    let router = route(router, |mortard, request: Start| async move { start(&mortard.node, request).await });
+    let router = route(router, |mortard, request: StartRebalance| async move { start(&mortard.node, request).await });
     let router = route(router, |mortard, request: Steer| async move { steer(&mortard, &request).await });
-    route(router, |mortard, request: GetStatus| async move { status(&mortard, &request.volume).await })
+    route(router, |mortard, request: GetRebalanceStatus| async move { status(&mortard, &request.volume).await })
 }
 
 /// Refuses an operation that must move files if this daemon cannot start a rebalance process: the job would never end.
@@ -41,7 +41,7 @@ pub(super) fn can_move_files(node: &Node) -> Result<(), Error> {
     ))
 }
 
-async fn start(node: &Node, request: Start) -> Result<Started, Error> {
+async fn start(node: &Node, request: StartRebalance) -> Result<Started, Error> {
     let mode = match request.mode {
         Mode::FixLayout => TaskMode::FixLayout,
         Mode::Rebalance => TaskMode::Rebalance,
@@ -69,11 +69,11 @@ pub(super) fn absent(node: &Node, volume: &str) -> Vec<String> {
         .collect()
 }
 
-fn name_of(state: &State, member: Uuid) -> String {
+fn name_of(state: &PoolConfig, member: Uuid) -> String {
     state.members.get(&member).map_or_else(|| member.to_string(), |member| member.hostname.clone())
 }
 
-async fn steer(mortard: &Mortard, request: &Steer) -> Result<Status, Error> {
+async fn steer(mortard: &Mortard, request: &Steer) -> Result<RebalanceReport, Error> {
     let node = &mortard.node;
     let what = match request.control {
         Control::Pause => Order::Pause,
@@ -90,10 +90,10 @@ async fn steer(mortard: &Mortard, request: &Steer) -> Result<Status, Error> {
 }
 
 fn not_started(volume: &str) -> Error {
-    refusal_error(&Why::NoRebalance(volume.to_owned()).into())
+    refusal_error(&ChangeRefusal::NoRebalance(volume.to_owned()).into())
 }
 
-async fn status(mortard: &Mortard, name: &str) -> Result<Status, Error> {
+async fn status(mortard: &Mortard, name: &str) -> Result<RebalanceReport, Error> {
     let node = &mortard.node;
     let view = node.view();
     let volume = Node::find_volume(&view.state, name)?;
@@ -103,7 +103,7 @@ async fn status(mortard: &Mortard, name: &str) -> Result<Status, Error> {
 
 /// Every participant's part: as its process says, or as was last known. Others first, this node last, as GlusterFS
 /// lists them.
-pub(super) async fn gathered(mortard: &Mortard, volume: &Volume, task: &Task) -> Status {
+pub(super) async fn gathered(mortard: &Mortard, volume: &Volume, task: &Task) -> RebalanceReport {
     let node = &mortard.node;
     let view = node.view();
     let mut participants: Vec<Uuid> = Vec::new();
@@ -125,7 +125,7 @@ pub(super) async fn gathered(mortard: &Mortard, volume: &Volume, task: &Task) ->
             NodeStatus { host, node: member, connected, progress: agreed(task, &part, progress) }
         }
     });
-    Status { task: task.id, mode: api_mode(task.mode), nodes: futures::future::join_all(nodes).await }
+    RebalanceReport { task: task.id, mode: api_mode(task.mode), nodes: futures::future::join_all(nodes).await }
 }
 
 async fn part_of(mortard: &Mortard, volume: &Volume, task: &Task, member: Uuid) -> (bool, Option<Progress>) {
@@ -162,7 +162,7 @@ fn agreed(task: &Task, part: &NodePart, said: Option<Progress>) -> Progress {
         (progress.files_per_s, progress.bytes_per_s) = (0.0, 0.0);
     } else if progress.state.is_final() {
         // The pool has not recorded the end yet. A command that relies on "completed" would be refused until it has.
-        progress.state = JobState::InProgress;
+        progress.state = RebalanceState::InProgress;
     }
     progress
 }

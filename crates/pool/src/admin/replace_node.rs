@@ -9,7 +9,7 @@ use axum::Router;
 use mortar_api::pool::{ReplaceNode, ReplacedNode};
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Command, NewBrick, State, Volume, VolumeState};
+use mortar_logic::pool::{Command, NewBrick, PoolConfig, Volume, VolumeState};
 use uuid::Uuid;
 
 use super::routing::route;
@@ -51,12 +51,12 @@ async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode
     Ok(answer)
 }
 
-fn named<'a>(state: &'a State, host: &'a str) -> impl Iterator<Item = Uuid> + 'a {
+fn named<'a>(state: &'a PoolConfig, host: &'a str) -> impl Iterator<Item = Uuid> + 'a {
     state.members.values().filter(move |member| member.is_named(host)).map(|member| member.uuid)
 }
 
 /// The member of that name that does not answer.
-fn lost(node: &Node, state: &State, host: &str) -> Result<Uuid, Error> {
+fn lost(node: &Node, state: &PoolConfig, host: &str) -> Result<Uuid, Error> {
     let mut members = named(state, host).peekable();
     if members.peek().is_none() {
         return Err(Error::new(ErrorKind::NotFound, format!("{host} is not part of cluster")));
@@ -70,13 +70,13 @@ fn lost(node: &Node, state: &State, host: &str) -> Result<Uuid, Error> {
     })
 }
 
-fn of_node(state: &State, node: Uuid) -> impl Iterator<Item = (&Volume, String)> {
+fn of_node(state: &PoolConfig, node: Uuid) -> impl Iterator<Item = (&Volume, String)> {
     let bricks = state.volumes.values().flat_map(|volume| volume.bricks.iter().map(move |brick| (volume, brick)));
     bricks.filter(move |(_, brick)| brick.node == node).map(|(volume, brick)| (volume, brick.path.clone()))
 }
 
 /// Checks, before any change, that each brick of the lost member can be filled from other bricks.
-fn all_have_copies(state: &State, lost: Uuid) -> Result<(), Error> {
+fn all_have_copies(state: &PoolConfig, lost: Uuid) -> Result<(), Error> {
     for (volume, path) in of_node(state, lost) {
         let name = &volume.name;
         let why = match (volume.is_replicate(), volume.state) {

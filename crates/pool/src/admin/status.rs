@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use axum::Router;
 use mortar_api::process::{AskStatus, StatusReply};
-use mortar_api::volume::{BrickRef, Process, ProcessKind, Status, VolumeStatus};
+use mortar_api::volume::{BrickRef, GetVolumeStatus, Process, ProcessKind, VolumeStatus};
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{State, Volume, VolumeState};
+use mortar_logic::pool::{PoolConfig, Volume, VolumeState};
 use mortar_rpc::control::Client;
 use uuid::Uuid;
 
@@ -26,10 +26,10 @@ const DETAIL_TIMEOUT: Duration = Duration::from_secs(4);
 const CONTROL_TIMEOUT: Duration = Duration::from_millis(700);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    route(router, |mortard, request: Status| async move { status(&mortard, &request).await })
+    route(router, |mortard, request: GetVolumeStatus| async move { status(&mortard, &request).await })
 }
 
-pub(super) async fn status(mortard: &Mortard, request: &Status) -> Result<Vec<VolumeStatus>, Error> {
+pub(super) async fn status(mortard: &Mortard, request: &GetVolumeStatus) -> Result<Vec<VolumeStatus>, Error> {
     let node = &mortard.node;
     let view = node.view();
     let volumes: Vec<&Volume> = match request.name.as_deref() {
@@ -49,7 +49,12 @@ pub(super) async fn status(mortard: &Mortard, request: &Status) -> Result<Vec<Vo
     Ok(answer)
 }
 
-async fn of_volume(mortard: &Mortard, state: &State, volume: &Volume, request: &Status) -> Result<VolumeStatus, Error> {
+async fn of_volume(
+    mortard: &Mortard,
+    state: &PoolConfig,
+    volume: &Volume,
+    request: &GetVolumeStatus,
+) -> Result<VolumeStatus, Error> {
     let node = &mortard.node;
     let asked = LocalStatus { volume: volume.name.clone(), detail: request.detail, clients: request.clients };
     let limit = if request.detail || request.clients { DETAIL_TIMEOUT } else { MEMBER_TIMEOUT };
@@ -96,7 +101,7 @@ fn only(processes: Vec<Process>, brick: &BrickRef, volume: &str) -> Result<Vec<P
 }
 
 /// This node first, then the others that have bricks or heal.
-fn members_of(node: &Node, state: &State, volume: &Volume) -> Vec<Uuid> {
+fn members_of(node: &Node, state: &PoolConfig, volume: &Volume) -> Vec<Uuid> {
     let mut members = vec![node.uuid()];
     let has_part = |uuid: &Uuid| heals(volume) || volume.bricks.iter().any(|brick| brick.node == *uuid);
     members.extend(state.members.keys().copied().filter(|uuid| *uuid != node.uuid() && has_part(uuid)));
@@ -119,7 +124,7 @@ fn offline_brick(host: &str, path: &str, node: Uuid) -> Process {
 }
 
 /// Sets a daemon's host to this node's name for that member.
-fn named(node: &Node, state: &State, process: Process) -> Process {
+fn named(node: &Node, state: &PoolConfig, process: Process) -> Process {
     let host = if process.peer_id == node.uuid() {
         "localhost".to_owned()
     } else {

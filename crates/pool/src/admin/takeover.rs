@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use mortar_api::{Error, Operation};
-use mortar_logic::pool::{Layout, NewVolume, old_marks};
+use mortar_logic::pool::{NewVolume, VolumeLayout, old_marks};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -55,7 +55,7 @@ impl Takeover {
     /// When a brick cannot be read: old contents could pass for good ones.
     pub(super) async fn find(node: &Node, new: &NewVolume) -> Result<Self, Error> {
         let mut renames = Vec::new();
-        if !matches!(new.layout, Layout::Replicate { .. }) {
+        if !matches!(new.layout, VolumeLayout::Replicate { .. }) {
             return Ok(Self(renames));
         }
         for (set, bricks) in new.bricks.chunks(new.layout.group().max(1) as usize).enumerate() {

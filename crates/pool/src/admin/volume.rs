@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use axum::Router;
 use mortar_api::volume as api;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Applied, Command, Layout, NewVolume, Volume, VolumeState, check, fence, served};
+use mortar_logic::pool::{Applied, Command, NewVolume, Volume, VolumeLayout, VolumeState, check, fence, served};
 use uuid::Uuid;
 
-use super::brick_placement::{self, Failed, PREPARE_TIMEOUT, Work};
+use super::brick_placement::{self, BrickSetup, Failed, PREPARE_TIMEOUT};
 use super::hooks;
 use super::messages::{Settle, StartCheck};
 use super::routing::route;
@@ -43,19 +43,19 @@ pub(super) fn changed(applied: Applied) -> api::Changed {
     api::Changed { name, id, warnings: applied.warnings }
 }
 
-const fn layout_of(layout: api::Layout) -> Layout {
+const fn layout_of(layout: api::Layout) -> VolumeLayout {
     match layout {
-        api::Layout::Distribute => Layout::Distribute,
-        api::Layout::Replicate { replica, arbiter } => Layout::Replicate { replica, arbiter },
-        api::Layout::Disperse { data, redundancy } => Layout::Disperse { data, redundancy },
+        api::Layout::Distribute => VolumeLayout::Distribute,
+        api::Layout::Replicate { replica, arbiter } => VolumeLayout::Replicate { replica, arbiter },
+        api::Layout::Disperse { data, redundancy } => VolumeLayout::Disperse { data, redundancy },
     }
 }
 
-const fn api_layout(layout: Layout) -> api::Layout {
+const fn api_layout(layout: VolumeLayout) -> api::Layout {
     match layout {
-        Layout::Distribute => api::Layout::Distribute,
-        Layout::Replicate { replica, arbiter } => api::Layout::Replicate { replica, arbiter },
-        Layout::Disperse { data, redundancy } => api::Layout::Disperse { data, redundancy },
+        VolumeLayout::Distribute => api::Layout::Distribute,
+        VolumeLayout::Replicate { replica, arbiter } => api::Layout::Replicate { replica, arbiter },
+        VolumeLayout::Disperse { data, redundancy } => api::Layout::Disperse { data, redundancy },
     }
 }
 
@@ -80,7 +80,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
     };
     let command = Command::CreateVolume(new.clone());
     check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
-    let work = Work::of(&view.state, new.id, new.force, &new.bricks);
+    let work = BrickSetup::of(&view.state, new.id, new.force, &new.bricks);
     let made = work.make(node, &view.state).await?;
     let written = async {
         let takeover = Takeover::find(node, &new).await?;
@@ -108,7 +108,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
 /// Makes the pool the witness of a new volume of two replicas, if the pool has enough members. Returns a note for the
 /// admin; `None` for other layouts.
 async fn never_to_split(node: &Node, new: &NewVolume) -> Option<String> {
-    if new.layout != (Layout::Replicate { replica: 2, arbiter: 0 }) {
+    if new.layout != (VolumeLayout::Replicate { replica: 2, arbiter: 0 }) {
         return None;
     }
     if node.view().state.members.len() < fence::MEMBERS_MIN {
@@ -278,9 +278,9 @@ fn described(volume: &Volume) -> api::Volume {
         name: volume.name.clone(),
         id: volume.id,
         state: match volume.state {
-            VolumeState::Created => api::State::Created,
-            VolumeState::Started => api::State::Started,
-            VolumeState::Stopped => api::State::Stopped,
+            VolumeState::Created => api::VolumePhase::Created,
+            VolumeState::Started => api::VolumePhase::Started,
+            VolumeState::Stopped => api::VolumePhase::Stopped,
         },
         layout: api_layout(volume.layout),
         bricks: volume

@@ -22,7 +22,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_api::Operation;
-use mortar_logic::pool::age::{FORMAT, Other, Record, Verdict, catch_up, good_ones, judge};
+use mortar_logic::pool::age::{AgeVerdict, FORMAT, Other, Record, catch_up, good_ones, judge};
 use mortar_logic::pool::{Command, Volume, VolumeState, fence};
 use mortar_logic::replicate::outage::ABSENT_MAX;
 use mortar_sys::brick_state::{self, Joining};
@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::bricks::mark_empty_bricks::{Witness, accuse};
+use crate::bricks::mark_empty_bricks::{Accuser, accuse};
 use crate::bricks::volume_id_of;
 use crate::members::ask::ask;
 use crate::members::node::Node;
@@ -96,7 +96,7 @@ impl Ages {
 
 /// A brick of this node, as its volume knows it.
 #[derive(Clone)]
-struct Own {
+struct LocalBrick {
     volume: Volume,
     index: usize,
     path: PathBuf,
@@ -110,7 +110,7 @@ enum Unfit {
     Unusable(String),
 }
 
-impl Own {
+impl LocalBrick {
     fn find(node: &Node, volume_id: Uuid, path: &str) -> Option<Self> {
         let view = node.view();
         let volume = view.state.volumes.values().find(|volume| volume.id == volume_id)?;
@@ -172,10 +172,10 @@ impl Own {
 /// Parses a record. `None`: it is damaged, which is treated as missing.
 fn parse(text: &[u8]) -> Result<Option<Record>, String> {
     #[derive(Deserialize)]
-    struct Format {
+    struct RecordFormat {
         format: u32,
     }
-    let Ok(Format { format }) = serde_json::from_slice(text) else { return Ok(None) };
+    let Ok(RecordFormat { format }) = serde_json::from_slice(text) else { return Ok(None) };
     if format > FORMAT {
         return Err(format!("has format {format}, which a newer release has written"));
     }
@@ -188,10 +188,10 @@ pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
     let view = node.view();
     let Some(volume) = view.state.volumes.get(&request.volume) else { return Vec::new() };
     let Some(index) = volume.bricks.iter().position(|brick| brick.brick_id == request.brick) else { return Vec::new() };
-    let asker = Own { volume: volume.clone(), index, path: PathBuf::new() };
+    let asker = LocalBrick { volume: volume.clone(), index, path: PathBuf::new() };
     let own = asker.others().filter(|other| volume.bricks[*other].node == node.uuid() && !volume.bricks[*other].reset);
     let heard = own.map(|index| async move {
-        let own = Own { index, path: volume.bricks[index].path.clone().into(), volume: volume.clone() };
+        let own = LocalBrick { index, path: volume.bricks[index].path.clone().into(), volume: volume.clone() };
         if volume_id_of(&own.path) != Some(volume.id) {
             return None;
         }
@@ -203,7 +203,7 @@ pub(crate) async fn meet(ages: &Arc<Ages>, request: &Meet) -> Vec<Other> {
 }
 
 /// Sends a brick's age to the other bricks of its replica set. Returns the records of those that answer.
-async fn tell(ages: &Arc<Ages>, own: &Own, age: u64) -> Vec<Other> {
+async fn tell(ages: &Arc<Ages>, own: &LocalBrick, age: u64) -> Vec<Other> {
     let node = &ages.node;
     let mut owners: Vec<Uuid> = own.others().map(|other| own.volume.bricks[other].node).collect();
     owners.sort_unstable();
@@ -224,7 +224,7 @@ async fn tell(ages: &Arc<Ages>, own: &Own, age: u64) -> Vec<Other> {
 
 /// Raises the age on the brick first and then sends it: no other brick may remember a higher age than this brick has
 /// stored.
-async fn raise(ages: &Arc<Ages>, own: &Own, others: &[Other]) {
+async fn raise(ages: &Arc<Ages>, own: &LocalBrick, others: &[Other]) {
     if others.is_empty() {
         return;
     }
@@ -250,12 +250,12 @@ impl Unfit {
 }
 
 /// Makes the bricks in `good` accuse this brick of missing everything.
-async fn accuse_from(node: &Node, own: &Own, good: &[String]) -> Result<(), String> {
+async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String]) -> Result<(), String> {
     let empty = vec![own.id().to_owned()];
-    let witnesses: Vec<Witness> = own
+    let witnesses: Vec<Accuser> = own
         .others()
         .filter(|other| good.contains(&own.volume.bricks[*other].brick_id))
-        .map(|brick| Witness { brick, empty: empty.clone() })
+        .map(|brick| Accuser { brick, empty: empty.clone() })
         .collect();
     if witnesses.is_empty() {
         return Err("no other brick of its replica set that has everything can be asked".to_owned());
@@ -273,7 +273,7 @@ async fn accuse_from(node: &Node, own: &Own, good: &[String]) -> Result<(), Stri
 }
 
 /// Waits until members that have bricks of the same set answer, for as long as they may still be starting.
-async fn wait_for_members(node: &Node, own: &Own) {
+async fn wait_for_members(node: &Node, own: &LocalBrick) {
     let is_there = || own.others().all(|other| node.peers.is_connected(own.volume.bricks[other].node));
     while !is_there() && node.started.elapsed() < MEMBERS_GRACE {
         tokio::time::sleep(MEMBERS_POLL).await;
@@ -282,7 +282,7 @@ async fn wait_for_members(node: &Node, own: &Own) {
 
 /// Waits until the other bricks report their records, because one of them may have later changes. A start with `force`,
 /// or `ABSENT_MAX`, ends the wait.
-async fn wait_for_bricks(ages: &Arc<Ages>, own: &Own, record: &Record) {
+async fn wait_for_bricks(ages: &Arc<Ages>, own: &LocalBrick, record: &Record) {
     let count = own.others().filter(|other| !own.volume.bricks[*other].reset).count();
     ages.waiting.lock().insert(own.path.clone());
     let (begun, mut is_told) = (Instant::now(), false);
@@ -307,7 +307,7 @@ pub(crate) struct Gate(pub(crate) Weak<Ages>);
 impl Admission for Gate {
     async fn admit(&self, volume: Uuid, path: &str) -> Result<(), Refused> {
         let Some(ages) = self.0.upgrade() else { return Ok(()) };
-        let Some(own) = Own::find(&ages.node, volume, path) else { return Ok(()) };
+        let Some(own) = LocalBrick::find(&ages.node, volume, path) else { return Ok(()) };
         if volume_id_of(&own.path) != Some(volume) {
             // Let the brick's process start: it reports the wrong volume id itself.
             return Ok(());
@@ -316,7 +316,7 @@ impl Admission for Gate {
     }
 }
 
-async fn admit(ages: &Arc<Ages>, own: &Own) -> Result<(), Refused> {
+async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
     let joining = brick_state::joining(&own.path);
     let record = match own.change(ages, |record| record.age == 0).await {
         Ok(record) => record,
@@ -340,11 +340,11 @@ async fn admit(ages: &Arc<Ages>, own: &Own) -> Result<(), Refused> {
     let others = tell(ages, own, record.age).await;
     let good = match judge(&record, &others) {
         _ if joining.is_some() => good_ones(&record, &others),
-        Verdict::Current => {
+        AgeVerdict::Current => {
             raise(ages, own, &others).await;
             return Ok(());
         }
-        Verdict::NoneIsBetter => {
+        AgeVerdict::NoneIsBetter => {
             tracing::warn!(
                 brick = own.id(),
                 "its contents are older than what it has acknowledged, as are those of every other brick of its set that answers"
@@ -352,7 +352,7 @@ async fn admit(ages: &Arc<Ages>, own: &Own) -> Result<(), Refused> {
             raise(ages, own, &others).await;
             return Ok(());
         }
-        Verdict::SetBack { good } => good,
+        AgeVerdict::SetBack { good } => good,
     };
     if joining != Some(Joining::Added) && ages.forced.lock().contains(&own.path) {
         tracing::warn!(
@@ -376,7 +376,7 @@ async fn admit(ages: &Arc<Ages>, own: &Own) -> Result<(), Refused> {
     Ok(())
 }
 
-fn strange_contents(own: &Own, of: &str) -> String {
+fn strange_contents(own: &LocalBrick, of: &str) -> String {
     let place = |brick: &mortar_logic::pool::Brick| format!("{}:{}", brick.host, brick.path);
     let here = place(&own.volume.bricks[own.index]);
     let other = own.volume.bricks.iter().find(|brick| brick.brick_id == of).map_or_else(|| of.to_owned(), place);
@@ -411,7 +411,7 @@ pub(crate) async fn keep(ages: Arc<Ages>, supervisor: Arc<Supervisor>) {
                     look_after(
                         &ages,
                         &supervisor,
-                        &Own { volume: volume.clone(), index, path: brick.path.clone().into() },
+                        &LocalBrick { volume: volume.clone(), index, path: brick.path.clone().into() },
                         &key,
                     )
                     .await;
@@ -423,13 +423,13 @@ pub(crate) async fn keep(ages: Arc<Ages>, supervisor: Arc<Supervisor>) {
 
 /// Compares and raises the age of a running brick. Its host may have been restored from a snapshot that includes
 /// memory, or the brick may have started while no other brick could be asked.
-async fn look_after(ages: &Arc<Ages>, supervisor: &Supervisor, own: &Own, key: &Key) {
+async fn look_after(ages: &Arc<Ages>, supervisor: &Supervisor, own: &LocalBrick, key: &Key) {
     let Ok(record) = own.change(ages, |_| false).await else { return };
     let others = tell(ages, own, record.age).await;
     if others.is_empty() && !record.is_alone {
         let _written = own.change(ages, |record| !std::mem::replace(&mut record.is_alone, true)).await;
     }
-    let Verdict::SetBack { good } = judge(&record, &others) else { return raise(ages, own, &others).await };
+    let AgeVerdict::SetBack { good } = judge(&record, &others) else { return raise(ages, own, &others).await };
     // While no good brick is up, an old one is better than none.
     if let Err(reason) = accuse_from(&ages.node, own, &good).await {
         tracing::warn!(brick = own.id(), reason, "serves contents that are older than what it has acknowledged");

@@ -26,7 +26,7 @@ const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A good brick whose root gets the marks: its index in the volume, and the ids of the empty bricks that it must
 /// accuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Witness {
+pub(crate) struct Accuser {
     pub brick: usize,
     pub empty: Vec<String>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Witness {
 ///
 /// # Errors
 /// When too few witnesses take the mark. Marks that were set stay; they only cost a heal that finds nothing.
-pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Witness], all: bool) -> Result<(), Error> {
+pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Accuser], all: bool) -> Result<(), Error> {
     let graph = connect::as_client(node, volume)?;
     let bricks = graph.bricks();
     let marks = witnesses.iter().map(|witness| async move {
@@ -46,9 +46,9 @@ pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Witness], 
             Ok(false) | Err(_) => None,
         }
     });
-    let marked: Vec<&Witness> = futures::future::join_all(marks).await.into_iter().flatten().collect();
+    let marked: Vec<&Accuser> = futures::future::join_all(marks).await.into_iter().flatten().collect();
     // An arbiter has nothing to fill a brick with.
-    let has_data = |witness: &&&Witness| volume.bricks.get(witness.brick).is_some_and(|brick| !brick.arbiter);
+    let has_data = |witness: &&&Accuser| volume.bricks.get(witness.brick).is_some_and(|brick| !brick.arbiter);
     let known = |id: &String| marked.iter().filter(has_data).any(|witness| witness.empty.contains(id));
     if (all && marked.len() < witnesses.len()) || !witnesses.iter().flat_map(|witness| &witness.empty).all(known) {
         return Err(Error::new(

@@ -28,14 +28,14 @@ const VOLUME_ID: &str = "trusted.glusterfs.volume-id";
 
 /// A directory that is, or will become, a brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct BrickDirectory {
     pub host: String,
     pub path: String,
 }
 
 /// What [`make`] changed in a directory, so that [`undo`] can revert it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Before {
+pub(crate) struct UndoRecord {
     /// The directory itself was made.
     pub made: bool,
     /// `.glusterfs` was made in it.
@@ -52,7 +52,7 @@ fn reason(error: &io::Error) -> &'static str {
     mortar_types::Errno::from_io(error).text()
 }
 
-fn candidate<'a>(place: &'a Place, force: bool, data_dir: &'a Path) -> Candidate<'a> {
+fn candidate<'a>(place: &'a BrickDirectory, force: bool, data_dir: &'a Path) -> Candidate<'a> {
     Candidate { host: &place.host, path: Path::new(&place.path), force, workdir: Some(data_dir) }
 }
 
@@ -64,7 +64,7 @@ fn in_words(refusal: &path::Refusal) -> Error {
 ///
 /// # Errors
 /// The reason, in GlusterFS's words.
-pub(crate) fn check(place: &Place, force: bool, data_dir: &Path) -> Result<(), Error> {
+pub(crate) fn check(place: &BrickDirectory, force: bool, data_dir: &Path) -> Result<(), Error> {
     let prepared = path::prepare(&candidate(place, force, data_dir)).map_err(|refusal| in_words(&refusal))?;
     if prepared.created {
         // Best effort: an empty directory that stays is harmless.
@@ -78,16 +78,17 @@ pub(crate) fn check(place: &Place, force: bool, data_dir: &Path) -> Result<(), E
 /// # Errors
 /// The reason, in GlusterFS's words; what was made is undone.
 pub(crate) fn make(
-    place: &Place,
+    place: &BrickDirectory,
     volume_id: Uuid,
     force: bool,
     joining: bool,
     data_dir: &Path,
-) -> Result<Before, Error> {
+) -> Result<UndoRecord, Error> {
     let path = Path::new(&place.path);
     let candidate = candidate(place, force, data_dir);
     let prepared = path::prepare(&candidate).map_err(|refusal| in_words(&refusal))?;
-    let before = Before { made: prepared.created, made_store: !store(path).exists(), volume_id: volume_id_of(path) };
+    let before =
+        UndoRecord { made: prepared.created, made_store: !store(path).exists(), volume_id: volume_id_of(path) };
     let claimed = path::claim(&candidate, Gfid(volume_id.into_bytes())).map_err(|refusal| in_words(&refusal));
     // The volume id must be on disk before the volume exists: a brick that lost it could not be started.
     let synced = claimed.and_then(|()| {
@@ -126,7 +127,7 @@ pub(crate) fn volume_id_of(path: &Path) -> Option<Uuid> {
 }
 
 /// Reverts [`make`]. Keeps directories that are not empty, and a volume id that has been replaced since.
-pub(crate) fn undo(place: &Place, volume_id: Uuid, before: &Before) {
+pub(crate) fn undo(place: &BrickDirectory, volume_id: Uuid, before: &UndoRecord) {
     let path = Path::new(&place.path);
     if volume_id_of(path) == Some(volume_id) {
         let restored = match before.volume_id {
@@ -154,7 +155,7 @@ pub(crate) fn undo(place: &Place, volume_id: Uuid, before: &Before) {
 ///
 /// # Errors
 /// The reason, in GlusterFS's words (`glusterd_op_stage_start_volume`).
-pub(crate) fn check_before_start(place: &Place, volume: &str, volume_id: Uuid) -> Result<(), Error> {
+pub(crate) fn check_before_start(place: &BrickDirectory, volume: &str, volume_id: Uuid) -> Result<(), Error> {
     let path = Path::new(&place.path);
     if let Err(error) = std::fs::symlink_metadata(path) {
         return Err(refused(format!(
@@ -182,12 +183,12 @@ mod tests {
 
     use uuid::Uuid;
 
-    use super::{Place, check, check_before_start, make, undo, volume_id_of};
+    use super::{BrickDirectory, check, check_before_start, make, undo, volume_id_of};
 
     const NOWHERE: &str = "/nonexistent-data";
 
-    fn place(path: &Path) -> Place {
-        Place { host: "node1".to_owned(), path: path.display().to_string() }
+    fn place(path: &Path) -> BrickDirectory {
+        BrickDirectory { host: "node1".to_owned(), path: path.display().to_string() }
     }
 
     #[test]
@@ -230,7 +231,7 @@ mod tests {
         let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
         let brick = place(&dir.path().join("one"));
         let id = Uuid::new_v4();
-        let text = |brick: &Place| check_before_start(brick, "one", id).expect_err("is refused").message;
+        let text = |brick: &BrickDirectory| check_before_start(brick, "one", id).expect_err("is refused").message;
         assert_eq!(
             text(&brick),
             format!("Failed to find brick directory {} for volume one. Reason : No such file or directory", brick.path)

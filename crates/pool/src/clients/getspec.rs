@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortar_logic::pool::{State, Volume};
+use mortar_logic::pool::{PoolConfig, Volume};
 use mortar_types::Errno;
 
 use crate::volgen::{self, Surroundings, Trust, brick_volfile_id};
@@ -15,7 +15,7 @@ const KEY_BYTES_MAX: usize = 4096;
 ///
 /// # Errors
 /// `ENOENT` for an unknown key, `EINVAL` for an empty or overlong key, `EPERM` if the caller is not trusted.
-pub(crate) fn volfile(state: &State, key: &str, trust: Trust, data_dir: &Path) -> Result<String, Errno> {
+pub(crate) fn volfile(state: &PoolConfig, key: &str, trust: Trust, data_dir: &Path) -> Result<String, Errno> {
     if key.is_empty() || key.len() > KEY_BYTES_MAX {
         return Err(Errno::EINVAL);
     }
@@ -41,13 +41,13 @@ pub(crate) fn volfile(state: &State, key: &str, trust: Trust, data_dir: &Path) -
 }
 
 /// The volume whose client volfile has this key; `None` for other keys.
-pub(crate) fn mounted<'a>(state: &'a State, key: &str) -> Option<&'a Volume> {
+pub(crate) fn mounted<'a>(state: &'a PoolConfig, key: &str) -> Option<&'a Volume> {
     let name = key.strip_prefix('/').unwrap_or(key);
     // `VOL.tcp` means `VOL`, unless a volume has that very name. `VOL.rdma` is not supported.
     state.volumes.get(name).or_else(|| state.volumes.get(name.strip_suffix(".tcp")?))
 }
 
-fn brick_of<'a>(state: &'a State, id: &str) -> Option<(&'a Volume, usize)> {
+fn brick_of<'a>(state: &'a PoolConfig, id: &str) -> Option<(&'a Volume, usize)> {
     state.volumes.values().find_map(|volume| {
         let is_it = |brick: &mortar_logic::pool::Brick| brick_volfile_id(&volume.name, &brick.host, &brick.path) == id;
         volume.bricks.iter().position(is_it).map(|index| (volume, index))
@@ -68,15 +68,15 @@ pub(crate) fn shared_brick_count(volume: &Volume, index: usize) -> u32 {
 mod tests {
     use std::path::Path;
 
-    use mortar_logic::pool::{Command, Layout, Member, NewBrick, NewVolume, State, apply};
+    use mortar_logic::pool::{Command, Member, NewBrick, NewVolume, PoolConfig, VolumeLayout, apply};
     use mortar_types::Errno;
     use uuid::Uuid;
 
     use super::volfile;
     use crate::volgen::Trust;
 
-    fn state() -> State {
-        let mut state = State::default();
+    fn state() -> PoolConfig {
+        let mut state = PoolConfig::default();
         let mut bricks = Vec::new();
         for number in 1..=2 {
             let uuid = Uuid::from_u128(number);
@@ -88,7 +88,7 @@ mod tests {
         let new = NewVolume {
             name: "imap0".to_owned(),
             id: Uuid::from_u128(3),
-            layout: Layout::Replicate { replica: 2, arbiter: 0 },
+            layout: VolumeLayout::Replicate { replica: 2, arbiter: 0 },
             bricks,
             force: false,
             username: Uuid::from_u128(4),

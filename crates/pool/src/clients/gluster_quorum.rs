@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use mortar_api::Error;
-use mortar_logic::pool::{Command, State, Volume, VolumeState, fence};
+use mortar_logic::pool::{Command, PoolConfig, Volume, VolumeState, fence};
 use mortar_rpc::server::Connection;
 use mortar_volume::graph::Graph;
 use parking_lot::Mutex;
@@ -65,7 +65,7 @@ impl Mounted {
 }
 
 /// The clients of this daemon that do not know the witness.
-pub(crate) struct Unaware {
+pub(crate) struct GlusterClients {
     node: Arc<Node>,
     mounted: Mutex<Vec<Mounted>>,
     /// The ids of the reachable bricks of each watched volume.
@@ -75,13 +75,13 @@ pub(crate) struct Unaware {
     came: Notify,
 }
 
-impl std::fmt::Debug for Unaware {
+impl std::fmt::Debug for GlusterClients {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Unaware").field("mounted", &self.mounted.lock().len()).finish_non_exhaustive()
+        f.debug_struct("GlusterClients").field("mounted", &self.mounted.lock().len()).finish_non_exhaustive()
     }
 }
 
-impl Unaware {
+impl GlusterClients {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self {
             node,
@@ -115,7 +115,7 @@ impl Unaware {
         mounted.push(new);
     }
 
-    fn quorums(&self, state: &State, name: &str) -> Vec<Quorum> {
+    fn quorums(&self, state: &PoolConfig, name: &str) -> Vec<Quorum> {
         let Some(volume) = state.volumes.get(name) else { return Vec::new() };
         let there = self.there.borrow();
         let is_there = |brick: usize| {
@@ -161,7 +161,7 @@ impl Unaware {
     }
 
     /// The started volumes with a witness that GlusterFS's clients have mounted.
-    fn volumes<'a>(&self, state: &'a State) -> Vec<&'a Volume> {
+    fn volumes<'a>(&self, state: &'a PoolConfig) -> Vec<&'a Volume> {
         let mut mounted = self.mounted.lock();
         mounted.retain(|mounted| mounted.client.strong_count() > 0);
         let is_mounted = |volume: &&Volume| mounted.iter().any(|mounted| mounted.volume == volume.name);

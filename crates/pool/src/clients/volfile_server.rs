@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use crate::clients::callbacks::FETCHSPEC;
 use crate::clients::getspec;
-use crate::clients::gluster_quorum::Unaware;
+use crate::clients::gluster_quorum::GlusterClients;
 use crate::clients::portmap::{FIRST_HEARD, FIRST_START, Portmap, Registration};
 use crate::clients::socket_owner;
 use crate::clients::witness;
@@ -65,11 +65,11 @@ pub(crate) struct VolfileServer {
     portmap: Arc<Portmap>,
     view: watch::Receiver<Arc<View>>,
     connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
-    unaware: Arc<Unaware>,
+    unaware: Arc<GlusterClients>,
 }
 
 impl VolfileServer {
-    pub(crate) fn new(node: Arc<Node>, portmap: Arc<Portmap>, unaware: Arc<Unaware>) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<Node>, portmap: Arc<Portmap>, unaware: Arc<GlusterClients>) -> Arc<Self> {
         Arc::new(Self { view: node.watch_view(), node, portmap, connections: Mutex::default(), unaware })
     }
 
@@ -338,7 +338,7 @@ mod tests {
         let (_dir, mortard) = fixture::mortard().await;
         let node = Arc::clone(&mortard.node);
         let volfiles =
-            VolfileServer::new(Arc::clone(&node), Arc::clone(&mortard.portmap), Arc::new(Unaware::new(node)));
+            VolfileServer::new(Arc::clone(&node), Arc::clone(&mortard.portmap), Arc::new(GlusterClients::new(node)));
         let listener = Listener::bind_tcp(fixture::ANY_PORT).expect("listens");
         let address = listener.local_address().expect("has one");
         let server = listener.serve(Arc::new(Front(Arc::clone(&volfiles))), options());

@@ -96,7 +96,7 @@ fn command(words: &str, trust: Trust) -> Result<Option<Command>, Errno> {
 
 #[cfg(test)]
 mod tests {
-    use mortar_logic::pool::{Layout, NewBrick, NewVolume};
+    use mortar_logic::pool::{NewBrick, NewVolume, VolumeLayout};
     use uuid::Uuid;
 
     use super::*;
@@ -126,7 +126,7 @@ mod tests {
         let volume = NewVolume {
             name: "v".to_owned(),
             id: Uuid::from_u128(7),
-            layout: Layout::Replicate { replica: 2, arbiter: 0 },
+            layout: VolumeLayout::Replicate { replica: 2, arbiter: 0 },
             bricks: vec![brick(1), brick(2)],
             force: false,
             username: Uuid::nil(),

@@ -10,7 +10,7 @@ use mortar_types::SubvolId;
 const NAMES_MAX: usize = 3;
 
 /// The context for explaining one replica set's heal errors. An error's `SubvolId` is an index into `bricks`.
-pub(crate) struct Words<'a> {
+pub(crate) struct HealAdvisor<'a> {
     pub(crate) volume: &'a str,
     pub(crate) bricks: &'a [Brick],
     /// Whether each of `bricks` answers.
@@ -19,7 +19,7 @@ pub(crate) struct Words<'a> {
     pub(crate) heals: bool,
 }
 
-impl Words<'_> {
+impl HealAdvisor<'_> {
     /// The advice for the entry that commands call `name` (a path, or `gfid:` and a gfid); `None`: the entry heals by
     /// itself.
     pub(crate) fn why(&self, name: &str, reason: Option<&Error>) -> Option<String> {
@@ -153,7 +153,7 @@ mod tests {
 
     fn why(connected: [bool; 3], heals: bool, reason: Option<&Error>) -> Option<String> {
         let bricks = [brick("one", false), brick("two", false), brick("three", true)];
-        Words { volume: "vol", bricks: &bricks, connected: &connected, heals }.why("/dir", reason)
+        HealAdvisor { volume: "vol", bricks: &bricks, connected: &connected, heals }.why("/dir", reason)
     }
 
     const UP: [bool; 3] = [true; 3];

@@ -11,12 +11,12 @@ use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
 use mortar_heal as heal;
 use mortar_heal::resolve::{self, Failure, Target};
-use mortar_logic::heal::{Resolve, Verdict};
+use mortar_logic::heal::{HealVerdict, Resolve};
 use mortar_logic::pool::{Brick, Volume, fence};
 use mortar_types::{Fops, Gfid, SubvolId};
 use mortar_volume::graph::{Graph, ReplicaSet};
 
-use crate::heal::advice::Words;
+use crate::heal::advice::HealAdvisor;
 use crate::heal::connections::Connections;
 use crate::members::node::Node;
 use crate::supervisor::heals;
@@ -39,7 +39,7 @@ pub(crate) async fn pending(
         for (number, (set, bricks)) in sets(&graph, volume)?.into_iter().enumerate() {
             let found = heal::info::info(&set).await;
             let connected: Vec<bool> = found.iter().map(|of_brick| of_brick.connected).collect();
-            let words = Words { volume: &volume.name, bricks, connected: &connected, heals: heals(volume) };
+            let words = HealAdvisor { volume: &volume.name, bricks, connected: &connected, heals: heals(volume) };
             let mut of_set: Vec<BrickPending> =
                 found.into_iter().zip(bricks).map(|(pending, brick)| told(pending, brick, number, &words)).collect();
             // Read the fences after asking the bricks: a client may have fenced one meanwhile.
@@ -209,7 +209,7 @@ fn sets<'a>(graph: &Graph, volume: &'a Volume) -> Result<Vec<(heal::ReplicaSet, 
     graph.replica_sets().iter().zip(groups).map(of_set).collect()
 }
 
-fn told(pending: heal::info::BrickPending, brick: &Brick, replica_set: usize, words: &Words<'_>) -> BrickPending {
+fn told(pending: heal::info::BrickPending, brick: &Brick, replica_set: usize, words: &HealAdvisor<'_>) -> BrickPending {
     BrickPending {
         brick: brick_ref(brick),
         host_uuid: brick.node,
@@ -218,21 +218,21 @@ fn told(pending: heal::info::BrickPending, brick: &Brick, replica_set: usize, wo
         entries: pending
             .entries
             .into_iter()
-            .filter(|entry| entry.verdict != Verdict::NoHeal)
+            .filter(|entry| entry.verdict != HealVerdict::NoHeal)
             .map(|entry| entry_told(entry, words))
             .collect(),
     }
 }
 
-fn entry_told(entry: heal::info::Pending, words: &Words<'_>) -> Entry {
+fn entry_told(entry: heal::info::Pending, words: &HealAdvisor<'_>) -> Entry {
     let path = entry.path.map(|path| String::from_utf8_lossy(&path).into_owned());
     let name = path.clone().unwrap_or_else(|| format!("gfid:{}", entry.gfid));
     Entry {
         gfid: entry.gfid.to_string(),
         state: match entry.verdict {
-            Verdict::SplitBrain | Verdict::SplitBrainPending => EntryState::SplitBrain,
-            Verdict::PossiblyHealing | Verdict::PossiblyHealingPending => EntryState::PossiblyHealing,
-            Verdict::NoHeal | Verdict::Heal | Verdict::HealPending => EntryState::Pending,
+            HealVerdict::SplitBrain | HealVerdict::SplitBrainPending => EntryState::SplitBrain,
+            HealVerdict::PossiblyHealing | HealVerdict::PossiblyHealingPending => EntryState::PossiblyHealing,
+            HealVerdict::NoHeal | HealVerdict::Heal | HealVerdict::HealPending => EntryState::Pending,
         },
         why: words.why(&name, entry.why.as_ref()),
         path,

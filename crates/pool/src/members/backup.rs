@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use mortar_api::Error;
 use mortar_api::pool::Saved;
-use mortar_logic::pool::State;
+use mortar_logic::pool::PoolConfig;
 use mortar_logic::pool::version::NEWEST;
 use uuid::Uuid;
 
@@ -64,7 +64,7 @@ pub fn restore(data_dir: &Path, file: &Path) -> Result<Restored, RestoreError> {
         return Err(RestoreError::Newer(file.to_owned()));
     }
     let old: Identity = serde_json::from_value(saved.node).map_err(damaged)?;
-    let state: State = serde_json::from_value(saved.state).map_err(damaged)?;
+    let state: PoolConfig = serde_json::from_value(saved.state).map_err(damaged)?;
     std::fs::create_dir_all(data_dir).map_err(|error| RestoreError::Read { path: data_dir.to_owned(), error })?;
     let paths = Paths { data: data_dir.to_owned(), run: PathBuf::new(), log: PathBuf::new() };
     let database = Database::open(&paths.database())?;
@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    fn saved(folder: &Path, pool_version: u32) -> (PathBuf, State) {
+    fn saved(folder: &Path, pool_version: u32) -> (PathBuf, PoolConfig) {
         let node = Identity::fresh(Uuid::from_u128(1)).expect("keys");
         let member = |number| Member {
             uuid: Uuid::from_u128(number),
@@ -98,7 +98,7 @@ mod tests {
             peer_port: 1,
             port: 2,
         };
-        let mut state = State::default();
+        let mut state = PoolConfig::default();
         let form = Command::Form { pool_id: node.pool_id, member: member(1), born: NEWEST };
         for command in [form, Command::AddMember { member: member(2) }] {
             apply(&mut state, command).expect("applies");

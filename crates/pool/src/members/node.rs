@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mortar_api::{Error, ErrorKind, Freshness};
 use mortar_logic::pool::version::NEWEST;
-use mortar_logic::pool::{Command, Kind, Member, Refusal, State};
+use mortar_logic::pool::{Command, Member, PoolConfig, Refusal, RefusalKind};
 use openraft::BasicNode;
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
@@ -326,7 +326,7 @@ impl Node {
         )
     }
 
-    pub(crate) fn find_volume<'a>(state: &'a State, name: &str) -> Result<&'a mortar_logic::pool::Volume, Error> {
+    pub(crate) fn find_volume<'a>(state: &'a PoolConfig, name: &str) -> Result<&'a mortar_logic::pool::Volume, Error> {
         state.volumes.get(name).ok_or_else(|| refusal_error(&Refusal::NoSuchVolume(name.to_owned())))
     }
 
@@ -363,9 +363,9 @@ async fn open_database(path: &std::path::Path) -> Result<Database, DatabaseError
 /// A refusal as the API answers it.
 pub(crate) fn refusal_error(refusal: &Refusal) -> Error {
     let kind = match refusal.kind() {
-        Kind::Invalid => ErrorKind::Invalid,
-        Kind::NotFound => ErrorKind::NotFound,
-        Kind::Conflict => ErrorKind::Conflict,
+        RefusalKind::Invalid => ErrorKind::Invalid,
+        RefusalKind::NotFound => ErrorKind::NotFound,
+        RefusalKind::Conflict => ErrorKind::Conflict,
     };
     Error::new(kind, refusal.to_string())
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-use mortar_logic::pool::State;
+use mortar_logic::pool::PoolConfig;
 use uuid::Uuid;
 
 /// The addresses of a host; none when it does not resolve.
@@ -54,7 +54,7 @@ pub(crate) fn is_own(address: IpAddr, listen: IpAddr) -> bool {
 }
 
 /// The member that a host name means; `None` if it means no member.
-pub(crate) async fn member(state: &State, local: Uuid, listen: IpAddr, host: &str) -> Option<Uuid> {
+pub(crate) async fn member(state: &PoolConfig, local: Uuid, listen: IpAddr, host: &str) -> Option<Uuid> {
     let host = plain_host(host);
     if let Some(named) = state.members.values().find(|member| member.is_named(host)) {
         return Some(named.uuid);
@@ -94,13 +94,13 @@ fn named_in(hosts: &str, address: IpAddr) -> Option<String> {
 mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
-    use mortar_logic::pool::{Member, State};
+    use mortar_logic::pool::{Member, PoolConfig};
     use uuid::Uuid;
 
     use super::{is_own, is_public, member, named_in};
 
-    fn state() -> State {
-        let mut state = State::default();
+    fn state() -> PoolConfig {
+        let mut state = PoolConfig::default();
         for (number, hostname) in [(1, "127.77.9.1"), (2, "127.77.9.2")] {
             let uuid = Uuid::from_u128(number);
             let hostname = hostname.to_owned();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use mortar_api::pool::Outdated;
 use mortar_api::{Error, ErrorKind, Operation};
-use mortar_logic::pool::version::{FIRST, NEWEST, Way, way};
-use mortar_logic::pool::{Command, State};
+use mortar_logic::pool::version::{FIRST, NEWEST, VersionStep, way};
+use mortar_logic::pool::{Command, PoolConfig};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -62,21 +62,21 @@ impl Node {
         let newest: BTreeMap<Uuid, u32> = join_all(asked).await.into_iter().collect();
         let known = |uuid: Uuid| newest.get(&uuid).copied();
         match way(&view.state, needed, known) {
-            Way::Free => Ok(None),
-            Way::Raise => Ok(Some(needed)),
-            Way::AskAdmin => Err(Error::new(
+            VersionStep::Free => Ok(None),
+            VersionStep::Raise => Ok(Some(needed)),
+            VersionStep::AskAdmin => Err(Error::new(
                 ErrorKind::Conflict,
                 format!(
                     "This needs pool version {needed}, the pool has {}. Raise it: mortar pool upgrade",
                     view.state.version()
                 ),
             )),
-            Way::Older(members) => Err(older(&view.state, &members)),
+            VersionStep::Older(members) => Err(older(&view.state, &members)),
         }
     }
 }
 
-fn older(state: &State, members: &[Uuid]) -> Error {
+fn older(state: &PoolConfig, members: &[Uuid]) -> Error {
     let names: Vec<&str> =
         members.iter().filter_map(|uuid| state.members.get(uuid)).map(|member| &*member.hostname).collect();
     let names = names.join(", ");

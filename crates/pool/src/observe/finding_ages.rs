@@ -10,14 +10,14 @@ const OVER_AFTER_MS: u64 = 10_000;
 
 /// When each finding was first and last seen, by code, volume and subject.
 #[derive(Default)]
-pub(super) struct Known(BTreeMap<(String, Option<String>, String), Times>);
+pub(super) struct FindingAges(BTreeMap<(String, Option<String>, String), Times>);
 
 struct Times {
     first_ms: u64,
     last_ms: u64,
 }
 
-impl Known {
+impl FindingAges {
     /// Fills in `since_ms`.
     pub(super) fn date(&mut self, findings: &mut [Finding], now_ms: u64) {
         for finding in findings {
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_fault_keeps_its_time_over_a_short_gap_and_not_over_a_long_one() {
-        let mut known = Known::default();
+        let mut known = FindingAges::default();
         let mut at = |now_ms| {
             let mut findings = [finding()];
             known.date(&mut findings, now_ms);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use mortar_api::history::{BrickHistory, History};
 use mortar_api::status::PoolStatus;
-use mortar_logic::health::{self, Seen, Snapshot};
+use mortar_logic::health::{self, SeenMember, Snapshot};
 use mortar_logic::pool::Member;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -42,13 +42,13 @@ pub(crate) async fn look(node: &Node, observer: &Observer) -> PoolStatus {
     status
 }
 
-async fn see(node: &Node, observer: &Observer, member: &Member) -> Seen {
+async fn see(node: &Node, observer: &Observer, member: &Member) -> SeenMember {
     let is_public = observer.public.read().contains(&member.uuid);
     if member.uuid == node.uuid() {
-        return Seen { report: Some(observer.report(node)), connected: true, clock_ahead_ms: None, is_public };
+        return SeenMember { report: Some(observer.report(node)), connected: true, clock_ahead_ms: None, is_public };
     }
     if !node.peers.is_connected(member.uuid) {
-        return Seen { is_public, ..Seen::default() };
+        return SeenMember { is_public, ..SeenMember::default() };
     }
     let (asked, channel) = (now_ms(), node.channel(member.uuid));
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, channel.call(&LocalReport {})).await;
@@ -60,15 +60,17 @@ async fn see(node: &Node, observer: &Observer, member: &Member) -> Seen {
             let ahead = report.clock_ms.cast_signed() - asked.midpoint(answered).cast_signed();
             let clock_ahead_ms = (answered.saturating_sub(asked) <= CLOCK_ANSWER_MAX_MS).then_some(ahead);
             reports.insert(member.uuid, Remembered { report: report.clone(), clock_ahead_ms, at: Instant::now() });
-            Seen { report: Some(report), connected: true, clock_ahead_ms, is_public }
+            SeenMember { report: Some(report), connected: true, clock_ahead_ms, is_public }
         }
         // The member's program is too old to know this request.
-        Ok(Err(CallError::Refused(_) | CallError::Format(_))) => Seen { connected: true, is_public, ..Seen::default() },
+        Ok(Err(CallError::Refused(_) | CallError::Format(_))) => {
+            SeenMember { connected: true, is_public, ..SeenMember::default() }
+        }
         Ok(Err(_)) | Err(_) => match reports.get(&member.uuid).filter(|known| known.at.elapsed() < REMEMBERED_FOR) {
             Some(Remembered { report, clock_ahead_ms, .. }) => {
-                Seen { report: Some(report.clone()), connected: true, clock_ahead_ms: *clock_ahead_ms, is_public }
+                SeenMember { report: Some(report.clone()), connected: true, clock_ahead_ms: *clock_ahead_ms, is_public }
             }
-            None => Seen { is_public, ..Seen::default() },
+            None => SeenMember { is_public, ..SeenMember::default() },
         },
     }
 }

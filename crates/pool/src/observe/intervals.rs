@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use mortar_api::metrics::{Counted, FileCount};
-use mortar_api::profile::{Action, Stats};
+use mortar_api::profile::{ProfileAction, Stats};
 use mortar_api::volume::BrickRef;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ struct Begin {
 }
 
 impl Intervals {
-    pub(crate) fn take(&self, volume: &str, brick: &BrickRef, now: &CountedBrick, action: Action) -> Stats {
+    pub(crate) fn take(&self, volume: &str, brick: &BrickRef, now: &CountedBrick, action: ProfileAction) -> Stats {
         let mut begins = self.0.lock();
         let began = Instant::now().checked_sub(Duration::from_secs(now.age_s)).unwrap_or_else(Instant::now);
         let fresh =
@@ -49,11 +49,11 @@ impl Intervals {
             interval_s: begin.at.elapsed().as_secs(),
         };
         match action {
-            Action::Clear => {
+            ProfileAction::Clear => {
                 (begin.zero, begin.zero_at) = (now.counted.clone(), Some(Instant::now()));
                 (begin.number, begin.at, begin.counted) = (0, Instant::now(), now.counted.clone());
             }
-            Action::Info { peek: false } => {
+            ProfileAction::Info { peek: false } => {
                 (begin.number, begin.at, begin.counted) = (begin.number + 1, Instant::now(), now.counted.clone());
             }
             _ => {}
@@ -76,10 +76,11 @@ mod tests {
         let intervals = Intervals::default();
         let bricks = ["gfs1", "gfs2"].map(|host| BrickRef { host: host.to_owned(), path: "/srv/gfs/imap0".to_owned() });
         for (brick, reads) in bricks.iter().zip([7, 9]) {
-            intervals.take("imap0", brick, &counted(reads), Action::Clear);
+            intervals.take("imap0", brick, &counted(reads), ProfileAction::Clear);
         }
-        let read =
-            |brick| intervals.take("imap0", brick, &counted(10), Action::Info { peek: true }).cumulative.bytes_read;
+        let read = |brick| {
+            intervals.take("imap0", brick, &counted(10), ProfileAction::Info { peek: true }).cumulative.bytes_read
+        };
         assert_eq!(bricks.each_ref().map(read), [3, 1]);
     }
 }

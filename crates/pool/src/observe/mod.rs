@@ -35,7 +35,7 @@ use crate::members::node::Node;
 use crate::members::peers::messages::internal_operation;
 use crate::supervisor::Supervisor;
 use crate::supervisor::rebalance_reports::Jobs;
-use finding_ages::Known;
+use finding_ages::FindingAges;
 use history::Rings;
 use sample::{Sample, Sampler};
 
@@ -63,7 +63,7 @@ internal_operation!(LocalHistory, "internal/history" -> Vec<BrickHistory>);
 pub(crate) struct Observer {
     sample: RwLock<Arc<Sample>>,
     status: RwLock<Arc<PoolStatus>>,
-    known: Mutex<Known>,
+    known: Mutex<FindingAges>,
     rings: Mutex<Rings>,
     /// The last report of each other member, used when the member answers late.
     reports: Mutex<HashMap<Uuid, Remembered>>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use mortar_api::metrics::{Counted, Operation, percentile_us};
+use mortar_api::metrics::{Counted, OperationCounts, percentile_us};
 use mortar_api::status::{BrickProcess, BrickReport, HealReport, MOUNTS_DIR, NodeReport, Observe, Observed, Rates};
 use mortar_logic::pool::{Brick, Volume, VolumeState};
 use mortar_observe::metrics::names;
@@ -14,7 +14,7 @@ use super::disks::Disks;
 use super::waiting::Waiting;
 use crate::members::node::Node;
 use crate::supervisor::rebalance_reports::Jobs;
-use crate::supervisor::{Key, State, Supervisor, heals};
+use crate::supervisor::{Key, ProcessState, Supervisor, heals};
 
 /// The bricks of a volume that has just been started take a moment, and a daemon that has just started has to find those that outlived
 /// its predecessor. Until then they are not down.
@@ -59,13 +59,13 @@ pub(super) enum Kind {
 #[derive(Default)]
 pub(super) struct Sampler {
     disks: Disks,
-    bricks: HashMap<(String, String), Before>,
+    bricks: HashMap<(String, String), BrickSampler>,
     healer_misses: u32,
 }
 
 /// What is kept of a brick's earlier samples.
 #[derive(Default)]
-struct Before {
+struct BrickSampler {
     /// When the brick was first sampled.
     first: Option<Instant>,
     /// The pid of the brick's process, and when that process was first seen.
@@ -157,7 +157,7 @@ impl Sampler {
     }
 }
 
-impl Before {
+impl BrickSampler {
     async fn look(
         &mut self,
         node: &Node,
@@ -169,7 +169,7 @@ impl Before {
         let state = supervisor.state(&key);
         let mut observed = Observed::default();
         let process = match state {
-            State::Running(pid) => {
+            ProcessState::Running(pid) => {
                 let since = match self.running {
                     Some((known, since)) if known == pid => since,
                     _ => Instant::now(),
@@ -185,9 +185,9 @@ impl Before {
                 let for_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
                 if self.misses < MISSES_MAX { BrickProcess::Running { for_ms } } else { BrickProcess::Silent }
             }
-            State::Starting => BrickProcess::Starting,
-            State::Failed(why) => BrickProcess::Failed { why },
-            State::AtRest => BrickProcess::AtRest,
+            ProcessState::Starting => BrickProcess::Starting,
+            ProcessState::Failed(why) => BrickProcess::Failed { why },
+            ProcessState::AtRest => BrickProcess::AtRest,
         };
         if !matches!(process, BrickProcess::Running { .. } | BrickProcess::Silent) {
             self.running = None;
@@ -251,7 +251,7 @@ pub(super) fn rates(before: &Counted, now: &Counted, time: Duration) -> Rates {
 }
 
 /// Operations between two looks, without those that wait for other clients' locks.
-fn since(before: &Counted, now: &Counted) -> Vec<Operation> {
+fn since(before: &Counted, now: &Counted) -> Vec<OperationCounts> {
     const LOCKS: [&str; 5] = ["LK", "INODELK", "FINODELK", "ENTRYLK", "FENTRYLK"];
     let earlier = |kind: &str| before.operations.iter().find(|operation| operation.kind == kind);
     let operations = now.operations.iter().filter(|operation| !LOCKS.contains(&&*operation.kind));
@@ -334,8 +334,12 @@ mod tests {
     fn counted(count: u64, bytes: u64) -> Counted {
         let mut slots = vec![0; SLOTS_US.len() + 1];
         slots[1] = count;
-        let operation =
-            |kind: &str| Operation { kind: kind.to_owned(), count, slots: slots.clone(), ..Operation::default() };
+        let operation = |kind: &str| OperationCounts {
+            kind: kind.to_owned(),
+            count,
+            slots: slots.clone(),
+            ..OperationCounts::default()
+        };
         Counted { operations: vec![operation("READ"), operation("INODELK")], bytes_read: bytes, ..Counted::default() }
     }
 
@@ -349,6 +353,6 @@ mod tests {
     fn errors_of_an_earlier_process_are_not_forgotten_by_a_new_one() {
         let now = Instant::now();
         let errors = [0, 2, 0, 1].into_iter().map(|count| (now, count)).collect();
-        assert_eq!(Before { errors, ..Before::default() }.recent_errors(), 3);
+        assert_eq!(BrickSampler { errors, ..BrickSampler::default() }.recent_errors(), 3);
     }
 }

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_api::pool::Outdated;
-use mortar_logic::pool::{self, State as PoolState, Volume, VolumeState};
+use mortar_logic::pool::{self, PoolConfig, Volume, VolumeState};
 use mortar_logic::values::is_on;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -81,7 +81,7 @@ struct Entry {
 
 /// The state of a supervised process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum ProcessState {
     /// The process runs with this pid.
     Running(u32),
     /// The process is being started or restarted.
@@ -265,7 +265,7 @@ impl Supervisor {
         written.is_ok()
     }
 
-    fn wanted(&self, state: &PoolState) -> BTreeMap<Key, (Spec, String)> {
+    fn wanted(&self, state: &PoolConfig) -> BTreeMap<Key, (Spec, String)> {
         let (mut wanted, node) = (BTreeMap::new(), self.peers.local());
         let started = || state.volumes.values().filter(|volume| volume.state == VolumeState::Started);
         for volume in started() {
@@ -357,12 +357,12 @@ impl Supervisor {
     }
 
     /// The state of a process, for status reports.
-    pub(crate) fn state(&self, key: &Key) -> State {
+    pub(crate) fn state(&self, key: &Key) -> ProcessState {
         match self.entries.lock().get(key).map(|entry| entry.report.borrow().clone()) {
-            Some(Report::Running(running)) => State::Running(running.pid),
-            Some(Report::Failed(why)) => State::Failed(why),
-            Some(Report::AtRest) => State::AtRest,
-            Some(Report::Unknown) | None => State::Starting,
+            Some(Report::Running(running)) => ProcessState::Running(running.pid),
+            Some(Report::Failed(why)) => ProcessState::Failed(why),
+            Some(Report::AtRest) => ProcessState::AtRest,
+            Some(Report::Unknown) | None => ProcessState::Starting,
         }
     }
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use mortar_logic::pool::{State, Task};
+use mortar_logic::pool::{PoolConfig, Task};
 
 use super::{Key, Spec, Supervisor};
 use crate::supervisor::rebalance_reports::{api_mode, own_part};
 
 impl Supervisor {
     /// Adds a process to `wanted` for each job in which this node's part is not finished.
-    pub(super) fn wanted_rebalances(&self, state: &State, wanted: &mut BTreeMap<Key, (Spec, String)>) {
+    pub(super) fn wanted_rebalances(&self, state: &PoolConfig, wanted: &mut BTreeMap<Key, (Spec, String)>) {
         for volume in state.volumes.values() {
             if let Some(task) = own_part(volume, self.peers.local()) {
                 let key = Key::Rebalance { volume: volume.name.clone() };

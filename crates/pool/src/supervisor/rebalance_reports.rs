@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use mortar_api::process::Request;
-use mortar_api::rebalance::{AskProgress, Control, Mode, Progress, State};
-use mortar_logic::pool::change::Report;
+use mortar_api::rebalance::{AskRebalanceProgress, Control, Mode, Progress, RebalanceState};
+use mortar_logic::pool::change::TaskReport;
 use mortar_logic::pool::{Command, NodePart, Task, TaskMode, TaskState, Volume, VolumeState};
 use mortar_rpc::control::Client;
 use parking_lot::Mutex;
@@ -26,11 +26,11 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The last reported progress of this node's part, by volume.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
-    known: Mutex<HashMap<String, Known>>,
+    known: Mutex<HashMap<String, SavedProgress>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Known {
+struct SavedProgress {
     /// The file's format. The first release wrote none.
     #[serde(default)]
     format: u32,
@@ -49,21 +49,21 @@ impl Jobs {
             && is_at_work(&current, node.uuid())
             && let Some(progress) = asked(&node.paths.rebalance_control(volume)).await
         {
-            self.keep(node, volume, Known { format: FORMAT, task, progress: progress.clone() });
+            self.keep(node, volume, SavedProgress { format: FORMAT, task, progress: progress.clone() });
             return Some(progress);
         }
         let kept = self.known.lock().get(volume).cloned();
         let kept = kept.or_else(|| {
             let text = std::fs::read(node.paths.rebalance_progress(volume)).ok()?;
-            serde_json::from_slice(&text).ok().filter(|known: &Known| known.format <= FORMAT)
+            serde_json::from_slice(&text).ok().filter(|known: &SavedProgress| known.format <= FORMAT)
         })?;
         (kept.task == task).then_some(kept.progress)
     }
 
     /// Remembers the progress. Writes it to disk only when the task or state changes: a running process can be asked
     /// for its counters.
-    fn keep(&self, node: &Node, volume: &str, now: Known) {
-        let same = |before: &Known| before.task == now.task && before.progress.state == now.progress.state;
+    fn keep(&self, node: &Node, volume: &str, now: SavedProgress) {
+        let same = |before: &SavedProgress| before.task == now.task && before.progress.state == now.progress.state;
         let before = self.known.lock().insert(volume.to_owned(), now.clone());
         if before.as_ref().is_some_and(same) {
             return;
@@ -99,19 +99,19 @@ pub(crate) const fn api_mode(mode: TaskMode) -> Mode {
     }
 }
 
-pub(crate) const fn api_state(state: TaskState) -> State {
+pub(crate) const fn api_state(state: TaskState) -> RebalanceState {
     match state {
-        TaskState::InProgress => State::InProgress,
-        TaskState::Stopped => State::Stopped,
-        TaskState::Completed => State::Completed,
-        TaskState::Failed => State::Failed,
+        TaskState::InProgress => RebalanceState::InProgress,
+        TaskState::Stopped => RebalanceState::Stopped,
+        TaskState::Completed => RebalanceState::Completed,
+        TaskState::Failed => RebalanceState::Failed,
     }
 }
 
 async fn asked(control: &Path) -> Option<Progress> {
     let asking = async {
         let client = Client::connect(control).await.ok()?;
-        client.ask(AskProgress).await.ok()
+        client.ask(AskRebalanceProgress).await.ok()
     };
     tokio::time::timeout(CONTROL_TIMEOUT, asking).await.ok().flatten()
 }
@@ -149,14 +149,14 @@ async fn tend(node: &Node, supervisor: &Supervisor, jobs: &Jobs, volume: &str, t
         return;
     }
     let Some(progress) = asked(&control).await else { return };
-    jobs.keep(node, volume, Known { format: FORMAT, task: task.id, progress: progress.clone() });
+    jobs.keep(node, volume, SavedProgress { format: FORMAT, task: task.id, progress: progress.clone() });
     match (progress.state, task.paused) {
-        (State::InProgress, true) => told(&control, Control::Pause).await,
-        (State::Paused, false) => told(&control, Control::Resume).await,
+        (RebalanceState::InProgress, true) => told(&control, Control::Pause).await,
+        (RebalanceState::Paused, false) => told(&control, Control::Resume).await,
         _ => {}
     }
     let Some(part) = ended(&progress) else { return };
-    let report = Report { volume: volume.to_owned(), task: task.id, node: node.uuid(), part };
+    let report = TaskReport { volume: volume.to_owned(), task: task.id, node: node.uuid(), part };
     // Without a quorum the write fails, and the next round repeats it.
     if let Err(error) = node.write(Command::ReportTask(report)).await {
         tracing::info!(volume, %error, "the end of this node's part is not recorded yet");
@@ -166,10 +166,10 @@ async fn tend(node: &Node, supervisor: &Supervisor, jobs: &Jobs, volume: &str, t
 /// The record of the part for the pool; `None` while the part has not ended.
 fn ended(progress: &Progress) -> Option<NodePart> {
     let state = match progress.state {
-        State::NotStarted | State::InProgress | State::Paused => return None,
-        State::Stopped => TaskState::Stopped,
-        State::Completed => TaskState::Completed,
-        State::Failed => TaskState::Failed,
+        RebalanceState::NotStarted | RebalanceState::InProgress | RebalanceState::Paused => return None,
+        RebalanceState::Stopped => TaskState::Stopped,
+        RebalanceState::Completed => TaskState::Completed,
+        RebalanceState::Failed => TaskState::Failed,
     };
     Some(NodePart {
         state,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortar_logic::pool::{Layout, Volume};
+use mortar_logic::pool::{Volume, VolumeLayout};
 
 use super::client::io_stats_options;
 use super::graph::{Graph, Values};
@@ -77,7 +77,7 @@ pub fn brick(volume: &Volume, index: usize, around: Surroundings<'_>) -> Option<
 fn index_layer(graph: &mut Graph, volume: &Volume, path: &str) {
     let index = graph.layer(volume, "features/index");
     index.set("index-base", format!("{path}/.glusterfs/indices"));
-    if matches!(volume.layout, Layout::Disperse { .. }) {
+    if matches!(volume.layout, VolumeLayout::Disperse { .. }) {
         index.set("xattrop64-watchlist", "trusted.ec.dirty");
     } else {
         index.set("xattrop-dirty-watchlist", "trusted.afr.dirty");

@@ -1,6 +1,6 @@
 //! Graphs of the client side: mounts, the self-heal daemon, rebalance.
 
-use mortar_logic::pool::{Brick, Layout, Volume, fence, options};
+use mortar_logic::pool::{Brick, Volume, VolumeLayout, fence, options};
 
 use super::graph::{Graph, Translator, Values, is_true};
 
@@ -62,9 +62,9 @@ fn client_graph(volume: &Volume, trust: Trust) -> Graph {
 /// The volfile of the self-heal daemon (`shd/VOL`); `None` for volumes that nothing heals.
 pub fn self_heal_daemon(volume: &Volume) -> Option<String> {
     let (kind, switch) = match volume.layout {
-        Layout::Distribute => return None,
-        Layout::Replicate { .. } => ("cluster/replicate", "cluster.self-heal-daemon"),
-        Layout::Disperse { .. } => ("cluster/disperse", "cluster.disperse-self-heal-daemon"),
+        VolumeLayout::Distribute => return None,
+        VolumeLayout::Replicate { .. } => ("cluster/replicate", "cluster.self-heal-daemon"),
+        VolumeLayout::Disperse { .. } => ("cluster/disperse", "cluster.disperse-self-heal-daemon"),
     };
     let mut graph = Graph::default();
     let clusters = clients_and_clusters(&mut graph, volume, Trust::Trusted);
@@ -141,14 +141,14 @@ fn clients_and_clusters(graph: &mut Graph, volume: &Volume, trust: Trust) -> Vec
     }
     let group = volume.layout.group().max(1) as usize;
     let clusters: Vec<Translator> = match volume.layout {
-        Layout::Distribute => return names,
-        Layout::Replicate { arbiter, .. } => names
+        VolumeLayout::Distribute => return names,
+        VolumeLayout::Replicate { arbiter, .. } => names
             .chunks(group)
             .zip(volume.bricks.chunks(group))
             .enumerate()
             .map(|(index, (names, bricks))| replicate(volume, index, names, bricks, arbiter))
             .collect(),
-        Layout::Disperse { redundancy, .. } => names
+        VolumeLayout::Disperse { redundancy, .. } => names
             .chunks(group)
             .enumerate()
             .map(|(index, names)| {

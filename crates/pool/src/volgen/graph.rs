@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use mortar_logic::pool::Volume;
-use mortar_logic::pool::options::{self, Known, ValueKind};
+use mortar_logic::pool::options::{self, OptionDefinition, ValueKind};
 use mortar_logic::values::{decimal_or_hex, seconds};
 
 /// One `volume … end-volume` block.
@@ -73,7 +73,11 @@ impl Graph {
     }
 
     /// Walks the option table in its order with the value that each option has on this volume, or its table default.
-    pub(super) fn each_option(&mut self, values: &Values<'_>, mut apply: impl FnMut(&mut Self, &'static Known, &str)) {
+    pub(super) fn each_option(
+        &mut self,
+        values: &Values<'_>,
+        mut apply: impl FnMut(&mut Self, &'static OptionDefinition, &str),
+    ) {
         for known in options::all() {
             if let Some(value) = values.get(known.key).or(known.map_default) {
                 apply(self, known, &written(known, value));
@@ -117,7 +121,7 @@ impl Translator {
 }
 
 /// A value as every reader of a volfile understands it: plain seconds and decimal numbers.
-fn written<'a>(known: &Known, value: &'a str) -> Cow<'a, str> {
+fn written<'a>(known: &OptionDefinition, value: &'a str) -> Cow<'a, str> {
     let number = match known.kind {
         ValueKind::Time => seconds(value),
         ValueKind::Integer if value.starts_with("0x") => decimal_or_hex(value),

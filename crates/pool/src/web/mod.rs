@@ -17,7 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use mortar_observe::metrics::Page;
 use tokio::net::TcpListener;
 
-use crate::connection_limit::Crowd;
+use crate::connection_limit::BoundedTasks;
 use crate::members::node::Node;
 use crate::mortard::Mortard;
 use crate::observe::{gathered_history, look};
@@ -49,7 +49,7 @@ pub(crate) async fn serve(address: SocketAddr, mortard: Arc<Mortard>) {
 async fn accept(listener: TcpListener, router: Router, head_timeout: Duration) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(head_timeout);
-    let mut connections = Crowd::new(CONNECTIONS_MAX);
+    let mut connections = BoundedTasks::new(CONNECTIONS_MAX);
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {

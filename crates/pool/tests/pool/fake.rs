@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mortar_api::heal::NodeProgress;
 use mortar_api::process::{Reply, Request, StatusReply};
-use mortar_api::rebalance::{Control, Mode, Progress, State};
+use mortar_api::rebalance::{Control, Mode, Progress, RebalanceState};
 use mortar_rpc::control::{Handler, serve};
 use tokio::sync::Notify;
 
@@ -28,9 +28,9 @@ impl Process {
     /// A rebalance has moved everything once its test says so, by the file [`finish`].
     fn progress(&self) -> Progress {
         let state = match (&self.finish, self.paused.load(Ordering::Relaxed)) {
-            (Some(finish), _) if finish.exists() => State::Completed,
-            (_, true) => State::Paused,
-            (_, false) => State::InProgress,
+            (Some(finish), _) if finish.exists() => RebalanceState::Completed,
+            (_, true) => RebalanceState::Paused,
+            (_, false) => RebalanceState::InProgress,
         };
         let mode = self.mode.as_deref().and_then(|mode| mode.parse().ok()).unwrap_or(Mode::Rebalance);
         Progress { state, files: 3, bytes: 12, lookups: 7, ..Progress::new(mode) }

@@ -4,8 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use mortar_api::brick::{Add, RemoveCommit, RemoveStart, RemoveStatus, RemoveStop, Replace, ResetStart};
-use mortar_api::rebalance::{Control, GetStatus, Mode, Start as Rebalance, State as JobState, Status as Job, Steer};
-use mortar_api::volume::{BrickRef, Create, Info, Layout, Start, Status, Stop, Volume, VolumeStatus};
+use mortar_api::rebalance::{
+    Control, GetRebalanceStatus, Mode, RebalanceReport, RebalanceState, StartRebalance, Steer,
+};
+use mortar_api::volume::{BrickRef, Create, GetVolumeStatus, Info, Layout, Start, Stop, Volume, VolumeStatus};
 use uuid::Uuid;
 
 use crate::cluster::{Node, wait_for};
@@ -21,8 +23,8 @@ fn add(bricks: Vec<BrickRef>) -> Add {
     Add { volume: "dist".to_owned(), bricks, replica: None, arbiter: 0, force: true }
 }
 
-fn rebalance() -> Rebalance {
-    Rebalance { volume: "dist".to_owned(), mode: Mode::Rebalance, path: None, dry_run: false }
+fn rebalance() -> StartRebalance {
+    StartRebalance { volume: "dist".to_owned(), mode: Mode::Rebalance, path: None, dry_run: false }
 }
 
 fn steer(control: Control) -> Steer {
@@ -33,12 +35,12 @@ async fn volume(node: &Node) -> Volume {
     node.must(&Info { name: Some("dist".to_owned()) }).await.volumes.remove(0)
 }
 
-async fn job(node: &Node) -> Job {
-    node.must(&GetStatus { volume: "dist".to_owned() }).await
+async fn job(node: &Node) -> RebalanceReport {
+    node.must(&GetRebalanceStatus { volume: "dist".to_owned() }).await
 }
 
 async fn status(node: &Node) -> VolumeStatus {
-    let request = Status { name: Some("dist".to_owned()), brick: None, detail: false, clients: false };
+    let request = GetVolumeStatus { name: Some("dist".to_owned()), brick: None, detail: false, clients: false };
     node.must(&request).await.remove(0)
 }
 
@@ -48,7 +50,7 @@ fn finish(node: &Node, task: Uuid) {
     std::fs::write(file, "").expect("writes");
 }
 
-fn states(job: &Job) -> Vec<(&str, JobState)> {
+fn states(job: &RebalanceReport) -> Vec<(&str, RebalanceState)> {
     job.nodes.iter().map(|node| (node.host.as_str(), node.progress.state)).collect()
 }
 
@@ -65,7 +67,7 @@ async fn two(net: u8, port: u16) -> (Node, Node) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_brick_is_added_and_the_files_spread() {
     let (first, second) = two(41, 34610).await;
-    let text = first.refused(&GetStatus { volume: "dist".to_owned() }).await.message;
+    let text = first.refused(&GetRebalanceStatus { volume: "dist".to_owned() }).await.message;
     assert_eq!(text, "Rebalance not started for volume dist.");
     first.must(&add(vec![second.brick("c")])).await;
     assert_eq!(volume(&second).await.bricks[2].brick_id, "dist-client-2");
@@ -90,7 +92,8 @@ async fn a_brick_is_added_and_the_files_spread() {
 
     finish(&first, started.task);
     wait_for("the first part to end", PATIENCE, async || {
-        states(&job(&first).await) == [("127.78.41.2", JobState::InProgress), ("localhost", JobState::Completed)]
+        states(&job(&first).await)
+            == [("127.78.41.2", RebalanceState::InProgress), ("localhost", RebalanceState::Completed)]
     })
     .await;
     finish(&second, started.task);
@@ -133,13 +136,13 @@ async fn a_job_is_paused_resumed_and_stopped() {
     let (first, second) = two(43, 34630).await;
     first.must(&rebalance()).await;
     first.must(&steer(Control::Pause)).await;
-    let all = async |state: JobState| job(&first).await.nodes.iter().all(|node| node.progress.state == state);
-    wait_for("all to pause", PATIENCE, async || all(JobState::Paused).await).await;
+    let all = async |state: RebalanceState| job(&first).await.nodes.iter().all(|node| node.progress.state == state);
+    wait_for("all to pause", PATIENCE, async || all(RebalanceState::Paused).await).await;
     assert!(status(&first).await.tasks[0].paused);
     second.must(&steer(Control::Resume)).await;
-    wait_for("all to go on", PATIENCE, async || all(JobState::InProgress).await).await;
+    wait_for("all to go on", PATIENCE, async || all(RebalanceState::InProgress).await).await;
     let stopped = first.must(&steer(Control::Stop)).await;
-    assert!(stopped.nodes.iter().all(|node| node.progress.state == JobState::Stopped));
+    assert!(stopped.nodes.iter().all(|node| node.progress.state == RebalanceState::Stopped));
     assert_eq!(status(&first).await.tasks[0].status, "stopped");
     let words = format!("--volume dist --mode {}", Mode::Rebalance);
     let roots = [first.dir.path().display().to_string(), second.dir.path().display().to_string()];
@@ -176,7 +179,7 @@ async fn a_brick_is_emptied_and_removed() {
 
     finish(&second, task);
     wait_for("the brick to be empty", PATIENCE, async || {
-        states(&first.must(&ask).await) == [("127.78.44.2", JobState::Completed)]
+        states(&first.must(&ask).await) == [("127.78.44.2", RebalanceState::Completed)]
             && status(&first).await.tasks[0].status == "completed"
     })
     .await;

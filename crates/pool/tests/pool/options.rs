@@ -1,7 +1,7 @@
 //! Every option of the table with values that people give it: what is taken can be run by our own bricks and mounts.
 
 use mortar_logic::pool::options::ValueKind;
-use mortar_logic::pool::{Command, Layout, Member, NewBrick, NewVolume, State, apply, options, served};
+use mortar_logic::pool::{Command, Member, NewBrick, NewVolume, PoolConfig, VolumeLayout, apply, options, served};
 use mortar_pool::volgen;
 use uuid::Uuid;
 
@@ -38,8 +38,8 @@ const VALUES: &[&str] = &[
     "0777",
 ];
 
-fn replicated() -> State {
-    let mut state = State::default();
+fn replicated() -> PoolConfig {
+    let mut state = PoolConfig::default();
     let mut bricks = Vec::new();
     for number in 1..=4 {
         let (uuid, hostname) = (Uuid::from_u128(number), format!("node{number}"));
@@ -50,7 +50,7 @@ fn replicated() -> State {
     let new = NewVolume {
         name: "v".to_owned(),
         id: Uuid::from_u128(7),
-        layout: Layout::Replicate { replica: 2, arbiter: 0 },
+        layout: VolumeLayout::Replicate { replica: 2, arbiter: 0 },
         bricks,
         force: false,
         username: Uuid::from_u128(8),

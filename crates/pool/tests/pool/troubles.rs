@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use mortar_api::peer::{Probe, Probed};
-use mortar_api::volume::{Names, Process, ProcessKind, Set, Start, Status, Stop};
+use mortar_api::volume::{GetVolumeStatus, Names, Process, ProcessKind, Set, Start, Stop};
 use mortar_testkit::needs::{Need, met};
 
 use crate::cluster::{Node, replica_2, wait_for};
@@ -154,7 +154,7 @@ async fn a_brick_that_was_ended_in_order_waits_for_a_start_with_force() {
     let start = |force| Start { name: "imap0".to_owned(), force };
     first.must(&start(false)).await;
     let host = second.address.to_string();
-    let status = Status { name: Some("imap0".to_owned()), brick: None, detail: false, clients: false };
+    let status = GetVolumeStatus { name: Some("imap0".to_owned()), brick: None, detail: false, clients: false };
     let brick = async || only_brick(&first.must(&status).await, &host);
     let signal = async |name: &str| {
         let pid = brick().await.pid.expect("runs").to_string();

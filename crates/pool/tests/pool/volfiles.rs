@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_api::volume::{GetSpec, Set, Start, Status};
-use mortar_rpc::client::{CloseReason, Connection, Events, Options};
+use mortar_api::volume::{GetSpec, GetVolumeStatus, Set, Start};
+use mortar_rpc::client::{ClientConnection, CloseReason, ConnectOptions, Events};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, dump};
 use mortar_types::{Context, Dict, Errno, Value};
 use mortar_wire::handshake::{DumpReply, GetVolumeInfoReply, GetVolumeInfoRequest, GetspecReply, GetspecRequest};
@@ -22,7 +22,7 @@ use crate::cluster::{Node, replica_2, wait_for};
 
 /// A mount's connection to the daemon.
 struct Client {
-    connection: Arc<Connection>,
+    connection: Arc<ClientConnection>,
     news: Arc<News>,
 }
 
@@ -49,7 +49,8 @@ impl Client {
 
     async fn at(endpoint: Endpoint) -> Self {
         let news = Arc::new(News::default());
-        let connection = Connection::connect(&endpoint, Options::default(), Arc::clone(&news) as Arc<dyn Events>).await;
+        let connection =
+            ClientConnection::connect(&endpoint, ConnectOptions::default(), Arc::clone(&news) as Arc<dyn Events>).await;
         Self { connection: connection.expect("24007 answers"), news }
     }
 
@@ -137,7 +138,7 @@ async fn the_portmap() {
     assert_eq!((none.op_ret, none.port), (-1, 0), "the volume is not started");
 
     node.must(&Start { name: "imap0".to_owned(), force: false }).await;
-    let request = Status { name: Some("imap0".to_owned()), brick: None, detail: false, clients: false };
+    let request = GetVolumeStatus { name: Some("imap0".to_owned()), brick: None, detail: false, clients: false };
     let shown = node.must(&request).await.remove(0).processes[0].port.map(i32::from);
     let found = client.port_of(&brick).await;
     assert_eq!((found.op_ret, Some(found.port)), (0, shown));

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use mortar_logic::pool::change::{AddBricks, ReplaceBrick, StartRemoval};
-use mortar_logic::pool::{Command, Layout, Member, NewBrick, NewVolume, State, Volume, apply};
+use mortar_logic::pool::{Command, Member, NewBrick, NewVolume, PoolConfig, Volume, VolumeLayout, apply};
 use mortar_pool::volgen::{self, Surroundings, Trust};
 use uuid::Uuid;
 
@@ -28,7 +28,7 @@ fn member(host: &str) -> Member {
 }
 
 /// The volume as it was created, with the ids taken from the golden file.
-fn volume(name: &str, layout: Layout, bricks: &[&str], golden: &str) -> Volume {
+fn volume(name: &str, layout: VolumeLayout, bricks: &[&str], golden: &str) -> Volume {
     let login = golden.lines().find_map(|line| {
         let (user, password) = line.trim().strip_prefix("option auth.login.")?.split_once(".password ")?;
         Some((user.to_owned(), password.to_owned()))
@@ -37,7 +37,7 @@ fn volume(name: &str, layout: Layout, bricks: &[&str], golden: &str) -> Volume {
     let password = login.map(|(_, password)| password).or_else(|| value(golden, "password"));
     let id = value(golden, "volume-id");
     let uuid = |text: Option<String>| text.map_or_else(Uuid::nil, |text| Uuid::parse_str(&text).expect("a uuid"));
-    let mut state = State::default();
+    let mut state = PoolConfig::default();
     let mut new = NewVolume {
         name: name.to_owned(),
         id: uuid(id),
@@ -58,7 +58,7 @@ fn volume(name: &str, layout: Layout, bricks: &[&str], golden: &str) -> Volume {
     state.volumes.remove(name).expect("was created")
 }
 
-const REPLICA_2: Layout = Layout::Replicate { replica: 2, arbiter: 0 };
+const REPLICA_2: VolumeLayout = VolumeLayout::Replicate { replica: 2, arbiter: 0 };
 const IMAP0: &[&str] = &["gfs1:/srv/gfs/brick", "gfs2:/srv/gfs/brick"];
 const ARB: &[&str] = &["node1:/bricks/arb", "node2:/bricks/arb", "node3:/bricks/arb"];
 const DISP: &[&str] = &["node1:/bricks/disp", "node2:/bricks/disp", "node3:/bricks/disp"];
@@ -78,18 +78,18 @@ fn same(written: &str, golden: &str) {
     }
 }
 
-fn client_is_golden(name: &str, volume_name: &str, layout: Layout, bricks: &[&str], trust: Trust) {
+fn client_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: &[&str], trust: Trust) {
     let golden = golden(name);
     same(&volgen::client(&volume(volume_name, layout, bricks, &golden), trust), &golden);
 }
 
-fn brick_is_golden(name: &str, volume_name: &str, layout: Layout, bricks: &[&str], index: usize, shared: u32) {
+fn brick_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: &[&str], index: usize, shared: u32) {
     let golden = golden(name);
     let around = Surroundings { data_dir: Path::new("/var/lib/glusterd"), shared_brick_count: shared };
     same(&volgen::brick(&volume(volume_name, layout, bricks, &golden), index, around).expect("is there"), &golden);
 }
 
-fn shd_is_golden(name: &str, volume_name: &str, layout: Layout, bricks: &[&str]) {
+fn shd_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: &[&str]) {
     let golden = golden(name);
     same(&volgen::self_heal_daemon(&volume(volume_name, layout, bricks, &golden)).expect("heals"), &golden);
 }
@@ -104,22 +104,22 @@ fn replica_2() {
 
 #[test]
 fn replica_3() {
-    let layout = Layout::Replicate { replica: 3, arbiter: 0 };
+    let layout = VolumeLayout::Replicate { replica: 3, arbiter: 0 };
     client_is_golden("replica3.client", "rep3", layout, REP3, Trust::Untrusted);
     shd_is_golden("replica3.shd", "rep3", layout, REP3);
 }
 
 #[test]
 fn single_brick_and_distribute() {
-    client_is_golden("single-brick.client", "one", Layout::Distribute, &["node1:/bricks/one"], Trust::Untrusted);
-    brick_is_golden("single-brick.brick", "one", Layout::Distribute, &["node1:/bricks/one"], 0, 1);
+    client_is_golden("single-brick.client", "one", VolumeLayout::Distribute, &["node1:/bricks/one"], Trust::Untrusted);
+    brick_is_golden("single-brick.brick", "one", VolumeLayout::Distribute, &["node1:/bricks/one"], 0, 1);
     let bricks = &["node1:/bricks/dist", "node2:/bricks/dist"];
-    client_is_golden("distribute.client", "dist", Layout::Distribute, bricks, Trust::Untrusted);
+    client_is_golden("distribute.client", "dist", VolumeLayout::Distribute, bricks, Trust::Untrusted);
 }
 
 #[test]
 fn arbiter() {
-    let layout = Layout::Replicate { replica: 3, arbiter: 1 };
+    let layout = VolumeLayout::Replicate { replica: 3, arbiter: 1 };
     client_is_golden("arbiter.client", "arb", layout, ARB, Trust::Untrusted);
     brick_is_golden("arbiter.arbiter-brick", "arb", layout, ARB, 2, 0);
     brick_is_golden("arbiter.data-brick", "arb", layout, ARB, 0, 1);
@@ -127,7 +127,7 @@ fn arbiter() {
 
 #[test]
 fn disperse() {
-    let layout = Layout::Disperse { data: 2, redundancy: 1 };
+    let layout = VolumeLayout::Disperse { data: 2, redundancy: 1 };
     client_is_golden("disperse.client", "disp", layout, DISP, Trust::Untrusted);
     brick_is_golden("disperse.brick", "disp", layout, DISP, 0, 1);
     shd_is_golden("disperse.shd", "disp", layout, DISP);
@@ -150,8 +150,8 @@ fn brick(text: &str) -> NewBrick {
 }
 
 /// A pool of three with the volume in it.
-fn pool_with(volume: Volume) -> State {
-    let mut state = State::default();
+fn pool_with(volume: Volume) -> PoolConfig {
+    let mut state = PoolConfig::default();
     for host in ["node1", "node2", "node3"] {
         apply(&mut state, Command::AddMember { member: member(host) }).expect("adds");
     }
@@ -159,11 +159,11 @@ fn pool_with(volume: Volume) -> State {
     state
 }
 
-fn does(state: &mut State, command: Command) {
+fn does(state: &mut PoolConfig, command: Command) {
     apply(state, command).expect("is accepted");
 }
 
-fn add(state: &mut State, text: &str) {
+fn add(state: &mut PoolConfig, text: &str) {
     let volume = &state.volumes["dist"];
     let bricks = vec![brick(text)];
     let first_id = volume.next_brick;
@@ -176,7 +176,7 @@ fn add(state: &mut State, text: &str) {
 #[test]
 fn distribute_grows_and_shrinks() {
     let rebalanced = golden("distribute.rebalance");
-    let mut state = pool_with(volume("dist", Layout::Distribute, DIST, &rebalanced));
+    let mut state = pool_with(volume("dist", VolumeLayout::Distribute, DIST, &rebalanced));
     does(&mut state, Command::StartVolume { name: "dist".to_owned(), force: false });
     add(&mut state, "node3:/bricks/dist");
     same(&volgen::rebalance(&state.volumes["dist"]).expect("distributes"), &rebalanced);
@@ -184,7 +184,7 @@ fn distribute_grows_and_shrinks() {
     // GlusterFS gave the second brick on node3 the id of a removed third brick. Mortar never reuses an id, so start
     // from a new pool.
     let leaving = golden("distribute.remove-brick-in-progress.client");
-    let mut state = pool_with(volume("dist", Layout::Distribute, DIST, &leaving));
+    let mut state = pool_with(volume("dist", VolumeLayout::Distribute, DIST, &leaving));
     does(&mut state, Command::StartVolume { name: "dist".to_owned(), force: false });
     add(&mut state, "node3:/bricks/distb");
     let request = StartRemoval {
@@ -214,7 +214,7 @@ fn sets_that_leave_are_named_by_their_subvolume() {
 #[test]
 fn a_replaced_brick_keeps_its_name() {
     let golden = golden("replica3.after-replace-brick.client");
-    let layout = Layout::Replicate { replica: 3, arbiter: 0 };
+    let layout = VolumeLayout::Replicate { replica: 3, arbiter: 0 };
     let mut state = pool_with(volume("rep3", layout, REP3, &golden));
     does(&mut state, Command::StartVolume { name: "rep3".to_owned(), force: false });
     let (from, to) = (brick("node3:/bricks/rep3"), brick("node3:/bricks/rep3c"));

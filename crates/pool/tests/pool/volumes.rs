@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use mortar_api::heal::{Action, Heal, Progress};
+use mortar_api::heal::{GetHealProgress, Heal, HealAction};
 use mortar_api::volume::{
-    Create, Delete, Get, Info, Layout, Names, ProcessKind, Reset, Set, Start, State, Status, Stop, VolumeStatus,
+    Create, Delete, Get, GetVolumeStatus, Info, Layout, Names, ProcessKind, Reset, Set, Start, Stop, VolumePhase,
+    VolumeStatus,
 };
 
 use crate::cluster::{Node, replica_2, wait_for};
@@ -19,7 +20,7 @@ fn stop(name: &str) -> Stop {
 }
 
 async fn status(node: &Node) -> VolumeStatus {
-    let request = Status { name: Some("imap0".to_owned()), brick: None, detail: false, clients: false };
+    let request = GetVolumeStatus { name: Some("imap0".to_owned()), brick: None, detail: false, clients: false };
     node.must(&request).await.remove(0)
 }
 
@@ -30,7 +31,7 @@ async fn a_volume_lives() {
     first.probe(&second).await;
     let created = second.must(&replica_2("imap0", [first.brick("b"), second.brick("b")])).await;
     let marked = first.must(&Info { name: Some("imap0".to_owned()) }).await.volumes.remove(0);
-    assert_eq!((marked.id, marked.state), (created.id, State::Created));
+    assert_eq!((marked.id, marked.state), (created.id, VolumePhase::Created));
     assert!(Path::new(&first.brick("b").path).join(".glusterfs").is_dir());
     let newest_first: Vec<&str> = marked.options.iter().map(|(key, _)| key.as_str()).collect();
     assert_eq!(newest_first.first(), Some(&"cluster.granular-entry-heal"));
@@ -57,17 +58,17 @@ async fn a_volume_lives() {
     );
     assert_eq!(second.refused(&start("imap0")).await.message, "Volume imap0 already started");
 
-    first.must(&Heal { volume: "imap0".to_owned(), action: Action::Full }).await;
-    let progress = first.must(&Progress { volume: "imap0".to_owned() }).await;
+    first.must(&Heal { volume: "imap0".to_owned(), action: HealAction::Full }).await;
+    let progress = first.must(&GetHealProgress { volume: "imap0".to_owned() }).await;
     let mut shown: Vec<_> = progress.iter().map(|node| (node.host.as_str(), node.running)).collect();
     shown.sort_unstable();
     assert_eq!(shown, [("127.78.11.1", true), ("127.78.11.2", true)]);
 
     // The fake bricks accept no connections, so the check for pending heals fails.
     let switch = |action| Heal { volume: "imap0".to_owned(), action };
-    first.must(&switch(Action::GranularEnable)).await;
-    first.must(&switch(Action::GranularDisable)).await;
-    let error = first.refused(&switch(Action::GranularEnable)).await;
+    first.must(&switch(HealAction::GranularEnable)).await;
+    first.must(&switch(HealAction::GranularDisable)).await;
+    let error = first.refused(&switch(HealAction::GranularEnable)).await;
     assert!(error.message.starts_with("One or more bricks could be down."), "{error:?}");
 
     let delete = Delete { name: "imap0".to_owned() };

@@ -58,7 +58,7 @@ impl Disk {
         plan(request, &self.facts(request), &uuid).map(|plan| plan.steps)
     }
 
-    fn apply(&self, steps: &[Step]) -> Result<(), apply::Error> {
+    fn apply(&self, steps: &[Step]) -> Result<(), apply::StepError> {
         apply::apply(steps, &mut |_| {})
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mortar_prepare::facts::{Disk, Lvm, Node, Place, Signature, Tool};
+use mortar_prepare::facts::{Disk, Lvm, MountPointState, Node, Signature, Tool};
 use mortar_prepare::request::{FileSystem, Spare};
 use mortar_prepare::{Facts, LABEL, Plan, Refusal, Request, plan, words};
 
@@ -66,7 +66,7 @@ fn prepared() -> Facts {
     let mut facts = named(&[("ext4", Some(LABEL))]);
     facts.disk.partitions[0].mounts = vec!["/srv/gfs".into()];
     facts.mounted_there = Some("/dev/vdb1".into());
-    facts.place = Place::FullFolder;
+    facts.place = MountPointState::FullFolder;
     facts.brick_exists = true;
     facts.fstab = format!("UUID={OLD} /srv/gfs ext4 noatime,nofail 0 2\n");
     facts
@@ -269,10 +269,10 @@ fn swap_is_refused_and_with_force_switched_off() {
 #[test]
 fn the_mount_point_must_be_free_and_empty() {
     let mut facts = blank();
-    facts.place = Place::FullFolder;
+    facts.place = MountPointState::FullFolder;
     assert_eq!(refused(&request(), &facts), Refusal::MountPointFull("/srv/gfs".into()));
     assert!(plan(&forced(), &facts, UUID).is_ok());
-    facts.place = Place::NotFolder;
+    facts.place = MountPointState::NotFolder;
     assert_eq!(refused(&forced(), &facts), Refusal::MountPointNoFolder("/srv/gfs".into()));
     facts.mounted_there = Some("/dev/vdc1".into());
     let taken = Refusal::MountPointTaken { at: "/srv/gfs".into(), of: "/dev/vdc1".into() };

@@ -5,14 +5,14 @@ use mortar_types::fop::Truncate;
 use mortar_types::{Errno, SubvolId, keys};
 
 use super::{Move, Moved, lock_error};
-use crate::look::{Look, XATTR_MODE};
+use crate::look::{FileState, XATTR_MODE};
 use crate::own_requests::only_if_link;
 use crate::{Error, by_name, is_absent, links, unlink};
 
 impl Move<'_> {
     /// Resumes the move of a process that died. If the file has arrived at the target, finishes the move and returns
     /// its result. Otherwise removes what was made at another target and returns `None`: the move starts again.
-    pub(super) async fn take_up(&mut self, look: &Look) -> Result<Option<Moved>, Error> {
+    pub(super) async fn take_up(&mut self, look: &FileState) -> Result<Option<Moved>, Error> {
         let name = look.points_to.as_deref().unwrap_or_default();
         let there = by_name(self.migration.subvolumes, name);
         let there = there.ok_or_else(|| Error::UnknownTarget(name.to_owned()))?;
@@ -30,7 +30,7 @@ impl Move<'_> {
     /// The subvolume that has the real file, if the source has only a leftover. That need not be `there`, the target of
     /// the interrupted move, and the file may have another name: clients may have renamed it, and other movers moved it
     /// on.
-    async fn find_elsewhere(&self, there: SubvolId) -> Result<Option<(SubvolId, Look)>, Error> {
+    async fn find_elsewhere(&self, there: SubvolId) -> Result<Option<(SubvolId, FileState)>, Error> {
         let (mover, source) = (self.mover, self.migration.source);
         let (mut is_awaited, mut is_leaving) = (false, None);
         for (place, subvolume) in self.migration.subvolumes.iter().filter(|(place, _)| *place != source) {
@@ -52,7 +52,7 @@ impl Move<'_> {
     }
 
     /// The last steps of a move to the target, where `copy` is the file.
-    async fn finish_cut_off(&mut self, look: &Look, copy: &Look) -> Result<Moved, Error> {
+    async fn finish_cut_off(&mut self, look: &FileState, copy: &FileState) -> Result<Moved, Error> {
         if self.mover.look(self.file(), self.target(), false).await?.is_some() {
             self.flip_to(&copy.stat).await?;
         } else if look.stat.nlink == 1 {
@@ -74,7 +74,7 @@ impl Move<'_> {
     /// Removes a link file on a subvolume where no lookup looks for it. An interrupted move leaves one, perhaps on one
     /// brick only: another brick may still have the marks of a file being copied, and a removal that is for link files
     /// only would skip that one.
-    pub(super) async fn clean(&mut self, look: &Look) -> Result<(), Error> {
+    pub(super) async fn clean(&mut self, look: &FileState) -> Result<(), Error> {
         let name = look.points_to.as_deref().unwrap_or_default();
         let there = by_name(self.migration.subvolumes, name);
         let Some(there) = there.filter(|there| *there != self.migration.source) else {
@@ -110,7 +110,7 @@ impl Move<'_> {
 
     /// Adds the file's name to a link file that the target has under other names only, because a client died during a
     /// rename. Returns the state of that link file.
-    pub(super) async fn adopt_link(&self) -> Result<Look, Error> {
+    pub(super) async fn adopt_link(&self) -> Result<FileState, Error> {
         let (mover, file, target) = (self.mover, self.file(), self.target());
         match mover.look_at_inode(file.gfid, target).await? {
             Some(there) if there.is_link() => links::link(mover, file, target).await?,

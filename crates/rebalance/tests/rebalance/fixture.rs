@@ -13,14 +13,14 @@ use mortar_replicate::{Options, Replicate};
 use mortar_types::fop::{Create, Lookup, Write};
 use mortar_types::{Context, Dict, Fd, Fops, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Timespec, Value, keys};
 
-use mortar_fakes::local::{Brick, Connection};
+use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 
 pub(crate) const SOURCE: SubvolId = SubvolId(0);
 pub(crate) const TARGET: SubvolId = SubvolId(1);
 
 /// Two replica sets of two bricks each, or two plain bricks.
 pub(crate) struct Volume {
-    pub(crate) sets: Vec<Vec<Brick>>,
+    pub(crate) sets: Vec<Vec<DirectoryBrick>>,
     replicated: bool,
     /// The bricks are our own and say so: a small file moves in few messages.
     compounds: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Volume {
 
 /// One process's stack: a mover's or a client's.
 pub(crate) struct Stack {
-    pub(crate) connections: Vec<Vec<Arc<Connection>>>,
+    pub(crate) connections: Vec<Vec<Arc<DirectConnection>>>,
     pub(crate) subvolumes: SubvolMap<Subvolume>,
 }
 
@@ -52,7 +52,7 @@ impl Fops for Named {
 
 impl Volume {
     pub(crate) fn replicated() -> Self {
-        let set = |at: usize| vec![Brick::new(2 * at), Brick::new(2 * at + 1)];
+        let set = |at: usize| vec![DirectoryBrick::new(2 * at), DirectoryBrick::new(2 * at + 1)];
         Self { sets: vec![set(0), set(1)], replicated: true, compounds: true }
     }
 
@@ -62,7 +62,11 @@ impl Volume {
     }
 
     pub(crate) fn plain() -> Self {
-        Self { sets: vec![vec![Brick::new(0)], vec![Brick::new(1)]], replicated: false, compounds: false }
+        Self {
+            sets: vec![vec![DirectoryBrick::new(0)], vec![DirectoryBrick::new(1)]],
+            replicated: false,
+            compounds: false,
+        }
     }
 
     pub(crate) fn stack(&self) -> Stack {
@@ -71,7 +75,8 @@ impl Volume {
 
     /// A stack that reads from this brick of each set.
     pub(crate) fn stack_reading(&self, child: Option<SubvolId>) -> Stack {
-        let connections: Vec<Vec<_>> = self.sets.iter().map(|set| set.iter().map(Brick::connect).collect()).collect();
+        let connections: Vec<Vec<_>> =
+            self.sets.iter().map(|set| set.iter().map(DirectoryBrick::connect).collect()).collect();
         if self.compounds {
             connections.iter().flatten().for_each(|connection| connection.take_compounds());
         }
@@ -80,7 +85,7 @@ impl Volume {
         Stack { connections, subvolumes: subvolumes.into() }
     }
 
-    fn subvolume(&self, at: usize, connections: &[Arc<Connection>], read: Option<SubvolId>) -> Subvolume {
+    fn subvolume(&self, at: usize, connections: &[Arc<DirectConnection>], read: Option<SubvolId>) -> Subvolume {
         let children: Vec<Arc<dyn Fops>> =
             connections.iter().map(|connection| Arc::clone(connection) as Arc<dyn Fops>).collect();
         if !self.replicated {

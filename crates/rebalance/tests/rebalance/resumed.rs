@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use mortar_api::rebalance::{Mode, State};
+use mortar_api::rebalance::{Mode, RebalanceState};
 use mortar_distribute::{Distribute, Options};
 use mortar_logic::pace::throttle::Level;
 use mortar_logic::rebalance::checkpoint::{Checkpoint, Directory};
-use mortar_rebalance::crawl::{Desk, Job, run};
+use mortar_rebalance::crawl::{Job, JobControl, run};
 use mortar_rebalance::{CheckpointFile, Subvolume, Volume};
 use mortar_types::{SubvolId, keys};
 use uuid::Uuid;
@@ -22,7 +22,7 @@ async fn go_on(stack: &Stack, node: Uuid) {
     let decommissioned = [subvolumes[0].name().to_owned()].into();
     let children = subvolumes.iter().map(|subvolume| Arc::clone(&subvolume.fops)).collect();
     let layer = Distribute::new("v-dht", children, Options { decommissioned, ..Options::default() });
-    let (task, desk) = (Uuid::from_u128(0x7a5c_0000 << 96), Desk::new(Mode::Decommission, false));
+    let (task, desk) = (Uuid::from_u128(0x7a5c_0000 << 96), JobControl::new(Mode::Decommission, false));
     let checkpoint = Checkpoint::new(task.to_string(), vec![Directory::root()], desk.progress());
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), serde_json::to_vec(&checkpoint).unwrap()).unwrap();
@@ -31,7 +31,7 @@ async fn go_on(stack: &Stack, node: Uuid) {
         Job { mode: Mode::Decommission, task, node, path: None, dry_run: false, checkpoint, level: Level::Aggressive };
     run(job, Volume { layer, subvolumes: subvolumes.into() }, Arc::clone(&desk)).await;
     let progress = desk.progress();
-    assert_eq!((progress.state, progress.failures), (State::Completed, 0), "{progress:?}");
+    assert_eq!((progress.state, progress.failures), (RebalanceState::Completed, 0), "{progress:?}");
 }
 
 /// The brick that is read has lost the name, the other brick still has the file, and neither accuses the other.

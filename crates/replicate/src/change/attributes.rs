@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::unsynced::What;
+use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
 use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, Request, keys};
 
@@ -20,7 +20,7 @@ use crate::locks::kept::{Hold, KeptLocks, LockKind};
 use crate::read::copies::Copies;
 
 /// A change that is locked, and marked where that is needed.
-struct Begun {
+struct LockedAttributes {
     /// The metadata lock. `None` if the caller already holds it.
     hold: Option<Hold>,
     /// The copies with good attributes.
@@ -54,7 +54,7 @@ impl AttributeChanges {
         let has_lock = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::HAS_LOCK)).is_some();
         let _order = inode.attributes.enter(Range::ALL).await;
         let mut tries = Tries::default();
-        let Begun { hold, good, targets, refused, marked, gone: gone_before } = loop {
+        let LockedAttributes { hold, good, targets, refused, marked, gone: gone_before } = loop {
             match self.begin(ctx, &inode, fd.as_ref(), has_lock).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
@@ -88,7 +88,7 @@ impl AttributeChanges {
                 let recorded = self.changelogs.record(inode.gfid, verdict.done, &pending, lower, None).await;
                 give_back(hold.as_ref());
                 let is_recorded = self.changelogs.must_be_recorded(&recorded);
-                is_recorded.inspect_err(|_| self.unsynced.doubt(inode.gfid, What::Attributes))?;
+                is_recorded.inspect_err(|_| self.unsynced.doubt(inode.gfid, ChangedAspect::Attributes))?;
             }
             Mark::StayDirty => {
                 let mut is_recorded = !verdict.done.is_empty();
@@ -99,14 +99,14 @@ impl AttributeChanges {
                     is_recorded = raised.is_recorded();
                 }
                 if !is_recorded {
-                    self.unsynced.doubt(inode.gfid, What::Attributes);
+                    self.unsynced.doubt(inode.gfid, ChangedAspect::Attributes);
                 }
                 inode.forget();
                 give_back(hold.as_ref());
             }
         }
         if verdict.mark != Mark::StayDirty {
-            self.unsynced.note(inode.gfid, What::Attributes, verdict.done, &sessions).await;
+            self.unsynced.note(inode.gfid, ChangedAspect::Attributes, verdict.done, &sessions).await;
         }
         answer(replies, verdict.answer)
     }
@@ -118,7 +118,7 @@ impl AttributeChanges {
         inode: &Arc<Inode>,
         fd: Option<&Arc<OpenFd>>,
         has_lock: bool,
-    ) -> Outcome<Begun> {
+    ) -> Outcome<LockedAttributes> {
         let mut good = self.copies.known_lately(ctx, inode, fd).await?.readable.metadata;
         if good.is_empty() {
             return Err(Errno::EIO.into());
@@ -140,7 +140,7 @@ impl AttributeChanges {
         // With no quorum configured, one copy is enough for a change, but it must be a good one.
         let is_on_good = !good.and(targets).is_empty();
         if self.children.is_quorum(targets) && is_on_good {
-            return Ok(Begun { hold, good, targets, refused, marked, gone });
+            return Ok(LockedAttributes { hold, good, targets, refused, marked, gone });
         }
         if !is_on_good {
             refused = refused.or(Some(Errno::EIO));

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use mortar_logic::replicate::burst::{Kind, Targets};
+use mortar_logic::replicate::burst::{BurstChange, Targets};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::unsynced::What;
+use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms, Verdict};
 use mortar_types::fop::Fsync;
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
@@ -34,11 +34,11 @@ pub(crate) struct Change {
     /// The file that COPY_FILE_RANGE reads.
     pub(crate) source_fd: Option<Arc<OpenFd>>,
     pub(crate) range: Range,
-    pub(crate) kind: Kind,
+    pub(crate) kind: BurstChange,
 }
 
 /// A change that is locked and marked, and can be sent.
-struct Begun {
+struct LockedData {
     hold: Hold,
     targets: Targets,
     /// The errno that explains why children are missing from `targets`.
@@ -80,7 +80,7 @@ impl DataChanges {
             }
             if let Some(outcome) = led {
                 if outcome.is_ok() {
-                    self.unsynced.note(inode.gfid, What::Contents, self.children.everybody(), &sessions).await;
+                    self.unsynced.note(inode.gfid, ChangedAspect::Contents, self.children.everybody(), &sessions).await;
                 }
                 return outcome;
             }
@@ -91,14 +91,14 @@ impl DataChanges {
                 let flags = write.flags | fd.as_ref().map_or(0, |open| open.flags);
                 let range = Range::of(write.offset, write.data.len() as u64);
                 let range = if flags & O_APPEND != 0 { Range::ALL } else { range };
-                (range, Kind::Write { durable: flags & O_DSYNC != 0 })
+                (range, BurstChange::Write { durable: flags & O_DSYNC != 0 })
             }
-            Request::Truncate(r) => (Range::from(r.offset), Kind::Alone { flush: false }),
-            Request::Ftruncate(r) => (Range::from(r.offset), Kind::Alone { flush: false }),
-            Request::Fallocate(r) => (Range::of(r.offset, r.size), Kind::Alone { flush: true }),
-            Request::Discard(r) => (Range::of(r.offset, r.size), Kind::Alone { flush: true }),
-            Request::Zerofill(r) => (Range::of(r.offset, r.size), Kind::Alone { flush: true }),
-            Request::CopyFileRange(r) => (Range::of(r.offset_out, r.size.into()), Kind::Alone { flush: true }),
+            Request::Truncate(r) => (Range::from(r.offset), BurstChange::Alone { flush: false }),
+            Request::Ftruncate(r) => (Range::from(r.offset), BurstChange::Alone { flush: false }),
+            Request::Fallocate(r) => (Range::of(r.offset, r.size), BurstChange::Alone { flush: true }),
+            Request::Discard(r) => (Range::of(r.offset, r.size), BurstChange::Alone { flush: true }),
+            Request::Zerofill(r) => (Range::of(r.offset, r.size), BurstChange::Alone { flush: true }),
+            Request::CopyFileRange(r) => (Range::of(r.offset_out, r.size.into()), BurstChange::Alone { flush: true }),
             _ => return Err(Errno::ENOSYS.into()),
         };
         let source_fd = match &request {
@@ -116,13 +116,13 @@ impl DataChanges {
         }
         let order = inode.ranges.enter(range).await;
         let mut tries = Tries::default();
-        let Begun { hold, targets, refused } = loop {
+        let LockedData { hold, targets, refused } = loop {
             match self.begin(&inode, fd.as_ref()).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
-        let sent_to = if kind == Kind::Flush { targets.all } else { self.without_short(&inode, targets) };
+        let sent_to = if kind == BurstChange::Flush { targets.all } else { self.without_short(&inode, targets) };
         let unstable_before = hold.grant.burst.lock().unstable();
         if let Request::Fsync(fsync) = &mut request
             && !self.children.with_contents(self.children.everybody()).minus(targets.good).is_empty()
@@ -150,7 +150,7 @@ impl DataChanges {
         }
         // A synchronous append that has failed may be torn as well.
         let has_failed = verdict.done.is_empty() || verdict.mark == Mark::StayDirty;
-        if let Kind::Write { durable } = kind
+        if let BurstChange::Write { durable } = kind
             && (!durable || has_failed)
             && let Some(from) = size_before(&replies, appends_to)
         {
@@ -159,17 +159,17 @@ impl DataChanges {
         self.record(&inode, &hold, kind, targets, &verdict, &replies).await?;
         match kind {
             _ if has_failed => {}
-            Kind::Flush => self.unsynced.note_synced(inode.gfid, verdict.done).await,
-            Kind::Write { durable: true } => self.unsynced.note_written_through(inode.gfid),
-            Kind::Write { durable: false } | Kind::Alone { .. } => {
-                self.unsynced.note(inode.gfid, What::Contents, verdict.done, &sessions).await;
+            BurstChange::Flush => self.unsynced.note_synced(inode.gfid, verdict.done).await,
+            BurstChange::Write { durable: true } => self.unsynced.note_written_through(inode.gfid),
+            BurstChange::Write { durable: false } | BurstChange::Alone { .. } => {
+                self.unsynced.note(inode.gfid, ChangedAspect::Contents, verdict.done, &sessions).await;
             }
         }
         answer(replies, verdict.answer)
     }
 
     /// Locks and marks the file, and finds the copies that the change goes to.
-    async fn begin(&self, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<Begun> {
+    async fn begin(&self, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<LockedData> {
         let hold = self.locks.hold_inode(inode, LockKind::Data, fd).await?;
         let (targets, refused) = {
             let burst = hold.grant.burst.lock();
@@ -182,7 +182,7 @@ impl DataChanges {
             let is_anybody_away = self.children.up() != self.children.everybody();
             return Err(refused.filter(|errno| !(is_gone(*errno) && is_anybody_away)).unwrap_or(why_not).into());
         }
-        Ok(Begun { hold, targets, refused })
+        Ok(LockedData { hold, targets, refused })
     }
 
     /// Returns the targets without the copies that are shorter than others but not accused. Such a copy lost unsynced
@@ -207,7 +207,7 @@ impl DataChanges {
         &self,
         inode: &Arc<Inode>,
         hold: &Hold,
-        kind: Kind,
+        kind: BurstChange,
         targets: Targets,
         verdict: &Verdict,
         replies: &Replies,
@@ -224,7 +224,7 @@ impl DataChanges {
             Mark::Clean => {}
             Mark::StayDirty => {
                 if verdict.done.is_empty() {
-                    self.unsynced.doubt(inode.gfid, What::Contents);
+                    self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
                 }
                 hold.grant.burst.lock().leave_to_heal();
                 inode.forget();
@@ -239,7 +239,7 @@ impl DataChanges {
     }
 
     /// Records which copies missed a change. Must finish before the caller gets its reply.
-    async fn accuse(&self, inode: &Arc<Inode>, hold: &Hold, kind: Kind, missed: Missed) -> Outcome<()> {
+    async fn accuse(&self, inode: &Arc<Inode>, hold: &Hold, kind: BurstChange, missed: Missed) -> Outcome<()> {
         let Missed { by, targets, done, gone } = missed;
         let (grant, marks) = (&hold.grant, &self.locks.marks);
         inode.distrust_data(by);
@@ -252,14 +252,14 @@ impl DataChanges {
         if !to_accuse.is_empty() {
             let recorded = marks.add(inode, grant, done, to_accuse, Changelog::CLEAN).await;
             if let Err(failure) = self.changelogs.must_be_recorded(&recorded) {
-                self.unsynced.doubt(inode.gfid, What::Contents);
+                self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
                 grant.burst.lock().leave_to_heal();
                 hold.give_back();
                 return Err(failure);
             }
             if kind.lasts() && marks.flush(inode, grant, done, 0).await.is_empty() {
                 // The accusation is not on disk: a power cut could lose it and keep the change.
-                self.unsynced.doubt(inode.gfid, What::Contents);
+                self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
                 return Err(Errno::EIO.into());
             }
             grant.burst.lock().set_accused(kind, by);
@@ -302,7 +302,7 @@ impl DataChanges {
             }
         }
         let request = request.into();
-        let change = Change { request, inode, fd, source_fd: None, range: Range::of(0, 0), kind: Kind::Flush };
+        let change = Change { request, inode, fd, source_fd: None, range: Range::of(0, 0), kind: BurstChange::Flush };
         self.change(ctx, change).await
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::children::Children;
 use crate::fds::OpenFd;
-use crate::locks::kept::Kept;
+use crate::locks::kept::KeptLock;
 
 /// Larger writes go directly to the copies, because the path through the lead is longer.
 const LED_BYTES_MAX: usize = 128 << 10;
@@ -60,8 +60,8 @@ impl Leads {
     }
 
     /// Whether a change that needs `locks` should go to the lead: one of them is contended, and the lead is available.
-    pub(crate) fn may_lead<'a>(&self, ctx: &Context, mut locks: impl Iterator<Item = &'a Kept>) -> bool {
-        locks.any(Kept::is_contended) && self.are_there(ctx)
+    pub(crate) fn may_lead<'a>(&self, ctx: &Context, mut locks: impl Iterator<Item = &'a KeptLock>) -> bool {
+        locks.any(KeptLock::is_contended) && self.are_there(ctx)
     }
 
     /// Whether the lead is available for this request. It is not while a copy is away: each client then decides itself

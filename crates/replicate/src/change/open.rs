@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortar_logic::replicate::burst::Kind;
+use mortar_logic::replicate::burst::BurstChange;
 use mortar_types::fop::{Fsyncdir, Open, OpenReply, Truncate};
 use mortar_types::open_flags::{O_ACCMODE, O_TRUNC, O_WRONLY};
 use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request};
@@ -65,7 +65,7 @@ impl Opens {
                 fd: self.fds.get(reply.fd)?,
                 source_fd: None,
                 range: Range::ALL,
-                kind: Kind::Alone { flush: false },
+                kind: BurstChange::Alone { flush: false },
             };
             if let Err(failure) = self.data.change(ctx, change).await {
                 self.fds.release(reply.fd);

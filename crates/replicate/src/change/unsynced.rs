@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::unsynced::{Changes, Forgotten, Sessions, What};
+use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Sessions};
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -40,14 +40,14 @@ const LOOKS: usize = 2;
 const MARKED_AT_ONCE: usize = 32;
 
 struct Entry {
-    changes: Changes,
+    changes: InodeChanges,
     grown: Option<Grown>,
     last: Instant,
 }
 
 impl Entry {
     fn new(last: Instant) -> Self {
-        Self { changes: Changes::default(), grown: None, last }
+        Self { changes: InodeChanges::default(), grown: None, last }
     }
 
     /// Whether the entry can be dropped: it is empty, or all bricks have committed its changes. `lost`: when each child
@@ -67,7 +67,7 @@ impl Entry {
 }
 
 #[derive(Default)]
-struct State {
+struct UnsyncedTable {
     inodes: HashMap<Gfid, Entry>,
     /// The keys of `inodes`, each once. The first is checked next for expiry.
     order: VecDeque<Gfid>,
@@ -91,10 +91,10 @@ struct Doubt {
 /// The bounded memory of unsynced changes.
 #[derive(Default)]
 struct Memory {
-    state: Mutex<State>,
+    state: Mutex<UnsyncedTable>,
 }
 
-impl State {
+impl UnsyncedTable {
     /// Checks a few inodes and drops the expired ones. This runs for each noted change, so every inode gets its turn.
     fn forget_old(&mut self, now: Instant) {
         for _ in 0..LOOKS {
@@ -124,7 +124,7 @@ impl State {
 }
 
 impl Memory {
-    fn note(&self, gfid: Gfid, what: What<'_>, by: Sessions) {
+    fn note(&self, gfid: Gfid, what: ChangedAspect<'_>, by: Sessions) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.forget_old(now);
         let by = state.shared(by);
@@ -151,9 +151,9 @@ impl Memory {
     }
 
     /// Takes what is known of an inode, to make it durable or to accuse the copies that have forgotten it.
-    fn take(&self, gfid: Gfid) -> Option<Changes> {
+    fn take(&self, gfid: Gfid) -> Option<InodeChanges> {
         let mut state = self.state.lock();
-        let State { inodes, lost, .. } = &mut *state;
+        let UnsyncedTable { inodes, lost, .. } = &mut *state;
         let entry = inodes.get_mut(&gfid).filter(|entry| !entry.is_done(Instant::now(), lost))?;
         Some(std::mem::take(&mut entry.changes))
     }
@@ -169,31 +169,31 @@ impl Memory {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.order.clear();
         state.is_owed = false;
-        let State { inodes, lost, .. } = &mut *state;
+        let UnsyncedTable { inodes, lost, .. } = &mut *state;
         let mut all: Vec<(Gfid, Entry)> = inodes.drain().filter(|(_, entry)| !entry.is_done(now, lost)).collect();
         // A fixed order keeps simulated runs reproducible.
         all.sort_unstable_by_key(|(gfid, _)| *gfid);
         all
     }
 
-    fn put_back(&self, gfid: Gfid, changes: Changes) {
+    fn put_back(&self, gfid: Gfid, changes: InodeChanges) {
         if changes.is_nothing() {
             return;
         }
         self.state.lock().entry(gfid, Instant::now()).changes.join(changes);
     }
 
-    fn doubt(&self, gfid: Gfid, what: What<'_>) {
+    fn doubt(&self, gfid: Gfid, what: ChangedAspect<'_>) {
         let mut state = self.state.lock();
         if state.doubts.len() >= INODES_MAX && !state.doubts.contains_key(&gfid) {
             return;
         }
         let doubt = state.doubts.entry(gfid).or_default();
         match what {
-            What::Contents => doubt.contents = true,
-            What::Attributes => doubt.attributes = true,
-            What::Name(name) if !doubt.names.contains(name) => doubt.names.push(name.clone()),
-            What::Name(_) => {}
+            ChangedAspect::Contents => doubt.contents = true,
+            ChangedAspect::Attributes => doubt.attributes = true,
+            ChangedAspect::Name(name) if !doubt.names.contains(name) => doubt.names.push(name.clone()),
+            ChangedAspect::Name(_) => {}
         }
     }
 
@@ -233,7 +233,7 @@ impl Unsynced {
 
     /// Notes a change that the children in `done` have made and may not have on disk. `asked`: the sessions of their disks when
     /// they were asked.
-    pub(crate) async fn note(&self, gfid: Gfid, what: What<'_>, done: ChildSet, asked: &SubvolMap<u64>) {
+    pub(crate) async fn note(&self, gfid: Gfid, what: ChangedAspect<'_>, done: ChildSet, asked: &SubvolMap<u64>) {
         if done.is_empty() {
             return;
         }
@@ -267,12 +267,12 @@ impl Unsynced {
         self.memory.state.lock().lost.remove(&id);
     }
 
-    fn forgotten(&self, changes: &Changes, now: &Sessions) -> Forgotten {
+    fn forgotten(&self, changes: &InodeChanges, now: &Sessions) -> Forgotten {
         changes.forgotten(now, self.children.arbiters)
     }
 
     /// Notes a change whose outcome is unknown and that no brick could mark.
-    pub(crate) fn doubt(&self, gfid: Gfid, what: What<'_>) {
+    pub(crate) fn doubt(&self, gfid: Gfid, what: ChangedAspect<'_>) {
         self.memory.doubt(gfid, what);
     }
 
@@ -292,7 +292,7 @@ impl Unsynced {
         let _nobody_is_being_accused = self.accusing.read().await;
         self.memory.forget_grown(gfid);
         let Some(changes) = self.memory.take(gfid) else { return };
-        let changes = Changes { attributes: changes.attributes, ..Changes::default() };
+        let changes = InodeChanges { attributes: changes.attributes, ..InodeChanges::default() };
         let forgotten = self.forgotten(&changes, &self.children.sessions_of(synced));
         if !self.accuse_forgetful(gfid, &forgotten, synced).await {
             self.doubt_all(gfid, &changes);
@@ -378,7 +378,7 @@ impl Unsynced {
 
     /// Accuses the children that made a change in an earlier session of their disk. A child that is away counts as still being in
     /// its last session until it is back.
-    async fn accuse_of(&self, gfid: Gfid, mut changes: Changes, witnesses: ChildSet) {
+    async fn accuse_of(&self, gfid: Gfid, mut changes: InodeChanges, witnesses: ChildSet) {
         let sessions = self.children.disk_sessions().map(|_, session| Some(*session));
         let forgotten = self.forgotten(&changes, &sessions);
         if self.accuse_forgetful(gfid, &forgotten, witnesses).await {
@@ -394,15 +394,15 @@ impl Unsynced {
         }
     }
 
-    fn doubt_all(&self, gfid: Gfid, changes: &Changes) {
+    fn doubt_all(&self, gfid: Gfid, changes: &InodeChanges) {
         if changes.contents.is_some() {
-            self.doubt(gfid, What::Contents);
+            self.doubt(gfid, ChangedAspect::Contents);
         }
         if changes.attributes.is_some() {
-            self.doubt(gfid, What::Attributes);
+            self.doubt(gfid, ChangedAspect::Attributes);
         }
         for (name, _) in &changes.names {
-            self.doubt(gfid, What::Name(name));
+            self.doubt(gfid, ChangedAspect::Name(name));
         }
     }
 
@@ -457,8 +457,10 @@ impl Unsynced {
     pub(crate) async fn settle_doubts(&self) {
         let up = self.children.everybody();
         for (gfid, doubt) in self.memory.take_doubts() {
-            let slots =
-                [(Slot::Data, What::Contents, doubt.contents), (Slot::Metadata, What::Attributes, doubt.attributes)];
+            let slots = [
+                (Slot::Data, ChangedAspect::Contents, doubt.contents),
+                (Slot::Metadata, ChangedAspect::Attributes, doubt.attributes),
+            ];
             for (slot, what, _) in slots.into_iter().filter(|(.., is_doubted)| *is_doubted) {
                 let marked =
                     self.changelogs.mark(gfid, up, ChildSet::NONE, slot, Changelog::in_slot(slot, 1), None).await;
@@ -472,7 +474,7 @@ impl Unsynced {
                 let raise = Changelog::in_slot(Slot::Entry, 1);
                 let marked = self.changelogs.mark(gfid, up, ChildSet::NONE, Slot::Entry, raise, Some(index)).await;
                 if self.changelogs.must_be_recorded(&marked).is_err() {
-                    self.doubt(gfid, What::Name(&name));
+                    self.doubt(gfid, ChangedAspect::Name(&name));
                 }
             }
         }
@@ -509,7 +511,7 @@ mod tests {
     }
 
     fn change(memory: &Memory, name: &str, by: [Option<u64>; 2]) {
-        memory.note(DIR, What::Name(&Bytes::from(name.to_owned())), sessions(by));
+        memory.note(DIR, ChangedAspect::Name(&Bytes::from(name.to_owned())), sessions(by));
     }
 
     #[tokio::test]
@@ -562,10 +564,10 @@ mod tests {
         let memory = Memory::default();
         change(&memory, "old", [Some(0), Some(0)]);
         tokio::time::advance(COMMITTED_AFTER + Duration::from_secs(1)).await;
-        memory.note(Gfid::TRASH, What::Contents, sessions([Some(0), Some(0)]));
+        memory.note(Gfid::TRASH, ChangedAspect::Contents, sessions([Some(0), Some(0)]));
         assert_eq!(memory.take_all().len(), 1);
         for number in 0..2 * INODES_MAX as u128 {
-            memory.note(Gfid(number.to_be_bytes()), What::Contents, sessions([Some(0), Some(0)]));
+            memory.note(Gfid(number.to_be_bytes()), ChangedAspect::Contents, sessions([Some(0), Some(0)]));
         }
         assert!(memory.take_all().len() <= INODES_MAX + 1);
     }

@@ -15,7 +15,7 @@ use crate::fds::OpenFd;
 use crate::inode::{Inode, Inodes};
 
 /// The lock and mark that a CREATE asks for. If they are not installed, dropping this gives back what the bricks granted.
-pub(crate) struct Bundle {
+pub(crate) struct CreateLock {
     locks: Arc<KeptLocks>,
     inode: Arc<Inode>,
     call: LockCall,
@@ -33,7 +33,7 @@ impl KeptLocks {
         inodes: &Inodes,
         request: &mut Request,
         targets: ChildSet,
-    ) -> Option<Bundle> {
+    ) -> Option<CreateLock> {
         let Request::Create(create) = request else { return None };
         if create.flags & O_ACCMODE == 0 || !self.children.takes_compounds(targets) {
             return None;
@@ -48,11 +48,11 @@ impl KeptLocks {
         }
         xdata.set(keys::LOCK_DATA, value);
         let (asked, locked) = (self.children.epochs(targets), ChildSet::NONE);
-        Some(Bundle { locks: Arc::clone(self), inode, call, asked, locked, installed: false })
+        Some(CreateLock { locks: Arc::clone(self), inode, call, asked, locked, installed: false })
     }
 }
 
-impl Bundle {
+impl CreateLock {
     /// Notes which replies of the CREATE report the lock as held.
     pub(crate) fn note(&mut self, replies: &mut Replies) {
         self.locked = take_locked(replies);
@@ -71,7 +71,7 @@ impl Bundle {
     }
 }
 
-impl Drop for Bundle {
+impl Drop for CreateLock {
     fn drop(&mut self) {
         if self.installed {
             return;

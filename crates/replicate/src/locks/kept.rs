@@ -130,12 +130,12 @@ enum Phase {
 }
 
 /// One kind of lock on one inode.
-pub(crate) struct Kept {
-    state: Mutex<State>,
+pub(crate) struct KeptLock {
+    state: Mutex<LockState>,
     changed: Notify,
 }
 
-struct State {
+struct LockState {
     phase: Phase,
     /// Operations under way under the lock.
     users: usize,
@@ -157,15 +157,15 @@ pub(crate) struct Hold {
 }
 
 /// The result of [`KeptLocks::hold`].
-pub(crate) enum Held {
+pub(crate) enum HoldOutcome {
     Hold(Hold),
     /// For names only: another client is at work in the directory, so lock the single name.
     Contended,
 }
 
-impl Kept {
+impl KeptLock {
     pub(crate) fn new() -> Self {
-        let state = State {
+        let state = LockState {
             phase: Phase::Free,
             users: 0,
             give_back: false,
@@ -238,7 +238,7 @@ impl KeptLocks {
     }
 
     /// The grant, while it holds on every child and no other client wants it.
-    pub(crate) fn held(&self, kept: &Kept) -> Option<Arc<Grant>> {
+    pub(crate) fn held(&self, kept: &KeptLock) -> Option<Arc<Grant>> {
         let state = kept.state.lock();
         match &state.phase {
             Phase::Held(grant)
@@ -263,15 +263,15 @@ impl KeptLocks {
         inode: &Arc<Inode>,
         kind: LockKind,
         fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<Held> {
+    ) -> Outcome<HoldOutcome> {
         let kept = inode.kept(kind);
         loop {
             let changed = kept.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
             match self.join(inode, kind) {
-                Join::Hold(hold) => return Ok(Held::Hold(hold)),
-                Join::Contended => return Ok(Held::Contended),
+                Join::Hold(hold) => return Ok(HoldOutcome::Hold(hold)),
+                Join::Contended => return Ok(HoldOutcome::Contended),
                 Join::Take => break,
                 Join::Wait => changed.await,
             }
@@ -289,12 +289,12 @@ impl KeptLocks {
                 state.phase = Phase::Held(Arc::clone(&grant));
                 state.users = 1;
                 self.count.fetch_add(1, Ordering::Relaxed);
-                Ok(Held::Hold(Hold { locks: Arc::clone(self), inode: Arc::clone(inode), kind, grant }))
+                Ok(HoldOutcome::Hold(Hold { locks: Arc::clone(self), inode: Arc::clone(inode), kind, grant }))
             }
             Ok(None) => {
                 state.phase = Phase::Free;
                 state.contention.begin(self.times.contended_max);
-                Ok(Held::Contended)
+                Ok(HoldOutcome::Contended)
             }
             Err(failure) => {
                 state.phase = Phase::Free;
@@ -371,7 +371,7 @@ impl KeptLocks {
     }
 
     /// Called when the last user of a lock is gone. Gives the lock back now, or starts the idle timer.
-    fn rest(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, state: &mut State) {
+    fn rest(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, state: &mut LockState) {
         if !self.may_keep() {
             state.give_back = true;
         }
@@ -414,7 +414,7 @@ impl KeptLocks {
         }
     }
 
-    fn release_if_unused(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, state: &mut State) {
+    fn release_if_unused(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, state: &mut LockState) {
         if state.users > 0 || !matches!(state.phase, Phase::Held(_)) {
             return;
         }
@@ -483,7 +483,7 @@ impl KeptLocks {
         owner: &LkOwner,
         first: Option<&NameLock>,
     ) -> Outcome<NameLock> {
-        if let Held::Hold(hold) = self.hold(inode, LockKind::Entry, None).await? {
+        if let HoldOutcome::Hold(hold) = self.hold(inode, LockKind::Entry, None).await? {
             return Ok(NameLock::Kept(hold));
         }
         let call = LockCall { gfid: inode.gfid, target: Target::Entry(name), owner: owner.clone(), fd: None };
@@ -511,8 +511,8 @@ impl KeptLocks {
         fd: Option<&Arc<OpenFd>>,
     ) -> Outcome<Hold> {
         match self.hold(inode, kind, fd).await? {
-            Held::Hold(hold) => Ok(hold),
-            Held::Contended => Err(Errno::EAGAIN.into()),
+            HoldOutcome::Hold(hold) => Ok(hold),
+            HoldOutcome::Contended => Err(Errno::EAGAIN.into()),
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mortar_logic::locks::{Book, Held};
+use mortar_logic::locks::{Book, BookedLock};
 use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType};
 use mortar_types::{ChildSet, Context, Errno, Failure, Outcome, Reply, SubvolId, keys};
 use parking_lot::Mutex;
@@ -170,7 +170,7 @@ impl PosixLocks {
     /// Takes all locks that applications hold on a child that has come up.
     pub(crate) async fn lock_again(&self, id: SubvolId) {
         let all = self.book.lock().all();
-        for Held { gfid, fd, flock } in all {
+        for BookedLock { gfid, fd, flock } in all {
             let _order = self.order.write().await;
             if !self.book.lock().has(gfid, &flock) {
                 continue;

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::replicate::lookup as rules;
-use mortar_logic::replicate::readable::{self, Report};
+use mortar_logic::replicate::readable::{self, InodeReport};
 use mortar_types::fop::{Fstat, Lookup, LookupReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
-use super::lookup::{Replies, failure_with, identity, report, typed};
-use super::pending::Pending;
+use super::lookup::{LookupReplies, failure_with, identity, report, typed};
+use super::pending::IndexStatus;
 use crate::changelogs::Changelogs;
 use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
 use crate::healer::Healer;
-use crate::inode::{Inode, Inodes, Known};
+use crate::inode::{Inode, Inodes, LastLookup};
 
 /// How long a change relies on a cached accusation before the bricks are asked again. Limits the cost of asking while a
 /// heal runs.
@@ -35,7 +35,7 @@ const ANSWER_WAIT: Duration = Duration::from_millis(50);
 
 /// The parent and name of an inode, for the healer; null and empty if unknown.
 #[derive(Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct NameInParent<'a> {
     pub(crate) parent: Gfid,
     pub(crate) name: &'a Bytes,
 }
@@ -46,13 +46,18 @@ pub(crate) struct Copies {
     pub(crate) inodes: Arc<Inodes>,
     pub(crate) changelogs: Arc<Changelogs>,
     pub(crate) healer: Arc<Healer>,
-    pub(crate) pending: Pending,
+    pub(crate) pending: IndexStatus,
 }
 
 impl Copies {
     /// What is known of an inode's copies. Asks the bricks when nothing is known, or when children came or went since. When no copy
     /// is good, it asks each time, because a healer that settles a split-brain tells no client.
-    pub(crate) async fn known(&self, ctx: &Context, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<Known> {
+    pub(crate) async fn known(
+        &self,
+        ctx: &Context,
+        inode: &Arc<Inode>,
+        fd: Option<&Arc<OpenFd>>,
+    ) -> Outcome<LastLookup> {
         let remembered = inode.known(self.children.generation()).filter(|known| !known.readable.both().is_empty());
         let Some(known) = remembered else { return self.refresh(ctx, inode, fd).await };
         let age = known.learnt.elapsed();
@@ -72,7 +77,7 @@ impl Copies {
         ctx: &Context,
         inode: &Arc<Inode>,
         fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<Known> {
+    ) -> Outcome<LastLookup> {
         let known = self.known(ctx, inode, fd).await?;
         let up = self.children.up();
         let with_contents = self.children.with_contents(up);
@@ -83,7 +88,12 @@ impl Copies {
     }
 
     /// Asks all bricks about an inode's copies.
-    pub(crate) async fn refresh(&self, ctx: &Context, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<Known> {
+    pub(crate) async fn refresh(
+        &self,
+        ctx: &Context,
+        inode: &Arc<Inode>,
+        fd: Option<&Arc<OpenFd>>,
+    ) -> Outcome<LastLookup> {
         let ctx = &Context::internal(ctx.pid);
         let up = self.children.up_quorum()?;
         let generation = self.children.generation();
@@ -97,7 +107,7 @@ impl Copies {
             Lookup { gfid, parent: Gfid::NULL, flags: 0, name: bytes::Bytes::new(), xdata: Some(xdata.clone()) };
         let asked = Instant::now();
         let replies = self.children.broadcast(ctx, up, &lookup.into()).await;
-        let mut replies: Replies = typed(replies);
+        let mut replies: LookupReplies = typed(replies);
         self.pending.learn(generation, asked, up, &replies);
         if let Some(open) = fd
             && replies.iter().any(|(_, reply)| is_missing(reply.as_ref()))
@@ -112,14 +122,14 @@ impl Copies {
         if !among.is_empty() && !self.children.is_quorum(has_answered) {
             // The copies that did not answer may accuse those that did.
             let silent = reports.iter().filter(|(id, _)| !has_answered[*id]).filter_map(|(_, report)| match report {
-                rules::Report::Failed(errno) => Some(*errno),
+                rules::LookupReport::Failed(errno) => Some(*errno),
                 _ => None,
             });
             return Err(rules::final_errno(silent).into());
         }
         let Some((_, kind)) = identity(&reports, among) else {
             let errno = rules::final_errno(reports.iter().filter_map(|(_, report)| match report {
-                rules::Report::Failed(errno) => Some(*errno),
+                rules::LookupReport::Failed(errno) => Some(*errno),
                 _ => None,
             }));
             return Err(failure_with(replies, errno));
@@ -136,9 +146,9 @@ impl Copies {
             among,
             generation,
             (gfid, kind),
-            Place { parent: Gfid::NULL, name: &Bytes::new() },
+            NameInParent { parent: Gfid::NULL, name: &Bytes::new() },
         );
-        let mut known = Known { learnt: asked, ..known };
+        let mut known = LastLookup { learnt: asked, ..known };
         self.settle_names(gfid, &replies, &mut known).await;
         if among == up {
             inode.learn(known.clone());
@@ -154,7 +164,7 @@ impl Copies {
         fstat: Fstat,
         open: &Arc<OpenFd>,
         up: ChildSet,
-        replies: &mut Replies,
+        replies: &mut LookupReplies,
     ) -> Outcome<()> {
         let stats = self.fds.send(ctx, &fstat.into(), open.open_at().and(up), Some(open), None).await;
         for (id, stat) in stats.iter() {
@@ -174,14 +184,14 @@ impl Copies {
 
     pub(crate) fn interpret(
         &self,
-        replies: &Replies,
+        replies: &LookupReplies,
         among: ChildSet,
         generation: u64,
         (gfid, kind): (Gfid, FileType),
-        place: Place<'_>,
-    ) -> Known {
+        place: NameInParent<'_>,
+    ) -> LastLookup {
         let reports = replies.map(|id, reply| match reply {
-            Some(Ok(reply)) if among[id] => Some(Report {
+            Some(Ok(reply)) if among[id] => Some(InodeReport {
                 kind,
                 size: reply.stat.size,
                 counters: self.changelogs.keys.parse(reply.xdata.as_ref()),
@@ -194,7 +204,7 @@ impl Copies {
         if readable::needs_heal(&reports) {
             self.healer.suspect(gfid, place.parent, place.name);
         }
-        Known {
+        LastLookup {
             generation,
             learnt: Instant::now(),
             kind,
@@ -204,7 +214,7 @@ impl Copies {
 
     /// Narrows `known.readable.latest` if its copies have different link counts. That happens when a later change of
     /// the file hides which copy missed a link or unlink; the counters of the parent directories then decide.
-    pub(crate) async fn settle_names(&self, gfid: Gfid, replies: &Replies, known: &mut Known) {
+    pub(crate) async fn settle_names(&self, gfid: Gfid, replies: &LookupReplies, known: &mut LastLookup) {
         let links = |id: SubvolId| Some(replies[id].as_ref()?.as_ref().ok()?.stat.nlink);
         let latest: ChildSet = replies.ids().filter(|id| known.readable.latest[*id] && links(*id).is_some()).collect();
         let count = latest.first().and_then(links);

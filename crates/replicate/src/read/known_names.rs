@@ -36,10 +36,10 @@ const NAMES_PER_MISS: usize = 64;
 /// The hashes of the names that a directory may have, valid under one grant of its entry lock.
 pub(crate) struct Names {
     hasher: RandomState,
-    state: Mutex<State>,
+    state: Mutex<NameCache>,
 }
 
-enum State {
+enum NameCache {
     /// Not listed yet. `misses`: how many absent names were looked up. `own`: names that this client may have created;
     /// a change that is under way may reach the brick after the listing.
     Unknown {
@@ -55,7 +55,7 @@ enum State {
 
 impl Default for Names {
     fn default() -> Self {
-        Self { hasher: RandomState::new(), state: Mutex::new(State::Unknown { misses: 0, own: HashSet::new() }) }
+        Self { hasher: RandomState::new(), state: Mutex::new(NameCache::Unknown { misses: 0, own: HashSet::new() }) }
     }
 }
 
@@ -63,7 +63,7 @@ impl Names {
     /// Whether the directory surely has no such name. When the hashes of two names collide, both count as present.
     pub(crate) fn is_absent(&self, name: &[u8]) -> bool {
         match &*self.state.lock() {
-            State::Known(names) => !names.contains(&self.hasher.hash_one(name)),
+            NameCache::Known(names) => !names.contains(&self.hasher.hash_one(name)),
             _ => false,
         }
     }
@@ -71,19 +71,20 @@ impl Names {
     /// Adds a name that may be made. To be called before the bricks are asked to make it.
     pub(crate) fn may_come(&self, name: &[u8]) {
         let mut state = self.state.lock();
-        let (State::Known(names) | State::Coming(names) | State::Unknown { own: names, .. }) = &mut *state else {
+        let (NameCache::Known(names) | NameCache::Coming(names) | NameCache::Unknown { own: names, .. }) = &mut *state
+        else {
             return;
         };
         names.insert(self.hasher.hash_one(name));
         if names.len() > NAMES_MAX {
-            *state = State::Never;
+            *state = NameCache::Never;
         }
     }
 
     /// Removes a name that is gone from every copy. To be called before any client may make it again.
     pub(crate) fn is_gone(&self, name: &[u8]) {
         // While a listing is under way the name stays: the listing may still return it.
-        if let State::Known(names) = &mut *self.state.lock() {
+        if let NameCache::Known(names) = &mut *self.state.lock() {
             names.remove(&self.hasher.hash_one(name));
         }
     }
@@ -92,20 +93,20 @@ impl Names {
     /// its last listing.
     fn missed(&self, expected: usize) -> bool {
         let mut state = self.state.lock();
-        let State::Unknown { misses, own } = &mut *state else { return false };
+        let NameCache::Unknown { misses, own } = &mut *state else { return false };
         *misses += 1;
         let enough = *misses >= MISSES_MIN && *misses as usize * NAMES_PER_MISS >= expected;
         if !enough || expected > NAMES_MAX {
             return false;
         }
-        *state = State::Coming(std::mem::take(own));
+        *state = NameCache::Coming(std::mem::take(own));
         true
     }
 
     /// Adds listed names. Returns whether there is room for more.
     fn listed<'a>(&self, listed: impl Iterator<Item = &'a [u8]>) -> bool {
         let mut state = self.state.lock();
-        let State::Coming(names) = &mut *state else { return false };
+        let NameCache::Coming(names) = &mut *state else { return false };
         names.extend(listed.map(|name| self.hasher.hash_one(name)));
         names.len() <= NAMES_MAX
     }
@@ -114,10 +115,10 @@ impl Names {
     /// listing failed.
     fn settle(&self, complete: bool) -> Option<usize> {
         let mut state = self.state.lock();
-        let State::Coming(names) = &mut *state else { return None };
+        let NameCache::Coming(names) = &mut *state else { return None };
         let names = std::mem::take(names);
         let count = names.len();
-        *state = if complete { State::Known(names) } else { State::Never };
+        *state = if complete { NameCache::Known(names) } else { NameCache::Never };
         (complete || count > NAMES_MAX).then_some(count)
     }
 }

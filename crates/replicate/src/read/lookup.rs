@@ -2,27 +2,27 @@
 
 use std::sync::Arc;
 
-use mortar_logic::replicate::lookup::{self as rules, Decision};
+use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 
 use tokio::time::Instant;
 
 use super::Reader;
-use super::copies::{BELIEVED_FOR, Copies, Place};
+use super::copies::{BELIEVED_FOR, Copies, NameInParent};
 use super::hints::{Hint, Hints};
 use super::known_names::KnownNames;
 use crate::all_children;
 use crate::changelogs::strip_counters;
 use crate::children::Children;
-use crate::inode::{Inode, Known};
+use crate::inode::{Inode, LastLookup};
 use crate::locks::gate::Name;
 use crate::locks::kept::KeptLocks;
 
 /// The prefix of the names under which a heal parks what it moves away. Clients do not see them.
 pub(crate) const ANONYMOUS_INODE_PREFIX: &[u8] = b".glusterfs-anonymous-inode-";
 
-pub(crate) type Replies = all_children::Replies<LookupReply>;
+pub(crate) type LookupReplies = all_children::Replies<LookupReply>;
 
 /// What the children have said to one lookup.
 struct Survey {
@@ -32,8 +32,8 @@ struct Survey {
     generation: u64,
     /// When the first request was sent.
     asked: Instant,
-    replies: Replies,
-    reports: SubvolMap<rules::Report>,
+    replies: LookupReplies,
+    reports: SubvolMap<rules::LookupReport>,
     /// The informed copies of the parent, whose replies about the name count. `None` if they are unknown.
     parent_readable: Option<ChildSet>,
 }
@@ -106,14 +106,14 @@ impl Lookups {
             parent.as_ref().is_none_or(|parent| parent.entry.is_free()) && is_any_entry_locked(&survey.replies);
         let judged = rules::judge(&survey.reports, survey.parent_readable, self.children.quorum, entry_locked);
         // Do not report an inode without a gfid (ENODATA): it cannot be healed until it gets one.
-        if judged.suspect && judged.decision != Decision::Fail(Errno::ENODATA) {
+        if judged.suspect && judged.decision != LookupDecision::Fail(Errno::ENODATA) {
             self.copies.healer.suspect(request.gfid, request.parent, &request.name);
         }
         match judged.decision {
-            Decision::Found { among } => {
+            LookupDecision::Found { among } => {
                 self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect).await
             }
-            Decision::Fail(errno) => {
+            LookupDecision::Fail(errno) => {
                 if let Some(parent) = &parent {
                     self.hints.forget(request.parent, &request.name);
                     if errno == Errno::ENOENT {
@@ -216,9 +216,9 @@ impl Lookups {
     ) -> Outcome<Reply> {
         let Survey { bearers, generation, asked, parent_readable, ref mut replies, ref reports, .. } = *survey;
         let Some((gfid, kind)) = identity(reports, among) else { return Err(Errno::EIO.into()) };
-        let place = Place { parent: request.parent, name: &request.name };
+        let place = NameInParent { parent: request.parent, name: &request.name };
         let known = self.copies.interpret(replies, among, generation, (gfid, kind), place);
-        let mut known = Known { learnt: asked, ..known };
+        let mut known = LastLookup { learnt: asked, ..known };
         self.copies.settle_names(gfid, replies, &mut known).await;
         let mut good = known.readable.both().and(among);
         if good.is_empty() {
@@ -295,8 +295,8 @@ impl Lookups {
         let known = || inode.known(self.children.generation());
         // A directory in split-brain can still be stat'ed, as it can be looked up. Otherwise everything below it would
         // be unreachable.
-        let is_dir = |known: &Known| known.kind == FileType::Directory;
-        let is_good = |known: &Known| !known.readable.both().is_empty();
+        let is_dir = |known: &LastLookup| known.kind == FileType::Directory;
+        let is_good = |known: &LastLookup| !known.readable.both().is_empty();
         if known().is_none_or(|known| known.learnt.elapsed() >= BELIEVED_FOR || is_dir(&known) && !is_good(&known)) {
             let (parent, name, xdata) = (Gfid::NULL, bytes::Bytes::new(), request.xdata.clone());
             let found = self.lookup(ctx, Lookup { gfid, parent, flags: 0, name, xdata }).await;
@@ -342,7 +342,7 @@ impl Lookups {
     }
 
     /// Sends a lookup to all in `up`. Only `bearers` are asked for the contents.
-    async fn ask_all(&self, ctx: &Context, up: ChildSet, request: &Lookup, bearers: ChildSet) -> Replies {
+    async fn ask_all(&self, ctx: &Context, up: ChildSet, request: &Lookup, bearers: ChildSet) -> LookupReplies {
         let mut plain = request.clone();
         if let Some(xdata) = &mut plain.xdata {
             xdata.remove(keys::CONTENT);
@@ -359,7 +359,7 @@ pub(crate) fn is_hidden(parent: Gfid, name: &[u8]) -> bool {
     parent.is_root() && name.starts_with(ANONYMOUS_INODE_PREFIX)
 }
 
-pub(crate) fn typed(replies: all_children::Replies) -> Replies {
+pub(crate) fn typed(replies: all_children::Replies) -> LookupReplies {
     let mut replies = replies;
     let count = replies.len();
     SubvolMap::from_fn(count, |id| {
@@ -367,18 +367,17 @@ pub(crate) fn typed(replies: all_children::Replies) -> Replies {
     })
 }
 
-pub(crate) fn report(reply: Option<&Outcome<LookupReply>>) -> rules::Report {
+pub(crate) fn report(reply: Option<&Outcome<LookupReply>>) -> rules::LookupReport {
     match reply {
-        None => rules::Report::NotAsked,
-        Some(Err(failure)) => rules::Report::Failed(failure.errno),
-        Some(Ok(reply)) => reply
-            .stat
-            .file_type()
-            .map_or(rules::Report::Failed(Errno::EIO), |kind| rules::Report::Found { gfid: reply.stat.gfid, kind }),
+        None => rules::LookupReport::NotAsked,
+        Some(Err(failure)) => rules::LookupReport::Failed(failure.errno),
+        Some(Ok(reply)) => reply.stat.file_type().map_or(rules::LookupReport::Failed(Errno::EIO), |kind| {
+            rules::LookupReport::Found { gfid: reply.stat.gfid, kind }
+        }),
     }
 }
 
-fn is_any_entry_locked(replies: &Replies) -> bool {
+fn is_any_entry_locked(replies: &LookupReplies) -> bool {
     replies.iter().any(|(_, reply)| is_entry_locked(reply.as_ref()))
 }
 
@@ -391,15 +390,15 @@ fn is_entry_locked(reply: Option<&Outcome<LookupReply>>) -> bool {
     xdata.and_then(|xdata| xdata.get_i64(keys::PARENT_ENTRYLK)).unwrap_or(0) > 0
 }
 
-pub(crate) fn identity(reports: &SubvolMap<rules::Report>, among: ChildSet) -> Option<(Gfid, FileType)> {
+pub(crate) fn identity(reports: &SubvolMap<rules::LookupReport>, among: ChildSet) -> Option<(Gfid, FileType)> {
     reports.iter().filter(|(id, _)| among[*id]).find_map(|(_, report)| match report {
-        rules::Report::Found { gfid, kind } => Some((*gfid, *kind)),
+        rules::LookupReport::Found { gfid, kind } => Some((*gfid, *kind)),
         _ => None,
     })
 }
 
 /// The failure of a child that failed with this errno: the layers above may need its xdata.
-pub(crate) fn failure_with(mut replies: Replies, errno: Errno) -> mortar_types::Failure {
+pub(crate) fn failure_with(mut replies: LookupReplies, errno: Errno) -> mortar_types::Failure {
     replies
         .iter_mut()
         .find_map(|(_, reply)| match reply.take() {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
-use crate::inode::Known;
+use crate::inode::LastLookup;
 use copies::Copies;
 use told_size::end_of_file;
 
@@ -61,7 +61,7 @@ impl Reader {
         readable: ChildSet,
         gfid: Gfid,
         ctx: &Context,
-        known: &Known,
+        known: &LastLookup,
     ) -> Option<SubvolId> {
         let latest = readable.and(known.readable.latest);
         self.choose(latest, gfid, ctx, known.kind).or_else(|| self.choose(readable, gfid, ctx, known.kind))
@@ -106,7 +106,7 @@ impl Reader {
         gfid: Gfid,
         fd: Option<&Arc<OpenFd>>,
         request: &Request,
-        known: &Known,
+        known: &LastLookup,
         told: u64,
     ) -> Outcome<Reply> {
         let mut untried = known.readable.both();

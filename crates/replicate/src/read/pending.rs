@@ -10,7 +10,7 @@ use mortar_types::{ChildSet, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::lookup::Replies;
+use super::lookup::LookupReplies;
 
 /// How long the reported state of the indexes is cached. This time adds to the age of the attributes that are trusted
 /// because of it. Asking again costs a listing one round trip.
@@ -18,20 +18,20 @@ const BELIEVED_FOR: Duration = Duration::from_millis(100);
 
 /// What is known of the bricks' indexes.
 #[derive(Default)]
-pub(crate) struct Pending {
-    said: Mutex<Option<Said>>,
+pub(crate) struct IndexStatus {
+    said: Mutex<Option<IndexReport>>,
 }
 
 #[derive(Clone, Copy)]
-struct Said {
+struct IndexReport {
     generation: u64,
     at: Instant,
     nothing: bool,
 }
 
-impl Pending {
+impl IndexStatus {
     /// Reads the state of the indexes from the replies to a lookup that was sent to all of `up` at `asked`.
-    pub(crate) fn learn(&self, generation: u64, asked: Instant, up: ChildSet, replies: &Replies) {
+    pub(crate) fn learn(&self, generation: u64, asked: Instant, up: ChildSet, replies: &LookupReplies) {
         let mut nothing = true;
         for id in up.iter() {
             let Some(Ok(reply)) = &replies[id] else { return };
@@ -40,7 +40,7 @@ impl Pending {
         }
         let mut said = self.said.lock();
         if said.is_none_or(|said| said.at <= asked) {
-            *said = Some(Said { generation, at: asked, nothing });
+            *said = Some(IndexReport { generation, at: asked, nothing });
         }
     }
 

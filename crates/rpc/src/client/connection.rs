@@ -26,7 +26,7 @@ const OUTBOX_BYTES_MAX: usize = 32 << 20;
 
 /// How a connection behaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Options {
+pub struct ConnectOptions {
     /// The timeout for connecting to each address of the endpoint.
     pub connect_timeout: Duration,
     /// A server that sends nothing for this long while a ping waits for its answer is given up. Zero: no pings.
@@ -51,7 +51,7 @@ pub struct Options {
 /// can begin while the caller goes on.
 const GATHER_MAX: Duration = Duration::from_micros(200);
 
-impl Default for Options {
+impl Default for ConnectOptions {
     /// GlusterFS's values for brick connections.
     fn default() -> Self {
         Self {
@@ -72,19 +72,23 @@ impl Default for Options {
 const LOW_PORTS: std::ops::Range<u16> = 600..1024;
 
 /// An open connection. Dropping the last handle closes it.
-pub struct Connection {
+pub struct ClientConnection {
     shared: Arc<Shared>,
 }
 
-impl std::fmt::Debug for Connection {
+impl std::fmt::Debug for ClientConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connection").field("server", &self.shared.server).finish_non_exhaustive()
+        f.debug_struct("ClientConnection").field("server", &self.shared.server).finish_non_exhaustive()
     }
 }
 
-impl Connection {
+impl ClientConnection {
     /// Connects to the first address of the endpoint that answers.
-    pub async fn connect(endpoint: &Endpoint, options: Options, events: Arc<dyn Events>) -> io::Result<Arc<Self>> {
+    pub async fn connect(
+        endpoint: &Endpoint,
+        options: ConnectOptions,
+        events: Arc<dyn Events>,
+    ) -> io::Result<Arc<Self>> {
         let stream = match endpoint {
             Endpoint::Unix(path) => Stream::Unix(UnixStream::connect(path).await?),
             Endpoint::Address(address) => Stream::Tcp(connect_tcp(*address, &options).await?),
@@ -139,7 +143,7 @@ impl Connection {
         self.shared.send(xid, procedure, kind, context, head, None)
     }
 
-    /// Changes [`Options::ping_timeout`] for the running connection.
+    /// Changes [`ConnectOptions::ping_timeout`] for the running connection.
     pub fn set_ping_timeout(&self, timeout: Duration) {
         *self.shared.ping_timeout.lock() = timeout;
         self.shared.driver.wake();
@@ -155,7 +159,7 @@ impl Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for ClientConnection {
     fn drop(&mut self) {
         self.shared.close();
     }
@@ -175,7 +179,7 @@ impl Drop for Forget<'_> {
     }
 }
 
-async fn connect_host(host: &str, port: u16, options: &Options) -> io::Result<TcpStream> {
+async fn connect_host(host: &str, port: u16, options: &ConnectOptions) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name resolves to no address");
     for address in tokio::net::lookup_host((host, port)).await? {
         match connect_tcp(address, options).await {
@@ -186,7 +190,7 @@ async fn connect_host(host: &str, port: u16, options: &Options) -> io::Result<Tc
     Err(last)
 }
 
-async fn connect_tcp(address: std::net::SocketAddr, options: &Options) -> io::Result<TcpStream> {
+async fn connect_tcp(address: std::net::SocketAddr, options: &ConnectOptions) -> io::Result<TcpStream> {
     let connected = async {
         if options.low_port
             && let Some(stream) = connect_from_low_port(address).await?

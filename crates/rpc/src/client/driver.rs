@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use mortar_logic::liveness::{Liveness, Verdict};
+use mortar_logic::liveness::{Liveness, LivenessVerdict};
 use mortar_wire::header::{Header, Procedure, ReplyStatus};
 use mortar_wire::record::{Decoder, RecordError};
 use mortar_wire::xdr::{DecodeError, Reader};
@@ -16,7 +16,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::client::calls::{CallError, Waiter};
-use crate::client::connection::{Options, Shared};
+use crate::client::connection::{ConnectOptions, Shared};
 use crate::outbox::{Flush, reserve_for_read};
 use crate::socket::ReadHalf;
 
@@ -52,10 +52,10 @@ pub enum CloseReason {
 /// How often expired calls are looked for when nothing else needs a tick.
 const IDLE_TICK: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(shared: Arc<Shared>, read: ReadHalf, options: Options, events: Arc<dyn Events>) {
+pub(super) async fn run(shared: Arc<Shared>, read: ReadHalf, options: ConnectOptions, events: Arc<dyn Events>) {
     let since = Instant::now();
     let liveness = Liveness::new(options.ping_timeout, Duration::ZERO);
-    let mut driver = Driver {
+    let mut driver = ClientDriver {
         shared: &shared,
         read,
         decoder: Decoder::new(options.record_bytes_max),
@@ -82,7 +82,7 @@ fn ticks(liveness: &Liveness) -> Interval {
     tick
 }
 
-struct Driver<'a> {
+struct ClientDriver<'a> {
     shared: &'a Shared,
     read: ReadHalf,
     decoder: Decoder,
@@ -93,11 +93,11 @@ struct Driver<'a> {
     answered: Option<Instant>,
     /// The start of the times that `liveness` is given.
     since: Instant,
-    options: Options,
+    options: ConnectOptions,
     events: &'a dyn Events,
 }
 
-impl Driver<'_> {
+impl ClientDriver<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
         self.shared.driver.register(cx.waker());
         match self.poll_inner(cx) {
@@ -201,9 +201,9 @@ impl Driver<'_> {
             self.events.silent();
         }
         match verdict {
-            Verdict::Alive => Ok(()),
-            Verdict::Ping => self.ping(now),
-            Verdict::Dead => Err(CloseReason::PingTimeout(self.options.ping_timeout)),
+            LivenessVerdict::Alive => Ok(()),
+            LivenessVerdict::Ping => self.ping(now),
+            LivenessVerdict::Dead => Err(CloseReason::PingTimeout(self.options.ping_timeout)),
         }
     }
 

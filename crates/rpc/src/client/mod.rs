@@ -5,5 +5,5 @@ mod connection;
 mod driver;
 
 pub use calls::CallError;
-pub use connection::{Connection, Options};
+pub use connection::{ClientConnection, ConnectOptions};
 pub use driver::{CloseReason, Events};

@@ -24,12 +24,12 @@ pub trait Handler: Send + Sync + 'static {
 
 /// A control socket that is served until this is dropped.
 #[derive(Debug)]
-pub struct Server {
+pub struct ControlServer {
     task: tokio::task::JoinHandle<()>,
     path: PathBuf,
 }
 
-impl Drop for Server {
+impl Drop for ControlServer {
     fn drop(&mut self) {
         self.task.abort();
         // The socket may already have been removed with its directory.
@@ -38,11 +38,11 @@ impl Drop for Server {
 }
 
 /// Serves the control socket at `path`, readable by its owner only. One left behind by a killed process is replaced.
-pub fn serve(path: &Path, handler: Arc<dyn Handler>) -> io::Result<Server> {
+pub fn serve(path: &Path, handler: Arc<dyn Handler>) -> io::Result<ControlServer> {
     let listener = bind_unix_socket(path)?;
     std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     let task = tokio::spawn(accept(listener, handler));
-    Ok(Server { task, path: path.to_owned() })
+    Ok(ControlServer { task, path: path.to_owned() })
 }
 
 async fn accept(listener: UnixListener, handler: Arc<dyn Handler>) {

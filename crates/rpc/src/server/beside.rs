@@ -17,7 +17,7 @@ use super::connection::Connection;
 use super::session::{IncomingCall, Response, Session};
 
 /// The future of a call's handler; `None` once it has finished or its caller has given up.
-type Handler = Mutex<Option<Pin<Box<dyn Future<Output = Response> + Send>>>>;
+type HandlerSlot = Mutex<Option<Pin<Box<dyn Future<Output = Response> + Send>>>>;
 
 /// Limits a connection's parallel calls to the number of worker threads. More would only delay the calls behind them,
 /// such as a sync of what the first one wrote.
@@ -33,7 +33,7 @@ pub(super) async fn handle(
     turn: Option<OwnedSemaphorePermit>,
 ) -> Response {
     let handler = async move { session.handle(call).await };
-    let handler: Arc<Handler> = Arc::new(Mutex::new(Some(Box::pin(handler))));
+    let handler: Arc<HandlerSlot> = Arc::new(Mutex::new(Some(Box::pin(handler))));
     let task = tokio::spawn(run(connection, Arc::clone(&handler), turn));
     let _running = Running { handler, task: task.abort_handle() };
     match task.await {
@@ -47,7 +47,7 @@ pub(super) async fn handle(
 /// Polls the handler to its end; `None` if its caller has given up.
 async fn run(
     connection: Arc<Connection>,
-    handler: Arc<Handler>,
+    handler: Arc<HandlerSlot>,
     mut turn: Option<OwnedSemaphorePermit>,
 ) -> Option<Response> {
     poll_fn(|cx| {
@@ -70,7 +70,7 @@ async fn run(
 
 /// Cancels the handler when it is dropped.
 struct Running {
-    handler: Arc<Handler>,
+    handler: Arc<HandlerSlot>,
     task: AbortHandle,
 }
 

@@ -23,7 +23,7 @@ use crate::dump;
 use crate::outbox::{Flush, reserve_for_read};
 use crate::server::connection::Connection;
 use crate::server::options::Options;
-use crate::server::pauses::{AtWork, Others, Patience};
+use crate::server::pauses::{AtWork, ForegroundClients, Patience};
 use crate::server::room::{Room, Taken};
 use crate::server::session::{IncomingCall, Response, Service, Session};
 use crate::server::{beside, handoff, replies};
@@ -69,14 +69,14 @@ pub(super) async fn run(
     read: ReadHalf,
     service: Arc<dyn Service>,
     options: Options,
-    (others, room): (Arc<Others>, Room),
+    (others, room): (Arc<ForegroundClients>, Room),
 ) {
     let session = service.connected(Arc::clone(&connection));
     // A panic in a handler ends this task. The guard still tells the session.
     let ended = Ended { connection: &connection, session: &*session };
     let patience = Patience::new(&others);
     let turns = beside::turns();
-    let mut driver = Driver {
+    let mut driver = ServerDriver {
         connection: &connection,
         session: &session,
         read,
@@ -152,7 +152,7 @@ impl Future for Pending<'_> {
     }
 }
 
-struct Driver<'a> {
+struct ServerDriver<'a> {
     connection: &'a Arc<Connection>,
     session: &'a Arc<dyn Session>,
     read: ReadHalf,
@@ -170,7 +170,7 @@ struct Driver<'a> {
     patience: &'a Patience<'a>,
     /// Limits the calls that run as separate tasks ([`beside`]).
     turns: &'a Arc<Semaphore>,
-    others: &'a Others,
+    others: &'a ForegroundClients,
     /// Marks a foreground client as active while it waits for a reply.
     at_work: Option<AtWork<'a>>,
     options: Options,
@@ -181,7 +181,7 @@ struct Driver<'a> {
     taken: Option<Taken>,
 }
 
-impl<'a> Driver<'a> {
+impl<'a> ServerDriver<'a> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         self.connection.driver.register(cx.waker());
         self.connection.work_begins();

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use crate::server::connection::{Connection, Peer};
 use crate::server::driver;
 use crate::server::options::Options;
-use crate::server::pauses::Others;
+use crate::server::pauses::ForegroundClients;
 use crate::server::pulse::{self, Connections};
 use crate::server::room::Room;
 use crate::server::session::Service;
@@ -196,7 +196,7 @@ async fn accept(
     options: Options,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let (open, others, room) = (Arc::<Connections>::default(), Arc::<Others>::default(), Room::default());
+    let (open, others, room) = (Arc::<Connections>::default(), Arc::<ForegroundClients>::default(), Room::default());
     if options.pulse {
         pulse::start(&open, tokio::runtime::Handle::current());
     }

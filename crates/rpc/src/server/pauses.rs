@@ -19,20 +19,20 @@ const WAIT_MAX: Duration = Duration::from_millis(5);
 
 /// The activity of the foreground clients, which are those that applications wait for.
 #[derive(Debug)]
-pub(super) struct Others {
+pub(super) struct ForegroundClients {
     created: Instant,
     at_work: AtomicUsize,
     /// When a foreground client was last active, in microseconds after `created`.
     last: AtomicU64,
 }
 
-impl Default for Others {
+impl Default for ForegroundClients {
     fn default() -> Self {
         Self { created: Instant::now(), at_work: AtomicUsize::new(0), last: AtomicU64::new(0) }
     }
 }
 
-impl Others {
+impl ForegroundClients {
     /// Marks a foreground client as active until the returned value is dropped.
     pub(super) fn at_work(&self) -> AtWork<'_> {
         self.at_work.fetch_add(1, Ordering::Relaxed);
@@ -59,7 +59,7 @@ impl Others {
     }
 }
 
-pub(super) struct AtWork<'a>(&'a Others);
+pub(super) struct AtWork<'a>(&'a ForegroundClients);
 
 impl Drop for AtWork<'_> {
     fn drop(&mut self) {
@@ -70,13 +70,13 @@ impl Drop for AtWork<'_> {
 
 /// Makes a background client's calls wait for a pause of the foreground clients.
 pub(super) struct Patience<'a> {
-    others: &'a Others,
+    others: &'a ForegroundClients,
     /// Until this time no call waits; in microseconds after `others.created`.
     free_until: AtomicU64,
 }
 
 impl<'a> Patience<'a> {
-    pub(super) const fn new(others: &'a Others) -> Self {
+    pub(super) const fn new(others: &'a ForegroundClients) -> Self {
         Self { others, free_until: AtomicU64::new(0) }
     }
 
@@ -111,7 +111,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_waits_for_who_is_at_work_but_not_for_ever() {
-        let others = Others::default();
+        let others = ForegroundClients::default();
         let patience = Patience::new(&others);
         let at_work = others.at_work();
         assert!(!patience.is_free());

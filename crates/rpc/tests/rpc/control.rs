@@ -1,6 +1,6 @@
 //! Control sockets: typed requests and replies between the daemon and a process.
 
-use mortar_api::heal::AskProgress;
+use mortar_api::heal::AskHealProgress;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +43,8 @@ async fn requests_are_answered_in_turn() {
     let refused = client.order(&Request::Reload).await;
     assert!(matches!(refused, Err(Error::Refused(message)) if message == "the volfile is gone"));
     let unanswered =
-        tokio::time::timeout(Duration::from_millis(20), client.ask(AskProgress { volume: "imap0".to_owned() })).await;
+        tokio::time::timeout(Duration::from_millis(20), client.ask(AskHealProgress { volume: "imap0".to_owned() }))
+            .await;
     assert!(unanswered.is_err());
 }
 
@@ -55,7 +56,7 @@ async fn the_end_of_the_process_is_seen() {
     let client = Client::connect(&path).await.unwrap();
     client.order(&Request::Terminate).await.unwrap();
     let (ended, progress, ()) =
-        tokio::join!(client.ended(), client.ask(AskProgress { volume: "imap0".to_owned() }), async {
+        tokio::join!(client.ended(), client.ask(AskHealProgress { volume: "imap0".to_owned() }), async {
             tokio::time::sleep(Duration::from_millis(20)).await;
             drop(server);
         });

@@ -156,21 +156,21 @@ impl Events for Recorder {
 }
 
 struct Client {
-    connection: Arc<client::Connection>,
+    connection: Arc<client::ClientConnection>,
     callbacks: mpsc::UnboundedReceiver<(Procedure, Bytes)>,
     closed: mpsc::UnboundedReceiver<String>,
 }
 
-async fn client_with(endpoint: &Endpoint, options: client::Options) -> Client {
+async fn client_with(endpoint: &Endpoint, options: client::ConnectOptions) -> Client {
     let (callbacks_sender, callbacks) = mpsc::unbounded_channel();
     let (closed_sender, closed) = mpsc::unbounded_channel();
     let events = Arc::new(Recorder { callbacks: callbacks_sender, closed: closed_sender });
-    let connection = client::Connection::connect(endpoint, options, events).await.unwrap();
+    let connection = client::ClientConnection::connect(endpoint, options, events).await.unwrap();
     Client { connection, callbacks, closed }
 }
 
 async fn client(endpoint: &Endpoint) -> Client {
-    client_with(endpoint, client::Options::default()).await
+    client_with(endpoint, client::ConnectOptions::default()).await
 }
 
 impl Client {
@@ -366,7 +366,8 @@ async fn a_silent_server_is_given_up_after_the_ping_timeout() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::Address(listener.local_addr().unwrap());
     let silent = tokio::spawn(async move { listener.accept().await.unwrap() });
-    let options = client::Options { ping_timeout: Duration::from_millis(120), ..client::Options::default() };
+    let options =
+        client::ConnectOptions { ping_timeout: Duration::from_millis(120), ..client::ConnectOptions::default() };
     let mut client = client_with(&endpoint, options).await;
     let start = Instant::now();
     assert_eq!(client.call(ECHO, b"body").await, Err(CallError::Disconnected));
@@ -378,7 +379,7 @@ async fn a_silent_server_is_given_up_after_the_ping_timeout() {
 #[tokio::test]
 async fn the_ping_timeout_changes_on_a_connection_in_use() {
     let running = start(server::Options::default());
-    let mut client = client_with(&running.endpoint, client::Options::default()).await;
+    let mut client = client_with(&running.endpoint, client::ConnectOptions::default()).await;
     client.connection.set_ping_timeout(Duration::from_millis(100));
     client.sleep(300).await.unwrap();
     assert!(client.closed.try_recv().is_err(), "the server answers pings");
@@ -386,7 +387,7 @@ async fn the_ping_timeout_changes_on_a_connection_in_use() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::Address(listener.local_addr().unwrap());
     let silent = tokio::spawn(async move { listener.accept().await.unwrap() });
-    let mut client = client_with(&endpoint, client::Options::default()).await;
+    let mut client = client_with(&endpoint, client::ConnectOptions::default()).await;
     client.connection.set_ping_timeout(Duration::from_millis(120));
     assert_eq!(client.call(ECHO, b"body").await, Err(CallError::Disconnected));
     assert_eq!(client.closed.recv().await.unwrap(), "the server has not responded in the last 120ms");
@@ -396,7 +397,8 @@ async fn the_ping_timeout_changes_on_a_connection_in_use() {
 #[tokio::test]
 async fn pings_keep_a_connection_with_a_long_call() {
     let running = start(server::Options::default());
-    let options = client::Options { ping_timeout: Duration::from_millis(100), ..client::Options::default() };
+    let options =
+        client::ConnectOptions { ping_timeout: Duration::from_millis(100), ..client::ConnectOptions::default() };
     let client = client_with(&running.endpoint, options).await;
     client.sleep(500).await.unwrap();
 }
@@ -414,7 +416,8 @@ fn beside_a_server<T>(options: server::Options, client: impl AsyncFnOnce(Endpoin
 /// Makes a call that blocks the server for 2 s, from a client with a ping timeout of 600 ms.
 fn a_call_that_blocks(pulse: bool) -> Result<Bytes, CallError> {
     beside_a_server(server::Options { pulse, ..server::Options::default() }, async |endpoint| {
-        let options = client::Options { ping_timeout: Duration::from_millis(600), ..client::Options::default() };
+        let options =
+            client::ConnectOptions { ping_timeout: Duration::from_millis(600), ..client::ConnectOptions::default() };
         client_with(&endpoint, options).await.call(BLOCK, &2000_u32.to_be_bytes()).await
     })
 }
@@ -428,7 +431,7 @@ fn a_server_that_waits_for_its_disk_is_not_taken_for_dead() {
 #[test]
 fn an_answer_does_not_wait_for_the_calls_that_came_with_it() {
     let (first, second) = beside_a_server(server::Options::default(), async |endpoint| {
-        let gathering = client::Options { gather: true, ..client::Options::default() };
+        let gathering = client::ConnectOptions { gather: true, ..client::ConnectOptions::default() };
         let client = client_with(&endpoint, gathering).await;
         // The server's runtime knows only after a moment that a new socket can be written to.
         client.call(ECHO, b"body").await.unwrap();
@@ -549,10 +552,10 @@ async fn a_call_for_which_nobody_waits_waits_for_a_pause_of_the_others() {
 #[tokio::test]
 async fn an_old_call_fails_and_the_connection_stays() {
     let running = start(server::Options::default());
-    let options = client::Options {
+    let options = client::ConnectOptions {
         ping_timeout: Duration::from_millis(200),
         frame_timeout: Duration::from_millis(50),
-        ..client::Options::default()
+        ..client::ConnectOptions::default()
     };
     let client = client_with(&running.endpoint, options).await;
     assert_eq!(client.call(WAIT, b"").await, Err(CallError::Timeout));
@@ -588,13 +591,16 @@ async fn beyond_the_outstanding_limit_nothing_is_read_but_lock_waiters_do_not_co
 async fn a_record_of_any_size_is_taken_where_the_server_says_so() {
     let record_bytes_max = 128 << 20;
     let running = start(server::Options { record_bytes_max, ..server::Options::default() });
-    let client =
-        client_with(&running.endpoint, client::Options { record_bytes_max, ..client::Options::default() }).await;
+    let client = client_with(
+        &running.endpoint,
+        client::ConnectOptions { record_bytes_max, ..client::ConnectOptions::default() },
+    )
+    .await;
     let body = vec![7; 40 << 20];
     assert!(client.call(ECHO, &body).await.unwrap() == body);
     client.call(ECHO, b"small").await.expect("the connection goes on");
     let usual = start(server::Options::default());
-    let refused = client_with(&usual.endpoint, client::Options::default()).await.call(ECHO, &body).await;
+    let refused = client_with(&usual.endpoint, client::ConnectOptions::default()).await.call(ECHO, &body).await;
     assert_eq!(refused, Err(CallError::Disconnected));
 }
 
@@ -678,7 +684,7 @@ async fn a_client_comes_from_a_low_port_on_request() {
     }
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::Address(listener.local_addr().unwrap());
-    let options = client::Options { low_port: true, ..client::Options::default() };
+    let options = client::ConnectOptions { low_port: true, ..client::ConnectOptions::default() };
     let _clients = (client_with(&endpoint, options).await, client_with(&endpoint, options).await);
     let ports = [listener.accept().await.unwrap().1.port(), listener.accept().await.unwrap().1.port()];
     assert!(ports[0] < 1024 && ports[1] < 1024 && ports[0] != ports[1], "{ports:?}");

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use mortar_api::rebalance::{Mode, Progress, SkipReason, State};
+use mortar_api::rebalance::{Mode, Progress, RebalanceState, SkipReason};
 use mortar_fakes::rng::Rng;
 use mortar_logic::pace::throttle::Level;
 use tokio::sync::watch;
@@ -131,7 +131,7 @@ impl Admin {
         });
         let parts = join_all(parts.collect::<Vec<_>>()).await;
         self.world.note(54, nodes.len(), || format!("{mode} ends: {parts:?}"));
-        match parts.iter().find(|part| part.state != State::Completed) {
+        match parts.iter().find(|part| part.state != RebalanceState::Completed) {
             Some(part) => Err(format!("{mode}: ends as {:?}: {:?}", part.state, part.message)),
             None => Ok(parts),
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use mortar_fakes::disk::{Node, Tree};
 use mortar_logic::distribute::hash::NameHash;
-use mortar_logic::distribute::layout::{Layout, Part, Slot};
+use mortar_logic::distribute::layout::{Layout, LayoutSlot, Part};
 use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_types::{Gfid, keys};
 
@@ -77,7 +77,7 @@ pub(crate) fn layouts(sides: &[Side]) -> Result<BTreeMap<Gfid, Layout>, String> 
                 return Err(format!("layout: {dir} is at {place:?} and at {:?}", node.place));
             }
             let part = node.xattrs.get(keys::XATTR_DHT).and_then(|bytes| Part::decode(bytes));
-            slots.push(part.map_or(Slot::NoLayout, Slot::Part));
+            slots.push(part.map_or(LayoutSlot::NoLayout, LayoutSlot::Part));
         }
         let layout = Layout::new(slots.into());
         if !layout.anomalies().none() {

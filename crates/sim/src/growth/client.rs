@@ -17,7 +17,7 @@ use crate::link::LinkOptions;
 /// layouts.
 const HEARS_MS_MAX: u64 = 900;
 
-pub(super) struct Client {
+pub(super) struct GrowthClient {
     pub(super) number: usize,
     pub(super) world: World,
     pub(super) stage: Stage,
@@ -28,7 +28,7 @@ pub(super) struct Client {
     pub(super) link_options: LinkOptions,
 }
 
-impl Client {
+impl GrowthClient {
     /// Runs the client's applications to their end, and returns the last mount.
     pub(super) async fn run(mut self) -> Result<Arc<Mount>, String> {
         let mut incarnation = 0;

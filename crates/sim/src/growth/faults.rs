@@ -11,13 +11,13 @@ use super::config::{Connections, NODES, World};
 use crate::link::Link;
 use crate::scenario::FaultSet;
 
-pub(super) struct Faults {
+pub(super) struct GrowthFaults {
     pub(super) world: World,
     pub(super) set: FaultSet,
     pub(super) rng: Rng,
 }
 
-impl Faults {
+impl GrowthFaults {
     /// Injects faults for `for_ms`, then ends them all and sets `is_calm`.
     pub(super) async fn run(mut self, for_ms: u64) {
         let until = self.world.net.now_ms() + for_ms;

@@ -13,9 +13,9 @@ use tokio::sync::{Notify, watch};
 
 use super::admin::Admin;
 use super::check::{self, Side};
-use super::client::Client;
+use super::client::GrowthClient;
 use super::config::{CLIENTS_MAX, Config, World};
-use super::faults::Faults;
+use super::faults::GrowthFaults;
 use super::mount::Mount;
 use crate::actor::Stage;
 use crate::link::LinkOptions;
@@ -62,11 +62,11 @@ pub async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let stage = Stage::new(&net, trace, 0);
     let bricks = (0..rng.between(2, 3) as usize).collect();
     let (volume, follower) = watch::channel(Config { version: 1, bricks, leaving: BTreeSet::new() });
-    let faults = Faults { world: world.clone(), set: setup.faults, rng: rng.fork() };
+    let faults = GrowthFaults { world: world.clone(), set: setup.faults, rng: rng.fork() };
     let mut admin = Admin::new(world.clone(), volume, rng.fork(), mover_options);
     let mut clients = Vec::new();
     for number in 0..rng.between(2, CLIENTS_MAX as u64) as usize {
-        let client = Client {
+        let client = GrowthClient {
             number,
             world: world.clone(),
             stage: stage.clone(),

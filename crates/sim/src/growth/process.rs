@@ -9,8 +9,8 @@ use bytes::Bytes;
 use mortar_api::rebalance::{Mode, Progress};
 use mortar_fakes::rng::Rng;
 use mortar_logic::pace::throttle::Level;
-use mortar_rebalance::crawl::{self, Desk, Job};
-use mortar_rebalance::{Place, Subvolume, Volume};
+use mortar_rebalance::crawl::{self, Job, JobControl};
+use mortar_rebalance::{CheckpointStore, Subvolume, Volume};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
@@ -25,7 +25,7 @@ const OWNER: usize = 20;
 pub(super) struct Shelf(Mutex<Option<Bytes>>);
 
 #[async_trait]
-impl Place for Shelf {
+impl CheckpointStore for Shelf {
     async fn read(&self) -> io::Result<Vec<u8>> {
         self.0.lock().as_ref().map(|text| text.to_vec()).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
@@ -53,7 +53,7 @@ impl Part {
     pub(super) async fn run(self, world: World, mut rng: Rng) -> Progress {
         loop {
             let connections = world.connect(OWNER + self.node, &mut rng, self.link_options);
-            let desk = Desk::new(self.mode, false);
+            let desk = JobControl::new(self.mode, false);
             let running = crawl::run(self.job(), self.volume(&world, &connections), Arc::clone(&desk));
             let mut running = tokio::spawn(running);
             let killed = world.movers[self.node].notified();
@@ -79,7 +79,7 @@ impl Part {
             node: node_uuid(self.node),
             path: None,
             dry_run: false,
-            checkpoint: Arc::clone(&self.shelf) as Arc<dyn Place>,
+            checkpoint: Arc::clone(&self.shelf) as Arc<dyn CheckpointStore>,
             level: self.level,
         }
     }

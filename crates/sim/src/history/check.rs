@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mortar_types::Gfid;
 
-use super::{Access, Accesses, Inner, NEVER, Register, THE_END, Value, client};
+use super::{Access, Accesses, HistoryData, NEVER, Register, THE_END, Value, client};
 
 /// Within this time after a pause, a client learns which of its caches are stale.
 const WAKES_UP_MS: u64 = 1_000;
 
-impl Inner {
+impl HistoryData {
     /// Fails with the first reply that no order of the operations explains.
     pub(super) fn check(&self) -> Result<(), String> {
         let gone = self.gone_with_power();

@@ -8,7 +8,7 @@ fn history() -> History {
     History { inner: Arc::default(), net: None }
 }
 
-fn write(history: &History, number: u64) -> Begun {
+fn write(history: &History, number: u64) -> PendingWrite {
     history.begin("w", vec![(BLOCK, Value::Number(number))])
 }
 

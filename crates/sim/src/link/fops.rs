@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use mortar_client::sole;
 use mortar_types::fop::{Open, Release};
 use mortar_types::open_flags::O_APPEND;
-use mortar_types::{Context, Errno, Fd, FopKind, Fops, Gfid, Outcome, Reply, Request, Sole, UpcallSink};
+use mortar_types::{Context, Errno, Exclusivity, Fd, FopKind, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 use tokio::time::Instant;
 
 use super::{Link, LinkHandle, OpenFile};
@@ -138,9 +138,9 @@ impl Fops for LinkHandle {
         self.0.options.promises && self.is_up()
     }
 
-    fn sole(&self) -> Sole {
+    fn sole(&self) -> Exclusivity {
         if !self.promises() {
-            return Sole::Nowhere;
+            return Exclusivity::Nowhere;
         }
         let asked = Instant::now();
         let (sole, ask) = self.0.standing.look(asked);

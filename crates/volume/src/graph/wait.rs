@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::select_all;
-use mortar_client::{BrickClient, ConnectError, State};
+use mortar_client::{BrickClient, ConnectError, ConnectionState};
 
 use super::Graph;
 
@@ -27,8 +27,8 @@ impl Graph {
         let start = Instant::now();
         let mut states: Vec<_> = self.bricks().iter().map(|brick| brick.state()).collect();
         loop {
-            let now: Vec<State> = states.iter_mut().map(|state| state.borrow_and_update().clone()).collect();
-            let connecting = now.contains(&State::Connecting);
+            let now: Vec<ConnectionState> = states.iter_mut().map(|state| state.borrow_and_update().clone()).collect();
+            let connecting = now.contains(&ConnectionState::Connecting);
             if self.top.is_up() && (!connecting || start.elapsed() >= NOT_RUNNING_GRACE) {
                 return Ok(());
             }
@@ -52,20 +52,20 @@ impl Graph {
 pub(super) async fn all_up(bricks: &[Arc<BrickClient>], timeout: Duration) -> bool {
     let each = bricks.iter().map(|brick| {
         let mut state = brick.state();
-        async move { state.wait_for(|state| *state == State::Up).await.is_ok() }
+        async move { state.wait_for(|state| *state == ConnectionState::Up).await.is_ok() }
     });
     tokio::time::timeout(timeout, futures::future::join_all(each)).await.is_ok_and(|up| !up.contains(&false))
 }
 
-fn error_of(state: &State) -> Option<ConnectError> {
+fn error_of(state: &ConnectionState) -> Option<ConnectError> {
     match state {
-        State::Down(error) => Some(error.clone()),
-        State::Connecting | State::Up => None,
+        ConnectionState::Down(error) => Some(error.clone()),
+        ConnectionState::Connecting | ConnectionState::Up => None,
     }
 }
 
 /// The error of one brick if waiting cannot help: a brick refuses this client, or all have permanent errors.
-fn hopeless(states: &[State], waited: Duration) -> Option<ConnectError> {
+fn hopeless(states: &[ConnectionState], waited: Duration) -> Option<ConnectError> {
     let lasting = |error: &ConnectError| match error {
         ConnectError::AuthFailed { .. } | ConnectError::OtherVolume { .. } | ConnectError::WrongProgram { .. } => true,
         ConnectError::NotRunning { .. } => waited >= NOT_RUNNING_GRACE,
@@ -90,8 +90,8 @@ mod tests {
             ConnectError::AuthFailed { host: "h".into(), brick: "/b".into(), text: "Authentication failed".into() };
         let away = ConnectError::Timeout { endpoint: "h:1".into() };
         let stopped = ConnectError::NotRunning { host: "h".into(), brick: "/b".into() };
-        let down = |error: &ConnectError| State::Down(error.clone());
-        assert_eq!(hopeless(&[State::Connecting, down(&refused)], Duration::ZERO), Some(refused));
+        let down = |error: &ConnectError| ConnectionState::Down(error.clone());
+        assert_eq!(hopeless(&[ConnectionState::Connecting, down(&refused)], Duration::ZERO), Some(refused));
         assert_eq!(hopeless(&[down(&away), down(&stopped)], Duration::from_secs(9)), None);
         assert_eq!(hopeless(&[down(&stopped)], Duration::ZERO), None);
         assert_eq!(hopeless(&[down(&stopped)], NOT_RUNNING_GRACE), Some(stopped));

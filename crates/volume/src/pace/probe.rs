@@ -123,7 +123,7 @@ mod tests {
 
     use async_trait::async_trait;
     use futures::FutureExt;
-    use mortar_logic::pace::throttle::{Level, Limits};
+    use mortar_logic::pace::throttle::{Level, PaceLimits};
     use mortar_types::fop::DictReply;
     use mortar_types::{Dict, Outcome, Reply, Request, Value};
 
@@ -146,7 +146,7 @@ mod tests {
 
     fn heals_beside(brick: &Arc<Brick>) -> (Probe, Arc<Slots>) {
         let slots = Slots::unthrottled();
-        let throttle = Throttle::new(Level::Normal, Limits::HEAL);
+        let throttle = Throttle::new(Level::Normal, PaceLimits::HEAL);
         let bricks = vec![Arc::clone(brick) as Arc<dyn Fops>];
         (Probe::new(Context::default(), bricks, throttle, Arc::clone(&slots)), slots)
     }

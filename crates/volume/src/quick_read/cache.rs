@@ -34,7 +34,7 @@ struct UseCount(u64);
 
 /// When a request was sent, in time and in the order of own changes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sent {
+pub(super) struct RequestTime {
     at: Instant,
     change: ChangeCount,
     names: RemovalCount,
@@ -43,11 +43,11 @@ pub(super) struct Sent {
 
 pub(super) struct Cache {
     bytes_max: u64,
-    inner: Mutex<Inner>,
+    inner: Mutex<CacheState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct CacheState {
     entries: HashMap<Gfid, Entry>,
     /// The entries by last use, oldest first.
     order: BTreeMap<UseCount, Gfid>,
@@ -56,7 +56,7 @@ struct Inner {
     change: ChangeCount,
     /// Replies to requests sent before this change are not cached, for any inode.
     floor: ChangeCount,
-    changes: HashMap<Gfid, Change>,
+    changes: HashMap<Gfid, ChangeHistory>,
     /// The size of `changes` at which ended changes are next dropped, if it is above [`CHANGES_MAX`].
     changes_limit: usize,
     /// Counts this client's removals of names. Each may change the link count of an inode that is not known here.
@@ -70,12 +70,12 @@ struct Entry {
     believed_from: Instant,
     names: RemovalCount,
     used: UseCount,
-    /// [`Inner::uses`] when the reply came.
+    /// [`CacheState::uses`] when the reply came.
     arrived: UseCount,
 }
 
 #[derive(Default)]
-struct Change {
+struct ChangeHistory {
     running: usize,
     last: ChangeCount,
     abandoned_until: Option<Instant>,
@@ -87,9 +87,9 @@ impl Cache {
     }
 
     /// Call it before sending a request, and pass the result to [`Self::keep`] or [`Self::confirm`] with the reply.
-    pub(super) fn sent(&self, now: Instant) -> Sent {
+    pub(super) fn sent(&self, now: Instant) -> RequestTime {
         let inner = self.inner.lock();
-        Sent { at: now, change: inner.change, names: inner.names, uses: inner.uses }
+        RequestTime { at: now, change: inner.change, names: inner.names, uses: inner.uses }
     }
 
     /// Whether contents are cached, even expired ones. The attributes in a reply can make those valid again.
@@ -98,7 +98,7 @@ impl Cache {
     }
 
     /// Caches the contents that came with `stat`, unless the reply may be stale.
-    pub(super) fn keep(&self, stat: &Iatt, data: &Bytes, sent: Sent) {
+    pub(super) fn keep(&self, stat: &Iatt, data: &Bytes, sent: RequestTime) {
         if data.len() as u64 != stat.size {
             return;
         }
@@ -114,7 +114,7 @@ impl Cache {
 
     /// Renews the entry if the attributes from a reply match it, and drops it otherwise. With `remembers`, attributes
     /// are also cached without contents, for files that are opened while the kernel has their contents.
-    pub(super) fn confirm(&self, stat: &Iatt, sent: Sent, remembers: bool) {
+    pub(super) fn confirm(&self, stat: &Iatt, sent: RequestTime, remembers: bool) {
         let mut inner = self.inner.lock();
         inner.compare(stat, sent);
         if !inner.is_settled(stat.gfid, sent) {
@@ -232,7 +232,7 @@ impl Entry {
     }
 }
 
-impl Inner {
+impl CacheState {
     fn remove(&mut self, gfid: Gfid) {
         if let Some(entry) = self.entries.remove(&gfid) {
             self.order.remove(&entry.used);
@@ -243,7 +243,7 @@ impl Inner {
 
     /// Drops the entry if it disagrees with a reply that was in flight at the same time. Either may be the newer one,
     /// and the caller has seen both, so neither is cached.
-    fn compare(&mut self, stat: &Iatt, sent: Sent) {
+    fn compare(&mut self, stat: &Iatt, sent: RequestTime) {
         if self.entries.get(&stat.gfid).is_some_and(|entry| entry.arrived > sent.uses && !is_same(&entry.stat, stat)) {
             self.remove(stat.gfid);
             self.change.0 += 1;
@@ -254,7 +254,7 @@ impl Inner {
 
     /// Inserts an entry, and evicts the least recently used ones to make room. An entry larger than the cache is
     /// dropped.
-    fn insert(&mut self, stat: &Iatt, data: Option<Bytes>, sent: Sent, bytes_max: u64) {
+    fn insert(&mut self, stat: &Iatt, data: Option<Bytes>, sent: RequestTime, bytes_max: u64) {
         let gfid = stat.gfid;
         self.remove(gfid);
         self.uses.0 += 1;
@@ -276,7 +276,7 @@ impl Inner {
     }
 
     /// Whether the request was sent after all of this client's changes of the inode had ended.
-    fn is_settled(&self, gfid: Gfid, sent: Sent) -> bool {
+    fn is_settled(&self, gfid: Gfid, sent: RequestTime) -> bool {
         sent.change >= self.floor
             && self.changes.get(&gfid).is_none_or(|change| {
                 change.running == 0

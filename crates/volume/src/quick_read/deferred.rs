@@ -53,7 +53,7 @@ pub(super) struct Fds {
 #[derive(Default)]
 struct Table {
     last: i64,
-    files: HashMap<Fd, File>,
+    files: HashMap<Fd, DeferredFile>,
     /// The entries of `files` that are not open below yet, by inode.
     waiting: BTreeSet<(Gfid, Fd)>,
     /// Whether the [`watch`] task is running.
@@ -62,7 +62,7 @@ struct Table {
     removals: usize,
 }
 
-struct File {
+struct DeferredFile {
     opener: Opener,
     opening: Option<Opening>,
     /// When the open was deferred, or last failed below.
@@ -83,7 +83,7 @@ impl Fds {
         let fd = Fd(OWN + table.last);
         table.last += 1;
         table.waiting.insert((opener.gfid, fd));
-        table.files.insert(fd, File { opener, opening: None, since: Instant::now() });
+        table.files.insert(fd, DeferredFile { opener, opening: None, since: Instant::now() });
         if !std::mem::replace(&mut table.is_watched, true) {
             tokio::spawn(watch(Arc::downgrade(self)));
         }

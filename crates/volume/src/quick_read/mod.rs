@@ -29,15 +29,15 @@ use mortar_types::fop::{
 };
 use mortar_types::open_flags::O_DIRECT;
 use mortar_types::{
-    Context, Dict, Fd, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Recalled, Reply, Request, Sole, Upcall,
-    UpcallSink, Value, keys,
+    Context, Dict, Exclusivity, Fd, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Recalled, Reply, Request,
+    Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use cache::Cache;
 use deferred::{Fds, Opener, is_own};
-use names::{Hint, Names};
+use names::{Hint, NameHints};
 pub use options::Options;
 
 /// Inodes remembered as locked, 16 bytes each.
@@ -45,30 +45,30 @@ const LOCKED_MAX: usize = 65_536;
 
 /// The quick-read layer.
 pub struct QuickRead {
-    core: Arc<Core>,
+    core: Arc<QuickReadCore>,
 }
 
-struct Core {
+struct QuickReadCore {
     child: Arc<dyn Fops>,
     options: Options,
     cache: Cache,
-    names: Names,
+    names: NameHints,
     fds: Arc<Fds>,
     locked: Locked,
     /// The child's fds that were opened with O_DIRECT.
     direct: Mutex<HashSet<Fd>>,
-    sink: ArcSwapOption<Above>,
+    sink: ArcSwapOption<QuickReadAbove>,
 }
 
 /// The layer above, to which upcalls are forwarded.
-struct Above(Arc<dyn UpcallSink>);
+struct QuickReadAbove(Arc<dyn UpcallSink>);
 
 impl QuickRead {
     /// To be used within a tokio runtime: opens below run as tasks.
     pub fn new(options: Options, child: Arc<dyn Fops>) -> Arc<Self> {
-        let core = Arc::new(Core {
+        let core = Arc::new(QuickReadCore {
             cache: Cache::new(options.cache_bytes_max),
-            names: Names::default(),
+            names: NameHints::default(),
             fds: Fds::new(Arc::clone(&child)),
             locked: Locked::default(),
             direct: Mutex::default(),
@@ -76,7 +76,7 @@ impl QuickRead {
             child,
             options,
         });
-        core.child.subscribe(Arc::new(Below(Arc::downgrade(&core))));
+        core.child.subscribe(Arc::new(QuickReadBelow(Arc::downgrade(&core))));
         Arc::new(Self { core })
     }
 }
@@ -102,14 +102,14 @@ impl Fops for QuickRead {
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
-        self.core.sink.store(Some(Arc::new(Above(sink))));
+        self.core.sink.store(Some(Arc::new(QuickReadAbove(sink))));
     }
 
     fn is_up(&self) -> bool {
         self.core.child.is_up()
     }
 
-    fn sole(&self) -> Sole {
+    fn sole(&self) -> Exclusivity {
         self.core.child.sole()
     }
 
@@ -126,7 +126,7 @@ impl Fops for QuickRead {
     }
 }
 
-impl Core {
+impl QuickReadCore {
     async fn lookup(&self, ctx: &Context, mut request: Lookup) -> Outcome<Reply> {
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::CONTENT)) {
             // The caller asks for the contents itself, so the reply must keep them.
@@ -198,7 +198,7 @@ impl Core {
         hint.is_none_or(|hint| hint.fits && !self.cache.contains(hint.gfid))
     }
 
-    fn learn(&self, stat: &Iatt, xdata: Option<&mut Dict>, sent: cache::Sent) {
+    fn learn(&self, stat: &Iatt, xdata: Option<&mut Dict>, sent: cache::RequestTime) {
         let content = xdata.and_then(|xdata| xdata.remove(keys::CONTENT));
         if !stat.is_regular() || stat.gfid.is_null() {
             return;
@@ -354,7 +354,7 @@ impl Core {
             }
             return reply;
         };
-        let change = Change::begin(&self.cache, [Some(gfid), None]);
+        let change = ChangeGuard::begin(&self.cache, [Some(gfid), None]);
         let reply = self.child.call(ctx, request).await;
         change.end();
         reply
@@ -373,7 +373,7 @@ impl Core {
         let gfid_of = |place: &Option<(Gfid, Bytes)>| {
             place.as_ref().and_then(|(parent, name)| self.names.get(*parent, name)).map(|hint| hint.gfid)
         };
-        let change = Change::begin(&self.cache, [gfid_of(&touched[0]), gfid_of(&touched[1])]);
+        let change = ChangeGuard::begin(&self.cache, [gfid_of(&touched[0]), gfid_of(&touched[1])]);
         self.cache.names_changed();
         let reply = self.child.call(ctx, request).await;
         self.cache.names_changed();
@@ -457,12 +457,12 @@ impl Locked {
 }
 
 /// Guards this client's change of up to two inodes, from before it is sent until its reply.
-struct Change<'a> {
+struct ChangeGuard<'a> {
     cache: &'a Cache,
     gfids: [Option<Gfid>; 2],
 }
 
-impl<'a> Change<'a> {
+impl<'a> ChangeGuard<'a> {
     fn begin(cache: &'a Cache, gfids: [Option<Gfid>; 2]) -> Self {
         for gfid in gfids.iter().flatten() {
             cache.begin_change(*gfid);
@@ -477,7 +477,7 @@ impl<'a> Change<'a> {
     }
 }
 
-impl Drop for Change<'_> {
+impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         for gfid in self.gfids.iter().flatten() {
             self.cache.abandon_change(*gfid, Instant::now());
@@ -486,9 +486,9 @@ impl Drop for Change<'_> {
 }
 
 /// Receives the upcalls of the layer below.
-struct Below(Weak<Core>);
+struct QuickReadBelow(Weak<QuickReadCore>);
 
-impl UpcallSink for Below {
+impl UpcallSink for QuickReadBelow {
     fn upcall(&self, upcall: Upcall) {
         if let Some(core) = self.0.upgrade() {
             core.upcall(upcall);

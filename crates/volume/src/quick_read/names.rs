@@ -15,4 +15,4 @@ pub(super) struct Hint {
     pub(super) fits: bool,
 }
 
-pub(super) type Names = RecentNames<Hint, NAMES_MAX>;
+pub(super) type NameHints = RecentNames<Hint, NAMES_MAX>;

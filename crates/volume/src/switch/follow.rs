@@ -10,7 +10,7 @@ use mortar_wire::volfile::{ParseError, Volfile};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{Core, Switch, TakeError, Taken};
+use super::{Switch, SwitchCore, TakeError, Taken};
 
 /// The most refresh requests that can be queued.
 const REFRESHES_MAX: usize = 16;
@@ -81,7 +81,7 @@ impl Switch {
     }
 }
 
-impl Core {
+impl SwitchCore {
     /// Answers [`keys::REFRESH`] when the newest volfile is in use.
     pub(super) async fn refresh(&self) -> Outcome<Reply> {
         let (done, answer) = oneshot::channel();

@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 1 << 20;
 const PAGE_BYTES: u32 = 128 << 10;
 
 /// Hashes of names. A collision would hide a name, so they have 64 bits and a random key.
-type Names = HashSet<u64>;
+type NameHashes = HashSet<u64>;
 
 /// The position of the listing of one open directory.
 #[derive(Default)]
@@ -23,18 +23,18 @@ pub(super) struct Listing {
     /// The offset behind the last entry that was given out, 0 at the beginning.
     at: u64,
     /// What earlier graphs returned; `None` if the graph has not changed during this listing.
-    before: Option<Arc<Before>>,
+    before: Option<Arc<EarlierListing>>,
     /// The offsets that the current graph has returned.
     given: HashSet<u64>,
     /// The names to skip in the current graph.
-    skip: Arc<Names>,
+    skip: Arc<NameHashes>,
 }
 
 /// A listing as earlier graphs gave it out.
 #[derive(Default)]
-struct Before {
+struct EarlierListing {
     /// The names that were already skipped in the previous graph.
-    skipped: Arc<Names>,
+    skipped: Arc<NameHashes>,
     /// The hashes of the names, in listing order.
     names: Vec<u64>,
     /// An old offset, and how many of `names` lie before it.
@@ -45,7 +45,7 @@ struct Before {
 /// Where to read, and what to leave out.
 struct Start {
     offset: u64,
-    skip: Arc<Names>,
+    skip: Arc<NameHashes>,
     hasher: Option<RandomState>,
 }
 
@@ -118,7 +118,7 @@ pub(super) async fn remember(
         let hasher = listing.before.as_ref().map(|before| before.hasher.clone()).unwrap_or_default();
         (listing.at, Arc::clone(&listing.skip), hasher)
     };
-    let mut before = Before { skipped, hasher, ..Before::default() };
+    let mut before = EarlierListing { skipped, hasher, ..EarlierListing::default() };
     let mut offset = 0;
     'pages: while before.names.len() < NAMES_MAX {
         let request = Readdir { gfid, fd, offset, size: PAGE_BYTES, xdata: None };
@@ -143,7 +143,7 @@ pub(super) async fn remember(
 }
 
 /// Removes the names in `skip` from the reply. Returns false if the reply is not a listing.
-fn leave_out(reply: &mut Reply, skip: &Names, hasher: &RandomState) -> bool {
+fn leave_out(reply: &mut Reply, skip: &NameHashes, hasher: &RandomState) -> bool {
     match reply {
         Reply::ReaddirReply(reply) => reply.entries.retain(|entry| !skip.contains(&hasher.hash_one(&entry.name[..]))),
         Reply::ReaddirpReply(reply) => {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use mortar_types::fop::{Lk, LockCmd};
 use mortar_types::{Context, Errno, Fd, Fops, Outcome, Reply, Value, keys};
 
-use super::Core;
+use super::SwitchCore;
 
-impl Core {
+impl SwitchCore {
     /// Any lock request that does not wait. To be called inside the gate.
     pub(super) async fn lock(self: &Arc<Self>, top: &Arc<dyn Fops>, ctx: &Context, mut lk: Lk) -> Outcome<Reply> {
         let (own, asked) = (lk.fd, lk.clone());

@@ -22,7 +22,9 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use async_trait::async_trait;
 use mortar_logic::locks::Book;
 use mortar_types::fop::{AckReply, Getxattr, LockCmd, LockType};
-use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, Sole, Upcall, UpcallSink, keys};
+use mortar_types::{
+    Context, Errno, Exclusivity, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys,
+};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -37,7 +39,7 @@ const NEWEST_WITHIN: Duration = Duration::from_secs(3);
 
 /// The layer above all graphs of a volume.
 pub struct Switch {
-    core: Arc<Core>,
+    core: Arc<SwitchCore>,
     /// Held during a change of the graph, so that only one runs at a time.
     taking: tokio::sync::Mutex<()>,
     limits: Limits,
@@ -47,27 +49,27 @@ pub struct Switch {
 /// Connects a healer to replica sets that applications begin to use ([`mortar_replicate::Replicate::set_heal_hook`]).
 pub type HealOnAccess = fn(&[ReplicaSet]);
 
-struct Core {
+struct SwitchCore {
     name: String,
     graph: ArcSwap<Graph>,
     gate: Gate,
     files: Files,
     /// The POSIX locks that applications hold, by the fds of this layer.
     locks: Mutex<Book>,
-    sink: ArcSwapOption<Above>,
+    sink: ArcSwapOption<SwitchAbove>,
     /// The channel for refresh requests; set once [`Switch::follow`] runs.
     refreshes: ArcSwapOption<mpsc::Sender<follow::Refresh>>,
     /// Counts graphs. Only the upcalls of the latest graph are forwarded.
     serial: AtomicU64,
 }
 
-struct Above(Arc<dyn UpcallSink>);
+struct SwitchAbove(Arc<dyn UpcallSink>);
 
 impl Switch {
     /// `heal` is called with the replica sets of `graph` now, and with those that each later graph adds.
     pub fn new(graph: Graph, limits: Limits, heal: HealOnAccess) -> Arc<Self> {
         heal(graph.replica_sets());
-        let core = Arc::new(Core {
+        let core = Arc::new(SwitchCore {
             name: graph.top.name().to_owned(),
             graph: ArcSwap::from_pointee(graph),
             gate: Gate::default(),
@@ -118,14 +120,14 @@ impl Fops for Switch {
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
-        self.core.sink.store(Some(Arc::new(Above(sink))));
+        self.core.sink.store(Some(Arc::new(SwitchAbove(sink))));
     }
 
     fn is_up(&self) -> bool {
         self.core.graph.load().top.is_up()
     }
 
-    fn sole(&self) -> Sole {
+    fn sole(&self) -> Exclusivity {
         self.core.graph.load().top.sole()
     }
 
@@ -152,7 +154,7 @@ fn is_outdated(failure: &Failure) -> bool {
     failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::OUTDATED))
 }
 
-impl Core {
+impl SwitchCore {
     /// Passes the gate and performs one operation in the current graph.
     async fn pass(self: &Arc<Self>, ctx: &Context, request: Request) -> Outcome<Reply> {
         let _pass = self.gate.enter().await;
@@ -256,7 +258,7 @@ impl Core {
 
     fn listen_to(self: &Arc<Self>, top: &Arc<dyn Fops>) {
         let serial = self.serial.fetch_add(1, Ordering::AcqRel) + 1;
-        top.subscribe(Arc::new(Below { core: Arc::downgrade(self), serial }));
+        top.subscribe(Arc::new(SwitchBelow { core: Arc::downgrade(self), serial }));
     }
 
     fn tell(&self, upcall: Upcall) {
@@ -267,12 +269,12 @@ impl Core {
 }
 
 /// Receives the upcalls of one graph.
-struct Below {
-    core: Weak<Core>,
+struct SwitchBelow {
+    core: Weak<SwitchCore>,
     serial: u64,
 }
 
-impl UpcallSink for Below {
+impl UpcallSink for SwitchBelow {
     fn upcall(&self, upcall: Upcall) {
         if let Some(core) = self.core.upgrade()
             && core.serial.load(Ordering::Acquire) == self.serial

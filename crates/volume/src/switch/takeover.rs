@@ -11,7 +11,7 @@ use mortar_types::{Context, Fd, Fops, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
-use super::{Core, Switch, listing, locks};
+use super::{Switch, SwitchCore, listing, locks};
 use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
 
 /// Files opened in the new graph at a time.
@@ -83,7 +83,7 @@ impl Switch {
     }
 }
 
-impl Core {
+impl SwitchCore {
     /// Releases the old graph's kept locks, builds the new graph and moves the open files to it. The gate must be
     /// closed and empty.
     async fn change(self: &Arc<Self>, before: &Graph, plan: Plan, limit: Duration) -> Result<Graph, GraphError> {

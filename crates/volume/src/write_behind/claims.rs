@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_types::{Gfid, Sole};
+use mortar_types::{Exclusivity, Gfid};
 use tokio::time::Instant;
 
 /// How long an inode is not claimed again after it was recalled for another client. Without this pause, clients that
@@ -18,7 +18,7 @@ const ASKED_MAX: usize = 1024;
 const RESTING_MAX: usize = 65_536;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum InodeKind {
     File,
     Directory,
 }
@@ -27,10 +27,10 @@ pub(super) enum Kind {
 pub(super) struct Claims {
     /// Since when this client is the sole client of the whole volume, if it is.
     everywhere: Option<Instant>,
-    given: HashMap<Gfid, (Kind, Instant)>,
-    wanted: HashMap<Gfid, Kind>,
+    given: HashMap<Gfid, (InodeKind, Instant)>,
+    wanted: HashMap<Gfid, InodeKind>,
     /// Inodes that were recalled or refused, each with the time when it may be claimed again.
-    resting: HashMap<Gfid, (Kind, Instant)>,
+    resting: HashMap<Gfid, (InodeKind, Instant)>,
     /// `Some` while a claim is in flight. Holds what the bricks have recalled since the claim was sent.
     asked: Option<TakenBack>,
 }
@@ -43,12 +43,12 @@ struct TakenBack {
 
 impl Claims {
     /// Records where the bricks say that this client is the sole client.
-    pub(super) fn stand(&mut self, sole: Sole, now: Instant) {
+    pub(super) fn stand(&mut self, sole: Exclusivity, now: Instant) {
         match sole {
-            Sole::Everywhere => drop(self.everywhere.get_or_insert(now)),
-            Sole::Claimed => self.everywhere = None,
+            Exclusivity::Everywhere => drop(self.everywhere.get_or_insert(now)),
+            Exclusivity::Claimed => self.everywhere = None,
             // Keep what is known: the brick recalls it before it serves another client.
-            Sole::Nowhere => {}
+            Exclusivity::Nowhere => {}
         }
     }
 
@@ -59,7 +59,7 @@ impl Claims {
 
     /// Adds the inode to the next claim, unless the claim is full or the inode was lately recalled or refused. Returns
     /// true if the inode was newly added.
-    pub(super) fn want(&mut self, gfid: Gfid, kind: Kind, now: Instant) -> bool {
+    pub(super) fn want(&mut self, gfid: Gfid, kind: InodeKind, now: Instant) -> bool {
         let may_ask = self.has_room() && self.resting.get(&gfid).is_none_or(|(_, until)| *until <= now);
         may_ask && self.wanted.insert(gfid, kind).is_none()
     }
@@ -74,18 +74,18 @@ impl Claims {
 
     /// Takes the inodes for the next claim; `None` if there are none or a claim is in flight. The reply must be passed
     /// to [`Self::learn`].
-    pub(super) fn ask(&mut self) -> Option<(Arc<[Gfid]>, Vec<Kind>)> {
+    pub(super) fn ask(&mut self) -> Option<(Arc<[Gfid]>, Vec<InodeKind>)> {
         if !self.is_wanting() {
             return None;
         }
         debug_assert!(self.wanted.len() <= ASKED_MAX, "the wanted inodes fit in one message");
         self.asked = Some(TakenBack::default());
-        let (inodes, kinds): (Vec<Gfid>, Vec<Kind>) = std::mem::take(&mut self.wanted).into_iter().unzip();
+        let (inodes, kinds): (Vec<Gfid>, Vec<InodeKind>) = std::mem::take(&mut self.wanted).into_iter().unzip();
         Some((inodes.into(), kinds))
     }
 
     /// Records the reply to a claim. Returns the directories that were granted.
-    pub(super) fn learn(&mut self, inodes: &[Gfid], kinds: &[Kind], given: &[bool], now: Instant) -> Vec<Gfid> {
+    pub(super) fn learn(&mut self, inodes: &[Gfid], kinds: &[InodeKind], given: &[bool], now: Instant) -> Vec<Gfid> {
         debug_assert!(self.asked.is_some(), "recalls are recorded from a question until its answer");
         debug_assert_eq!(inodes.len(), kinds.len(), "each inode that was asked for has a kind");
         let taken_back = self.asked.take().unwrap_or_default();
@@ -99,7 +99,7 @@ impl Claims {
                 continue;
             }
             self.given.insert(*gfid, (*kind, now));
-            if *kind == Kind::Directory {
+            if *kind == InodeKind::Directory {
                 directories.push(*gfid);
             }
         }
@@ -108,7 +108,7 @@ impl Claims {
 
     /// Records that a brick recalls an inode. Returns the inode's kind, if known, and whether this client held the
     /// claim until now. Each brick sends its own recall, so only the first one finds the claim.
-    pub(super) fn lose(&mut self, gfid: Gfid, now: Instant) -> (Option<Kind>, bool) {
+    pub(super) fn lose(&mut self, gfid: Gfid, now: Instant) -> (Option<InodeKind>, bool) {
         if let Some(taken_back) = &mut self.asked {
             taken_back.inodes.insert(gfid);
         }
@@ -129,7 +129,7 @@ impl Claims {
         }
     }
 
-    fn rest(&mut self, gfid: Gfid, kind: Kind, until: Instant) {
+    fn rest(&mut self, gfid: Gfid, kind: InodeKind, until: Instant) {
         if self.resting.len() >= RESTING_MAX {
             self.resting.clear();
         }
@@ -147,8 +147,8 @@ mod tests {
     /// Returns claims in which both `FILE` and `DIRECTORY` are granted.
     fn claimed(now: Instant) -> Claims {
         let mut claims = Claims::default();
-        claims.want(FILE, Kind::File, now);
-        claims.want(DIRECTORY, Kind::Directory, now);
+        claims.want(FILE, InodeKind::File, now);
+        claims.want(DIRECTORY, InodeKind::Directory, now);
         let (inodes, kinds) = claims.ask().expect("something is wanted");
         assert!(claims.ask().is_none(), "one question at a time");
         assert_eq!(claims.learn(&inodes, &kinds, &[true, true], now), [DIRECTORY]);
@@ -160,13 +160,15 @@ mod tests {
         let now = Instant::now();
         let mut claims = claimed(now);
         assert_eq!((claims.since(FILE), claims.since(Gfid::ROOT)), (Some(now), None));
-        assert_eq!(claims.lose(FILE, now), (Some(Kind::File), true));
-        assert_eq!(claims.lose(FILE, now), (Some(Kind::File), false), "another brick says so, too");
-        assert_eq!(claims.lose(DIRECTORY, now), (Some(Kind::Directory), true));
+        assert_eq!(claims.lose(FILE, now), (Some(InodeKind::File), true));
+        assert_eq!(claims.lose(FILE, now), (Some(InodeKind::File), false), "another brick says so, too");
+        assert_eq!(claims.lose(DIRECTORY, now), (Some(InodeKind::Directory), true));
         assert_eq!(claims.lose(Gfid::ROOT, now), (None, false));
         assert_eq!(claims.since(FILE), None);
-        assert!(!claims.want(FILE, Kind::File, now + LOST_FOR / 2), "somebody works with it");
-        assert!(claims.want(FILE, Kind::File, now + LOST_FOR) && !claims.want(FILE, Kind::File, now + LOST_FOR));
+        assert!(!claims.want(FILE, InodeKind::File, now + LOST_FOR / 2), "somebody works with it");
+        assert!(
+            claims.want(FILE, InodeKind::File, now + LOST_FOR) && !claims.want(FILE, InodeKind::File, now + LOST_FOR)
+        );
         assert!(claims.ask().is_some());
     }
 
@@ -175,7 +177,7 @@ mod tests {
         let now = Instant::now();
         for loses_all in [true, false] {
             let mut claims = Claims::default();
-            claims.want(FILE, Kind::File, now);
+            claims.want(FILE, InodeKind::File, now);
             let (inodes, kinds) = claims.ask().expect("something is wanted");
             if loses_all {
                 claims.lose_all();
@@ -190,10 +192,10 @@ mod tests {
     #[test]
     fn everything_is_ours_while_nobody_else_is_there() {
         let (mut claims, start) = (Claims::default(), Instant::now());
-        claims.stand(Sole::Everywhere, start);
-        claims.stand(Sole::Everywhere, start + LOST_FOR);
+        claims.stand(Exclusivity::Everywhere, start);
+        claims.stand(Exclusivity::Everywhere, start + LOST_FOR);
         assert_eq!(claims.since(FILE), Some(start));
-        claims.stand(Sole::Claimed, start + LOST_FOR);
+        claims.stand(Exclusivity::Claimed, start + LOST_FOR);
         assert_eq!(claims.since(FILE), None);
     }
 }

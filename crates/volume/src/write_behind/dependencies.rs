@@ -6,7 +6,7 @@ use mortar_types::{Effect, Gfid, Request};
 
 /// An inode or a name that a request uses.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) enum Thing {
+pub(super) enum InodeOrName {
     Inode(Gfid),
     /// A name in a directory.
     Name(Gfid, Bytes),
@@ -16,7 +16,7 @@ pub(super) enum Thing {
 #[derive(Debug)]
 pub(super) enum Wait {
     Nothing,
-    For(Vec<(Thing, Use)>),
+    For(Vec<(InodeOrName, Use)>),
     /// All changes that were answered so far.
     All,
     /// The changes of an inode and, for a directory, of its names.
@@ -25,20 +25,20 @@ pub(super) enum Wait {
 
 impl Wait {
     /// Waits for every change that uses one of these inodes or names, in whatever way.
-    pub(super) fn alone(uses: Vec<(Thing, Use)>) -> Self {
+    pub(super) fn alone(uses: Vec<(InodeOrName, Use)>) -> Self {
         Self::For(uses.into_iter().map(|(thing, _)| (thing, Use::Alone)).collect())
     }
 
     pub(super) fn of(request: &Request) -> Self {
         use Request as R;
-        let inode = |gfid, usage| Self::For(vec![(Thing::Inode(gfid), usage)]);
+        let inode = |gfid, usage| Self::For(vec![(InodeOrName::Inode(gfid), usage)]);
         let of_its_inode = |usage| request.gfid().map_or(Self::All, |gfid| inode(gfid, usage));
         match (request, request.kind().effect()) {
             (R::Statfs(_) | R::Ipc(_) | R::Releasedir(_), _) => Self::Nothing,
             // Other names in the directory may change meanwhile.
             (R::Lookup(r), _) if !r.name.is_empty() => Self::For(vec![
-                (Thing::Name(r.parent, r.name.clone()), Use::Reads),
-                (Thing::Inode(r.parent), Use::Names),
+                (InodeOrName::Name(r.parent, r.name.clone()), Use::Reads),
+                (InodeOrName::Inode(r.parent), Use::Names),
             ]),
             (R::Write(_), _) => of_its_inode(Use::Writes),
             // A sync waits for the creation of its file, and that creation waits for the creation of its directory.
@@ -54,5 +54,5 @@ impl Wait {
 }
 
 fn made(parent: Gfid, name: &Bytes) -> Wait {
-    Wait::For(vec![(Thing::Name(parent, name.clone()), Use::Alone), (Thing::Inode(parent), Use::Names)])
+    Wait::For(vec![(InodeOrName::Name(parent, name.clone()), Use::Alone), (InodeOrName::Inode(parent), Use::Names)])
 }

@@ -29,14 +29,14 @@ impl Writes {
 }
 
 #[derive(Default)]
-pub(super) struct Files {
+pub(super) struct EarlyFds {
     last: i64,
     /// For each early fd: the fd of the layer below or the error; `None` until the bricks have replied.
     own: HashMap<Fd, Option<Outcome<Fd>>>,
     writes: HashMap<Fd, Writes>,
 }
 
-impl Files {
+impl EarlyFds {
     pub(super) fn answer(&mut self, flags: u32) -> Fd {
         let fd = Fd(OWN + self.last);
         self.last += 1;

@@ -49,7 +49,7 @@ impl Failed {
 
 /// What a failed change concerned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum What {
+pub(super) enum FailureKind {
     /// A WRITE, or the CREATE of the file that was to hold the contents.
     Contents,
     Other,
@@ -78,12 +78,12 @@ impl Failures {
     }
 
     /// Records a failed change. `until` is the last change that was answered before the failure became known.
-    pub(super) fn note(&mut self, change: &Change, what: What, errno: Errno, until: ChangeNumber) {
+    pub(super) fn note(&mut self, change: &Change, what: FailureKind, errno: Errno, until: ChangeNumber) {
         self.last = self.last.next();
         let of_file = change.inodes[0];
         for gfid in change.inodes.iter().flatten() {
             let lacked = self.inodes.get(gfid).is_some_and(Failed::hides);
-            let lacks_contents = lacked || what == What::Contents && of_file == Some(*gfid);
+            let lacks_contents = lacked || what == FailureKind::Contents && of_file == Some(*gfid);
             self.inodes.insert(*gfid, Failed { errno, number: self.last, is_heard: false, lacks_contents });
         }
         for name in change.names.iter().flatten() {
@@ -180,11 +180,11 @@ mod tests {
         let mut failures = Failures::default();
         failures.opened(FILE, Fd(1));
         failures.opened(FILE, Fd(2));
-        failures.note(&contents(), What::Contents, Errno::EFBIG, ChangeNumber(0));
+        failures.note(&contents(), FailureKind::Contents, Errno::EFBIG, ChangeNumber(0));
         assert_eq!([1, 1, 2, 2].map(|fd| failures.hear(FILE, Fd(fd))), [Some(Errno::EFBIG), None].repeat(2)[..]);
         failures.opened(FILE, Fd(3));
         assert_eq!(failures.hear(FILE, Fd(3)), None, "others have heard of it");
-        failures.note(&contents(), What::Contents, Errno::EIO, ChangeNumber(0));
+        failures.note(&contents(), FailureKind::Contents, Errno::EIO, ChangeNumber(0));
         assert_eq!([1, 3].map(|fd| failures.hear(FILE, Fd(fd))), [Some(Errno::EIO); 2]);
         assert_eq!(failures.hear(DIRECTORY, Fd(4)), None);
     }
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn who_opens_a_file_next_hears_what_nobody_has_heard() {
         let mut failures = Failures::default();
-        failures.note(&name("a"), What::Contents, Errno::ENOSPC, ChangeNumber(0));
+        failures.note(&name("a"), FailureKind::Contents, Errno::ENOSPC, ChangeNumber(0));
         failures.opened(FILE, Fd(1));
         failures.opened(FILE, Fd(2));
         assert_eq!([1, 2].map(|fd| failures.hear(FILE, Fd(fd))), [Some(Errno::ENOSPC); 2]);
@@ -207,22 +207,22 @@ mod tests {
     #[test]
     fn a_file_without_its_contents_gets_no_name_until_somebody_knows() {
         let mut failures = Failures::default();
-        failures.note(&contents(), What::Contents, Errno::EFBIG, ChangeNumber(0));
-        failures.note(&contents(), What::Other, Errno::EPERM, ChangeNumber(0));
+        failures.note(&contents(), FailureKind::Contents, Errno::EFBIG, ChangeNumber(0));
+        failures.note(&contents(), FailureKind::Other, Errno::EPERM, ChangeNumber(0));
         assert_eq!(failures.of_contents(FILE), Some(Errno::EPERM));
         assert_eq!(failures.hear(FILE, Fd(1)), Some(Errno::EPERM));
         assert_eq!(failures.of_contents(FILE), None);
-        failures.note(&contents(), What::Contents, Errno::EFBIG, ChangeNumber(0));
+        failures.note(&contents(), FailureKind::Contents, Errno::EFBIG, ChangeNumber(0));
         failures.emptied(FILE);
         assert_eq!(failures.of_contents(FILE), None, "what is written now is another file's");
-        failures.note(&contents(), What::Other, Errno::EPERM, ChangeNumber(0));
+        failures.note(&contents(), FailureKind::Other, Errno::EPERM, ChangeNumber(0));
         assert_eq!(failures.of_contents(FILE), None);
     }
 
     #[test]
     fn what_was_answered_after_a_failed_change_of_its_name_is_not_done() {
         let mut failures = Failures::default();
-        failures.note(&name("a"), What::Other, Errno::EDQUOT, ChangeNumber(9));
+        failures.note(&name("a"), FailureKind::Other, Errno::EDQUOT, ChangeNumber(9));
         assert_eq!(failures.of_names(ChangeNumber(9), &name("a")), Some(Errno::EDQUOT));
         assert_eq!(failures.of_names(ChangeNumber(9), &name("b")), None);
         assert_eq!(failures.of_names(ChangeNumber(10), &name("a")), None, "it was asked for by somebody who knew");
@@ -238,7 +238,7 @@ mod tests {
         let gfid = |number: usize| Gfid((number as u128 + 1).to_be_bytes());
         for number in 0..=INODES_MAX {
             let change = Change { inodes: [Some(gfid(number)), None, None], ..Change::default() };
-            failures.note(&change, What::Other, Errno::EIO, ChangeNumber(0));
+            failures.note(&change, FailureKind::Other, Errno::EIO, ChangeNumber(0));
             if number == 0 {
                 failures.hear(gfid(0), Fd(1));
             }

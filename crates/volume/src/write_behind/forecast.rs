@@ -26,9 +26,9 @@ use mortar_types::open_flags::O_DSYNC;
 use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Recalled, Reply, Request, Timespec, keys};
 use tokio::time::Instant;
 
-use super::claims::{Claims, Kind};
-use super::dependencies::Thing;
-use super::names::{Leads, Names};
+use super::claims::{Claims, InodeKind};
+use super::dependencies::InodeOrName;
+use super::names::{NameTarget, Names};
 use super::numbers::Epoch;
 use crate::utime;
 pub(super) use learning::Lesson;
@@ -48,7 +48,7 @@ const FILE_BYTES_MAX: u64 = 1 << 42;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-pub(super) struct Known {
+pub(super) struct Forecast {
     pub(super) claims: Claims,
     /// No other client has learned of any inode that this client made after this moment.
     begun: Instant,
@@ -68,20 +68,20 @@ pub(super) struct Known {
 
 /// The parameters of a CREATE or MKDIR that decide the attributes of the new inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Asked {
+pub(super) struct CreationParameters {
     is_directory: bool,
     mode: u32,
     umask: u32,
 }
 
 /// A predicted reply, with what the request uses and changes.
-pub(super) struct Answer {
+pub(super) struct EarlyAnswer {
     pub(super) reply: Reply,
-    pub(super) uses: Vec<(Thing, Use)>,
+    pub(super) uses: Vec<(InodeOrName, Use)>,
     pub(super) change: Change,
 }
 
-impl Default for Known {
+impl Default for Forecast {
     fn default() -> Self {
         Self {
             claims: Claims::default(),
@@ -96,10 +96,16 @@ impl Default for Known {
     }
 }
 
-impl Known {
+impl Forecast {
     /// Predicts the bricks' reply and applies the change to the forecast; `None` if the reply is not certain. `time` is
     /// the timestamp that the bricks will store.
-    pub(super) fn answer(&mut self, ctx: &Context, request: &Request, time: Timespec, now: Instant) -> Option<Answer> {
+    pub(super) fn answer(
+        &mut self,
+        ctx: &Context,
+        request: &Request,
+        time: Timespec,
+        now: Instant,
+    ) -> Option<EarlyAnswer> {
         match request {
             Request::Create(r) => self.create(ctx, r, time, now),
             Request::Mkdir(r) => self.mkdir(ctx, r, time, now),
@@ -116,7 +122,7 @@ impl Known {
     /// Whether the name is known not to exist.
     fn is_missing(&self, parent: Gfid, name: &Bytes) -> bool {
         let alone_since = self.alone_since(parent);
-        alone_since.is_some_and(|since| self.names.leads(parent, name, since) == Some(Leads::Nowhere))
+        alone_since.is_some_and(|since| self.names.leads(parent, name, since) == Some(NameTarget::Nowhere))
     }
 
     /// Whether the caches above may be told that the name does not exist. They rely on recalls, and bricks recall only
@@ -133,8 +139,8 @@ impl Known {
 
     pub(super) fn file_at(&self, parent: Gfid, name: &Bytes, now: Instant) -> Option<Iatt> {
         match self.names.leads(parent, name, self.alone_since(parent)?)? {
-            Leads::To(gfid) => self.file(gfid, now),
-            Leads::Nowhere | Leads::ToDirectory(_) => None,
+            NameTarget::To(gfid) => self.file(gfid, now),
+            NameTarget::Nowhere | NameTarget::ToDirectory(_) => None,
         }
     }
 
@@ -145,7 +151,7 @@ impl Known {
 
     /// [`Self::alone_since`] for an inode that is about to be changed. If that is `None`, adds the inode to the next
     /// claim.
-    fn own(&mut self, gfid: Gfid, kind: Kind, now: Instant) -> Option<Instant> {
+    fn own(&mut self, gfid: Gfid, kind: InodeKind, now: Instant) -> Option<Instant> {
         let alone_since = self.alone_since(gfid);
         if alone_since.is_none() {
             self.claims.want(gfid, kind, now);
@@ -156,12 +162,12 @@ impl Known {
     /// The file that the name leads to, if this client is the sole client of it. Otherwise claims the file and the
     /// others in its directory: an application that changes one file of a directory often changes all.
     fn own_file(&mut self, parent: Gfid, name: &Bytes, now: Instant) -> Option<Gfid> {
-        let alone_since = self.own(parent, Kind::Directory, now)?;
-        let Leads::To(gfid) = self.names.leads(parent, name, alone_since)? else { return None };
+        let alone_since = self.own(parent, InodeKind::Directory, now)?;
+        let NameTarget::To(gfid) = self.names.leads(parent, name, alone_since)? else { return None };
         if self.alone_since(gfid).is_some() {
             return Some(gfid);
         }
-        if self.claims.want(gfid, Kind::File, now) {
+        if self.claims.want(gfid, InodeKind::File, now) {
             self.want_files(parent, now);
         }
         None
@@ -173,13 +179,13 @@ impl Known {
                 return;
             }
             if !self.made.contains(gfid) && self.claims.since(gfid).is_none() {
-                self.claims.want(gfid, Kind::File, now);
+                self.claims.want(gfid, InodeKind::File, now);
             }
         }
     }
 
     /// Records the reply to a claim, and adds the files of granted directories to the next claim.
-    pub(super) fn claimed(&mut self, inodes: &[Gfid], kinds: &[Kind], given: &[bool], now: Instant) {
+    pub(super) fn claimed(&mut self, inodes: &[Gfid], kinds: &[InodeKind], given: &[bool], now: Instant) {
         for directory in self.claims.learn(inodes, kinds, given, now) {
             self.want_files(directory, now);
         }
@@ -189,31 +195,31 @@ impl Known {
     /// client that gets a directory can find everything made inside it, so then all changes must.
     pub(super) fn lose(&mut self, gfid: Gfid, now: Instant) -> bool {
         let (kind, is_new) = self.claims.lose(gfid, now);
-        if is_new && kind == Some(Kind::Directory) {
+        if is_new && kind == Some(InodeKind::Directory) {
             self.forget_all();
         }
-        kind == Some(Kind::File)
+        kind == Some(InodeKind::File)
     }
 
-    fn create(&mut self, ctx: &Context, request: &Create, time: Timespec, now: Instant) -> Option<Answer> {
-        let asked = Asked { is_directory: false, mode: request.mode, umask: request.umask };
+    fn create(&mut self, ctx: &Context, request: &Create, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
+        let asked = CreationParameters { is_directory: false, mode: request.mode, umask: request.umask };
         let (parent, name) = (request.parent, &request.name);
         let stat = self.make(ctx, (parent, name), asked, request.xdata.as_ref(), time, now)?;
         let postparent = touched(parent, time, 0);
         // The caller fills in the fd.
         let reply = CreateReply { fd: Fd::ANONYMOUS, stat, preparent: Iatt::default(), postparent, xdata: None };
-        Some(Answer::made(reply, parent, name, stat.gfid))
+        Some(EarlyAnswer::made(reply, parent, name, stat.gfid))
     }
 
-    fn mkdir(&mut self, ctx: &Context, request: &Mkdir, time: Timespec, now: Instant) -> Option<Answer> {
-        let asked = Asked { is_directory: true, mode: request.mode, umask: request.umask };
+    fn mkdir(&mut self, ctx: &Context, request: &Mkdir, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
+        let asked = CreationParameters { is_directory: true, mode: request.mode, umask: request.umask };
         let (parent, name) = (request.parent, &request.name);
         let stat = self.make(ctx, (parent, name), asked, request.xdata.as_ref(), time, now)?;
         if let Some(parent) = self.made.get_mut(parent) {
             parent.nlink += 1;
         }
         let reply = EntryReply { stat, preparent: Iatt::default(), postparent: touched(parent, time, 1), xdata: None };
-        Some(Answer::made(reply, parent, name, stat.gfid))
+        Some(EarlyAnswer::made(reply, parent, name, stat.gfid))
     }
 
     /// Predicts the attributes of a new inode from the last one that was created with the same parameters. Only the
@@ -222,14 +228,14 @@ impl Known {
         &mut self,
         ctx: &Context,
         (parent, name): (Gfid, &Bytes),
-        asked: Asked,
+        asked: CreationParameters,
         xdata: Option<&Dict>,
         time: Timespec,
         now: Instant,
     ) -> Option<Iatt> {
         let gfid = xdata?.get_gfid(keys::GFID_REQ)?;
         let patterns = Arc::clone(&self.rights.allowed(ctx, parent, now)?.patterns);
-        self.own(parent, Kind::Directory, now)?;
+        self.own(parent, InodeKind::Directory, now)?;
         if !self.is_missing(parent, name) {
             return None;
         }
@@ -240,13 +246,13 @@ impl Known {
             self.names.begin(gfid, now);
         }
         self.touch(parent, time);
-        let leads = if asked.is_directory { Leads::ToDirectory(gfid) } else { Leads::To(gfid) };
+        let leads = if asked.is_directory { NameTarget::ToDirectory(gfid) } else { NameTarget::To(gfid) };
         self.names.learn(parent, name, leads, now);
         self.made.insert(stat, now);
         Some(stat)
     }
 
-    fn unlink(&mut self, ctx: &Context, request: &Unlink, time: Timespec, now: Instant) -> Option<Answer> {
+    fn unlink(&mut self, ctx: &Context, request: &Unlink, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
         let (parent, name) = (request.parent, request.name.clone());
         self.rights.allowed(ctx, parent, now)?;
         let gfid = self.own_file(parent, &name, now)?;
@@ -255,16 +261,16 @@ impl Known {
         }
         self.made.remove(gfid);
         self.touch(parent, time);
-        self.names.learn(parent, &name, Leads::Nowhere, now);
-        Some(Answer::removed(gfid, parent, name, touched(parent, time, 0)))
+        self.names.learn(parent, &name, NameTarget::Nowhere, now);
+        Some(EarlyAnswer::removed(gfid, parent, name, touched(parent, time, 0)))
     }
 
     /// Only a directory that was made here is known to be empty.
-    fn rmdir(&mut self, ctx: &Context, request: &Rmdir, time: Timespec, now: Instant) -> Option<Answer> {
+    fn rmdir(&mut self, ctx: &Context, request: &Rmdir, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
         let (parent, name) = (request.parent, request.name.clone());
         self.rights.allowed(ctx, parent, now)?;
-        let alone_since = self.own(parent, Kind::Directory, now)?;
-        let Leads::ToDirectory(gfid) = self.names.leads(parent, &name, alone_since)? else { return None };
+        let alone_since = self.own(parent, InodeKind::Directory, now)?;
+        let NameTarget::ToDirectory(gfid) = self.names.leads(parent, &name, alone_since)? else { return None };
         if request.flags != 0 || !self.made.contains(gfid) || !self.names.is_empty(gfid, self.begun) {
             return None;
         }
@@ -278,21 +284,21 @@ impl Known {
         if let Some(parent) = self.made.get_mut(parent) {
             parent.nlink -= 1;
         }
-        self.names.learn(parent, &name, Leads::Nowhere, now);
-        Some(Answer::removed(gfid, parent, name, touched(parent, time, -1)))
+        self.names.learn(parent, &name, NameTarget::Nowhere, now);
+        Some(EarlyAnswer::removed(gfid, parent, name, touched(parent, time, -1)))
     }
 
-    fn rename(&mut self, ctx: &Context, request: &Rename, time: Timespec, now: Instant) -> Option<Answer> {
+    fn rename(&mut self, ctx: &Context, request: &Rename, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
         let old = (request.old_parent, request.old_name.clone());
         let new = (request.new_parent, request.new_name.clone());
         self.rights.allowed(ctx, old.0, now)?;
         self.rights.allowed(ctx, new.0, now)?;
         let gfid = self.own_file(old.0, &old.1, now)?;
-        let alone_since = self.own(new.0, Kind::Directory, now)?;
+        let alone_since = self.own(new.0, InodeKind::Directory, now)?;
         let replaced = match self.names.leads(new.0, &new.1, alone_since)? {
-            Leads::Nowhere => None,
-            Leads::To(replaced) if replaced != gfid => Some(self.own_file(new.0, &new.1, now)?),
-            Leads::To(_) | Leads::ToDirectory(_) => return None,
+            NameTarget::Nowhere => None,
+            NameTarget::To(replaced) if replaced != gfid => Some(self.own_file(new.0, &new.1, now)?),
+            NameTarget::To(_) | NameTarget::ToDirectory(_) => return None,
         };
         let may_replace = replaced.is_none_or(|replaced| self.may_take(ctx, new.0, replaced, now));
         if !may_replace || !self.may_take(ctx, old.0, gfid, now) {
@@ -310,8 +316,8 @@ impl Known {
         self.made.renew(gfid, now);
         self.touch(old.0, time);
         self.touch(new.0, time);
-        self.names.learn(old.0, &old.1, Leads::Nowhere, now);
-        self.names.learn(new.0, &new.1, Leads::To(gfid), now);
+        self.names.learn(old.0, &old.1, NameTarget::Nowhere, now);
+        self.names.learn(new.0, &new.1, NameTarget::To(gfid), now);
         let reply = RenameReply {
             stat: Iatt { gfid, ..Iatt::default() },
             preoldparent: Iatt::default(),
@@ -326,24 +332,24 @@ impl Known {
             links: true,
         };
         let mut uses = vec![
-            (Thing::Inode(gfid), Use::Alone),
-            (Thing::Name(old.0, old.1), Use::Alone),
-            (Thing::Name(new.0, new.1), Use::Alone),
-            (Thing::Inode(old.0), Use::Names),
-            (Thing::Inode(new.0), Use::Names),
+            (InodeOrName::Inode(gfid), Use::Alone),
+            (InodeOrName::Name(old.0, old.1), Use::Alone),
+            (InodeOrName::Name(new.0, new.1), Use::Alone),
+            (InodeOrName::Inode(old.0), Use::Names),
+            (InodeOrName::Inode(new.0), Use::Names),
         ];
-        uses.extend(replaced.map(|replaced| (Thing::Inode(replaced), Use::Alone)));
-        Some(Answer { reply: reply.into(), uses, change })
+        uses.extend(replaced.map(|replaced| (InodeOrName::Inode(replaced), Use::Alone)));
+        Some(EarlyAnswer { reply: reply.into(), uses, change })
     }
 
-    fn write(&mut self, request: &Write, time: Timespec, now: Instant) -> Option<Answer> {
+    fn write(&mut self, request: &Write, time: Timespec, now: Instant) -> Option<EarlyAnswer> {
         if request.flags & O_DSYNC != 0 {
             return None;
         }
         let is_own = self.made.contains(request.gfid);
         let taken = if is_own { self.written } else { self.writable.get(&request.gfid).copied() };
         taken.filter(|at| now.saturating_duration_since(*at) < ALLOWED_FOR)?;
-        self.own(request.gfid, Kind::File, now)?;
+        self.own(request.gfid, InodeKind::File, now)?;
         let written = u32::try_from(request.data.len()).ok()?;
         let gfid = request.gfid;
         let end = request.offset.checked_add(written.into()).filter(|end| *end <= FILE_BYTES_MAX)?;
@@ -364,7 +370,7 @@ impl Known {
         self.made.renew(gfid, now);
         // The caller of a write does not use the attributes.
         let reply = WriteReply { written, pre: Iatt::default(), post: Iatt::default(), xdata: None };
-        Some(Answer::changed(reply, gfid, Use::Writes))
+        Some(EarlyAnswer::changed(reply, gfid, Use::Writes))
     }
 
     /// Whether this client made the file and the bricks are certain to let the caller write to it.
@@ -386,7 +392,7 @@ impl Known {
         valid: i32,
         time: Timespec,
         now: Instant,
-    ) -> Option<Answer> {
+    ) -> Option<EarlyAnswer> {
         use setattr_valid::{ATIME, ATIME_NOW, GID, MODE, MTIME, MTIME_NOW, UID};
         let is_root = self.rights.is_root(ctx, now);
         let stat = self.made.get_mut(gfid)?;
@@ -403,7 +409,7 @@ impl Known {
         if stat.is_dir() && valid & (MODE | UID | GID) != 0 {
             self.rights.closed_by(ctx, gfid);
         }
-        Some(Answer::changed(reply, gfid, Use::Alone))
+        Some(EarlyAnswer::changed(reply, gfid, Use::Alone))
     }
 
     /// Updates the times of a directory in which a name has changed.
@@ -434,7 +440,7 @@ impl Known {
             }
         }
         for (parent, name) in change.names.iter().flatten() {
-            if let Some(Leads::To(gfid)) = self.names.forget(*parent, name) {
+            if let Some(NameTarget::To(gfid)) = self.names.forget(*parent, name) {
                 self.made.remove(gfid);
             }
         }
@@ -447,10 +453,10 @@ impl Known {
             return;
         }
         match self.names.leads(parent, name, self.begun) {
-            Some(Leads::To(gfid)) => self.made.remove(gfid),
-            Some(Leads::Nowhere) => {}
+            Some(NameTarget::To(gfid)) => self.made.remove(gfid),
+            Some(NameTarget::Nowhere) => {}
             // A directory moves with everything inside it, and an unknown name may be a directory.
-            Some(Leads::ToDirectory(_)) | None => self.made.clear(),
+            Some(NameTarget::ToDirectory(_)) | None => self.made.clear(),
         }
     }
 
@@ -471,7 +477,7 @@ impl Known {
     }
 }
 
-impl Answer {
+impl EarlyAnswer {
     fn made(reply: impl Into<Reply>, parent: Gfid, name: &Bytes, gfid: Gfid) -> Self {
         let change = Change {
             inodes: [Some(gfid), Some(parent), None],
@@ -479,9 +485,9 @@ impl Answer {
             links: false,
         };
         let uses = vec![
-            (Thing::Inode(gfid), Use::Alone),
-            (Thing::Name(parent, name.clone()), Use::Alone),
-            (Thing::Inode(parent), Use::Names),
+            (InodeOrName::Inode(gfid), Use::Alone),
+            (InodeOrName::Name(parent, name.clone()), Use::Alone),
+            (InodeOrName::Inode(parent), Use::Names),
         ];
         Self { reply: reply.into(), uses, change }
     }
@@ -493,16 +499,16 @@ impl Answer {
             links: true,
         };
         let uses = vec![
-            (Thing::Inode(gfid), Use::Alone),
-            (Thing::Name(parent, name), Use::Alone),
-            (Thing::Inode(parent), Use::Names),
+            (InodeOrName::Inode(gfid), Use::Alone),
+            (InodeOrName::Name(parent, name), Use::Alone),
+            (InodeOrName::Inode(parent), Use::Names),
         ];
         Self { reply: ChangeReply { pre: Iatt::default(), post, xdata: None }.into(), uses, change }
     }
 
     fn changed(reply: impl Into<Reply>, gfid: Gfid, usage: Use) -> Self {
         let change = Change { inodes: [Some(gfid), None, None], ..Change::default() };
-        Self { reply: reply.into(), uses: vec![(Thing::Inode(gfid), usage)], change }
+        Self { reply: reply.into(), uses: vec![(InodeOrName::Inode(gfid), usage)], change }
     }
 }
 
@@ -532,6 +538,6 @@ fn touched(directory: Gfid, time: Timespec, directories: i32) -> Iatt {
     Iatt { gfid: directory, mtime: time, ctime: time, nlink: directories.cast_unsigned(), ..Iatt::default() }
 }
 
-fn leads(stat: &Iatt) -> Leads {
-    if stat.is_dir() { Leads::ToDirectory(stat.gfid) } else { Leads::To(stat.gfid) }
+fn leads(stat: &Iatt) -> NameTarget {
+    if stat.is_dir() { NameTarget::ToDirectory(stat.gfid) } else { NameTarget::To(stat.gfid) }
 }

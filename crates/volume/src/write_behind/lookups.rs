@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use mortar_logic::changes::Watch;
 use mortar_logic::turns::Use;
 use mortar_types::fop::{Lookup, LookupReply, StatReply};
-use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, Sole};
+use mortar_types::{Context, Errno, Exclusivity, Gfid, Iatt, Outcome, Reply, Request};
 use tokio::time::Instant;
 
 use super::Core;
-use super::dependencies::{Thing, Wait};
+use super::dependencies::{InodeOrName, Wait};
 
 /// The most attempts of one lookup. If the inode keeps changing, the last reply is returned as it is.
 const LOOKS_MAX: usize = 8;
@@ -38,7 +38,7 @@ impl Core {
                 request => Ok(StatReply { stat: known.file(request.gfid()?, now)?, xdata: None }.into()),
             }
         };
-        (self.child.sole() != Sole::Nowhere).then_some(outcome)
+        (self.child.sole() != Exclusivity::Nowhere).then_some(outcome)
     }
 
     /// Sends a lookup or a listing. Only the reply shows which inodes it concerns, so a lookup is repeated if a queued
@@ -49,7 +49,7 @@ impl Core {
             let mut reply = self.child.call(ctx, request.clone()).await?;
             let Some(watch) = watch else { return Ok(reply) };
             match self.old(&request, &mut reply, &watch) {
-                Some(gfid) => self.wait(Wait::For(vec![(Thing::Inode(gfid), Use::Reads)])).await?,
+                Some(gfid) => self.wait(Wait::For(vec![(InodeOrName::Inode(gfid), Use::Reads)])).await?,
                 None => return Ok(reply),
             }
         }
@@ -61,7 +61,7 @@ impl Core {
     fn old(&self, request: &Request, reply: &mut Reply, watch: &Watch) -> Option<Gfid> {
         let (state, look) = (self.state.lock(), watch.look());
         let is_old = |directory: Gfid, name: &[u8], stat: &Iatt| {
-            state.queue.is_used(&Thing::Inode(stat.gfid)) || look.is_stale(directory, name, stat)
+            state.queue.is_used(&InodeOrName::Inode(stat.gfid)) || look.is_stale(directory, name, stat)
         };
         match (request, reply) {
             (Request::Lookup(lookup), Reply::LookupReply(reply)) => {

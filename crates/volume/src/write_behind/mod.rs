@@ -1,7 +1,7 @@
 //! Answers changes before the bricks have done them. GlusterFS's `performance/write-behind` does this for contents
 //! only.
 //!
-//! The client must be the sole client of the volume or of the inodes concerned ([`Sole`], [`claims`]). Before a brick
+//! The client must be the sole client of the volume or of the inodes concerned ([`Exclusivity`], [`claims`]). Before a brick
 //! serves another client there, it has this client send its queued changes. Every client therefore sees each change
 //! that any application believes done. This client's own requests wait for the queued changes that they may depend on
 //! ([`dependencies`]).
@@ -46,7 +46,7 @@ use mortar_logic::turns::Use;
 use mortar_types::fop::{AckReply, Flush, Open, OpenReply, Release};
 use mortar_types::open_flags::{O_ACCMODE, O_EXCL, O_TRUNC};
 use mortar_types::{
-    Context, Fops, Moment, Outcome, Recalled, Reply, Request, Sole, Timespec, Upcall, UpcallSink, Value, keys,
+    Context, Exclusivity, Fops, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -54,10 +54,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::utime;
-use dependencies::Thing;
-use early_fds::{Files, Writes};
+use dependencies::InodeOrName;
+use early_fds::{EarlyFds, Writes};
 use failures::Failures;
-use forecast::{Answer, Known};
+use forecast::{EarlyAnswer, Forecast};
 use job::{Job, JobKind};
 use queue::{Queue, Turn};
 
@@ -69,7 +69,7 @@ pub struct WriteBehind {
 struct Core {
     child: Arc<dyn Fops>,
     window_bytes: Box<dyn Fn() -> usize + Send + Sync>,
-    state: Mutex<State>,
+    state: Mutex<WriteBehindState>,
     /// Wakes the sending task because another change may be ready.
     more: Notify,
     /// Wakes the sending task because a request waits for queued changes.
@@ -87,10 +87,10 @@ struct Core {
 }
 
 #[derive(Default)]
-struct State {
-    known: Known,
+struct WriteBehindState {
+    known: Forecast,
     queue: Queue,
-    files: Files,
+    files: EarlyFds,
     failures: Failures,
     /// When a brick last went down, came up or could not be reached.
     unsettled: Option<Instant>,
@@ -180,9 +180,9 @@ impl Core {
         let state = &mut *state;
         // Checked under the lock. A recall resets `sole` before it looks at the queue, so it misses no change.
         let sole = self.child.sole();
-        self.may_be_sole.fetch_or(sole != Sole::Nowhere, Ordering::Relaxed);
+        self.may_be_sole.fetch_or(sole != Exclusivity::Nowhere, Ordering::Relaxed);
         state.known.claims.stand(sole, now);
-        if sole == Sole::Nowhere || !state.queue.has_room(now) {
+        if sole == Exclusivity::Nowhere || !state.queue.has_room(now) {
             return ControlFlow::Continue(request);
         }
         let (flags, writes, bytes) = match &request {
@@ -202,7 +202,7 @@ impl Core {
             self.runtime.spawn(Arc::clone(self).claim());
         }
         let Some(answer) = answer else { return ControlFlow::Continue(request) };
-        let Answer { mut reply, mut uses, change } = answer;
+        let EarlyAnswer { mut reply, mut uses, change } = answer;
         if bytes > 0 && writes == Some(Writes::Appended) {
             uses.iter_mut().for_each(|(_, usage)| *usage = Use::Alone);
         }
@@ -228,7 +228,7 @@ impl Core {
     /// Whether this client has ever been the sole client. Calling it also has the bricks asked, so that their reply is
     /// there when the first change comes.
     fn is_ever_alone(&self) -> bool {
-        if !self.may_be_sole.load(Ordering::Relaxed) && self.child.sole() != Sole::Nowhere {
+        if !self.may_be_sole.load(Ordering::Relaxed) && self.child.sole() != Exclusivity::Nowhere {
             self.may_be_sole.store(true, Ordering::Relaxed);
         }
         self.may_be_sole.load(Ordering::Relaxed)
@@ -244,7 +244,7 @@ impl Core {
         let (now, mut state) = (Instant::now(), self.state.lock());
         let state = &mut *state;
         if (self.window_bytes)() == 0
-            || self.child.sole() == Sole::Nowhere
+            || self.child.sole() == Exclusivity::Nowhere
             || !state.queue.has_room(now)
             || !state.known.may_write(ctx, open.gfid, now)
         {
@@ -253,7 +253,7 @@ impl Core {
         let fd = state.files.answer(open.flags);
         state.failures.opened(open.gfid, fd);
         // Later requests for the file wait until it is open.
-        let uses = [(Thing::Inode(open.gfid), Use::Alone)];
+        let uses = [(InodeOrName::Inode(open.gfid), Use::Alone)];
         let ctx = Context { is_unhurried: true, ..ctx.clone() };
         let job = Job { ctx, request: open.into(), change: Change::default(), kind: JobKind::Open { fd } };
         self.take(state, job, &uses, now);
@@ -284,7 +284,7 @@ impl Core {
         if state.queue.is_empty() {
             return ControlFlow::Continue(release.into());
         }
-        let uses = [(Thing::Inode(release.gfid), Use::Reads)];
+        let uses = [(InodeOrName::Inode(release.gfid), Use::Reads)];
         let ctx = Context { is_unhurried: true, ..ctx.clone() };
         let job = Job { ctx, request: release.into(), change: Change::default(), kind: JobKind::Other };
         self.take(&mut state, job, &uses, Instant::now());
@@ -295,7 +295,7 @@ impl Core {
         ControlFlow::Break(AckReply { xdata: None }.into())
     }
 
-    fn take(self: &Arc<Self>, state: &mut State, job: Job, uses: &[(Thing, Use)], now: Instant) {
+    fn take(self: &Arc<Self>, state: &mut WriteBehindState, job: Job, uses: &[(InodeOrName, Use)], now: Instant) {
         if state.queue.push(job, uses, now) {
             self.runtime.spawn(Arc::clone(self).serve());
         }
@@ -343,7 +343,7 @@ impl Core {
     }
 }
 
-impl State {
+impl WriteBehindState {
     /// Forgets what the bricks recall. Returns what to wait for before the recall is answered, if anything.
     fn recalled(&mut self, what: &[Recalled]) -> Option<Turn> {
         let (now, mut files, mut is_all) = (Instant::now(), Vec::new(), false);
@@ -355,7 +355,7 @@ impl State {
                 is_all = true;
             } else if recalled.flags & Recalled::SOLE != 0 {
                 is_all |= !self.known.lose(recalled.gfid, now);
-                files.push((Thing::Inode(recalled.gfid), Use::Reads));
+                files.push((InodeOrName::Inode(recalled.gfid), Use::Reads));
             }
         }
         if is_all { self.queue.all() } else { self.queue.turn(&files) }

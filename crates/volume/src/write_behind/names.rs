@@ -16,7 +16,7 @@ const DIRECTORIES_MAX: usize = 65_536;
 
 /// Where a name leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Leads {
+pub(super) enum NameTarget {
     Nowhere,
     ToDirectory(Gfid),
     To(Gfid),
@@ -24,7 +24,7 @@ pub(super) enum Leads {
 
 #[derive(Default)]
 pub(super) struct Names {
-    directories: HashMap<Gfid, Directory>,
+    directories: HashMap<Gfid, DirectoryNames>,
     /// The number of names in all directories.
     len: usize,
     hashes: usize,
@@ -32,9 +32,9 @@ pub(super) struct Names {
 }
 
 #[derive(Default)]
-struct Directory {
+struct DirectoryNames {
     /// Where each name leads, and when that was learned.
-    names: HashMap<Bytes, (Leads, Instant)>,
+    names: HashMap<Bytes, (NameTarget, Instant)>,
     /// When this client made the directory, if it did. The directory then has no names except those in `names` and
     /// those whose hashes are in `forgotten`.
     whole_since: Option<Instant>,
@@ -46,7 +46,7 @@ struct Directory {
 impl Names {
     /// Where a name leads; `None` if that is not known. `alone_since` is when this client became the sole client of the
     /// directory. A name learned before then counts only if the bricks' promise for it still held at that time.
-    pub(super) fn leads(&self, parent: Gfid, name: &Bytes, alone_since: Instant) -> Option<Leads> {
+    pub(super) fn leads(&self, parent: Gfid, name: &Bytes, alone_since: Instant) -> Option<NameTarget> {
         let directory = self.directories.get(&parent)?;
         match directory.names.get(name) {
             Some((leads, learned)) => {
@@ -55,7 +55,7 @@ impl Names {
             None => {
                 let is_whole = directory.whole_since.is_some_and(|since| alone_since <= since);
                 let may_be_there = || directory.forgotten.contains(&self.hasher.hash_one(name));
-                (is_whole && !may_be_there()).then_some(Leads::Nowhere)
+                (is_whole && !may_be_there()).then_some(NameTarget::Nowhere)
             }
         }
     }
@@ -80,15 +80,15 @@ impl Names {
         self.directories.get(&directory).is_some_and(|directory| {
             directory.whole_since.is_some_and(|since| alone_since <= since)
                 && directory.forgotten.is_empty()
-                && directory.names.values().all(|(leads, _)| *leads == Leads::Nowhere)
+                && directory.names.values().all(|(leads, _)| *leads == NameTarget::Nowhere)
         })
     }
 
-    pub(super) fn learn(&mut self, parent: Gfid, name: &Bytes, leads: Leads, now: Instant) {
+    pub(super) fn learn(&mut self, parent: Gfid, name: &Bytes, leads: NameTarget, now: Instant) {
         if self.len >= NAMES_MAX {
             self.make_room();
         }
-        let Directory { names, learned, .. } = self.directories.entry(parent).or_default();
+        let DirectoryNames { names, learned, .. } = self.directories.entry(parent).or_default();
         *learned = Some(now);
         if let Some(known) = names.get_mut(name) {
             *known = (leads, now);
@@ -103,7 +103,7 @@ impl Names {
         self.directories.retain(|_, directory| directory.whole_since.is_some());
         for directory in self.directories.values_mut() {
             let names = std::mem::take(&mut directory.names).into_iter();
-            let there = names.filter(|(_, (leads, _))| *leads != Leads::Nowhere);
+            let there = names.filter(|(_, (leads, _))| *leads != NameTarget::Nowhere);
             directory.forgotten.extend(there.map(|(name, _)| self.hasher.hash_one(&name)));
         }
         self.len = 0;
@@ -118,7 +118,7 @@ impl Names {
     }
 
     /// Forgets a name. Returns where it led, if that was known.
-    pub(super) fn forget(&mut self, parent: Gfid, name: &Bytes) -> Option<Leads> {
+    pub(super) fn forget(&mut self, parent: Gfid, name: &Bytes) -> Option<NameTarget> {
         let directory = self.directories.get_mut(&parent)?;
         let known = directory.names.remove(name).map(|(leads, _)| leads);
         self.len -= usize::from(known.is_some());
@@ -139,7 +139,7 @@ impl Names {
     /// The files that are known to have a name in the directory.
     pub(super) fn files(&self, directory: Gfid) -> impl Iterator<Item = Gfid> {
         let names = self.directories.get(&directory).into_iter().flat_map(|directory| directory.names.values());
-        names.filter_map(|(leads, _)| if let Leads::To(gfid) = leads { Some(*gfid) } else { None })
+        names.filter_map(|(leads, _)| if let NameTarget::To(gfid) = leads { Some(*gfid) } else { None })
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     const HERE: Gfid = Gfid([7; 16]);
-    const FILE: Leads = Leads::To(Gfid([8; 16]));
+    const FILE: NameTarget = NameTarget::To(Gfid([8; 16]));
 
     fn name(text: &'static str) -> Bytes {
         Bytes::from_static(text.as_bytes())
@@ -168,14 +168,14 @@ mod tests {
         let (mut names, start) = (Names::default(), Instant::now());
         names.begin(HERE, start);
         names.learn(HERE, &name("a"), FILE, start);
-        assert_eq!(names.leads(HERE, &name("b"), start), Some(Leads::Nowhere));
+        assert_eq!(names.leads(HERE, &name("b"), start), Some(NameTarget::Nowhere));
         assert_eq!(names.leads(HERE, &name("b"), start + PROMISED_FOR / 2), None, "others may have been there");
         assert!(!names.is_empty(HERE, start));
-        names.learn(HERE, &name("a"), Leads::Nowhere, start);
+        names.learn(HERE, &name("a"), NameTarget::Nowhere, start);
         assert!(names.is_empty(HERE, start) && !names.is_empty(HERE, start + PROMISED_FOR));
-        assert_eq!((names.forget(HERE, &name("a")), names.len), (Some(Leads::Nowhere), 0));
+        assert_eq!((names.forget(HERE, &name("a")), names.len), (Some(NameTarget::Nowhere), 0));
         assert_eq!(names.leads(HERE, &name("a"), start), None);
-        assert_eq!(names.leads(HERE, &name("b"), start), Some(Leads::Nowhere));
+        assert_eq!(names.leads(HERE, &name("b"), start), Some(NameTarget::Nowhere));
         assert!(!names.is_empty(HERE, start));
     }
 
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!((names.len, names.hashes), (1, NAMES_MAX));
         assert_eq!(names.leads(HERE, &numbered(0), now), None);
         assert_eq!(names.leads(HERE, &numbered(NAMES_MAX), now), Some(FILE));
-        assert_eq!(names.leads(HERE, &name("new"), now), Some(Leads::Nowhere));
+        assert_eq!(names.leads(HERE, &name("new"), now), Some(NameTarget::Nowhere));
         names.forget_directory(HERE);
         assert_eq!((names.len, names.hashes), (0, 0));
         assert_eq!(names.leads(HERE, &name("new"), now), None);

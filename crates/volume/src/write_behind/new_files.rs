@@ -35,7 +35,7 @@ struct NewFile {
 }
 
 /// What a CREATE carries in addition to the request itself.
-pub(super) struct Sent {
+pub(super) struct CreatePayload {
     /// The change that writes the first contents.
     pub(super) write: Option<ChangeNumber>,
     /// The application has closed the file, and no other change of it is queued.
@@ -103,9 +103,9 @@ impl NewFiles {
 
     /// Removes the file because its CREATE is sent now, and returns what the CREATE carries. `last` is the file's last
     /// change.
-    pub(super) fn sent(&mut self, gfid: Gfid, last: Option<ChangeNumber>) -> Option<Sent> {
+    pub(super) fn sent(&mut self, gfid: Gfid, last: Option<ChangeNumber>) -> Option<CreatePayload> {
         let NewFile { made, write, is_closed, syncs, .. } = self.0.remove(&gfid)?;
-        Some(Sent { write, is_closed: is_closed && last == write.or(Some(made)), syncs })
+        Some(CreatePayload { write, is_closed: is_closed && last == write.or(Some(made)), syncs })
     }
 }
 

@@ -3,14 +3,14 @@
 use mortar_logic::changes::Change;
 use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Truncate};
 use mortar_types::open_flags::O_TRUNC;
-use mortar_types::{Context, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, Sole};
+use mortar_types::{Context, Errno, Exclusivity, Fd, Gfid, Iatt, Outcome, Reply, Request};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::dependencies::Wait;
 use super::forecast::Lesson;
 use super::numbers::Epoch;
-use super::{Core, State};
+use super::{Core, WriteBehindState};
 
 /// What has to be recorded when the reply to a request has come.
 struct Effects {
@@ -97,14 +97,14 @@ impl Core {
         }
         if let Some(lesson) = effects.lesson
             && state.known.epoch == epoch
-            && self.child.sole() != Sole::Nowhere
+            && self.child.sole() != Exclusivity::Nowhere
         {
             state.known.learn(lesson, outcome, Instant::now());
         }
     }
 }
 
-impl State {
+impl WriteBehindState {
     /// Drops from the forecast what a request is about to change.
     fn forget_what_changes(&mut self, request: &Request, change: Option<&Change>) {
         let Some(change) = change else { return };

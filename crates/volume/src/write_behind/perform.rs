@@ -11,13 +11,13 @@ use mortar_types::fop::AckReply;
 use mortar_types::{Belief, Errno, Failure, Outcome, RecallGuard, Recalled, Reply, Request, Upcall, keys};
 use tokio::time::Instant;
 
-use super::failures::What;
+use super::failures::FailureKind;
 use super::job::{Job, JobKind};
 use super::numbers::ChangeNumber;
 use super::pass::opened_fd;
 use super::queue::Next;
 use super::repeat::Sending;
-use super::{Core, State};
+use super::{Core, WriteBehindState};
 
 /// The most changes in flight. Requests that an application waits for reach the bricks behind them.
 const AT_ONCE: usize = 32;
@@ -140,7 +140,7 @@ impl Core {
     }
 }
 
-impl State {
+impl WriteBehindState {
     /// Translates the fds of a queued request for the layer below. Fails if a change that it builds on has failed.
     fn prepare(&mut self, number: ChangeNumber, request: &mut Request, change: &Change) -> Outcome<()> {
         self.files.translate(request)?;
@@ -175,7 +175,7 @@ impl State {
     }
 
     /// Records that a change failed after it was answered.
-    fn fail(&mut self, change: &Change, what: What, errno: Errno) {
+    fn fail(&mut self, change: &Change, what: FailureKind, errno: Errno) {
         // The forecast assumed that the change would succeed.
         self.known.forget_all();
         // Applications do not expect this errno from a file.
@@ -184,10 +184,10 @@ impl State {
     }
 }
 
-const fn what(request: &Request) -> What {
+const fn what(request: &Request) -> FailureKind {
     match request {
-        Request::Create(_) | Request::Write(_) => What::Contents,
-        _ => What::Other,
+        Request::Create(_) | Request::Write(_) => FailureKind::Contents,
+        _ => FailureKind::Other,
     }
 }
 

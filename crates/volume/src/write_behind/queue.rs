@@ -14,10 +14,10 @@ use mortar_wire::fop::encode_time;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::dependencies::Thing;
+use super::dependencies::InodeOrName;
 use super::forecast::set_fields;
 use super::job::{Job, JobKind};
-use super::new_files::{NewFiles, Sent};
+use super::new_files::{CreatePayload, NewFiles};
 use super::numbers::ChangeNumber;
 
 /// Limits on the number, the bytes and the age of queued changes. Beyond any of them, the next change waits. Another
@@ -57,7 +57,7 @@ pub(super) struct Turn {
 }
 
 /// The changes that a request in `Queue::behind` waits for.
-enum Before {
+enum AwaitedChanges {
     /// All changes up to this one.
     All(ChangeNumber),
     These(HashSet<ChangeNumber>),
@@ -70,7 +70,7 @@ enum Waiting {
 
 #[derive(Default)]
 pub(super) struct Queue {
-    turns: Turns<Thing>,
+    turns: Turns<InodeOrName>,
     last: ChangeNumber,
     /// Changes that the application believes done and the bricks have not done, with the time of the answer.
     answered: BTreeMap<ChangeNumber, Instant>,
@@ -90,7 +90,7 @@ pub(super) struct Queue {
     /// Changes whose dependencies are done, in the order in which they are sent.
     ready: VecDeque<(ChangeNumber, Box<Job>)>,
     /// Requests that wait for changes without blocking later changes.
-    behind: Vec<(ChangeNumber, Before, oneshot::Sender<()>)>,
+    behind: Vec<(ChangeNumber, AwaitedChanges, oneshot::Sender<()>)>,
     /// Changes that could not reach the bricks, and since when.
     cut_off: HashMap<ChangeNumber, Instant>,
     is_served: bool,
@@ -138,8 +138,8 @@ impl Queue {
         }
         let held_up = self.turns.held_up_by(|number| self.cut_off.get(&ChangeNumber(number)).is_some_and(is_old));
         match self.behind.iter().find(|(number, ..)| *number == turn.number) {
-            Some((_, Before::All(last), _)) => held_up.iter().any(|number| ChangeNumber(*number) <= *last),
-            Some((_, Before::These(left), _)) => left.iter().any(|number| held_up.contains(&number.0)),
+            Some((_, AwaitedChanges::All(last), _)) => held_up.iter().any(|number| ChangeNumber(*number) <= *last),
+            Some((_, AwaitedChanges::These(left), _)) => left.iter().any(|number| held_up.contains(&number.0)),
             None => held_up.contains(&turn.number.0),
         }
     }
@@ -173,7 +173,7 @@ impl Queue {
     }
 
     /// Queues a change. Returns true if the caller must start the sending task.
-    pub(super) fn push(&mut self, job: Job, uses: &[(Thing, Use)], now: Instant) -> bool {
+    pub(super) fn push(&mut self, job: Job, uses: &[(InodeOrName, Use)], now: Instant) -> bool {
         debug_assert!(
             job.kind.bytes() == 0 || job.request.gfid() == job.change.inodes[0],
             "bytes are added and subtracted under the same inode"
@@ -308,8 +308,8 @@ impl Queue {
 
     /// Attaches the file's first contents, fsync and close to its CREATE. A file that was closed unwritten gets empty
     /// contents.
-    fn take_along(&mut self, create: &mut Job, sent: Sent) {
-        let Sent { write, is_closed, syncs } = sent;
+    fn take_along(&mut self, create: &mut Job, sent: CreatePayload) {
+        let CreatePayload { write, is_closed, syncs } = sent;
         let Some(xdata) = create.request.xdata_mut() else { return };
         let Some(write) = write else {
             if is_closed {
@@ -358,12 +358,12 @@ impl Queue {
     }
 
     /// Whether a change that is not done yet uses the inode or name.
-    pub(super) fn is_used(&self, thing: &Thing) -> bool {
+    pub(super) fn is_used(&self, thing: &InodeOrName) -> bool {
         self.turns.is_used(thing)
     }
 
     /// Registers a request that must wait for the queued changes that conflict with `uses`; `None` if there are none.
-    pub(super) fn turn(&mut self, uses: &[(Thing, Use)]) -> Option<Turn> {
+    pub(super) fn turn(&mut self, uses: &[(InodeOrName, Use)]) -> Option<Turn> {
         if self.answered.is_empty() || self.turns.are_free(uses) {
             return None;
         }
@@ -379,7 +379,7 @@ impl Queue {
     /// Registers a request that must wait for all changes answered so far; `None` if the queue is empty.
     pub(super) fn all(&mut self) -> Option<Turn> {
         let last = *self.answered.last_key_value()?.0;
-        let turn = self.stand_behind(Before::All(last));
+        let turn = self.stand_behind(AwaitedChanges::All(last));
         self.hurried = self.last;
         Some(turn)
     }
@@ -387,13 +387,13 @@ impl Queue {
     /// Registers a request that must wait for the changes of an inode or of its names; `None` if there are none. Unlike
     /// [`Self::all`], it lets new files keep waiting for their first contents.
     pub(super) fn changes_of(&mut self, gfid: Gfid) -> Option<Turn> {
-        let inode = Thing::Inode(gfid);
+        let inode = InodeOrName::Inode(gfid);
         let changes = self.turns.users(&inode).map(ChangeNumber).filter(|number| self.answered.contains_key(number));
         let changes: HashSet<ChangeNumber> = changes.collect();
-        if changes.is_empty() { None } else { Some(self.stand_behind(Before::These(changes))) }
+        if changes.is_empty() { None } else { Some(self.stand_behind(AwaitedChanges::These(changes))) }
     }
 
-    fn stand_behind(&mut self, before: Before) -> Turn {
+    fn stand_behind(&mut self, before: AwaitedChanges) -> Turn {
         let (tell, come) = oneshot::channel();
         self.awaited = self.last;
         self.last = self.last.next();
@@ -476,8 +476,8 @@ impl Queue {
         let first = self.first();
         // Removing an entry drops its channel, which wakes the request.
         self.behind.retain_mut(|(_, before, _)| match before {
-            Before::All(last) => *last >= first,
-            Before::These(left) => {
+            AwaitedChanges::All(last) => *last >= first,
+            AwaitedChanges::These(left) => {
                 left.remove(&number);
                 !left.is_empty()
             }
@@ -529,7 +529,7 @@ mod tests {
     fn writes_in_one_place_follow_each_other_and_others_go_together() {
         let mut queue = Queue::default();
         for (offset, length) in [(100, 10), (0, 10), (50, 51), (200, 10)] {
-            queue.push(write(offset, length), &[(Thing::Inode(FILE), Use::Writes)], Instant::now());
+            queue.push(write(offset, length), &[(InodeOrName::Inode(FILE), Use::Writes)], Instant::now());
         }
         assert_eq!(sent(&mut queue), [1, 2]);
         let change = write(0, 0).change;

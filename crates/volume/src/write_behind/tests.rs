@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use mortar_fakes::local::{Brick, Connection};
+use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 use mortar_types::fop::{
     Create, Fsync, Fsyncdir, Lookup, Mkdir, Open, Read, Rename, Rmdir, Setattr, Stat, Unlink, Write, setattr_valid,
 };
@@ -24,9 +24,9 @@ use crate::utime::Utime;
 
 /// A brick that can be blocked and made to fail.
 struct Slow {
-    connection: Arc<Connection>,
+    connection: Arc<DirectConnection>,
     gate: Semaphore,
-    sole: Mutex<Sole>,
+    sole: Mutex<Exclusivity>,
     fails: AtomicBool,
     /// Writes fail with EFBIG, and other requests succeed.
     refuses_writes: AtomicBool,
@@ -66,7 +66,7 @@ impl Fops for Slow {
         self.connection.subscribe(sink);
     }
 
-    fn sole(&self) -> Sole {
+    fn sole(&self) -> Exclusivity {
         *self.sole.lock()
     }
 
@@ -79,7 +79,7 @@ struct Setting {
     slow: Arc<Slow>,
     layer: Arc<dyn Fops>,
     behind: Arc<WriteBehind>,
-    _brick: Brick,
+    _brick: DirectoryBrick,
 }
 
 const WINDOW_BYTES: usize = 4 << 10;
@@ -89,11 +89,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 impl Setting {
     fn new() -> Self {
-        let brick = Brick::new(0);
+        let brick = DirectoryBrick::new(0);
         let slow = Arc::new(Slow {
             connection: brick.connect(),
             gate: Semaphore::new(PASSES),
-            sole: Mutex::new(Sole::Everywhere),
+            sole: Mutex::new(Exclusivity::Everywhere),
             fails: AtomicBool::new(false),
             refuses_writes: AtomicBool::new(false),
             refuses_next_rename: AtomicBool::new(false),
@@ -296,7 +296,7 @@ async fn others_are_served_when_all_is_done_and_then_changes_are_waited_for() {
     setting.warm_up().await;
     let held_up = setting.hold_up().await;
     setting.create("a").await.unwrap();
-    *setting.slow.sole.lock() = Sole::Nowhere;
+    *setting.slow.sole.lock() = Exclusivity::Nowhere;
     let (tell, mut told) = oneshot::channel::<()>();
     let what = [Recalled { gfid: Gfid::NULL, flags: Recalled::SOLE, name: None }].into();
     setting.slow.connection.tell(Upcall::Recall { id: 1, what, release: RecallGuard::new(Mutex::new(tell)) });
@@ -311,7 +311,7 @@ async fn others_are_served_when_all_is_done_and_then_changes_are_waited_for() {
 #[tokio::test]
 async fn among_others_a_client_answers_where_it_has_claimed_and_sends_all_before_it_is_taken_back() {
     let setting = Setting::new();
-    *setting.slow.sole.lock() = Sole::Claimed;
+    *setting.slow.sole.lock() = Exclusivity::Claimed;
     setting.warm_up().await;
     // The second change of a directory or of a file makes the client claim it.
     let (old, _) = setting.create("old").await.unwrap();
@@ -548,8 +548,8 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let (early, late) = (Setting::new(), Setting::new());
-            *early.slow.sole.lock() = if is_alone { Sole::Everywhere } else { Sole::Claimed };
-            *late.slow.sole.lock() = Sole::Nowhere;
+            *early.slow.sole.lock() = if is_alone { Exclusivity::Everywhere } else { Exclusivity::Claimed };
+            *late.slow.sole.lock() = Exclusivity::Nowhere;
             let mut one = Application::new(Arc::clone(&early.layer));
             let mut other = Application::new(Arc::clone(&late.layer));
             for step in &steps {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortar_logic::turns::Use;
 use mortar_types::fop::{Lookup, Write};
-use mortar_types::{Context, Errno, Gfid, Outcome, Request, Sole};
+use mortar_types::{Context, Errno, Exclusivity, Gfid, Outcome, Request};
 use tokio::time::Instant;
 
 use super::Core;
-use super::dependencies::{Thing, Wait};
+use super::dependencies::{InodeOrName, Wait};
 use super::queue::Turn;
 
 /// How often a change that waits for room checks whether it still has to wait.
@@ -47,7 +47,7 @@ impl Core {
                 let (now, state) = (Instant::now(), self.state.lock());
                 // Do not wait for a stalled disk that this change may not need. Do not wait either if this client is no
                 // longer the sole client anywhere: the cause may be a brick that does not reply.
-                if state.queue.is_stalled(now) || self.child.sole() == Sole::Nowhere {
+                if state.queue.is_stalled(now) || self.child.sole() == Exclusivity::Nowhere {
                     return;
                 }
                 let fits = |write: &Write| state.queue.bytes_of(write.gfid) <= (self.window_bytes)();
@@ -91,15 +91,15 @@ impl Core {
             return self.wait(Wait::All).await;
         }
         let places = names.iter().flat_map(|(directory, name)| {
-            [(Thing::Name(*directory, name.clone()), Use::Alone), (Thing::Inode(*directory), Use::Names)]
+            [(InodeOrName::Name(*directory, name.clone()), Use::Alone), (InodeOrName::Inode(*directory), Use::Names)]
         });
         self.wait(Wait::For(places.collect())).await?;
-        let mut inodes: Vec<(Thing, Use)> =
-            request.gfid().map(|gfid| (Thing::Inode(gfid), Use::Alone)).into_iter().collect();
+        let mut inodes: Vec<(InodeOrName, Use)> =
+            request.gfid().map(|gfid| (InodeOrName::Inode(gfid), Use::Alone)).into_iter().collect();
         for (parent, name) in names {
             let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata: None };
             match self.child.fop(&Context::default(), lookup).await {
-                Ok(reply) => inodes.push((Thing::Inode(reply.stat.gfid), Use::Alone)),
+                Ok(reply) => inodes.push((InodeOrName::Inode(reply.stat.gfid), Use::Alone)),
                 Err(failure) if failure.errno == Errno::ENOENT => {}
                 Err(failure) => return Err(failure),
             }

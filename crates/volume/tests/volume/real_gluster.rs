@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_client::State;
-use mortar_client::getspec::{Options as GetspecOptions, VolfileServer};
+use mortar_client::ConnectionState;
+use mortar_client::getspec::{GetspecOptions, VolfileServer};
 use mortar_rpc::Endpoint;
 use mortar_testkit::lab::{Host, Lab, Options};
 use mortar_testkit::needs::{self, Need, QUICK_LAB};
@@ -189,7 +189,7 @@ async fn break_connections(graph: &Graph, top: &Arc<dyn Fops>, ctx: &Context, gf
     }
     for brick in graph.bricks() {
         let mut state = brick.state();
-        let up = state.wait_for(|state| *state == State::Up);
+        let up = state.wait_for(|state| *state == ConnectionState::Up);
         tokio::time::timeout(Duration::from_secs(10), up).await.expect("it comes back").unwrap();
     }
     assert_eq!(read(top, ctx, gfid, other).await, data);

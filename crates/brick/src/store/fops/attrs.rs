@@ -7,7 +7,7 @@ use mortar_types::fop::{
 use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Timespec};
 use rustix::fs::{Timestamps, UTIME_NOW, UTIME_OMIT};
 
-use crate::store::fops::xdata_answers::{Answers, Subject};
+use crate::store::fops::xdata_answers::{Subject, XdataAnswers};
 use crate::tree::Tree;
 use crate::tree::inode::Inode;
 use crate::tree::permission::{EXECUTE, Want, is_privileged};
@@ -17,7 +17,7 @@ use crate::tree::{attributes, permission};
 /// Reads and changes attributes.
 pub(crate) struct Stats<'a> {
     pub(crate) tree: &'a Tree,
-    pub(crate) answers: Answers<'a>,
+    pub(crate) answers: XdataAnswers<'a>,
 }
 
 impl Stats<'_> {

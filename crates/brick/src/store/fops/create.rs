@@ -13,7 +13,7 @@ use mortar_types::{Context, Dict, EntryName, Errno, Iatt, Outcome};
 use crate::intents::Intents;
 use crate::store::fops::former_contents::OldFiles;
 use crate::store::fops::new_entry::{Creation, Creations, existing_file_error};
-use crate::store::fops::remove::{Last, Removals, is_linkto};
+use crate::store::fops::remove::{LastName, Removals, is_linkto};
 use crate::store::fops::xattrs::Xattrs;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
@@ -21,7 +21,7 @@ use crate::tree::Tree;
 use crate::tree::handle_path::HandlePath;
 use crate::tree::open_flags::O_TRUNC;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, Place, S_IFMT, S_IFREG};
+use crate::tree::resolve::{InodePath, Parent, S_IFMT, S_IFREG};
 use crate::tree::{open_flags, permission, resolve};
 
 /// Links beyond which no more are noted in gfid2path xattrs: they would not fit (`posix-entry-ops.c: posix_link`).
@@ -176,7 +176,7 @@ impl NewFiles<'_> {
             Ok(_) | Err(Errno::ENOENT | Errno::ESTALE) => return Ok(None),
             Err(error) => return Err(error),
         };
-        if let Place::Unlinked(path) = &node.place {
+        if let InodePath::Unlinked(path) = &node.place {
             // Restore the handle first, so that the file never has a name without a handle.
             let (root, handle) = (self.tree.root_fd(), HandlePath::new(creation.gfid()));
             self.tree.handles().make(&handle, |handle| at::rename(root, path, root, handle.as_bytes()))?;
@@ -310,7 +310,7 @@ impl NewFiles<'_> {
         let Loc::At(root, path) = node.loc() else { return Err(Errno::EPERM.into()) };
         node.inode.memory().fresh = None;
         at::link(root, path, parent.fd.as_fd(), name.as_bytes())?;
-        if let Place::Unlinked(path) = &node.place {
+        if let InodePath::Unlinked(path) = &node.place {
             let handle = HandlePath::new(request.gfid);
             self.tree.handles().make(&handle, |handle| at::rename(root, path, root, handle.as_bytes()))?;
             node.inode.memory().parked = false;
@@ -357,7 +357,7 @@ impl NewFiles<'_> {
     fn remove_linkto(&self, parent: &Parent, name: &EntryName) -> Result<()> {
         match parent.at(name).stat() {
             Ok(stat) if is_linkto(&stat, parent.at(name))? => {
-                self.removals.remove_file_entry(parent, name, &stat, Last::Goes).map(drop)
+                self.removals.remove_file_entry(parent, name, &stat, LastName::Goes).map(drop)
             }
             Ok(_) | Err(Errno::ENOENT) => Ok(()),
             Err(error) => Err(error),

@@ -20,7 +20,7 @@ use crate::tree::fds::{Open, OpenFile};
 use crate::tree::open_files::open_place;
 use crate::tree::open_flags::{O_APPEND, O_DSYNC, O_TRUNC};
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Place, is_regular};
+use crate::tree::resolve::{InodePath, is_regular};
 use crate::tree::{open_flags, permission};
 
 /// Rebalance's write: EBUSY when a client has written there meanwhile.
@@ -53,10 +53,10 @@ impl Data<'_> {
         }
         let file = match &node.place {
             // Seen on real bricks: a directory opens as a file, for calls that only need an fd of it.
-            Place::Dir(dir) => at::open_dir(dir.as_fd(), b".")?,
+            InodePath::Dir(dir) => at::open_dir(dir.as_fd(), b".")?,
             // Opening a device or a fifo would act on it, or wait.
             _ if !is_regular(&stat) => return Err(Errno::EINVAL.into()),
-            Place::File(_) | Place::Unlinked(_) => open_place(&node, open_flags::of_client(request.flags))?,
+            InodePath::File(_) | InodePath::Unlinked(_) => open_place(&node, open_flags::of_client(request.flags))?,
         };
         if request.flags & O_TRUNC != 0 {
             self.tree.attributes().touch_contents(ctx, &node.inode, loc);

@@ -126,7 +126,7 @@ pub(crate) struct Aside {
 }
 
 /// An old file, by its handle in the tree where it was set aside.
-pub(crate) struct Old {
+pub(crate) struct OldFile {
     tree: Arc<OwnedFd>,
     handle: HandlePath,
 }
@@ -148,7 +148,7 @@ impl Aside {
     }
 
     /// Finds a regular file of this gfid, except one with changes that no other brick has.
-    pub(crate) fn find(&self, gfid: Gfid) -> Result<Option<Old>> {
+    pub(crate) fn find(&self, gfid: Gfid) -> Result<Option<OldFile>> {
         if !self.is_filling() {
             return Ok(None);
         }
@@ -156,7 +156,7 @@ impl Aside {
         for tree in self.trees.read().iter() {
             match at::stat(tree.as_fd(), handle.as_bytes()) {
                 Ok(stat) if is_regular(&stat) && !is_indexed(tree.as_fd(), gfid)? => {
-                    return Ok(Some(Old { tree: Arc::clone(tree), handle }));
+                    return Ok(Some(OldFile { tree: Arc::clone(tree), handle }));
                 }
                 Ok(_) | Err(Errno::ENOENT) => {}
                 Err(error) => return Err(error),
@@ -185,7 +185,7 @@ fn has_changes_of_its_own(tree: BorrowedFd<'_>) -> Result<bool> {
     Ok(names.iter().any(|name| crate::tree::handle_path::parse_gfid(name).is_some()))
 }
 
-impl Old {
+impl OldFile {
     pub(crate) fn loc(&self) -> Loc<'_> {
         Loc::At(self.tree.as_fd(), self.handle.as_bytes())
     }

@@ -8,13 +8,13 @@ use mortar_types::keys::{GFID_REQ, GFIDLESS_LOOKUP, UNLINKED_LOOKUP};
 use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, InvalidName, Outcome, Pid, Value, keys};
 
 use crate::index::Index;
-use crate::store::fops::xdata_answers::{Answers, Subject};
+use crate::store::fops::xdata_answers::{Subject, XdataAnswers};
 use crate::tree::Tree;
 use crate::tree::attributes::backend_iatt;
 use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::HIDDEN_DIR;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Place, is_dir};
+use crate::tree::resolve::{InodePath, is_dir};
 use crate::tree::{identities, permission};
 
 /// The two names that every directory has.
@@ -38,7 +38,7 @@ impl Dots {
 pub(crate) struct Lookups<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
-    pub(crate) answers: Answers<'a>,
+    pub(crate) answers: XdataAnswers<'a>,
     /// Device and inode number of `.glusterfs`, which is never an answer, whatever path leads to it.
     pub(crate) hidden: (u64, u64),
 }
@@ -150,10 +150,10 @@ impl Lookups<'_> {
             None => loc.stat()?,
         };
         match &node.place {
-            Place::File(_) if stat.st_nlink == 1 && self.tree.handles().drop_orphan(&node.inode)? => {
+            InodePath::File(_) if stat.st_nlink == 1 && self.tree.handles().drop_orphan(&node.inode)? => {
                 return Err(Errno::ENOENT.into());
             }
-            Place::Unlinked(_) if !xdata.is_some_and(|xdata| xdata.contains(UNLINKED_LOOKUP)) => {
+            InodePath::Unlinked(_) if !xdata.is_some_and(|xdata| xdata.contains(UNLINKED_LOOKUP)) => {
                 return Err(Errno::ENOENT.into());
             }
             _ => {}

@@ -18,7 +18,7 @@ use mortar_types::keys::{GET_GFID_TYPE, SYNC_ALSO, XATTR_DHT_LINKTO};
 use mortar_types::{Context, Dict, EntryName, Errno, Fd, Gfid, Iatt, Outcome, Value};
 
 use crate::index::Index;
-use crate::store::fops::xdata_answers::{Answers, Subject};
+use crate::store::fops::xdata_answers::{Subject, XdataAnswers};
 use crate::store::upkeep::fsync::Syncing;
 use crate::tree::Tree;
 use crate::tree::fds::{DirStream, Listed, Open, OpenDir, OpenIndex};
@@ -41,7 +41,7 @@ pub(crate) struct Listings<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) syncing: Syncing<'a>,
     pub(crate) index: &'a Index,
-    pub(crate) answers: Answers<'a>,
+    pub(crate) answers: XdataAnswers<'a>,
 }
 
 impl Listings<'_> {

@@ -29,7 +29,7 @@ const UNLINK_ONLY_IF_LINKTO: &str = "unlink-only-if-dht-linkto-file";
 
 /// What to do about a name that is its inode's last.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Last {
+pub(crate) enum LastName {
     Goes,
     /// The name is kept, and the removal fails with EBUSY.
     Stays,
@@ -67,7 +67,7 @@ impl Removals<'_> {
         self.check_unlink_guards(&parent, &name, &victim, request.xdata.as_ref())?;
         let pre = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
         let stays = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(KEEP_LAST_NAME));
-        let last = if stays { Last::Stays } else { Last::Goes };
+        let last = if stays { LastName::Stays } else { LastName::Goes };
         let gfid = self.remove_file_entry(&parent, &name, &victim, last)?;
         if let Some(gfid) = gfid.filter(|_| victim.st_nlink > 2) {
             let handle = HandlePath::new(gfid);
@@ -111,7 +111,7 @@ impl Removals<'_> {
         parent: &Parent,
         name: &EntryName,
         stat: &Stat,
-        last: Last,
+        last: LastName,
     ) -> Result<Option<Gfid>> {
         let loc = parent.at(name);
         let known = self.tree.known.get(stat).map(|known| known.gfid);
@@ -123,7 +123,7 @@ impl Removals<'_> {
         let _serial = inode.serialise();
         // Counted under the inode's lock: names in other directories come and go meanwhile.
         let is_last = loc.stat()?.st_nlink <= 2;
-        if is_last && last == Last::Stays {
+        if is_last && last == LastName::Stays {
             return Err(Errno::EBUSY);
         }
         let removing = self.intents.removing()?;

@@ -24,13 +24,13 @@ use crate::tree::inode::Inode;
 const REAL_FILENAME_PREFIX: &str = "glusterfs.get_real_filename:";
 
 /// Answers xattrs that are not stored.
-pub(crate) struct Virtual<'a> {
+pub(crate) struct VirtualXattrs<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
     pub(crate) aside: &'a Aside,
 }
 
-impl Virtual<'_> {
+impl VirtualXattrs<'_> {
     /// The value of a virtual xattr; `None` if the name is not a virtual one.
     pub(crate) fn get(&self, inode: &Inode, loc: Loc<'_>, name: &str) -> Result<Option<DictReply>> {
         let gfid = inode.gfid;

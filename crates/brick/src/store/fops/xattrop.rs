@@ -15,7 +15,7 @@ use mortar_types::{Dict, Errno, Outcome, Value};
 use crate::index::Index;
 use crate::store::fops::xattr_room;
 use crate::store::fops::xattrs::is_brick_key;
-use crate::store::fops::xdata_answers::{Answers, Subject};
+use crate::store::fops::xdata_answers::{Subject, XdataAnswers};
 use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::Inode;
@@ -24,7 +24,7 @@ use crate::tree::inode::Inode;
 pub(crate) struct Changelogs<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
-    pub(crate) answers: Answers<'a>,
+    pub(crate) answers: XdataAnswers<'a>,
 }
 
 impl Changelogs<'_> {

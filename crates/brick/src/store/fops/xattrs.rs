@@ -15,7 +15,7 @@ use mortar_types::{Context, Dict, Errno, Iatt, Mdata, Outcome, Pid, Value, key};
 
 use crate::store::fops::former_contents::OldFiles;
 use crate::store::fops::new_entry::stored_value;
-use crate::store::fops::virtual_xattrs::Virtual;
+use crate::store::fops::virtual_xattrs::VirtualXattrs;
 use crate::store::fops::xattr_room;
 use crate::store::upkeep::space::Room;
 use crate::tree::Tree;
@@ -42,7 +42,7 @@ const PRESTAT_KEY: &str = "virt-gf-prestat";
 pub(crate) struct Xattrs<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) room: &'a Room,
-    pub(crate) virtual_xattrs: Virtual<'a>,
+    pub(crate) virtual_xattrs: VirtualXattrs<'a>,
     pub(crate) old_files: OldFiles<'a>,
 }
 

@@ -32,12 +32,12 @@ pub(crate) struct Subject<'a> {
 }
 
 /// Answers the keys of a request.
-pub(crate) struct Answers<'a> {
+pub(crate) struct XdataAnswers<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
 }
 
-impl Answers<'_> {
+impl XdataAnswers<'_> {
     /// The reply's xdata: a value for every key that has an answer here.
     pub(crate) fn all(&self, subject: &Subject<'_>, request: Option<&Dict>) -> Result<Dict> {
         let mut reply = Dict::new();

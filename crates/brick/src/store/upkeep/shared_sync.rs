@@ -7,13 +7,13 @@ use parking_lot::{Condvar, Mutex};
 /// Syncs are made one after the other. Each serves all callers that had asked before it began.
 #[derive(Default)]
 pub(crate) struct SharedSync {
-    state: Mutex<State>,
+    state: Mutex<SyncCounts>,
     ended: Condvar,
 }
 
 /// Syncs are counted from 1.
 #[derive(Default)]
-struct State {
+struct SyncCounts {
     begun: u64,
     ended: u64,
     /// The number of the last sync that failed, and its error.

@@ -11,7 +11,7 @@ use mortar_types::{Context, Dict, Errno, Outcome, Statvfs};
 use parking_lot::Mutex;
 
 use crate::intents::Intents;
-use crate::store::upkeep::spare_room::{SetAside, is_answered};
+use crate::store::upkeep::spare_room::{SpareRoom, is_answered};
 use crate::tree::Tree;
 use crate::tree::options::Reserve;
 
@@ -23,14 +23,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct Room {
     tree: Arc<Tree>,
     intents: Arc<Intents>,
-    pub(crate) set_aside: SetAside,
+    pub(crate) set_aside: SpareRoom,
     /// Whether the reserve is reached, and when that was measured.
     last: Mutex<Option<(Instant, bool)>>,
 }
 
 impl Room {
     pub(crate) fn new(tree: Arc<Tree>, intents: Arc<Intents>) -> Self {
-        let set_aside = SetAside::new(Arc::clone(&tree.root));
+        let set_aside = SpareRoom::new(Arc::clone(&tree.root));
         Self { tree, intents, set_aside, last: Mutex::new(None) }
     }
 

@@ -29,13 +29,13 @@ const STEP: u64 = 8 << 20;
 /// The pause between two attempts to bring the file back to its full size.
 const PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) struct SetAside {
+pub(crate) struct SpareRoom {
     root: Arc<OwnedFd>,
-    state: Mutex<State>,
+    state: Mutex<SpareRoomState>,
 }
 
 #[derive(Default)]
-struct State {
+struct SpareRoomState {
     file: Option<OwnedFd>,
     /// The file's full size in bytes, 0 until it is first filled. `held` is its current size.
     wanted: u64,
@@ -50,7 +50,7 @@ pub(crate) fn is_answered(xdata: Option<&Dict>) -> bool {
     xdata.is_some_and(|xdata| xdata.contains(ANSWERED))
 }
 
-impl SetAside {
+impl SpareRoom {
     pub(crate) fn new(root: Arc<OwnedFd>) -> Self {
         Self { root, state: Mutex::default() }
     }
@@ -90,7 +90,7 @@ impl SetAside {
         given
     }
 
-    fn fill(&self, state: &mut State) -> bool {
+    fn fill(&self, state: &mut SpareRoomState) -> bool {
         if state.tried.is_some_and(|tried| tried.elapsed() < PAUSE) {
             return false;
         }
@@ -108,7 +108,7 @@ impl SetAside {
         }
     }
 
-    fn try_fill(&self, state: &mut State) -> Result<bool> {
+    fn try_fill(&self, state: &mut SpareRoomState) -> Result<bool> {
         let figures = file::statvfs(self.root.as_fd())?;
         let bytes = |blocks: u64| blocks.saturating_mul(figures.frsize);
         let wanted = SIZE_MAX.min(bytes(figures.blocks) / SHARE);
@@ -136,7 +136,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join(".glusterfs/mortar")).unwrap();
         let root: OwnedFd = std::fs::File::open(dir.path()).unwrap().into();
-        let room = SetAside::new(Arc::new(root));
+        let room = SpareRoom::new(Arc::new(root));
         assert!(!room.give(), "there is none yet");
         assert!(!room.is_in_use() && room.is_whole());
         let held = || {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::assign;
-use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, Part, Slot};
+use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
 use mortar_types::fop::{Lookup, LookupReply, Mkdir, Rename, Rmdir};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Value, keys};
 
@@ -14,7 +14,7 @@ use crate::namespace::heal::{layout_locks, view_commit};
 use crate::namespace::view::{View, directory_in};
 use crate::state::subvols::{Replies, Subvols};
 use crate::steps::ask::{look_everywhere, nameless};
-use crate::steps::lock::Ask;
+use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata, new_directory_xdata};
 
 /// How deep a tree may be that is missing on a subvolume.
@@ -96,7 +96,9 @@ impl Directories {
         if rivals(&replies).iter().all(|(_, rival)| rival.is_none()) {
             return replies;
         }
-        let Ok(held) = self.locker.lock(Ask::namespace(set.get(home), parent, name)).await else { return replies };
+        let Ok(held) = self.locker.lock(LockRequest::namespace(set.get(home), parent, name)).await else {
+            return replies;
+        };
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
         let rivals = rivals(&look_everywhere(root, set, &lookup, None).await);
         let rmdir = Rmdir { parent, flags: 0, name: name.clone(), xdata: internal_xdata() };
@@ -171,12 +173,12 @@ impl Directories {
         let above = if heals == Heals::WithParents { Heals::Itself } else { Heals::Nothing };
         let dir = self.read_and(root, parent, above).await?;
         let hashed = dir.home_of(name)?;
-        let held = self.locker.lock(Ask::namespace(dir.set.get(hashed), parent, name)).await?;
+        let held = self.locker.lock(LockRequest::namespace(dir.set.get(hashed), parent, name)).await?;
         let lookup = mortar_types::fop::Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
         let replies = look_everywhere(root, set, &lookup, None).await;
         // The name is gone or leads to another directory, so there is nothing to make.
         let Some(view) = View::new(replies, Some(hashed)).filter(|view| view.gfid == gfid) else { return Ok(None) };
-        let missing = |id: SubvolId| matches!(view.layout.slots()[id], Slot::Missing);
+        let missing = |id: SubvolId| matches!(view.layout.slots()[id], LayoutSlot::Missing);
         let elsewhere = set.each(missing, |_, subvol| async move { place_on(root, &subvol, gfid).await }).await;
         let elsewhere = elsewhere.map(|_, place| place.clone().flatten());
         if let Some((parent, name)) = &elsewhere[hashed] {
@@ -238,11 +240,11 @@ impl Directories {
             assign::fix(&view.layout, &members, &terms).map(|_, part| Some(*part))
         } else {
             let empty = Part::empty(view_commit(&view.layout));
-            view.layout.slots().map(|_, slot| matches!(slot, Slot::NoLayout).then_some(empty))
+            view.layout.slots().map(|_, slot| matches!(slot, LayoutSlot::NoLayout).then_some(empty))
         };
         heal::write_parts(root, set, gfid, &parts, |id| view.reply(id).is_some()).await?;
         let slots = view.layout.slots().map(|id, slot| match (parts[id], slot) {
-            (Some(part), Slot::Part(_) | Slot::NoLayout) => Slot::Part(part),
+            (Some(part), LayoutSlot::Part(_) | LayoutSlot::NoLayout) => LayoutSlot::Part(part),
             _ => *slot,
         });
         view.layout = Layout::new(slots);

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::refusal::Refusal as Why;
+use super::refusal::ChangeRefusal;
 use crate::pool::create::{groups_are_spread, is_arbiter, no_brick_overlaps, place, set_fits};
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{Brick, Layout, NewBrick, State, Volume, VolumeState};
+use crate::pool::v1::{Brick, NewBrick, PoolConfig, Volume, VolumeLayout, VolumeState};
 
 /// Bricks to add, with everything resolved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,20 +21,21 @@ pub struct AddBricks {
 }
 
 /// The volume as it will be.
-pub(in crate::pool) fn add(state: &State, request: &AddBricks) -> Result<Volume, Refusal> {
-    let volume = state.volumes.get(&request.volume).ok_or_else(|| Why::NoVolumeToGrow(request.volume.clone()))?;
+pub(in crate::pool) fn add(state: &PoolConfig, request: &AddBricks) -> Result<Volume, Refusal> {
+    let volume =
+        state.volumes.get(&request.volume).ok_or_else(|| ChangeRefusal::NoVolumeToGrow(request.volume.clone()))?;
     if request.bricks.is_empty() {
-        return Err(Why::NoBricks.into());
+        return Err(ChangeRefusal::NoBricks.into());
     }
     let layout = layout_after(volume, request)?;
     if volume.task_in_progress().is_some() {
-        return Err(Why::RebalanceInTheWay(volume.name.clone()).into());
+        return Err(ChangeRefusal::RebalanceInTheWay(volume.name.clone()).into());
     }
     if layout != volume.layout && volume.is_removing() {
-        return Err(Why::RemovalNotCommitted(volume.name.clone()).into());
+        return Err(ChangeRefusal::RemovalNotCommitted(volume.name.clone()).into());
     }
     if request.first_id != volume.next_brick {
-        return Err(Why::ChangedMeanwhile(volume.name.clone()).into());
+        return Err(ChangeRefusal::ChangedMeanwhile(volume.name.clone()).into());
     }
     let added = placed(state, volume, request)?;
     no_brick_overlaps(state, &added)?;
@@ -61,55 +62,55 @@ pub(in crate::pool) fn add(state: &State, request: &AddBricks) -> Result<Volume,
 }
 
 /// How the volume will hold its data (`gd_addbr_validate_replica_count`).
-fn layout_after(volume: &Volume, request: &AddBricks) -> Result<Layout, Refusal> {
+fn layout_after(volume: &Volume, request: &AddBricks) -> Result<VolumeLayout, Refusal> {
     let (added, group) = (request.bricks.len(), volume.layout.group().max(1));
     let multiple = || {
         if added.is_multiple_of(group as usize) {
             return Ok(volume.layout);
         }
-        Err(Why::NotAMultiple { bricks: added, group }.into())
+        Err(ChangeRefusal::NotAMultiple { bricks: added, group }.into())
     };
     let Some(replica) = request.replica else { return multiple() };
     if request.arbiter > 1 || (request.arbiter == 1 && replica != 3) {
-        return Err(Why::ArbiterCount.into());
+        return Err(ChangeRefusal::ArbiterCount.into());
     }
-    let wrong = Why::CountForReplica { bricks: added, replica };
+    let wrong = ChangeRefusal::CountForReplica { bricks: added, replica };
     let (present, arbiter) = match volume.layout {
-        Layout::Disperse { .. } => return Err(Why::DisperseToReplicate(volume.name.clone()).into()),
-        Layout::Distribute => (1, 0),
-        Layout::Replicate { replica, arbiter } => (replica, arbiter),
+        VolumeLayout::Disperse { .. } => return Err(ChangeRefusal::DisperseToReplicate(volume.name.clone()).into()),
+        VolumeLayout::Distribute => (1, 0),
+        VolumeLayout::Replicate { replica, arbiter } => (replica, arbiter),
     };
     if replica < present {
-        return Err(Why::LowerReplica { wanted: replica, present }.into());
+        return Err(ChangeRefusal::LowerReplica { wanted: replica, present }.into());
     }
     if replica == present {
         if request.arbiter > 0 && arbiter == 0 {
-            return Err(Why::ReplicaToArbiter.into());
+            return Err(ChangeRefusal::ReplicaToArbiter.into());
         }
         return if added.is_multiple_of(group as usize) { Ok(volume.layout) } else { Err(wrong.into()) };
     }
     if arbiter > 0 {
-        return Err(Why::ArbiterGrows.into());
+        return Err(ChangeRefusal::ArbiterGrows.into());
     }
     if volume.is_replicate() && volume.state == VolumeState::Stopped {
-        return Err(Why::StoppedForReplica.into());
+        return Err(ChangeRefusal::StoppedForReplica.into());
     }
     let needed = usize::try_from(replica - present).ok().and_then(|more| more.checked_mul(volume.subvolumes()));
     if needed != Some(added) {
         return Err(wrong.into());
     }
-    let layout = Layout::Replicate { replica, arbiter: request.arbiter };
+    let layout = VolumeLayout::Replicate { replica, arbiter: request.arbiter };
     set_fits(layout)?;
     Ok(layout)
 }
 
-fn placed(state: &State, volume: &Volume, request: &AddBricks) -> Result<Vec<Brick>, Refusal> {
+fn placed(state: &PoolConfig, volume: &Volume, request: &AddBricks) -> Result<Vec<Brick>, Refusal> {
     let ids = volume.next_brick..;
     ids.zip(&request.bricks).map(|(id, brick)| place(state, &volume.name, id, brick, false)).collect()
 }
 
 /// The new list of bricks: each set's old bricks, followed by its share of `added`.
-fn merged(volume: &Volume, layout: Layout, added: &[Brick]) -> Vec<Brick> {
+fn merged(volume: &Volume, layout: VolumeLayout, added: &[Brick]) -> Vec<Brick> {
     let (old, new) = (volume.layout.group().max(1) as usize, layout.group() as usize);
     let sets = volume.bricks.chunks(old).zip(added.chunks((new - old).max(1)));
     sets.flat_map(|(present, more)| present.iter().chain(more).cloned()).collect()

@@ -11,10 +11,10 @@ mod replace;
 mod task;
 
 pub use add::AddBricks;
-pub use refusal::Refusal;
+pub use refusal::ChangeRefusal;
 pub use remove::{Removal, StartRemoval};
 pub use replace::{ReplaceBrick, Reset};
-pub use task::{Report, StartTask, Steer};
+pub use task::{StartTask, Steer, TaskReport};
 
 pub(super) use add::add;
 pub(super) use remove::{commit, start as start_removal, stop as stop_removal};

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::pool::refusal::Kind;
+use crate::pool::refusal::RefusalKind;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum Refusal {
+pub enum ChangeRefusal {
     #[error("Unable to get volinfo for volume name {0}")]
     NoVolumeToGrow(String),
     #[error("volume: {0} does not exist")]
@@ -119,11 +119,11 @@ pub enum Refusal {
     BadPath(String),
 }
 
-impl Refusal {
-    pub const fn kind(&self) -> Kind {
+impl ChangeRefusal {
+    pub const fn kind(&self) -> RefusalKind {
         match self {
-            Self::NoVolumeToGrow(_) | Self::NoVolumeToReplaceIn(_) => Kind::NotFound,
-            Self::NoSuchBrick { .. } | Self::NoBrickToReplace { .. } => Kind::NotFound,
+            Self::NoVolumeToGrow(_) | Self::NoVolumeToReplaceIn(_) => RefusalKind::NotFound,
+            Self::NoSuchBrick { .. } | Self::NoBrickToReplace { .. } => RefusalKind::NotFound,
             Self::NotStartedToReplace(_)
             | Self::StoppedForReplica
             | Self::RebalanceInTheWay(_)
@@ -142,8 +142,8 @@ impl Refusal {
             | Self::NotStartedToRebalance(_)
             | Self::RebalanceStarted(_)
             | Self::NoRebalance(_)
-            | Self::RebalanceSession(_) => Kind::Conflict,
-            _ => Kind::Invalid,
+            | Self::RebalanceSession(_) => RefusalKind::Conflict,
+            _ => RefusalKind::Invalid,
         }
     }
 }

@@ -3,12 +3,12 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::refusal::Refusal as Why;
+use super::refusal::ChangeRefusal;
 use super::task::new_task;
 use super::{is_started, position};
 use crate::pool::create::is_arbiter;
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{Layout, NewBrick, State, TaskMode, TaskState, Volume};
+use crate::pool::v1::{NewBrick, PoolConfig, TaskMode, TaskState, Volume, VolumeLayout};
 
 /// `remove-brick … start`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,15 +28,15 @@ pub struct Removal {
     pub force: bool,
 }
 
-fn find<'a>(state: &'a State, name: &str) -> Result<&'a Volume, Refusal> {
+fn find<'a>(state: &'a PoolConfig, name: &str) -> Result<&'a Volume, Refusal> {
     state.volumes.get(name).ok_or_else(|| Refusal::NoSuchVolume(name.to_owned()))
 }
 
-const fn kind_of(layout: Layout) -> &'static str {
+const fn kind_of(layout: VolumeLayout) -> &'static str {
     match layout {
-        Layout::Distribute => "distribute",
-        Layout::Replicate { .. } => "replica",
-        Layout::Disperse { .. } => "disperse",
+        VolumeLayout::Distribute => "distribute",
+        VolumeLayout::Replicate { .. } => "replica",
+        VolumeLayout::Disperse { .. } => "disperse",
     }
 }
 
@@ -44,27 +44,27 @@ const fn kind_of(layout: Layout) -> &'static str {
 /// (`__glusterd_handle_remove_brick`).
 fn selected(volume: &Volume, bricks: &[NewBrick], replica: Option<u32>) -> Result<(Vec<usize>, Option<u32>), Refusal> {
     if bricks.is_empty() {
-        return Err(Why::NoBricks.into());
+        return Err(ChangeRefusal::NoBricks.into());
     }
     let reduced = replica_after(volume, bricks.len(), replica)?;
     let group = volume.layout.group();
-    if reduced.is_none() && volume.layout != Layout::Distribute {
+    if reduced.is_none() && volume.layout != VolumeLayout::Distribute {
         if volume.is_replicate() && volume.subvolumes() == 1 {
-            return Err(Why::OnlySet.into());
+            return Err(ChangeRefusal::OnlySet.into());
         }
         if !bricks.len().is_multiple_of(group.max(1) as usize) {
             let kind = kind_of(volume.layout).to_owned();
-            return Err(Why::RemovedCount { bricks: bricks.len(), kind, group }.into());
+            return Err(ChangeRefusal::RemovedCount { bricks: bricks.len(), kind, group }.into());
         }
     }
     let mut places = Vec::new();
     for brick in bricks {
         let named = format!("{}:{}", brick.host, brick.path);
         let Some(place) = position(volume, brick) else {
-            return Err(Why::NoSuchBrick { brick: named, volume: volume.name.clone() }.into());
+            return Err(ChangeRefusal::NoSuchBrick { brick: named, volume: volume.name.clone() }.into());
         };
         if places.contains(&place) {
-            return Err(Why::NamedTwice(named).into());
+            return Err(ChangeRefusal::NamedTwice(named).into());
         }
         places.push(place);
     }
@@ -76,21 +76,21 @@ fn selected(volume: &Volume, bricks: &[NewBrick], replica: Option<u32>) -> Resul
 /// `gd_rmbr_validate_replica_count`.
 fn replica_after(volume: &Volume, bricks: usize, replica: Option<u32>) -> Result<Option<u32>, Refusal> {
     let Some(wanted) = replica else { return Ok(None) };
-    let Layout::Replicate { replica: present, .. } = volume.layout else {
-        return Err(Why::ReplicaOfOther { volume: volume.name.clone(), replica: wanted }.into());
+    let VolumeLayout::Replicate { replica: present, .. } = volume.layout else {
+        return Err(ChangeRefusal::ReplicaOfOther { volume: volume.name.clone(), replica: wanted }.into());
     };
     if wanted > present || wanted == 0 {
-        return Err(Why::HigherReplica { volume: volume.name.clone(), wanted, present }.into());
+        return Err(ChangeRefusal::HigherReplica { volume: volume.name.clone(), wanted, present }.into());
     }
     if wanted == present {
         if !bricks.is_multiple_of(present as usize) {
-            return Err(Why::PartOfSet { bricks, group: present }.into());
+            return Err(ChangeRefusal::PartOfSet { bricks, group: present }.into());
         }
         return Ok(None);
     }
     let needed = volume.subvolumes() * (present - wanted) as usize;
     if bricks != needed {
-        return Err(Why::CountForReduction { needed, from: present, to: wanted }.into());
+        return Err(ChangeRefusal::CountForReduction { needed, from: present, to: wanted }.into());
     }
     Ok(Some(wanted))
 }
@@ -102,9 +102,11 @@ fn even_over_sets(volume: &Volume, places: &[usize], reduced: Option<u32>) -> Re
         let leaving = places.iter().filter(|place| **place / group == set).count();
         match reduced {
             Some(replica) if leaving != group - replica as usize => {
-                return Err(Why::UnevenReduction(volume.layout.group() - replica).into());
+                return Err(ChangeRefusal::UnevenReduction(volume.layout.group() - replica).into());
             }
-            None if leaving % group != 0 => return Err(Why::AcrossSets(kind_of(volume.layout).to_owned()).into()),
+            None if leaving % group != 0 => {
+                return Err(ChangeRefusal::AcrossSets(kind_of(volume.layout).to_owned()).into());
+            }
             _ => {}
         }
     }
@@ -120,27 +122,27 @@ fn arbiters_leave_first(volume: &Volume, places: &[usize], reduced: Option<u32>)
     if leaving == arbiters {
         return Ok(());
     }
-    Err(if replica == 1 { Why::ArbiterStays } else { Why::ArbiterFirst }.into())
+    Err(if replica == 1 { ChangeRefusal::ArbiterStays } else { ChangeRefusal::ArbiterFirst }.into())
 }
 
 /// The volume with the named bricks decommissioned, and the job that empties them.
-pub(in crate::pool) fn start(state: &State, request: &StartRemoval) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn start(state: &PoolConfig, request: &StartRemoval) -> Result<Volume, Refusal> {
     let volume = find(state, &request.volume)?;
     let (places, reduced) = selected(volume, &request.bricks, request.replica)?;
     if places.len() == volume.bricks.len() {
-        return Err(Why::AllBricks.into());
+        return Err(ChangeRefusal::AllBricks.into());
     }
     if reduced.is_some() {
-        return Err(Why::NothingToMigrate.into());
+        return Err(ChangeRefusal::NothingToMigrate.into());
     }
     if !is_started(volume) {
-        return Err(Why::NotStartedToRemove(volume.name.clone()).into());
+        return Err(ChangeRefusal::NotStartedToRemove(volume.name.clone()).into());
     }
     if volume.is_removing() {
-        return Err(Why::EarlierRemoval(volume.name.clone()).into());
+        return Err(ChangeRefusal::EarlierRemoval(volume.name.clone()).into());
     }
     if volume.task_in_progress().is_some() {
-        return Err(Why::RebalanceRuns.into());
+        return Err(ChangeRefusal::RebalanceRuns.into());
     }
     let mut leaving = volume.clone();
     for place in &places {
@@ -153,18 +155,18 @@ pub(in crate::pool) fn start(state: &State, request: &StartRemoval) -> Result<Vo
 }
 
 /// The volume with its removal stopped and no brick decommissioned.
-pub(in crate::pool) fn stop(state: &State, name: &str, bricks: &[NewBrick]) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn stop(state: &PoolConfig, name: &str, bricks: &[NewBrick]) -> Result<Volume, Refusal> {
     let volume = find(state, name)?;
     let removing = volume.task.as_ref().is_some_and(|task| task.mode == TaskMode::Decommission);
     if !removing || !volume.is_removing() {
-        return Err(Why::NoRemoval(name.to_owned()).into());
+        return Err(ChangeRefusal::NoRemoval(name.to_owned()).into());
     }
     for brick in bricks {
         let named = || format!("{}:{}", brick.host, brick.path);
         let place = position(volume, brick);
-        let place = place.ok_or_else(|| Why::NoSuchBrick { brick: named(), volume: name.to_owned() })?;
+        let place = place.ok_or_else(|| ChangeRefusal::NoSuchBrick { brick: named(), volume: name.to_owned() })?;
         if !volume.bricks[place].decommissioned {
-            return Err(Why::OtherBricks(name.to_owned()).into());
+            return Err(ChangeRefusal::OtherBricks(name.to_owned()).into());
         }
     }
     let mut staying = volume.clone();
@@ -179,17 +181,17 @@ pub(in crate::pool) fn stop(state: &State, name: &str, bricks: &[NewBrick]) -> R
 }
 
 /// The volume without the bricks.
-pub(in crate::pool) fn commit(state: &State, request: &Removal) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn commit(state: &PoolConfig, request: &Removal) -> Result<Volume, Refusal> {
     let volume = find(state, &request.volume)?;
     let (places, reduced) = selected(volume, &request.bricks, request.replica)?;
     if places.len() == volume.bricks.len() {
-        return Err(Why::AllBricks.into());
+        return Err(ChangeRefusal::AllBricks.into());
     }
     let removing = volume.task.as_ref().is_some_and(|task| task.mode == TaskMode::Decommission);
     if !request.force {
         everything_has_left(volume, request, &places)?;
     } else if volume.task_in_progress().is_some() && !removing {
-        return Err(Why::RebalanceRuns.into());
+        return Err(ChangeRefusal::RebalanceRuns.into());
     }
     let mut left = volume.clone();
     let mut place = 0;
@@ -214,12 +216,12 @@ pub(in crate::pool) fn commit(state: &State, request: &Removal) -> Result<Volume
     Ok(left)
 }
 
-fn layout_after(volume: &Volume, left: &Volume, reduced: Option<u32>) -> Layout {
+fn layout_after(volume: &Volume, left: &Volume, reduced: Option<u32>) -> VolumeLayout {
     match (volume.layout, reduced) {
-        (Layout::Replicate { .. }, Some(1)) => Layout::Distribute,
-        (Layout::Replicate { .. }, Some(replica)) => {
+        (VolumeLayout::Replicate { .. }, Some(1)) => VolumeLayout::Distribute,
+        (VolumeLayout::Replicate { .. }, Some(replica)) => {
             let arbiter = u32::from(left.bricks.iter().any(|brick| brick.arbiter));
-            Layout::Replicate { replica, arbiter }
+            VolumeLayout::Replicate { replica, arbiter }
         }
         (layout, _) => layout,
     }
@@ -229,21 +231,21 @@ fn everything_has_left(volume: &Volume, request: &Removal, places: &[usize]) -> 
     let task = volume.task.as_ref().filter(|task| task.mode == TaskMode::Decommission && volume.is_removing());
     if let Some(task) = task {
         match task.state {
-            TaskState::InProgress => return Err(Why::MigrationRuns.into()),
-            TaskState::Failed => return Err(Why::MigrationFailed.into()),
+            TaskState::InProgress => return Err(ChangeRefusal::MigrationRuns.into()),
+            TaskState::Failed => return Err(ChangeRefusal::MigrationFailed.into()),
             TaskState::Completed if task.nodes.values().any(|part| part.failures > 0 || part.skipped > 0) => {
-                return Err(Why::MigrationSkipped.into());
+                return Err(ChangeRefusal::MigrationSkipped.into());
             }
             TaskState::Completed | TaskState::Stopped => {}
         }
     }
     for (place, brick) in places.iter().zip(&request.bricks) {
         if !volume.bricks[*place].decommissioned {
-            return Err(Why::NotDecommissioned(format!("{}:{}", brick.host, brick.path)).into());
+            return Err(ChangeRefusal::NotDecommissioned(format!("{}:{}", brick.host, brick.path)).into());
         }
     }
     if volume.bricks.iter().filter(|brick| brick.decommissioned).count() != places.len() {
-        return Err(Why::OtherBricks(volume.name.clone()).into());
+        return Err(ChangeRefusal::OtherBricks(volume.name.clone()).into());
     }
     Ok(())
 }

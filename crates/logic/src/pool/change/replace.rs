@@ -4,11 +4,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::refusal::Refusal as Why;
+use super::refusal::ChangeRefusal;
 use super::{is_started, position};
 use crate::pool::create::{groups_are_spread, no_brick_overlaps, place};
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{Exchange, Layout, NewBrick, State, Volume};
+use crate::pool::v1::{Exchange, NewBrick, PoolConfig, Volume, VolumeLayout};
 
 /// `replace-brick … commit force`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,15 +27,15 @@ pub struct Reset {
 }
 
 /// The volume and the brick's place in it (`glusterd_brick_op_prerequisites`).
-fn found<'a>(state: &'a State, name: &str, brick: &NewBrick) -> Result<(&'a Volume, usize), Refusal> {
-    let volume = state.volumes.get(name).ok_or_else(|| Why::NoVolumeToReplaceIn(name.to_owned()))?;
+fn found<'a>(state: &'a PoolConfig, name: &str, brick: &NewBrick) -> Result<(&'a Volume, usize), Refusal> {
+    let volume = state.volumes.get(name).ok_or_else(|| ChangeRefusal::NoVolumeToReplaceIn(name.to_owned()))?;
     if !is_started(volume) {
-        return Err(Why::NotStartedToReplace(name.to_owned()).into());
+        return Err(ChangeRefusal::NotStartedToReplace(name.to_owned()).into());
     }
     if volume.task_in_progress().is_some() {
-        return Err(Why::RebalanceInTheWay(name.to_owned()).into());
+        return Err(ChangeRefusal::RebalanceInTheWay(name.to_owned()).into());
     }
-    let place = position(volume, brick).ok_or_else(|| Why::NoBrickToReplace {
+    let place = position(volume, brick).ok_or_else(|| ChangeRefusal::NoBrickToReplace {
         brick: format!("{}:{}", brick.host, brick.path),
         volume: name.to_owned(),
     })?;
@@ -43,10 +43,10 @@ fn found<'a>(state: &'a State, name: &str, brick: &NewBrick) -> Result<(&'a Volu
 }
 
 /// The volume with the new brick.
-pub(in crate::pool) fn replace(state: &State, request: &ReplaceBrick) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn replace(state: &PoolConfig, request: &ReplaceBrick) -> Result<Volume, Refusal> {
     let (volume, index) = found(state, &request.volume, &request.from)?;
-    if volume.layout == Layout::Distribute {
-        return Err(Why::ReplaceInDistribute.into());
+    if volume.layout == VolumeLayout::Distribute {
+        return Err(ChangeRefusal::ReplaceInDistribute.into());
     }
     let old = &volume.bricks[index];
     let mut new = place(state, &volume.name, 0, &request.to, old.arbiter)?;
@@ -64,7 +64,7 @@ pub(in crate::pool) fn replace(state: &State, request: &ReplaceBrick) -> Result<
 }
 
 /// The volume with the brick out of service.
-pub(in crate::pool) fn start_reset(state: &State, request: &Reset) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn start_reset(state: &PoolConfig, request: &Reset) -> Result<Volume, Refusal> {
     let (volume, index) = found(state, &request.volume, &request.brick)?;
     let mut without = volume.clone();
     without.bricks[index].reset = true;
@@ -73,14 +73,14 @@ pub(in crate::pool) fn start_reset(state: &State, request: &Reset) -> Result<Vol
 }
 
 /// The volume with the brick back in service. `to` is as the admin names it now; host names may have changed.
-pub(in crate::pool) fn commit_reset(state: &State, request: &Reset, to: &NewBrick) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn commit_reset(state: &PoolConfig, request: &Reset, to: &NewBrick) -> Result<Volume, Refusal> {
     let (volume, index) = found(state, &request.volume, &request.brick)?;
     let brick = &volume.bricks[index];
     if to.node != Some(brick.node) || to.path != brick.path {
-        return Err(Why::ResetElsewhere.into());
+        return Err(ChangeRefusal::ResetElsewhere.into());
     }
     if !brick.reset {
-        return Err(Why::ResetNotStarted.into());
+        return Err(ChangeRefusal::ResetNotStarted.into());
     }
     let mut back = volume.clone();
     back.bricks[index].reset = false;

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::is_started;
-use super::refusal::Refusal as Why;
+use super::refusal::ChangeRefusal;
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{NodePart, State, Task, TaskMode, TaskState, Volume};
+use crate::pool::v1::{NodePart, PoolConfig, Task, TaskMode, TaskState, Volume};
 
 /// `rebalance … start`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub enum Steer {
 
 /// A node says that its part has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct TaskReport {
     pub volume: String,
     pub task: Uuid,
     pub node: Uuid,
@@ -72,23 +72,23 @@ impl Task {
 }
 
 /// The volume with the job (`glusterd_rebalance_cmd_validate`, `glusterd_defrag_start_validate`).
-pub(in crate::pool) fn start(state: &State, request: &StartTask) -> Result<Volume, Refusal> {
+pub(in crate::pool) fn start(state: &PoolConfig, request: &StartTask) -> Result<Volume, Refusal> {
     let name = &request.volume;
     let volume = state.volumes.get(name).ok_or_else(|| Refusal::NoSuchVolume(name.clone()))?;
     if volume.subvolumes() < 2 {
-        return Err(Why::NotDistributed(name.clone()).into());
+        return Err(ChangeRefusal::NotDistributed(name.clone()).into());
     }
     if !is_started(volume) {
-        return Err(Why::NotStartedToRebalance(name.clone()).into());
+        return Err(ChangeRefusal::NotStartedToRebalance(name.clone()).into());
     }
     if volume.is_removing() {
-        return Err(Why::RemovalNotCommitted(name.clone()).into());
+        return Err(ChangeRefusal::RemovalNotCommitted(name.clone()).into());
     }
     if volume.task_in_progress().is_some() || request.mode == TaskMode::Decommission {
-        return Err(Why::RebalanceStarted(name.clone()).into());
+        return Err(ChangeRefusal::RebalanceStarted(name.clone()).into());
     }
     if let Some(path) = request.path.as_ref().filter(|path| !is_plain(path)) {
-        return Err(Why::BadPath(path.clone()).into());
+        return Err(ChangeRefusal::BadPath(path.clone()).into());
     }
     let mut working = volume.clone();
     let task = new_task(request.task, request.mode, volume.bricks.iter().map(|brick| brick.node));
@@ -102,10 +102,10 @@ fn is_plain(path: &str) -> bool {
 }
 
 /// The volume with its job paused, resumed or stopped. `None` if the job has ended, or nothing changes.
-pub(in crate::pool) fn steer(state: &State, name: &str, what: Steer) -> Result<Option<Volume>, Refusal> {
+pub(in crate::pool) fn steer(state: &PoolConfig, name: &str, what: Steer) -> Result<Option<Volume>, Refusal> {
     let volume = state.volumes.get(name).ok_or_else(|| Refusal::NoSuchVolume(name.to_owned()))?;
     let task = volume.task.as_ref().filter(|task| task.mode != TaskMode::Decommission || what != Steer::Stop);
-    let Some(task) = task else { return Err(Why::NoRebalance(name.to_owned()).into()) };
+    let Some(task) = task else { return Err(ChangeRefusal::NoRebalance(name.to_owned()).into()) };
     if task.state.is_final() {
         return Ok(None);
     }
@@ -120,7 +120,7 @@ pub(in crate::pool) fn steer(state: &State, name: &str, what: Steer) -> Result<O
 
 /// The volume with a node's report entered. `None` if that changes nothing, as for a report of an earlier job or a
 /// repeated one.
-pub(in crate::pool) fn report(state: &State, report: &Report) -> Option<Volume> {
+pub(in crate::pool) fn report(state: &PoolConfig, report: &TaskReport) -> Option<Volume> {
     let volume = state.volumes.get(&report.volume)?;
     let mut task = volume.task.clone().filter(|task| task.id == report.task && report.part.state.is_final())?;
     let known = task.nodes.get_mut(&report.node)?;

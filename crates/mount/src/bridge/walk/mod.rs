@@ -25,7 +25,7 @@ use mortar_types::fop::{Opendir, Readdirp, Releasedir};
 use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Value, keys};
 
 use self::pace::PACE;
-use self::table::{Asked, Place, Walks, Wanted};
+use self::table::{ListingPosition, NextFetch, PortionRequest, Walks};
 use super::timeouts::{Timeouts, Trust};
 use super::volume::Volume;
 
@@ -85,21 +85,21 @@ impl Walker {
         }
     }
 
-    fn fetch_in_background(self: &Arc<Self>, ctx: &Context, dir: Gfid, wanted: Wanted) {
+    fn fetch_in_background(self: &Arc<Self>, ctx: &Context, dir: Gfid, wanted: NextFetch) {
         let (walker, ctx) = (Arc::clone(self), ctx.clone());
         self.volume.background.spawn(async move { walker.fetch(&ctx, dir, wanted).await });
     }
 
-    async fn fetch(&self, ctx: &Context, dir: Gfid, wanted: Wanted) {
+    async fn fetch(&self, ctx: &Context, dir: Gfid, wanted: NextFetch) {
         let (call, begun) = (self.volume.asked_by(ctx), Instant::now());
         let place = match wanted.place {
             Some(place) => place,
             None => match call.ask(Opendir { gfid: dir, xdata: None }).await {
-                Ok(reply) => Place { fd: reply.fd, offset: 0, begun },
+                Ok(reply) => ListingPosition { fd: reply.fd, offset: 0, begun },
                 Err(_) => return self.walks.failed(dir, Instant::now()),
             },
         };
-        let asked = Asked { at: Instant::now(), watch: self.changes.watch() };
+        let asked = PortionRequest { at: Instant::now(), watch: self.changes.watch() };
         let (size, xdata) = match wanted.contents {
             // The layer below that caches contents fills in the size limit.
             true => (CONTENTS_BYTES, Some(Dict::new().with(keys::CONTENT, Value::Uint(0)))),

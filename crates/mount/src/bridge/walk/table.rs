@@ -19,11 +19,11 @@ const ENTRIES_MAX: usize = 32_768;
 /// The walks of a mount.
 #[derive(Debug, Default)]
 pub(super) struct Walks {
-    inner: Mutex<Inner>,
+    inner: Mutex<WalkTable>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct WalkTable {
     walks: HashMap<Gfid, Walk>,
     /// The number of entries in all walks.
     held: usize,
@@ -36,13 +36,13 @@ struct Inner {
 struct Walk {
     pace: Pace,
     /// Where the listing continues; `Some` while the directory is open.
-    place: Option<Place>,
-    entries: HashMap<Bytes, Ahead>,
+    place: Option<ListingPosition>,
+    entries: HashMap<Bytes, Prefetched>,
 }
 
 /// An open directory and an offset in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Place {
+pub(super) struct ListingPosition {
     pub(super) fd: Fd,
     pub(super) offset: u64,
     pub(super) begun: Instant,
@@ -50,29 +50,29 @@ pub(super) struct Place {
 
 /// A prefetched entry that no lookup has used yet.
 #[derive(Debug)]
-struct Ahead {
+struct Prefetched {
     stat: Iatt,
-    portion: Arc<Asked>,
+    portion: Arc<PortionRequest>,
 }
 
 /// When a portion was requested, and the changes since then.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct PortionRequest {
     pub(super) at: Instant,
     pub(super) watch: Watch,
 }
 
 /// An answer to a lookup, and how old it is.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Found {
+pub(super) struct WalkHit {
     pub(super) stat: Iatt,
     pub(super) age: Duration,
 }
 
 /// What to fetch next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Wanted {
-    pub(super) place: Option<Place>,
+pub(super) struct NextFetch {
+    pub(super) place: Option<ListingPosition>,
     pub(super) contents: bool,
 }
 
@@ -81,8 +81,8 @@ impl Walk {
         Self { pace: Pace::new(now), place: None, entries: HashMap::new() }
     }
 
-    const fn next(&self) -> Wanted {
-        Wanted { place: self.place, contents: self.pace.opened }
+    const fn next(&self) -> NextFetch {
+        NextFetch { place: self.place, contents: self.pace.opened }
     }
 }
 
@@ -95,11 +95,11 @@ impl Walks {
         name: &Bytes,
         now: Instant,
         believed_for: Duration,
-    ) -> Option<(Found, Option<Wanted>)> {
+    ) -> Option<(WalkHit, Option<NextFetch>)> {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
         let walk = inner.walks.get_mut(&dir)?;
-        let Ahead { stat, portion } = walk.entries.remove(name)?;
+        let Prefetched { stat, portion } = walk.entries.remove(name)?;
         inner.held -= 1;
         let age = now.saturating_duration_since(portion.at);
         if age >= believed_for || portion.watch.look().is_stale(dir, name, &stat) {
@@ -107,11 +107,11 @@ impl Walks {
         }
         walk.pace.answered(now);
         let is_due = inner.held < ENTRIES_MAX && walk.pace.is_due(now);
-        Some((Found { stat, age }, is_due.then(|| walk.next())))
+        Some((WalkHit { stat, age }, is_due.then(|| walk.next())))
     }
 
     /// Records that the volume answered the lookup of a file in `dir`. Returns what to fetch now, if anything.
-    pub(super) fn missed(&self, dir: Gfid, now: Instant, believed_for: Duration) -> Option<Wanted> {
+    pub(super) fn missed(&self, dir: Gfid, now: Instant, believed_for: Duration) -> Option<NextFetch> {
         let mut inner = self.inner.lock();
         if !inner.walks.contains_key(&dir) {
             // The first lookup in a directory only registers it.
@@ -143,9 +143,9 @@ impl Walks {
     pub(super) fn fetched(
         &self,
         dir: Gfid,
-        asked: Asked,
+        asked: PortionRequest,
         entries: Vec<DirentPlus>,
-        place: Place,
+        place: ListingPosition,
         next: Option<u64>,
     ) -> Option<Fd> {
         let mut inner = self.inner.lock();
@@ -156,11 +156,11 @@ impl Walks {
             walk.pace.fetched();
             let is_plain = !stat.gfid.is_null() && !stat.is_dir() && stat.file_type().is_some();
             if is_plain && inner.held < ENTRIES_MAX {
-                let before = walk.entries.insert(entry.name, Ahead { stat, portion: Arc::clone(&portion) });
+                let before = walk.entries.insert(entry.name, Prefetched { stat, portion: Arc::clone(&portion) });
                 inner.held += usize::from(before.is_none());
             }
         }
-        walk.place = next.map(|offset| Place { offset, ..place });
+        walk.place = next.map(|offset| ListingPosition { offset, ..place });
         walk.pace.stage = if next.is_some() { Stage::Idle } else { Stage::Listed(place.begun) };
         next.is_none().then_some(place.fd)
     }
@@ -219,24 +219,24 @@ mod tests {
         DirentPlus { entry, stat, xdata: None }
     }
 
-    fn asked(changes: &Arc<Changes>, at: Instant) -> Asked {
-        Asked { at, watch: changes.watch() }
+    fn asked(changes: &Arc<Changes>, at: Instant) -> PortionRequest {
+        PortionRequest { at, watch: changes.watch() }
     }
 
     /// Walks until something is to be fetched.
-    fn wanted(walks: &Walks, now: Instant) -> (u64, Wanted) {
+    fn wanted(walks: &Walks, now: Instant) -> (u64, NextFetch) {
         (1..1000).find_map(|lookups| Some((lookups, walks.missed(DIR, now, SECOND)?))).expect("a walk")
     }
 
-    fn place(now: Instant) -> Place {
-        Place { fd: Fd(5), offset: 0, begun: now }
+    fn place(now: Instant) -> ListingPosition {
+        ListingPosition { fd: Fd(5), offset: 0, begun: now }
     }
 
     #[test]
     fn the_third_lookup_in_a_row_begins_a_walk_and_slow_ones_do_not() {
         let (walks, now) = (Walks::default(), Instant::now());
         let (lookups, first) = wanted(&walks, now);
-        assert_eq!((lookups, first), (LOOKUPS_MIN, Wanted { place: None, contents: false }));
+        assert_eq!((lookups, first), (LOOKUPS_MIN, NextFetch { place: None, contents: false }));
         let slow = Walks::default();
         assert!((0..100).all(|at| slow.missed(DIR, now + at * 2 * PACE, SECOND).is_none()));
     }
@@ -251,7 +251,7 @@ mod tests {
         walks.opened(DIR);
         let (lookups, next) = wanted(&walks, now);
         assert_eq!(lookups + LOOKUPS_MIN + 1, 400 / ENTRIES_PER_LOOKUP);
-        assert_eq!(next, Wanted { place: Some(Place { offset: 400, ..place(now) }), contents: true });
+        assert_eq!(next, NextFetch { place: Some(ListingPosition { offset: 400, ..place(now) }), contents: true });
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
         let find = |name: u64, after| {
             walks.find(DIR, &Bytes::from(name.to_string()), now + after, SECOND).map(|(found, _)| found)
         };
-        assert_eq!(find(1, SECOND / 4), Some(Found { stat: entry(1).stat, age: SECOND / 4 }));
+        assert_eq!(find(1, SECOND / 4), Some(WalkHit { stat: entry(1).stat, age: SECOND / 4 }));
         assert_eq!(find(1, SECOND / 4), None);
         assert_eq!(find(2, SECOND), None);
         changes.note(Change { inodes: [Some(entry(3).stat.gfid), None, None], ..Change::default() });
@@ -288,7 +288,7 @@ mod tests {
         let find = |name: u64| walks.find(DIR, &Bytes::from(name.to_string()), now, SECOND).unwrap().1;
         let paid = (0..200).find_map(|name| Some((name, find(name)?))).unwrap();
         assert_eq!(paid.0 + 1 + LOOKUPS_MIN, 200 / ENTRIES_PER_LOOKUP);
-        assert_eq!(paid.1.place, Some(Place { offset: 200, ..place(now) }));
+        assert_eq!(paid.1.place, Some(ListingPosition { offset: 200, ..place(now) }));
     }
 
     #[test]

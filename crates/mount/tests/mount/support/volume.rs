@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_brick::store::initialise;
-use mortar_fakes::local::{Connection, locks_over};
+use mortar_fakes::local::{DirectConnection, locks_over};
 use mortar_types::fop::{Create, Link, Lookup, Open, Release, Rename, Truncate, Write};
 use mortar_types::open_flags::O_DSYNC;
 use mortar_types::{
@@ -23,7 +23,7 @@ const O_RDWR: u32 = 2;
 
 pub(crate) struct Volume {
     /// The mount's connection to the brick.
-    connection: Arc<Connection>,
+    connection: Arc<DirectConnection>,
     /// A second connection, for changes that tests make as another client.
     other: Arc<dyn Fops>,
     runtime: Handle,
@@ -44,7 +44,7 @@ impl Volume {
         initialise(directory.path(), id)?;
         let _entered = runtime.enter();
         let locks = locks_over(directory.path(), 0, id);
-        let connect = || Connection::new("test", &locks, &Arc::default());
+        let connect = || DirectConnection::new("test", &locks, &Arc::default());
         Ok(Arc::new(Self {
             connection: connect(),
             other: connect(),

@@ -29,7 +29,7 @@ pub(crate) struct Peers {
     /// This node's uuid. It changes only when the node enters another pool.
     local: Mutex<Uuid>,
     tls: Arc<Tls>,
-    known: Mutex<HashMap<Uuid, Known>>,
+    known: Mutex<HashMap<Uuid, PeerEntry>>,
     /// Incremented whenever a member connects, disconnects or reports a new state, to wake the tasks that wait for
     /// that.
     changes: watch::Sender<u64>,
@@ -37,7 +37,7 @@ pub(crate) struct Peers {
 }
 
 #[derive(Debug, Default, Clone)]
-struct Known {
+struct PeerEntry {
     /// `host:port` of its pool port.
     address: Option<String>,
     heard: Option<Instant>,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mortar_logic::pool::State;
+use mortar_logic::pool::PoolConfig;
 use mortar_logic::pool::version::{FIRST, NEWEST};
 use openraft::{BasicNode, Entry, LogId, SnapshotMeta, StoredMembership, Vote};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
@@ -62,7 +62,7 @@ from_redb!(DatabaseError, TransactionError, TableError, StorageError, CommitErro
 pub(super) struct StoredMachine {
     pub(super) applied: Option<LogId<Uuid>>,
     pub(super) membership: StoredMembership<Uuid, BasicNode>,
-    pub(super) state: State,
+    pub(super) state: PoolConfig,
 }
 
 impl StoredMachine {
@@ -78,7 +78,7 @@ impl StoredMachine {
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(super) struct StoredSnapshot {
     pub(super) meta: SnapshotMeta<Uuid, BasicNode>,
-    pub(super) state: State,
+    pub(super) state: PoolConfig,
 }
 
 impl StoredSnapshot {
@@ -213,7 +213,7 @@ impl Database {
     ///
     /// # Errors
     /// As [`Self::belong_to`].
-    pub(crate) fn begin_with(&self, pool_id: Uuid, state: State) -> Result<(), DatabaseError> {
+    pub(crate) fn begin_with(&self, pool_id: Uuid, state: PoolConfig) -> Result<(), DatabaseError> {
         self.belong_to(pool_id, None)?;
         // Replace the snapshot too: a stored snapshot of the same pool would count as newer than this state.
         self.install_snapshot(&StoredSnapshot { meta: SnapshotMeta::default(), state })
@@ -417,7 +417,7 @@ mod tests {
 
     fn snapshot_at(index: u64) -> StoredSnapshot {
         let meta = SnapshotMeta { last_log_id: Some(at(index)), ..SnapshotMeta::default() };
-        StoredSnapshot { meta, state: State { revision: index, ..State::default() } }
+        StoredSnapshot { meta, state: PoolConfig { revision: index, ..PoolConfig::default() } }
     }
 
     /// A member that has applied the only entry of its log.

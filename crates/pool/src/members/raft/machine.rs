@@ -3,7 +3,7 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
-use mortar_logic::pool::{self, Applied, State};
+use mortar_logic::pool::{self, Applied, PoolConfig};
 use openraft::storage::RaftStateMachine;
 use openraft::{
     BasicNode, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
@@ -20,7 +20,7 @@ use super::{Outcome, TypeConfig};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct View {
     pub applied_index: u64,
-    pub state: State,
+    pub state: PoolConfig,
 }
 
 #[derive(Debug)]
@@ -118,7 +118,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let failed = |error: &std::io::Error| StorageError::IO {
             source: StorageIOError::read_snapshot(Some(meta.signature()), error),
         };
-        let state: State =
+        let state: PoolConfig =
             serde_json::from_slice(&snapshot.into_inner()).map_err(|error| failed(&std::io::Error::other(error)))?;
         let stored = StoredSnapshot { meta: meta.clone(), state };
         let machine = stored.machine();

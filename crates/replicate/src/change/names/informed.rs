@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use mortar_logic::replicate::informed::{self, Report};
+use mortar_logic::replicate::informed::{self, PresenceReport};
 use mortar_types::fop::Lookup;
 use mortar_types::{ChildSet, Context, Errno, Gfid, Outcome, Reply, Request};
 
@@ -192,7 +192,7 @@ impl Informed {
         for gfid in plan.victims.iter().copied().chain(link) {
             let reports = changelogs.reports_of(gfid).await;
             // A copy that has just removed a directory, and is not accused on those that are left, knew that it was empty.
-            let removed = done.filter(|id| reports[id] == Report::Absent);
+            let removed = done.filter(|id| reports[id] == PresenceReport::Absent);
             add(match informed::find(&reports, quorum) {
                 None if !removed.is_empty() => removed,
                 _ => changelogs.find_informed(gfid, &reports).await,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::changelog::Changelog;
-use mortar_logic::replicate::informed::Report;
+use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::verdict::{self, NewInode};
 use mortar_types::{Errno, FileType, Outcome, Reply, Request, Value, keys};
 
@@ -73,8 +73,8 @@ impl LastNames {
         let hold = self.locks.hold_inode(&inode, LockKind::Data, None).await;
         // The hint may be stale, so check which copies have the file.
         let reports = self.changelogs.reports_of(gfid).await;
-        let emptied = emptied.filter(|id| reports[id] == Report::Absent);
-        let keeping = keeping.filter(|id| matches!(reports[id], Report::Present(_)));
+        let emptied = emptied.filter(|id| reports[id] == PresenceReport::Absent);
+        let keeping = keeping.filter(|id| matches!(reports[id], PresenceReport::Present(_)));
         // The remaining name may be one whose removal its copies missed. Or another client is just creating it, and
         // will get the error that the file is gone. In both cases the copies without the file have missed nothing.
         let emptied = match emptied.is_empty() || keeping.is_empty() {

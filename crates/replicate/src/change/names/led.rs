@@ -1,7 +1,7 @@
 //! Changes of names that the lead makes for this client, and what this client records of them ([`crate::change::led`]).
 
 use bytes::Bytes;
-use mortar_logic::replicate::unsynced::What;
+use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_types::{Context, Gfid, Outcome, Reply, Request, keys};
 use tokio::time::Instant;
 
@@ -44,7 +44,7 @@ impl NameChanges {
         let everybody = self.children.everybody();
         for (parent, name) in made.iter().chain(&removed) {
             self.hints.forget(*parent, name);
-            self.unsynced.note(*parent, What::Name(name), everybody, &sessions).await;
+            self.unsynced.note(*parent, ChangedAspect::Name(name), everybody, &sessions).await;
         }
         if let (Some((parent, name)), Some(stat)) = (&made, stat_of(&reply)) {
             *self.inodes.get(*parent).led.lock() = Some(Instant::now());
@@ -52,7 +52,7 @@ impl NameChanges {
                 self.hints.note(*parent, name, hint);
             }
             if makes_inode(request) {
-                let what = if stat.is_regular() { What::Contents } else { What::Attributes };
+                let what = if stat.is_regular() { ChangedAspect::Contents } else { ChangedAspect::Attributes };
                 self.unsynced.note(stat.gfid, what, everybody, &sessions).await;
             }
         }

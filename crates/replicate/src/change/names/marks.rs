@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::refusal::Refusal;
-use mortar_logic::replicate::unsynced::What;
+use mortar_logic::replicate::refusal::InformedRefusal;
+use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, Verdict};
 use mortar_types::{ChildSet, Dict, Errno, Gfid, Outcome, Value, keys};
 
@@ -70,7 +70,7 @@ impl NameMarks {
 
     /// Accuses the copies that made a change which the informed copies refused. Must finish before the caller gets the
     /// refusal.
-    pub(crate) async fn accuse_strayed(&self, plan: &Plan, refusal: &Refusal, is_marked: bool) -> Outcome<()> {
+    pub(crate) async fn accuse_strayed(&self, plan: &Plan, refusal: &InformedRefusal, is_marked: bool) -> Outcome<()> {
         let lower = if is_marked { Changelog::in_slot(Slot::Entry, 1).negated() } else { Changelog::CLEAN };
         for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE) {
             self.inodes.get(parent).distrust_data(refusal.strayed);
@@ -90,7 +90,7 @@ impl NameMarks {
     pub(crate) async fn doubt_refused(
         &self,
         plan: &Plan,
-        refusal: &Refusal,
+        refusal: &InformedRefusal,
         marked: &[ChildSet],
         replies: &Replies,
     ) -> Outcome<()> {
@@ -155,7 +155,7 @@ impl NameMarks {
 
     /// Notes that the outcome of the change is unknown, or that no copy could record which others missed it.
     fn doubt_names(&self, plan: &Plan) {
-        plan.places.iter().for_each(|(parent, name)| self.unsynced.doubt(*parent, What::Name(name)));
+        plan.places.iter().for_each(|(parent, name)| self.unsynced.doubt(*parent, ChangedAspect::Name(name)));
     }
 
     /// The directories whose counters move, each with the name for the brick's index. A rename within one directory moves them once

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::replicate::changelog::Slot;
-use mortar_logic::replicate::name_change::{Start, Step};
+use mortar_logic::replicate::name_change::{NameChangeStep, Start};
 use mortar_logic::replicate::readable::Readable;
-use mortar_logic::replicate::refusal::{self, Refusal};
-use mortar_logic::replicate::unsynced::What;
+use mortar_logic::replicate::refusal::{self, InformedRefusal};
+use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Terms, Verdict};
 use mortar_types::fop::{Lookup, Release};
 use mortar_types::{
@@ -36,8 +36,8 @@ use crate::Options;
 use crate::all_children::{Replies, answer, outcomes};
 use crate::children::Children;
 use crate::fds::Fds;
-use crate::inode::{Inodes, Known};
-use crate::locks::at_create::Bundle;
+use crate::inode::{Inodes, LastLookup};
+use crate::locks::at_create::CreateLock;
 use crate::locks::gate::Name;
 use crate::locks::kept::{KeptLocks, NameLock};
 use crate::read::Reader;
@@ -59,7 +59,7 @@ pub(crate) struct Plan {
 }
 
 /// A change that is locked, and marked where that is needed.
-struct Begun {
+struct LockedNames {
     /// Held until the change is settled.
     locks: Vec<(Gfid, NameLock)>,
     /// The copies that the change goes to: a quorum.
@@ -72,7 +72,7 @@ struct Begun {
     informed: Option<ChildSet>,
 }
 
-impl Begun {
+impl LockedNames {
     /// The caches of the names of `dir` that belong to the kept locks of this change.
     fn names_of(&self, dir: Gfid) -> impl Iterator<Item = &Names> {
         self.locks.iter().filter(move |(gfid, _)| *gfid == dir).filter_map(|(_, lock)| lock.names())
@@ -185,7 +185,7 @@ impl NameChanges {
     }
 
     /// Locks the names, marks the directories where that is needed, and finds the copies that the change goes to.
-    async fn begin(&self, request: &Request, plan: &Plan, gates: &[(Gfid, Name)]) -> Outcome<Begun> {
+    async fn begin(&self, request: &Request, plan: &Plan, gates: &[(Gfid, Name)]) -> Outcome<LockedNames> {
         let locks = self.lock(gates).await?;
         self.last_names.settle_victims(plan, request).await;
         let mut targets = self.children.up();
@@ -208,12 +208,12 @@ impl NameChanges {
             (targets, refused) = (ChildSet::NONE, refused.or(Some(Errno::EIO)));
         }
         match (Start { targets, children: self.children.len(), quorum, takes_away }).next(&informed, witnesses) {
-            Step::Begin => {}
-            Step::Refuse => {
+            NameChangeStep::Begin => {}
+            NameChangeStep::Refuse => {
                 targets = ChildSet::NONE;
                 refused = refused.or(Some(Errno::EIO));
             }
-            Step::Compare(models) => {
+            NameChangeStep::Compare(models) => {
                 targets = self.informed.with_same_names(plan, targets, models).await;
                 refused = refused.or(Some(Errno::EIO));
             }
@@ -224,7 +224,7 @@ impl NameChanges {
                 "a change that leaves a copy out has a dirty mark for each of its names"
             );
             let informed = informed.into_iter().reduce(ChildSet::and);
-            return Ok(Begun { locks, targets, refused, marked, informed });
+            return Ok(LockedNames { locks, targets, refused, marked, informed });
         }
         self.marks.lower(plan, &marked).await;
         for (_, lock) in &locks {
@@ -253,7 +253,7 @@ impl NameChanges {
         Ok(locks)
     }
 
-    async fn run(&self, ctx: &Context, mut request: Request, plan: &Plan, begun: &Begun) -> Outcome<Reply> {
+    async fn run(&self, ctx: &Context, mut request: Request, plan: &Plan, begun: &LockedNames) -> Outcome<Reply> {
         let targets = self.informed.for_new_name(&request, begun.targets).await;
         if let (Some((parent, name)), _) = request.made_and_removed() {
             begun.names_of(parent).for_each(|names| names.may_come(name));
@@ -328,8 +328,8 @@ impl NameChanges {
         ctx: &Context,
         request: &Request,
         plan: &Plan,
-        begun: &Begun,
-        refusal: &Refusal,
+        begun: &LockedNames,
+        refusal: &InformedRefusal,
         replies: &Replies,
     ) -> Outcome<()> {
         if refusal.is_certain {
@@ -342,7 +342,7 @@ impl NameChanges {
     }
 
     /// Notes under the kept lock that a name is gone, if all copies have removed it.
-    fn note_removed_name(&self, request: &Request, begun: &Begun, verdict: &Verdict, replies: &Replies) {
+    fn note_removed_name(&self, request: &Request, begun: &LockedNames, verdict: &Verdict, replies: &Replies) {
         if let ((_, Some((parent, name))), Answer::From(child)) = (request.made_and_removed(), &verdict.answer)
             && verdict.done == self.children.everybody()
             && replies[*child].as_ref().is_some_and(|reply| took_old_name(request, reply))
@@ -359,7 +359,7 @@ impl NameChanges {
         gfid: Gfid,
         verdict: &Verdict,
         opened: &mut OpenedByCreate,
-        bundle: Option<Bundle>,
+        bundle: Option<CreateLock>,
     ) -> Outcome<Fd> {
         let fds = opened.take(gfid);
         let fd = self.fds.register(ctx, self.inodes.get(gfid), flags, false, &fds);
@@ -381,13 +381,14 @@ impl NameChanges {
         sessions: &SubvolMap<u64>,
     ) {
         for (parent, name) in &plan.places {
-            self.unsynced.note(*parent, What::Name(name), verdict.done, sessions).await;
+            self.unsynced.note(*parent, ChangedAspect::Name(name), verdict.done, sessions).await;
         }
         if makes_inode(request)
             && let Some(gfid) = new_gfid(replies, verdict)
         {
             // A copy that has forgotten the new inode must not be taken for one that has seen it removed.
-            let what = if plan.makes == Some(NewInode::Regular) { What::Contents } else { What::Attributes };
+            let what =
+                if plan.makes == Some(NewInode::Regular) { ChangedAspect::Contents } else { ChangedAspect::Attributes };
             self.unsynced.note(gfid, what, verdict.done, sessions).await;
         }
         if matches!(verdict.answer, Answer::From(_)) {
@@ -475,7 +476,7 @@ impl NameChanges {
             let done = || verdict.done;
             let readable = Readable { data, metadata: done(), informed: done(), latest: done() };
             let generation = self.children.generation();
-            self.inodes.get(stat.gfid).learn(Known { generation, learnt: Instant::now(), kind, readable });
+            self.inodes.get(stat.gfid).learn(LastLookup { generation, learnt: Instant::now(), kind, readable });
         }
     }
 }

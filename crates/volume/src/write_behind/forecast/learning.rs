@@ -6,8 +6,8 @@ use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, Request, keys};
 use tokio::time::Instant;
 
 use super::rights::Caller;
-use super::{Asked, Known, leads};
-use crate::write_behind::names::Leads;
+use super::{CreationParameters, Forecast, leads};
+use crate::write_behind::names::NameTarget;
 
 /// The parts of a request that are needed to learn from its reply.
 pub(in crate::write_behind) enum Lesson {
@@ -16,7 +16,7 @@ pub(in crate::write_behind) enum Lesson {
         parent: Gfid,
         name: Bytes,
         caller: Caller,
-        asked: Asked,
+        asked: CreationParameters,
         gfid: Option<Gfid>,
     },
     Removed {
@@ -49,11 +49,11 @@ impl Lesson {
         let gfid = |xdata: &Option<Dict>| xdata.as_ref()?.get_gfid(keys::GFID_REQ);
         Some(match request {
             Request::Create(r) => {
-                let asked = Asked { is_directory: false, mode: r.mode, umask: r.umask };
+                let asked = CreationParameters { is_directory: false, mode: r.mode, umask: r.umask };
                 Self::Made { parent: r.parent, name: r.name.clone(), caller, asked, gfid: gfid(&r.xdata) }
             }
             Request::Mkdir(r) => {
-                let asked = Asked { is_directory: true, mode: r.mode, umask: r.umask };
+                let asked = CreationParameters { is_directory: true, mode: r.mode, umask: r.umask };
                 Self::Made { parent: r.parent, name: r.name.clone(), caller, asked, gfid: gfid(&r.xdata) }
             }
             Request::Unlink(r) => Self::Removed { parent: r.parent, name: r.name.clone(), caller },
@@ -74,7 +74,7 @@ impl Lesson {
     }
 }
 
-impl Known {
+impl Forecast {
     /// Updates the forecast from the reply to a request that was waited for.
     pub(in crate::write_behind) fn learn(&mut self, lesson: Lesson, outcome: &Outcome<Reply>, now: Instant) {
         // Bricks do not recall what a lead has replied, so it must not be remembered.
@@ -103,12 +103,12 @@ impl Known {
                 self.rights.allow(parent, directory, caller, now, Some((asked, *stat)));
             }
             (Lesson::Removed { parent, name, caller }, Ok(Reply::ChangeReply(reply))) => {
-                self.names.learn(parent, &name, Leads::Nowhere, now);
+                self.names.learn(parent, &name, NameTarget::Nowhere, now);
                 self.rights.allow(parent, &reply.post, caller, now, None);
                 self.rights.change_old(now);
             }
             (Lesson::Renamed { old, new, caller }, Ok(Reply::RenameReply(reply))) => {
-                self.names.learn(old.0, &old.1, Leads::Nowhere, now);
+                self.names.learn(old.0, &old.1, NameTarget::Nowhere, now);
                 if !reply.stat.gfid.is_null() {
                     self.names.learn(new.0, &new.1, leads(&reply.stat), now);
                 }
@@ -120,7 +120,7 @@ impl Known {
                 self.names.learn(parent, &name, leads(&reply.stat), now);
             }
             (Lesson::Found { parent, name }, Err(failure)) if failure.errno == Errno::ENOENT => {
-                self.names.learn(parent, &name, Leads::Nowhere, now);
+                self.names.learn(parent, &name, NameTarget::Nowhere, now);
             }
             (Lesson::Listed { directory }, Ok(Reply::ReaddirpReply(reply))) => {
                 for entry in reply.entries.iter().filter(|entry| !entry.stat.gfid.is_null()) {

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use mortar_types::{Context, Gfid, Iatt};
 use tokio::time::Instant;
 
-use super::{ALLOWED_FOR, Asked, KNOWN_MAX, PATTERNS_MAX};
+use super::{ALLOWED_FOR, CreationParameters, KNOWN_MAX, PATTERNS_MAX};
 
 const STICKY: u32 = 0o1000;
 
 #[derive(Default)]
 pub(super) struct Rights {
-    directories: HashMap<Gfid, Directory>,
+    directories: HashMap<Gfid, DirectoryRights>,
     /// When the bricks last created an inode for root without squashing root.
     root: Option<Instant>,
     /// When the bricks last allowed an existing file to be removed, renamed or opened for writing.
@@ -26,12 +26,12 @@ pub(super) struct Rights {
 
 /// What was learned from the last changes of names in one directory.
 #[derive(Clone)]
-pub(super) struct Directory {
+pub(super) struct DirectoryRights {
     caller: Caller,
     allowed: Instant,
-    place: Place,
+    place: Stickiness,
     /// For each set of creation parameters: the attributes that the bricks gave the new inode.
-    pub(super) patterns: Arc<Vec<(Asked, Iatt)>>,
+    pub(super) patterns: Arc<Vec<(CreationParameters, Iatt)>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,7 +43,7 @@ pub(in crate::write_behind) struct Caller {
 
 /// Whether a directory lets users remove each other's files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum Stickiness {
     Free,
     /// The directory is sticky, or its mode is not known.
     Sticky {
@@ -63,7 +63,7 @@ impl Caller {
     }
 }
 
-impl Place {
+impl Stickiness {
     const fn of(directory: &Iatt) -> Self {
         match directory.mode & STICKY {
             0 if directory.is_dir() => Self::Free,
@@ -73,7 +73,7 @@ impl Place {
     }
 }
 
-impl Directory {
+impl DirectoryRights {
     /// The uid that the bricks map the caller to; `None` until they have created an inode for the caller here.
     fn taken_for(&self) -> Option<u32> {
         self.patterns.last().map(|(_, stat)| stat.uid)
@@ -86,7 +86,7 @@ fn is_recent(at: Option<Instant>, now: Instant) -> bool {
 
 impl Rights {
     /// What is known of the directory, if the bricks have lately let this caller change names in it.
-    pub(super) fn allowed(&self, ctx: &Context, directory: Gfid, now: Instant) -> Option<&Directory> {
+    pub(super) fn allowed(&self, ctx: &Context, directory: Gfid, now: Instant) -> Option<&DirectoryRights> {
         self.directories.get(&directory).filter(|known| is_recent(Some(known.allowed), now) && known.caller.is(ctx))
     }
 
@@ -103,9 +103,11 @@ impl Rights {
         let (directory, file) = made;
         let is_own = |owner: Option<u32>| owner.is_some() && owner == known.taken_for();
         self.may_change_old(now)
-            && match directory.map_or(known.place, Place::of) {
-                Place::Free => true,
-                Place::Sticky { owner } => self.is_root(ctx, now) || is_own(owner) || is_own(file.map(|file| file.uid)),
+            && match directory.map_or(known.place, Stickiness::of) {
+                Stickiness::Free => true,
+                Stickiness::Sticky { owner } => {
+                    self.is_root(ctx, now) || is_own(owner) || is_own(file.map(|file| file.uid))
+                }
             }
     }
 
@@ -138,12 +140,12 @@ impl Rights {
         told: &Iatt,
         caller: Caller,
         now: Instant,
-        pattern: Option<(Asked, Iatt)>,
+        pattern: Option<(CreationParameters, Iatt)>,
     ) {
-        let place = Place::of(told);
+        let place = Stickiness::of(told);
         let known = self.directories.remove(&directory).filter(|known| known.caller == caller);
         let patterns = known.map(|known| known.patterns).unwrap_or_default();
-        let mut known = Directory { caller, allowed: now, place, patterns };
+        let mut known = DirectoryRights { caller, allowed: now, place, patterns };
         if let Some((asked, stat)) = pattern {
             let patterns = Arc::make_mut(&mut known.patterns);
             patterns.retain(|(known, _)| *known != asked);
@@ -159,7 +161,7 @@ impl Rights {
     /// files created in it get the same attributes as those in the parent.
     pub(super) fn inherit(&mut self, parent: Gfid, made: &Iatt) {
         if let Some(parent) = self.directories.get(&parent) {
-            let directory = Directory { place: Place::of(made), ..parent.clone() };
+            let directory = DirectoryRights { place: Stickiness::of(made), ..parent.clone() };
             self.remember(made.gfid, directory);
         }
     }
@@ -175,7 +177,7 @@ impl Rights {
         self.directories.remove(&directory);
     }
 
-    fn remember(&mut self, gfid: Gfid, directory: Directory) {
+    fn remember(&mut self, gfid: Gfid, directory: DirectoryRights) {
         if self.directories.len() >= KNOWN_MAX {
             self.directories.clear();
         }

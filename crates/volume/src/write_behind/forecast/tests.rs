@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mortar_fakes::local::{Brick, Connection};
+use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 use mortar_logic::protection::Protection;
 use mortar_types::fop::{Create, Lookup, Mkdir, Open, Rename, Setattr, Stat, Unlink, Write, setattr_valid};
 use mortar_types::open_flags::{O_CREAT, O_RDWR};
-use mortar_types::{Errno, Fops, Outcome, Pid, Sole, UpcallSink, Value};
+use mortar_types::{Errno, Exclusivity, Fops, Outcome, Pid, UpcallSink, Value};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -24,7 +24,7 @@ const PASSES: usize = 64;
 
 /// A brick that squashes root to the user `nobody`, and can protect existing files.
 struct Judge {
-    connection: Arc<Connection>,
+    connection: Arc<DirectConnection>,
     protection: Mutex<Protection>,
     gate: Semaphore,
 }
@@ -45,8 +45,8 @@ impl Fops for Judge {
         self.connection.subscribe(sink);
     }
 
-    fn sole(&self) -> Sole {
-        Sole::Everywhere
+    fn sole(&self) -> Exclusivity {
+        Exclusivity::Everywhere
     }
 }
 
@@ -54,7 +54,7 @@ struct Setting {
     judge: Arc<Judge>,
     window_bytes: Arc<AtomicUsize>,
     volume: Arc<dyn Fops>,
-    _brick: Brick,
+    _brick: DirectoryBrick,
 }
 
 fn user(uid: u32) -> Context {
@@ -68,7 +68,7 @@ fn fresh() -> Option<Dict> {
 impl Setting {
     /// A volume whose root directory every user may write to.
     async fn new() -> Self {
-        let brick = Brick::new(0);
+        let brick = DirectoryBrick::new(0);
         let connection = brick.connect();
         let stat = Iatt { mode: 0o777, ..Iatt::default() };
         let open = Setattr { gfid: Gfid::ROOT, stat, valid: setattr_valid::MODE, xdata: None };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_client::State;
+use mortar_client::ConnectionState;
 use mortar_types::fop::{Fd, Flock, Flush, Lk, LockCmd, LockType, Open};
 use mortar_types::{Context, Errno, Gfid, LkOwner, Outcome};
 
@@ -83,7 +83,7 @@ async fn reconnect(client: &Client) {
     let brick = Arc::clone(&client.switch.graph().bricks()[0]);
     let mut state = brick.state();
     brick.reconnect();
-    let up = state.wait_for(|state| *state == State::Up);
+    let up = state.wait_for(|state| *state == ConnectionState::Up);
     tokio::time::timeout(Duration::from_secs(30), up).await.unwrap().unwrap();
 }
 

@@ -52,7 +52,7 @@ impl Silent {
         let server = listener.serve(Arc::new(self.clone()), Options::default());
         let newest = self.0.lock().clone();
         let client = Client::new(&newest).await;
-        let follows = VolfileServer::connect(getspec::Options::new(vec![endpoint], "/v")).await.unwrap();
+        let follows = VolfileServer::connect(getspec::GetspecOptions::new(vec![endpoint], "/v")).await.unwrap();
         tokio::spawn(Arc::clone(&client.switch).follow(follows));
         (client, server)
     }

@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use super::{AddBricks, Removal, ReplaceBrick, Report, Reset, StartRemoval, StartTask, Steer};
+use super::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
 use crate::pool::{
-    Applied, Command, Exchange, Layout, Member, NewBrick, NewVolume, NodePart, Refusal, State, TaskMode, TaskState,
-    Volume, VolumeState, apply, check,
+    Applied, Command, Exchange, Member, NewBrick, NewVolume, NodePart, PoolConfig, Refusal, TaskMode, TaskState,
+    Volume, VolumeLayout, VolumeState, apply, check,
 };
 
-const REPLICA_2: Layout = Layout::Replicate { replica: 2, arbiter: 0 };
+const REPLICA_2: VolumeLayout = VolumeLayout::Replicate { replica: 2, arbiter: 0 };
 const TASK: Uuid = Uuid::from_u128(77);
 
-fn pool() -> State {
-    let mut state = State::default();
+fn pool() -> PoolConfig {
+    let mut state = PoolConfig::default();
     for number in 1..=4 {
         let uuid = Uuid::from_u128(number);
         let member =
@@ -36,33 +36,33 @@ fn bricks(texts: &[&str]) -> Vec<NewBrick> {
     texts.iter().map(|text| brick(text)).collect()
 }
 
-fn created(layout: Layout, texts: &[&str]) -> State {
+fn created(layout: VolumeLayout, texts: &[&str]) -> PoolConfig {
     let mut state = pool();
     let new = NewVolume::for_test(layout, bricks(texts));
     apply(&mut state, Command::CreateVolume(new)).expect("creates");
     state
 }
 
-fn started(layout: Layout, texts: &[&str]) -> State {
+fn started(layout: VolumeLayout, texts: &[&str]) -> PoolConfig {
     let mut state = created(layout, texts);
     apply(&mut state, Command::StartVolume { name: "v".to_owned(), force: false }).expect("starts");
     state
 }
 
-fn distributed() -> State {
-    started(Layout::Distribute, &["node1:/b/v", "node2:/b/v", "node3:/b/v"])
+fn distributed() -> PoolConfig {
+    started(VolumeLayout::Distribute, &["node1:/b/v", "node2:/b/v", "node3:/b/v"])
 }
 
 /// Two sets of two.
-fn two_by_two() -> State {
+fn two_by_two() -> PoolConfig {
     started(REPLICA_2, &["node1:/b/v", "node2:/b/v", "node3:/b/v", "node4:/b/v"])
 }
 
-fn arbitrated() -> State {
-    started(Layout::Replicate { replica: 3, arbiter: 1 }, &["node1:/b/v", "node2:/b/v", "node3:/b/v"])
+fn arbitrated() -> PoolConfig {
+    started(VolumeLayout::Replicate { replica: 3, arbiter: 1 }, &["node1:/b/v", "node2:/b/v", "node3:/b/v"])
 }
 
-fn adding(state: &State, replica: Option<u32>, arbiter: u32, texts: &[&str]) -> Command {
+fn adding(state: &PoolConfig, replica: Option<u32>, arbiter: u32, texts: &[&str]) -> Command {
     let first_id = state.volumes.get("v").map_or(0, |volume| volume.next_brick);
     let volume = "v".to_owned();
     Command::AddBricks(AddBricks { volume, bricks: bricks(texts), replica, arbiter, force: false, first_id })
@@ -90,7 +90,7 @@ fn steer(what: Steer) -> Command {
 
 fn reported(number: u128, state: TaskState, failures: u64) -> Command {
     let part = NodePart { state, failures, files: 10, ..NodePart::default() };
-    Command::ReportTask(Report { volume: "v".to_owned(), task: TASK, node: Uuid::from_u128(number), part })
+    Command::ReportTask(TaskReport { volume: "v".to_owned(), task: TASK, node: Uuid::from_u128(number), part })
 }
 
 fn replacing(from: &str, to: &str) -> Command {
@@ -101,23 +101,23 @@ fn reset(text: &str) -> Reset {
     Reset { volume: "v".to_owned(), brick: brick(text) }
 }
 
-fn does(state: &mut State, command: Command) -> Applied {
+fn does(state: &mut PoolConfig, command: Command) -> Applied {
     apply(state, command).expect("is accepted")
 }
 
-fn refused(state: &State, command: &Command) -> String {
+fn refused(state: &PoolConfig, command: &Command) -> String {
     check(state, command).expect_err("is refused").to_string()
 }
 
-fn ids(state: &State) -> Vec<&str> {
+fn ids(state: &PoolConfig) -> Vec<&str> {
     state.volumes["v"].bricks.iter().map(|brick| brick.brick_id.as_str()).collect()
 }
 
-fn hosts(state: &State) -> Vec<String> {
+fn hosts(state: &PoolConfig) -> Vec<String> {
     state.volumes["v"].bricks.iter().map(|brick| format!("{}:{}", brick.host, brick.path)).collect()
 }
 
-fn task(state: &State) -> &crate::pool::Task {
+fn task(state: &PoolConfig) -> &crate::pool::Task {
     state.volumes["v"].task.as_ref().expect("has a task")
 }
 
@@ -165,7 +165,7 @@ fn a_raised_replica_count_puts_new_bricks_behind_the_old_of_each_set() {
     assert_eq!(hosts(&state), placed);
     assert_eq!(ids(&state), [0, 1, 4, 2, 3, 5].map(|number| format!("v-client-{number}")));
     let volume = &state.volumes["v"];
-    assert_eq!(volume.layout, Layout::Replicate { replica: 3, arbiter: 1 });
+    assert_eq!(volume.layout, VolumeLayout::Replicate { replica: 3, arbiter: 1 });
     let arbiters: Vec<bool> = volume.bricks.iter().map(|brick| brick.arbiter).collect();
     assert_eq!(arbiters, [false, false, true, false, false, true]);
     let text = refused(&state, &adding(&state, Some(4), 0, &["node4:/b/c", "node2:/b/c"]));
@@ -174,7 +174,7 @@ fn a_raised_replica_count_puts_new_bricks_behind_the_old_of_each_set() {
 
 #[test]
 fn a_distributed_volume_becomes_replicated() {
-    let mut state = started(Layout::Distribute, &["node1:/b/v"]);
+    let mut state = started(VolumeLayout::Distribute, &["node1:/b/v"]);
     let command = adding(&state, Some(2), 0, &["node2:/b/v"]);
     does(&mut state, command);
     assert_eq!(state.volumes["v"].layout, REPLICA_2);
@@ -183,10 +183,11 @@ fn a_distributed_volume_becomes_replicated() {
 
 #[test]
 fn replicas_of_other_kinds_are_refused() {
-    let state = started(Layout::Disperse { data: 2, redundancy: 1 }, &["node1:/b/v", "node2:/b/v", "node3:/b/v"]);
+    let state = started(VolumeLayout::Disperse { data: 2, redundancy: 1 }, &["node1:/b/v", "node2:/b/v", "node3:/b/v"]);
     let text = refused(&state, &adding(&state, Some(4), 0, &["node4:/b/v"]));
     assert_eq!(text, "Volume v cannot be converted from dispersed to replicated-dispersed");
-    let three = started(Layout::Replicate { replica: 3, arbiter: 0 }, &["node1:/b/v", "node2:/b/v", "node3:/b/v"]);
+    let three =
+        started(VolumeLayout::Replicate { replica: 3, arbiter: 0 }, &["node1:/b/v", "node2:/b/v", "node3:/b/v"]);
     let more = ["node1:/b/w", "node2:/b/w", "node3:/b/w"];
     assert_eq!(
         refused(&three, &adding(&three, Some(3), 1, &more)),
@@ -249,7 +250,7 @@ fn what_may_be_removed() {
     );
     let text = refused(&distributed(), &leaving(Some(1), &["node1:/b/v"]));
     assert_eq!(text, "replica count (1) option given for non replicate volume v");
-    let stopped = created(Layout::Distribute, &["node1:/b/v", "node2:/b/v"]);
+    let stopped = created(VolumeLayout::Distribute, &["node1:/b/v", "node2:/b/v"]);
     assert_eq!(
         refused(&stopped, &leaving(None, &["node1:/b/v"])),
         "Volume v needs to be started before remove-brick (you can use 'force' or 'commit' to override this behavior)"
@@ -339,7 +340,7 @@ fn a_stopped_removal_leaves_the_bricks_in() {
 fn a_lowered_replica_count() {
     let mut state = two_by_two();
     does(&mut state, removal(Some(1), true, &["node2:/b/v", "node3:/b/v"]));
-    assert_eq!(state.volumes["v"].layout, Layout::Distribute);
+    assert_eq!(state.volumes["v"].layout, VolumeLayout::Distribute);
     assert_eq!(state.volumes["v"].option("performance.client-io-threads"), Some("on"));
     assert_eq!(ids(&state), ["v-client-0", "v-client-3"]);
     let mut state = arbitrated();
@@ -408,7 +409,7 @@ fn when_a_rebalance_may_start() {
         refused(&one, &rebalance(TaskMode::Rebalance)),
         "Volume v is not a distribute volume or contains only 1 brick.\nNot performing rebalance"
     );
-    let stopped = created(Layout::Distribute, &["node1:/b/v", "node2:/b/v"]);
+    let stopped = created(VolumeLayout::Distribute, &["node1:/b/v", "node2:/b/v"]);
     assert_eq!(refused(&stopped, &rebalance(TaskMode::Rebalance)), "Volume v needs to be started to perform rebalance");
     let mut state = distributed();
     assert_eq!(refused(&state, &steer(Steer::Stop)), "Rebalance not started for volume v.");
@@ -464,12 +465,12 @@ fn states_stored_before_there_were_tasks_are_read() {
         brick.remove("decommissioned");
         brick.remove("reset");
     }
-    assert_eq!(serde_json::from_value::<State>(stored).expect("reads"), state);
+    assert_eq!(serde_json::from_value::<PoolConfig>(stored).expect("reads"), state);
 }
 
 #[test]
 fn refusals_travel() {
-    let refusal = Refusal::from(super::Refusal::NotAMultiple { bricks: 1, group: 2 });
+    let refusal = Refusal::from(super::ChangeRefusal::NotAMultiple { bricks: 1, group: 2 });
     let stored = serde_json::to_string(&refusal).expect("serialises");
     assert_eq!(serde_json::from_str::<Refusal>(&stored).expect("reads back"), refusal);
 }

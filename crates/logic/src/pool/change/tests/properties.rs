@@ -106,8 +106,8 @@ fn is_sound(before: &Volume, after: &Volume, command: &Command) {
         assert!(set.iter().all(|brick| brick.decommissioned == set[0].decommissioned), "sets leave as a whole");
         let arbiters = set.iter().filter(|brick| brick.arbiter).count();
         let wanted = match after.layout {
-            Layout::Replicate { arbiter, .. } => arbiter as usize,
-            Layout::Distribute | Layout::Disperse { .. } => 0,
+            VolumeLayout::Replicate { arbiter, .. } => arbiter as usize,
+            VolumeLayout::Distribute | VolumeLayout::Disperse { .. } => 0,
         };
         assert_eq!(arbiters, wanted);
         assert!(wanted == 0 || set[group - 1].arbiter);
@@ -144,6 +144,6 @@ proptest! {
         }
         assert!(matches!(state.volumes["v"].state, VolumeState::Started | VolumeState::Stopped));
         let stored = serde_json::to_string(&state).expect("serialises");
-        assert_eq!(serde_json::from_str::<State>(&stored).expect("reads back"), state);
+        assert_eq!(serde_json::from_str::<PoolConfig>(&stored).expect("reads back"), state);
     }
 }
