@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use mortar_rpc::client::{CallError, ClientConnection, Events};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, client as rpc};
-use mortar_types::{Context, Dict, Errno, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Value, keys};
 use mortar_wire::handshake::{DUMP_ID, DumpReply, DumpRequest, SetvolumeReply, SetvolumeRequest};
 use mortar_wire::message::Message;
 use mortar_wire::portmap::{PortByBrickReply, PortByBrickRequest};
@@ -77,6 +77,8 @@ pub(super) struct Ready {
     pub(super) since: Option<u64>,
     /// The brick's name for the current session of its disk.
     pub(super) disk_session: Option<Arc<str>>,
+    /// The volume's gfid of the directory that the client mounts.
+    pub(super) root_gfid: Gfid,
     /// Where the brick's directory is.
     pub(super) place: Option<Arc<str>>,
 }
@@ -169,6 +171,7 @@ async fn set_volume(
     let leads = dict.get_i64(keys::LEADS) == Some(1);
     let since = dict.get_u64(keys::FENCES).filter(|_| promises);
     let disk_session = dict.get_str(keys::DISK_SESSION).map(Into::into);
+    let root_gfid = dict.get_str(keys::ROOT_GFID).and_then(|text| text.parse().ok()).unwrap_or(Gfid::ROOT);
     let place = dict.get_str(keys::PLACE).map(Into::into);
     let (connection, endpoint) = (step.connection, step.endpoint);
     Ok(Ready {
@@ -183,6 +186,7 @@ async fn set_volume(
         leads,
         since,
         disk_session,
+        root_gfid,
         place,
     })
 }

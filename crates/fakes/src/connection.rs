@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use mortar_brick::locks::Locks;
 use mortar_brick::server::{lead, perform_all};
 use mortar_types::fop::{EntrylkCmd, LockType};
-use mortar_types::{ClientId, Context, Errno, Fops, Outcome, Reply, Request, Upcall, UpcallSink, keys};
+use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -153,6 +153,10 @@ impl Fops for Connection {
 
     fn silent_ago(&self) -> Option<std::time::Duration> {
         self.brick.state.lock().silent.map(|at| at.elapsed())
+    }
+
+    fn root_gfid(&self) -> Gfid {
+        self.brick.state.lock().root_gfid
     }
 
     fn disk_session(&self) -> Option<Arc<str>> {

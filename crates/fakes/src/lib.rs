@@ -65,6 +65,8 @@ struct BrickState {
     process: Option<Process>,
     /// Whether the brick acts as one of Mortar's, which take compounds.
     compounds: bool,
+    /// The gfid that the brick reports for the directory that its clients mount.
+    root_gfid: Gfid,
     /// When its clients found it silent.
     silent: Option<tokio::time::Instant>,
     /// The lead, which makes changes on all copies for clients.
@@ -103,6 +105,7 @@ impl Brick {
         let state = BrickState {
             process: Some(Process::start(&name, &disk)),
             compounds: false,
+            root_gfid: Gfid::ROOT,
             silent: None,
             set: None,
             connections: Vec::new(),
@@ -153,6 +156,11 @@ impl Brick {
     /// Makes the brick act as one of Mortar's, which take compounds, or as one of GlusterFS's (the default).
     pub fn set_compounds(&self, takes: bool) {
         self.state.lock().compounds = takes;
+    }
+
+    /// Reports to clients that they mount a subdirectory with this gfid. Requests are not translated.
+    pub fn set_root_gfid(&self, gfid: Gfid) {
+        self.state.lock().root_gfid = gfid;
     }
 
     /// Makes the connections report that the brick was silent just now.

@@ -11,7 +11,7 @@ use mortar_logic::replicate::outage::is_of_the_network;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::read_child::Load;
 use mortar_logic::replicate::unsynced::Sessions;
-use mortar_types::{ChildSet, Context, Fops, Outcome, Reply, Request, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Context, Fops, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
@@ -91,6 +91,11 @@ impl Children {
 
     pub(crate) fn get(&self, id: SubvolId) -> &Arc<dyn Fops> {
         &self.all[id].fops
+    }
+
+    /// See [`Fops::root_gfid`]. A child that has never been connected does not know it.
+    pub(crate) fn root_gfid(&self) -> Gfid {
+        self.ids().map(|id| self.get(id).root_gfid()).find(|gfid| !gfid.is_root()).unwrap_or(Gfid::ROOT)
     }
 
     pub(crate) fn everybody(&self) -> ChildSet {

@@ -283,6 +283,10 @@ impl Fops for Replicate {
         !up.is_empty() && up.iter().all(|id| children.get(id).promises())
     }
 
+    fn root_gfid(&self) -> Gfid {
+        self.children.root_gfid()
+    }
+
     fn name(&self) -> &str {
         &self.options.name
     }

@@ -67,6 +67,8 @@ pub struct Link {
     ended: AtomicBool,
     /// The brick did not find the directory that the client mounts.
     has_missed_folder: AtomicBool,
+    /// The volume's gfid of the directory that the client mounts.
+    root_gfid: Mutex<Gfid>,
     standing: SoleStatus,
     /// Whether the client is paused.
     standstill: Standstill,
@@ -131,6 +133,7 @@ impl Link {
             net: net.clone(),
             ended: AtomicBool::new(false),
             has_missed_folder: AtomicBool::new(false),
+            root_gfid: Mutex::new(Gfid::ROOT),
             standing: SoleStatus::default(),
             standstill: Standstill::default(),
             fence: Mutex::default(),
@@ -290,6 +293,7 @@ impl Link {
                 return false;
             }
         };
+        *self.root_gfid.lock() = root.gfid();
         let weak = Arc::downgrade(self);
         let sink = ToLink(move |mut upcall: Upcall| {
             root.hide_in(&mut upcall);

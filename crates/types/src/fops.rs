@@ -218,6 +218,13 @@ pub trait Fops: Send + Sync + 'static {
         None
     }
 
+    /// The gfid that the volume has for what this client calls [`Gfid::ROOT`]. It is another one in a mount of a
+    /// subdirectory. Locks on several inodes are taken in the order of the volume's gfids: with the client's own, mounts
+    /// of different directories would use different orders and deadlock. GlusterFS's bricks do not report it.
+    fn root_gfid(&self) -> Gfid {
+        Gfid::ROOT
+    }
+
     /// How long ago the brick behind this layer was last silent for half of its timeout. `None`: never.
     fn silent_ago(&self) -> Option<std::time::Duration> {
         None

@@ -118,6 +118,8 @@ pub const ONCE: &str = "mortar.once";
 /// Our own brick's SETVOLUME reply: identifies the current mount of its file system. While the value stays the same,
 /// the brick has every change that it has answered, even if its process was restarted.
 pub const DISK_SESSION: &str = "mortar.disk-session";
+/// Our own brick's SETVOLUME reply to a client that mounts a subdirectory: the gfid that this directory has in the volume.
+pub const ROOT_GFID: &str = "mortar.root-gfid";
 /// Our own brick's SETVOLUME reply: where its directory is, for clients on the same machine (`mortar_sys::brick_place`). Not in the reply of a
 /// brick without contents.
 pub const PLACE: &str = "mortar.place";

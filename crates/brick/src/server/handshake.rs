@@ -2,7 +2,9 @@
 //! Order of the checks, texts and error numbers are those of `xlators/protocol/server/src/server-handshake.c`.
 
 use mortar_rpc::server::Peer;
-use mortar_types::keys::{COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, LEADS, MANY_GROUPS, PLACE, PROMISES, TRACES};
+use mortar_types::keys::{
+    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, LEADS, MANY_GROUPS, PLACE, PROMISES, ROOT_GFID, TRACES,
+};
 use mortar_types::{ClientId, Dict, Errno, Gfid, Value};
 use mortar_wire::handshake::SetvolumeReply;
 use mortar_wire::programs::FOP;
@@ -131,6 +133,9 @@ async fn admit(
     brick.refusals.forget(peer);
     describe_brick(brick, reply);
     let root = find_root(brick, client, subdir.as_deref()).await?;
+    if !root.is_whole() {
+        reply.set(ROOT_GFID, Value::str(root.gfid().to_string()));
+    }
     Ok(AdmittedClient {
         root,
         trusted,

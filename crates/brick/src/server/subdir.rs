@@ -35,6 +35,11 @@ impl Root {
         self.0.is_root()
     }
 
+    /// The directory's gfid in the volume.
+    pub const fn gfid(&self) -> Gfid {
+        self.0
+    }
+
     /// Whether a request of the client goes up from its root.
     pub(super) fn is_left_by(&self, request: &Request) -> bool {
         matches!(request, Request::Lookup(lookup) if lookup.name == b".."[..] && (lookup.parent.is_root() || lookup.parent == self.0))

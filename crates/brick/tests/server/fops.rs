@@ -258,6 +258,7 @@ async fn a_mounted_directory_is_the_root_of_its_client() {
     let part = Client::connect(local.address).await;
     let reply = part.setvolume(&params(&directory).with("subdir-mount", Value::str("/outer"))).await;
     assert_eq!(reply.op_ret, 0);
+    assert_eq!(reply.dict.into_dict().get_str(mortar_types::keys::ROOT_GFID), Some(&*outer.to_string()));
     let root = part.fop(Stat { gfid: ROOT, xdata: None }).await.unwrap().stat;
     assert_eq!((root.gfid, root.ino), (ROOT, 1));
     let inner = part.lookup(ROOT, "inner").await.unwrap();

@@ -161,6 +161,10 @@ impl Fops for BrickClient {
         self.shared.disk_session.lock().clone()
     }
 
+    fn root_gfid(&self) -> Gfid {
+        *self.shared.root_gfid.lock()
+    }
+
     fn silent_ago(&self) -> Option<Duration> {
         self.shared.silent.lock().map(|at| at.elapsed())
     }

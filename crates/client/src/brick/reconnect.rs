@@ -77,6 +77,7 @@ async fn use_connection(
     }
     let (child_up, place) = (ready.child_up, ready.place.clone());
     shared.disk_session.lock().clone_from(&ready.disk_session);
+    *shared.root_gfid.lock() = ready.root_gfid;
     if let Some(since) = ready.since {
         shared.losses.add(since);
     }

@@ -91,10 +91,12 @@ impl LockRequest {
     /// after subvolume, a directory's layout before its names (`dht-rename.c` dht_order_rename_lock).
     pub(crate) fn place(&self) -> (bool, &str, Gfid, Option<&Bytes>) {
         let subvol = &self.subvol.name[..];
+        // The order is that of the volume's gfids, whichever directory the client mounts.
+        let in_volume = |gfid: &Gfid| if gfid.is_root() { self.subvol.fops.root_gfid() } else { *gfid };
         match &self.what {
             LockTarget::File { gfid } => (false, subvol, *gfid, None),
-            LockTarget::Layout { gfid, .. } => (true, subvol, *gfid, None),
-            LockTarget::Entry { parent, name } => (true, subvol, *parent, Some(name)),
+            LockTarget::Layout { gfid, .. } => (true, subvol, in_volume(gfid), None),
+            LockTarget::Entry { parent, name } => (true, subvol, in_volume(parent), Some(name)),
             LockTarget::DirectoryMove => (false, "", Gfid::ROOT, None),
         }
     }

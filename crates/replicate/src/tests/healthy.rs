@@ -331,3 +331,21 @@ async fn a_growing_file_is_never_shorter_than_it_was_told_to_be() {
     assert_eq!(reader.read(file).await.unwrap(), "on");
     assert_eq!(volume.bricks[1].take_kinds(), [], "one copy is enough again");
 }
+
+/// A mount of the whole volume locks the same two directories by their gfids. With another order here, the two would deadlock.
+#[tokio::test(start_paused = true)]
+async fn a_mount_of_a_subdirectory_locks_in_the_order_of_the_volumes_gfids() {
+    for (root, is_root_first) in [(Gfid::ROOT, true), (Gfid([0xff; 16]), false)] {
+        let volume = Volume::new(2);
+        volume.bricks.iter().for_each(|brick| brick.set_root_gfid(root));
+        let client = volume.client();
+        client.mkdir(Gfid::ROOT, "d").await.unwrap();
+        client.layer.quiesce().await;
+        volume.clear_logs();
+        let rmdir = mortar_types::fop::Rmdir { parent: Gfid::ROOT, flags: 0, name: "d".into(), xdata: None };
+        client.fop(rmdir).await.unwrap();
+        let calls = volume.bricks[0].take_log();
+        let first = calls.iter().find(|call| call.request.kind() == FopKind::Entrylk).unwrap();
+        assert_eq!(first.request.gfid() == Some(Gfid::ROOT), is_root_first);
+    }
+}

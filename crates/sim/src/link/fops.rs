@@ -163,6 +163,10 @@ impl Fops for LinkHandle {
         Some(std::time::Duration::from_millis(self.0.net.now_ms() - silent))
     }
 
+    fn root_gfid(&self) -> Gfid {
+        *self.0.root_gfid.lock()
+    }
+
     fn disk_session(&self) -> Option<Arc<str>> {
         Some(self.0.brick.disk.session().to_string().into())
     }

@@ -239,6 +239,12 @@ impl NameChanges {
         // Both names of a rename are locked by one owner. The bricks let a lock holder overtake a client that waits for the whole
         // directory; otherwise that client would wait for the first name while the second name waits behind that client.
         let owner = self.locks.locker.new_owner();
+        let mut gates: Vec<&(Gfid, Name)> = gates.iter().collect();
+        if gates.len() > 1 {
+            // All clients lock in the order of the volume's gfids, whichever directory they mount.
+            let root = self.children.root_gfid();
+            gates.sort_by_key(|(gfid, _)| if gfid.is_root() { root } else { *gfid });
+        }
         for (gfid, name) in gates {
             let name = match name {
                 Name::All => None,
