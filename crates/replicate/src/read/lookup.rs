@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
@@ -17,7 +18,7 @@ use crate::changelogs::strip_counters;
 use crate::children::Children;
 use crate::inode::{Inode, LastLookup};
 use crate::locks::gate::Name;
-use crate::locks::kept::KeptLocks;
+use crate::locks::kept::{KeptLocks, NameLock};
 
 /// The prefix of the names under which a heal parks what it moves away. Clients do not see them.
 pub(crate) const ANONYMOUS_INODE_PREFIX: &[u8] = b".glusterfs-anonymous-inode-";
@@ -69,8 +70,7 @@ impl Lookups {
         let everybody = self.children.everybody();
         let (parent, name) = (self.copies.inodes.get(request.parent), &request.name);
         let _order = parent.names.enter(Name::One(name.clone())).await;
-        let owner = self.locks.locker.new_owner();
-        let Ok(_lock) = self.locks.hold_name(&parent, Some(name.clone()), &owner, None).await else { return false };
+        let Ok(_lock) = self.lock_name(&parent, name).await else { return false };
         let ctx = Context::internal(ctx.pid);
         let look = |xdata| Lookup { name: name.clone(), xdata: Some(xdata), ..*request };
         let shown = look(Dict::new().with(keys::GFIDLESS_LOOKUP, Value::Int(1)));
@@ -83,6 +83,14 @@ impl Lookups {
         let named = look(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
         let named = typed(self.children.broadcast(&ctx, nameless, &named.into()).await);
         named.iter().any(|(_, reply)| matches!(reply, Some(Ok(reply)) if reply.stat.gfid == gfid))
+    }
+
+    /// Locks a name in a task of its own. A lookup runs in its caller's future, which may be dropped; a lock that was left half
+    /// taken would hold up every later change of the directory.
+    async fn lock_name(&self, parent: &Arc<Inode>, name: &Bytes) -> Outcome<NameLock> {
+        let (locks, parent, name) = (Arc::clone(&self.locks), Arc::clone(parent), name.clone());
+        let taking = async move { locks.hold_name(&parent, Some(name), &locks.locker.new_owner(), None).await };
+        self.locks.runtime.spawn(taking).await.unwrap_or_else(|_| Err(Errno::EIO.into()))
     }
 
     async fn look(&self, ctx: &Context, request: &mut Lookup) -> Outcome<Reply> {
@@ -186,12 +194,7 @@ impl Lookups {
         let _order = parent.names.enter(Name::One(request.name.clone())).await;
         loop {
             let locked = rules::is_gfid_mismatch(&survey.reports) || is_any_entry_locked(&survey.replies);
-            let name = Some(request.name.clone());
-            let _lock = if locked {
-                self.locks.hold_name(parent, name, &self.locks.locker.new_owner(), None).await.ok()
-            } else {
-                None
-            };
+            let _lock = if locked { self.lock_name(parent, &request.name).await.ok() } else { None };
             // First learn which copies to believe, then ask them again. In the other order, a copy that is healed in
             // between would be believed for what it said before its heal, and bring back what was removed.
             survey.parent_readable = Some(self.copies.refresh(ctx, parent, None).await?.readable.informed);

@@ -617,3 +617,23 @@ async fn a_brick_that_has_fenced_this_client_is_not_left_out() {
     assert!(!pending(&volume, &["a"]).contains('1'), "{}", pending(&volume, &["a"]));
     assert_eq!(volume.bricks[1].at(&["a"]).unwrap().data, b"x");
 }
+
+/// A name that leads to two inodes is looked at again under its lock.
+#[tokio::test(start_paused = true)]
+async fn a_lookup_that_is_dropped_at_any_moment_leaves_the_directory_usable() {
+    for after in 1..12 {
+        let volume = Volume::new(2);
+        for brick in [0, 1] {
+            volume.bricks[1 - brick].set_up(false);
+            let alone = volume.client_with(|options| options.settle = Duration::ZERO);
+            alone.file("a").await;
+            alone.layer.quiesce().await;
+            volume.bricks[1 - brick].set_up(true);
+        }
+        let client = volume.client();
+        volume.bricks.iter().for_each(|brick| brick.set_delay(|| Duration::from_millis(1)));
+        drop(tokio::time::timeout(Duration::from_millis(after), client.lookup(Gfid::ROOT, "a")).await);
+        let made = tokio::time::timeout(Duration::from_secs(60), client.mkdir(Gfid::ROOT, "d")).await;
+        assert!(made.is_ok(), "mkdir hangs after a lookup that was dropped after {after} ms");
+    }
+}
