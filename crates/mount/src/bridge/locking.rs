@@ -164,30 +164,32 @@ impl Locks {
                 LockRoute::Later => self.kept.wait_settled(file.gfid).await,
             }
         };
+        // The sweeper also drops the inode's entry when no lock may stay.
+        if self.kept.needs_sweeper() {
+            tokio::spawn(sweep(Arc::downgrade(self)));
+        }
         self.settle(given_back).await;
         let cmd = if wait { LockCmd::SetWait } else { LockCmd::Set };
         let reply = self.ask(ctx, file, lock, cmd).await?;
         let may_stay = reply.xdata.is_some_and(|xdata| xdata.contains(keys::LOCK_MAY_STAY));
         if may_stay && lock.kind != LockType::Unlock.raw() {
             self.kept.granted(&asking, lock, file);
-            if self.kept.needs_sweeper() {
-                tokio::spawn(sweep(Arc::downgrade(self)));
-            }
         }
         Ok(())
     }
 
     async fn settle_due(&self, due: Vec<PendingUnlock<'_>>) {
         for settling in due {
-            self.settle(Some(settling.last.clone())).await;
+            self.settle(Some(settling)).await;
         }
     }
 
     /// Unlocks on the bricks a kept lock that its process has already released.
-    async fn settle(&self, given_back: Option<LastLock>) {
-        let Some(LastLock { lock, file, .. }) = given_back else { return };
-        let unlock = Lock { kind: LockType::Unlock.raw(), ..lock };
-        if let Err(errno) = self.ask(&Context::default(), &file, &unlock, LockCmd::Set).await {
+    async fn settle(&self, pending: Option<PendingUnlock<'_>>) {
+        let Some(pending) = pending else { return };
+        let LastLock { lock, file, .. } = &pending.last;
+        let unlock = Lock { kind: LockType::Unlock.raw(), ..*lock };
+        if let Err(errno) = self.ask(&Context::default(), file, &unlock, LockCmd::Set).await {
             tracing::warn!(gfid = %file.gfid, %errno, "a lock that no process needs stays on the bricks");
         }
     }

@@ -46,9 +46,13 @@ struct InodeKeptLock {
 }
 
 impl InodeKeptLock {
-    /// Forgets the last lock. Returns it if its unlock was deferred; the caller must send that unlock first.
-    fn settle(&mut self) -> Option<LastLock> {
-        self.last.take().filter(|last| last.given_back.is_some())
+    /// Forgets the last lock. If its unlock was deferred, returns that unlock for the caller to send. Until then other lock
+    /// requests wait: one of the same owner that overtook the unlock would be released by it.
+    fn settle<'a>(&mut self, locks: &'a KeptLocks) -> Option<PendingUnlock<'a>> {
+        let last = self.last.take().filter(|last| last.given_back.is_some())?;
+        debug_assert!(!self.is_settling, "the bricks have at most one lock more than the processes");
+        self.is_settling = true;
+        Some(PendingUnlock { locks, last })
     }
 
     fn is_idle(&self, now: Instant) -> bool {
@@ -63,7 +67,7 @@ pub enum LockRoute<'a> {
     /// Locally, without a message.
     Alone,
     /// By the bricks, after the deferred unlock of this lock, if any, has been sent.
-    Bricks(Option<LastLock>, Asking<'a>),
+    Bricks(Option<PendingUnlock<'a>>, Asking<'a>),
     /// Not yet: ask again when the unlock in flight is done ([`KeptLocks::wait_settled`]).
     Later,
 }
@@ -134,7 +138,7 @@ impl KeptLocks {
             }
         }
         inode.asking += 1;
-        LockRoute::Bricks(inode.settle(), Asking { locks: self, gfid, since: now })
+        LockRoute::Bricks(inode.settle(self), Asking { locks: self, gfid, since: now })
     }
 
     /// Records a lock that the bricks have granted with permission to keep it.
@@ -151,19 +155,19 @@ impl KeptLocks {
 
     /// For F_GETLK: returns the lock that another owner has released only locally, if any. The caller must unlock it on
     /// the bricks first, or they would report it as held.
-    pub fn settle_others(&self, gfid: Gfid, owner: u64) -> Option<LastLock> {
+    pub fn settle_others(&self, gfid: Gfid, owner: u64) -> Option<PendingUnlock<'_>> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.get_mut(&gfid)?;
         let is_others = inode.last.as_ref().is_some_and(|last| last.lock.owner != owner);
-        if is_others { inode.settle() } else { None }
+        if is_others { inode.settle(self) } else { None }
     }
 
     /// Records that another client asks for a lock on the inode. Returns the lock that must now be unlocked, if any.
-    pub fn recall(&self, gfid: Gfid, now: Instant) -> Option<LastLock> {
+    pub fn recall(&self, gfid: Gfid, now: Instant) -> Option<PendingUnlock<'_>> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.entry(gfid).or_default();
         inode.recalled = Some(now);
-        inode.settle()
+        inode.settle(self)
     }
 
     /// Forgets the owner's last lock when its process closes the file, which releases all its locks on the inode.
@@ -175,7 +179,7 @@ impl KeptLocks {
         }
     }
 
-    /// Waits until the unlock that [`Self::sweep`] has returned for the inode is done.
+    /// Waits until no deferred unlock of the inode is in flight.
     pub async fn wait_settled(&self, gfid: Gfid) {
         loop {
             let settled = self.settled.notified();
@@ -201,13 +205,7 @@ impl KeptLocks {
         inodes.retain(|_, inode| {
             let is_unused = |last: &LastLock| last.given_back.is_some_and(|at| now >= at + UNUSED_FOR);
             if all || inode.last.as_ref().is_some_and(|last| last.until <= now || is_unused(last)) {
-                let last = inode.settle();
-                debug_assert!(
-                    last.is_none() || !inode.is_settling,
-                    "the bricks have at most one lock more than the processes"
-                );
-                inode.is_settling |= last.is_some();
-                due.extend(last.map(|last| PendingUnlock { locks: self, last }));
+                due.extend(inode.settle(self));
             }
             !inode.is_idle(now)
         });
@@ -271,7 +269,7 @@ mod tests {
             locked_once(&locks, now);
             assert!(is_alone(&locks, &lock(LockType::Unlock, 5), now));
             let LockRoute::Bricks(given_back, _) = locks.ask(GFID, &other, now) else { panic!("{other:?}") };
-            assert_eq!(given_back.map(|last| last.lock), Some(lock(LockType::Write, 5)));
+            assert_eq!(given_back.map(|unlock| unlock.last.lock), Some(lock(LockType::Write, 5)));
         }
     }
 
@@ -309,6 +307,23 @@ mod tests {
         assert!(matches!(locks.ask(GFID, &lock(LockType::Write, 5), now), LockRoute::Later));
         drop(due);
         assert!(matches!(locks.ask(GFID, &lock(LockType::Write, 5), now), LockRoute::Bricks(None, _)));
+    }
+
+    #[test]
+    fn no_lock_overtakes_the_unlock_that_a_recall_or_another_request_sends() {
+        let (locks, now) = (KeptLocks::default(), Instant::now());
+        let must_wait = || matches!(locks.ask(GFID, &lock(LockType::Write, 5), now), LockRoute::Later);
+        locked_once(&locks, now);
+        assert!(is_alone(&locks, &lock(LockType::Unlock, 5), now));
+        let other = locks.ask(GFID, &lock(LockType::Write, 6), now);
+        assert!(must_wait());
+        drop(other);
+        locked_once(&locks, now);
+        assert!(is_alone(&locks, &lock(LockType::Unlock, 5), now));
+        let unlock = locks.recall(GFID, now);
+        assert!(must_wait());
+        drop(unlock);
+        assert!(!must_wait());
     }
 
     #[test]
