@@ -124,6 +124,10 @@ impl ClearCommand {
             (Some(name), ClearType::Entry) => ClearFilter::Name(name.to_vec()),
             (Some(range), _) => parse_range(range).ok_or(InvalidClearCommand)?,
         };
+        // Only fcntl locks are cleared by their process. Inode and entry locks would be cleared for all clients.
+        if only.is_some() && lock_type != ClearType::Posix {
+            return Err(InvalidClearCommand);
+        }
         Ok(Self { lock_type, kind, filter, only })
     }
 }
@@ -162,6 +166,9 @@ mod tests {
     fn an_interrupt_concerns_only_the_caller() {
         let command = parse("glusterfs.intrlk.tposix.kblocked").unwrap().unwrap();
         assert_eq!(command.only, Some((ClientId(3), Pid(9))));
+        for name in ["glusterfs.intrlk.tinode.kall", "glusterfs.intrlk.tentry.kall"] {
+            assert_eq!(parse(name), Some(Err(InvalidClearCommand)), "{name}");
+        }
     }
 
     #[test]

@@ -171,13 +171,18 @@ fn permit_setattr(ctx: &Context, loc: Loc<'_>, stat: &rustix::fs::Stat, wanted: 
         return Err(Errno::EPERM.into());
     }
     if has(setattr_valid::ATIME | setattr_valid::MTIME) && stat.st_uid != ctx.uid {
-        let to_now = has(setattr_valid::ATIME_NOW) || has(setattr_valid::MTIME_NOW);
-        if !to_now {
+        if gives_a_time(valid) {
             return Err(Errno::EPERM.into());
         }
         permission::permit(ctx, loc, stat, Want::WRITE)?;
     }
     Ok(())
+}
+
+/// Whether a SETATTR gives a time other than the current one, which only the owner may do (utimensat(2)).
+const fn gives_a_time(valid: i32) -> bool {
+    use setattr_valid::{ATIME, ATIME_NOW, MTIME, MTIME_NOW};
+    valid & (ATIME | ATIME_NOW) == ATIME || valid & (MTIME | MTIME_NOW) == MTIME
 }
 
 fn timestamps(wanted: &Iatt, valid: i32) -> Timestamps {
@@ -194,5 +199,17 @@ fn timestamps(wanted: &Iatt, valid: i32) -> Timestamps {
     Timestamps {
         last_access: pick(setattr_valid::ATIME, setattr_valid::ATIME_NOW, wanted.atime),
         last_modification: pick(setattr_valid::MTIME, setattr_valid::MTIME_NOW, wanted.mtime),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::gives_a_time;
+    use super::setattr_valid::{ATIME, ATIME_NOW, MTIME, MTIME_NOW};
+
+    #[test]
+    fn a_current_access_time_does_not_excuse_a_chosen_modification_time() {
+        assert!(gives_a_time(ATIME | ATIME_NOW | MTIME));
+        assert!(!gives_a_time(ATIME | ATIME_NOW | MTIME | MTIME_NOW) && !gives_a_time(MTIME | MTIME_NOW));
     }
 }
