@@ -86,7 +86,9 @@ async fn socket_of(directory: Option<&Path>) -> Result<PathBuf> {
         };
     };
     let real = std::path::absolute(directory)?;
-    let found = mounts.iter().find(|(_, mount, _)| real.starts_with(&mount.directory));
+    // One mount may lie below another: the innermost one has the directory.
+    let above = mounts.iter().filter(|(_, mount, _)| real.starts_with(&mount.directory));
+    let found = above.max_by_key(|(_, mount, _)| mount.directory.len());
     match found {
         Some((socket, ..)) => Ok(socket.clone()),
         None if mounts.is_empty() => {

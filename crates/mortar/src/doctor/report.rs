@@ -47,13 +47,17 @@ pub(super) async fn text(checks: &[Check], status: Option<&PoolStatus>, socket: 
     text
 }
 
-/// The `*.log` files in `folder` and its `bricks`. Not meant to include logs of mounts, which name users' files.
+/// The logs of the daemon and of its processes. Mounts log to the same folder and are left out: they name users' files.
 fn logs(folder: &Path) -> Vec<PathBuf> {
     let in_folder = |folder: &Path| {
         std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect::<Vec<_>>()
     };
+    let is_of_the_server = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        matches!(&*name, "mortard.log" | "heald.log") || name.ends_with("-rebalance.log")
+    };
     let mut logs: Vec<PathBuf> =
-        [folder.to_owned(), folder.join("bricks")].iter().flat_map(|folder| in_folder(folder)).collect();
+        in_folder(folder).into_iter().filter(is_of_the_server).chain(in_folder(&folder.join("bricks"))).collect();
     logs.retain(|path| path.extension().is_some_and(|end| end == "log") && path.is_file());
     logs.sort();
     logs
@@ -107,6 +111,16 @@ fn without_names(line: &str, bricks: &[String]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn logs_of_mounts_are_left_out() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("bricks")).unwrap();
+        let names = ["bricks/srv-b.log", "heald.log", "mortard.log", "v-rebalance.log", "var-mail.log"];
+        let paths = names.map(|name| folder.path().join(name));
+        paths.iter().for_each(|path| std::fs::write(path, "").unwrap());
+        assert_eq!(logs(folder.path()), paths[..4]);
+    }
 
     #[test]
     fn names_of_files_and_secrets_stay_here() {
