@@ -12,6 +12,9 @@ use uuid::Uuid;
 
 use super::node::Node;
 
+/// A member whose host freezes keeps its connection open, and would hold up the caller for ever.
+const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// The asked node's own program and processes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct LocalVersion {}
@@ -32,7 +35,7 @@ impl Node {
     /// Asks another member for its program and processes. `None`: it does not answer, or is too old to know this
     /// request.
     pub(crate) async fn ask_version(&self, member: Uuid) -> Option<LocalVersionAnswer> {
-        self.channel(member).call(&LocalVersion {}).await.ok()
+        tokio::time::timeout(ANSWER_TIMEOUT, self.channel(member).call(&LocalVersion {})).await.ok()?.ok()
     }
 
     /// The newest pool version that a member knows. One that does not answer counts as knowing the first version only.

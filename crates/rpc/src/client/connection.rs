@@ -300,7 +300,14 @@ impl Shared {
             return Ok(());
         }
         match outbox.flush(&self.socket) {
-            Ok(Flush::Done) => Ok(()),
+            Ok(Flush::Done) => {
+                drop(outbox);
+                if !idle {
+                    // The connection's task finds the outbox empty, and would not wake the callers that wait for room.
+                    self.drained.notify_waiters();
+                }
+                Ok(())
+            }
             Ok(Flush::Blocked) => {
                 drop(outbox);
                 self.driver.wake();
