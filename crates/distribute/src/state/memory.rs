@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::state::subvols::{Subvol, Subvols};
 
-/// The most entries of each cache; twice as many for a moment. An entry takes about 200 bytes.
+/// Entries in each of a cache's two generations. An entry takes about 200 bytes.
 const REMEMBERED_MAX: usize = 32_768;
 
 /// How long a directory stays cached if some subvolume did not answer its lookup.

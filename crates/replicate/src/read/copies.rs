@@ -23,7 +23,7 @@ use crate::inode::{Inode, Inodes, LastLookup};
 const DISTRUST_LASTS: Duration = Duration::from_millis(100);
 
 /// How long the result of a lookup is cached. Limits how stale a read can be when only another client has lost a copy.
-/// Equal to the time for which a mount caches attributes (`attribute-timeout`), after which it asks anyway.
+/// Equal to the time for which a mount caches attributes of bricks that make no promises (`attribute-timeout`).
 pub(crate) const BELIEVED_FOR: Duration = Duration::from_secs(1);
 
 /// The longest time that the result of a lookup is used while a brick is slow to answer a new one: about as long as it

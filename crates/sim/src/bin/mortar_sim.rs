@@ -101,7 +101,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     let plant = if setup.leads { format!("{plant} --leads") } else { plant };
     println!("seed {seed}: {failure}");
     println!(
-        "  again: cargo run --release -p mortar-sim -- --scenario {} --seeds {seed}..{} --faults {} --operations {}{plant} --trace",
+        "  again: cargo run -p mortar-sim -- --scenario {} --seeds {seed}..{} --faults {} --operations {}{plant} --trace",
         setup.scenario.name(),
         seed + 1,
         arguments.faults,

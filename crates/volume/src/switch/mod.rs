@@ -1,4 +1,4 @@
-//! The top of a mounted volume: changes over to another graph while applications keep running (docs/adr/0006).
+//! Changes a mount over to another graph while applications keep running (docs/adr/0006).
 //!
 //! Each operation passes a gate and goes to the current graph. To change over, the switch closes the gate, waits for
 //! the running operations, opens all files and takes all locks in the new graph, and opens the gate again. Only one
