@@ -1,6 +1,6 @@
 //! Times: kept in `trusted.glusterfs.mdata`, moved by the clients' clocks.
 
-use mortar_types::fop::{Open, Read, Setattr, Setxattr, Write, Xattrop, XattropOp, setattr_valid};
+use mortar_types::fop::{Create, Open, Read, Setattr, Setxattr, Write, Xattrop, XattropOp, setattr_valid};
 use mortar_types::keys::{SET_CTIME_MDATA, XATTR_MDATA};
 use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Mdata, Pid, TimeFlags, Timespec, Value};
 
@@ -31,6 +31,19 @@ fn a_write_moves_what_its_flags_name() {
     assert_eq!((after.atime, Some(after.mtime), Some(after.ctime)), (before.atime, ctx.time, ctx.time));
     let late = mortar_types::Context { time: Some(Timespec::new(EPOCH - 5, 0)), ..ctx };
     assert_eq!(brick.call_as(&late, write()).map(|reply| reply.post.mtime), Ok(after.mtime), "never back");
+}
+
+#[test]
+fn a_create_that_truncates_an_existing_file_moves_its_times() {
+    let Some(brick) = Brick::new() else { return };
+    let gfid = brick.create(Gfid::ROOT, "f", b"old").expect("it is new");
+    let before = brick.stat(gfid).expect("it is there");
+    let ctx = brick.ctx_with(TimeFlags::CTIME.or(TimeFlags::MTIME).or(TimeFlags::ATIME));
+    let xdata = Some(Dict::new().with(mortar_types::keys::GFID_REQ, Value::Gfid(Gfid::random())));
+    let flags = mortar_types::open_flags::O_RDWR | mortar_types::open_flags::O_TRUNC;
+    let create = Create { parent: Gfid::ROOT, flags, mode: 0o644, umask: 0, name: "f".into(), xdata };
+    let after = brick.call_as(&ctx, create).expect("it opens the file").stat;
+    assert_eq!((after.gfid, after.size, after.atime, Some(after.mtime)), (gfid, 0, before.atime, ctx.time));
 }
 
 #[test]

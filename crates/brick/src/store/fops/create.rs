@@ -8,7 +8,7 @@ use mortar_sys::xattr::SetMode;
 use mortar_sys::{Loc, Result, at, file};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Mkdir, Mknod, Put, Symlink};
 use mortar_types::keys::{FORCE_REPLACE, INTERNAL_FOP};
-use mortar_types::{Context, Dict, EntryName, Errno, Iatt, Outcome};
+use mortar_types::{Context, Dict, EntryName, Errno, Iatt, Outcome, TimeFlags};
 
 use crate::intents::Intents;
 use crate::store::fops::former_contents::OldFiles;
@@ -120,6 +120,11 @@ impl NewFiles<'_> {
             self.syncing.before_truncation(inode.gfid)?;
         }
         let file = at::open(parent.fd.as_fd(), name.as_bytes(), open_flags::of_client(flags), 0)?;
+        if flags & O_TRUNC != 0 {
+            // The request's flags are those of a new file, and would move the access time as well.
+            let ctx = Context { time_flags: TimeFlags::CTIME.or(TimeFlags::MTIME), ..creation.ctx.clone() };
+            self.tree.attributes().touch_contents(&ctx, &inode, Loc::Fd(file.as_fd()));
+        }
         let stat = self.tree.attributes().iatt(&inode, Loc::Fd(file.as_fd()))?;
         let postparent = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
         let fd = self.tree.files().add(inode, file, flags);
