@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use mortar_types::{Errno, Fd, Gfid};
+use rustix::process::{Resource, getrlimit};
 
-/// Open files of one connection. Far above what a mount keeps open, and below what fills the memory.
-const FDS_MAX: usize = 1 << 20;
+/// Counts as the process's limit of open files where that is higher, so that no connection fills the memory.
+const FILES_MAX: u64 = 1 << 21;
 
 /// An open file of the layer below.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,14 +17,27 @@ pub(super) struct StoreFd {
     pub(super) is_dir: bool,
 }
 
-#[derive(Default)]
 pub(super) struct ClientFds {
+    /// The most files that the connection may have open.
+    limit: usize,
     slots: Vec<Option<StoreFd>>,
     /// Free numbers below `slots.len()`.
     free: BTreeSet<usize>,
 }
 
+impl Default for ClientFds {
+    /// A connection may have half of the files that the process may open, so that it leaves some to the other clients.
+    fn default() -> Self {
+        let of_process = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(FILES_MAX);
+        Self::with_limit(usize::try_from(of_process / 2).unwrap_or(usize::MAX))
+    }
+}
+
 impl ClientFds {
+    const fn with_limit(limit: usize) -> Self {
+        Self { limit, slots: Vec::new(), free: BTreeSet::new() }
+    }
+
     /// The number for a newly opened file; EMFILE when there are too many.
     pub(super) fn insert(&mut self, open: StoreFd) -> Result<Fd, Errno> {
         if let Some(number) = self.free.pop_first() {
@@ -31,7 +45,7 @@ impl ClientFds {
             self.slots[number] = Some(open);
             return Ok(wire_fd(number));
         }
-        if self.slots.len() >= FDS_MAX {
+        if self.slots.len() >= self.limit {
             return Err(Errno::EMFILE);
         }
         self.slots.push(Some(open));
@@ -83,6 +97,16 @@ mod tests {
         assert_eq!(table.remove(Fd(0)), Some(open(10)));
         assert_eq!(table.insert(open(13)), Ok(Fd(0)));
         assert_eq!(table.get(Fd(0)), Some(open(13)));
+    }
+
+    #[test]
+    fn one_connection_leaves_files_to_the_others() {
+        let of_process = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        assert!(ClientFds::default().limit as u64 <= of_process / 2);
+        let mut table = ClientFds::with_limit(1);
+        assert_eq!([1, 2].map(|fd| table.insert(open(fd))), [Ok(Fd(0)), Err(Errno::EMFILE)]);
+        table.remove(Fd(0));
+        assert_eq!(table.insert(open(3)), Ok(Fd(0)));
     }
 
     #[test]

@@ -95,6 +95,7 @@ pub(super) async fn run(
         room: &room,
         taking: None,
         taken: None,
+        stalled: None,
     };
     let mut admission = pin!(tokio::time::sleep(options.admission_timeout));
     let end = poll_fn(|cx| match driver.poll(cx) {
@@ -179,6 +180,8 @@ struct ServerDriver<'a> {
     taking: Option<Pin<Box<dyn Future<Output = Taken> + Send>>>,
     /// The memory reserved for the record that is being read, if that is a large one.
     taken: Option<Taken>,
+    /// Runs while no byte of that large record arrives.
+    stalled: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 impl<'a> ServerDriver<'a> {
@@ -319,7 +322,15 @@ impl<'a> ServerDriver<'a> {
         ready!(self.poll_room(cx));
         reserve_for_read(&mut self.buffer, &self.decoder);
         // Stateless and cancel safe, so it may be made anew for each poll.
-        pin!(self.read.read_buf(&mut self.buffer)).poll(cx)
+        let read = pin!(self.read.read_buf(&mut self.buffer)).poll(cx);
+        if read.is_ready() || self.taken.is_none() {
+            self.stalled = None;
+            return read;
+        }
+        // A peer that announces a large record and does not send it would keep the room from all other clients.
+        let limit = self.options.large_record_timeout;
+        ready!(self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit))).as_mut().poll(cx));
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the rest of a large message did not come")))
     }
 
     fn dispatch(&mut self, call: &CallHeader, body: Bytes, cx: &mut Context<'_>) {

@@ -23,6 +23,8 @@ pub struct Options {
     pub connections_per_address_max: usize,
     /// A connection that is not admitted by then is closed ([`Session::is_admitted`](super::Session::is_admitted)).
     pub admission_timeout: Duration,
+    /// A connection that has the shared memory for a large record is closed when no byte of it arrives for this long.
+    pub large_record_timeout: Duration,
     pub keepalive: Keepalive,
     /// Data that stays unacknowledged for this long ends the connection (`transport.tcp-user-timeout`). Zero: the
     /// kernel's rule.
@@ -41,6 +43,7 @@ impl Default for Options {
             connections_max: 16 << 10,
             connections_per_address_max: 4 << 10,
             admission_timeout: Duration::from_secs(10),
+            large_record_timeout: Duration::from_secs(10),
             keepalive: Keepalive::default(),
             user_timeout: Duration::from_secs(42),
             pulse: false,

@@ -641,6 +641,20 @@ async fn one_address_has_a_share_of_the_connections() {
 }
 
 #[tokio::test]
+async fn a_large_message_that_is_announced_and_not_sent_keeps_no_room() {
+    let (record_bytes_max, large_record_timeout) = (1 << 30, Duration::from_millis(200));
+    let running = start(server::Options { record_bytes_max, large_record_timeout, ..server::Options::default() });
+    let Endpoint::Address(address) = running.endpoint else { unreachable!() };
+    let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
+    socket.write_all(&(0x8000_0000_u32 | (64 << 20)).to_be_bytes()).await.unwrap();
+    let asked = Instant::now();
+    // An end of file or a reset.
+    let _ =
+        tokio::time::timeout(Duration::from_secs(8), socket.read_to_end(&mut Vec::new())).await.expect("it is closed");
+    assert!(asked.elapsed() >= large_record_timeout / 2, "the message was refused, and not waited for");
+}
+
+#[tokio::test]
 async fn garbage_closes_the_connection_and_nothing_else() {
     let running = start(server::Options::default());
     let Endpoint::Address(address) = running.endpoint else { unreachable!() };
