@@ -52,7 +52,10 @@ pub(super) fn volumes_on<'a>(snapshot: &'a Snapshot<'_>, node: Uuid) -> (Vec<&'a
 
 /// The finding for a brick that its node reports as not serving. `None` if it runs, or if its disk is the reason.
 fn down(snapshot: &Snapshot<'_>, volume: &Volume, brick: &Brick, effect: &str) -> Option<Finding> {
-    let report = snapshot.brick_report(volume, brick).filter(|_| !brick.reset)?;
+    if brick.reset {
+        return Some(taken_out(volume, brick, effect));
+    }
+    let report = snapshot.brick_report(volume, brick)?;
     if report.disk.as_ref().is_some_and(disks::explains) {
         return None;
     }
@@ -80,6 +83,19 @@ fn down(snapshot: &Snapshot<'_>, volume: &Volume, brick: &Brick, effect: &str) -
             format!("Brick {brick} of volume {} is down: {why}", volume.name),
         )
     })
+}
+
+/// The finding for a brick between `reset-brick start` and `commit`: the volume lacks a copy until the admin acts.
+fn taken_out(volume: &Volume, brick: &Brick, effect: &str) -> Finding {
+    let brick = at(brick).to_string();
+    let commit = ["mortar", "volume", "reset-brick", &volume.name, &brick, &brick, "commit"];
+    let summary = format!("Brick {brick} of volume {} is down: it was taken out by reset-brick", volume.name);
+    Finding {
+        volume: Some(volume.name.clone()),
+        effect: Some(effect.to_owned()),
+        remedies: vec![remedy(&commit, "brings it back, when its disk is mounted")],
+        ..finding(&faults::BRICK_DOWN, brick.clone(), summary)
+    }
 }
 
 /// How many copies of a file are among the bricks that are `there`.
@@ -196,6 +212,13 @@ mod tests {
             assert_eq!(pool.found(), ["brick-down gfs2:/srv/gfs/brick"]);
             assert_eq!(pool.findings()[0].remedies[0].command, "mortar volume start imap0 force");
         }
+    }
+
+    #[test]
+    fn a_brick_that_was_taken_out_is_down_until_it_is_brought_back() {
+        let pool = Pool::replica_2().guarded().taken_out(1);
+        assert_eq!(pool.found(), ["brick-down gfs2:/srv/gfs/brick"]);
+        assert!(pool.findings()[0].remedies[0].command.ends_with("gfs2:/srv/gfs/brick commit"));
     }
 
     #[test]

@@ -88,7 +88,7 @@ faults! {
         "The brick answers such requests with EIO and takes itself out of service when its health check fails; the other copies \
          serve on.\n\
          Look into 'dmesg' and 'smartctl -a'. Replace the disk soon: 'mortar volume reset-brick VOLUME BRICK start', exchange it, make \
-         and mount a file system, 'mortar volume reset-brick VOLUME BRICK BRICK commit force'.";
+         and mount a file system, 'mortar volume reset-brick VOLUME BRICK BRICK commit'.";
     DISK_SLOW = Warning "disk-slow", "The disk of a brick takes very long for each request, or does not answer.",
         "Every change waits for the slowest copy, so one slow disk makes the whole volume slow. Common causes: a dying disk that tries \
          again and again, a RAID that is being rebuilt, a neighbour on shared storage.\n\

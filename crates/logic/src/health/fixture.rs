@@ -181,6 +181,12 @@ impl Pool {
         self
     }
 
+    /// The brick at this index is between `reset-brick start` and `commit`.
+    pub(super) fn taken_out(mut self, brick: usize) -> Self {
+        self.volume().bricks[brick].reset = true;
+        self
+    }
+
     pub(super) fn on_one_host(mut self) -> Self {
         let second = &mut self.volume().bricks[1];
         (second.host, second.node, second.path) = ("gfs1".to_owned(), Uuid::from_u128(1), "/srv/gfs/other".to_owned());

@@ -1,7 +1,7 @@
 //! Named sets of options, for `volume set VOL group NAME`.
 //!
 //! The files are lines of `KEY=VALUE`. Those named as GlusterFS's hold the same settings as the ones that it installs in
-//! `/var/lib/glusterd/groups`; `mail` and `shared` are ours (docs/groups.md says what it does and why).
+//! `/var/lib/glusterd/groups`; `mail` and `shared` are ours (docs/options.md says what it does and why).
 
 use super::fence;
 use super::v1::Volume;

@@ -96,8 +96,9 @@ impl Sampler {
                 if let Some(disk) = &mut report.disk {
                     // A file system may answer statvfs while it blocks every change.
                     disk.silent |= process.observed.held_up_ms >= HELD_UP_MS;
-                    disk.errors =
-                        before.recent_errors() + u64::from(before.running.is_none() && cannot_write(&brick.path).await);
+                    // Each try on a disk that hangs would block one more thread.
+                    let is_idle = before.running.is_none() && !disk.silent;
+                    disk.errors = before.recent_errors() + u64::from(is_idle && cannot_write(&brick.path).await);
                     // Do not read the index from a disk that hangs.
                     if !disk.silent && volume.is_replicate() && !heal_runs {
                         report.waiting = before.waiting.look(Path::new(&brick.path));
