@@ -71,27 +71,36 @@ impl Informed {
         false
     }
 
-    /// Whether enough of `targets` know all names in the directories that the change removes (the victims). Otherwise,
-    /// while a child is away, the few informed copies would remove a victim, and with it the record that the others
-    /// missed removals in it: removed names would come back. One of these copies must also know the names of the
-    /// parent, or a stale copy's ENOTEMPTY would outweigh the removal. `places`: for each parent, its informed copies,
-    /// as reported when the dirty mark was raised.
-    pub(crate) async fn know_victims(&self, plan: &Plan, targets: ChildSet, places: &[ChildSet]) -> bool {
+    /// Those of `targets` that may remove the directories that the change removes (the victims); `None` if too few
+    /// copies know all names in them. Otherwise, while a child is away, the few informed copies would remove a victim,
+    /// and with it the record that the others missed removals in it: removed names would come back. One of these copies
+    /// must also know the names of the parent, or a stale copy's ENOTEMPTY would outweigh the removal. `places`: for
+    /// each parent, its informed copies, as reported when the dirty mark was raised.
+    pub(crate) async fn for_victims(
+        &self,
+        plan: &Plan,
+        mut targets: ChildSet,
+        places: &[ChildSet],
+    ) -> Option<ChildSet> {
         let is_whole = targets.len() == self.children.len();
         let know_places = places.iter().copied().fold(self.children.everybody(), ChildSet::and);
         let is_certain = is_whole && know_places == self.children.everybody();
         if plan.victims.is_empty() || is_certain || !self.children.quorum.is_configured() {
-            return true;
+            return Some(targets);
         }
         for victim in &plan.victims {
             let informed = self.copies.changelogs.informed_of(*victim).await;
             let are_enough = is_whole || self.children.is_quorum(informed.and(targets));
             let know_both = informed.and(know_places);
             if !informed.is_empty() && (!are_enough || know_both.is_empty()) {
-                return false;
+                return None;
+            }
+            if self.children.is_quorum(know_both.and(targets)) {
+                // A copy that has missed names may take the victim for empty, and remove what the others refuse to.
+                targets = targets.and(informed);
             }
         }
-        true
+        Some(targets)
     }
 
     /// Those of `targets` on which the names of the change lead to the same inodes, with the same link counts, as on an

@@ -204,8 +204,9 @@ impl NameChanges {
             refused = refused.or(self.marks.raise(plan, &mut targets, &mut raised).await);
         }
         let Raised { at: marked, informed, witnesses } = raised;
-        if !self.informed.know_victims(plan, targets, &informed).await {
-            (targets, refused) = (ChildSet::NONE, refused.or(Some(Errno::EIO)));
+        match self.informed.for_victims(plan, targets, &informed).await {
+            Some(able) => targets = able,
+            None => (targets, refused) = (ChildSet::NONE, refused.or(Some(Errno::EIO))),
         }
         match (Start { targets, children: self.children.len(), quorum, takes_away }).next(&informed, witnesses) {
             NameChangeStep::Begin => {}
