@@ -1,4 +1,4 @@
-//! Seeds with faults that strike all bricks at once, and clients as a whole, for every `cargo test`; `docs/semantics.md` says how to run
+//! Seeds with faults that strike all bricks at once, and clients as a whole, for every `cargo test`; `crates/sim/README.md` says how to run
 //! more.
 
 use mortar_sim::run::run;

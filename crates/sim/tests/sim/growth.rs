@@ -1,4 +1,4 @@
-//! Seeds of volumes that grow and shrink under distribute, for every `cargo test`; `docs/semantics.md` says how to run more.
+//! Seeds of volumes that grow and shrink under distribute, for every `cargo test`; `crates/sim/README.md` says how to run more.
 
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};

@@ -1,4 +1,4 @@
-//! Seeds of the simulation that every `cargo test` runs; `docs/semantics.md` says how to run more.
+//! Seeds of the simulation that every `cargo test` runs; `crates/sim/README.md` says how to run more.
 
 mod everywhere;
 mod growth;

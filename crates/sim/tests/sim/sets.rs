@@ -1,4 +1,4 @@
-//! Seeds of clients that work on the same names of several replica sets, for every `cargo test`; `docs/semantics.md` says how
+//! Seeds of clients that work on the same names of several replica sets, for every `cargo test`; `crates/sim/README.md` says how
 //! to run more.
 
 use mortar_sim::run::run;
