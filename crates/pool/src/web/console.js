@@ -3,6 +3,12 @@
 
 const $ = (id) => document.getElementById(id);
 
+/** The text with control characters, and marks that turn the direction of writing, as escapes: as `mortar status` shows them. */
+const visible = (text) =>
+  text.replace(/[\p{Cc}\u200e\u200f\u202a-\u202e\u2066-\u2069]/gu, (hidden) => `\\u{${hidden.codePointAt(0).toString(16)}}`);
+
+const many = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
+
 /** An element with attributes and children; a string is a text. */
 function make(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
@@ -10,7 +16,8 @@ function make(tag, attributes = {}, ...children) {
     if (value === undefined || value === false) continue;
     element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...children.flat().filter((child) => child !== undefined && child !== null && child !== false));
+  const present = children.flat().filter((child) => child !== undefined && child !== null && child !== false);
+  element.append(...present.map((child) => (typeof child === "string" ? visible(child) : child)));
   return element;
 }
 
@@ -63,7 +70,6 @@ const signs = { error: "✕", warning: "!", note: "i" };
 function verdict(status) {
   const count = (severity) => status.findings.filter((finding) => finding.severity === severity).length;
   const [errors, warnings] = [count("error"), count("warning")];
-  const many = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
   const text = [errors && many(errors, "error"), warnings && many(warnings, "warning")].filter(Boolean).join(", ");
   const worst = errors ? "error" : warnings ? "warning" : "well";
   const line = text ? `${signs[worst]} ${text}` : "✓ All is well";
@@ -108,22 +114,28 @@ function finding(one) {
 let minutes = Number(localStorage.getItem("minutes")) || 60;
 let history = null;
 
+/** Whether any brick of the volume reports. */
+const isSeen = (volume) => volume.bricks.some((brick) => brick.online);
+
 function facts(volume) {
-  const { room, rates, heal, job } = volume;
+  const { room, rates, job } = volume;
   const fact = (name, ...value) => make("div", {}, make("dt", {}, name), make("dd", {}, ...value));
   const used = room && room.bytes_total - room.bytes_free;
   const share = room && used / Math.max(room.bytes_total, 1);
   const label = room && `${bytes(room.bytes_free)} of ${bytes(room.bytes_total)} free`;
   return make("dl", { class: "facts" },
     fact("Room", room ? [make("meter", { min: 0, max: 1, low: 0.8, high: 0.9, optimum: 0, value: share, "aria-label": `${Math.round(share * 100)} % used` }), label] : "a part does not answer"),
-    fact("Read and written", `${speed(rates.read_bytes_per_s)}, ${speed(rates.written_bytes_per_s)}`),
-    fact("Operations", `${plain.format(rates.operations_per_s)}/s, 99 % within ${time(rates.p99_us)}`),
-    fact("Heal", healing(heal)),
+    fact("Read and written", isSeen(volume) ? `${speed(rates.read_bytes_per_s)}, ${speed(rates.written_bytes_per_s)}` : "unknown"),
+    fact("Operations", isSeen(volume) ? `${plain.format(rates.operations_per_s)}/s${rates.p99_us ? `, 99 % within ${time(rates.p99_us)}` : ""}` : "unknown"),
+    fact("Heal", healing(volume)),
     job && fact(job.kind === "remove-brick" ? "Removing bricks" : "Rebalance", moving(job)));
 }
 
-function healing(heal) {
-  if (!heal || (!heal.pending && !heal.split_brain)) return "nothing to heal";
+function healing({ heal, bricks, copies }) {
+  if (!heal?.pending && !heal?.split_brain) {
+    // A brick that is away may be the only one that knows of files to heal.
+    return copies === 1 || bricks.every((brick) => brick.online) ? "nothing to heal" : "unknown until all bricks serve";
+  }
   const rate = heal.entries_per_s ? `, ${plain.format(heal.entries_per_s)}/s` : "";
   const left = heal.eta_s !== undefined ? `, ${span(heal.eta_s)} to go` : "";
   const split = heal.split_brain ? `, ${heal.split_brain} in split-brain` : "";
@@ -181,7 +193,7 @@ function chart(title, points, end, step, lines, format) {
 
 function charts(name) {
   const all = history?.volumes[name] ?? [];
-  if (!all.some(Boolean)) return make("p", { class: "quiet" }, "Charts begin a quarter of a minute after a volume's start.");
+  if (all.filter(Boolean).length < 2) return make("p", { class: "quiet" }, "Charts begin half a minute after a volume's start.");
   const points = all.slice(-Math.round(minutes * 60000 / history.step_ms));
   const draw = (title, lines, format) => chart(title, points, history.end_ms, history.step_ms, lines, format);
   return make("div", { class: "charts" },
@@ -190,31 +202,32 @@ function charts(name) {
 }
 
 function bricks(volume) {
-  const cell = (text, number) => make("td", { class: number && "number" }, text);
+  // A phone has no room for the table's head, and shows the label beside each number.
+  const cell = (label, text) => make("td", { class: "number", "data-label": label }, text || "–");
   const head = (text, number) => make("th", { scope: "col", class: number && "number" }, text);
   const rows = volume.bricks.map((brick) => {
     const { disk, rates } = brick;
     const [kind, word] = brick.online ? ["well", "✓ serves"] : brick.unknown ? ["warning", "? unknown"] : ["error", "✕ away"];
     const state = make("span", { class: kind }, word);
-    return make("tr", {}, cell(`${brick.at.host}:${brick.at.path}${brick.arbiter ? " (arbiter)" : ""}`), make("td", {}, state),
-      cell(disk ? bytes(disk.bytes_free) : "–", true), cell(speed(rates.read_bytes_per_s), true), cell(speed(rates.written_bytes_per_s), true),
-      cell(time(rates.p99_us), true));
+    return make("tr", {}, make("td", {}, `${brick.at.host}:${brick.at.path}${brick.arbiter ? " (arbiter)" : ""}`), make("td", {}, state),
+      cell("Free", disk && bytes(disk.bytes_free)), cell("Read", brick.online && speed(rates.read_bytes_per_s)),
+      cell("Written", brick.online && speed(rates.written_bytes_per_s)), cell("99 % within", brick.online && time(rates.p99_us)));
   });
   const unknown = volume.bricks.filter((brick) => brick.unknown).length;
   const away = volume.bricks.filter((brick) => !brick.online).length - unknown;
   const sets = new Set(volume.bricks.map((brick) => brick.set)).size;
   return make("details", { "data-key": `bricks ${volume.name}` },
-    make("summary", { "data-key": `bricks summary ${volume.name}` }, `${volume.bricks.length} bricks${sets > 1 ? ` in ${sets} sets` : ""}${away ? `, ${away} away` : ""}${unknown ? `, ${unknown} unknown` : ""}`),
+    make("summary", { "data-key": `bricks summary ${volume.name}` }, `${many(volume.bricks.length, "brick")}${sets > 1 ? ` in ${sets} sets` : ""}${away ? `, ${away} away` : ""}${unknown ? `, ${unknown} unknown` : ""}`),
     make("div", { class: "wide", tabindex: 0, role: "region", "aria-label": `Bricks of ${volume.name}` },
       make("table", {}, make("thead", {}, make("tr", {}, head("Brick"), head("State"), head("Free", true), head("Read", true), head("Written", true), head("99 % within", true))),
         make("tbody", {}, rows))));
 }
 
 function clients(volume) {
-  if (!volume.clients.length) return make("p", { class: "quiet" }, "No clients.");
+  if (!volume.clients.length) return make("p", { class: "quiet" }, isSeen(volume) ? "No clients." : "Clients are unknown.");
   const item = (client) => make("li", {}, `${client.process} (${client.address}), ${client.kind}, for ${span(client.connected_ms / 1000)}`);
   return make("details", { "data-key": `clients ${volume.name}` },
-    make("summary", { "data-key": `clients summary ${volume.name}` }, `${volume.clients.length} client${volume.clients.length === 1 ? "" : "s"}`),
+    make("summary", { "data-key": `clients summary ${volume.name}` }, many(volume.clients.length, "client")),
     make("ul", { class: "quiet" }, volume.clients.map(item)));
 }
 
@@ -251,6 +264,20 @@ function draw() {
   $("taken").textContent = `${status.by}, ${clock(status.taken_ms, true)}`;
 }
 
+/** Takes back all that the node has said: nobody sees whether it is still so. */
+function forget() {
+  document.title = "No answer – Mortar";
+  $("verdict").textContent = "✕ This node does not answer";
+  $("verdict").className = "verdict error";
+  $("findings-section").hidden = true;
+  show($("volumes"), make("p", { class: "quiet" }, "Unknown. Open the console of another member, or run mortar status there."));
+  if (status) {
+    show($("nodes"), status.nodes.map((one) => make("li", {}, make("span", { class: "warning" }, "? "), one.name, make("p", { class: "quiet" }, "unknown"))));
+    $("taken").textContent = `${status.by} last answered at ${clock(status.taken_ms, true)}`;
+  }
+  [status, told] = [null, ""];
+}
+
 async function get(path) {
   const response = await fetch(path, { signal: AbortSignal.timeout(8000) });
   if (!response.ok) throw new Error(`${path}: ${response.status}`);
@@ -264,9 +291,7 @@ async function look(withHistory) {
     [status, history] = [now, before];
     draw();
   } catch {
-    $("verdict").textContent = "✕ This node does not answer";
-    $("verdict").className = "verdict error";
-    if (status) $("taken").textContent = `as of ${clock(status.taken_ms, true)}; another member may answer`;
+    forget();
   }
 }
 
