@@ -1,10 +1,12 @@
-//! What admins of GlusterFS type and keep: any name of a host, blanks in values, their own groups of options, the daemon's socket.
+//! What admins of GlusterFS type and keep: any name of a host, blanks in values, their own groups of options, the daemon's socket,
+//! several servers in fstab, project quotas.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use mortar_testkit::lab::Host;
-use mortar_testkit::{needs, wait};
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
 
 use crate::cluster::{self, SPOOL, System, must};
 
@@ -117,4 +119,52 @@ fn deleted() -> Result<()> {
         ensure!(wait::until(Duration::from_secs(60), is_back), "after rm -rf {victim}: {:?}", gfs2.ok(COMPARED));
     }
     Ok(())
+}
+
+#[test]
+fn a_line_of_fstab_with_several_servers_is_mounted_once() {
+    if needs::met("a_line_of_fstab_with_several_servers_is_mounted_once", &needs::LAB) {
+        must(several_servers());
+    }
+}
+
+fn several_servers() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let kolab = lab.host("kolab");
+    kolab.ok(&format!("echo 'gfs1,gfs2:/imap0 {SPOOL} glusterfs defaults,_netdev 0 0' > /etc/fstab"))?;
+    for _ in 0..2 {
+        kolab.ok("mount -a")?;
+        let sources = kolab.ok(&format!("findmnt --noheadings --output SOURCE --mountpoint {SPOOL}"))?;
+        ensure!(sources == "gfs1,gfs2:/imap0\n", "mounted there: {sources}");
+    }
+    kolab.ok(&format!("echo mail > {SPOOL}/1.")).map(drop)
+}
+
+#[test]
+fn a_symlink_is_made_in_a_directory_with_a_project_of_its_own() {
+    let xfs = [Need::Program("mkfs.xfs", "xfsprogs"), Need::Program("xfs_io", "xfsprogs")];
+    if needs::met("a_symlink_is_made_in_a_directory_with_a_project_of_its_own", &[&needs::LAB[..], &xfs].concat()) {
+        must(project());
+    }
+}
+
+/// The project's id alone makes XFS refuse links from outside, so no limit is set, and the kernel needs no quotas.
+fn project() -> Result<()> {
+    let lab = cluster::lab(1)?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    gfs1.ok("truncate -s 512M /srv/xfs.img && mkfs.xfs -q /srv/xfs.img && mkdir /srv/xfs")?;
+    if let Err(error) = gfs1.ok("mount -o loop /srv/xfs.img /srv/xfs") {
+        needs::skip(&format!("a symlink in a project's directory: needs a kernel with XFS: {error}"));
+        return Ok(());
+    }
+    gfs1.ok("gluster volume create imap0 gfs1:/srv/xfs/brick && gluster volume start imap0")?;
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    kolab.ok(&format!("mkdir {SPOOL}/user && stat -f {SPOOL}"))?;
+    gfs1.ok("xfs_io -c 'chproj 5' -c 'chattr +P' /srv/xfs/brick/user")?;
+    says(gfs1, "cd /srv/xfs && ln -s there outside && ! ln -P outside brick/user/", "Invalid cross-device link")?;
+
+    kolab.ok(&format!("ln -s inbox/1. {SPOOL}/user/latest && umount {SPOOL}"))?;
+    says(gfs1, "readlink /srv/xfs/brick/user/latest", "inbox/1.")?;
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    says(kolab, &format!("readlink {SPOOL}/user/latest"), "inbox/1.")
 }

@@ -20,6 +20,7 @@ mod journey;
 mod kill_rounds;
 mod ledger;
 mod looking;
+mod lost_lock;
 mod mail;
 mod old_contents;
 mod outage;

@@ -1,10 +1,10 @@
 //! `mortar status` on a pool with real faults: each is reported within seconds as the only finding, and the suggested
-//! command fixes it.
+//! command fixes it. When the whole host goes, nothing that it has reported stays.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use mortar_api::status::{Finding, PoolStatus, Severity};
+use mortar_api::status::{Finding, PoolStatus, Rates, Severity};
 use mortar_testkit::lab::{Host, Lab};
 use mortar_testkit::{needs, wait};
 
@@ -49,6 +49,21 @@ fn named_and_mended(lab: &Lab, code: &str) -> Result<()> {
     let findings = found(gfs1, &[code], NAMED_WITHIN)?;
     paste(lab, &findings[0])?;
     found(gfs1, &[], MENDED_WITHIN).map(drop).with_context(|| format!("after the remedy of {code}"))
+}
+
+/// Checks what `gfs1` says once `gfs2` is gone: `code` alone, with the volume that suffers, and nothing of its brick.
+fn nothing_stays_of_gfs2(gfs1: &Host, code: &str) -> Result<()> {
+    let findings = found(gfs1, &[code], NAMED_WITHIN)?;
+    let names_volume = findings[0].effect.as_ref().is_some_and(|effect| effect.contains("imap0"));
+    ensure!(findings[0].subject == "gfs2" && names_volume, "{findings:#?}");
+    let (gone, exit) = status(gfs1)?;
+    let brick = &gone.volumes[0].bricks[1];
+    ensure!(exit != Some(0) && !brick.online && brick.disk.is_none() && brick.rates == Rates::default(), "{gone:#?}");
+    ensure!(brick.unknown == (code == "node-down"), "unknown only where the host answers: {brick:#?}");
+    ensure!(gone.nodes.iter().all(|node| node.connected == (node.name != "gfs2")), "{:#?}", gone.nodes);
+    let text = gfs1.ok("! mortar status")?;
+    ensure!(text.contains("1 of 2") && !text.contains("2 of 2") && !text.contains("All is well"), "{text}");
+    Ok(())
 }
 
 #[test]
@@ -102,7 +117,7 @@ fn faults() -> Result<()> {
 
     // The node loses its data directory, as after a new installation.
     gfs3.signal("glusterd", rustix::process::Signal::TERM);
-    wait::until(Duration::from_secs(10), || gfs3.run("pgrep glusterd").is_ok_and(|output| !output.status.success()));
+    wait::until(Duration::from_secs(10), || !gfs3.processes().iter().any(|(_, words)| words.contains("glusterd")));
     gfs3.ok("rm -r /var/lib/mortar/* && glusterd")?;
     named_and_mended(&lab, "certificate-changed")?;
 
@@ -112,15 +127,34 @@ fn faults() -> Result<()> {
     found(gfs1, &["disk-slow"], NAMED_WITHIN)?;
     found(gfs1, &[], MENDED_WITHIN)?;
 
-    gfs2.link(false)?;
-    found(gfs1, &["node-silent"], NAMED_WITHIN)?;
-    gfs2.link(true)?;
-    found(gfs1, &[], MENDED_WITHIN)?;
-
     // Also fill the blocks reserved for root, because bricks run as root.
     gfs2.ok("cd /srv/gfs; fallocate -l $(stat -f -c '%f * %S - 33554432' . | xargs expr) filler && ! cat /dev/zero >> filler")?;
     let full = found(gfs1, &["disk-full"], NAMED_WITHIN)?;
     ensure!(status(gfs1)?.1 == Some(2) && full[0].severity == Severity::Error, "{full:#?}");
+
+    // Nobody sees the full disk while its host is cut off.
+    gfs2.link(false)?;
+    nothing_stays_of_gfs2(gfs1, "node-silent")?;
+    gfs2.link(true)?;
+    found(gfs1, &["disk-full"], MENDED_WITHIN)?;
     gfs2.ok("rm /srv/gfs/filler")?;
-    found(gfs1, &[], MENDED_WITHIN).map(drop)
+    found(gfs1, &[], MENDED_WITHIN)?;
+
+    gfs2.signal("mortar brick", rustix::process::Signal::TERM);
+    found(gfs1, &["brick-down"], NAMED_WITHIN)?;
+    gfs2.kill_all();
+    nothing_stays_of_gfs2(gfs1, "node-down")?;
+
+    // The volume now depends on a brick that nobody sees.
+    gfs1.signal("mortar brick", rustix::process::Signal::TERM);
+    // Further findings depend on whether the brick of `gfs2` is still fenced.
+    let suffers = |finding: &Finding| {
+        let effect = finding.effect.as_deref().unwrap_or_default();
+        finding.code == "node-down"
+            && finding.severity == Severity::Error
+            && effect.contains("imap0 has files that cannot be used")
+    };
+    let is_told = || status(gfs1).is_ok_and(|(status, _)| status.findings.iter().any(suffers));
+    ensure!(wait::until(NAMED_WITHIN, is_told), "{:#?}", status(gfs1));
+    Ok(())
 }

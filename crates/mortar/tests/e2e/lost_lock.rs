@@ -1,0 +1,72 @@
+//! A host that holds a lock is cut off: the lock must pass to a host that waits for it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
+
+use crate::cluster::{self, SPOOL, must};
+use crate::script::Script;
+
+/// Bricks give an idle client up after about 20 s. The rest is a margin for a busy machine.
+const PASSES_WITHIN: Duration = Duration::from_secs(60);
+
+const HOLDER: &str = "
+import fcntl, os, signal, sys
+file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+fcntl.lockf(file, fcntl.LOCK_EX)
+os.write(file, b'first ')
+os.fsync(file)
+print('holds', flush=True)
+signal.pause()
+";
+
+const WAITER: &str = "
+import fcntl, os, sys
+file = os.open(sys.argv[1], os.O_RDWR | os.O_APPEND)
+try:
+    fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    sys.exit('the lock has two owners')
+except BlockingIOError:
+    print('waits', flush=True)
+fcntl.lockf(file, fcntl.LOCK_EX)
+os.write(file, b'second')
+os.fsync(file)
+print(os.pread(file, 100, 0).decode())
+";
+
+#[test]
+fn the_lock_of_a_host_that_is_cut_off_passes_on() {
+    let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3")]].concat();
+    if needs::met("the_lock_of_a_host_that_is_cut_off_passes_on", &wanted) {
+        must(passes_on());
+    }
+}
+
+fn says(script: &Script, word: &str) -> Result<()> {
+    ensure!(wait::until(PASSES_WITHIN, || script.output().contains(word)), "no {word:?} in: {}", script.output());
+    Ok(())
+}
+
+fn passes_on() -> Result<()> {
+    let lab = cluster::imap0()?;
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    cluster::mount_at(&lab, "gfs2", SPOOL)?;
+    let file = format!("{SPOOL}/mbox");
+    let holder = Script::start(&lab, "kolab", "holder", HOLDER, &file)?;
+    says(&holder, "holds")?;
+    let waiter = Script::start(&lab, "gfs2", "waiter", WAITER, &file)?;
+    says(&waiter, "waits")?;
+
+    lab.host("kolab").link(false)?;
+    let cut = Instant::now();
+    let said = waiter.finish(PASSES_WITHIN);
+    eprintln!("the waiter ends {:?} after the cut", cut.elapsed());
+    // Ends the mount, too: the holder would otherwise wait for the bricks when it closes its file.
+    lab.host("kolab").kill_all();
+    let said = said?;
+    ensure!(said == "waits\nfirst second\n", "{said}");
+    Ok(())
+}
