@@ -49,7 +49,7 @@ cd %{buildroot}
 # Paths of distributions where /sbin and /lib are links.
 mkdir -p .%{unitdir} usr/share/zsh/site-functions etc/sysconfig
 mv lib/systemd/system/* .%{unitdir}
-mv sbin/* usr/sbin
+for link in sbin/*; do ln -s ../bin/mortar usr/$link; done
 mv usr/share/zsh/vendor-completions/* usr/share/zsh/site-functions
 mv etc/default/mortar etc/sysconfig/mortar
 sed -i 's|/etc/default/mortar|/etc/sysconfig/mortar|' .%{unitdir}/*.service
