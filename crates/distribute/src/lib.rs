@@ -39,7 +39,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
-use mortar_types::{Context, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{Context, Effect, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 
 use crate::dispatch::Dispatch;
 use crate::namespace::directory::Directories;
@@ -170,18 +170,5 @@ impl Fops for Distribute {
 
 /// Whether a request changes several subvolumes in steps, which must be finished even when the caller is gone.
 const fn must_finish(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Create(_)
-            | Request::Mknod(_)
-            | Request::Symlink(_)
-            | Request::Link(_)
-            | Request::Mkdir(_)
-            | Request::Unlink(_)
-            | Request::Rmdir(_)
-            | Request::Rename(_)
-            | Request::Setattr(_)
-            | Request::Setxattr(_)
-            | Request::Removexattr(_)
-    )
+    request.effect().changes_names() || matches!(request.effect(), Effect::Attributes | Effect::Xattrs)
 }
