@@ -218,3 +218,17 @@ fn an_early_acknowledgement_is_seen_by_a_reader() {
 fn a_skipped_lock_leaves_different_replicas() {
     check_plant(Plant::SkippedLock, 16, 6, "none", "replicas:");
 }
+
+/// One copy has missed the names in a directory, and another one those of its parent.
+#[test]
+fn a_copy_that_takes_a_directory_for_empty_does_not_remove_it() {
+    let faults = FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults");
+    let setup = Setup { operations: 40, caches: true, busy: true, ..setup(Scenario::Arbiter, 37, faults) };
+    assert_eq!(run(&setup).failure, None);
+}
+
+/// A LINK meets the removal of the file's last name and is taken back. Then both bricks lose their power.
+#[test]
+fn a_name_that_was_taken_back_does_not_return_after_a_power_cut() {
+    check_found(Scenario::Replicate2, 1_004_335, "blackout");
+}

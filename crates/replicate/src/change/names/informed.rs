@@ -95,7 +95,7 @@ impl Informed {
             if !informed.is_empty() && (!are_enough || know_both.is_empty()) {
                 return None;
             }
-            if self.children.is_quorum(know_both.and(targets)) {
+            if self.children.is_quorum(informed.and(targets)) {
                 // A copy that has missed names may take the victim for empty, and remove what the others refuse to.
                 targets = targets.and(informed);
             }
