@@ -4,13 +4,19 @@ use std::fmt::Write;
 
 use mortar_api::heal::{BrickPending, Entry, EntryState, HealAction};
 use mortar_api::volume::BrickRef;
+use mortar_logic::terminal_text::visible;
 
 use super::Output;
 use crate::command::HealView;
 
-/// How an entry is called: its path, or the gfid in angle brackets when no path is known.
-pub(super) fn entry_name(entry: &Entry) -> String {
+/// An entry's path, or its gfid in angle brackets when no path is known.
+pub(super) fn exact_name(entry: &Entry) -> String {
     entry.path.clone().unwrap_or_else(|| format!("<gfid:{}>", entry.gfid))
+}
+
+/// [`exact_name`] for a terminal: control characters are escaped.
+pub(super) fn entry_name(entry: &Entry) -> String {
+    visible(&exact_name(entry)).into_owned()
 }
 
 /// Entries of a brick by state: pending, split-brain, possibly healing.

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use mortar_api::heal::{BrickCrawls, Crawl, Rule, SettleFailureKind, Settled};
 use mortar_logic::calendar::CivilTime;
+use mortar_logic::terminal_text::visible;
 
 use super::Output;
 
@@ -41,7 +42,7 @@ pub(super) fn all(rule: &Rule, settled: &[Settled]) -> String {
 }
 
 fn describe(text: &mut String, rule: &Rule, entry: &Settled) {
-    let name = &entry.name;
+    let name = visible(&entry.name);
     if entry.directory && matches!(rule, Rule::SourceBrick(_)) {
         let _ = writeln!(text, "'source-brick' option used on a directory ({name}). Performing conservative merge.");
     }

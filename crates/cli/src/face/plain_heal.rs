@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mortar_api::heal::{BrickPending, EntryState, NodeProgress, SettleFailureKind, Settled, Verified};
+use mortar_logic::terminal_text::visible;
 
 use super::Output;
 use super::gluster_heal::entry_name;
@@ -16,7 +17,7 @@ pub(super) fn settled(volume: &str, settled: &[Settled], is_named: bool) -> Outp
     let mut failed = false;
     for entry in settled {
         let Some(failure) = &entry.failure else {
-            text.push_str(&format!("{}: settled\n", entry.name));
+            text.push_str(&format!("{}: settled\n", visible(&entry.name)));
             continue;
         };
         // When all entries of a brick are settled, skip those not in split-brain: they heal by themselves.
@@ -38,7 +39,7 @@ pub(super) fn settled(volume: &str, settled: &[Settled], is_named: bool) -> Outp
                 format!("see whether all bricks are up, then try again: mortar volume status {volume}")
             }
         };
-        text.push_str(&format!("{}: not settled: {}; {advice}\n", entry.name, failure.message));
+        text.push_str(&format!("{}: not settled: {}; {advice}\n", visible(&entry.name), failure.message));
     }
     if text.is_empty() {
         text.push_str("Nothing is in split-brain.\n");
@@ -55,7 +56,7 @@ pub(super) fn verified(volume: &str, verified: &Verified) -> Output {
     for difference in &verified.differences {
         let on: Vec<String> = difference.on.iter().map(ToString::to_string).collect();
         let known = if difference.pending { "  (pending: heals, or see heal info)" } else { "" };
-        text.push_str(&format!("{}  {} on {}{known}\n", difference.path, difference.what, on.join(", ")));
+        text.push_str(&format!("{}  {} on {}{known}\n", visible(&difference.path), difference.what, on.join(", ")));
     }
     let more = if verified.more { " There are more." } else { "" };
     let count = verified.differences.len();
@@ -95,7 +96,7 @@ pub(super) fn progress(nodes: &[NodeProgress]) -> String {
     for file in nodes.iter().flat_map(|node| &node.files) {
         let name = file.path.clone().unwrap_or_else(|| format!("<gfid:{}>", file.gfid));
         let percent = file.bytes_done * 100 / file.bytes.max(1);
-        text.push_str(&format!("{name}: {percent} % of {}\n", human_size(file.bytes)));
+        text.push_str(&format!("{}: {percent} % of {}\n", visible(&name), human_size(file.bytes)));
     }
     text
 }
@@ -116,7 +117,7 @@ pub(super) fn pending(bricks: &[BrickPending]) -> String {
             };
             text.push_str(&format!("  {}{state}\n", entry_name(entry)));
             if let Some(why) = &entry.why {
-                text.push_str(&format!("    {why}\n"));
+                text.push_str(&format!("    {}\n", visible(why)));
             }
         }
     }

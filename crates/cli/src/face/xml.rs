@@ -6,7 +6,7 @@ use mortar_api::volume::Changed;
 use mortar_api::{Error as Refusal, ErrorKind};
 
 use super::gluster::shown_value;
-use super::gluster_heal::{entry_name, number, status, tally};
+use super::gluster_heal::{entry_name, exact_name, number, status, tally};
 use super::volume_words::peer_state;
 use super::xml_element::{Element, document, head, leaf, node, operation};
 use super::{Output, gluster, xml_growth, xml_profile, xml_status, xml_volume};
@@ -179,7 +179,7 @@ fn heal_info(view: HealView, bricks: &[BrickPending]) -> Element {
                     .entries
                     .iter()
                     .filter(|entry| listed(entry.state))
-                    .map(|entry| leaf("file", entry_name(entry)).with("gfid", &entry.gfid)),
+                    .map(|entry| leaf("file", name_in_xml(entry)).with("gfid", &entry.gfid)),
             );
         }
         children.push(leaf("status", status(brick)));
@@ -197,4 +197,10 @@ fn heal_info(view: HealView, bricks: &[BrickPending]) -> Element {
         node("brick", children).with("hostUuid", uuid)
     });
     node("healInfo", vec![node("bricks", children.collect())])
+}
+
+/// An entry's exact name, unless it has a control character that XML cannot carry.
+fn name_in_xml(entry: &mortar_api::heal::Entry) -> String {
+    let name = exact_name(entry);
+    if name.contains(|letter| letter < ' ' && !matches!(letter, '\t' | '\n' | '\r')) { entry_name(entry) } else { name }
 }

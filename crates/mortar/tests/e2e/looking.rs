@@ -134,6 +134,13 @@ fn views() -> Result<()> {
 
     let to_paste = r#"latest-mtime $'/split/secret-name<img src=x>"\'\x0a\x1b[31m\xc2\x9b'"#;
     shows(gfs1, "mortar status; true", &["split-brain", to_paste])?;
+    shows(gfs1, "mortar volume heal imap0 info", &["SPLIT-BRAIN", to_paste])?;
+    for line in
+        ["mortar volume heal imap0 info", "gluster volume heal imap0 info", "gluster --xml volume heal imap0 info"]
+    {
+        let text = gfs1.ok(line)?;
+        ensure!(text.contains("secret-name") && !text.contains(['\x1b', '\u{9b}']), "{line}: {text:?}");
+    }
     console.shows("✕ 1 error", &[to_paste], &[])?;
 
     gfs2.kill_all();

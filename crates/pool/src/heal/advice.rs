@@ -4,6 +4,7 @@
 use mortar_heal::{Error, SplitBrain};
 use mortar_logic::heal::name::Conflict;
 use mortar_logic::pool::Brick;
+use mortar_logic::terminal_text::shell_word;
 use mortar_types::SubvolId;
 
 /// How many conflicting names of a directory are explained one by one.
@@ -46,7 +47,9 @@ impl HealAdvisor<'_> {
         }
     }
 
-    fn split_brain(&self, name: &str, split_brain: &SplitBrain) -> String {
+    fn split_brain(&self, path: &str, split_brain: &SplitBrain) -> String {
+        // Any user can choose the name, and root pastes the command.
+        let name = shell_word(path);
         let settle = format!("mortar volume heal {} split-brain", self.volume);
         match split_brain {
             SplitBrain::Data => format!(
@@ -68,7 +71,7 @@ impl HealAdvisor<'_> {
                 let shown = names.iter().take(NAMES_MAX);
                 let told = shown.map(|(entry, conflict)| {
                     let entry = String::from_utf8_lossy(entry);
-                    self.conflict(&settle, &format!("{}/{entry}", name.trim_end_matches('/')), *conflict)
+                    self.conflict(&settle, &format!("{}/{entry}", path.trim_end_matches('/')), *conflict)
                 });
                 let mut told = told.collect::<Vec<_>>().join("; ");
                 if names.len() > NAMES_MAX {
@@ -80,6 +83,7 @@ impl HealAdvisor<'_> {
     }
 
     fn conflict(&self, settle: &str, path: &str, conflict: Conflict) -> String {
+        let path = shell_word(path);
         match conflict {
             Conflict::Gfid { one, other } => {
                 let (one, other) = (self.brick(one), self.brick(other));
