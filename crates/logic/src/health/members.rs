@@ -6,7 +6,7 @@ use mortar_api::status::{Finding, Severity, Trouble};
 use uuid::Uuid;
 
 use super::{Snapshot, bricks, faults, finding, listed, remedy, remedy_on};
-use crate::pool::Member;
+use crate::pool::{Member, fence};
 
 /// The largest tolerated clock difference. Synchronised clocks are much closer, and file times are compared in seconds.
 const CLOCKS_APART_MS: i64 = 1000;
@@ -107,12 +107,22 @@ fn volumes_without(working: &[&str], stopped: &[&str]) -> Option<String> {
     parts.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
 }
 
+/// The end of that sentence where a single copy may go on although it is behind. Only the absent node knows whether it is.
+fn unhealed(snapshot: &Snapshot<'_>, node: Uuid) -> &'static str {
+    let mut pairs = snapshot.started().filter(|volume| fence::may_split(volume));
+    let is_concerned = pairs.any(|volume| volume.bricks.iter().any(|brick| brick.node == node));
+    if is_concerned { ". Changes that were not yet healed from this host are missing until it returns" } else { "" }
+}
+
 /// The finding for a member whose daemon is down. Its bricks may still run, but the local node cannot tell.
 fn without_daemon(snapshot: &Snapshot<'_>, member: &Member) -> Finding {
     let name = &*member.hostname;
     let (working, stopped) = bricks::volumes_on(snapshot, member.uuid);
     let effect = volumes_without(&working, &stopped).map(|volumes| {
-        format!("Nobody sees whether its bricks still run, and new mounts do not find them. Without them {volumes}")
+        format!(
+            "Nobody sees whether its bricks still run, and new mounts do not find them. Without them {volumes}{}",
+            unhealed(snapshot, member.uuid)
+        )
     });
     let found = finding(&faults::NODE_DOWN, name, format!("The daemon of {name} does not run; its host answers"));
     Finding {
@@ -127,7 +137,7 @@ fn silent(snapshot: &Snapshot<'_>, member: &Member, what: String) -> Finding {
     let name = &*member.hostname;
     let (working, stopped) = bricks::volumes_on(snapshot, member.uuid);
     Finding {
-        effect: volumes_without(&working, &stopped).map(|volumes| capital(&volumes)),
+        effect: volumes_without(&working, &stopped).map(|volumes| capital(&volumes) + unhealed(snapshot, member.uuid)),
         doing: Some("It is asked again every second, and healed when it returns".to_owned()),
         remedies: vec![
             remedy(&["ping", "-c", "3", name], "does the host answer at all? If not, switch it on"),
@@ -419,5 +429,16 @@ mod tests {
     fn a_member_that_cannot_write_the_log_is_named() {
         let full = |report: &mut mortar_api::status::NodeReport| report.log_trouble = Some("no space left".to_owned());
         assert_eq!(Pool::replica_3().guarded().told(3, full).found(), ["log-unwritable gfs3"]);
+    }
+
+    #[test]
+    fn a_pair_without_a_witness_may_lack_what_the_absent_host_has() {
+        let says_so = |pool: Pool| {
+            let findings = pool.without(2, Trouble::Silent).findings();
+            findings
+                .iter()
+                .any(|finding| finding.effect.as_ref().is_some_and(|effect| effect.contains("not yet healed")))
+        };
+        assert!(says_so(Pool::replica_2()) && !says_so(Pool::replica_2().guarded()));
     }
 }
