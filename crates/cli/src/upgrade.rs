@@ -19,6 +19,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long a restarted process may take to come back.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
+/// How long clients get to connect to a restarted brick before its replica stops. GlusterFS's clients try every 3 s.
+const RECONNECT: Duration = Duration::from_secs(4);
+
 /// What an upgrade does next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Step {
@@ -95,6 +98,9 @@ async fn take_steps(client: &Client, unasked: bool) -> Result<Output, CallError>
                     let hint =
                         format!("{} did not come back on {}; see its log there.", process.process, node.hostname);
                     return Ok(Output::fail(hint, 1));
+                }
+                if process.process.starts_with("brick ") {
+                    tokio::time::sleep(RECONNECT).await;
                 }
             }
             Step::Raise(to) => {
