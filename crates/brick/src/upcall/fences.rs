@@ -219,8 +219,7 @@ impl PromiseLayer {
         known.sink.upcall(Upcall::Recall { id, what, release: RecallGuard::default() });
     }
 
-    /// Performs a request for a lock. While another client has the lock, the other clients are probed, to find silent
-    /// ones.
+    /// Performs a request that may wait for a lock. While it waits, the other clients are probed, to find silent ones.
     pub(super) async fn lock_inode(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let mut call = std::pin::pin!(self.watched(ctx, request, true));
         let mut patience = SUSPICIOUS_AFTER;

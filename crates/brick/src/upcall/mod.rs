@@ -416,11 +416,13 @@ fn withhold_changed(reply: &mut Reply, directory: Gfid, request: &Request, watch
     }
 }
 
-/// Whether a request takes a lock that a client keeps for itself.
+/// Whether a request may wait for a lock that another client keeps for itself: it takes such a lock, or removes or
+/// replaces an inode, which waits until the inode is unlocked.
 fn may_wait_for_locks(request: &Request) -> bool {
     use FopKind as K;
     matches!(request.kind(), K::Inodelk | K::Finodelk | K::Entrylk | K::Fentrylk)
         || request.xdata().is_some_and(|xdata| xdata.contains(keys::LOCK_DATA))
+        || request.made_and_removed().1.is_some()
 }
 
 #[async_trait]

@@ -232,3 +232,11 @@ fn a_copy_that_takes_a_directory_for_empty_does_not_remove_it() {
 fn a_name_that_was_taken_back_does_not_return_after_a_power_cut() {
     check_found(Scenario::Replicate2, 1_004_335, "blackout");
 }
+
+/// The client answers the recall of a file that it has locked, and then stands still while a rename waits for that lock.
+#[test]
+fn a_removal_does_not_wait_for_the_lock_of_a_client_that_stands_still() {
+    let faults = FaultSet::parse("pause").expect("a list of faults");
+    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate2, 1_002_125, faults) };
+    assert_eq!(run(&setup).failure, None);
+}
