@@ -1,4 +1,4 @@
-//! Where this client is the sole client of a brick, as the brick reports it ([`mortar_types::Sole`]).
+//! Where this client is the sole client of a brick, as the brick reports it ([`mortar_types::Exclusivity`]).
 //!
 //! The brick is asked repeatedly while a layer above needs the answer, because it also says no when its disk is nearly
 //! full.

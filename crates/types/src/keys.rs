@@ -66,7 +66,7 @@ pub const RECALLED: &str = "mortar.recalled";
 pub const NO_REPLY: &str = "mortar.no-reply";
 /// IPC's `op` for [`RECALLED`]; GlusterFS's own are small numbers.
 pub const IPC_RECALLED: i32 = 0x6d6f_0001;
-/// IPC's `op` by which a client asks where it is the sole client ([`crate::Sole`]), and the key of the reply: 1 for
+/// IPC's `op` by which a client asks where it is the sole client ([`crate::Exclusivity`]), and the key of the reply: 1 for
 /// everywhere, 2 for the inodes that it has claimed, 0 for nowhere. The brick recalls this before it serves another
 /// client.
 pub const IPC_SOLE: i32 = 0x6d6f_0002;

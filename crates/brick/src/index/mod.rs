@@ -30,7 +30,7 @@ use crate::tree::inode::{Cached, Inode};
 
 use folder::Folder;
 
-/// The watched kinds, in the order of [`crate::tree::inode::Memory::indexed`].
+/// The watched kinds, in the order of [`crate::tree::inode::InodeFacts::indexed`].
 const PENDING: usize = 0;
 const DIRTY: usize = 1;
 

@@ -1,6 +1,6 @@
 //! The store: one directory in GlusterFS's on-disk format, as a layer of fops.
 //!
-//! [`Store`] is the shell: it decides what may block and sends that to a thread that may. [`brick::Brick`] does the work,
+//! [`Store`] is the shell: it decides what may block and sends that to a thread that may. [`brick::StoreParts`] does the work,
 //! synchronously. Nothing is remembered that is not on disk, except open files; see [`crate::tree::inode`].
 //!
 //! ```text

@@ -59,7 +59,7 @@ impl Attributes<'_> {
     }
 
     /// Remembers an inode's gfid and times while it is unchanged. Its handle and times must just have been checked;
-    /// `stat` and `now` as for [`crate::tree::identities::KnownTable::remember`].
+    /// `stat` and `now` as for [`crate::tree::identities::IdentityTable::remember`].
     pub(crate) fn remember(&self, inode: &Inode, stat: &Stat, now: i64) {
         let times = match inode.memory().mdata {
             Cached::Known(times) => times,

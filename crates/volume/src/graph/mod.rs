@@ -38,7 +38,7 @@ pub struct GraphOptions {
     pub ping_timeout: Option<Duration>,
     /// The port at which the bricks' hosts are asked for brick ports, if not 24007.
     pub glusterd_port: Option<u16>,
-    /// Batches calls, for a process that makes hundreds at a time ([`mortar_rpc::client::Options::gather`]).
+    /// Batches calls, for a process that makes hundreds at a time ([`mortar_rpc::client::ConnectOptions::gather`]).
     pub gather: bool,
     /// This graph belongs to a lead, which makes changes for clients that change the same files ([`Fops::leads`]).
     pub leads: bool,
