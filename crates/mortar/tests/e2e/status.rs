@@ -122,9 +122,12 @@ fn faults() -> Result<()> {
     named_and_mended(&lab, "certificate-changed")?;
 
     // A frozen file system reports its free space but blocks every change. It is thawed even if this test fails.
-    gfs2.ok("(fsfreeze --freeze /srv/gfs; sleep 8; fsfreeze --unfreeze /srv/gfs) >/dev/null 2>&1 &")?;
-    lab.host("kolab").ok(&format!("(echo late > {}/late) >/dev/null 2>&1 &", cluster::SPOOL))?;
-    found(gfs1, &["disk-slow"], NAMED_WITHIN)?;
+    let write =
+        format!("for n in 1 2 3 4 5; do echo late > {}/late$n; sleep 1; done >/dev/null 2>&1 &", cluster::SPOOL);
+    gfs2.ok("fsfreeze --freeze /srv/gfs")?;
+    let slow = lab.host("kolab").ok(&write).and_then(|_| found(gfs1, &["disk-slow"], NAMED_WITHIN));
+    gfs2.ok("fsfreeze --unfreeze /srv/gfs")?;
+    slow?;
     found(gfs1, &[], MENDED_WITHIN)?;
 
     // Also fill the blocks reserved for root, because bricks run as root.
