@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use mortar_api::status::Disk;
 use mortar_logic::values;
+use mortar_sys::mount_table::unescape;
 use parking_lot::Mutex;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
@@ -127,8 +128,7 @@ fn mount_of(path: &Path) -> Option<MountLine> {
 
 fn mount_in(table: &str, path: &Path) -> Option<MountLine> {
     // proc_pid_mountinfo(5): the fifth field is the place; after the dash come type, source and options.
-    // Blanks are written as \040.
-    let plain = |field: &str| field.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\");
+    let plain = |field: &str| String::from_utf8_lossy(&unescape(field.as_bytes())).into_owned();
     let mounts = table.lines().filter_map(|line| {
         let (place, source) = line.split_once(" - ")?;
         let point = PathBuf::from(plain(place.split(' ').nth(4)?));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mortar_client::unbroken::Unbroken;
 use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
@@ -85,12 +86,12 @@ impl Lookups {
         named.iter().any(|(_, reply)| matches!(reply, Some(Ok(reply)) if reply.stat.gfid == gfid))
     }
 
-    /// Locks a name in a task of its own. A lookup runs in its caller's future, which may be dropped; a lock that was left half
-    /// taken would hold up every later change of the directory.
+    /// Locks a name, also if the lookup is dropped meanwhile: a lock that was left half taken would hold up every later
+    /// change of the directory.
     async fn lock_name(&self, parent: &Arc<Inode>, name: &Bytes) -> Outcome<NameLock> {
         let (locks, parent, name) = (Arc::clone(&self.locks), Arc::clone(parent), name.clone());
         let taking = async move { locks.hold_name(&parent, Some(name), &locks.locker.new_owner(), None).await };
-        self.locks.runtime.spawn(taking).await.unwrap_or_else(|_| Err(Errno::EIO.into()))
+        Unbroken::new(&self.locks.runtime, taking).await
     }
 
     async fn look(&self, ctx: &Context, request: &mut Lookup) -> Outcome<Reply> {

@@ -330,14 +330,7 @@ async fn two_gfids_under_one_name_are_refused_and_reported() {
             self.0.lock().push(name.clone());
         }
     }
-    let volume = Volume::new(2);
-    for brick in [0, 1] {
-        volume.bricks[1 - brick].set_up(false);
-        let alone = volume.client_with(|options| options.settle = Duration::ZERO);
-        alone.file("a").await;
-        alone.layer.quiesce().await;
-        volume.bricks[1 - brick].set_up(true);
-    }
+    let volume = with_two_files_under_one_name().await;
     let client = volume.client();
     let hook = Arc::new(Hook::default());
     client.layer.set_heal_hook(Arc::clone(&hook) as _);
@@ -622,18 +615,24 @@ async fn a_brick_that_has_fenced_this_client_is_not_left_out() {
 #[tokio::test(start_paused = true)]
 async fn a_lookup_that_is_dropped_at_any_moment_leaves_the_directory_usable() {
     for after in 1..12 {
-        let volume = Volume::new(2);
-        for brick in [0, 1] {
-            volume.bricks[1 - brick].set_up(false);
-            let alone = volume.client_with(|options| options.settle = Duration::ZERO);
-            alone.file("a").await;
-            alone.layer.quiesce().await;
-            volume.bricks[1 - brick].set_up(true);
-        }
+        let volume = with_two_files_under_one_name().await;
         let client = volume.client();
         volume.bricks.iter().for_each(|brick| brick.set_delay(|| Duration::from_millis(1)));
         drop(tokio::time::timeout(Duration::from_millis(after), client.lookup(Gfid::ROOT, "a")).await);
         let made = tokio::time::timeout(Duration::from_secs(60), client.mkdir(Gfid::ROOT, "d")).await;
         assert!(made.is_ok(), "mkdir hangs after a lookup that was dropped after {after} ms");
     }
+}
+
+/// Two bricks, each of which has another file under the name `a`.
+async fn with_two_files_under_one_name() -> Volume {
+    let volume = Volume::new(2);
+    for brick in [0, 1] {
+        volume.bricks[1 - brick].set_up(false);
+        let alone = volume.client_with(|options| options.settle = Duration::ZERO);
+        alone.file("a").await;
+        alone.layer.quiesce().await;
+        volume.bricks[1 - brick].set_up(true);
+    }
+    volume
 }

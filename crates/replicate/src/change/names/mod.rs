@@ -12,6 +12,7 @@ mod led;
 mod marks;
 mod undo;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -240,13 +241,15 @@ impl NameChanges {
         // Both names of a rename are locked by one owner. The bricks let a lock holder overtake a client that waits for the whole
         // directory; otherwise that client would wait for the first name while the second name waits behind that client.
         let owner = self.locks.locker.new_owner();
-        let mut gates: Vec<&(Gfid, Name)> = gates.iter().collect();
+        let mut gates = Cow::Borrowed(gates);
         if gates.len() > 1 {
             // All clients lock in the order of the volume's gfids, whichever directory they mount.
             let root = self.children.root_gfid();
-            gates.sort_by_key(|(gfid, _)| if gfid.is_root() { root } else { *gfid });
+            if !root.is_root() {
+                gates.to_mut().sort_by_key(|(gfid, _)| if gfid.is_root() { root } else { *gfid });
+            }
         }
-        for (gfid, name) in gates {
+        for (gfid, name) in gates.iter() {
             let name = match name {
                 Name::All => None,
                 Name::One(name) => Some(name.clone()),
