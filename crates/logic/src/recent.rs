@@ -1,7 +1,7 @@
 //! Bounded tables that keep what was used lately.
 //!
 //! A table has two generations. When the young one is full it becomes the old one, and the entries of the former old one are
-//! dropped. So a table holds about twice `GENERATION` entries at most, and needs no list in the order of use.
+//! dropped. So a table holds twice `GENERATION` entries at most, and needs no list in the order of use.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -20,6 +20,15 @@ struct Generations<K, V> {
     old: HashMap<K, V>,
 }
 
+impl<K: Hash + Eq, V> Generations<K, V> {
+    fn insert<const GENERATION: usize>(&mut self, key: K, value: V) {
+        self.young.insert(key, value);
+        if self.young.len() >= GENERATION {
+            self.old = std::mem::take(&mut self.young);
+        }
+    }
+}
+
 impl<K, V, const GENERATION: usize> Default for RecentMap<K, V, GENERATION> {
     fn default() -> Self {
         Self { generations: Mutex::new(Generations { young: HashMap::new(), old: HashMap::new() }) }
@@ -34,16 +43,12 @@ impl<K: Hash + Eq, V: Clone, const GENERATION: usize> RecentMap<K, V, GENERATION
             return Some(value.clone());
         }
         let (key, value) = generations.old.remove_entry(key)?;
-        generations.young.insert(key, value.clone());
+        generations.insert::<GENERATION>(key, value.clone());
         Some(value)
     }
 
     pub fn insert(&self, key: K, value: V) {
-        let mut generations = self.generations.lock();
-        generations.young.insert(key, value);
-        if generations.young.len() >= GENERATION {
-            generations.old = std::mem::take(&mut generations.young);
-        }
+        self.generations.lock().insert::<GENERATION>(key, value);
     }
 
     pub fn remove(&self, key: &K) {
@@ -90,6 +95,17 @@ mod tests {
             assert!(at % 10 != 0 || map.get(&0) == Some(7));
         }
         assert_eq!((map.get(&1), map.get(&299)), (None, Some(299)));
+    }
+
+    #[test]
+    fn the_bound_holds_when_every_entry_is_used_again_and_again() {
+        let map = RecentMap::<usize, (), 10>::default();
+        for at in 0..100 {
+            map.insert(at, ());
+            (0..at).for_each(|earlier| map.get(&earlier).unwrap_or_default());
+        }
+        let generations = map.generations.lock();
+        assert!(generations.young.len() + generations.old.len() <= 20);
     }
 
     #[test]
