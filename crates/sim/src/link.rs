@@ -69,6 +69,8 @@ pub struct Link {
     has_missed_folder: AtomicBool,
     /// The volume's gfid of the directory that the client mounts.
     root_gfid: Mutex<Gfid>,
+    /// When the link was up for the first time, in ms.
+    pub(crate) first_up: std::sync::OnceLock<u64>,
     standing: SoleStatus,
     /// Whether the client is paused.
     standstill: Standstill,
@@ -134,6 +136,7 @@ impl Link {
             ended: AtomicBool::new(false),
             has_missed_folder: AtomicBool::new(false),
             root_gfid: Mutex::new(Gfid::ROOT),
+            first_up: std::sync::OnceLock::new(),
             standing: SoleStatus::default(),
             standstill: Standstill::default(),
             fence: Mutex::default(),
@@ -371,6 +374,7 @@ impl Link {
                 return false;
             }
             state.up = true;
+            self.first_up.get_or_init(|| self.net.now_ms());
         }
         self.note(4, || "is up".to_owned());
         self.tell(Upcall::Up);

@@ -238,7 +238,10 @@ impl Play {
             return Err(format!("bound: {what} took {took} ms"));
         }
         if self.setup.faults == (FaultSet { pause: true, ..FaultSet::NONE }) {
-            self.stage.delays.check(&self.stage.history)?;
+            let first_up = |links: &[Arc<Link>]| links.iter().filter_map(|link| link.first_up.get()).max().copied();
+            let connected =
+                self.links.iter().enumerate().filter_map(|(at, own)| Some((format!("c{at}"), first_up(own)?)));
+            self.stage.delays.check(&self.stage.history, &connected.collect())?;
         }
         for (at, mount) in mounts.iter().enumerate() {
             mount.all_done().await;

@@ -21,8 +21,6 @@ use crate::history::History;
 const WAITED_MS: u64 = 700;
 /// What an application may wait for one client that stands still: a second for each of two bricks that are asked one after the other.
 const DELAY_MS_MAX: u64 = 2_500;
-/// Until this time of a run, a client may still wait for its own first connection, whose first reply was lost.
-const CONNECTED_MS: u64 = 1_550;
 
 /// Whether a client stands still.
 #[derive(Clone, Default)]
@@ -90,7 +88,8 @@ impl Delays {
     }
 
     /// Fails if a client that stood still delayed another client for too long. Valid only in runs without other faults.
-    pub(crate) fn check(&self, history: &History) -> Result<(), String> {
+    /// `connected`: for each client's name, when it first had all of its bricks. Until then it waits for these.
+    pub(crate) fn check(&self, history: &History, connected: &BTreeMap<String, u64>) -> Result<(), String> {
         let delays = self.0.lock();
         let pauses = history.pauses();
         for (at, (client, pause)) in pauses.iter().enumerate() {
@@ -102,8 +101,9 @@ impl Delays {
             let next = pauses.get(at + 1).map_or(u64::MAX, |(_, next)| next.start);
             for delay in delays.iter().filter(met).filter(is_of_another) {
                 let (sum, text) = waits.entry(&delay.who).or_default();
-                *sum +=
-                    next.min(delay.began + delay.took).saturating_sub(pause.start.max(delay.began).max(CONNECTED_MS));
+                let own = delay.who.split('.').next().and_then(|client| connected.get(client));
+                let from = pause.start.max(delay.began).max(own.copied().unwrap_or(0));
+                *sum += next.min(delay.began + delay.took).saturating_sub(from);
                 text.push_str(&format!(" {} at {} ms for {} ms", delay.what, delay.began, delay.took));
             }
             if let Some((who, (_, text))) = waits.iter().find(|(_, (sum, _))| *sum > DELAY_MS_MAX) {
