@@ -49,6 +49,8 @@ struct Child {
     heard_of: AtomicBool,
     /// How often the child went down. Marks belong to one epoch.
     epoch: AtomicU64,
+    /// When the child last went down.
+    went_down: Mutex<Option<Instant>>,
     /// How often the child has given this client's locks to others because this client did not answer.
     revocations: AtomicU64,
     /// The name of the child's current disk session; `disk_sessions` counts how often it has changed.
@@ -64,6 +66,7 @@ impl Children {
         let child = |fops: Arc<dyn Fops>| Child {
             heard_of: AtomicBool::new(fops.is_up()),
             epoch: AtomicU64::new(0),
+            went_down: Mutex::default(),
             revocations: AtomicU64::new(0),
             disk_session: Mutex::new(fops.disk_session()),
             disk_sessions: AtomicU64::new(0),
@@ -153,6 +156,11 @@ impl Children {
         self.epoch(id) + self.all[id].revocations.load(Ordering::Acquire)
     }
 
+    /// Whether the child's connection has ended at `moment` or later.
+    pub(crate) fn went_down_since(&self, id: SubvolId, moment: Instant) -> bool {
+        self.all[id].went_down.lock().is_some_and(|at| at >= moment)
+    }
+
     /// Records that the child has given this client's locks to others.
     pub(crate) fn revoked(&self, id: SubvolId) {
         self.all[id].revocations.fetch_add(1, Ordering::AcqRel);
@@ -236,6 +244,7 @@ impl Children {
     /// Records that a child is gone.
     pub(crate) fn set_down(&self, id: SubvolId) {
         self.all[id].heard_of.store(true, Ordering::Release);
+        *self.all[id].went_down.lock() = Some(Instant::now());
         self.all[id].epoch.fetch_add(1, Ordering::AcqRel);
         self.up.write().remove(id);
         self.generation.fetch_add(1, Ordering::AcqRel);

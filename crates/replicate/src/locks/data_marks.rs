@@ -56,6 +56,9 @@ impl DataMarks {
     /// meanwhile. Returns the bricks that released the lock while clearing the mark.
     pub(crate) async fn finish(&self, inode: &Inode, grant: &Grant) -> ChildSet {
         let mut release = grant.burst.lock().release(grant.valid(&self.children));
+        // A brick that has only revoked the lock still has every write that it answered, and may have newer ones of other
+        // clients. Its dirty mark stays, so a heal compares it; an accusation could make a split-brain of equal copies.
+        release.lost = release.lost.filter(|id| self.children.went_down_since(id, grant.taken_at));
         if release.needs_flush && self.ensure_durability {
             let flushed = self.flush(inode, grant, release.clear, 1).await;
             release.set_flushed(flushed);

@@ -61,7 +61,7 @@ pub(crate) struct Grant {
     asked: SubvolMap<Option<u64>>,
     granted: ChildSet,
     refused: Refused,
-    taken_at: Instant,
+    pub(super) taken_at: Instant,
     /// The state of the dirty mark and of the changes made under this lock (data locks only).
     pub(crate) burst: Mutex<Burst>,
     /// The cache of the directory's names (entry locks only).

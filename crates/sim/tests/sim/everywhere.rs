@@ -93,6 +93,7 @@ fn a_name_that_a_power_cut_has_left_on_one_copy_is_taken() {
 #[test]
 fn a_short_outage_of_the_network_splits_nothing() {
     check(30_832..30_833, MOUNTS, "outage");
+    check(30_726..30_727, Setup { busy: true, folders: true, ..MOUNTS }, "pause,outage");
 }
 
 /// A client loses its connections after a write, and a heal takes the dirty mark away before the power goes.
