@@ -121,7 +121,7 @@ impl NewFiles {
         }
         let mut reply = outcome?;
         let opened = vec![(Arc::clone(at), reply.fd)];
-        reply.fd = self.fds.register(set, Opened { ctx, gfid: reply.stat.gfid, flags, is_dir: false, at: opened });
+        reply.fd = self.fds.register(Opened { ctx, gfid: reply.stat.gfid, flags, is_dir: false, at: opened });
         if linkto::may_be_link(&reply.stat) {
             return Ok(Created::Pointer(reply, Arc::clone(at)));
         }

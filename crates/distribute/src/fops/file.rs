@@ -16,7 +16,6 @@ use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::single;
 use crate::state::fds::{Fds, OpenFd, Opened};
-use crate::state::members::Members;
 use crate::state::memory::{Location, Memories, keeper};
 use crate::state::subvols::Subvol;
 use crate::steps::ask::look_at;
@@ -31,7 +30,6 @@ const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
 
 /// Serves requests on files.
 pub(crate) struct Files {
-    pub(crate) members: Arc<Members>,
     pub(crate) memories: Arc<Memories>,
     pub(crate) fds: Arc<Fds>,
     pub(crate) lookups: Arc<Lookups>,
@@ -42,7 +40,6 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) fn new(lookups: &Arc<Lookups>, fds: &Arc<Fds>) -> Self {
         Self {
-            members: Arc::clone(&lookups.members),
             memories: Arc::clone(&lookups.memories),
             fds: Arc::clone(fds),
             lookups: Arc::clone(lookups),
@@ -194,7 +191,7 @@ impl Files {
             (Reply::OpenReply(reply), Request::Open(open)) => {
                 let opened =
                     Opened { ctx, gfid, flags: open.flags, is_dir: false, at: vec![(Arc::clone(at), reply.fd)] };
-                reply.fd = self.fds.register(&self.members.set(), opened);
+                reply.fd = self.fds.register(opened);
             }
             (_, Request::Fgetxattr(_) | Request::Getxattr(_)) => single::hide_own_keys(ctx, &mut reply),
             _ => {}

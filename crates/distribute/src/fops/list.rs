@@ -27,7 +27,7 @@ use crate::namespace::lookup::Lookups;
 use crate::state::fds::{Fds, OpenFd, Opened};
 use crate::state::members::{Members, is_own};
 use crate::state::memory::Dir;
-use crate::state::subvols::{Subvols, errnos, worst};
+use crate::state::subvols::{Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{ask, nameless};
 use crate::steps::former_names;
 use crate::steps::own_requests::strip_own_keys;
@@ -63,7 +63,7 @@ impl Listings {
         if opened.is_empty() {
             return Err(worst(&errnos(&replies)).into());
         }
-        let fd = self.fds.register(&set, Opened { ctx, gfid: request.gfid, flags: 0, is_dir: true, at: opened });
+        let fd = self.fds.register(Opened { ctx, gfid: request.gfid, flags: 0, is_dir: true, at: opened });
         Ok(OpenReply { fd, xdata: None }.into())
     }
 
@@ -84,13 +84,13 @@ impl Listings {
         let Readdirp { gfid, fd, size, .. } = request;
         let open = self.open_directory(ctx, gfid, fd).await?;
         if open.listing.lock().is_raw && request.offset != 0 {
-            return list_raw(ctx, &open, request).await;
+            return self.list_raw(ctx, &open, request).await;
         }
         if request.offset == 0 {
             open.listing.lock().restart();
         }
         let dir = self.listed_dir(ctx, gfid, &open).await?;
-        let set = &open.set;
+        let set = &dir.set;
         // A leg is one pass over one subvolume. The first round has legs 0..n, the second n..2n.
         let legs = 2 * set.len();
         let (mut leg, mut place) = resume_at(&open, request.offset, legs);
@@ -106,7 +106,11 @@ impl Listings {
                 leg += 1;
                 continue;
             }
-            let page = match page(ctx, &open, id, place, size, &xdata).await {
+            if self.skips_removed(&open, set.get(id), is_second_round) {
+                (leg, place) = (leg + 1, 0);
+                continue;
+            }
+            let page = match page(ctx, &open, set.get(id), place, size, &xdata).await {
                 Ok(page) => page,
                 // Retry in the second round. That needs a real fd, which remembers the subvolumes that were skipped.
                 Err(failure)
@@ -166,10 +170,10 @@ impl Listings {
                 continue;
             }
             let lookup = Lookup { parent: dir.gfid, name, xdata: ask(None), ..nameless(Gfid::NULL) };
-            for (_, subvol) in open.set.iter() {
+            for (_, subvol) in dir.set.iter() {
                 // The usual cause of a failure is that a client has just removed the directory.
                 let Ok(found) = subvol.fop(&root, lookup.clone()).await else { continue };
-                if found.stat.is_dir() && has_files(&root, &open.set, found.stat.gfid).await {
+                if found.stat.is_dir() && has_files(&root, &dir.set, found.stat.gfid).await {
                     open.listing.lock().again |= self.lookups.find_everywhere(&root, &lookup, dir, None).await.is_ok();
                     break;
                 }
@@ -180,10 +184,29 @@ impl Listings {
     /// Whether a subvolume is listed a second time: it did not answer, or files may have moved from a subvolume that was
     /// not yet listed to one that was.
     fn goes_again(&self, open: &OpenFd, dir: &Dir, id: SubvolId) -> bool {
-        let again = open.set.len() > 1 && self.directories.may_be_moving(dir);
+        let again = dir.set.len() > 1 && self.directories.may_be_moving(dir);
         let mut listing = open.listing.lock();
         listing.again |= again;
         listing.again || listing.unlisted.contains(&id)
+    }
+
+    /// Whether the listing leaves out a subvolume that was removed from the volume meanwhile. Its files have moved to the
+    /// others, so that is right only if all of those are listed a second time.
+    fn skips_removed(&self, open: &OpenFd, subvol: &Arc<Subvol>, is_second_round: bool) -> bool {
+        if self.members.set().id_of(subvol).is_some() {
+            return false;
+        }
+        let mut listing = open.listing.lock();
+        listing.again |= !is_second_round;
+        listing.again
+    }
+
+    /// Continues a listing that began while the layer had only one subvolume, with that subvolume's own offsets.
+    async fn list_raw(&self, ctx: &Context, open: &OpenFd, mut request: Readdirp) -> Outcome<(Vec<DirentPlus>, bool)> {
+        let only = self.members.only.get().ok_or(Errno::EBADF)?;
+        request.fd = open.at(only).await?;
+        let reply = only.fop(ctx, request).await?;
+        Ok((reply.entries, reply.eof))
     }
 
     async fn listed_dir(&self, ctx: &Context, gfid: Gfid, open: &OpenFd) -> Outcome<Arc<Dir>> {
@@ -196,13 +219,22 @@ impl Listings {
         Ok(dir)
     }
 
+    /// Syncs a directory on the subvolumes that the volume has now, which may be others than at the time of the open.
     pub(crate) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
         let open = self.fds.get(ctx, request.gfid, request.fd, true)?.ok_or(Errno::EBADF)?;
-        let synced = open.everywhere().into_iter().map(|(subvol, fd)| {
-            let request = Fsyncdir { fd, ..request.clone() };
-            async move { subvol.fop(ctx, request).await }
+        let (set, open, request) = (self.members.set(), &open, &request);
+        let synced = set.iter().map(|(_, subvol)| async move {
+            let fd = match open.at(subvol).await {
+                Ok(fd) => fd,
+                // The subvolume lacks the directory, or cannot be reached now and could not when the directory was opened.
+                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::ENOTCONN) => {
+                    return Ok(());
+                }
+                Err(failure) => return Err(failure),
+            };
+            subvol.fop(ctx, Fsyncdir { fd, ..request.clone() }).await.map(drop)
         });
-        // Names on a subvolume that is away may not be on its disks.
+        // Names on a subvolume that went away may not be on its disks.
         for outcome in futures::future::join_all(synced).await {
             outcome?;
         }
@@ -236,12 +268,11 @@ fn resume_at(open: &OpenFd, after: u64, legs: usize) -> (usize, u64) {
 async fn page(
     ctx: &Context,
     open: &OpenFd,
-    id: SubvolId,
+    subvol: &Arc<Subvol>,
     offset: u64,
     size: u32,
     xdata: &Dict,
 ) -> Outcome<ReaddirpReply> {
-    let subvol = open.set.get(id);
     let listed = match open.at(subvol).await {
         Ok(fd) => subvol.fop(ctx, Readdirp { gfid: open.gfid, fd, offset, size, xdata: Some(xdata.clone()) }).await,
         Err(failure) => Err(failure),
@@ -279,8 +310,8 @@ fn shown(
 ) -> Vec<DirentPlus> {
     let is_internal = ctx.pid.is_internal();
     let mut listing = open.listing.lock();
-    let first_up = open.set.first_up();
-    let belongs = |name: &Bytes| match dir.hashed(name).filter(|hashed| open.set.get(*hashed).is_up()) {
+    let first_up = dir.set.first_up();
+    let belongs = |name: &Bytes| match dir.hashed(name).filter(|hashed| dir.set.get(*hashed).is_up()) {
         Some(hashed) => hashed == id,
         None => first_up == Some(id),
     };
@@ -296,7 +327,7 @@ fn shown(
         if linkto::target(&entry.stat, entry.xdata.as_ref()).is_some() {
             continue;
         }
-        if entry.stat.is_dir() && leg < open.set.len() && !belongs(name) {
+        if entry.stat.is_dir() && leg < dir.set.len() && !belongs(name) {
             listing.awaits(name);
             continue;
         }
@@ -313,12 +344,4 @@ fn shown(
         shown.push(entry);
     }
     shown
-}
-
-/// Continues a listing that began while the layer had only one subvolume, with that subvolume's own offsets.
-async fn list_raw(ctx: &Context, open: &OpenFd, mut request: Readdirp) -> Outcome<(Vec<DirentPlus>, bool)> {
-    let home = open.home().ok_or(Errno::EBADF)?;
-    request.fd = open.at(&home).await?;
-    let reply = home.fop(ctx, request).await?;
-    Ok((reply.entries, reply.eof))
 }

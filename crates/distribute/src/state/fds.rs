@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::state::listing::Listing;
 use crate::state::members::{Members, OWN, is_own};
-use crate::state::subvols::{Subvol, Subvols};
+use crate::state::subvols::Subvol;
 
 /// Layers above may give out fds of their own from this number on, and take them out of what they pass down.
 pub const FDS_END: i64 = 1 << 62;
@@ -22,8 +22,6 @@ pub(crate) struct OpenFd {
     is_dir: bool,
     flags: u32,
     opener: Context,
-    /// The subvolumes at the time of the open. The offsets of a listing refer to this set.
-    pub(crate) set: Arc<Subvols>,
     at: Mutex<Vec<(Arc<Subvol>, Fd)>>,
     pub(crate) listing: Mutex<Listing>,
     /// The file has no name any more, on any subvolume.
@@ -99,10 +97,6 @@ impl OpenFd {
         }
     }
 
-    pub(crate) fn everywhere(&self) -> Vec<(Arc<Subvol>, Fd)> {
-        self.at.lock().clone()
-    }
-
     fn close(&self, subvol: Arc<Subvol>, fd: Fd) {
         let gfid = self.gfid;
         let request: Request = if self.is_dir {
@@ -148,22 +142,21 @@ impl Fds {
         Self { members, next: AtomicI64::new(0), table: Mutex::default(), runtime }
     }
 
-    pub(crate) fn register(&self, set: &Arc<Subvols>, opened: Opened<'_>) -> Fd {
+    pub(crate) fn register(&self, opened: Opened<'_>) -> Fd {
         let fd = Fd(OWN | self.next.fetch_add(1, Ordering::Relaxed));
-        let open = self.open_file(set, opened, Listing::default());
+        let open = self.open_file(opened, Listing::default());
         let earlier = self.table.lock().insert(fd, Arc::new(open));
         debug_assert!(earlier.is_none(), "an fd is given out once");
         fd
     }
 
-    fn open_file(&self, set: &Arc<Subvols>, opened: Opened<'_>, listing: Listing) -> OpenFd {
+    fn open_file(&self, opened: Opened<'_>, listing: Listing) -> OpenFd {
         let Opened { ctx, gfid, flags, is_dir, at } = opened;
         OpenFd {
             gfid,
             is_dir,
             flags,
             opener: ctx.clone(),
-            set: Arc::clone(set),
             at: Mutex::new(at),
             listing: Mutex::new(listing),
             is_nameless: AtomicBool::new(false),
@@ -183,8 +176,7 @@ impl Fds {
         }
         let Some(only) = self.members.only.get().filter(|_| !is_own(fd)) else { return Err(Errno::EBADF.into()) };
         let opened = Opened { ctx, gfid, flags: O_RDWR, is_dir, at: vec![(Arc::clone(only), fd)] };
-        let set = self.members.set();
-        let open = Arc::new(self.open_file(&set, opened, Listing::of_only_subvolume()));
+        let open = Arc::new(self.open_file(opened, Listing::of_only_subvolume()));
         table.insert(fd, Arc::clone(&open));
         Ok(Some(open))
     }

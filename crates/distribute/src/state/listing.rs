@@ -18,7 +18,8 @@ const AWAITED_MAX: usize = 65_536;
 /// Where an open directory's listing stands.
 #[derive(Default)]
 pub(crate) struct Listing {
-    /// The layout when the listing began: a directory's name must not change its place half-way.
+    /// The layout and the subvolumes when the listing began: a directory's name must not change its place half-way,
+    /// and the offsets of the listing refer to these subvolumes.
     pub(crate) dir: Option<Arc<Dir>>,
     /// The leg (one pass over one subvolume) that listed each name, by the name's hash.
     seen: HashMap<u64, usize>,

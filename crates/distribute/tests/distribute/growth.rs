@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mortar_distribute::Options;
-use mortar_types::fop::{Lookup, Opendir, Readdirp, Setattr, setattr_valid};
+use mortar_types::fop::{Fsyncdir, Lookup, Opendir, Readdirp, Setattr, setattr_valid};
 use mortar_types::{Context, FopKind, Fops, Gfid, Iatt, TimeFlags, Timespec};
 
 use crate::bricks::{Brick, Client, Volume, many};
@@ -63,6 +63,68 @@ async fn a_second_subvolume_is_taken_in_while_files_and_listings_are_open() {
     assert!(std::fs::read_dir(volume.bricks[1].root.join("d")).unwrap().count() > 5);
     assert!(volume.census("d").values().all(|(data, links)| *data == 1 && *links <= 1));
     assert_eq!(client.list(dir).await.len(), 61);
+}
+
+/// Takes the last subvolume out, and stops its brick.
+fn shrink(client: &mut Client) {
+    let removed = client.connections.pop().unwrap();
+    let subvolumes = client.connections.iter().map(|connection| Arc::clone(connection) as Arc<dyn Fops>).collect();
+    client.layer.reconfigure(subvolumes, Options::default());
+    removed.cut();
+}
+
+#[tokio::test]
+async fn an_open_directory_is_synced_and_listed_on_a_subvolume_that_was_added() {
+    if !can_run() {
+        return;
+    }
+    for before in 1..=2 {
+        let mut volume = Volume::new(before);
+        let mut client = volume.client();
+        let dir = client.mkdir(ROOT, "d").await.unwrap();
+        let fd = client.fop(Opendir { gfid: dir, xdata: None }).await.unwrap().fd;
+        volume.bricks.push(Brick::new(before));
+        grow(&volume, &mut client);
+        client.lookup(ROOT, "d").await.unwrap();
+        assert!(client.layer.fix_layout(&client.ctx, dir).await.unwrap());
+        for (number, name) in many(30).iter().enumerate() {
+            let made = if number % 2 == 0 { client.mkdir(dir, name).await } else { Ok(client.put(dir, name).await) };
+            made.unwrap();
+        }
+        client.clear_logs();
+        client.fop(Fsyncdir { gfid: dir, fd, datasync: 0, xdata: None }).await.unwrap();
+        assert!(client.logs().iter().all(|log| log.contains(&"FSYNCDIR")), "{:?}", client.logs());
+        assert_eq!(client.list_from(dir, fd, 0).await, many(30));
+    }
+}
+
+#[tokio::test]
+async fn an_open_directory_is_synced_and_listed_without_a_subvolume_that_was_removed() {
+    if !can_run() {
+        return;
+    }
+    // The files are made while the layout leaves the last subvolume out, as it does after `remove-brick start`.
+    let mut volume = Volume::new(2);
+    let mut client = volume.client();
+    let dir = client.mkdir(ROOT, "d").await.unwrap();
+    for name in many(30) {
+        client.put(dir, &name).await;
+    }
+    volume.bricks.push(Brick::new(2));
+    grow(&volume, &mut client);
+    client.lookup(ROOT, "d").await.unwrap();
+    let fd = client.fop(Opendir { gfid: dir, xdata: None }).await.unwrap().fd;
+    let page = client.fop(Readdirp { gfid: dir, fd, offset: 0, size: 500, xdata: None }).await.unwrap();
+    assert!(!page.eof);
+
+    shrink(&mut client);
+    client.fop(Fsyncdir { gfid: dir, fd, datasync: 0, xdata: None }).await.unwrap();
+    let mut listed = client.list_from(dir, fd, page.entries.last().unwrap().entry.offset).await;
+    listed.extend(page.entries.iter().map(|entry| String::from_utf8(entry.entry.name.to_vec()).unwrap()));
+    listed.retain(|name| !name.starts_with('.'));
+    listed.sort();
+    assert_eq!(listed, many(30));
+    assert_eq!(client.list_from(dir, fd, 0).await, many(30));
 }
 
 #[tokio::test]

@@ -252,10 +252,11 @@ async fn remove_commit(node: &Node, request: api::RemoveCommit) -> Result<api::R
     let (volume, replica, force) = (request.volume.clone(), request.replica, request.force);
     let command = Command::RemoveBricks(Removal { volume, bricks: bricks.clone(), replica, force });
     checked(node, &view.state, &bricks, &command)?;
-    let task = Node::find_volume(&view.state, &request.volume)?.task.as_ref();
-    let task = task.filter(|task| task.mode == TaskMode::Decommission).map(|task| task.id);
+    let before = Node::find_volume(&view.state, &request.volume)?;
+    let task = before.task.as_ref().filter(|task| task.mode == TaskMode::Decommission).map(|task| task.id);
     hooks::around(node, Operation::RemoveBrick, &request.volume, &[], node.write(command)).await?;
-    Ok(api::Removal { task, warnings: settled(node, &request.volume).await })
+    let warnings = if before.state == VolumeState::Started { settle(node, before).await.warnings } else { Vec::new() };
+    Ok(api::Removal { task, warnings })
 }
 
 /// The bricks of the same set, as witnesses that the brick at `index` is empty.

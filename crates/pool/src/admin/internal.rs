@@ -31,6 +31,8 @@ use crate::supervisor::Missing;
 
 /// A brick process that is not up by then is reported.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long a change waits for the processes of removed bricks to end.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: Write| async move {
@@ -197,6 +199,7 @@ async fn settle(mortard: &Mortard, request: &Settle) -> Vec<Missing> {
         mortard.supervisor.revive(&request.volume);
     }
     mortard.supervisor.reconcile();
+    mortard.supervisor.settle_stopped(&request.volume, &request.removed, REMOVAL_TIMEOUT).await;
     let now = node.view();
     match now.state.volumes.get(&request.volume) {
         Some(volume) if volume.state == mortar_logic::pool::VolumeState::Started => {

@@ -54,6 +54,9 @@ pub(crate) struct Settle {
     /// Restart bricks that were stopped on purpose.
     #[serde(default)]
     pub revive: bool,
+    /// The paths of the node's bricks that the change has removed. Their processes must have ended.
+    #[serde(default)]
+    pub removed: Vec<String>,
 }
 internal_operation!(Settle, "internal/settle" -> Vec<Missing>);
 

@@ -1,5 +1,6 @@
 //! Volumes: life cycle, description, options.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -208,16 +209,22 @@ pub(super) struct Settled {
     failed: Option<(Uuid, String)>,
 }
 
-/// Waits until the members' processes have followed a change.
+/// Waits until the members' processes have followed a change. If `volume` is from before the change, also waits for the
+/// end of the bricks that the change has removed.
 pub(super) async fn settle(node: &Node, volume: &Volume) -> Settled {
     settle_with(node, volume, false).await
 }
 
 /// Like [`settle`]. With `revive`, also restarts bricks that were stopped on purpose.
 async fn settle_with(node: &Node, volume: &Volume, revive: bool) -> Settled {
-    let index = node.view().applied_index;
+    let view = node.view();
+    let (index, now) = (view.applied_index, view.state.volumes.get(&volume.name));
     let asked = owners(volume).into_iter().filter(|owner| node.peers.is_connected(*owner)).map(|owner| async move {
-        let request = Settle { index, volume: volume.name.clone(), revive };
+        let paths = |volume: &Volume| -> BTreeSet<String> {
+            volume.bricks.iter().filter(|brick| brick.node == owner).map(|brick| brick.path.clone()).collect()
+        };
+        let removed = paths(volume).difference(&now.map(paths).unwrap_or_default()).cloned().collect();
+        let request = Settle { index, volume: volume.name.clone(), revive, removed };
         (owner, ask(node, owner, &request, SETTLE_TIMEOUT).await)
     });
     let mut settled = Settled::default();

@@ -44,6 +44,10 @@ use crate::volgen::{self, Surroundings};
 /// The pause before another attempt to write a volfile.
 const WRITE_AGAIN: Duration = Duration::from_secs(2);
 
+/// How long an emptied brick goes on serving after its removal. Mounts need all bricks of their volfile to list, make
+/// and sync directories, until they have taken the new volfile.
+const REMOVED_BRICK_SERVES: Duration = Duration::from_secs(2);
+
 /// Identifies a supervised process.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Key {
@@ -109,6 +113,8 @@ pub(crate) struct Supervisor {
     ports: Arc<Ports>,
     portmap: Arc<Portmap>,
     entries: Mutex<HashMap<Key, Entry>>,
+    /// This node's bricks that were being emptied at the last [`Self::reconcile`].
+    decommissioned: Mutex<BTreeSet<Key>>,
     /// The check before a brick starts. While it is unset, bricks start unchecked.
     admission: OnceLock<Arc<dyn Admission>>,
 }
@@ -122,7 +128,7 @@ impl Supervisor {
     ) -> Arc<Self> {
         let ports = Arc::new(Ports::load(settings.paths.ports(), settings.listen));
         let (entries, admission) = (Mutex::new(HashMap::new()), OnceLock::new());
-        Arc::new(Self { settings, peers, view, ports, portmap, entries, admission })
+        Arc::new(Self { settings, peers, view, ports, portmap, entries, decommissioned: Mutex::default(), admission })
     }
 
     /// Sets the check that decides whether a brick's process may start. Only the first call has an effect.
@@ -174,7 +180,9 @@ impl Supervisor {
     pub(crate) fn reconcile(&self) -> bool {
         // Lock before reading the configuration, so that the later of two callers cannot act on an older state.
         let mut entries = self.entries.lock();
-        let wanted = self.wanted(&self.view.borrow().state);
+        let view = self.view.borrow().clone();
+        let wanted = self.wanted(&view.state);
+        let emptied = self.emptied_and_removed(&view.state);
         let unwanted: Vec<Key> = entries
             .iter()
             .filter(|(key, entry)| {
@@ -185,7 +193,14 @@ impl Supervisor {
         let mut stopping = HashMap::new();
         for key in unwanted {
             if let Some(entry) = entries.remove(&key) {
-                entry.stop.send_replace(true);
+                if emptied.contains(&key) {
+                    tokio::spawn(async move {
+                        tokio::time::sleep(REMOVED_BRICK_SERVES).await;
+                        entry.stop.send_replace(true);
+                    });
+                } else {
+                    entry.stop.send_replace(true);
+                }
                 stopping.insert(key, entry.task);
             }
         }
@@ -216,6 +231,25 @@ impl Supervisor {
             "a process that was told to stop has left the table"
         );
         is_written
+    }
+
+    /// This node's bricks whose removal from a started volume was committed since the last call.
+    fn emptied_and_removed(&self, state: &PoolConfig) -> BTreeSet<Key> {
+        let node = self.peers.local();
+        let mut now = BTreeSet::new();
+        for volume in state.volumes.values() {
+            let bricks = volume.bricks.iter().filter(|brick| brick.node == node && brick.decommissioned);
+            now.extend(bricks.map(|brick| Key::Brick { volume: volume.name.clone(), path: brick.path.clone() }));
+        }
+        let mut before = std::mem::replace(&mut *self.decommissioned.lock(), now);
+        before.retain(|key| {
+            let Key::Brick { volume, path } = key else { return false };
+            state.volumes.get(volume).is_some_and(|volume| {
+                volume.state == VolumeState::Started
+                    && !volume.bricks.iter().any(|brick| brick.node == node && brick.path == *path)
+            })
+        });
+        before
     }
 
     /// Lets the next [`Self::reconcile`] restart the volume's bricks that were stopped on purpose.

@@ -1,7 +1,7 @@
 //! Bricks come and go, and the jobs that move files because of that.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mortar_api::brick::{Add, RemoveCommit, RemoveStart, RemoveStatus, RemoveStop, Replace, ResetStart};
 use mortar_api::rebalance::{
@@ -183,7 +183,15 @@ async fn a_brick_is_emptied_and_removed() {
             && status(&first).await.tasks[0].status == "completed"
     })
     .await;
-    assert_eq!(first.must(&commit).await.task, Some(task));
+    let pid = status(&first).await.processes[1].pid.expect("the brick runs");
+    let start = Instant::now();
+    let ended = async {
+        wait_for("the brick to end", PATIENCE, async || !Path::new(&format!("/proc/{pid}")).exists()).await;
+        start.elapsed()
+    };
+    let (committed, served) = tokio::join!(first.must(&commit), ended);
+    assert_eq!(committed.task, Some(task));
+    assert!(served >= Duration::from_secs(2), "mounts had only {served:?} to take the new volfile");
     assert_eq!(volume(&second).await.bricks.len(), 1);
     assert_eq!(first.refused(&ask).await.message, "remove-brick not started for volume dist.");
     let running = status(&first).await;
