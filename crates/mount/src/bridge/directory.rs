@@ -12,6 +12,7 @@ use super::inodes::Inode;
 use super::listing::{Listing, Portion, Question};
 use super::response::{Grant, Response, Result};
 use super::volume::{Call, Volume};
+use super::walk::{Stretch, Walker};
 use crate::kernel::abi::fopen;
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::{NodeId, NodeTable};
@@ -98,6 +99,7 @@ pub(super) async fn readdir(
     inode: Inode<'_>,
     dir: &DirHandle,
     changes: &Arc<Changes>,
+    walker: &Walker,
     wanted: ReaddirWindow,
 ) -> Result<Response> {
     // Taken, not borrowed: a concurrent reader of the same open directory fetches its own entries.
@@ -108,6 +110,9 @@ pub(super) async fn readdir(
     };
     *dir.listing.lock() = listing;
     let page = result?;
+    if !page.plus && page.stretch.entries > 0 {
+        walker.note_listed(inode.gfid, page.stretch);
+    }
     inode.known.nodes.listed_since(inode.node, dir.recalls);
     let grant = if page.lookups.is_empty() { Grant::Nothing } else { Grant::Lookups(page.lookups) };
     Ok(Response { answer: Answer::Body(page.body), grant })
@@ -127,7 +132,7 @@ async fn give(
     let question = |offset| Question { ctx: call.ctx.clone(), gfid: inode.gfid, fd, offset, plus };
     // With a timeout of zero, prefetched attributes would be stale before they are used.
     let ahead = !(plus && timeout.is_zero());
-    let mut page = Page::new((size as usize).min(ANSWER_BYTES_MAX), plus);
+    let mut page = Page::new((size as usize).min(ANSWER_BYTES_MAX), plus, offset);
     let here = listing.take_here(offset, plus, timeout);
     let mut portion = match here {
         Some(here) => here,
@@ -162,11 +167,14 @@ struct Page {
     plus: bool,
     /// The nodes in `body`. The kernel counts one lookup for each.
     lookups: Vec<NodeId>,
+    /// The entries in `body`.
+    stretch: Stretch,
 }
 
 impl Page {
-    fn new(limit: usize, plus: bool) -> Self {
-        Self { body: Body::with_capacity(limit), limit, plus, lookups: Vec::new() }
+    fn new(limit: usize, plus: bool, offset: u64) -> Self {
+        let stretch = Stretch { from: offset, until: offset, entries: 0 };
+        Self { body: Body::with_capacity(limit), limit, plus, lookups: Vec::new(), stretch }
     }
 
     /// Moves as many entries as fit from the portion to the answer. An entry that may have changed since the portion
@@ -198,6 +206,7 @@ impl Page {
                 break;
             }
             *at = offset;
+            (self.stretch.until, self.stretch.entries) = (offset, self.stretch.entries + 1);
             entries.pop_front();
         }
     }

@@ -87,7 +87,8 @@ impl Bridge {
             Operation::Readdir { fh, offset, size, plus } => {
                 let (dir, wanted) = (known.dir(fh)?, directory::ReaddirWindow { offset, size, plus });
                 known.nodes.cached(node);
-                directory::readdir(call, Inode { node, gfid: dir.gfid, known }, &dir, &memory.changes, wanted).await
+                let inode = Inode { node, gfid: dir.gfid, known };
+                directory::readdir(call, inode, &dir, &memory.changes, &self.walker, wanted).await
             }
             Operation::Releasedir { fh } => {
                 self.releasedir(fh);

@@ -12,7 +12,10 @@
 //!   Idle --lookups--> Fetching --portion--> Idle ... --end--> Listed --timeout--> Idle
 //!                                              \--few answers come of it--> Useless
 //! ```
+//!
+//! A useless walk starts again with the stretch that the application has listed, if there is one ([`listed`]).
 
+mod listed;
 mod pace;
 mod table;
 
@@ -24,6 +27,7 @@ use mortar_logic::changes::Changes;
 use mortar_types::fop::{Opendir, Readdirp, Releasedir};
 use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Value, keys};
 
+pub(super) use self::listed::Stretch;
 use self::pace::PACE;
 use self::table::{ListingPosition, NextFetch, PortionRequest, Walks};
 use super::timeouts::{Timeouts, Trust};
@@ -74,6 +78,11 @@ impl Walker {
         }
     }
 
+    /// Records that an application got these entries of `dir` without attributes.
+    pub(super) fn note_listed(&self, dir: Gfid, page: Stretch) {
+        self.walks.listed(dir, page, Instant::now());
+    }
+
     /// Records that a file was opened for reading, so that prefetches in its directory include contents. `dir` returns
     /// that directory.
     pub(super) fn note_opened(&self, dir: impl FnOnce() -> Option<Gfid>) {
@@ -95,7 +104,7 @@ impl Walker {
         let place = match wanted.place {
             Some(place) => place,
             None => match call.ask(Opendir { gfid: dir, xdata: None }).await {
-                Ok(reply) => ListingPosition { fd: reply.fd, offset: 0, begun },
+                Ok(reply) => ListingPosition { fd: reply.fd, offset: wanted.from, begun },
                 Err(_) => return self.walks.failed(dir, Instant::now()),
             },
         };

@@ -8,10 +8,12 @@ pub(super) const LOOKUPS_MIN: u64 = 3;
 pub(super) const PACE: Duration = Duration::from_millis(200);
 /// How many entries may be fetched for each lookup of the walk. An entry costs about a twentieth of a lookup.
 pub(super) const ENTRIES_PER_LOOKUP: u64 = 8;
+/// The same for a stretch that the application has listed, whose entries it will most likely all look up.
+const STRETCH_ENTRIES_PER_LOOKUP: u64 = 32;
 /// After this many entries, a walk is useless if it answered fewer than one in `LOOKUPS_PER_ANSWER_MAX` lookups.
 pub(super) const JUDGED_AFTER: u64 = 2048;
 const LOOKUPS_PER_ANSWER_MAX: u64 = 8;
-/// How long nothing is prefetched in a directory after its walk was found useless.
+/// How long only listed stretches are prefetched in a directory after its walk was found useless.
 pub(super) const USELESS_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +33,8 @@ pub(super) struct Pace {
     lookups: u64,
     answered: u64,
     fetched: u64,
+    /// While a listed stretch is being fetched: how many of its entries are still to come.
+    pub(super) stretch_left: Option<u64>,
     /// Files found in the directory were opened for reading.
     pub(super) opened: bool,
     last: Instant,
@@ -39,7 +43,7 @@ pub(super) struct Pace {
 impl Pace {
     /// The state after the first lookup in a directory.
     pub(super) const fn new(now: Instant) -> Self {
-        Self { stage: Stage::Idle, lookups: 1, answered: 0, fetched: 0, opened: false, last: now }
+        Self { stage: Stage::Idle, lookups: 1, answered: 0, fetched: 0, stretch_left: None, opened: false, last: now }
     }
 
     /// Counts a lookup.
@@ -62,6 +66,28 @@ impl Pace {
     /// Counts a prefetched entry.
     pub(super) const fn fetched(&mut self) {
         self.fetched += 1;
+        if let Some(left) = &mut self.stretch_left {
+            *left = left.saturating_sub(1);
+        }
+    }
+
+    /// Begins to fetch a stretch of so many entries. The caller must fetch.
+    pub(super) const fn begins_stretch(&mut self, entries: u64) {
+        (self.stage, self.stretch_left, self.fetched) = (Stage::Fetching, Some(entries), 0);
+    }
+
+    /// Sets the stage after a portion. `listed`: when the listing began, if this was its last portion.
+    pub(super) const fn has_portion(&mut self, now: Instant, listed: Option<Instant>) {
+        match (self.stretch_left, listed) {
+            (Some(0), _) | (Some(_), Some(_)) => self.gives_up(now),
+            (None, Some(begun)) => self.stage = Stage::Listed(begun),
+            (_, None) => self.stage = Stage::Idle,
+        }
+    }
+
+    /// Ends the prefetch, until the application lists another stretch or [`USELESS_FOR`] has passed.
+    pub(super) const fn gives_up(&mut self, now: Instant) {
+        (self.stage, self.stretch_left) = (Stage::Useless(now), None);
     }
 
     /// Counts a lookup that the volume answered. Returns whether it is time to fetch; see [`Self::is_due`].
@@ -83,11 +109,13 @@ impl Pace {
         if self.stage != Stage::Idle {
             return false;
         }
-        if self.fetched >= JUDGED_AFTER && self.answered * LOOKUPS_PER_ANSWER_MAX < self.lookups {
-            self.stage = Stage::Useless(now);
+        let is_stretch = self.stretch_left.is_some();
+        if !is_stretch && self.fetched >= JUDGED_AFTER && self.answered * LOOKUPS_PER_ANSWER_MAX < self.lookups {
+            self.gives_up(now);
             return false;
         }
-        let is_due = self.lookups >= LOOKUPS_MIN && self.fetched <= ENTRIES_PER_LOOKUP * self.lookups;
+        let per_lookup = if is_stretch { STRETCH_ENTRIES_PER_LOOKUP } else { ENTRIES_PER_LOOKUP };
+        let is_due = self.lookups >= LOOKUPS_MIN && self.fetched <= per_lookup * self.lookups;
         if is_due {
             self.stage = Stage::Fetching;
         }

@@ -10,11 +10,15 @@ use mortar_types::fop::DirentPlus;
 use mortar_types::{Fd, Gfid, Iatt};
 use parking_lot::Mutex;
 
-use super::pace::{Pace, Stage};
+use super::listed::{Stretch, Stretches};
+use super::pace::{JUDGED_AFTER, Pace, Stage};
 
 /// Walks and entries held at most, over all directories.
 const WALKS_MAX: usize = 64;
 const ENTRIES_MAX: usize = 32_768;
+/// The limit of entries while a listed stretch is fetched: more than the 100,000 names that `find` reads at a time. A
+/// longer stretch is not fetched.
+const STRETCH_ENTRIES_MAX: usize = 131_072;
 
 /// The walks of a mount.
 #[derive(Debug, Default)]
@@ -29,6 +33,7 @@ struct WalkTable {
     held: usize,
     /// Whether a sweeper task is running.
     swept: bool,
+    stretches: Stretches,
 }
 
 /// A directory whose files are looked up.
@@ -37,6 +42,8 @@ struct Walk {
     pace: Pace,
     /// Where the listing continues; `Some` while the directory is open.
     place: Option<ListingPosition>,
+    /// The offset at which the listing begins when the directory is opened.
+    from: u64,
     entries: HashMap<Bytes, Prefetched>,
 }
 
@@ -73,16 +80,32 @@ pub(super) struct WalkHit {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct NextFetch {
     pub(super) place: Option<ListingPosition>,
+    /// The offset to begin at, if `place` is `None`.
+    pub(super) from: u64,
     pub(super) contents: bool,
 }
 
 impl Walk {
     fn new(now: Instant) -> Self {
-        Self { pace: Pace::new(now), place: None, entries: HashMap::new() }
+        Self { pace: Pace::new(now), place: None, from: 0, entries: HashMap::new() }
     }
 
     const fn next(&self) -> NextFetch {
-        NextFetch { place: self.place, contents: self.pace.opened }
+        // The contents of a whole stretch would not fit into the cache below.
+        let is_stretch = self.pace.stretch_left.is_some();
+        NextFetch { place: self.place, from: self.from, contents: self.pace.opened && !is_stretch }
+    }
+
+    /// The number of entries in all walks at which this one stops fetching.
+    const fn held_max(&self) -> usize {
+        if self.pace.stretch_left.is_some() { STRETCH_ENTRIES_MAX } else { ENTRIES_MAX }
+    }
+
+    fn begins_stretch(&mut self, stretch: Stretch, now: Instant) -> NextFetch {
+        self.pace.begins_stretch(stretch.entries);
+        self.from = stretch.from;
+        self.place = self.place.map(|place| ListingPosition { offset: stretch.from, begun: now, ..place });
+        self.next()
     }
 }
 
@@ -106,7 +129,7 @@ impl Walks {
             return None;
         }
         walk.pace.answered(now);
-        let is_due = inner.held < ENTRIES_MAX && walk.pace.is_due(now);
+        let is_due = inner.held < walk.held_max() && walk.pace.is_due(now);
         Some((WalkHit { stat, age }, is_due.then(|| walk.next())))
     }
 
@@ -120,11 +143,23 @@ impl Walks {
             }
             return None;
         }
-        if inner.held >= ENTRIES_MAX {
+        let inner = &mut *inner;
+        let walk = inner.walks.get_mut(&dir)?;
+        if inner.held < walk.held_max() && walk.pace.missed(now, believed_for) {
+            return Some(walk.next());
+        }
+        if !matches!(walk.pace.stage, Stage::Useless(_)) {
             return None;
         }
-        let walk = inner.walks.get_mut(&dir)?;
-        walk.pace.missed(now, believed_for).then(|| walk.next())
+        // The lookups do not follow the order of the listing.
+        let stretch = inner.stretches.take(dir, now, believed_for)?;
+        let fits = (JUDGED_AFTER..=STRETCH_ENTRIES_MAX as u64).contains(&stretch.entries);
+        fits.then(|| walk.begins_stretch(stretch, now))
+    }
+
+    /// Records that an application got these entries of `dir` without attributes.
+    pub(super) fn listed(&self, dir: Gfid, page: Stretch, now: Instant) {
+        self.inner.lock().stretches.note(dir, page, now);
     }
 
     /// Records that a file in `dir` was opened for reading.
@@ -155,20 +190,22 @@ impl Walks {
         for DirentPlus { entry, stat, .. } in entries {
             walk.pace.fetched();
             let is_plain = !stat.gfid.is_null() && !stat.is_dir() && stat.file_type().is_some();
-            if is_plain && inner.held < ENTRIES_MAX {
+            if is_plain && inner.held < walk.held_max() {
                 let before = walk.entries.insert(entry.name, Prefetched { stat, portion: Arc::clone(&portion) });
                 inner.held += usize::from(before.is_none());
             }
         }
         walk.place = next.map(|offset| ListingPosition { offset, ..place });
-        walk.pace.stage = if next.is_some() { Stage::Idle } else { Stage::Listed(place.begun) };
+        walk.from = 0;
+        walk.pace.has_portion(portion.at, next.is_none().then_some(place.begun));
         next.is_none().then_some(place.fd)
     }
 
     /// Records that opening or reading the directory failed. The caller closes the directory.
     pub(super) fn failed(&self, dir: Gfid, now: Instant) {
         if let Some(walk) = self.inner.lock().walks.get_mut(&dir) {
-            (walk.pace.stage, walk.place) = (Stage::Useless(now), None);
+            walk.pace.gives_up(now);
+            (walk.place, walk.from) = (None, 0);
         }
     }
 
@@ -206,7 +243,7 @@ mod tests {
     use mortar_types::fop::Dirent;
 
     use super::*;
-    use crate::bridge::walk::pace::{ENTRIES_PER_LOOKUP, JUDGED_AFTER, LOOKUPS_MIN, PACE, USELESS_FOR};
+    use crate::bridge::walk::pace::{ENTRIES_PER_LOOKUP, LOOKUPS_MIN, PACE, USELESS_FOR};
     use mortar_logic::changes::{Change, Changes};
 
     const DIR: Gfid = Gfid([1; 16]);
@@ -236,7 +273,7 @@ mod tests {
     fn the_third_lookup_in_a_row_begins_a_walk_and_slow_ones_do_not() {
         let (walks, now) = (Walks::default(), Instant::now());
         let (lookups, first) = wanted(&walks, now);
-        assert_eq!((lookups, first), (LOOKUPS_MIN, NextFetch { place: None, contents: false }));
+        assert_eq!((lookups, first), (LOOKUPS_MIN, NextFetch { place: None, from: 0, contents: false }));
         let slow = Walks::default();
         assert!((0..100).all(|at| slow.missed(DIR, now + at * 2 * PACE, SECOND).is_none()));
     }
@@ -251,7 +288,10 @@ mod tests {
         walks.opened(DIR);
         let (lookups, next) = wanted(&walks, now);
         assert_eq!(lookups + LOOKUPS_MIN + 1, 400 / ENTRIES_PER_LOOKUP);
-        assert_eq!(next, NextFetch { place: Some(ListingPosition { offset: 400, ..place(now) }), contents: true });
+        assert_eq!(
+            next,
+            NextFetch { place: Some(ListingPosition { offset: 400, ..place(now) }), from: 0, contents: true }
+        );
     }
 
     #[test]
@@ -316,6 +356,34 @@ mod tests {
         assert!((JUDGED_AFTER..2 * JUDGED_AFTER).contains(&fetched), "{fetched}");
         assert_eq!(walks.sweep(now, SECOND), (vec![(DIR, Fd(5))], true), "it does not stay open");
         assert_eq!(walks.sweep(now + USELESS_FOR, SECOND), (vec![], false));
+    }
+
+    #[test]
+    fn stretches_that_were_listed_are_fetched_for_lookups_in_any_order() {
+        const STRETCH: u64 = 100_000;
+        let (walks, changes, now) = (Walks::default(), Arc::new(Changes::default()), Instant::now());
+        let (mut misses, mut fetched) = (0, 0);
+        for first in [0, STRETCH] {
+            walks.listed(DIR, Stretch { from: first, until: first + STRETCH, entries: STRETCH }, now);
+            // The factor has no divisor in common with the length, so each name comes once.
+            for name in (0..STRETCH).map(|at| first + at * 7919 % STRETCH) {
+                let next = match walks.find(DIR, &Bytes::from(name.to_string()), now, SECOND) {
+                    Some((_, next)) => next,
+                    None => {
+                        misses += 1;
+                        walks.missed(DIR, now, SECOND)
+                    }
+                };
+                if let Some(next) = next {
+                    let from = next.place.map_or(next.from, |place| place.offset);
+                    let entries = (from..from + 200).map(entry).collect();
+                    walks.fetched(DIR, asked(&changes, now), entries, place(now), Some(from + 200));
+                    fetched += 200;
+                }
+            }
+        }
+        assert!(misses < STRETCH / 10, "{misses} lookups went to the volume");
+        assert!(fetched < 2 * STRETCH + 2 * JUDGED_AFTER, "{fetched} entries were fetched");
     }
 
     #[test]
