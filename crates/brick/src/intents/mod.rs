@@ -115,8 +115,9 @@ impl Intents {
     /// no file was synced would look emptier than the others, and a rebalance would stop at the difference.
     pub(crate) fn room_to_take(&self) -> u64 {
         let Some(size) = self.size.filter(|_| self.log.get().is_none()) else { return 0 };
-        let taken = at::stat(self.folder.as_fd(), NAME).map_or(0, |stat| u64::try_from(stat.st_size).unwrap_or(0));
-        size.saturating_sub(taken)
+        // The file has its full length before it has its blocks.
+        let blocks = at::stat(self.folder.as_fd(), NAME).map_or(0, |stat| u64::try_from(stat.st_blocks).unwrap_or(0));
+        size.saturating_sub(blocks.saturating_mul(512))
     }
 
     /// What the log of an earlier start promises, with the records' numbers.

@@ -90,6 +90,23 @@ fn the_room_for_the_log_counts_as_used_from_the_start() {
     assert!(free_mib(&brick).abs_diff(before) <= 1, "what is there must not count twice");
 }
 
+/// A rebalance leaves files where they are if their brick looks emptier than the one that they belong on.
+#[test]
+fn free_space_stays_the_same_while_the_brick_makes_its_own_files() {
+    let Some((_disk, brick)) = unused("free_space_stays_the_same_while_the_brick_makes_its_own_files") else { return };
+    let free_mib = |xdata| {
+        let figures = brick.call(Statfs { gfid: Gfid::ROOT, xdata }).expect("a file system").statfs;
+        (figures.bavail * figures.frsize) >> 20
+    };
+    let before = free_mib(None);
+    let log = std::fs::File::create(brick.root().join(LOG)).expect("a new file");
+    log.set_len(8 << 20).expect("a hole");
+    assert!(free_mib(None).abs_diff(before) <= 1, "the log has its length and no blocks yet");
+    free_mib(Some(Dict::new().with(keys::ANSWERED, Value::Int(1))));
+    assert!(brick.root().join(".glusterfs/mortar/room").exists());
+    assert!(free_mib(None).abs_diff(before) <= 1, "room is set aside for changes that are answered early");
+}
+
 #[test]
 fn a_synced_file_is_whole_after_a_power_cut() {
     let Some((disk, brick)) = logging("a_synced_file_is_whole_after_a_power_cut") else { return };

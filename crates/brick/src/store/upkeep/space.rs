@@ -68,13 +68,13 @@ impl Room {
 
     pub(crate) fn statfs(&self, request: &Statfs) -> Outcome<StatfsReply> {
         self.tree.node(request.gfid)?;
+        let lacks_room = is_answered(request.xdata.as_ref()) && !self.set_aside.is_whole();
         let mut figures = file::statvfs(self.tree.root.as_fd())?;
-        let log_blocks = self.intents.room_to_take() / figures.frsize.max(1);
-        let mut reserved = reserved_blocks(self.tree.settings.get().reserve, &figures);
-        if is_answered(request.xdata.as_ref()) && !self.set_aside.is_whole() {
-            reserved = figures.blocks;
-        }
-        keep_free(&mut figures, reserved, log_blocks);
+        let size = figures.blocks.saturating_mul(figures.frsize);
+        let own_blocks = (self.intents.room_to_take() + self.set_aside.room_to_take(size)) / figures.frsize.max(1);
+        let reserved =
+            if lacks_room { figures.blocks } else { reserved_blocks(self.tree.settings.get().reserve, &figures) };
+        keep_free(&mut figures, reserved, own_blocks);
         let share = self.tree.settings.get().shared_brick_count.max(1);
         for figure in [
             &mut figures.blocks,
@@ -91,10 +91,10 @@ impl Room {
 }
 
 /// Takes from the free blocks what users do not get. What the file system itself keeps for root is a part of the reserve, not
-/// more on top of it; `log` is used up by the brick before it serves the first sync.
-fn keep_free(figures: &mut Statvfs, reserved: u64, log: u64) {
-    figures.bfree = figures.bfree.saturating_sub(log);
-    figures.bavail = figures.bavail.saturating_sub(log).min(figures.bfree.saturating_sub(reserved));
+/// more on top of it; `own` is what the brick will take for its intent log and its spare room.
+fn keep_free(figures: &mut Statvfs, reserved: u64, own: u64) {
+    figures.bfree = figures.bfree.saturating_sub(own);
+    figures.bavail = figures.bavail.saturating_sub(own).min(figures.bfree.saturating_sub(reserved));
     figures.bfree = figures.bfree.saturating_sub(reserved);
 }
 

@@ -50,6 +50,11 @@ pub(crate) fn is_answered(xdata: Option<&Dict>) -> bool {
     xdata.is_some_and(|xdata| xdata.contains(ANSWERED))
 }
 
+/// The file's full size on a file system of `size` bytes.
+fn wanted_of(size: u64) -> u64 {
+    SIZE_MAX.min(size / SHARE)
+}
+
 impl SpareRoom {
     pub(crate) fn new(root: Arc<OwnedFd>) -> Self {
         Self { root, state: Mutex::default() }
@@ -71,6 +76,13 @@ impl SpareRoom {
     pub(crate) fn has_given(&self) -> bool {
         let state = self.state.lock();
         state.held < state.wanted
+    }
+
+    /// Bytes that the file has not taken yet but will, on a file system of `size` bytes. They count as used, so that a
+    /// brick looks as full before its first sole client as after it.
+    pub(crate) fn room_to_take(&self, size: u64) -> u64 {
+        let state = self.state.lock();
+        if state.is_impossible || state.wanted > 0 { 0 } else { wanted_of(size) }
     }
 
     /// Frees some blocks for a change that has met ENOSPC. Returns false if none were left.
@@ -111,7 +123,7 @@ impl SpareRoom {
     fn try_fill(&self, state: &mut SpareRoomState) -> Result<bool> {
         let figures = file::statvfs(self.root.as_fd())?;
         let bytes = |blocks: u64| blocks.saturating_mul(figures.frsize);
-        let wanted = SIZE_MAX.min(bytes(figures.blocks) / SHARE);
+        let wanted = wanted_of(bytes(figures.blocks));
         if bytes(figures.bavail) < wanted - state.held.min(wanted) + STEP.min(wanted) {
             return Ok(false);
         }

@@ -65,6 +65,11 @@ impl Job {
         lab.host("gfs1").ok(&format!("gluster volume {} status", self.words()))
     }
 
+    /// The status as `mortar` shows it, with the reasons for which files stay.
+    pub(crate) fn reasons(self, lab: &Lab) -> Result<String> {
+        lab.host("gfs1").ok(&format!("mortar volume {} status", self.words()))
+    }
+
     pub(crate) fn progress(self, lab: &Lab) -> Result<Progress> {
         let document = lab.host("gfs1").ok(&format!("gluster --xml volume {} status", self.words()))?;
         Progress::parse(&document).with_context(|| document.clone())

@@ -63,7 +63,7 @@ fn round(lab: &Lab, job: &Job, victim: Victim, files: usize, chance: &mut Chance
     // About half of the files move; a later moment would be after the end of the job.
     let moment = chance.below(files * 2 / 5) as u64;
     let reached = wait::until(whole(files), || job.progress(lab).is_ok_and(|now| now.files >= moment));
-    ensure!(reached, "{moment} files have not moved: {:?}", job.progress(lab)?);
+    ensure!(reached, "{moment} files have not moved: {:?}\n{}", job.progress(lab)?, job.reasons(lab)?);
     let when = job.progress(lab)?;
     let died = victim.dies(lab, &job.sides(), chance)?;
     let end = job.completed(lab, whole(files))?;
