@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use mortar_api::process::{Reply, Request, StatusReply};
 use mortar_rpc::control::Handler;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
@@ -19,9 +20,12 @@ pub(super) struct Control {
     port: u16,
     brick: Arc<Brick>,
     events: mpsc::Sender<Event>,
+    /// The runtime that serves clients. Work that may wait for the disk runs there.
+    serving: Handle,
 }
 
 impl Control {
+    /// Must be called in the runtime that serves clients.
     pub(super) fn new(options: &BrickOptions, port: u16, brick: Arc<Brick>, events: mpsc::Sender<Event>) -> Self {
         Self {
             path: options.store.root.clone(),
@@ -29,6 +33,7 @@ impl Control {
             port,
             brick,
             events,
+            serving: Handle::current(),
         }
     }
 
@@ -49,6 +54,14 @@ impl Control {
         }
     }
 
+    async fn files(&self, limit: usize) -> Reply {
+        let brick = Arc::clone(&self.brick);
+        match self.serving.spawn(async move { brick.busiest(limit).await }).await {
+            Ok(files) => Reply::Files { files },
+            Err(_) => Reply::Error { message: "the brick is ending".to_owned() },
+        }
+    }
+
     async fn send(&self, event: Event) -> Reply {
         match self.events.send(event).await {
             Ok(()) => Reply::Ok,
@@ -65,7 +78,7 @@ impl Handler for Control {
             Request::Terminate => self.send(Event::Terminate).await,
             Request::Reload => self.send(Event::Reload).await,
             Request::Observe => Reply::Observed(Box::new(self.brick.observe())),
-            Request::Files { limit } => Reply::Files { files: self.brick.busiest(limit).await },
+            Request::Files { limit } => self.files(limit).await,
             _ => Reply::Error { message: "this is a brick, not the heal daemon".to_owned() },
         }
     }

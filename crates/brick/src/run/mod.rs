@@ -28,6 +28,7 @@ use mortar_wire::record::RECORD_BYTES_MAX;
 use mortar_wire::volfile::{ParseError, Volfile};
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use uuid::Uuid;
@@ -142,7 +143,16 @@ pub fn run(options: &Options) -> Result<(), RunError> {
         .enable_all()
         .build()
         .map_err(RunError::Runtime)?;
-    let result = runtime.block_on(serve(options, brick_options));
+    // Quick calls run on the threads above, so a frozen disk can block them all. The daemon must still get an answer,
+    // to tell a disk that hangs from a process that does.
+    let control = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("brick-control")
+        .enable_all()
+        .build()
+        .map_err(RunError::Runtime)?;
+    let result = runtime.block_on(serve(options, brick_options, control.handle()));
+    control.shutdown_background();
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if let Err(error) = &result {
         tracing::error!(%error, "the brick ends");
@@ -159,7 +169,8 @@ fn read_options(options: &Options) -> Result<BrickOptions, RunError> {
     BrickOptions::from_volfile(&volfile, node_uuid).map_err(|source| RunError::Options { path: path(), source })
 }
 
-async fn serve(options: &Options, mut brick_options: BrickOptions) -> Result<(), RunError> {
+/// `control` is the runtime that serves the control socket.
+async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Handle) -> Result<(), RunError> {
     let (events, mut received) = mpsc::channel(EVENTS_MAX);
     watch_signals(&events).map_err(RunError::Runtime)?;
     let health = Mutex::new(Some(events.clone()));
@@ -180,6 +191,7 @@ async fn serve(options: &Options, mut brick_options: BrickOptions) -> Result<(),
     let _control = match &options.control {
         Some(path) => {
             let handler = Arc::new(Control::new(&brick_options, port, Arc::clone(&running.brick), events.clone()));
+            let _entered = control.enter();
             let served = serve_control(path, handler);
             Some(served.map_err(|source| RunError::Control { path: path.clone(), source })?)
         }
