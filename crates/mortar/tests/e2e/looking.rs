@@ -142,6 +142,10 @@ fn views() -> Result<()> {
         ensure!(text.contains("secret-name") && !text.contains(['\x1b', '\u{9b}']), "{line}: {text:?}");
     }
     console.shows("✕ 1 error", &[to_paste], &[])?;
+    // Both copies have the same time, so one is chosen by its brick.
+    let choice = to_paste.replace("latest-mtime", "source-brick gfs1:/srv/gfs/brick");
+    gfs1.ok(&format!("mortar volume heal imap0 split-brain {choice}"))?;
+    console.shows("✓ All is well", &[], &[to_paste])?;
 
     gfs2.kill_all();
     shows(
@@ -149,12 +153,12 @@ fn views() -> Result<()> {
         "mortar status; true",
         &["node-down", "Nobody sees whether its bricks still run", "1 of 2, 1 unknown"],
     )?;
-    console.shows("✕ 1 error, 1 warning", &["The daemon of gfs2 does not run", "? unknown"], &["✓ gfs2"])?;
+    console.shows("! 1 warning", &["The daemon of gfs2 does not run", "? unknown"], &["✓ gfs2"])?;
     shows(gfs1, &query(r#"mortar_finding{code="node-down"}"#), &[r#"subject="gfs2""#])?;
 
     // The node that serves the page ends, and returns.
     gfs1.kill("glusterd");
-    console.shows("✕ This node does not answer", &["gfs1 last answered at"], &["✓", "split-brain"])?;
+    console.shows("✕ This node does not answer", &["gfs1 last answered at"], &["✓", "The daemon of gfs2"])?;
     cluster::start_daemon(gfs1)?;
     console.shows("", &["✓ gfs1", "✓ serves", "The daemon of gfs2 does not run"], &["This node does not answer"])
 }
