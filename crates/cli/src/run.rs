@@ -3,6 +3,7 @@
 use std::io::{IsTerminal as _, Write};
 
 use mortar_api::pool::Saved;
+use mortar_logic::terminal_text::visible_json;
 
 use crate::client::Client;
 use crate::command::{Invocation, parse};
@@ -58,7 +59,7 @@ pub(crate) async fn perform_words(face: Face, globals: &Globals, words: Vec<Stri
 
 fn unknown_option(face: Face, unknown: &UnknownOption) -> Output {
     match face {
-        Face::Gluster => gluster::unknown_option(&unknown.to_string()),
+        Face::Gluster => gluster::unknown_option(&unknown.to_string()).visible(),
         Face::Mortar => Output::fail(format!("mortar: {unknown}\nSee `mortar --help`."), 2),
     }
 }
@@ -86,7 +87,7 @@ async fn asked(face: Face, globals: &Globals, words: Vec<String>) -> Next {
             Next::Print(perform(face, globals, &command).await)
         }
         Err(misuse) => Next::Print(match face {
-            Face::Gluster => gluster::misuse(&misuse),
+            Face::Gluster => gluster::misuse(&misuse).visible(),
             Face::Mortar if words.is_empty() => help(&words),
             Face::Mortar => plain::misuse(&misuse),
         }),
@@ -119,11 +120,10 @@ fn role(words: &[String]) -> Next {
         Err(error) => {
             let text = error.to_string();
             let code = u8::try_from(error.exit_code()).unwrap_or(2);
-            Next::Print(if error.use_stderr() {
-                Output { stderr: text, code, ..Output::default() }
-            } else {
-                Output::out(text)
-            })
+            Next::Print(
+                if error.use_stderr() { Output { stderr: text, code, ..Output::default() } } else { Output::out(text) }
+                    .visible(),
+            )
         }
     }
 }
@@ -175,7 +175,7 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
     };
     let client = Client::new(&globals.socket, timeout).answered_by(globals.member.clone());
     if *command == Command::PoolUpgrade && globals.format == Format::Text {
-        return upgrade::run(&client, globals.script).await;
+        return upgrade::run(&client, globals.script).await.visible();
     }
     if let Command::GetState(request) = command {
         return state::write(&client, request).await;
@@ -266,7 +266,7 @@ fn confirm(question: &str) -> std::io::Result<Reply> {
 pub fn word(face: Face, format: Format, command: &Command, result: &Result<Answer, CallError>) -> Output {
     let mut output = match (format, face) {
         (Format::Json, _) => return json(result),
-        (Format::Text, Face::Mortar) => return plain::render(command, result),
+        (Format::Text, Face::Mortar) => return plain::render(command, result).visible(),
         (Format::Text, Face::Gluster) => gluster::render(command, result),
         (Format::Xml, _) => xml::render(command, result),
     };
@@ -274,7 +274,7 @@ pub fn word(face: Face, format: Format, command: &Command, result: &Result<Answe
     for warning in result.iter().flat_map(Answer::warnings) {
         output.stderr.push_str(&format!("Note: {warning}\n"));
     }
-    output
+    output.visible()
 }
 
 /// The API's own shapes: the answer, or `{"error": {"kind", "message", "hint"}}` with exit code 1.
@@ -287,7 +287,7 @@ fn json(result: &Result<Answer, CallError>) -> Output {
         Err(error) => (Ok(serde_json::json!({ "error": { "kind": "unreachable", "message": error.to_string() } })), 1),
     };
     match value.and_then(|value| serde_json::to_string_pretty(&value)) {
-        Ok(text) => Output { stdout: text + "\n", stderr: String::new(), code },
+        Ok(text) => Output { stdout: visible_json(&text) + "\n", stderr: String::new(), code },
         Err(error) => Output::fail(format!("mortar: {error}"), 1),
     }
 }

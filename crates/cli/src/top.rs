@@ -9,6 +9,7 @@ use mortar_api::metrics::FileCount;
 use mortar_api::profile::{BrickTop, Top};
 use mortar_api::status::{GetPoolStatus, PoolStatus};
 use mortar_api::volume::VolumePhase;
+use mortar_logic::terminal_text::visible_json;
 
 use crate::client::{CallError, Client};
 use crate::face::Output;
@@ -35,17 +36,17 @@ pub(crate) async fn run(globals: &Globals, volume: Option<&str>) -> Output {
     let is_live = std::io::stdout().is_terminal() && globals.format == Format::Text;
     let mut before = match look(&client, volume).await {
         Ok(look) => look,
-        Err(error) => return plain::failed(&error),
+        Err(error) => return plain::failed(&error).visible(),
     };
     loop {
         tokio::time::sleep(EVERY).await;
         let now = match look(&client, volume).await {
             Ok(look) => look,
-            Err(error) => return plain::failed(&error),
+            Err(error) => return plain::failed(&error).visible(),
         };
         let live = between(&before, &now);
         let output = match globals.format {
-            Format::Json => Output::out(serde_json::to_string_pretty(&live).unwrap_or_default() + "\n"),
+            Format::Json => Output::out(visible_json(&serde_json::to_string_pretty(&live).unwrap_or_default()) + "\n"),
             _ => Output::out(render(&live)),
         };
         if !is_live {

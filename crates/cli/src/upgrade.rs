@@ -65,6 +65,7 @@ fn next(versions: &PoolVersions) -> Step {
 }
 
 fn say(text: &str) {
+    let text = mortar_logic::terminal_text::visible_lines(text);
     // Progress is for people who watch; the result is what counts.
     let _ = writeln!(stderr(), "{text}");
 }

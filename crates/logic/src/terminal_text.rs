@@ -7,21 +7,49 @@ pub fn visible(text: &str) -> Cow<'_, str> {
     if !text.chars().any(is_hidden) {
         return Cow::Borrowed(text);
     }
-    let mut shown = String::with_capacity(text.len() + 16);
+    Cow::Owned(replace_hidden(text, &[], escaped))
+}
+
+/// As [`visible`], for whole lines: line breaks and tabs stay.
+pub fn visible_lines(text: &str) -> String {
+    replace_hidden(text, &LAYOUT, escaped)
+}
+
+/// A JSON document with the same meaning and no hidden characters. Serializers escape only those below U+0020.
+pub fn visible_json(document: &str) -> String {
+    replace_hidden(document, &LAYOUT, |hidden| format!("\\u{:04x}", u32::from(hidden)))
+}
+
+/// XML text with references in place of hidden characters. Those that XML cannot carry are written as by [`visible`].
+pub fn visible_xml(text: &str) -> String {
+    replace_hidden(text, &LAYOUT, |hidden| {
+        if hidden < ' ' && hidden != '\r' { escaped(hidden) } else { format!("&#x{:x};", u32::from(hidden)) }
+    })
+}
+
+/// The control characters that lay out a page.
+const LAYOUT: [char; 2] = ['\n', '\t'];
+
+fn escaped(character: char) -> String {
+    character.escape_default().to_string()
+}
+
+fn replace_hidden(text: &str, kept: &[char], replacement: impl Fn(char) -> String) -> String {
+    let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
-        if is_hidden(character) {
-            shown.extend(character.escape_default());
+        if is_hidden(character) && !kept.contains(&character) {
+            shown.push_str(&replacement(character));
         } else {
             shown.push(character);
         }
     }
-    Cow::Owned(shown)
+    shown
 }
 
 /// Control characters, and marks that change the direction of what follows.
 fn is_hidden(character: char) -> bool {
     character.is_control()
-        || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Quotes any text so that a shell reads it as one word.

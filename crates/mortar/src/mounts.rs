@@ -9,7 +9,7 @@ use mortar_api::metrics::SlowOperation;
 use mortar_api::process::{Reply, Request};
 use mortar_api::status::{MOUNTS_DIR, Mount, Observe, Observed};
 use mortar_cli::grammar::Trace;
-use mortar_logic::terminal_text::visible;
+use mortar_logic::terminal_text::{visible, visible_json};
 use mortar_logic::time_spent::{TimeSpent, way};
 use mortar_observe::metrics::{Page, Scope};
 use mortar_rpc::control::Client;
@@ -60,7 +60,8 @@ pub(crate) async fn trace(options: &Trace) -> Result<()> {
         };
         let mut out = std::io::stdout().lock();
         for operation in operations {
-            let line = if options.json { serde_json::to_string(&operation)? + "\n" } else { told(&operation) };
+            let line =
+                if options.json { visible_json(&serde_json::to_string(&operation)?) + "\n" } else { told(&operation) };
             if out.write_all(line.as_bytes()).and_then(|()| out.flush()).is_err() {
                 // The reader has closed the output.
                 return Ok(());

@@ -26,6 +26,8 @@ mod xml_profile;
 mod xml_status;
 pub mod xml_volume;
 
+use mortar_logic::terminal_text::visible_lines;
+
 /// What a command prints and how it exits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Output {
@@ -39,9 +41,15 @@ impl Output {
         Self { stdout: text.into(), ..Self::default() }
     }
 
-    /// A failure: a line on stderr.
+    /// A failure: a line on stderr. It may repeat what a user typed, so control characters are escaped.
     pub fn fail(text: impl AsRef<str>, code: u8) -> Self {
-        Self { stdout: String::new(), stderr: format!("{}\n", text.as_ref()), code }
+        Self { stdout: String::new(), stderr: visible_lines(text.as_ref()) + "\n", code }
+    }
+
+    /// The same text, with characters escaped that would act on a terminal.
+    #[must_use]
+    pub fn visible(self) -> Self {
+        Self { stdout: visible_lines(&self.stdout), stderr: visible_lines(&self.stderr), code: self.code }
     }
 
     /// A remark on stderr, with success.

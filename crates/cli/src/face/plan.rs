@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use mortar_logic::capacity::{Capacity, Failures, Set};
+use mortar_logic::terminal_text::visible_json;
 use mortar_logic::values::size;
 use serde_json::{Value, json};
 
@@ -14,8 +15,8 @@ use crate::plan::Planned;
 /// The answer. GlusterFS has no such command, so there is no XML of it.
 pub fn render(format: Format, planned: &Planned) -> Output {
     match format {
-        Format::Text => Output::out(text(planned)),
-        Format::Json => Output::out(format!("{:#}\n", document(planned))),
+        Format::Text => Output::out(text(planned)).visible(),
+        Format::Json => Output::out(visible_json(&format!("{:#}\n", document(planned)))),
         Format::Xml => Output::fail("mortar: plan has no XML; use --json", 2),
     }
 }

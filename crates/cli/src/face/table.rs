@@ -1,14 +1,17 @@
 //! Plain tables: columns as wide as their widest cell, two spaces apart, readable without colour.
 
-/// Rows of cells; the first row is the heading.
+use mortar_logic::terminal_text::visible;
+
+/// Rows of cells; the first row is the heading. Control characters are escaped before the columns are measured.
 pub fn table(rows: &[Vec<String>]) -> String {
+    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| visible(cell)).collect()).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut text = String::new();
-    for row in rows {
+    for row in &rows {
         let line: Vec<String> =
             row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}", width = *width)).collect();
         text.push_str(line.join("  ").trim_end());

@@ -1,6 +1,6 @@
 //! The elements that GlusterFS's XML documents are made of, and how they are written.
 
-use quick_xml::escape::escape;
+use mortar_logic::terminal_text::visible_xml;
 
 /// An element: text or children, or both (then without indentation, as libxml2 writes mixed content).
 pub(super) struct Element {
@@ -57,6 +57,10 @@ impl Element {
         }
         out.push_str(&format!("</{}>{end}", self.name));
     }
+}
+
+fn escape(text: &str) -> String {
+    visible_xml(&quick_xml::escape::escape(text))
 }
 
 pub(super) fn document(children: Vec<Element>) -> String {

@@ -3,3 +3,4 @@
 mod golden;
 mod golden_records;
 mod growth;
+mod terminal;

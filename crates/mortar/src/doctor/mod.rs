@@ -13,7 +13,7 @@ use mortar_api::status::{GetPoolStatus, PoolStatus};
 use mortar_cli::Output;
 use mortar_cli::client::Client;
 use mortar_cli::grammar::Doctor;
-use mortar_logic::terminal_text::visible;
+use mortar_logic::terminal_text::{visible, visible_json};
 
 /// Timeout for this host's daemon, which may itself be the problem.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,7 +67,8 @@ pub(crate) async fn run(options: &Doctor) -> Result<Output> {
         write_private(file, &text).with_context(|| format!("the report cannot be written to {}", file.display()))?;
     }
     let worst = checks.iter().map(|check| check.state).max().unwrap_or(CheckStatus::Good);
-    let mut stdout = if options.json { serde_json::to_string_pretty(&checks)? + "\n" } else { told(&checks) };
+    let mut stdout =
+        if options.json { visible_json(&serde_json::to_string_pretty(&checks)?) + "\n" } else { told(&checks) };
     if let (Some(file), false) = (&options.report, options.json) {
         stdout.push_str(&format!("The report is in {}. Read it before you give it away.\n", file.display()));
     }

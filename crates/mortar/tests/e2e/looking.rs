@@ -123,6 +123,9 @@ fn views() -> Result<()> {
     let deliver = format!("echo mail | dd of={SPOOL}/inbox/{FILE} conv=fsync,notrunc");
     kolab.ok(&format!("while sleep 0.2; do {deliver}; done >/dev/null 2>&1 &"))?;
 
+    for line in ["mortar volume info", "gluster volume info", "mortar volume status"] {
+        shows(gfs1, line, &[BRICK_SHOWN])?;
+    }
     shows(gfs1, "mortar top", &["kolab", FILE_SHOWN, BRICK_SHOWN])?;
     shows(gfs1, "gluster volume top imap0 write", &["gfs2:/srv/gfs/brick", FILE_SHOWN])?;
     shows(gfs1, "gluster volume profile imap0 info", &["gfs2:/srv/gfs/brick", "WRITE"])?;

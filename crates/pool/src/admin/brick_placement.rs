@@ -7,6 +7,7 @@ use std::time::Duration;
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
 use mortar_logic::pool::{NewBrick, PoolConfig, Refusal, Volume};
+use mortar_logic::terminal_text::visible;
 use uuid::Uuid;
 
 use super::messages::{Prepare, Step};
@@ -75,7 +76,7 @@ pub(super) fn change_error(node: &Node, state: &PoolConfig, bricks: &[NewBrick],
 
 /// Removes double and trailing slashes. Refuses paths that a volfile or a file name could not hold.
 pub(super) fn clean_path(path: &str) -> Result<String, Error> {
-    let invalid = |why: &str| Error::new(ErrorKind::Invalid, format!("brick path {path} {why}"));
+    let invalid = |why: &str| Error::new(ErrorKind::Invalid, format!("brick path {} {why}", visible(path)));
     if !path.starts_with('/') {
         return Err(invalid("is not absolute"));
     }
@@ -221,5 +222,11 @@ mod tests {
         for bad in ["srv", "/", "/a b", "/a\nb", "/a/../b", "/a`x`", "/\""] {
             assert!(clean_path(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_refused_path_is_repeated_as_text() {
+        let refusal = clean_path("/a\x1b[2J\nb").expect_err("is unfit");
+        assert!(refusal.message.starts_with(r"brick path /a\u{1b}[2J\nb contains"), "{:?}", refusal.message);
     }
 }

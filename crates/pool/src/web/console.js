@@ -5,7 +5,7 @@ const $ = (id) => document.getElementById(id);
 
 /** The text with control characters, and marks that turn the direction of writing, as escapes: as `mortar status` shows them. */
 const visible = (text) =>
-  text.replace(/[\p{Cc}\u200e\u200f\u202a-\u202e\u2066-\u2069]/gu, (hidden) => `\\u{${hidden.codePointAt(0).toString(16)}}`);
+  text.replace(/[\p{Cc}\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]/gu, (hidden) => `\\u{${hidden.codePointAt(0).toString(16)}}`);
 
 const many = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
 
