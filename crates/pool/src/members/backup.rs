@@ -27,6 +27,8 @@ pub enum RestoreError {
     Newer(PathBuf),
     #[error("{} holds a configuration with members or volumes; move the folder away if it is not needed any more", .0.display())]
     InUse(PathBuf),
+    #[error("nothing was restored: a running daemon uses {}; stop it ('systemctl stop mortard') and restore again", .0.display())]
+    DaemonRuns(PathBuf),
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
@@ -67,7 +69,10 @@ pub fn restore(data_dir: &Path, file: &Path) -> Result<Restored, RestoreError> {
     let state: PoolConfig = serde_json::from_value(saved.state).map_err(damaged)?;
     std::fs::create_dir_all(data_dir).map_err(|error| RestoreError::Read { path: data_dir.to_owned(), error })?;
     let paths = Paths { data: data_dir.to_owned(), run: PathBuf::new(), log: PathBuf::new() };
-    let database = Database::open(&paths.database())?;
+    let database = Database::open(&paths.database()).map_err(|error| match error {
+        DatabaseError::Storage(redb::Error::DatabaseAlreadyOpen) => RestoreError::DaemonRuns(data_dir.to_owned()),
+        error => error.into(),
+    })?;
     let found = stored_view(&database)?.state;
     if found.members.len() > 1 || !found.volumes.is_empty() {
         return Err(RestoreError::InUse(data_dir.to_owned()));
@@ -141,5 +146,17 @@ mod tests {
         std::fs::write(&file, "{").expect("writes");
         assert!(matches!(restore(&data, &file), Err(RestoreError::Damaged { .. })));
         assert!(!data.exists());
+    }
+
+    #[test]
+    fn a_running_daemon_is_named_with_what_to_do() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (file, _) = saved(folder.path(), NEWEST);
+        let _daemon = Database::open(&folder.path().join("pool.redb")).expect("opens");
+        let said = restore(folder.path(), &file).expect_err("is refused").to_string();
+        for words in ["nothing was restored", &folder.path().display().to_string(), "systemctl stop mortard"] {
+            assert!(said.contains(words), "{said}");
+        }
+        assert!(!folder.path().join("node.json").exists());
     }
 }
