@@ -145,8 +145,8 @@ faults! {
          That is right in a network of your own. It is a warning when a server has a public address.\n\
          Name the hosts: 'mortar volume set VOLUME auth.allow 10.0.0.*'. Healing and rebalancing by the members are always admitted.";
     REBALANCE_WAITS = Warning "rebalance-waits", "A rebalance or a removal of bricks does not go on.",
-        "It was paused, has failed on a node, or waits for a node or a brick that is away. Files stay where they are and can be used; \
-         bricks that are to leave still hold data.\n\
+        "It was paused, has failed on a node, or waits for a node or a brick that is away. Files stay where they are, and can be used \
+         while their bricks serve. Bricks that are to leave may still hold data.\n\
          'mortar volume rebalance VOLUME status' says what waits. 'resume' ends a pause, 'start' goes on after a failure.";
     REPLICAS_TOGETHER = Warning "replicas-together", "Copies of the same files are on one host.",
         "When this host fails, all its copies are away at once. The volume was made so with 'force'.\n\

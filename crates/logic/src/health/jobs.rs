@@ -45,10 +45,11 @@ fn waits(snapshot: &Snapshot<'_>, volume: &Volume, task: &Task) -> Option<Findin
     } else {
         return None;
     };
+    // Whether files can be used depends on the bricks, which have findings of their own.
     let effect = if removes {
-        "The bricks that are to leave still hold files"
+        "The bricks that are to leave may still hold files"
     } else {
-        "Files stay where they are, and can be used"
+        "Files that have yet to move stay where they are"
     };
     Some(Finding {
         volume: Some(name.to_owned()),
@@ -74,5 +75,16 @@ mod tests {
         assert_eq!(pool.clone().task(|task| task.state = TaskState::Failed).found(), ["rebalance-waits imap0"]);
         assert_eq!(pool.clone().task(|task| task.state = TaskState::Completed).found(), Vec::<String>::new());
         assert_eq!(pool.without(2, Trouble::Silent).found(), ["node-silent gfs2", "rebalance-waits imap0"]);
+    }
+
+    #[test]
+    fn a_job_that_waits_does_not_call_unreachable_files_usable() {
+        let findings = Pool::replica_2().distributed().rebalancing().without(2, Trouble::Silent).findings();
+        let with_code = |code: &str| findings.iter().find(|finding| finding.code == code).expect("is found");
+        assert!(with_code("data-unreachable").what.starts_with("No copy"));
+        assert_eq!(
+            with_code("rebalance-waits").effect.as_deref(),
+            Some("Files that have yet to move stay where they are")
+        );
     }
 }
