@@ -29,6 +29,9 @@ pub enum ProfileAction {
     Clear,
 }
 
+/// What GlusterFS sets while a volume is profiled; `volume info` shows both.
+pub const OPTIONS: [&str; 2] = ["diagnostics.latency-measurement", "diagnostics.count-fop-hits"];
+
 /// The profile of one brick. [`ProfileAction::Start`] and [`ProfileAction::Stop`] return none.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct BrickProfile {

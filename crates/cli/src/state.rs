@@ -11,6 +11,7 @@ use mortar_api::volume::{
     Get, GetVolumeStatus, Info, Layout, OptionValue, Process, ProcessKind, Volume, VolumePhase, VolumeStatus,
 };
 use mortar_logic::calendar::CivilTime;
+use mortar_logic::values::is_on;
 
 use crate::client::{CallError, Client};
 use crate::command::{GetState, StateContent};
@@ -146,12 +147,14 @@ fn volume(section: &mut Section<'_>, described: &Described, local: uuid::Uuid, c
         Layout::Replicate { replica, arbiter } => (replica, arbiter, 0, 0),
         Layout::Disperse { data, redundancy } => (1, 0, data + redundancy, redundancy),
     };
+    let is_set = |option: &&str| volume.options.iter().any(|(key, value)| key == option && is_on(value));
+    let is_profiled = mortar_api::profile::OPTIONS.iter().all(is_set);
     section.line("name", &volume.name);
     section.line("id", volume.id);
     section.line("type", type_text(volume));
     section.line("transport_type", "tcp");
     section.line("status", state_text(volume.state));
-    section.line("profile_enabled", 0);
+    section.line("profile_enabled", u8::from(is_profiled));
     section.line("brickcount", volume.bricks.len());
     for (number, brick) in (1..).zip(&volume.bricks) {
         let key = |key: &str| format!("Brick{number}.{key}");
@@ -326,5 +329,26 @@ mod tests {
     #[test]
     fn its_name_has_the_time() {
         assert_eq!(stamp(1_795_404_107), "20261123_032147");
+    }
+
+    #[test]
+    fn a_volume_is_profiled_when_both_of_its_options_are_on() {
+        for (hits, line) in [("on", "V.profile_enabled: 1\n"), ("off", "V.profile_enabled: 0\n")] {
+            let options = [("diagnostics.latency-measurement", "on"), ("diagnostics.count-fop-hits", hits)];
+            let profiled = Volume {
+                name: "rep2".to_owned(),
+                id: Uuid::nil(),
+                state: VolumePhase::Started,
+                layout: Layout::Distribute,
+                bricks: vec![brick("node1", NODE1)],
+                options: options.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec(),
+                snapshot_count: 0,
+                unserved: vec![],
+            };
+            let described = Described { volume: profiled, status: None, job: None, options: vec![] };
+            let mut text = String::new();
+            volume(&mut Section { text: &mut text, prefix: "V".to_owned() }, &described, NODE1, StateContent::Usual);
+            assert!(text.contains(line), "{text}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use futures::future::join_all;
 use mortar_api::process::{Reply, Request};
-use mortar_api::profile::{BrickProfile, BrickTop, Profile, ProfileAction, Top};
+use mortar_api::profile::{BrickProfile, BrickTop, OPTIONS, Profile, ProfileAction, Top};
 use mortar_api::status::Observe;
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
@@ -27,8 +27,6 @@ use crate::observe::intervals::CountedBrick;
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
-/// What GlusterFS sets while a volume is profiled; `volume info` shows both.
-const OPTIONS: [&str; 2] = ["diagnostics.latency-measurement", "diagnostics.count-fop-hits"];
 
 /// Asks a brick's node for the brick's counters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
