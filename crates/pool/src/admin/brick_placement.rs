@@ -155,9 +155,14 @@ impl BrickSetup {
         self
     }
 
+    /// Asks the owners whether the bricks can be made, and changes nothing.
+    pub(super) async fn check(&self, node: &Node, state: &PoolConfig) -> Result<(), Error> {
+        self.everywhere(node, &Step::Check).await.map_err(|failed| failed.named(node, state, "Pre Validation"))
+    }
+
     /// Checks all bricks, then makes them. On a failure, undoes the bricks that were made.
     pub(super) async fn make(&self, node: &Node, state: &PoolConfig) -> Result<Vec<(Uuid, Vec<UndoRecord>)>, Error> {
-        self.everywhere(node, &Step::Check).await.map_err(|failed| failed.named(node, state, "Pre Validation"))?;
+        self.check(node, state).await?;
         let mut made: Vec<(Uuid, Vec<UndoRecord>)> = Vec::new();
         for (owner, places) in &self.places {
             match self.on(node, *owner, places, Step::Make).await {

@@ -9,9 +9,11 @@ use axum::Router;
 use mortar_api::pool::{ReplaceNode, ReplacedNode};
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Command, NewBrick, PoolConfig, Volume, VolumeState};
+use mortar_logic::pool::change::ReplaceBrick;
+use mortar_logic::pool::{Command, NewBrick, PoolConfig, Volume, VolumeState, apply};
 use uuid::Uuid;
 
+use super::brick_placement::{BrickSetup, change_error};
 use super::routing::route;
 use super::{bricks, peer};
 use crate::members::node::Node;
@@ -25,11 +27,11 @@ async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode
     let view = node.view();
     let lost = lost(node, &view.state, &request.host)?;
     let host = request.with.as_ref().unwrap_or(&request.host);
+    all_have_copies(&view.state, lost)?;
     // An interrupted attempt may have added the new member already.
     let new = match named(&view.state, host).find(|uuid| *uuid != lost) {
         Some(new) => new,
         None => {
-            all_have_copies(&view.state, lost)?;
             peer::take_in(node, host).await?;
             let view = node.view();
             named(&view.state, host)
@@ -37,18 +39,38 @@ async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode
                 .ok_or_else(|| Error::internal(format!("{host} was taken into the pool and is not in its list")))?
         }
     };
+    let moves: Vec<ReplaceBrick> = of_node(&view.state, lost)
+        .map(|(volume, path)| ReplaceBrick {
+            volume: volume.name.clone(),
+            from: NewBrick { host: request.host.clone(), node: Some(lost), path: path.clone() },
+            to: NewBrick { host: host.clone(), node: Some(new), path },
+            force: request.force,
+        })
+        .collect();
+    all_can_move(node, &moves).await?;
     let mut answer = ReplacedNode { bricks: Vec::new(), warnings: Vec::new() };
-    let places: Vec<(String, String)> =
-        of_node(&view.state, lost).map(|(volume, path)| (volume.name.clone(), path)).collect();
-    for (volume, path) in places {
-        let from = NewBrick { host: request.host.clone(), node: Some(lost), path: path.clone() };
-        let to = NewBrick { host: host.clone(), node: Some(new), path: path.clone() };
-        let changed = bricks::exchange_for(node, &volume, from, to, request.force).await?;
-        answer.warnings.extend(changed.warnings);
-        answer.bricks.push(BrickRef { host: host.clone(), path });
+    for ReplaceBrick { volume, from, to, force } in moves {
+        answer.bricks.push(BrickRef { host: to.host.clone(), path: to.path.clone() });
+        answer.warnings.extend(bricks::exchange_for(node, &volume, from, to, force).await?.warnings);
     }
     node.write(Command::RemoveMember { uuid: lost }).await?;
     Ok(answer)
+}
+
+/// Checks, before the first brick moves, that the configuration and the new host's directories allow every move.
+async fn all_can_move(node: &Node, moves: &[ReplaceBrick]) -> Result<(), Error> {
+    let view = node.view();
+    let mut planned = view.state.clone();
+    for step in moves {
+        apply(&mut planned, Command::ReplaceBrick(step.clone()))
+            .map_err(|refusal| change_error(node, &view.state, std::slice::from_ref(&step.to), &refusal))?;
+    }
+    for step in moves {
+        let volume = Node::find_volume(&view.state, &step.volume)?;
+        let setup = BrickSetup::of(&view.state, volume.id, step.force, std::slice::from_ref(&step.to));
+        setup.joining(volume.is_replicate()).check(node, &view.state).await?;
+    }
+    Ok(())
 }
 
 fn named<'a>(state: &'a PoolConfig, host: &'a str) -> impl Iterator<Item = Uuid> + 'a {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use mortar_api::ErrorKind;
 use mortar_api::peer::{Detach, Probe, Probed, Recover};
-use mortar_api::volume::{Info, Names, Set};
+use mortar_api::pool::ReplaceNode;
+use mortar_api::volume::{Info, Names, Set, Start};
 
 use crate::cluster::{Node, replica_2, wait_for};
 
@@ -188,4 +189,41 @@ async fn the_survivor_of_two_recovers_and_the_other_rejoins() {
     .await;
     first.end().await;
     second.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_takes_over_from_a_lost_one_only_if_all_bricks_can_move() {
+    let first = Node::up("127.78.41.1", 34510).await;
+    let second = Node::up("127.78.41.2", 34510).await;
+    let third = Node::up("127.78.41.3", 34510).await;
+    first.probe(&second).await;
+    first.probe(&third).await;
+    wait_for("three voters", Duration::from_secs(30), async || {
+        first.members().await.peers.iter().all(|peer| peer.connected && peer.voter)
+    })
+    .await;
+    let start = |name: &str| Start { name: name.to_owned(), force: false };
+    first.must(&replica_2("a", [first.brick("a"), second.brick("a")])).await;
+    first.must(&start("a")).await;
+    first.must(&replica_2("b", [third.brick("b"), second.brick("b")])).await;
+    second.end().await;
+    wait_for("the loss", Duration::from_secs(30), async || {
+        let members = first.members().await;
+        members.freshness.quorum && members.peers.iter().all(|peer| peer.connected == (peer.hostname == "127.78.41.3"))
+    })
+    .await;
+
+    let before = first.must(&Info { name: None }).await.volumes;
+    let replace = |force| ReplaceNode { host: "127.78.41.2".to_owned(), with: Some("127.78.41.3".to_owned()), force };
+    let error = first.refused(&replace(true)).await;
+    assert!(error.message.starts_with("Volume b is not started"), "{error}");
+    assert_eq!(first.must(&Info { name: None }).await.volumes, before);
+
+    // The third member has the other copy of volume b.
+    first.must(&Start { force: true, ..start("b") }).await;
+    let error = first.refused(&replace(false)).await;
+    assert!(error.message.contains("are present on the same server"), "{error}");
+    assert_eq!(first.must(&Info { name: None }).await.volumes[0], before[0]);
+    first.end().await;
+    third.end().await;
 }
