@@ -1,7 +1,7 @@
 //! The healer of one replica set: when it sweeps, and what it does after a sweep.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use mortar_logic::pace::throttle::{Level, PaceLimits, Throttle};
 use mortar_replicate::fence::BELIEVED_FOR;
 use mortar_replicate::witness;
 use mortar_types::fop::{Getxattr, Removexattr};
-use mortar_types::{ChildSet, Gfid, SubvolId, Upcall, UpcallSink, keys};
+use mortar_types::{ChildSet, Errno, Gfid, SubvolId, Upcall, UpcallSink, keys};
 use mortar_volume::pace::Probe;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -33,6 +33,9 @@ use crate::volfile::Section;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 /// The longest time until it is repeated (or the volume's heal timeout, if that is shorter).
 const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// How often one full heal walks the tree at most. A lasting error must not keep the bricks busy for ever.
+const WALKS_MAX: u8 = 5;
 
 /// How often the indexes of this node's bricks are checked. A client may have lost a brick that stayed connected to this
 /// process, and then no event reports what the brick missed.
@@ -62,6 +65,8 @@ pub(super) struct Worker {
     under_way: UnderWay,
     wake: Arc<Wake>,
     full: AtomicBool,
+    /// How often the tree may still be walked for the last full heal. 0: none is due.
+    walks_left: AtomicU8,
 }
 
 /// Wakes the worker when a brick comes up.
@@ -93,6 +98,7 @@ impl Worker {
             under_way: UnderWay::default(),
             wake,
             full: AtomicBool::new(false),
+            walks_left: AtomicU8::new(0),
         })
     }
 
@@ -155,7 +161,7 @@ impl Worker {
                 // A brick that comes up wakes us.
                 Err(Error::NotAllUp) => self.heal_timeout,
                 Err(error) => {
-                    tracing::warn!(volume = %self.set.name, %error, "the sweep of the index failed");
+                    tracing::warn!(volume = %self.set.name, %error, "the sweep failed");
                     RETRY_MAX.min(self.heal_timeout)
                 }
             };
@@ -213,14 +219,11 @@ impl Worker {
         }
         // One node walks the tree, the one with the greatest uuid, as among GlusterFS's daemons.
         let is_walker = homes.iter().map(|(_, node)| *node).max() == Some(self.node);
-        let mut walked = None;
         if self.full.swap(false, Ordering::Relaxed) && is_walker {
-            self.history.begin(local, true);
-            let swept = full_sweep(&self.set, &self.progress).await;
-            self.history.end(local, swept.as_ref().ok());
-            walked = Some(swept?);
-            self.log("full", walked.as_ref());
+            self.walks_left.store(WALKS_MAX, Ordering::Relaxed);
         }
+        // A walk that fails must not keep the index from being healed.
+        let walked = self.walk_if_due(local).await;
         self.history.begin(local, false);
         let swept = index_sweep_sparing(&self.set, local, Some(&self.under_way), &self.progress).await;
         self.history.end(local, swept.as_ref().ok());
@@ -234,10 +237,26 @@ impl Worker {
             self.end_fillings(local).await;
         }
         // Only entries that may heal automatically are worth another sweep soon. Split-brain is not.
-        let walked = walked.unwrap_or_default();
-        summary.left.extend(walked.left);
+        summary.left.extend(walked?.left);
         summary.left.retain(|(_, error)| !needs_a_person(error));
         Ok(summary)
+    }
+
+    /// Walks the tree if a full heal is unfinished. A walk that is cut short stays due: no index lists what it missed.
+    async fn walk_if_due(&self, local: ChildSet) -> Result<Summary, Error> {
+        let Some(left) = self.walks_left.load(Ordering::Relaxed).checked_sub(1) else { return Ok(Summary::default()) };
+        self.history.begin(local, true);
+        let walked = full_sweep(&self.set, &self.progress).await;
+        self.history.end(local, walked.as_ref().ok());
+        self.log("full", walked.as_ref().ok());
+        let lost_a_brick = |(_, error): &(Gfid, Error)| matches!(error, Error::Fop { errno: Errno::ENOTCONN, .. });
+        let is_finished =
+            self.can_heal() && walked.as_ref().is_ok_and(|summary| !summary.left.iter().any(lost_a_brick));
+        self.walks_left.store(if is_finished { 0 } else { left }, Ordering::Relaxed);
+        if !is_finished && left == 0 {
+            tracing::error!(volume = %self.set.name, "the full heal is given up; start it again when all bricks stay up");
+        }
+        walked
     }
 
     /// Clears the "filling" mark of new bricks that this node's copies no longer accuse of anything.
@@ -308,4 +327,67 @@ impl Worker {
 /// Whether an inode stays as it is until an admin decides.
 const fn needs_a_person(error: &Error) -> bool {
     matches!(error, Error::SplitBrain(_) | Error::OnlyArbiterIsGood)
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_fakes::local::{DirectConnection, DirectoryBrick, VOLUME_ID};
+    use mortar_logic::heal::Resolve;
+    use mortar_logic::heal::blocks::Algorithm;
+    use mortar_logic::replicate::changelog::Keys;
+    use mortar_types::Fops;
+    use mortar_volume::pace::Slots;
+
+    use super::*;
+
+    /// The worker of the second brick's node, which has the greater uuid and so walks the tree.
+    fn walker(connections: &[Arc<DirectConnection>]) -> Arc<Worker> {
+        let children: Vec<_> = connections.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();
+        let set = ReplicaSet {
+            name: "v-replicate-0".to_owned(),
+            children: children.into(),
+            keys: Keys::new(vec!["v-client-0".to_owned(), "v-client-1".to_owned()]),
+            volume_id: VOLUME_ID.0,
+            arbiter: None,
+            quorum: None,
+            granular: true,
+            algorithm: Algorithm::Auto,
+            policy: Resolve::Leave,
+            returned: Arc::default(),
+            slots: Slots::unthrottled(),
+        };
+        let section = Section { set, enabled: true, heal_timeout: RETRY_MAX, witness: None, level: Level::Aggressive };
+        Worker::new(section, Uuid::from_bytes([2; 16]))
+    }
+
+    fn walks(worker: &Worker) -> usize {
+        worker.history.of(SubvolId(1)).iter().filter(|crawl| crawl.full).count()
+    }
+
+    /// Sweeps, and loses the brick right after it has named its node.
+    async fn sweep_losing(worker: &Worker, brick: &Arc<DirectConnection>) {
+        brick.cut_after(1);
+        drop(worker.sweep().await);
+        brick.mend();
+    }
+
+    #[tokio::test]
+    async fn a_full_heal_that_loses_a_brick_is_repeated_but_not_for_ever() {
+        let bricks = [0, 1].map(DirectoryBrick::new);
+        let connections = bricks.each_ref().map(DirectoryBrick::connect);
+        let worker = walker(&connections);
+        worker.request(true);
+        sweep_losing(&worker, &connections[0]).await;
+        assert_eq!(walks(&worker), 1);
+        for _ in 0..2 {
+            worker.sweep().await.expect("all bricks are up");
+            assert_eq!(walks(&worker), 2);
+        }
+
+        worker.request(true);
+        for _ in 0..10 {
+            sweep_losing(&worker, &connections[0]).await;
+        }
+        assert_eq!(walks(&worker), 2 + 5);
+    }
 }
