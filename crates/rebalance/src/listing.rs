@@ -32,12 +32,13 @@ impl Entry {
     }
 }
 
-/// A directory that is open at one subvolume. Must be [`Self::close`]d.
+/// A directory that is open at one subvolume. Must be [`Self::close`]d, unless a page has failed.
 pub(super) struct Listing<'a> {
     mover: Mover,
     at: &'a Subvolume,
     dir: Gfid,
-    fd: Fd,
+    /// `None` once the directory is closed.
+    fd: Option<Fd>,
     /// Where the next page begins; `None` after the last one.
     next: Option<u64>,
     questions: Dict,
@@ -49,7 +50,7 @@ impl<'a> Listing<'a> {
         let mover = Mover::new();
         let opened = mover.find(at, Opendir { gfid: dir, xdata: None }).await?;
         let questions = Dict::new().with(keys::XATTR_DHT_LINKTO, Value::Uint(256));
-        Ok(opened.map(|opened| Self { mover, at, dir, fd: opened.fd, next: Some(0), questions }))
+        Ok(opened.map(|opened| Self { mover, at, dir, fd: Some(opened.fd), next: Some(0), questions }))
     }
 
     /// Asks for all xattrs of each entry, which costs the bricks more time.
@@ -58,11 +59,19 @@ impl<'a> Listing<'a> {
         self
     }
 
-    /// The next names; `None` at the end.
+    /// The next names; `None` at the end. A failure closes the directory, so that the caller can return at once.
     pub(super) async fn page(&mut self) -> Result<Option<Vec<Entry>>, Error> {
-        let Some(offset) = self.next else { return Ok(None) };
+        let page = self.read_page().await;
+        if page.is_err() {
+            self.release().await;
+        }
+        page
+    }
+
+    async fn read_page(&mut self) -> Result<Option<Vec<Entry>>, Error> {
+        let (Some(fd), Some(offset)) = (self.fd, self.next) else { return Ok(None) };
         let xdata = Some(self.questions.clone());
-        let request = Readdirp { gfid: self.dir, fd: self.fd, offset, size: PAGE_BYTES, xdata };
+        let request = Readdirp { gfid: self.dir, fd, offset, size: PAGE_BYTES, xdata };
         let page = self.mover.must(self.at, request).await?;
         let last = page.entries.last().map(|entry| entry.entry.offset);
         self.next = last.filter(|last| !page.eof && *last != offset);
@@ -94,8 +103,35 @@ impl<'a> Listing<'a> {
         Ok(Some(Entry { name, stat: look.stat, link, is_copied, has_pointer }))
     }
 
-    pub(super) async fn close(self) {
+    pub(super) async fn close(mut self) {
+        self.release().await;
+    }
+
+    async fn release(&mut self) {
+        let Some(fd) = self.fd.take() else { return };
         // A failed close does not affect the entries that were read.
-        let _closed = self.mover.must(self.at, Releasedir { gfid: self.dir, fd: self.fd, xdata: None }).await;
+        let _closed = self.mover.must(self.at, Releasedir { gfid: self.dir, fd, xdata: None }).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_fakes::{Brick, Fault};
+    use mortar_types::{Errno, FopKind};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_listing_that_fails_closes_its_directory_once() {
+        let brick = Brick::new("v-client-0");
+        brick.set_plan(
+            |call| if call.request.kind() == FopKind::Readdirp { Fault::Fail(Errno::EIO) } else { Fault::None },
+        );
+        let subvolume = Subvolume::plain(brick.connect());
+        let mut listing = Listing::open(&subvolume, Gfid::ROOT).await.expect("opens").expect("is there");
+        listing.page().await.expect_err("the brick refuses");
+        assert_eq!(brick.take_kinds(), [FopKind::Opendir, FopKind::Readdirp, FopKind::Releasedir]);
+        listing.close().await;
+        assert!(brick.take_kinds().is_empty());
     }
 }
