@@ -43,3 +43,27 @@ pub(super) fn outlive_their_names(mounts: &[PathBuf; 2]) -> Result<()> {
     }
     Ok(())
 }
+
+/// Checks that a reader gets the rest of its log after the other host has rotated the log until it is removed.
+pub(super) fn a_rotated_log_is_read_on(mounts: &[PathBuf; 2]) -> Result<()> {
+    const LINE: &str = "a line\n";
+    let [here, there] = mounts;
+    // The open of a small file is deferred. A large file is more than the kernel reads ahead.
+    for (name, lines, read_before) in [("unread.log", 2, 0), ("small.log", 2, 1), ("large.log", 300_000, 1)] {
+        let [log, older, oldest] = ["", ".1", ".2"].map(|suffix| there.join(format!("{name}{suffix}")));
+        fs::write(&log, LINE.repeat(lines))?;
+        let mut reader = File::open(here.join(name))?;
+        reader.read_exact(&mut vec![0; read_before * LINE.len()])?;
+
+        fs::rename(&log, &older)?;
+        fs::write(&log, "the next log")?;
+        fs::rename(&older, &oldest)?;
+        fs::remove_file(&oldest)?;
+
+        let mut rest = String::new();
+        reader.read_to_string(&mut rest).context(name)?;
+        ensure!(rest == LINE.repeat(lines - read_before), "{name}: the rest has {} bytes", rest.len());
+        ensure!(fs::read_to_string(here.join(name))? == "the next log", "{name} does not name the next log");
+    }
+    Ok(())
+}
