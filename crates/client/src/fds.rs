@@ -136,9 +136,23 @@ impl Fds {
         self.slots.iter().map(|(fd, slot)| (*fd, slot.file)).collect()
     }
 
-    /// Records that a file has been opened again; `false` when it was closed meanwhile.
+    /// Records that a file was opened on a connection that is already in use. Its locks are not taken again, so a lost
+    /// one stays lost. `false` if `wire` is not needed: the file was closed or opened meanwhile, or a newer connection
+    /// has begun.
+    pub(super) fn opened_late(&mut self, fd: Fd, generation: Generation, wire: Fd) -> bool {
+        match self.slots.get_mut(&fd) {
+            Some(slot) if generation == self.generation && slot.on_wire(generation).is_none() => {
+                (slot.generation, slot.wire) = (generation, Some(wire));
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Records that a new connection has opened a file again; `false` when it was closed meanwhile. The caller must take
+    /// the file's locks again.
     pub(super) fn reopened(&mut self, fd: Fd, generation: Generation, wire: Option<Fd>) -> bool {
-        debug_assert!(generation <= self.generation, "a connection opens files again only after it has begun");
+        debug_assert_eq!(generation, self.generation, "only the latest connection opens files again");
         match self.slots.get_mut(&fd) {
             Some(slot) => {
                 slot.generation = generation;

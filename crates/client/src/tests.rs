@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use lab::*;
 
-use crate::{ConnectError, ConnectionState, Options};
+use crate::{BrickClient, ConnectError, ConnectionState, Options};
 
 #[tokio::test]
 async fn it_introduces_itself_and_then_serves() {
@@ -144,6 +144,59 @@ async fn what_is_appended_goes_through_an_open_file_or_nowhere() {
     let last: Vec<&Request> = seen.iter().rev().take(3).map(|(_, request)| request).collect();
     let [Request::Write(second), Request::Write(first), Request::Open(_)] = last[..] else { panic!("{last:?}") };
     assert!(!first.fd.is_anonymous() && first.fd == second.fd);
+}
+
+async fn open_to_append(client: &Arc<BrickClient>) -> Fd {
+    let open = Open { gfid: FILE, flags: O_RDWR | O_APPEND, xdata: None };
+    let Ok(Reply::OpenReply(opened)) = call(client, open).await else { panic!("not opened") };
+    opened.fd
+}
+
+/// Restarts the brick. It refuses to open files until the client is connected again.
+async fn restart_without_files(lab: &mut Lab, client: &BrickClient) {
+    lab.stop().await;
+    wait_down(client).await;
+    lab.brick.refuse_opens.store(true, Ordering::SeqCst);
+    lab.restart();
+    wait_for(client, ConnectionState::Up).await;
+    lab.brick.refuse_opens.store(false, Ordering::SeqCst);
+}
+
+#[tokio::test]
+async fn nothing_is_appended_through_a_file_that_has_lost_its_lock() {
+    let mut lab = Lab::new();
+    let (client, _sink) = lab.connected().await;
+    let fd = open_to_append(&client).await;
+    call(&client, lock(fd, LockType::Write)).await.unwrap();
+    restart_without_files(&mut lab, &client).await;
+    assert_eq!(call(&client, write(fd, b"x")).await, Err(Errno::EBADFD.into()));
+    call(&client, lock(fd, LockType::Unlock)).await.unwrap();
+    assert!(call(&client, write(fd, b"x")).await.is_ok());
+}
+
+#[tokio::test]
+async fn an_open_for_appending_on_an_old_connection_does_not_replace_a_newer_one() {
+    let mut lab = Lab::new();
+    let (client, _sink) = lab.connected().await;
+    let fd = open_to_append(&client).await;
+    restart_without_files(&mut lab, &client).await;
+    lab.brick.seen.lock().clear();
+    lab.brick.hold_opens.store(true, Ordering::SeqCst);
+    let mut writing = std::pin::pin!(call(&client, write(fd, b"x")));
+    tokio::select! {
+        outcome = &mut writing => panic!("the open is held: {outcome:?}"),
+        () = eventually(|| lab.brick.seen.lock().iter().any(|(_, request)| request.kind() == FopKind::Open)) => {}
+    }
+    // The reply to the open arrives before that to the stat. The writer runs again only on the next connection.
+    lab.brick.hold_opens.store(false, Ordering::SeqCst);
+    eventually(|| lab.brick.open_fds.load(Ordering::SeqCst) == 1).await;
+    call(&client, Stat { gfid: FILE, xdata: None }).await.unwrap();
+    lab.stop().await;
+    wait_down(&client).await;
+    lab.restart();
+    wait_for(&client, ConnectionState::Up).await;
+    assert_eq!(writing.await, Err(Errno::ENOTCONN.into()));
+    assert!(call(&client, flush(fd)).await.is_ok(), "the file is open on the new connection");
 }
 
 #[tokio::test]

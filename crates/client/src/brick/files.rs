@@ -11,7 +11,7 @@ use mortar_types::{Context, Dict, Errno, Outcome, Reply, Request};
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 
 use super::shared::Shared;
-use crate::fds::{Fds, Generation, OpenFile, may_be_anonymous};
+use crate::fds::{Generation, OpenFile, may_be_anonymous};
 use crate::link::Link;
 
 /// The most files that are reopened concurrently; below a brick's limit of outstanding calls.
@@ -21,20 +21,17 @@ impl Shared {
     /// Opens an `O_APPEND` file that could not be reopened when the connection began. Through the anonymous fd, the
     /// brick would write at the caller's offset instead of at the end.
     pub(super) async fn open_for_appending(&self, link: &Link, fd: Fd) -> Outcome<()> {
-        let is_open = |fds: &Fds| fds.on_wire(fd, link.generation).is_some();
         let file = {
             let fds = self.fds.lock();
-            fds.file(fd).filter(|file| file.appends() && !is_open(&fds))
+            // A write through an fd with a lost lock is refused, and needs no open.
+            let needs_open = || fds.on_wire(fd, link.generation).is_none() && !fds.has_lost_lock(fd);
+            fds.file(fd).filter(|file| file.appends() && needs_open())
         };
         let Some(file) = file else { return Ok(()) };
         let Reply::OpenReply(opened) = link.call(&Context::default(), &open_request(file)).await? else {
             return Err(Errno::EPROTO.into());
         };
-        let is_used = {
-            let mut fds = self.fds.lock();
-            // Another write may have opened the file first.
-            !is_open(&fds) && fds.reopened(fd, link.generation, Some(opened.fd))
-        };
+        let is_used = self.fds.lock().opened_late(fd, link.generation, opened.fd);
         if !is_used {
             close_on_wire(link, file, opened.fd).await;
         }
