@@ -26,7 +26,7 @@ use rustix::fs::Stat;
 
 use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::{gfid_text, parse_gfid};
-use crate::tree::inode::{Cached, Inode};
+use crate::tree::inode::{Cached, Inode, InodeTable};
 
 use folder::Folder;
 
@@ -278,11 +278,11 @@ impl Index {
     }
 
     /// Removes an entry that heal has found to be needless.
-    pub(crate) fn unlink(&self, dir: VirtualDir, name: &[u8]) -> Result<()> {
+    pub(crate) fn unlink(&self, inodes: &InodeTable, dir: VirtualDir, name: &[u8]) -> Result<()> {
         let name = EntryName::new(name.to_vec()).map_err(InvalidName::errno)?;
         let removed = match dir {
-            VirtualDir::Pending => self.remove_gfid(PENDING, name.as_bytes())?,
-            VirtualDir::Dirty => self.remove_gfid(DIRTY, name.as_bytes())?,
+            VirtualDir::Pending => self.unlink_gfid(inodes, PENDING, &name)?,
+            VirtualDir::Dirty => self.unlink_gfid(inodes, DIRTY, &name)?,
             VirtualDir::EntryChanges => return Err(Errno::EISDIR),
             VirtualDir::EntriesOf(gfid) => {
                 self.entry_changes.unlink(&[&gfid_text(gfid)[..], b"/", name.as_bytes()].concat())?
@@ -291,22 +291,23 @@ impl Index {
         if removed { Ok(()) } else { Err(Errno::ENOENT) }
     }
 
-    /// Removes a directory's folder in `entry-changes`, when heal is done with its names.
-    pub(crate) fn rmdir(&self, dir: VirtualDir, name: &[u8]) -> Result<()> {
-        match (dir, parse_gfid(name)) {
-            (VirtualDir::EntryChanges, Some(gfid)) => self.purge_names(gfid),
-            _ => Err(Errno::ENOTDIR),
-        }
+    /// Removes the entry of an inode, under the inode's lock: an xattrop must find the entry, the count and the cached
+    /// flag in agreement. Returns whether there was an entry. A base file is none, and is not counted.
+    fn unlink_gfid(&self, inodes: &InodeTable, kind: usize, name: &EntryName) -> Result<bool> {
+        let Some(gfid) = parse_gfid(name.as_bytes()) else { return Ok(false) };
+        let inode = inodes.get(gfid);
+        let _serial = inode.serialise();
+        inode.memory().indexed[kind] = Cached::Unknown;
+        self.remove_gfid(kind, name.as_bytes())
     }
 
-    /// After [`Self::unlink`]: the inode and the kind whose cached `indexed` flag is now stale. `None` for
-    /// `entry-changes`, of which nothing is cached.
-    pub(crate) fn forgets(&self, dir: VirtualDir, name: &[u8]) -> Option<(Gfid, usize)> {
-        match dir {
-            VirtualDir::Pending => parse_gfid(name).map(|gfid| (gfid, PENDING)),
-            VirtualDir::Dirty => parse_gfid(name).map(|gfid| (gfid, DIRTY)),
-            VirtualDir::EntryChanges | VirtualDir::EntriesOf(_) => None,
-        }
+    /// Removes a directory's folder in `entry-changes`, when heal is done with its names.
+    pub(crate) fn rmdir(&self, inodes: &InodeTable, dir: VirtualDir, name: &[u8]) -> Result<()> {
+        let (VirtualDir::EntryChanges, Some(gfid)) = (dir, parse_gfid(name)) else { return Err(Errno::ENOTDIR) };
+        let inode = inodes.get(gfid);
+        // An xattrop makes the folder, counts it and links a name into it in separate steps.
+        let _serial = inode.serialise();
+        self.purge_names(gfid)
     }
 }
 

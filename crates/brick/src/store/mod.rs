@@ -171,11 +171,12 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use mortar_types::fop::{Create, Fsync, Write};
-    use mortar_types::keys::GFID_REQ;
+    use mortar_types::fop::{Create, Fsync, Rmdir, Unlink, Write};
+    use mortar_types::keys::{GFID_REQ, XATTROP_ENTRY_CREATE};
     use mortar_types::{Dict, Fd, Gfid, Value};
 
     use super::*;
+    use crate::tree::fds::VirtualDir;
 
     #[test]
     fn after_a_failed_fsync_an_fd_says_eio_until_the_file_is_opened_again() {
@@ -213,5 +214,42 @@ mod tests {
         assert_eq!((write(again), fsync(again), write(fd)), (Ok(()), Ok(()), Err(Errno::EIO)));
         assert_eq!(write(Fd::ANONYMOUS), Ok(()));
         let _ = std::fs::remove_dir_all(path);
+    }
+
+    /// An xattrop relies on the entries that it has found or made for as long as it holds the inode's lock.
+    #[test]
+    fn an_entry_of_the_index_stays_while_its_inode_is_locked() {
+        let dir = tempfile::tempdir().expect("the temporary directory is writable");
+        if initialise(dir.path(), Gfid::TRASH).is_err() {
+            mortar_testkit::needs::skip("no trusted xattrs here");
+            return;
+        }
+        let brick = StoreParts::open_brick(StoreOptions::new(dir.path(), Gfid::TRASH)).expect("it opens");
+        let inode = brick.tree.inodes.get(Gfid::random());
+        let mark = || Value::ptr(vec![1; 12]);
+        let marks = Dict::new().with("trusted.afr.vol-client-1", mark()).with("trusted.afr.dirty", mark());
+        let xdata = Dict::new().with(XATTROP_ENTRY_CREATE, Value::str("a"));
+        brick.index.before(&inode, &marks, Some(&xdata)).expect("it is entered");
+        let name = bytes::Bytes::from(inode.gfid.to_string());
+        for folder in [VirtualDir::Pending, VirtualDir::Dirty, VirtualDir::EntryChanges] {
+            let parent = brick.index.gfid_of(folder);
+            let removal: Request = match folder {
+                VirtualDir::EntryChanges => Rmdir { parent, flags: 0, name: name.clone(), xdata: None }.into(),
+                _ => Unlink { parent, name: name.clone(), flags: 0, xdata: None }.into(),
+            };
+            std::thread::scope(|scope| {
+                let (serial, users) = (inode.serialise(), Arc::strong_count(&inode));
+                let removing = scope.spawn(|| brick.perform(&Context::default(), removal).is_ok());
+                // The removal gets the inode from the table before it can wait for the lock.
+                while Arc::strong_count(&inode) == users && !removing.is_finished() {
+                    std::thread::yield_now();
+                }
+                assert!(brick.index.lookup(folder, &name).is_ok(), "it is removed without the lock");
+                drop(serial);
+                assert!(removing.join().expect("it does not panic"));
+            });
+            assert!(brick.index.lookup(folder, &name).is_err());
+        }
+        assert_eq!(brick.index.pending_count(), 0);
     }
 }

@@ -106,6 +106,18 @@ fn what_is_pending_is_known_after_a_restart_and_heal_can_drop_it() {
 }
 
 #[test]
+fn the_base_file_is_no_entry_that_can_be_removed() {
+    let Some(brick) = Brick::new() else { return };
+    let gfid = brick.create(Gfid::ROOT, "f", b"").expect("it is new");
+    add(&brick, gfid, &[(PENDING, counters(1, 0, 0))], None).expect("it adds");
+    let files = std::fs::read_dir(brick.root().join(".glusterfs/indices/xattrop")).expect("it is there");
+    let mut names = files.map(|file| file.expect("it lists").file_name().to_string_lossy().into_owned());
+    let base = names.find(|name| name.starts_with("xattrop-")).expect("entries are links of it");
+    let unlink = Unlink { parent: virtual_gfid(&brick, XATTROP_INDEX_GFID), name: bytes(&base), flags: 0, xdata: None };
+    assert_eq!((brick.call(unlink).map(drop), brick.store.pending_count()), (Err(Errno::ENOENT), 1));
+}
+
+#[test]
 fn changed_names_are_listed_per_directory_until_purged() {
     let Some(brick) = Brick::new() else { return };
     let dir = brick.mkdir(Gfid::ROOT, "d").expect("it is new");

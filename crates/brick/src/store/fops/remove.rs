@@ -18,7 +18,6 @@ use crate::tree::Tree;
 use crate::tree::attributes::backend_iatt;
 use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::{HandlePath, gfid_text, hidden_path};
-use crate::tree::inode::Cached;
 use crate::tree::permission::Want;
 use crate::tree::resolve::{Parent, gfid_of, is_dir, is_regular};
 use crate::tree::{permission, resolve};
@@ -48,10 +47,7 @@ pub(crate) struct Removals<'a> {
 impl Removals<'_> {
     pub(crate) fn unlink(&self, ctx: &Context, request: Unlink) -> Outcome<ChangeReply> {
         if let Some(dir) = self.index.virtual_dir(request.parent) {
-            self.index.unlink(dir, &request.name)?;
-            if let Some((gfid, kind)) = self.index.forgets(dir, &request.name) {
-                self.tree.inodes.get(gfid).memory().indexed[kind] = Cached::Unknown;
-            }
+            self.index.unlink(&self.tree.inodes, dir, &request.name)?;
             return self.index_change_reply(request.parent, dir);
         }
         let name = resolve::entry_name(request.parent, request.name)?;
@@ -141,7 +137,7 @@ impl Removals<'_> {
 
     pub(crate) fn rmdir(&self, ctx: &Context, request: Rmdir) -> Outcome<ChangeReply> {
         if let Some(dir) = self.index.virtual_dir(request.parent) {
-            self.index.rmdir(dir, &request.name)?;
+            self.index.rmdir(&self.tree.inodes, dir, &request.name)?;
             return self.index_change_reply(request.parent, dir);
         }
         let name = resolve::entry_name(request.parent, request.name)?;
