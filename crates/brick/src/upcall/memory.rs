@@ -6,9 +6,6 @@ use std::time::Duration;
 
 use mortar_types::{ClientId, Gfid};
 
-/// Clients remembered per inode; of more, the one whose time ends first is forgotten. A volume has few mounts.
-const CLIENTS_PER_INODE_MAX: usize = 256;
-
 /// From this many inodes on, each new one causes [`SWEPT_AT_ONCE`] others to be checked, and removed if all their
 /// viewers have expired. Then at most a third of the table is expired while it grows.
 const SWEPT_FROM: usize = 65_536;
@@ -37,6 +34,8 @@ pub(super) enum Interest {
 }
 
 struct Viewers {
+    /// Each client once, [`LOST`] too, so the brick's connections bound the length. No viewer is dropped to make room:
+    /// it would go on caching, and hear of no change.
     clients: Vec<Viewer>,
     /// Looked at since the inode was last considered for being forgotten ("second chance").
     used: bool,
@@ -77,7 +76,8 @@ impl ViewerTable {
         let caches_until = if interest == Interest::Caches { until } else { Duration::ZERO };
         let viewer = Viewer { client, until, caches_until };
         if let Some(viewers) = self.inodes.get_mut(&gfid) {
-            viewers.note(viewer);
+            viewers.used = true;
+            viewers.note(viewer, now);
             self.clients.insert(client);
             return None;
         }
@@ -136,9 +136,11 @@ impl ViewerTable {
     /// Replaces a silent client by [`LOST`]. It gets no further recalls, but may have opened files from its caches.
     pub(super) fn lose_client(&mut self, client: ClientId, now: Duration) {
         if self.clients.remove(&client) {
-            let viewers = self.inodes.values_mut().flat_map(|viewers| &mut viewers.clients);
-            for viewer in viewers.filter(|viewer| viewer.client == client && now < viewer.until) {
-                viewer.client = LOST;
+            for viewers in self.inodes.values_mut() {
+                let believes = |viewer: &Viewer| viewer.client == client && now < viewer.until;
+                let Some(at) = viewers.clients.iter().position(believes) else { continue };
+                let viewer = viewers.clients.remove(at);
+                viewers.note(Viewer { client: LOST, ..viewer }, now);
                 self.lost_until = self.lost_until.max(viewer.until);
             }
         }
@@ -188,21 +190,14 @@ impl ViewerTable {
 }
 
 impl Viewers {
-    fn note(&mut self, viewer: Viewer) {
-        self.used = true;
+    fn note(&mut self, viewer: Viewer, now: Duration) {
         if let Some(known) = self.clients.iter_mut().find(|known| known.client == viewer.client) {
             known.until = known.until.max(viewer.until);
             known.caches_until = known.caches_until.max(viewer.caches_until);
             return;
         }
-        if self.clients.len() >= CLIENTS_PER_INODE_MAX {
-            let oldest = self.clients.iter().enumerate().min_by_key(|(_, known)| known.until).map(|(at, _)| at);
-            if let Some(at) = oldest {
-                self.clients.swap_remove(at);
-            }
-        }
+        self.clients.retain(|known| now < known.until);
         self.clients.push(viewer);
-        debug_assert!(self.clients.len() <= CLIENTS_PER_INODE_MAX, "the viewers of an inode are bounded");
     }
 }
 
@@ -286,5 +281,30 @@ mod tests {
         assert_eq!(memory.others(gfid(1), ClientId(2), Caches, START), [], "nobody is there to be told");
         assert!(memory.has_others(ClientId(2), START) && !memory.has_others(ClientId(2), seconds(10)));
         assert!(!memory.may_be_open(gfid(1), seconds(10)));
+    }
+
+    #[test]
+    fn each_of_many_viewers_is_told_of_a_change() {
+        let mut memory = ViewerTable::new(10);
+        let clients: Vec<ClientId> = (1..=1000).map(ClientId).collect();
+        for client in &clients {
+            assert_eq!(memory.note(gfid(1), *client, Caches, START, seconds(10)), None);
+        }
+        assert_eq!(memory.others(gfid(1), ClientId(1001), Caches, START), clients);
+    }
+
+    #[test]
+    fn viewers_that_have_expired_or_are_lost_do_not_pile_up() {
+        let mut memory = ViewerTable::new(10);
+        for number in 1..=20 {
+            memory.note(gfid(1), ClientId(number), Caches, seconds(number), seconds(number + 1));
+        }
+        assert_eq!(memory.inodes[&gfid(1)].clients.len(), 1);
+        for until in [50, 70, 60] {
+            memory.note(gfid(2), ClientId(1), Caches, seconds(20), seconds(until));
+            memory.lose_client(ClientId(1), seconds(20));
+        }
+        assert_eq!(memory.inodes[&gfid(2)].clients.len(), 1);
+        assert!(memory.may_be_open(gfid(2), seconds(69)) && !memory.may_be_open(gfid(2), seconds(70)));
     }
 }
