@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use mortar_logic::locks::{Book, BookedLock};
+use mortar_logic::locks::{Book, BookedLock, Range};
 use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType};
 use mortar_types::{ChildSet, Context, Errno, Failure, Outcome, Reply, SubvolId, keys};
 use parking_lot::Mutex;
@@ -23,8 +23,8 @@ pub(crate) struct PosixLocks {
     fds: Arc<Fds>,
     inodes: Arc<Inodes>,
     book: Mutex<Book>,
-    /// Read-locked by unlocks, write-locked while a lock is restored on a child that has come up. This keeps a lock
-    /// that was just released from being restored.
+    /// Read-locked by unlocks, write-locked while a lock is restored on a child that has come up or after a failed
+    /// request. This keeps a lock that was just released from being restored.
     order: tokio::sync::RwLock<()>,
 }
 
@@ -92,7 +92,7 @@ impl PosixLocks {
         };
         if let Some(failure) = failed {
             if sets {
-                self.unlk(ctx, request, taken, fd.as_ref()).await;
+                self.undo(ctx, &request, taken, fd.as_ref()).await;
             }
             return Err(failure);
         }
@@ -110,7 +110,7 @@ impl PosixLocks {
         Ok(answer.into())
     }
 
-    /// Sends the request to one child of `up` after the other. If one refuses a lock, the others give it back, and this fails.
+    /// Sends the request to one child of `up` after the other. If one refuses a lock, it is undone on the others, and this fails.
     async fn ask_in_turn(
         &self,
         ctx: &Context,
@@ -138,13 +138,41 @@ impl PosixLocks {
                 }
                 Ok(_) => last = Errno::EPROTO.into(),
                 Err(failure) if sets && matches!(failure.errno, Errno::EAGAIN | Errno::EINTR) => {
-                    self.unlk(ctx, request.clone(), taken, fd).await;
+                    self.undo(ctx, request, taken, fd).await;
                     return Err(failure);
                 }
                 Err(failure) => last = failure,
             }
         }
         Ok(InTurn { taken, answer, may_stay, last })
+    }
+
+    /// Undoes a failed request on the children that have granted it. A grant has replaced what the owner held in the
+    /// range, which POSIX lets it keep. Those locks are set again, and only the rest of the range is unlocked, so that
+    /// no other process gets in between.
+    async fn undo(&self, ctx: &Context, request: &Lk, taken: ChildSet, fd: Option<&Arc<OpenFd>>) {
+        // A child drops the owner's locks in the range also when it lets the request wait.
+        let changed = if request.cmd == LockCmd::SetWait { self.children.up() } else { taken };
+        if changed.is_empty() || !self.book.lock().has(request.gfid, &request.flock) {
+            return self.unlk(ctx, request.clone(), taken, fd).await;
+        }
+        let Ok(asked) = Range::of_posix(request.flock.start, request.flock.len) else { return };
+        let _order = self.order.write().await;
+        let mut held = self.book.lock().all();
+        held.retain(|lock| lock.gfid == request.gfid && lock.flock.owner == request.flock.owner);
+        let mut unheld = vec![asked];
+        for BookedLock { gfid, fd, flock } in held {
+            let range = Range::of_posix(flock.start, flock.len).ok().filter(|range| range.overlaps(&asked));
+            let (Some(range), Ok(open)) = (range, self.fds.get(fd)) else { continue };
+            unheld = unheld.iter().flat_map(|part| part.without(&range)).collect();
+            let again = Lk { gfid, fd, cmd: LockCmd::Set, kind: flock.kind, flock, xdata: None };
+            // A child refuses if the request has weakened or dropped the lock, and another process has come since.
+            drop(self.fds.send(ctx, &again.into(), changed, open.as_ref(), None).await);
+        }
+        for range in unheld {
+            let flock = Flock { start: range.start, len: range.flock_len(), ..request.flock.clone() };
+            self.unlk(ctx, Lk { flock, ..request.clone() }, taken, fd).await;
+        }
     }
 
     async fn unlk(&self, ctx: &Context, mut request: Lk, taken: ChildSet, fd: Option<&Arc<OpenFd>>) {

@@ -1,14 +1,25 @@
 //! POSIX locks while children go and come back.
 
+use mortar_fakes::Fault;
 use mortar_types::fop::{Flock, Flush, Lk, LockCmd, LockType};
-use mortar_types::{Errno, Fd, Gfid, LkOwner};
+use mortar_types::{Errno, Fd, FopKind, Gfid, LkOwner};
 
 use super::{Client, Volume};
 
 async fn lock(client: &Client, file: (Gfid, Fd), kind: LockType) -> Result<(), Errno> {
+    lock_range(client, file, LockCmd::Set, kind, (0, 0)).await
+}
+
+async fn lock_range(
+    client: &Client,
+    file: (Gfid, Fd),
+    cmd: LockCmd,
+    kind: LockType,
+    (start, len): (u64, u64),
+) -> Result<(), Errno> {
     let owner = LkOwner::from_u64(1);
-    let flock = Flock { kind, whence: 0, start: 0, len: 0, pid: 1, owner: owner.clone() };
-    let lk = Lk { gfid: file.0, fd: file.1, cmd: LockCmd::Set, kind, flock, xdata: None };
+    let flock = Flock { kind, whence: 0, start, len, pid: 1, owner: owner.clone() };
+    let lk = Lk { gfid: file.0, fd: file.1, cmd, kind, flock, xdata: None };
     client.fops.fop(&client.ctx.with_owner(owner), lk).await.map(drop).map_err(|failure| failure.errno)
 }
 
@@ -67,4 +78,37 @@ async fn without_a_quorum_a_lock_can_be_given_back() {
     volume.bricks[1].set_up(true);
     super::idle().await;
     lock(&two, other, LockType::Write).await.unwrap();
+}
+
+/// The first child grants the request. The others show a conflict, or fail so that there is no quorum.
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_leaves_the_locks_that_its_owner_had() {
+    use LockType::{Read, Write};
+    for (cmd, errno) in [(LockCmd::Set, Errno::EAGAIN), (LockCmd::Set, Errno::ENOLCK), (LockCmd::SetWait, Errno::EINTR)]
+    {
+        for (had, wanted) in [(Read, Write), (Write, Read), (Write, Write)] {
+            let volume = Volume::new(3);
+            let [(one, file), (two, other)] = pair(&volume).await;
+            for range in [(30, 10), (10, 10)] {
+                lock_range(&one, file, LockCmd::Set, had, range).await.unwrap();
+            }
+            for brick in &volume.bricks[1..] {
+                brick.set_plan(
+                    move |call| if call.request.kind() == FopKind::Lk { Fault::Fail(errno) } else { Fault::None },
+                );
+            }
+            assert_eq!(lock_range(&one, file, cmd, wanted, (0, 0)).await, Err(errno));
+            volume.bricks.iter().for_each(|brick| brick.clear_plan());
+            volume.clear_logs();
+            let conflicting = if had == Read { Write } else { Read };
+            for range in [(10, 1), (19, 1), (30, 10)] {
+                assert_eq!(lock_range(&two, other, LockCmd::Set, conflicting, range).await, Err(Errno::EAGAIN));
+            }
+            assert!(!volume.bricks[1].take_kinds().contains(&FopKind::Lk), "the first child has refused");
+            for range in [(0, 10), (20, 10), (40, 0)] {
+                lock_range(&two, other, LockCmd::Set, Write, range).await.unwrap();
+            }
+            assert_eq!(lock_range(&two, other, LockCmd::Set, Read, (10, 10)).await.is_ok(), had == Read);
+        }
+    }
 }
