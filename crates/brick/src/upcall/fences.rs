@@ -7,8 +7,10 @@
 //! same part since ([`Belief::OVERTAKEN`]).
 
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use mortar_logic::overtaken::{ChangedPart, Overtaken};
@@ -222,24 +224,30 @@ impl PromiseLayer {
     /// Performs a request that may wait for a lock. While it waits, the other clients are probed, to find silent ones.
     pub(super) async fn lock_inode(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let mut call = std::pin::pin!(self.watched(ctx, request, true));
+        // Most requests are done at once, and need neither the clock nor a timer.
+        let mut polled = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await;
         let mut patience = SUSPICIOUS_AFTER;
-        loop {
-            match tokio::time::timeout(patience, &mut call).await {
-                Ok(Err(failure)) if failure.errno == Errno::EAGAIN => {
-                    if let Some(upcall) = self.me.upgrade() {
-                        let client = ctx.client;
-                        tokio::spawn(async move { upcall.look_for_silent(client).await });
-                    }
-                    return Err(failure);
-                }
-                Ok(outcome) => return outcome,
-                Err(_) => {
-                    tokio::select! {
-                        outcome = &mut call => return outcome,
-                        () = self.look_for_silent(ctx.client) => patience = SUSPICIOUS_EVERY,
-                    }
-                }
+        let outcome = loop {
+            if let Poll::Ready(outcome) = polled {
+                break outcome;
             }
+            polled = tokio::time::timeout(patience, &mut call).await.map_or(Poll::Pending, Poll::Ready);
+            if polled.is_pending() {
+                self.probe(ctx.client);
+                patience = SUSPICIOUS_EVERY;
+            }
+        };
+        if outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EAGAIN) {
+            self.probe(ctx.client);
+        }
+        outcome
+    }
+
+    /// Looks for silent clients in a task that outlives the request. A probe that ended with the request could leave a
+    /// client fenced without telling it, and each later request would begin the wait for a silent client anew.
+    fn probe(&self, but: ClientId) {
+        if let Some(layer) = self.me.upgrade() {
+            tokio::spawn(async move { layer.look_for_silent(but).await });
         }
     }
 

@@ -382,3 +382,33 @@ async fn a_mount_is_not_told_of_what_a_lead_changes_for_it() {
     let told = tokio::time::timeout(Duration::from_secs(5), author.answer());
     assert!(tokio::join!(write(true), told).1.is_ok(), "any client could say that it is a lead");
 }
+
+#[tokio::test]
+async fn a_silent_client_is_fenced_although_the_request_that_began_the_probe_has_ended() {
+    let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
+    let layer = || PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, UpcallOptions::default());
+    // The holder has a layer of its own, so that it is not probed and need not answer in time.
+    let (holder, layer) = (Mount::new(&layer(), 1), layer());
+    let (waiter, mut silent) = (Mount::new(&layer, 2), Mount::new(&layer, 3));
+    let (sender, _notices) = unbounded_channel();
+    for client in [1, 2] {
+        locks.connect(ClientId(client), 100_000, Arc::new(Sink(sender.clone())));
+    }
+    holder.lock(LockType::Write).await.unwrap();
+    let unlock = async {
+        assert!(matches!(silent.upcalls.recv().await, Some(Upcall::Recall { what, .. }) if what.is_empty()));
+        holder.lock(LockType::Unlock).await
+    };
+    assert_eq!(tokio::join!(waiter.lock(LockType::Write), unlock), (Ok(()), Ok(())));
+    tokio::time::timeout(Duration::from_secs(30), silent.fence()).await.expect("the probe runs to its end");
+}
+
+/// A runtime without a time driver panics when a timer is made.
+#[test]
+fn a_removal_that_does_not_wait_makes_no_timer() {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+        let mount = Mount::new(&PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default()), 1);
+        let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
+        mount.layer.call(&mount.ctx, unlink.into()).await.unwrap();
+    });
+}
