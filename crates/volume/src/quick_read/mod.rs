@@ -16,7 +16,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_observe::metrics::CACHE;
 use mortar_types::fop::{
-    AckReply, Fstat, Lookup, Open, OpenReply, Read, ReadReply, Readdirp, Release, Stat, StatReply,
+    AckReply, Fstat, Lk, LockCmd, LockType, Lookup, Open, OpenReply, Read, ReadReply, Readdirp, Release, Stat,
+    StatReply,
 };
 use mortar_types::open_flags::O_DIRECT;
 use mortar_types::{
@@ -39,9 +40,6 @@ use cache::Cache;
 use deferred::{Fds, Opener, is_own};
 use names::{Hint, NameHints};
 pub use options::Options;
-
-/// Inodes remembered as locked, 16 bytes each.
-const LOCKED_MAX: usize = 65_536;
 
 /// The quick-read layer.
 pub struct QuickRead {
@@ -317,6 +315,7 @@ impl QuickReadCore {
         match opening.await {
             Ok(fd) => {
                 request.fd = fd;
+                self.locked.forget(&request);
                 self.child.call(ctx, request.into()).await
             }
             // The open failed, so there is nothing to close.
@@ -333,9 +332,12 @@ impl QuickReadCore {
             return self.remove(ctx, request).await;
         }
         match &request {
-            Request::Lk(request) => self.locked.note(request.gfid),
+            Request::Lk(request) => self.locked.note(request),
             // Forget the fd before the child can reuse its number.
-            Request::Release(request) => drop(self.direct.lock().remove(&request.fd)),
+            Request::Release(request) => {
+                self.direct.lock().remove(&request.fd);
+                self.locked.forget(request);
+            }
             _ => {}
         }
         let Some(gfid) = requests::changed_by(&request) else {
@@ -428,31 +430,25 @@ impl QuickReadCore {
     }
 }
 
-/// Inodes on which a POSIX lock was requested. Closing any fd of such an inode releases the process's locks, so a flush
-/// must reach the bricks even if the fd's open is deferred.
+/// The child's open fds through which a POSIX lock was requested, by inode. Closing any fd of such an inode releases the
+/// process's locks, so a flush must reach the bricks even if the fd's open is deferred. A lock ends at the latest with
+/// the fd that it was taken through, so the open files bound the set.
 #[derive(Default)]
-struct Locked(Mutex<LockedInodes>);
-
-#[derive(Default)]
-struct LockedInodes {
-    gfids: HashSet<Gfid>,
-    /// The set has overflowed, so every inode counts as locked.
-    too_many: bool,
-}
+struct Locked(Mutex<BTreeSet<(Gfid, Fd)>>);
 
 impl Locked {
-    fn note(&self, gfid: Gfid) {
-        let mut inodes = self.0.lock();
-        if inodes.gfids.len() < LOCKED_MAX {
-            inodes.gfids.insert(gfid);
-        } else {
-            inodes.too_many |= !inodes.gfids.contains(&gfid);
+    fn note(&self, request: &Lk) {
+        if request.cmd != LockCmd::Get && request.kind != LockType::Unlock {
+            self.0.lock().insert((request.gfid, request.fd));
         }
     }
 
+    fn forget(&self, request: &Release) {
+        self.0.lock().remove(&(request.gfid, request.fd));
+    }
+
     fn contains(&self, gfid: Gfid) -> bool {
-        let inodes = self.0.lock();
-        inodes.too_many || inodes.gfids.contains(&gfid)
+        self.0.lock().range((gfid, Fd(i64::MIN))..=(gfid, Fd(i64::MAX))).next().is_some()
     }
 }
 

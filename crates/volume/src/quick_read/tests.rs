@@ -361,6 +361,31 @@ async fn locks_open_and_closing_another_file_gives_them_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_file_counts_as_locked_until_the_last_fd_that_locked_it_is_closed() {
+    // Opens for reading are deferred, and those for writing are not.
+    for flags in [[0, 2], [2, 0]] {
+        let (volume, gfid) = Volume::new().await;
+        let mut client = volume.client();
+        client.ctx.lk_owner = LkOwner::from_u64(7);
+        client.lookup("f").await.unwrap();
+        let (early, late) = (client.open(gfid, 0).await.unwrap(), client.open(gfid, 0).await.unwrap());
+        let mut locking = Vec::new();
+        for (start, flags) in (0..).zip(flags) {
+            let (fd, kind) = (client.open(gfid, flags).await.unwrap(), LockType::Read);
+            let flock = Flock { kind, whence: 0, start, len: 1, pid: 1, owner: client.ctx.lk_owner.clone() };
+            client.fop(Lk { gfid, fd, cmd: LockCmd::Set, kind, flock, xdata: None }).await.unwrap();
+            locking.push(fd);
+        }
+        client.release(gfid, locking[0]).await;
+        client.flush(gfid, early).await;
+        assert!(volume.saw(FopKind::Flush) > 0);
+        client.release(gfid, locking[1]).await;
+        client.flush(gfid, late).await;
+        assert_eq!(volume.saw(FopKind::Flush), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_may_not_read_by_the_mode_is_sent_to_the_bricks() {
     let (volume, gfid) = Volume::new().await;
     let mut client = volume.client();
