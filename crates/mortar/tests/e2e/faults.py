@@ -134,6 +134,9 @@ class Folder:
             there = [name for name in names if name in found]
             if not there and not may_lack:
                 wrong.append(f"{self.name}: none of {names} is left")
+            # They are one file: what is appended to one would show in the other, in a round that is not to blame.
+            if len(there) > 1:
+                wrong.append(f"{self.name}: a failed rename left both of {names}")
             for name in there:
                 kept = 0 if torn is True else len(content) if torn is None else torn
                 if not is_torn(found[name], content, kept, lost_power):

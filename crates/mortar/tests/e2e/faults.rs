@@ -5,11 +5,13 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use mortar_testkit::lab::{Host, Lab};
-use mortar_testkit::{needs, wait};
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
 use rustix::process::Signal;
 
 use crate::cluster::{self, SPOOL};
@@ -175,4 +177,31 @@ fn faults_one_after_another_lose_nothing() {
         let count = usize::try_from(number("MORTAR_FAULT_ROUNDS", ROUNDS as u64)).expect("a count");
         cluster::must(rounds(count, number("MORTAR_FAULT_SEED", 1)));
     }
+}
+
+/// Both names are one file. A ledger that took them for two would blame a later round for what is appended to the other.
+#[test]
+fn the_ledger_reports_a_failed_rename_that_left_both_names() {
+    const CHECK: &str = r#"
+def link_and_fail(old, new):
+    os.link(old, new)
+    raise OSError(errno.EIO, "no answer")
+
+folder = Folder("folder")
+folder.step()
+os.rename = link_and_fail
+folder.chance.random = lambda: 0.7  # A rename.
+folder.step()
+print(*folder.check(lost_power=True), sep="\n")
+"#;
+    if !needs::met("the_ledger_reports_a_failed_rename_that_left_both_names", &[Need::Program("python3", "python3")]) {
+        return;
+    }
+    let (ledger, _load) = include_str!("faults.py").split_once("threading.excepthook").unwrap();
+    let spool = tempfile::tempdir().unwrap();
+    let program = format!("{ledger}{CHECK}");
+    let output = Command::new("python3").args(["-c", &program]).arg(spool.path()).arg("no-orders").output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(said.lines().next(), Some("folder: a failed rename left both of ['r2', 'm1']"));
 }
