@@ -156,9 +156,14 @@ impl Children {
         self.epoch(id) + self.all[id].revocations.load(Ordering::Acquire)
     }
 
+    /// When the child's connection has last ended.
+    pub(crate) fn went_down(&self, id: SubvolId) -> Option<Instant> {
+        *self.all[id].went_down.lock()
+    }
+
     /// Whether the child's connection has ended at `moment` or later.
     pub(crate) fn went_down_since(&self, id: SubvolId, moment: Instant) -> bool {
-        self.all[id].went_down.lock().is_some_and(|at| at >= moment)
+        self.went_down(id).is_some_and(|at| at >= moment)
     }
 
     /// Records that the child has given this client's locks to others.
@@ -218,6 +223,13 @@ impl Children {
             if !self.are_awaited(self.everybody().minus(self.up())) {
                 return;
             }
+        }
+    }
+
+    /// Waits until `generation` is over, but not beyond `until`.
+    pub(crate) async fn wait_for_change(&self, generation: u64, until: Instant) {
+        while self.generation() == generation && Instant::now() < until {
+            tokio::time::sleep(LOOK).await;
         }
     }
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::locks::gate::{Gate, Name, Range};
 use crate::locks::kept::{KeptLock, LockKind};
+use crate::missed::LastMiss;
 use crate::read::told_size::ToldSize;
 
 /// Inodes remembered at most while idle; about 1 KiB each.
@@ -26,6 +27,7 @@ pub(crate) struct Inode {
     pub(crate) gfid: Gfid,
     known: Mutex<Option<LastLookup>>,
     pub(crate) told_size: ToldSize,
+    pub(crate) last_miss: LastMiss,
     pub(crate) data: KeptLock,
     pub(crate) metadata: KeptLock,
     pub(crate) entry: KeptLock,
@@ -66,6 +68,7 @@ impl Inode {
             gfid,
             known: Mutex::new(None),
             told_size: ToldSize::default(),
+            last_miss: LastMiss::default(),
             data: KeptLock::new(),
             metadata: KeptLock::new(),
             entry: KeptLock::new(),

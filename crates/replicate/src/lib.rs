@@ -35,6 +35,7 @@ mod healer;
 mod informed;
 mod inode;
 mod locks;
+mod missed;
 mod options;
 mod read;
 mod returned;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
-use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, Request, keys};
+use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, Request, Timespec, keys};
 
 use super::Tries;
 use super::unsynced::Unsynced;
-use crate::all_children::{answer, outcomes};
+use crate::all_children::{Replies, answer, outcomes};
 use crate::changelogs::Changelogs;
 use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
@@ -68,6 +68,9 @@ impl AttributeChanges {
         let replies = self.fds.send(ctx, &request, targets, fd.as_ref(), None).await;
         // The permissions may have changed, so the bricks must check the next open.
         self.fds.drop_spare(inode.gfid);
+        if let Some(mtime) = earliest_mtime(&replies) {
+            inode.last_miss.set_time(mtime);
+        }
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
         let verdict = verdict::judge(&outcomes(&replies), &terms);
         debug_assert!(
@@ -151,6 +154,15 @@ impl AttributeChanges {
         give_back(hold.as_ref());
         Err(refused.unwrap_or(Errno::ENOTCONN).into())
     }
+}
+
+/// The earliest modification time that a SETATTR has changed a copy's time to.
+fn earliest_mtime(replies: &Replies) -> Option<Timespec> {
+    let times = replies.iter().filter_map(|(_, reply)| match reply {
+        Some(Ok(Reply::ChangeReply(reply))) if reply.post.mtime != reply.pre.mtime => Some(reply.post.mtime),
+        _ => None,
+    });
+    times.min()
 }
 
 fn give_back(hold: Option<&Hold>) {

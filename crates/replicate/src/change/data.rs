@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mortar_logic::replicate::burst::{BurstChange, Targets};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::unsynced::ChangedAspect;
-use mortar_logic::replicate::verdict::{self, Mark, Terms, Verdict};
+use mortar_logic::replicate::verdict::{self, Answer, Mark, Terms, Verdict};
 use mortar_types::fop::Fsync;
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
@@ -24,6 +24,7 @@ use crate::inode::{Inode, Inodes};
 use crate::locks::gate::Range;
 use crate::locks::kept::{Hold, KeptLocks, LockKind};
 use crate::locks::{gone, is_gone};
+use crate::missed::{self, GoodCopies};
 use crate::read::copies::BELIEVED_FOR;
 
 /// One change of contents.
@@ -168,8 +169,22 @@ impl DataChanges {
         answer(replies, verdict.answer)
     }
 
-    /// Locks and marks the file, and finds the copies that the change goes to.
+    /// Like [`Self::lock`], but waits while all good copies have missed an earlier change of this client.
     async fn begin(&self, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<LockedData> {
+        loop {
+            let generation = self.children.generation();
+            let locked = self.lock(inode, fd).await?;
+            let good = GoodCopies { copies: locked.targets.good.and(locked.targets.all), generation };
+            let checked = missed::check((&self.children, &self.fds), inode, fd, good).await;
+            let Some(until) = checked.transpose() else { return Ok(locked) };
+            locked.hold.give_back();
+            drop(locked);
+            self.children.wait_for_change(generation, until?).await;
+        }
+    }
+
+    /// Locks and marks the file, and finds the copies that the change goes to.
+    async fn lock(&self, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<LockedData> {
         let hold = self.locks.hold_inode(inode, LockKind::Data, fd).await?;
         let (targets, refused) = {
             let burst = hold.grant.burst.lock();
@@ -233,6 +248,12 @@ impl DataChanges {
             Mark::Accuse(by) => {
                 let missed = Missed { by: *by, targets: targets.all, done: verdict.done, gone: gone(replies) };
                 self.accuse(inode, hold, kind, missed).await?;
+                // With a quorum, every operation reaches a copy that has the accusation.
+                if !self.children.quorum.is_configured()
+                    && let Some(after) = stat_after(replies, verdict)
+                {
+                    inode.last_miss.note(*by, after);
+                }
             }
         }
         Ok(())
@@ -333,6 +354,17 @@ fn is_append(replies: &Replies) -> bool {
 fn appends_to(request: &Request, fd: Option<&OpenFd>) -> Option<u64> {
     match request {
         Request::Write(write) if (write.flags | fd.map_or(0, |open| open.flags)) & O_APPEND != 0 => Some(write.offset),
+        _ => None,
+    }
+}
+
+/// The attributes after the change that the caller is told of.
+fn stat_after<'a>(replies: &'a Replies, verdict: &Verdict) -> Option<&'a Iatt> {
+    let Answer::From(id) = verdict.answer else { return None };
+    match replies[id].as_ref()?.as_ref().ok()? {
+        Reply::WriteReply(reply) => Some(&reply.post),
+        Reply::ChangeReply(reply) => Some(&reply.post),
+        Reply::CopyReply(reply) => Some(&reply.post),
         _ => None,
     }
 }

@@ -25,7 +25,8 @@ use tokio::time::Instant;
 
 use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
-use crate::inode::LastLookup;
+use crate::inode::{Inode, LastLookup};
+use crate::missed::{self, GoodCopies};
 use copies::Copies;
 use told_size::end_of_file;
 
@@ -84,11 +85,13 @@ impl Reader {
     ) -> Outcome<Reply> {
         let inode = self.copies.inodes.get(gfid);
         let known = self.copies.known(ctx, &inode, fd).await?;
+        let known = self.with_own_changes(ctx, &inode, fd, known).await?;
         let told = inode.told_size.get();
         let reply = match self.read_at(ctx, gfid, fd, &request, &known, told).await {
             // All copies cached as good are down. Ask again: another copy may have been healed since.
             Err(failure) if failure.errno == Errno::ENOTCONN => {
                 let again = self.copies.refresh(ctx, &inode, fd).await.map_err(|_| failure)?;
+                let again = self.with_own_changes(ctx, &inode, fd, again).await?;
                 self.read_at(ctx, gfid, fd, &request, &again, told).await?
             }
             outcome => outcome?,
@@ -97,6 +100,24 @@ impl Reader {
             inode.told_size.tell(size, told);
         }
         Ok(reply)
+    }
+
+    /// Returns `known`, or waits for a later state if all of its good copies have missed a change of this client.
+    async fn with_own_changes(
+        &self,
+        ctx: &Context,
+        inode: &Arc<Inode>,
+        fd: Option<&Arc<OpenFd>>,
+        mut known: LastLookup,
+    ) -> Outcome<LastLookup> {
+        loop {
+            let good = GoodCopies { copies: known.readable.data, generation: known.generation };
+            let Some(until) = missed::check((&self.children, &self.fds), inode, fd, good).await? else {
+                return Ok(known);
+            };
+            self.children.wait_for_change(good.generation, until).await;
+            known = Box::pin(self.copies.refresh(ctx, inode, fd)).await?;
+        }
     }
 
     /// Reads from the copies that are known to be good, one after the other, until one has `told` bytes.

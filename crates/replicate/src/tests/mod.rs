@@ -7,6 +7,7 @@ mod kept;
 mod led;
 mod listing;
 mod lost;
+mod missed;
 mod posix_locks;
 mod removed;
 mod stale;

@@ -101,3 +101,15 @@ fn a_short_outage_of_the_network_splits_nothing() {
 fn a_source_is_synced_before_it_loses_its_dirty_mark() {
     check(1_002_198..1_002_199, MOUNTS, "blackout");
 }
+
+/// A client writes while a brick is away and then stands still. Another host removes the file meanwhile.
+#[test]
+fn a_removed_file_is_not_read_from_the_copy_that_has_missed_the_readers_write() {
+    check(1_002_280..1_002_281, MOUNTS, "pause,kill,power-cut");
+}
+
+/// A client has written on one brick alone, and reaches only the other one after the next outage.
+#[test]
+fn outages_in_a_row_split_nothing() {
+    check(1_003_464..1_003_465, Setup { folders: true, ..MOUNTS }, "outage");
+}

@@ -1,0 +1,91 @@
+//! A copy that has missed a write of this very client, when the copy that has the write no longer answers for it.
+
+use mortar_fakes::{Call, Fault};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+
+/// A file whose second copy has missed the last write. Both bricks are up.
+async fn written_on_the_first() -> (Volume, Client, (Gfid, Fd)) {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let file = client.file("a").await;
+    client.write(file, 0, "old").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[1].set_up(false);
+    client.write(file, 0, "new").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[1].set_up(true);
+    (volume, client, file)
+}
+
+/// Gives the second copy the contents and the time of the first one, as a heal does. No client is told.
+async fn heal(volume: &Volume, gfid: Gfid) {
+    let source = volume.bricks[0].node(gfid).unwrap();
+    let (sink, ctx) = (volume.bricks[1].connect() as Arc<dyn Fops>, Context::default());
+    let data = Bytes::from(source.data.to_vec());
+    sink.fop(&ctx, Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, xdata: None }).await.unwrap();
+    let stat = Iatt { mtime: source.mtime, ..Iatt::default() };
+    sink.fop(&ctx, Setattr { gfid, stat, valid: setattr_valid::MTIME, xdata: None }).await.unwrap();
+    volume.bricks[0].plant_xattr(gfid, PENDING[1], vec![0; 12]);
+}
+
+async fn first_returns(volume: &Volume) {
+    sleep(Duration::from_secs(6)).await;
+    volume.bricks[0].set_up(true);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_waits_for_the_copy_that_has_the_last_one() {
+    let (volume, client, file) = written_on_the_first().await;
+    volume.bricks[0].set_up(false);
+    tokio::join!(client.write(file, 3, "er"), first_returns(&volume)).0.unwrap();
+    client.layer.quiesce().await;
+    volume.assert_healable(&["a"]);
+    assert_eq!(client.read(file).await.unwrap(), "newer");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_waits_for_the_copy_that_has_the_last_write() {
+    let (volume, client, file) = written_on_the_first().await;
+    volume.bricks[0].set_up(false);
+    assert_eq!(tokio::join!(client.read(file), first_returns(&volume)).0.unwrap(), "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_is_gone_with_the_only_copy_that_had_the_last_write() {
+    let (volume, client, file) = written_on_the_first().await;
+    // Another client has removed the file there, and the brick has freed it.
+    volume.bricks[0].set_plan(|_: &Call| Fault::Fail(Errno::ESTALE));
+    assert_eq!(client.read(file).await.unwrap_err().errno, Errno::ESTALE);
+    assert_eq!(client.write(file, 3, "er").await.unwrap_err().errno, Errno::ESTALE);
+}
+
+/// Servers are restarted one after the other, or one dies some time after the other one was away.
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_was_healed_unnoticed_serves_alone_at_once() {
+    for sets_time_back in [false, true] {
+        let (volume, client, file) = written_on_the_first().await;
+        if sets_time_back {
+            let back = Setattr { gfid: file.0, stat: Iatt::default(), valid: setattr_valid::MTIME, xdata: None };
+            client.fop(back).await.unwrap();
+            client.layer.quiesce().await;
+        }
+        heal(&volume, file.0).await;
+        volume.bricks[0].set_up(false);
+        let began = Instant::now();
+        client.write(file, 3, "er").await.unwrap();
+        assert_eq!(client.read(file).await.unwrap(), "newer");
+        assert_eq!(began.elapsed().as_secs(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_has_missed_a_write_serves_alone_when_the_other_one_stays_away() {
+    let (volume, client, file) = written_on_the_first().await;
+    volume.bricks[0].set_up(false);
+    let began = Instant::now();
+    client.write(file, 3, "er").await.unwrap();
+    assert_eq!(client.read(file).await.unwrap(), "older");
+    assert_eq!(began.elapsed().as_secs(), 15);
+}
