@@ -296,6 +296,11 @@ impl Link {
                 return false;
             }
         };
+        // The search for the folder takes time. No handshake gets through a stall that has begun meanwhile, and nothing
+        // would give up a connection that was made in it.
+        if self.to.is_stalled() || self.from.is_stalled() {
+            return false;
+        }
         *self.root_gfid.lock() = root.gfid();
         let weak = Arc::downgrade(self);
         let sink = ToLink(move |mut upcall: Upcall| {

@@ -108,7 +108,7 @@ fn a_removed_file_is_not_read_from_the_copy_that_has_missed_the_readers_write() 
     check(1_002_280..1_002_281, MOUNTS, "pause,kill,power-cut");
 }
 
-/// A client has written on one brick alone, and reaches only the other one after the next outage.
+/// A client has written on one brick alone, and the next outage begins while it connects to the other one.
 #[test]
 fn outages_in_a_row_split_nothing() {
     check(1_003_464..1_003_465, Setup { folders: true, ..MOUNTS }, "outage");
