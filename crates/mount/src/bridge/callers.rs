@@ -4,7 +4,7 @@ use mortar_types::{Context, LkOwner, Pid, TraceId};
 
 use super::config::Config;
 use crate::host::groups::GroupCache;
-use crate::kernel::request::{Header, Operation};
+use crate::kernel::request::{Header, Operation, OwnerId};
 
 /// Builds the [`Context`] of a request.
 pub(super) struct Callers {
@@ -33,7 +33,7 @@ impl Callers {
             uid: header.uid,
             gid: header.gid,
             groups: self.groups.groups(header.pid, header.uid, header.gid),
-            lk_owner: lock_owner(operation).map_or_else(LkOwner::default, LkOwner::from_u64),
+            lk_owner: lock_owner(operation).map_or_else(LkOwner::default, LkOwner::from),
             trace,
             ..Context::default()
         }
@@ -58,7 +58,7 @@ const fn ignores_caller(operation: &Operation) -> bool {
 }
 
 /// The lock owner that the kernel names with a read or write.
-const fn lock_owner(operation: &Operation) -> Option<u64> {
+const fn lock_owner(operation: &Operation) -> Option<OwnerId> {
     match operation {
         Operation::Read { lock_owner, .. } | Operation::Write { lock_owner, .. } => *lock_owner,
         _ => None,
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_read_carries_its_lock_owner_and_a_release_nobody() {
         let read = |lock_owner| Operation::Read { fh: HandleId(1), offset: 0, size: 1, lock_owner, flags: 0 };
-        assert_eq!(context(&Config::default(), &read(Some(5))).lk_owner, LkOwner::from_u64(5));
+        assert_eq!(context(&Config::default(), &read(Some(OwnerId(5)))).lk_owner, LkOwner::from_u64(5));
         assert_eq!(context(&Config::default(), &read(None)).lk_owner, LkOwner::default());
         assert_eq!(context(&Config::default(), &Operation::Releasedir { fh: HandleId(1) }), Context::default());
     }

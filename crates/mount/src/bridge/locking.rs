@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::response::{Response, Result};
 use super::volume::Volume;
 use crate::kernel::reply::Body;
-use crate::kernel::request::{HandleId, Lock};
+use crate::kernel::request::{HandleId, Lock, OwnerId};
 use crate::locks::book::{END, LockBook, whole_file};
 use crate::locks::kept::{KeptLocks, LastLock, LockRoute, PendingUnlock};
 use crate::nodes::FileHandle;
@@ -101,10 +101,10 @@ impl Locks {
     /// Answers FLUSH, which every close(2) sends. The bricks need it only if the process has POSIX locks, which it
     /// loses. A file open for writing is otherwise flushed without a lock owner: that request stays in this client, and
     /// reports changes that failed after they were answered.
-    pub(super) async fn flush(&self, ctx: &Context, file: &FileHandle, owner: u64) -> Result<Response> {
+    pub(super) async fn flush(&self, ctx: &Context, file: &FileHandle, owner: OwnerId) -> Result<Response> {
         if self.book.take(file.gfid, owner) {
             self.kept.forget_owner(file.gfid, owner);
-            let ctx = ctx.with_owner(LkOwner::from_u64(owner));
+            let ctx = ctx.with_owner(owner.into());
             self.volume.asked_by(&ctx).ask(Flush { gfid: file.gfid, fd: file.fd, xdata: None }).await?;
         } else if file.writes {
             let nobody = Context { lk_owner: LkOwner::default(), ..ctx.clone() };
@@ -206,7 +206,7 @@ impl Locks {
 
     async fn ask(&self, ctx: &Context, file: &FileHandle, lock: &Lock, cmd: LockCmd) -> Result<LkReply> {
         let kind = LockType::from_raw(lock.kind).filter(|kind| *kind != LockType::Eol).ok_or(Errno::EINVAL)?;
-        let ctx = ctx.with_owner(LkOwner::from_u64(lock.owner));
+        let ctx = ctx.with_owner(lock.owner.into());
         let len = if lock.end >= END { 0 } else { lock.end.saturating_sub(lock.start) + 1 };
         let flock = Flock { kind, whence: 0, start: lock.start, len, pid: lock.pid, owner: ctx.lk_owner.clone() };
         self.volume.asked_by(&ctx).ask(Lk { gfid: file.gfid, fd: file.fd, cmd, kind, flock, xdata: None }).await
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     fn lock(start: u64, end: u64, flock: bool) -> Lock {
-        Lock { fh: HandleId(1), owner: 9, start, end, kind: LockType::Write.raw(), pid: 0, flock }
+        Lock { fh: HandleId(1), owner: OwnerId(9), start, end, kind: LockType::Write.raw(), pid: 0, flock }
     }
 
     #[test]
@@ -263,7 +263,7 @@ mod tests {
         let found = |start, len| {
             let flock = Flock { kind: LockType::Read, whence: 0, start, len, pid: 3, owner: LkOwner::default() };
             let found = from_brick(&flock, &lock(5, 6, false));
-            (found.start, found.end, found.kind, found.pid, found.owner)
+            (found.start, found.end, found.kind, found.pid, found.owner.0)
         };
         let kind = LockType::Read.raw();
         assert_eq!(found(2, 3), (2, 4, kind, 3, 9));

@@ -4,6 +4,7 @@
 //! error, never a panic.
 
 use bytes::Bytes;
+use mortar_types::LkOwner;
 
 use crate::kernel::abi::{self, opcode};
 
@@ -25,11 +26,21 @@ pub struct Header {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct HandleId(pub u64);
 
+/// The number by which the kernel names the owner of locks: a table of file descriptors, or an open file.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+pub struct OwnerId(pub u64);
+
+impl From<OwnerId> for LkOwner {
+    fn from(owner: OwnerId) -> Self {
+        Self::from_u64(owner.0)
+    }
+}
+
 /// Byte range lock as the kernel says it: `end` is inclusive, `i64::MAX` for "to the end".
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lock {
     pub fh: HandleId,
-    pub owner: u64,
+    pub owner: OwnerId,
     pub start: u64,
     pub end: u64,
     /// `F_RDLCK` 0, `F_WRLCK` 1, `F_UNLCK` 2.
@@ -45,7 +56,7 @@ pub struct Setattr {
     pub valid: u32,
     pub fh: HandleId,
     pub size: u64,
-    pub lock_owner: u64,
+    pub lock_owner: OwnerId,
     pub atime: (i64, u32),
     pub mtime: (i64, u32),
     pub ctime: (i64, u32),
@@ -117,7 +128,7 @@ pub enum Operation {
         fh: HandleId,
         offset: u64,
         size: u32,
-        lock_owner: Option<u64>,
+        lock_owner: Option<OwnerId>,
         /// The file's open(2) flags.
         flags: u32,
     },
@@ -127,18 +138,18 @@ pub enum Operation {
         write_flags: u32,
         /// The file's open(2) flags.
         flags: u32,
-        lock_owner: Option<u64>,
+        lock_owner: Option<OwnerId>,
         data: Bytes,
     },
     Statfs,
     Release {
         fh: HandleId,
         release_flags: u32,
-        lock_owner: u64,
+        lock_owner: OwnerId,
     },
     Flush {
         fh: HandleId,
-        lock_owner: u64,
+        lock_owner: OwnerId,
     },
     Fsync {
         fh: HandleId,
@@ -368,12 +379,12 @@ fn operation(code: u32, cursor: &mut Cursor<'_>) -> Option<Operation> {
         opcode::RELEASE => {
             let fh = HandleId(cursor.u64()?);
             cursor.skip(4)?;
-            Operation::Release { fh, release_flags: cursor.u32()?, lock_owner: cursor.u64()? }
+            Operation::Release { fh, release_flags: cursor.u32()?, lock_owner: OwnerId(cursor.u64()?) }
         }
         opcode::FLUSH => {
             let fh = HandleId(cursor.u64()?);
             cursor.skip(8)?;
-            Operation::Flush { fh, lock_owner: cursor.u64()? }
+            Operation::Flush { fh, lock_owner: OwnerId(cursor.u64()?) }
         }
         opcode::FSYNC => {
             Operation::Fsync { fh: HandleId(cursor.u64()?), datasync: cursor.u32()? & abi::FSYNC_FDATASYNC != 0 }
@@ -450,7 +461,7 @@ fn batch_forget(cursor: &mut Cursor<'_>) -> Option<Operation> {
 fn setattr(cursor: &mut Cursor<'_>) -> Option<Setattr> {
     let valid = cursor.u32()?;
     cursor.skip(4)?;
-    let (fh, size, lock_owner) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u64()?);
+    let (fh, size, lock_owner) = (HandleId(cursor.u64()?), cursor.u64()?, OwnerId(cursor.u64()?));
     let seconds = [cursor.u64()?, cursor.u64()?, cursor.u64()?].map(u64::cast_signed);
     let nanos = [cursor.u32()?, cursor.u32()?, cursor.u32()?];
     let mode = cursor.u32()?;
@@ -471,14 +482,14 @@ fn setattr(cursor: &mut Cursor<'_>) -> Option<Setattr> {
 
 fn read(cursor: &mut Cursor<'_>) -> Option<Operation> {
     let (fh, offset, size, read_flags) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u32()?, cursor.u32()?);
-    let (owner, flags) = (cursor.u64()?, cursor.u32()?);
+    let (owner, flags) = (OwnerId(cursor.u64()?), cursor.u32()?);
     let lock_owner = (read_flags & abi::READ_LOCKOWNER != 0).then_some(owner);
     Some(Operation::Read { fh, offset, size, lock_owner, flags })
 }
 
 fn write(cursor: &mut Cursor<'_>) -> Option<Operation> {
     let (fh, offset, size, write_flags) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u32()?, cursor.u32()?);
-    let (owner, flags) = (cursor.u64()?, cursor.u32()?);
+    let (owner, flags) = (OwnerId(cursor.u64()?), cursor.u32()?);
     cursor.skip(4)?;
     let data = cursor.bytes(size as usize)?;
     let lock_owner = (write_flags & abi::WRITE_LOCKOWNER != 0).then_some(owner);
@@ -488,7 +499,7 @@ fn write(cursor: &mut Cursor<'_>) -> Option<Operation> {
 fn lock(cursor: &mut Cursor<'_>) -> Option<Lock> {
     Some(Lock {
         fh: HandleId(cursor.u64()?),
-        owner: cursor.u64()?,
+        owner: OwnerId(cursor.u64()?),
         start: cursor.u64()?,
         end: cursor.u64()?,
         kind: cursor.u32()?,
@@ -539,7 +550,7 @@ mod tests {
         let Operation::Write { fh, offset, lock_owner, data, .. } = Request::parse(&message).unwrap().operation else {
             panic!("not a write");
         };
-        assert_eq!((fh, offset, lock_owner, &data[..]), (HandleId(9), 4096, Some(77), &b"data"[..]));
+        assert_eq!((fh, offset, lock_owner, &data[..]), (HandleId(9), 4096, Some(OwnerId(77)), &b"data"[..]));
         assert_eq!(data.as_ptr(), message[message.len() - 4..].as_ptr());
     }
 

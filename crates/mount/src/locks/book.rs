@@ -11,7 +11,7 @@ use mortar_types::fop::LockType;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::kernel::request::{HandleId, Lock};
+use crate::kernel::request::{HandleId, Lock, OwnerId};
 
 /// A range with an inclusive end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,7 +32,7 @@ struct Owned {
 /// Locks by inode and owner.
 #[derive(Debug, Default)]
 pub struct LockBook {
-    owners: Mutex<HashMap<(Gfid, u64), Owned>>,
+    owners: Mutex<HashMap<(Gfid, OwnerId), Owned>>,
     /// For each inode, the number of closed files whose locks are still being released.
     closing: Mutex<HashMap<Gfid, usize>>,
     closed: Notify,
@@ -42,7 +42,7 @@ pub struct LockBook {
 pub const END: u64 = i64::MAX as u64;
 
 /// A lock request for the whole file.
-pub const fn whole_file(kind: LockType, owner: u64) -> Lock {
+pub const fn whole_file(kind: LockType, owner: OwnerId) -> Lock {
     Lock { fh: HandleId(0), owner, start: 0, end: END, kind: kind.raw(), pid: 0, flock: false }
 }
 
@@ -73,13 +73,13 @@ impl LockBook {
     }
 
     /// Forgets an owner. Returns whether it may have had locks.
-    pub fn take(&self, gfid: Gfid, owner: u64) -> bool {
+    pub fn take(&self, gfid: Gfid, owner: OwnerId) -> bool {
         let mut owners = self.owners.lock();
         !owners.is_empty() && owners.remove(&(gfid, owner)).is_some()
     }
 
     /// Removes and returns the owners that locked through a handle, at its last close.
-    pub fn owners_through(&self, handle: HandleId) -> Vec<u64> {
+    pub fn owners_through(&self, handle: HandleId) -> Vec<OwnerId> {
         let mut owners = self.owners.lock();
         let mut found = Vec::new();
         owners.retain(|(_, owner), owned| {
@@ -159,16 +159,16 @@ mod tests {
     use super::*;
 
     fn lock(kind: LockType, start: u64, end: u64) -> Lock {
-        Lock { fh: HandleId(1), owner: 9, start, end, kind: kind.raw(), pid: 0, flock: false }
+        Lock { fh: HandleId(1), owner: OwnerId(9), start, end, kind: kind.raw(), pid: 0, flock: false }
     }
 
     #[test]
     fn a_close_finds_an_owner_whose_lock_was_only_asked_for() {
         let book = LockBook::default();
-        assert!(!book.take(Gfid::ROOT, 9));
+        assert!(!book.take(Gfid::ROOT, OwnerId(9)));
         book.asked(Gfid::ROOT, &lock(LockType::Write, 0, 9));
-        assert!(book.take(Gfid::ROOT, 9));
-        assert!(!book.take(Gfid::ROOT, 9));
+        assert!(book.take(Gfid::ROOT, OwnerId(9)));
+        assert!(!book.take(Gfid::ROOT, OwnerId(9)));
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
         let book = LockBook::default();
         book.asked(Gfid::ROOT, &lock(LockType::Write, 0, 9));
         assert!(book.owners_through(HandleId(2)).is_empty());
-        assert_eq!(book.owners_through(HandleId(1)), [9]);
+        assert_eq!(book.owners_through(HandleId(1)), [OwnerId(9)]);
     }
 
     #[test]

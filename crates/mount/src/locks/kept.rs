@@ -16,7 +16,7 @@ use mortar_types::{Gfid, PROMISED_FOR};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::kernel::request::Lock;
+use crate::kernel::request::{Lock, OwnerId};
 use crate::nodes::FileHandle;
 
 /// How long no unlock is deferred after a recall: clients that take turns would only wait for each other's answers.
@@ -155,7 +155,7 @@ impl KeptLocks {
 
     /// For F_GETLK: returns the lock that another owner has released only locally, if any. The caller must unlock it on
     /// the bricks first, or they would report it as held.
-    pub fn settle_others(&self, gfid: Gfid, owner: u64) -> Option<PendingUnlock<'_>> {
+    pub fn settle_others(&self, gfid: Gfid, owner: OwnerId) -> Option<PendingUnlock<'_>> {
         let mut inodes = self.inodes.lock();
         let inode = inodes.get_mut(&gfid)?;
         let is_others = inode.last.as_ref().is_some_and(|last| last.lock.owner != owner);
@@ -171,7 +171,7 @@ impl KeptLocks {
     }
 
     /// Forgets the owner's last lock when its process closes the file, which releases all its locks on the inode.
-    pub fn forget_owner(&self, gfid: Gfid, owner: u64) {
+    pub fn forget_owner(&self, gfid: Gfid, owner: OwnerId) {
         if let Some(inode) = self.inodes.lock().get_mut(&gfid)
             && inode.last.as_ref().is_some_and(|last| last.lock.owner == owner)
         {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     fn lock(kind: LockType, owner: u64) -> Lock {
-        Lock { fh: HandleId(1), owner, start: 0, end: 9, kind: kind.raw(), pid: 0, flock: false }
+        Lock { fh: HandleId(1), owner: OwnerId(owner), start: 0, end: 9, kind: kind.raw(), pid: 0, flock: false }
     }
 
     /// Takes a lock that the bricks permit to keep.
@@ -344,7 +344,7 @@ mod tests {
         let (locks, now) = (KeptLocks::default(), Instant::now());
         locked_once(&locks, now);
         assert!(is_alone(&locks, &lock(LockType::Unlock, 5), now));
-        locks.forget_owner(GFID, 5);
+        locks.forget_owner(GFID, OwnerId(5));
         assert!(locks.recall(GFID, now).is_none());
     }
 }
