@@ -1,9 +1,11 @@
 //! An application: random operations on a few names, each noted in the history.
 
 mod burst;
+mod files;
 mod listing;
 pub(crate) mod log;
 mod mail;
+mod names;
 mod trees;
 
 use std::collections::BTreeMap;
@@ -14,14 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortar_fakes::disk::BLOCK_BYTES;
 use mortar_fakes::rng::Rng;
-use mortar_types::fop::{
-    Create, Fsync, Fsyncdir, Link, Lookup, Mkdir, Open, Opendir, Read, Release, Releasedir, Rename, Rmdir, Setattr,
-    Setxattr, Truncate, Unlink, Write, setattr_valid,
-};
-use mortar_types::open_flags::{O_DSYNC, O_RDWR};
-use mortar_types::{
-    Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Outcome, Pid, Request, Timespec, Value as Xvalue, keys,
-};
+use mortar_types::fop::{Create, Fsyncdir, Open, Opendir, Release, Releasedir};
+use mortar_types::open_flags::O_RDWR;
+use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Pid, Timespec, Value as Xvalue, keys};
 use parking_lot::Mutex;
 
 use crate::history::{History, PendingWrite, Register, Value};
@@ -313,36 +310,6 @@ impl Actor {
         }
     }
 
-    async fn create(&mut self) -> &'static str {
-        let (parent, name) = (self.dir(), self.name_of(&NAMES));
-        self.create_file(parent, name).await;
-        "create"
-    }
-
-    async fn create_file(&mut self, parent: Gfid, name: Bytes) {
-        let gfid = self.rng.gfid();
-        let begun = self
-            .begin(
-                || format!("create {parent}/{name:?} as {gfid}"),
-                vec![(self.name_in(parent, name.clone()), Value::Inode(gfid))],
-            )
-            .exclusive();
-        let request = Create {
-            parent,
-            flags: O_CREAT_EXCL_RDWR,
-            mode: 0o644,
-            umask: 0,
-            name,
-            xdata: Some(Dict::new().with(keys::GFID_REQ, Xvalue::Gfid(gfid))),
-        };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        self.end(begun, &outcome, |_| None);
-        if let Ok(reply) = outcome {
-            self.know_file(gfid);
-            self.keep_open(gfid, reply.fd).await;
-        }
-    }
-
     async fn keep_open(&mut self, gfid: Gfid, fd: Fd) {
         self.open.push((gfid, fd));
         if self.open.len() > FDS_MAX {
@@ -362,223 +329,6 @@ impl Actor {
             self.release(gfid, fd).await;
         }
         "close"
-    }
-
-    async fn look_up(&mut self, parent: Gfid, name: Bytes) -> Option<Iatt> {
-        let began = self.stage.history.tick();
-        let request = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        let value = match &outcome {
-            Ok(reply) => Value::Inode(reply.stat.gfid),
-            Err(failure) if failure.errno == Errno::ENOENT => Value::Absent,
-            Err(_) => return None,
-        };
-        self.stage.trace.step(&[32], || {
-            format!("{:>7} {}: lookup {parent}/{name:?} is {value:?}", self.stage.net.now_ms(), self.name)
-        });
-        self.stage.history.read(&self.name, self.name_in(parent, name), value, began);
-        outcome.ok().map(|reply| reply.stat)
-    }
-
-    async fn lookup(&mut self) -> &'static str {
-        let parent = self.dir();
-        let name = match self.rng.below(10) {
-            0..5 => self.name_of(&NAMES),
-            5..7 => self.name_of(&LINK_NAMES),
-            _ => self.name_of(&DIR_NAMES),
-        };
-        let Some(stat) = self.look_up(parent, name).await else { return "lookup" };
-        if stat.is_dir() {
-            if !self.dirs.contains(&stat.gfid) {
-                self.dirs.push(stat.gfid);
-            }
-        } else {
-            self.know_file(stat.gfid);
-            if self.rng.chance(50) {
-                let open = Open { gfid: stat.gfid, flags: O_RDWR, xdata: None };
-                if let Ok(reply) = self.fops.fop(&self.ctx(), open).await {
-                    self.keep_open(stat.gfid, reply.fd).await;
-                }
-            }
-        }
-        "lookup"
-    }
-
-    async fn write(&mut self) -> &'static str {
-        let Some((gfid, fd)) = self.rng.pick(&self.open).copied() else { return self.lookup().await };
-        let first = self.rng.below(BLOCKS);
-        let count = if first + 1 < BLOCKS && self.rng.chance(25) { 2 } else { 1 };
-        let (mut data, mut writes) = (Vec::new(), Vec::new());
-        for block in first..first + count {
-            self.number += 1;
-            data.extend_from_slice(&self.number.to_le_bytes());
-            writes.push((Register::Block(gfid, block), Value::Number(self.number)));
-        }
-        let flags = if self.rng.chance(10) { O_DSYNC } else { 0 };
-        let begun = self.begin(|| format!("write {gfid} {writes:?}"), writes.clone());
-        let offset = first * BLOCK_BYTES as u64;
-        let request = Write { gfid, fd, offset, flags, data: data.into(), xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        self.end(begun, &outcome, |_| None);
-        "write"
-    }
-
-    async fn fsync(&mut self) -> &'static str {
-        let Some((gfid, fd)) = self.rng.pick(&self.open).copied() else { return "fsync" };
-        self.sync(gfid, Fsync { gfid, fd, datasync: 0, xdata: None }.into()).await;
-        "fsync"
-    }
-
-    /// Sends an FSYNC or FSYNCDIR, and records in the history whether earlier changes are now durable or may be lost.
-    async fn sync(&self, gfid: Gfid, request: Request) {
-        let began = self.stage.history.tick();
-        match self.fops.call(&self.ctx(), request).await {
-            Ok(_) => self.stage.history.synced(&self.name, self.place(gfid), began),
-            Err(failure) => {
-                self.stage.trace.step(&[36], || {
-                    format!("{:>7} {}: fsync of {gfid} fails: {}", self.stage.net.now_ms(), self.name, failure.errno)
-                });
-                self.stage.history.failed(&self.name, self.place(gfid));
-            }
-        }
-    }
-
-    async fn read(&mut self) -> &'static str {
-        let Some((gfid, fd)) = self.rng.pick(&self.open).copied() else { return "read" };
-        let began = self.stage.history.tick();
-        let size = (BLOCKS * BLOCK_BYTES as u64) as u32;
-        let outcome = self.fops.fop(&self.ctx(), Read { gfid, fd, offset: 0, size, flags: 0, xdata: None }).await;
-        // Ignore reads of a file that was migrated and then lost its last name: an open fd still reads the contents
-        // from the time of the migration.
-        let is_lost = |stat: &Iatt| self.steadiness.is_some() && stat.nlink == 0;
-        if let Some(reply) = outcome.ok().filter(|reply| !is_lost(&reply.stat)) {
-            self.stage.trace.step(&[33, reply.data.len() as u64], || {
-                format!("{:>7} {}: read {gfid} {:?}", self.stage.net.now_ms(), self.name, numbers(&reply.data))
-            });
-            for (block, number) in (0..).zip(numbers(&reply.data)) {
-                let register = Register::Block(gfid, block);
-                self.stage.history.read(&self.name, register, Value::Number(number), began);
-            }
-        }
-        "read"
-    }
-
-    async fn rename(&mut self) -> &'static str {
-        let (old_parent, new_parent) = (self.dir(), self.dir());
-        let (old_name, new_name) = (self.name_of(&NAMES), self.name_of(&NAMES));
-        if (old_parent, &old_name) == (new_parent, &new_name) {
-            return "rename";
-        }
-        let begun = self.begin(
-            || format!("rename {old_parent}/{old_name:?} to {new_parent}/{new_name:?}"),
-            vec![
-                (self.name_in(old_parent, old_name.clone()), Value::Absent),
-                (self.name_in(new_parent, new_name.clone()), Value::AnyInode),
-            ],
-        );
-        let request = Rename { old_parent, new_parent, old_name, new_name, xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        // A rename onto another name of the same file does nothing (rename(2)).
-        let has_names =
-            self.stage.history.has_lost_power() && outcome.as_ref().is_ok_and(|reply| reply.stat.nlink != 1);
-        self.end(begun.perhaps_nothing(has_names), &outcome, |reply| Some(Value::Inode(reply.stat.gfid)));
-        "rename"
-    }
-
-    async fn unlink(&mut self) -> &'static str {
-        let parent = self.dir();
-        let name = if self.rng.chance(70) { self.name_of(&NAMES) } else { self.name_of(&LINK_NAMES) };
-        // `unlink_name` has already recorded a refusal in the history.
-        let _refused = self.unlink_name(parent, name).await;
-        "unlink"
-    }
-
-    async fn unlink_name(&mut self, parent: Gfid, name: Bytes) -> Result<(), Errno> {
-        let writes = vec![(self.name_in(parent, name.clone()), Value::Absent)];
-        let begun = self.begin(|| format!("unlink {parent}/{name:?}"), writes);
-        let outcome = self.fops.fop(&self.ctx(), Unlink { parent, name, flags: 0, xdata: None }).await;
-        self.end(begun, &outcome, |_| None);
-        outcome.map(drop).map_err(|failure| failure.errno)
-    }
-
-    async fn link(&mut self) -> &'static str {
-        let Some(gfid) = self.rng.pick(&self.files).copied() else { return "link" };
-        let (new_parent, new_name) = (self.dir(), self.name_of(&LINK_NAMES));
-        let writes = vec![(self.name_in(new_parent, new_name.clone()), Value::Inode(gfid))];
-        let begun = self.begin(|| format!("link {gfid} to {new_parent}/{new_name:?}"), writes).exclusive();
-        let outcome = self.fops.fop(&self.ctx(), Link { gfid, new_parent, new_name, xdata: None }).await;
-        self.end(begun, &outcome, |_| None);
-        "link"
-    }
-
-    async fn mkdir(&mut self) -> &'static str {
-        let (parent, name) = (self.dir(), self.name_of(&DIR_NAMES));
-        self.make_dir(parent, name).await;
-        "mkdir"
-    }
-
-    async fn make_dir(&mut self, parent: Gfid, name: Bytes) -> Option<Gfid> {
-        let gfid = self.rng.gfid();
-        let writes = vec![(self.name_in(parent, name.clone()), Value::Inode(gfid))];
-        let begun = self.begin(|| format!("mkdir {parent}/{name:?} as {gfid}"), writes).exclusive();
-        let xdata = Some(Dict::new().with(keys::GFID_REQ, Xvalue::Gfid(gfid)));
-        let outcome = self.fops.fop(&self.ctx(), Mkdir { parent, mode: 0o755, umask: 0, name, xdata }).await;
-        let is_made = self.end(begun, &outcome, |_| None);
-        if is_made {
-            self.dirs.push(gfid);
-        }
-        is_made.then_some(gfid)
-    }
-
-    async fn rmdir(&mut self) -> &'static str {
-        let (parent, name) = (self.dir(), self.name_of(&DIR_NAMES));
-        // `rmdir_name` has already recorded a refusal in the history.
-        let _refused = self.rmdir_name(parent, name).await;
-        "rmdir"
-    }
-
-    async fn rmdir_name(&mut self, parent: Gfid, name: Bytes) -> Result<(), Errno> {
-        let writes = vec![(self.name_in(parent, name.clone()), Value::Absent)];
-        let begun = self.begin(|| format!("rmdir {parent}/{name:?}"), writes);
-        let outcome = self.fops.fop(&self.ctx(), Rmdir { parent, flags: 0, name, xdata: None }).await;
-        self.end(begun, &outcome, |_| None);
-        outcome.map(drop).map_err(|failure| failure.errno)
-    }
-
-    async fn setattr(&mut self) -> &'static str {
-        let Some(gfid) = self.rng.pick(&self.files).copied() else { return "setattr" };
-        self.number += 1;
-        let mode = 0o400 | (self.number as u32 & 0o377);
-        let begun =
-            self.begin(|| format!("chmod {gfid} {mode:o}"), vec![(Register::Mode(gfid), Value::Number(mode.into()))]);
-        let stat = Iatt { mode, ..Iatt::default() };
-        let request = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        self.end(begun, &outcome, |_| None);
-        "setattr"
-    }
-
-    async fn setxattr(&mut self) -> &'static str {
-        let Some(gfid) = self.rng.pick(&self.files).copied() else { return "setxattr" };
-        self.number += 1;
-        let number = self.number;
-        let begun =
-            self.begin(|| format!("setxattr {gfid} {number}"), vec![(Register::Xattr(gfid), Value::Number(number))]);
-        let dict = Some(Dict::new().with("user.k", Xvalue::ptr(number.to_le_bytes().to_vec())));
-        let outcome = self.fops.fop(&self.ctx(), Setxattr { gfid, flags: 0, dict, xdata: None }).await;
-        self.end(begun, &outcome, |_| None);
-        "setxattr"
-    }
-
-    async fn truncate(&mut self) -> &'static str {
-        let Some(gfid) = self.rng.pick(&self.files).copied() else { return "truncate" };
-        let left = self.rng.below(BLOCKS);
-        let writes = (left..BLOCKS).map(|block| (Register::Block(gfid, block), Value::Number(0))).collect();
-        let begun = self.begin(|| format!("truncate {gfid} to {left} blocks"), writes);
-        let request = Truncate { gfid, offset: left * BLOCK_BYTES as u64, xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        self.end(begun, &outcome, |_| None);
-        "truncate"
     }
 }
 
