@@ -89,3 +89,26 @@ async fn a_copy_that_has_missed_a_write_serves_alone_when_the_other_one_stays_aw
     assert_eq!(client.read(file).await.unwrap(), "older");
     assert_eq!(began.elapsed().as_secs(), 15);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_has_missed_an_own_change_of_names_does_not_tell_the_link_count() {
+    for (behind, links) in [(0, 0), (1, 0), (0, 2), (1, 2)] {
+        let volume = Volume::new(2);
+        let client = volume.client_with(|options| options.read_subvolume = Some(SubvolId(behind)));
+        let (gfid, fd) = client.file("a").await;
+        client.file("b").await;
+        client.layer.quiesce().await;
+        let counted = async || client.fop(Fstat { gfid, fd, xdata: None }).await.unwrap().stat.nlink;
+        assert_eq!(counted().await, 1);
+        volume.bricks[behind].set_plan(|call| match call.request.kind() {
+            FopKind::Rename | FopKind::Link => Fault::Fail(Errno::EIO),
+            _ => Fault::None,
+        });
+        if links == 0 {
+            client.rename((Gfid::ROOT, "b"), (Gfid::ROOT, "a")).await.unwrap();
+        } else {
+            client.link(gfid, Gfid::ROOT, "c").await.unwrap();
+        }
+        assert_eq!(counted().await, links, "copy {behind} is behind");
+    }
+}

@@ -35,6 +35,15 @@ impl LastNames {
         }
     }
 
+    /// Makes the next reader ask the bricks which copies have the right link count, after a change that some copy may
+    /// have missed. No brick recalls a client's own changes. `removed`: the file that has lost a name.
+    pub(crate) fn doubt_link_count(&self, request: &Request, removed: Option<Hint>) {
+        let gfid = if let Request::Link(link) = request { Some(link.gfid) } else { removed.map(|hint| hint.gfid) };
+        if let Some(inode) = gfid.and_then(|gfid| self.inodes.peek(gfid)) {
+            inode.forget();
+        }
+    }
+
     /// Before a file loses its name: clears its dirty mark, because afterwards no client could.
     pub(crate) async fn settle_victims(&self, plan: &Plan, request: &Request) {
         let removed = match request {
@@ -65,9 +74,7 @@ impl LastNames {
         if emptied.is_empty() || keeping.is_empty() {
             return Ok(());
         }
-        let told = |reply: &Outcome<Reply>| reply.as_ref().ok()?.xdata()?.get(keys::IATT_IN_XATTR)?.as_iatt().copied();
-        let told = replies.iter().find_map(|(_, reply)| told(reply.as_ref()?)).and_then(|stat| Hint::of(&stat));
-        let Some(Hint { gfid, kind: FileType::Regular }) = removed.or(told) else { return Ok(()) };
+        let Some(Hint { gfid, kind: FileType::Regular }) = removed else { return Ok(()) };
         let inode = self.inodes.get(gfid);
         // If locking fails because a brick was just lost, go on: the mark still informs every later client.
         let hold = self.locks.hold_inode(&inode, LockKind::Data, None).await;
@@ -106,4 +113,10 @@ pub(crate) fn ask_names(request: &mut Request, removed: Option<Hint>) {
             xdata.set(keys::IATT_IN_XATTR, Value::Int(1));
         }
     }
+}
+
+/// The file that has lost a name, as the replies to [`ask_names`] tell it.
+pub(crate) fn told_removed(replies: &Replies) -> Option<Hint> {
+    let told = |reply: &Outcome<Reply>| reply.as_ref().ok()?.xdata()?.get(keys::IATT_IN_XATTR)?.as_iatt().copied();
+    replies.iter().find_map(|(_, reply)| told(reply.as_ref()?)).and_then(|stat| Hint::of(&stat))
 }

@@ -32,6 +32,8 @@ impl NameChanges {
         }
         let sessions = self.children.disk_sessions();
         let outcome = self.leads.change_names(ctx, request).await?;
+        // The lead does not say which copies have made the change.
+        self.last_names.doubt_link_count(request, self.last_names.removed(request));
         if let (Request::Unlink(_), Some((parent, name))) = (&*request, &removed)
             && let Some(hint) = self.hints.get(*parent, name)
         {

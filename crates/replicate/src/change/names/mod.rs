@@ -45,7 +45,7 @@ use crate::read::Reader;
 use crate::read::hints::{Hint, Hints};
 use crate::read::known_names::Names;
 use informed::{Informed, fail_other_gfids};
-use last_names::{LastNames, ask_names};
+use last_names::{LastNames, ask_names, told_removed};
 use marks::{NameMarks, Raised};
 use undo::Undo;
 
@@ -308,6 +308,10 @@ impl NameChanges {
             && self.informed.have_missed_nothing(plan, missed).await
         {
             verdict.mark = Mark::Clean;
+        }
+        let removed = removed.or_else(|| told_removed(&replies));
+        if verdict.done != self.children.everybody() {
+            self.last_names.doubt_link_count(&request, removed);
         }
         let accused = self.last_names.accuse_emptied(removed, &replies).await;
         self.marks.settle(plan, &verdict, &begun.marked, &replies).await?;
