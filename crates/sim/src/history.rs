@@ -138,8 +138,8 @@ struct HistoryData {
     /// For each client and inode: the changes answered before this moment are on the bricks' disks.
     synced: BTreeMap<(String, Gfid), u64>,
     dead: BTreeSet<String>,
-    /// Clients that cannot reach the bricks.
-    cut_off: BTreeSet<String>,
+    /// The clients that cannot reach the bricks, each once for every cause.
+    cut_off: Vec<String>,
     /// When each client has answered its last change, ms.
     answered: BTreeMap<String, u64>,
     pauses: Vec<Pause>,
@@ -222,7 +222,7 @@ impl History {
             if let Some(write) = write.filter(|write| !dead.contains(client(&write.who))) {
                 (write.ended, write.is_exclusive) = (ended, begun.is_exclusive);
                 answered.insert(client(&write.who).to_owned(), now);
-                if cut_off.contains(client(&write.who)) {
+                if cut_off.iter().any(|name| name == client(&write.who)) {
                     write.late_until = NEVER;
                 }
                 if let (Value::AnyInode, Some(value)) = (write.value, known) {
@@ -338,7 +338,7 @@ impl History {
     pub fn cut_off(&self, who: &str) {
         let now = self.now_ms();
         let mut inner = self.inner.lock();
-        inner.cut_off.insert(who.to_owned());
+        inner.cut_off.push(who.to_owned());
         let recent = inner.moment_at(now.saturating_sub(ON_ITS_WAY_MS));
         for accesses in inner.registers.values_mut() {
             let own = accesses.writes.iter_mut().filter(|write| client(&write.who) == who && write.ended != NEVER);
@@ -347,11 +347,16 @@ impl History {
         }
     }
 
-    /// Records that a client reaches the bricks again.
+    /// Records the end of one cause for which a client cannot reach the bricks. A pause and an outage may overlap.
     pub fn is_back(&self, who: &str) {
         let until = self.now_ms() + CATCHES_UP_MS;
         let mut inner = self.inner.lock();
-        inner.cut_off.remove(who);
+        if let Some(at) = inner.cut_off.iter().position(|client| client == who) {
+            inner.cut_off.swap_remove(at);
+        }
+        if inner.cut_off.iter().any(|client| client == who) {
+            return;
+        }
         for accesses in inner.registers.values_mut() {
             let late =
                 accesses.writes.iter_mut().filter(|write| client(&write.who) == who && write.late_until == NEVER);

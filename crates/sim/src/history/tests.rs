@@ -204,6 +204,23 @@ async fn what_a_client_answered_before_it_stood_still_comes_late_or_never_after_
     assert_eq!([0, 1, 2].map(|number| may_read(&history, "c0.0", number)), [false, false, true]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_client_catches_up_only_when_both_its_pause_and_an_outage_are_over() {
+    let long = std::time::Duration::from_secs(10);
+    let history = History::new(&Net::start(mortar_fakes::rng::Rng::new(0)), 0);
+    history.cut_off("c0");
+    done(&history, "c0.0", 1);
+    history.pause("c0");
+    history.is_back("c0");
+    tokio::time::sleep(long).await;
+    assert!(may_read(&history, "c1.0", 0), "it still stands still");
+    history.resume("c0");
+    tokio::time::sleep(long).await;
+    // The first moment after the time to catch up still belongs to that time.
+    history.tick();
+    assert!(!may_read(&history, "c1.0", 0));
+}
+
 #[test]
 fn of_two_that_make_a_name_at_the_same_time_one_is_refused() {
     const NAME: Register = Register::Name(Gfid::ROOT, Bytes::new());
