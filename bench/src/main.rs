@@ -36,6 +36,9 @@ struct Args {
     /// The mortar binary [default: beside this program]
     #[arg(long)]
     mortar: Option<PathBuf>,
+    /// Another mortar binary that takes turns with the systems, to see what a change costs
+    #[arg(long)]
+    baseline: Option<PathBuf>,
     /// Set everything up, then wait for a line on standard input: for machines that are quiet only for a moment
     #[arg(long)]
     wait: bool,
@@ -97,12 +100,16 @@ fn main() -> Result<()> {
     let own = std::env::current_exe()?;
     let mortar = args.mortar.clone().unwrap_or_else(|| own.with_file_name("mortar"));
     if let Some(command) = args.command {
+        ensure!(args.baseline.is_none(), "--baseline works only with the table of operations, not with a command");
         return command.run(&args.systems, &mortar, &own);
     }
     let unknown = args.only.iter().find(|name| !work::OPERATIONS.contains(&name.as_str()));
     ensure!(unknown.is_none(), "no operation {unknown:?}; there are {:?}", work::OPERATIONS);
     let start = |system: &System| Running::start(*system, &mortar).with_context(|| system.name().to_owned());
-    let running = args.systems.iter().map(start).collect::<Result<Vec<_>>>()?;
+    let mut running = args.systems.iter().map(start).collect::<Result<Vec<_>>>()?;
+    if let Some(baseline) = &args.baseline {
+        running.push(Running::start(System::Baseline, baseline).context("baseline")?);
+    }
     if args.wait {
         eprintln!("ready");
         std::io::stdin().read_line(&mut String::new())?;

@@ -24,6 +24,9 @@ pub(crate) enum System {
     Glusterfs,
     /// Debian's MooseFS
     Moosefs,
+    /// Another build of Mortar, chosen with `--baseline`.
+    #[value(skip)]
+    Baseline,
     Mortar,
 }
 
@@ -34,13 +37,14 @@ impl System {
             Self::Fuse => "fuse",
             Self::Moosefs => "moosefs",
             Self::Glusterfs => "glusterfs",
+            Self::Baseline => "baseline",
             Self::Mortar => "mortar",
         }
     }
 
     /// Hosts that run this system, nothing started yet.
     pub(crate) fn lab(self, servers: usize, mortar: &Path) -> Result<Lab> {
-        let binary = (self == Self::Mortar).then(|| mortar.to_owned());
+        let binary = matches!(self, Self::Baseline | Self::Mortar).then(|| mortar.to_owned());
         Lab::start(&Options::howto(servers, binary))
     }
 
@@ -51,7 +55,7 @@ impl System {
             Self::Local => {}
             Self::Fuse => peers::start_fuse(&lab)?,
             Self::Moosefs => peers::start_moosefs(&lab)?,
-            Self::Glusterfs | Self::Mortar => cluster(&lab)?,
+            Self::Glusterfs | Self::Baseline | Self::Mortar => cluster(&lab)?,
         }
         Ok(lab)
     }
@@ -62,7 +66,7 @@ impl System {
             Self::Local => None,
             Self::Fuse => Some(peers::mount_fuse()),
             Self::Moosefs => Some(peers::MOUNT_MOOSEFS.to_owned()),
-            Self::Glusterfs | Self::Mortar => Some(format!("mount -t glusterfs gfs1:/imap0 {SPOOL}")),
+            Self::Glusterfs | Self::Baseline | Self::Mortar => Some(format!("mount -t glusterfs gfs1:/imap0 {SPOOL}")),
         }
     }
 }
