@@ -207,7 +207,12 @@ impl Children {
     /// Whether a recent power cut may have left a name on one copy only, with no mark and no quorum to say which copy
     /// is right. Such a name counts as existing.
     pub(crate) fn may_be_uneven(&self) -> bool {
-        !self.quorum.is_configured() && self.power_cut.lock().is_some_and(|at| at.elapsed() < UNEVEN_FOR)
+        !self.quorum.is_configured() && self.lost_power_lately()
+    }
+
+    /// Whether a child has lately come back from a power cut.
+    pub(crate) fn lost_power_lately(&self) -> bool {
+        self.power_cut.lock().is_some_and(|at| at.elapsed() < UNEVEN_FOR)
     }
 
     /// Whether to wait for the children in `lacking`, because the network as a whole has just failed briefly. A lock

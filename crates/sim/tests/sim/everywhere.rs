@@ -113,3 +113,9 @@ fn a_removed_file_is_not_read_from_the_copy_that_has_missed_the_readers_write() 
 fn outages_in_a_row_split_nothing() {
     check(1_003_464..1_003_465, Setup { folders: true, ..MOUNTS }, "outage");
 }
+
+/// A power cut has left a file on one copy, and its client links it while another client lists the directory.
+#[test]
+fn a_link_that_is_refused_is_never_listed() {
+    check(1_009_048..1_009_049, Setup { scenario: Scenario::Replicate3, ..MOUNTS }, "blackout");
+}

@@ -265,6 +265,7 @@ impl NameChanges {
 
     async fn run(&self, ctx: &Context, mut request: Request, plan: &Plan, begun: &LockedNames) -> Outcome<Reply> {
         let targets = self.informed.for_new_name(&request, begun.targets).await;
+        let spared = self.undo.would_take_back(ctx, &request, targets).await;
         if let (Some((parent, name)), _) = request.made_and_removed() {
             begun.names_of(parent).for_each(|names| names.may_come(name));
         }
@@ -275,7 +276,8 @@ impl NameChanges {
         let mut bundle =
             if sent_along.is_some() { None } else { self.locks.bundle_create(&self.inodes, &mut request, targets) };
         let sessions = self.children.disk_sessions();
-        let mut replies = self.children.broadcast(ctx, targets, &request).await;
+        let mut replies = self.children.broadcast(ctx, targets.minus(spared), &request).await;
+        spared.iter().for_each(|id| replies[id] = Some(Err(Errno::ENOENT.into())));
         if let Some(bundle) = &mut bundle {
             bundle.note(&mut replies);
         }

@@ -8,12 +8,14 @@
 
 use std::sync::Arc;
 
-use mortar_types::fop::{Fsyncdir, Link, Rmdir, Unlink};
+use bytes::Bytes;
+use mortar_types::fop::{Fsyncdir, Link, Lookup, Rmdir, Unlink};
 use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Request, Value, keys};
 
 use super::stat_of;
 use crate::all_children::Replies;
 use crate::children::Children;
+use crate::locks::is_gone;
 use crate::read::copies::Copies;
 
 pub(crate) struct Undo {
@@ -25,8 +27,8 @@ pub(crate) struct Undo {
 enum Fate {
     /// It was removed.
     Gone,
-    /// The copies without it have missed it.
-    Missed,
+    /// A quorum has it, or the copies without it have missed it.
+    Stays,
     /// The copies that have the file have missed names. Holds the informed copies.
     KnownBy(ChildSet),
 }
@@ -82,6 +84,23 @@ impl Undo {
         replies
     }
 
+    /// Those of `targets` on which a LINK would be made and then taken back, because the file is left on too few
+    /// copies. They must not get the request: another client could list the name in between. The bricks are asked only
+    /// while a copy is left out, and after a power cut.
+    pub(crate) async fn would_take_back(&self, ctx: &Context, request: &Request, targets: ChildSet) -> ChildSet {
+        let Request::Link(link) = request else { return ChildSet::NONE };
+        if targets.len() < 2 || (targets == self.children.everybody() && !self.children.lost_power_lately()) {
+            return ChildSet::NONE;
+        }
+        let lookup = Lookup { gfid: link.gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        let replies = self.children.broadcast(&Context::internal(ctx.pid), targets, &lookup.into()).await;
+        let having = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+        match self.fate(ctx, link.gfid, having, lacking(&replies)).await {
+            Fate::Gone | Fate::KnownBy(_) => having,
+            Fate::Stays => ChildSet::NONE,
+        }
+    }
+
     /// Undoes a LINK that some copies made for a file that the others no longer have, because another client removed
     /// its last name there. The link stays if the others have only missed the file, or if a quorum made the link.
     /// `replies` are changed to what they would have been without the new name.
@@ -98,19 +117,10 @@ impl Undo {
         replies: &mut Replies,
     ) -> Option<ChildSet> {
         let made = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
-        let gone = replies.select(
-            |_, reply| matches!(reply, Some(Err(failure)) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE)),
-        );
-        let is_quorum = |copies| self.children.quorum.is_configured() && self.children.is_quorum(copies);
-        if made.is_empty() || gone.is_empty() || is_quorum(made) {
-            return None;
-        }
-        if !is_quorum(gone) {
-            match self.fate(ctx, link.gfid, made, gone).await {
-                Fate::Gone => {}
-                Fate::Missed => return None,
-                Fate::KnownBy(informed) => return Some(informed),
-            }
+        match self.fate(ctx, link.gfid, made, lacking(replies)).await {
+            Fate::Gone => {}
+            Fate::Stays => return None,
+            Fate::KnownBy(informed) => return Some(informed),
         }
         tracing::info!(gfid = %link.gfid, "another client removed the file, so its new name is taken back");
         let unlink = Unlink { parent: link.new_parent, name: link.new_name.clone(), flags: 0, xdata: None };
@@ -127,8 +137,15 @@ impl Undo {
 
     /// What became of the file that the copies in `made` still have, and those in `gone` do not.
     async fn fate(&self, ctx: &Context, gfid: Gfid, made: ChildSet, gone: ChildSet) -> Fate {
+        let is_quorum = |copies| self.children.quorum.is_configured() && self.children.is_quorum(copies);
+        if made.is_empty() || gone.is_empty() || is_quorum(made) {
+            return Fate::Stays;
+        }
+        if is_quorum(gone) {
+            return Fate::Gone;
+        }
         let Ok(known) = self.copies.refresh(ctx, &self.copies.inodes.get(gfid), None).await else {
-            return Fate::Missed;
+            return Fate::Stays;
         };
         if known.readable.data.and(made).is_empty() {
             return Fate::Gone;
@@ -141,6 +158,11 @@ impl Undo {
         }
         let have_missed_it = gone.minus(changelogs.missed_by(gfid, &reports).await).is_empty();
         let is_uneven = self.children.may_be_uneven() && made.minus(informed).is_empty();
-        if have_missed_it || is_uneven { Fate::Missed } else { Fate::Gone }
+        if have_missed_it || is_uneven { Fate::Stays } else { Fate::Gone }
     }
+}
+
+/// The copies that have answered that they do not have the file.
+fn lacking(replies: &Replies) -> ChildSet {
+    replies.select(|_, reply| matches!(reply, Some(Err(failure)) if is_gone(failure.errno)))
 }
