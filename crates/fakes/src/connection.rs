@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use mortar_brick::locks::Locks;
-use mortar_brick::server::{lead, perform_all};
+use mortar_brick::server::perform_all;
 use mortar_types::fop::{EntrylkCmd, LockType};
 use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
@@ -111,7 +111,7 @@ impl Connection {
         let is_led =
             |request: &mut Request| request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::LEAD)).is_some();
         let outcome = match set {
-            Some(set) if is_led(&mut request) => perform_all(request, |request| lead(&set, &ctx, request)).await,
+            Some(set) if is_led(&mut request) => perform_all(request, |request| set.lead(&ctx, request)).await,
             _ => perform_all(request, |request| locks.call(&ctx, request)).await,
         };
         if fault == Fault::DieAfter {

@@ -17,10 +17,13 @@ use mortar_rpc::Endpoint;
 use mortar_types::{Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request};
 use mortar_volume::graph::{Graph, GraphError, GraphOptions, WaitError};
 use mortar_wire::volfile::{ParseError, Volfile};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// How long the lead waits for its connections to the bricks.
 const CONNECTS_WITHIN: Duration = Duration::from_secs(3);
+/// How long a change waits for the lead to connect. After that its client makes the change itself.
+const AWAITED_FOR: Duration = Duration::from_millis(100);
 /// The lead disconnects after this long without changes, because a connected client keeps others from being the sole
 /// client.
 const IDLE: Duration = Duration::from_secs(5);
@@ -56,6 +59,8 @@ pub struct Lead {
     options: Options,
     set: ArcSwapOption<Graph>,
     is_starting: AtomicBool,
+    /// Notified when the lead has connected, or has given up.
+    settled: Notify,
     began: Instant,
     /// When the last change arrived, in milliseconds since `began`.
     used: AtomicU64,
@@ -68,6 +73,7 @@ impl Lead {
             options,
             set: ArcSwapOption::empty(),
             is_starting: AtomicBool::new(false),
+            settled: Notify::new(),
             began: Instant::now(),
             used: AtomicU64::new(0),
             me: Weak::clone(me),
@@ -84,7 +90,20 @@ impl Lead {
                 tracing::warn!(%error, "clients that write to the same files take turns");
             }
             lead.is_starting.store(false, Ordering::SeqCst);
+            lead.settled.notify_waiters();
         });
+    }
+
+    /// The replica set, if the lead is connected or can connect in time.
+    async fn connected(&self) -> Option<Arc<Graph>> {
+        if self.set.load().is_none() {
+            let settled = self.settled.notified();
+            self.start();
+            if self.set.load().is_none() {
+                tokio::time::timeout(AWAITED_FOR, settled).await.ok()?;
+            }
+        }
+        self.set.load_full()
     }
 
     /// Connects, and stays connected until the lead is idle or the volfile changes. The next change then connects
@@ -105,6 +124,7 @@ impl Lead {
         let graph = Arc::new(Graph::build(&set, options)?);
         graph.wait_up(CONNECTS_WITHIN).await?;
         self.set.store(Some(Arc::clone(&graph)));
+        self.settled.notify_waiters();
         loop {
             let is_changed = tokio::time::timeout(LOOK_EVERY, volfile.changed()).await.is_ok();
             let used = Duration::from_millis(self.used.load(Ordering::Relaxed));
@@ -136,10 +156,7 @@ impl Fops for Lead {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let now = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.used.store(now, Ordering::Relaxed);
-        let Some(graph) = self.set.load_full() else {
-            self.start();
-            return Err(Errno::ENOTCONN.into());
-        };
+        let graph = self.connected().await.ok_or(Errno::ENOTCONN)?;
         // While a brick is away, each client decides itself which copies it may go on with.
         if !graph.bricks().iter().all(|brick| brick.is_up()) {
             return Err(Errno::ENOTCONN.into());

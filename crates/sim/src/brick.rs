@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mortar_brick::locks::Locks;
-use mortar_brick::server::{Root, lead, perform_all};
+use mortar_brick::server::{Leader, Root, perform_all};
 use mortar_brick::upcall::{self, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
 use mortar_logic::locks::Config;
@@ -37,6 +37,10 @@ pub struct Brick {
     make_lead: Mutex<Option<MakeLead>>,
 }
 
+fn with_leader(lead: Arc<Lead>) -> (Arc<Lead>, Arc<Leader>) {
+    (Arc::clone(&lead), Arc::new(Leader::new(lead)))
+}
+
 /// Creates the lead for a new brick process.
 type MakeLead = Box<dyn FnMut() -> Arc<Lead> + Send>;
 
@@ -45,7 +49,8 @@ struct Process {
     promises: Arc<PromiseLayer>,
     /// The connected clients, which are notified when the process dies.
     sessions: BTreeMap<ClientId, Session>,
-    lead: Option<Arc<Lead>>,
+    /// The replica set in this process, and the part that passes clients' changes to it.
+    lead: Option<(Arc<Lead>, Arc<Leader>)>,
 }
 
 #[derive(Clone)]
@@ -62,7 +67,7 @@ type Closed = Arc<dyn Fn(ClientId) + Send + Sync>;
 impl Process {
     /// Disconnects all clients, and returns their sessions so that the caller can notify them.
     fn end(self) -> BTreeMap<ClientId, Session> {
-        if let Some(lead) = &self.lead {
+        if let Some((lead, _)) = &self.lead {
             lead.end();
         }
         for client in self.sessions.keys() {
@@ -103,7 +108,7 @@ impl Brick {
                 ..upcall::UpcallOptions::default()
             };
             let promises = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
-            let lead = self.make_lead.lock().as_mut().map(|make| make());
+            let lead = self.make_lead.lock().as_mut().map(|make| with_leader(make()));
             *process = Some(Process { locks, promises, sessions: BTreeMap::new(), lead });
         }
     }
@@ -112,7 +117,7 @@ impl Brick {
     pub fn leads(&self, mut make: impl FnMut() -> Arc<Lead> + Send + 'static) {
         let mut process = self.process.lock();
         if let Some(process) = process.as_mut() {
-            process.lead = Some(make());
+            process.lead = Some(with_leader(make()));
         }
         *self.make_lead.lock() = Some(Box::new(make));
     }
@@ -124,7 +129,7 @@ impl Brick {
     }
 
     pub fn lead(&self) -> Option<Arc<Lead>> {
-        self.process.lock().as_ref().and_then(|process| process.lead.clone())
+        self.process.lock().as_ref().and_then(|process| process.lead.clone()).map(|(lead, _)| lead)
     }
 
     /// Kills the process immediately. With `power_cut`, its host loses power too.
@@ -236,12 +241,12 @@ impl Brick {
         let process = process.as_ref()?;
         let root = process.sessions.get(&client)?.root;
         ctx.client = client;
-        let (promises, set) = (Arc::clone(&process.promises), process.lead.clone().map(|lead| lead as Arc<dyn Fops>));
+        let (promises, set) = (Arc::clone(&process.promises), process.lead.clone().map(|(_, leader)| leader));
         Some(async move {
             let (promises, set, ctx) = (&promises, &set, &ctx);
             let one = |mut request: Request| async move {
                 match request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
-                    true => lead(set.as_ref().ok_or(Errno::EOPNOTSUPP)?, ctx, request).await,
+                    true => set.as_ref().ok_or(Errno::EOPNOTSUPP)?.lead(ctx, request).await,
                     false => perform(promises, ctx, root, request).await,
                 }
             };

@@ -108,6 +108,8 @@ pub const LEADS: &str = "mortar.leads";
 /// would otherwise take turns with others. In the reply, within a client: a lead made the change, and no brick will
 /// recall what the reply holds.
 pub const LEAD: &str = "mortar.lead";
+/// In a lead's reply: the lead has lately changed the same file or directory for another client.
+pub const SHARED: &str = "mortar.shared";
 /// On changes that a lead makes: the process of the mount that asked for them. That mount already knows of the changes
 /// and gets no recall.
 pub const AUTHOR: &str = "mortar.author";
@@ -251,6 +253,7 @@ const KNOWN: &[&str] = &[
     AUTHOR,
     WILL_WRITE,
     LEAD,
+    SHARED,
     ONCE,
     RECALLED,
     NO_REPLY,

@@ -4,27 +4,55 @@ use std::sync::Arc;
 
 use mortar_types::fop::Release;
 use mortar_types::{Belief, ClientId, Context, Errno, Fd, FopKind, Fops, Outcome, Reply, Request, Value, keys};
+use tokio::time::Instant;
 
-/// Makes a client's change on all copies, through the replica set `set`.
-pub async fn lead(set: &Arc<dyn Fops>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-    // The set's bricks trust this brick, so they would believe an internal pid that the client has merely claimed.
-    if !is_led(&request) || ctx.pid.is_internal() {
-        return Err(Errno::EOPNOTSUPP.into());
+use super::authors::Authors;
+
+/// Makes clients' changes on all copies, through the brick's replica set.
+pub struct Leader {
+    set: Arc<dyn Fops>,
+    authors: Authors,
+}
+
+impl Leader {
+    pub fn new(set: Arc<dyn Fops>) -> Self {
+        Self { set, authors: Authors::default() }
     }
-    let ctx = Context { client: ClientId(0), belief: Belief::default(), ..ctx.clone() };
-    if let Request::Create(create) = &mut request
-        && create.xdata.as_mut().and_then(|xdata| xdata.remove(keys::WILL_WRITE)).is_none()
-    {
-        create.xdata.get_or_insert_default().set(keys::CLOSED, Value::Int(1));
+
+    /// Makes the change of the client in `ctx`.
+    pub async fn lead(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        // The set's bricks trust this brick, so they would believe an internal pid that the client has merely claimed.
+        if !is_led(&request) || ctx.pid.is_internal() {
+            return Err(Errno::EOPNOTSUPP.into());
+        }
+        let is_shared = self.note_author(ctx.client, &request);
+        let ctx = Context { client: ClientId(0), belief: Belief::default(), ..ctx.clone() };
+        if let Request::Create(create) = &mut request
+            && create.xdata.as_mut().and_then(|xdata| xdata.remove(keys::WILL_WRITE)).is_none()
+        {
+            create.xdata.get_or_insert_default().set(keys::CLOSED, Value::Int(1));
+        }
+        let mut reply = self.set.call(&ctx, request).await?;
+        if let Reply::CreateReply(created) = &mut reply {
+            // The client opens the file when it needs that.
+            let release = Release { gfid: created.stat.gfid, fd: created.fd, xdata: None };
+            self.set.call(&ctx, release.into()).await?;
+            created.fd = Fd::ANONYMOUS;
+        }
+        if is_shared {
+            reply.xdata_mut().get_or_insert_default().set(keys::SHARED, Value::Int(1));
+        }
+        Ok(reply)
     }
-    let mut reply = set.call(&ctx, request).await?;
-    if let Reply::CreateReply(created) = &mut reply {
-        // The client opens the file when it needs that.
-        let release = Release { gfid: created.stat.gfid, fd: created.fd, xdata: None };
-        set.call(&ctx, release.into()).await?;
-        created.fd = Fd::ANONYMOUS;
+
+    /// Returns whether another client has lately changed the file of the request, or one of its directories.
+    fn note_author(&self, author: ClientId, request: &Request) -> bool {
+        let note = |gfid| self.authors.note(gfid, author, Instant::now());
+        match request.made_and_removed() {
+            (None, None) => request.gfid().is_some_and(note),
+            (made, removed) => [made, removed].map(|name| name.is_some_and(|(parent, _)| note(parent))).contains(&true),
+        }
     }
-    Ok(reply)
 }
 
 /// Whether a lead can make this change from the request alone. WRITE and FSYNC must use the anonymous fd.
@@ -60,19 +88,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_s_change_is_made_in_its_user_s_name_and_with_no_more_rights() {
-        let (set, gfid) = (Arc::new(Set) as Arc<dyn Fops>, Gfid([1; 16]));
+        let (set, gfid) = (Leader::new(Arc::new(Set)), Gfid([1; 16]));
         let unlink = || Request::from(Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: None });
         let write = |fd| Request::from(Write { gfid, fd, offset: 0, flags: 0, data: "x".into(), xdata: None });
         let user = Context { client: ClientId(3), uid: 7, pid: Pid(9), ..Context::default() };
         for request in [unlink(), write(Fd::ANONYMOUS)] {
-            assert!(lead(&set, &user, request).await.is_ok());
+            assert!(set.lead(&user, request).await.is_ok());
         }
         let refused = Err(Errno::EOPNOTSUPP.into());
         let ftruncate = Ftruncate { gfid, fd: Fd(1), offset: 0, xdata: None };
         for request in [write(Fd(1)), ftruncate.into()] {
-            assert_eq!(lead(&set, &user, request).await.map(drop), refused);
+            assert_eq!(set.lead(&user, request).await.map(drop), refused);
         }
         let healer = Context { pid: Pid::SELF_HEAL_DAEMON, ..user };
-        assert_eq!(lead(&set, &healer, unlink()).await.map(drop), refused);
+        assert_eq!(set.lead(&healer, unlink()).await.map(drop), refused);
     }
 }

@@ -11,10 +11,12 @@
 //! gids             the groups of a user, where the brick looks them up
 //! subdir           mounts of one directory of the volume
 //! sequence, lead   requests that carry other requests; changes that this brick makes on all copies
+//! authors          the inodes that it changes for several clients
 //! sink             upcalls become callbacks on the connection
 //! counters         calls by kind, for metrics (file_usage counts them by inode)
 //! ```
 
+mod authors;
 mod connection_name;
 mod counters;
 mod fds;
@@ -50,7 +52,7 @@ use crate::upcall::PromiseLayer;
 use counters::Counters;
 use file_usage::FileUsage;
 use gids::Gids;
-pub use lead::lead;
+pub use lead::Leader;
 use refusals::Refusals;
 pub use sequence::perform_all;
 use session::ClientSession;
@@ -85,8 +87,8 @@ pub struct Brick {
     disk_session: Option<String>,
     /// See [`mortar_types::keys::PLACE`].
     place: OnceLock<BrickPlace>,
-    /// The replica set that the brick belongs to, for [`mortar_types::keys::LEAD`].
-    set: OnceLock<Arc<dyn Fops>>,
+    /// See [`mortar_types::keys::LEAD`].
+    leader: OnceLock<Leader>,
     stack: Stack,
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
@@ -113,7 +115,7 @@ impl Brick {
             process_uuid: Gfid::random().to_string(),
             disk_session,
             place: OnceLock::new(),
-            set: OnceLock::new(),
+            leader: OnceLock::new(),
             stack,
             options: RwLock::new(Arc::new(options)),
             sessions: Mutex::new(HashMap::new()),
@@ -135,7 +137,7 @@ impl Brick {
     /// Lets clients have changes made on all copies, by the `set` that the brick belongs to. To be called before the
     /// first client connects.
     pub fn lead(&self, set: Arc<dyn Fops>) {
-        self.set.get_or_init(|| set);
+        self.leader.get_or_init(|| Leader::new(set));
     }
 
     /// Takes changed options. Clients that the new rules refuse are disconnected, unless the options say otherwise.

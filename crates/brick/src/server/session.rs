@@ -30,7 +30,6 @@ use super::connection_name;
 use super::fds::{ClientFds, StoreFd};
 use super::file_usage::Use;
 use super::handshake::{AdmittedClient, setvolume};
-use super::lead::lead;
 use super::sequence::perform_all;
 use super::sink::ClientSink;
 use crate::auth::{Resolved, Rules};
@@ -371,7 +370,7 @@ impl ClientSession {
             keys::AUTHOR,
             Value::str(connection_name::context(&bound.process_uuid).unwrap_or_default().to_owned()),
         );
-        let mut reply = lead(self.brick.set.get().ok_or(Errno::EOPNOTSUPP)?, ctx, request).await?;
+        let mut reply = self.brick.leader.get().ok_or(Errno::EOPNOTSUPP)?.lead(ctx, request).await?;
         if !bound.root.is_whole() {
             bound.root.leave(None, &mut reply);
         }

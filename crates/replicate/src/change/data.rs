@@ -14,7 +14,7 @@ use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
 
 use super::Tries;
-use super::led::Leads;
+use super::led::{Leads, stay_if_shared};
 use super::unsynced::Unsynced;
 use crate::all_children::{Replies, answer, outcomes};
 use crate::changelogs::Changelogs;
@@ -80,6 +80,7 @@ impl DataChanges {
                 self.unsynced.note_grown(inode.gfid, from, self.children.everybody(), &sessions);
             }
             if let Some(outcome) = led {
+                stay_if_shared(&outcome, [&inode.data]);
                 if outcome.is_ok() {
                     self.unsynced.note(inode.gfid, ChangedAspect::Contents, self.children.everybody(), &sessions).await;
                 }

@@ -128,6 +128,14 @@ impl Leads {
     }
 }
 
+/// Keeps `locks` contended if the lead's reply says that other clients are at work too. Trying the lock in between would
+/// take it from the lead, which would have to sync the file first.
+pub(crate) fn stay_if_shared<'a>(led: &Outcome<Reply>, locks: impl IntoIterator<Item = &'a KeptLock>) {
+    if led.as_ref().is_ok_and(|reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::SHARED))) {
+        locks.into_iter().for_each(KeptLock::stays_contended);
+    }
+}
+
 /// The request in a form that needs no open fd on the lead. `None` if the request is not one for the lead.
 fn by_gfid(request: &Request, fd: Option<&OpenFd>) -> Option<Request> {
     match request {

@@ -29,6 +29,13 @@ impl Contention {
         };
         self.until = Some(now + self.lasts);
     }
+
+    /// Records that the other clients are still at work. A period that has ended does not begin again.
+    pub(crate) fn prolong(&mut self) {
+        if self.is_on() {
+            self.until = self.until.max(Some(Instant::now() + FIRST));
+        }
+    }
 }
 
 #[cfg(test)]

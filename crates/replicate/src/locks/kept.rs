@@ -181,6 +181,11 @@ impl KeptLock {
         self.state.lock().contention.begin(most);
     }
 
+    /// Records that the lead still makes other clients' changes of the inode.
+    pub(crate) fn stays_contended(&self) {
+        self.state.lock().contention.prolong();
+    }
+
     /// Whether other clients have wanted the lock a moment ago.
     pub(crate) fn is_contended(&self) -> bool {
         self.state.lock().contention.is_on()

@@ -59,6 +59,28 @@ async fn what_two_clients_append_comes_by_one_message_each_and_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn clients_stay_with_the_lead_for_as_long_as_both_are_at_work() {
+    let volume = Volume::new(2);
+    let clients = pair(&volume);
+    let files = log(&clients).await;
+    let turn = async |number: usize| {
+        for (at, client) in clients.iter().enumerate() {
+            append(client, files[at], "x").await;
+            client.mkdir(Gfid::ROOT, &format!("{at}.{number}")).await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    };
+    for number in 0..3 {
+        turn(number).await;
+    }
+    volume.clear_logs();
+    for number in 3..103 {
+        turn(number).await;
+    }
+    assert_eq!(asks(&volume), 400);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_whose_lead_is_lost_is_made_once() {
     let volume = Volume::new(2);
     let clients = pair(&volume);
