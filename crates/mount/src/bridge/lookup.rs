@@ -74,7 +74,7 @@ pub(super) async fn lookup(
             Ok(Response::entry(&entry))
         }
         Err(Errno::ENOENT) => {
-            known.nodes.ends_path(thread);
+            known.nodes.misses_name(&place, thread);
             answer_missing(parent, &name, was_shared, memory, &watch)
         }
         Err(errno) => Err(errno),

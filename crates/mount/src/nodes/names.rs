@@ -59,32 +59,63 @@ struct NameRecord {
 
 /// A thread that got ESTALE and is resolving its paths again, which the kernel does only once. For rename(2) it looks
 /// up the old name before the new one.
+///
+/// One step of a path may take two lookups: the kernel revalidates a name that it has, and after any answer but the same
+/// inode, also after an error, it drops the name and looks it up anew. Only the second answer counts then.
 #[derive(Debug)]
 pub(super) struct Repeating {
     /// The name for which the thread got ESTALE.
     place: NameInDirectory,
-    /// The inodes that the thread has found since.
+    progress: RetryProgress,
+    /// The last lookup, if it was the first of its step.
+    last: Option<RetryStep>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct RetryProgress {
+    /// The inodes that the thread has found.
     found: SmallVec<[Gfid; 4]>,
-    /// Whether `place` was looked up first, so that it may be the old name of a rename(2).
+    /// Whether the doubted name was looked up first, so that it may be the old name of a rename(2).
     is_old: bool,
+    /// Whether the retry has reached its last name.
+    is_over: bool,
+}
+
+#[derive(Debug)]
+struct RetryStep {
+    place: NameInDirectory,
+    at: Instant,
+    /// The progress before this lookup.
+    before: RetryProgress,
 }
 
 impl Repeating {
     fn of(place: NameInDirectory) -> Self {
-        Self { place, found: SmallVec::new(), is_old: false }
+        Self { place, progress: RetryProgress::default(), last: None }
     }
 
-    /// Records that the thread finds an inode under a name. Returns whether this lookup ends the retry, and whether the
-    /// thread has found the same inode under another name.
-    fn meet(&mut self, gfid: Gfid, place: &NameInDirectory) -> (bool, bool) {
-        let (is_doubted, has_moved) = (self.place == *place, self.found.contains(&gfid));
-        if is_doubted && (self.is_old || self.found.is_empty()) {
-            // This may happen twice: the kernel revalidates a cached name, and looks it up again if it has changed.
-            (self.is_old, self.found) = (true, SmallVec::from_slice(&[gfid]));
-            return (false, false);
+    /// Records that the thread looks a name up. Returns false if the retry is over, so that the lookup belongs to
+    /// another call.
+    fn steps_to(&mut self, place: &NameInDirectory, now: Instant) -> bool {
+        match self.last.take().filter(|last| last.place == *place && now < last.at + RENAMED_WITHIN) {
+            Some(last) => self.progress = last.before,
+            None => self.last = Some(RetryStep { place: place.clone(), at: now, before: self.progress.clone() }),
         }
-        self.found.push(gfid);
-        (is_doubted || self.is_old || self.found.len() > FOUND_MAX, has_moved && (is_doubted || self.is_old))
+        !self.progress.is_over
+    }
+
+    /// Records that the thread finds an inode under a name. Returns whether it has found the same inode under another
+    /// name.
+    fn meet(&mut self, gfid: Gfid, place: &NameInDirectory) -> bool {
+        let RetryProgress { found, is_old, is_over } = &mut self.progress;
+        let (is_doubted, has_moved) = (self.place == *place, found.contains(&gfid));
+        if is_doubted && (*is_old || found.is_empty()) {
+            (*is_old, *found) = (true, SmallVec::from_slice(&[gfid]));
+            return false;
+        }
+        found.push(gfid);
+        *is_over = is_doubted || *is_old || found.len() > FOUND_MAX;
+        has_moved && (is_doubted || *is_old)
     }
 }
 
@@ -172,13 +203,10 @@ impl Table {
         thread: Pid,
         now: Instant,
     ) -> Result<(), Errno> {
-        let (name, is_repeated) = (self.names.key(place.parent, &place.name), self.repeating.contains_key(&thread));
+        let (name, is_repeated) = (self.names.key(place.parent, &place.name), self.is_retry(thread, place, now));
         let finds_again = self.names.finds_again(thread, Finding { gfid, name, at: now, is_repeated });
         if let Some(repeating) = self.repeating.get_mut(&thread) {
-            let (is_over, has_moved) = repeating.meet(gfid, place);
-            if is_over {
-                self.repeating.remove(&thread);
-            }
+            let has_moved = repeating.meet(gfid, place);
             // If the inode had another name a moment ago, this name did not exist at that moment: ENOENT is correct.
             return if has_moved && names <= 1 { Err(Errno::ENOENT) } else { Ok(()) };
         }
@@ -201,6 +229,26 @@ impl Table {
         }
         self.repeat(thread, place.clone());
         Err(Errno::ESTALE)
+    }
+
+    /// Records a lookup of the thread. Returns whether it belongs to a retry, and forgets a retry that is over.
+    fn is_retry(&mut self, thread: Pid, place: &NameInDirectory, now: Instant) -> bool {
+        let Some(repeating) = self.repeating.get_mut(&thread) else { return false };
+        let goes_on = repeating.steps_to(place, now);
+        if !goes_on {
+            self.repeating.remove(&thread);
+        }
+        goes_on
+    }
+
+    /// See [`super::NodeTable::misses_name`].
+    pub(super) fn misses_name(&mut self, place: &NameInDirectory, thread: Pid, now: Instant) {
+        self.names.found.remove(&thread);
+        if self.is_retry(thread, place, now)
+            && let Some(repeating) = self.repeating.get_mut(&thread)
+        {
+            repeating.progress.is_over = true;
+        }
     }
 
     /// See [`super::NodeTable::repeats_path`].
@@ -229,7 +277,7 @@ impl Table {
 
     /// See [`super::NodeTable::asks_attributes`].
     pub(super) fn asks_attributes(&mut self, id: NodeId, thread: Pid) {
-        if self.repeating.get(&thread).is_some_and(|repeating| repeating.is_old) {
+        if self.repeating.get(&thread).is_some_and(|Repeating { progress, .. }| progress.is_old || progress.is_over) {
             self.repeating.remove(&thread);
         }
         // The kernel checks the permissions of a file between its lookup and its OPEN.

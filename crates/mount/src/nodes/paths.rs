@@ -75,7 +75,12 @@ impl NodeTable {
         self.table.lock().repeats_path(id, thread);
     }
 
-    /// Records that the thread's path resolution has ended: a name was missing, or it sends another kind of request.
+    /// Records that the thread's lookup has found nothing. That ends its path, unless it asks for the same name again.
+    pub(crate) fn misses_name(&self, place: &NameInDirectory, thread: Pid) {
+        self.table.lock().misses_name(place, thread, Instant::now());
+    }
+
+    /// Records that the thread's path resolution has ended, because it sends another kind of request.
     /// Returns the inode that it has just found in a retry, if any: an ESTALE for it would reach the application.
     pub(crate) fn ends_path(&self, thread: Pid) -> Option<Gfid> {
         self.table.lock().ends_path(thread, Instant::now())

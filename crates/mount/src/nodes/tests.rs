@@ -138,6 +138,28 @@ fn a_rename_does_not_find_a_moved_file_under_both_names() {
     assert_eq!([find("cur"), find("new")], [Ok(()), Err(Errno::ENOENT)], "the old name was doubted");
 }
 
+/// The kernel revalidates a name that it has, and looks it up once more if the answer is not the inode that it has.
+#[test]
+fn a_name_that_is_looked_up_twice_in_a_retry_gets_no_second_estale() {
+    let nodes = NodeTable::new(Gfid::ROOT, 0);
+    let look_up = |number, name| {
+        nodes.check_names(gfid(number), &place(name), 1, Pid(7))?;
+        nodes.looked_up(gfid(number), 0, Some(place(name)), Instant::now());
+        Ok(())
+    };
+    // An open(2) whose file was replaced by one that the kernel knows by another name.
+    let replaced = nodes.looked_up(gfid(2), 0, Some(place("counter")), Instant::now());
+    nodes.looked_up(gfid(1), 0, Some(place("next")), Instant::now() + LONG);
+    nodes.repeats_path(replaced, Pid(7));
+    assert_eq!([look_up(3, "directory"), look_up(1, "counter"), look_up(1, "counter")], [Ok(()); 3]);
+    nodes.ends_path(Pid(7));
+    // A rename(2) whose file moves to the new name again during the retry.
+    assert_eq!([look_up(4, "old"), look_up(4, "new")], [Ok(()), Err(Errno::ESTALE)]);
+    let missing = Err(Errno::ENOENT);
+    assert_eq!([look_up(4, "old"), look_up(4, "new"), look_up(4, "new")], [Ok(()), missing, missing]);
+    assert_eq!([look_up(5, "tmp"), look_up(5, "cur")], [Ok(()), Err(Errno::ESTALE)], "this is another call");
+}
+
 #[test]
 fn a_thread_that_cannot_have_found_the_old_name_gets_the_new_one() {
     let nodes = NodeTable::new(Gfid::ROOT, 0);

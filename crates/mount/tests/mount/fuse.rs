@@ -480,6 +480,22 @@ fn a_name_that_the_kernel_has_yet_to_forget_does_not_open_the_old_file() {
     assert_eq!(reader.join().unwrap().unwrap(), b"new");
 }
 
+/// A mount whose kernel asks for each name every time.
+fn mount_without_cached_names() -> Option<TestMount> {
+    TestMount::with(Config { entry_timeout: Duration::ZERO, ..Config::default() })
+}
+
+#[test]
+fn a_rename_whose_file_is_away_for_a_moment_of_the_retry_gets_no_estale() {
+    let Some(mount) = mount_without_cached_names() else { return };
+    mount.volume.make_file("old", b"x");
+    // The first attempt finds the file under both names. The retry misses the old name when it revalidates it, and
+    // then finds the file under both names again.
+    mount.volume.answer_lookups_as(&["old", "old", "nothing", "old", "old"]);
+    fs::rename(mount.path("old"), mount.path("new")).unwrap();
+    assert!(mount.volume.directory().join("new").exists());
+}
+
 #[test]
 fn one_fsync_that_the_volume_does_not_know_switches_no_others_off() {
     let Some(mount) = TestMount::new() else { return };

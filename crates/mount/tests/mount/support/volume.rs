@@ -1,6 +1,7 @@
 //! A volume of one real brick in a temporary directory. What the mount asks of it is recorded, and the brick can be changed
 //! behind the mount's back, as another client would.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,6 +17,7 @@ use mortar_types::{
     Context, Dict, Errno, Fd, Fop, FopKind, Fops, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Upcall,
     UpcallSink, Value, keys,
 };
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
@@ -35,6 +37,8 @@ pub(crate) struct Volume {
     synchronous_writes: AtomicUsize,
     /// The first is notified when the MKDIR of `slow` has begun; the second lets it finish.
     slow: (Notify, Notify),
+    /// For each of the next lookups by name, the name in the root whose lookup gives the answer.
+    answers: Mutex<VecDeque<&'static str>>,
 }
 
 impl Volume {
@@ -54,6 +58,7 @@ impl Volume {
             lacks_fsync: AtomicBool::new(false),
             synchronous_writes: AtomicUsize::new(0),
             slow: Default::default(),
+            answers: Mutex::default(),
         }))
     }
 
@@ -114,6 +119,11 @@ impl Volume {
         self.fop(Rename { old_parent, new_parent, old_name: old.into(), new_name: new.into(), xdata: None });
     }
 
+    /// Answers the next lookups with what these names lead to, as if another client moved files between them.
+    pub(crate) fn answer_lookups_as(&self, names: &[&'static str]) {
+        self.answers.lock().extend(names);
+    }
+
     /// Does `work` while the mount makes a directory `slow`, for which the kernel has locked its parent.
     pub(crate) fn during_slow_mkdir<T>(&self, work: impl FnOnce() -> T) -> T {
         self.runtime.block_on(self.slow.0.notified());
@@ -136,7 +146,13 @@ impl Volume {
 
 #[async_trait]
 impl Fops for Volume {
-    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        if let Request::Lookup(lookup) = &mut request
+            && !lookup.name.is_empty()
+            && let Some(name) = self.answers.lock().pop_front()
+        {
+            lookup.name = name.into();
+        }
         match &request {
             Request::Lookup(lookup) if lookup.name == "panic" => panic!("on purpose"),
             Request::Mkdir(mkdir) if mkdir.name == "slow" => {
