@@ -63,6 +63,7 @@ impl Locks {
         let Some(interrupted) = interrupted.filter(|_| wait) else {
             return self.lock(ctx, file, &lock, wait).await;
         };
+        let awaited = self.book.awaits(file.gfid, &lock);
         // The request must outlive an interrupted caller: it cannot be cancelled on the brick, so a later grant has to
         // be received and unlocked.
         let (locks, context, waiting) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
@@ -82,6 +83,7 @@ impl Locks {
             }
             // An error means that the sender is gone: the request ends anyway.
             _ = interrupted => {
+                drop(awaited);
                 let (locks, context, file) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
                 self.volume.background.spawn(async move {
                     if let Ok(Ok(())) = grant.await {
@@ -194,13 +196,33 @@ impl Locks {
         }
     }
 
-    /// Unlocks a lock that was granted after its caller was interrupted, except ranges that the owner locked again.
+    /// Undoes a lock that was granted after its caller was interrupted: each part of its range gets back the lock that
+    /// the owner holds there, or none.
     async fn give_back(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: Lock) {
-        for range in self.book.unheld(file.gfid, &lock) {
-            let unlock = Lock { kind: LockType::Unlock.raw(), start: range.start, end: range.end, ..lock };
-            if let Err(errno) = self.lock(ctx, file, &unlock, false).await {
-                tracing::warn!(gfid = %file.gfid, %errno, "a lock that nobody waits for stays");
+        // New lock requests wait, or these requests would overwrite them.
+        self.book.begin_close(file.gfid);
+        // A caller that has repeated its request gets the lock, or gives it back if it is interrupted again.
+        if !self.book.is_awaited(file.gfid, &lock) {
+            self.restore(ctx, file, lock).await;
+        }
+        self.book.end_close(file.gfid);
+    }
+
+    /// Makes the bricks agree with the lock book about the range of `granted`. Repeats that if a close or a request in
+    /// flight has changed the book meanwhile.
+    async fn restore(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, granted: Lock) {
+        let mut sent = vec![granted];
+        loop {
+            let parts = self.book.as_held(file.gfid, &granted);
+            if parts == sent {
+                return;
             }
+            for part in &parts {
+                if let Err(errno) = self.ask_for(ctx, file, part, false).await {
+                    tracing::warn!(gfid = %file.gfid, %errno, "a lock that nobody waits for stays");
+                }
+            }
+            sent = parts;
         }
     }
 
@@ -243,7 +265,90 @@ fn from_brick(found: &Flock, wanted: &Lock) -> Lock {
 
 #[cfg(test)]
 mod tests {
+    use mortar_types::{Fd, Fops, Outcome, Reply, Request};
+    use parking_lot::Mutex;
+    use tokio::sync::Semaphore;
+
     use super::*;
+    use crate::nodes::NodeId;
+
+    /// A volume with a file of ten bytes, on which one owner locks.
+    struct LockedBytes {
+        kinds: Mutex<[LockType; 10]>,
+        /// Each permit grants one waiting request, the oldest first.
+        grants: Semaphore,
+    }
+
+    #[async_trait::async_trait]
+    impl Fops for LockedBytes {
+        async fn call(&self, _: &Context, request: Request) -> Outcome<Reply> {
+            let Request::Lk(Lk { cmd, kind, flock, .. }) = request else { return Err(Errno::ENOSYS.into()) };
+            if cmd == LockCmd::SetWait {
+                self.grants.acquire().await.unwrap().forget();
+            }
+            self.kinds.lock()[flock.start as usize..][..flock.len as usize].fill(kind);
+            // The reply takes a moment.
+            tokio::task::yield_now().await;
+            Ok(LkReply { flock, xdata: None }.into())
+        }
+    }
+
+    struct LockOwner {
+        bytes: Arc<LockedBytes>,
+        locks: Arc<Locks>,
+        file: Arc<FileHandle>,
+    }
+
+    impl LockOwner {
+        fn new() -> Self {
+            let bytes = Arc::new(LockedBytes { kinds: Mutex::new([LockType::Unlock; 10]), grants: Semaphore::new(0) });
+            let (node, gfid, fd, created) = (NodeId(2), Gfid([2; 16]), Fd(1), Mutex::default());
+            let file = FileHandle { node, gfid, fd, writes: true, is_at_end: false, appends: false, created };
+            Self { locks: Locks::new(Volume::new(Arc::clone(&bytes) as Arc<dyn Fops>)), bytes, file: Arc::new(file) }
+        }
+
+        async fn set(&self, kind: LockType, (start, end): (u64, u64), waits: Option<Interrupted>) -> Result<()> {
+            let lock = Lock { kind: kind.raw(), ..lock(start, end, false) };
+            self.locks.set(&Context::default(), &self.file, lock, waits.is_some(), waits).await
+        }
+
+        /// Waits for a lock of all bytes, and is interrupted.
+        async fn wait_in_vain(&self, kind: LockType) {
+            let (interrupt, interrupted) = oneshot::channel();
+            interrupt.send(()).unwrap();
+            assert_eq!(self.set(kind, (0, 9), Some(interrupted)).await, Err(Errno::EINTR));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_late_grant_leaves_the_owner_with_the_locks_that_it_had() {
+        use LockType::{Read, Unlock, Write};
+        for late in [Write, Read] {
+            let owner = LockOwner::new();
+            owner.set(Read, (2, 3), None).await.unwrap();
+            owner.set(Write, (6, 7), None).await.unwrap();
+            owner.wait_in_vain(late).await;
+            owner.bytes.grants.add_permits(1);
+            owner.locks.volume.finish().await;
+            let had = [Unlock, Unlock, Read, Read, Unlock, Unlock, Write, Write, Unlock, Unlock];
+            assert_eq!(*owner.bytes.kinds.lock(), had, "after a late {late:?}");
+        }
+    }
+
+    /// Programs repeat a call after EINTR. The bricks grant both requests at the same moment.
+    #[tokio::test]
+    async fn a_late_grant_stays_for_an_owner_that_waits_for_the_same_lock_again() {
+        let owner = LockOwner::new();
+        owner.wait_in_vain(LockType::Write).await;
+        let (_interrupt, interrupted) = oneshot::channel();
+        let mut again = Box::pin(owner.set(LockType::Write, (0, 9), Some(interrupted)));
+        assert!(futures::poll!(again.as_mut()).is_pending());
+        owner.bytes.grants.add_permits(2);
+        // The tasks run to their end before the caller takes its grant.
+        owner.locks.volume.finish().await;
+        again.await.unwrap();
+        assert_eq!(*owner.bytes.kinds.lock(), [LockType::Write; 10]);
+    }
 
     fn lock(start: u64, end: u64, flock: bool) -> Lock {
         Lock { fh: HandleId(1), owner: OwnerId(9), start, end, kind: LockType::Write.raw(), pid: 0, flock }

@@ -1,5 +1,5 @@
-//! Records the file locks that this mount has requested: which owners' locks a close must release, and which ranges to
-//! unlock after an interrupted wait.
+//! Records the file locks that this mount has requested: which owners' locks a close must release, and what to
+//! restore after an interrupted wait.
 //!
 //! The bricks hold the locks. The book only has to be complete: an owner is recorded before its lock is requested, so a
 //! close in the meantime still releases it.
@@ -25,15 +25,32 @@ pub struct Range {
 struct Owned {
     /// The handles that locks were asked through.
     handles: Vec<HandleId>,
-    /// What the bricks granted, without order or overlap.
-    held: Vec<Range>,
+    /// What the bricks granted, each range with its `Lock::kind`, without order or overlap.
+    held: Vec<(Range, u32)>,
+}
+
+/// A request that a process waits for, until this is dropped.
+#[derive(Debug)]
+pub struct Awaited<'a> {
+    book: &'a LockBook,
+    request: (Gfid, Lock),
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        let mut awaited = self.book.awaited.lock();
+        if let Some(at) = awaited.iter().position(|request| *request == self.request) {
+            awaited.swap_remove(at);
+        }
+    }
 }
 
 /// Locks by inode and owner.
 #[derive(Debug, Default)]
 pub struct LockBook {
     owners: Mutex<HashMap<(Gfid, OwnerId), Owned>>,
-    /// For each inode, the number of closed files whose locks are still being released.
+    awaited: Mutex<Vec<(Gfid, Lock)>>,
+    /// For each inode, the number of closed files and interrupted waits whose locks are still being released.
     closing: Mutex<HashMap<Gfid, usize>>,
     closed: Notify,
 }
@@ -56,6 +73,17 @@ impl LockBook {
         }
     }
 
+    /// Notes that a process waits for a lock.
+    pub fn awaits(&self, gfid: Gfid, lock: &Lock) -> Awaited<'_> {
+        self.awaited.lock().push((gfid, *lock));
+        Awaited { book: self, request: (gfid, *lock) }
+    }
+
+    /// Whether a process waits for this very lock.
+    pub fn is_awaited(&self, gfid: Gfid, lock: &Lock) -> bool {
+        self.awaited.lock().contains(&(gfid, *lock))
+    }
+
     /// Whether a process may have locks on the inode.
     pub fn has(&self, gfid: Gfid) -> bool {
         self.owners.lock().keys().any(|(locked, _)| *locked == gfid)
@@ -66,9 +94,10 @@ impl LockBook {
         let mut owners = self.owners.lock();
         let Some(owned) = owners.get_mut(&(gfid, lock.owner)) else { return };
         let range = Range { start: lock.start, end: lock.end };
-        owned.held = subtract(&owned.held, range);
+        let rest = |(held, kind): &(Range, u32)| subtract(&[*held], range).into_iter().zip(std::iter::repeat(*kind));
+        owned.held = owned.held.iter().flat_map(rest).collect();
         if lock.kind != LockType::Unlock.raw() {
-            owned.held.push(range);
+            owned.held.push((range, lock.kind));
         }
     }
 
@@ -92,7 +121,7 @@ impl LockBook {
         found
     }
 
-    /// Records that the locks of a closed file are about to be released.
+    /// Records that the locks of a closed file or an interrupted wait are about to be released.
     pub fn begin_close(&self, gfid: Gfid) {
         *self.closing.lock().entry(gfid).or_default() += 1;
     }
@@ -121,16 +150,23 @@ impl LockBook {
         }
     }
 
-    /// The parts of a range that its owner does not hold: what to unlock when a lock is granted after its wait was
-    /// interrupted. The owner may have locked some of it again meanwhile, and the bricks merge the locks of an owner.
-    pub fn unheld(&self, gfid: Gfid, lock: &Lock) -> Vec<Range> {
-        let mut rest = vec![Range { start: lock.start, end: lock.end }];
+    /// The requests that give the range of `lock` the state that its owner knows: a lock for each part that it holds,
+    /// and an unlock for each other part. The bricks merge the locks of an owner, so a lock that is granted after its
+    /// wait was interrupted replaces whatever the owner has there.
+    pub fn as_held(&self, gfid: Gfid, lock: &Lock) -> Vec<Lock> {
+        let (mut parts, mut rest) = (Vec::new(), vec![Range { start: lock.start, end: lock.end }]);
         if let Some(owned) = self.owners.lock().get(&(gfid, lock.owner)) {
-            for held in &owned.held {
-                rest = subtract(&rest, *held);
+            for (held, kind) in &owned.held {
+                let (start, end) = (held.start.max(lock.start), held.end.min(lock.end));
+                if start <= end {
+                    parts.push(Lock { start, end, kind: *kind, ..*lock });
+                    rest = subtract(&rest, *held);
+                }
             }
         }
-        rest
+        let kind = LockType::Unlock.raw();
+        parts.extend(rest.into_iter().map(|Range { start, end }| Lock { start, end, kind, ..*lock }));
+        parts
     }
 }
 
@@ -186,8 +222,9 @@ mod tests {
         book.asked(Gfid::ROOT, &late);
         book.granted(Gfid::ROOT, &lock(LockType::Write, 10, 19));
         book.granted(Gfid::ROOT, &lock(LockType::Unlock, 15, 16));
-        let parts: Vec<_> = book.unheld(Gfid::ROOT, &late).iter().map(|range| (range.start, range.end)).collect();
-        assert_eq!(parts, [(0, 9), (15, 16), (20, 99)]);
+        let held = [(10, 14), (17, 19)].map(|(start, end)| lock(LockType::Write, start, end));
+        let unheld = [(0, 9), (15, 16), (20, 99)].map(|(start, end)| lock(LockType::Unlock, start, end));
+        assert_eq!(book.as_held(Gfid::ROOT, &late), [&held[..], &unheld].concat());
     }
 
     proptest! {
