@@ -226,15 +226,13 @@ impl Listings {
         let synced = set.iter().map(|(_, subvol)| async move {
             let fd = match open.at(subvol).await {
                 Ok(fd) => fd,
-                // The subvolume lacks the directory, or cannot be reached now and could not when the directory was opened.
-                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE | Errno::ENOTCONN) => {
-                    return Ok(());
-                }
+                // The subvolume lacks the directory.
+                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Ok(()),
                 Err(failure) => return Err(failure),
             };
             subvol.fop(ctx, Fsyncdir { fd, ..request.clone() }).await.map(drop)
         });
-        // Names on a subvolume that went away may not be on its disks.
+        // Names on a subvolume that is away may not be on its disks, whether or not the directory was open there.
         for outcome in futures::future::join_all(synced).await {
             outcome?;
         }

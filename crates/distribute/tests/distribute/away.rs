@@ -141,6 +141,19 @@ async fn a_directory_is_not_synced_while_a_subvolume_is_away() {
 }
 
 #[tokio::test]
+async fn a_directory_is_not_synced_without_a_subvolume_that_was_away_at_the_open() {
+    let Some((_volume, client, dir)) = filled().await else { return };
+    client.connections[1].cut();
+    let fd = client.fop(Opendir { gfid: dir, xdata: None }).await.unwrap().fd;
+    let sync = Fsyncdir { gfid: dir, fd, datasync: 0, xdata: None };
+    assert_eq!(client.fop(sync.clone()).await.unwrap_err().errno, Errno::ENOTCONN);
+    client.connections[1].mend();
+    client.clear_logs();
+    client.fop(sync).await.unwrap();
+    assert!(client.logs().iter().all(|log| log.contains(&"FSYNCDIR")), "{:?}", client.logs());
+}
+
+#[tokio::test]
 async fn a_volume_does_not_shrink_with_a_subvolume_that_is_away() {
     let Some((_volume, client, _dir)) = filled().await else { return };
     let statfs = Statfs { gfid: ROOT, xdata: None };

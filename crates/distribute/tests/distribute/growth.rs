@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mortar_distribute::Options;
 use mortar_types::fop::{Fsyncdir, Lookup, Opendir, Readdirp, Setattr, setattr_valid};
-use mortar_types::{Context, FopKind, Fops, Gfid, Iatt, TimeFlags, Timespec};
+use mortar_types::{Context, Errno, FopKind, Fops, Gfid, Iatt, TimeFlags, Timespec};
 
 use crate::bricks::{Brick, Client, Volume, many};
 use crate::can_run;
@@ -91,6 +91,10 @@ async fn an_open_directory_is_synced_and_listed_on_a_subvolume_that_was_added() 
             let made = if number % 2 == 0 { client.mkdir(dir, name).await } else { Ok(client.put(dir, name).await) };
             made.unwrap();
         }
+        client.connections[before].cut();
+        let unsynced = client.fop(Fsyncdir { gfid: dir, fd, datasync: 0, xdata: None }).await;
+        assert_eq!(unsynced.unwrap_err().errno, Errno::ENOTCONN, "the new subvolume has names and is away");
+        client.connections[before].mend();
         client.clear_logs();
         client.fop(Fsyncdir { gfid: dir, fd, datasync: 0, xdata: None }).await.unwrap();
         assert!(client.logs().iter().all(|log| log.contains(&"FSYNCDIR")), "{:?}", client.logs());
