@@ -69,6 +69,10 @@ impl Walker {
             return;
         }
         let wanted = self.walks.missed(dir, Instant::now(), believed_for);
+        for (ended, fd) in self.walks.take_unneeded() {
+            let walker = Arc::clone(self);
+            self.volume.background.spawn(async move { walker.close(ended, fd).await });
+        }
         if self.walks.needs_sweeper() {
             // Not a background task of the volume: the unmount closes all that is open, and need not wait for it.
             tokio::spawn(sweep(Arc::downgrade(self)));

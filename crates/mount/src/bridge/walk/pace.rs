@@ -122,6 +122,11 @@ impl Pace {
         is_due
     }
 
+    /// The time of the last lookup, if the walk has paused since and nothing is being fetched.
+    pub(super) fn paused_since(&self, now: Instant) -> Option<Instant> {
+        (self.stage != Stage::Fetching && now.saturating_duration_since(self.last) > PACE).then_some(self.last)
+    }
+
     /// Whether the directory is still worth remembering.
     pub(super) fn is_remembered(&self, now: Instant, believed_for: Duration) -> bool {
         match self.stage {

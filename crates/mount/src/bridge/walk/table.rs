@@ -11,7 +11,7 @@ use mortar_types::{Fd, Gfid, Iatt};
 use parking_lot::Mutex;
 
 use super::listed::{Stretch, Stretches};
-use super::pace::{JUDGED_AFTER, Pace, Stage};
+use super::pace::{ENTRIES_PER_LOOKUP, JUDGED_AFTER, Pace, Stage};
 
 /// Walks and entries held at most, over all directories.
 const WALKS_MAX: usize = 64;
@@ -34,6 +34,25 @@ struct WalkTable {
     /// Whether a sweeper task is running.
     swept: bool,
     stretches: Stretches,
+    /// How many unused entries may be dropped to make room for new walks. Answered lookups add to it, so a mount on
+    /// which prefetches answer nothing begins no more than [`WALKS_MAX`] of them within a timeout.
+    may_drop: usize,
+    /// The open directories of walks that have made room.
+    to_close: Vec<(Gfid, Fd)>,
+}
+
+impl WalkTable {
+    /// Ends the walk that has paused longest, among those whose unused entries may be dropped. Returns whether there
+    /// was one.
+    fn make_room(&mut self, now: Instant) -> bool {
+        let cheap = self.walks.iter().filter(|(_, walk)| walk.entries.len() <= self.may_drop);
+        let oldest = cheap.filter_map(|(dir, walk)| Some((walk.pace.paused_since(now)?, *dir))).min();
+        let Some((dir, walk)) = oldest.and_then(|(_, dir)| self.walks.remove_entry(&dir)) else { return false };
+        self.held -= walk.entries.len();
+        self.may_drop -= walk.entries.len();
+        self.to_close.extend(walk.place.map(|place| (dir, place.fd)));
+        true
+    }
 }
 
 /// A directory whose files are looked up.
@@ -129,6 +148,7 @@ impl Walks {
             return None;
         }
         walk.pace.answered(now);
+        inner.may_drop = (inner.may_drop + ENTRIES_PER_LOOKUP as usize).min(ENTRIES_MAX);
         let is_due = inner.held < walk.held_max() && walk.pace.is_due(now);
         Some((WalkHit { stat, age }, is_due.then(|| walk.next())))
     }
@@ -138,7 +158,7 @@ impl Walks {
         let mut inner = self.inner.lock();
         if !inner.walks.contains_key(&dir) {
             // The first lookup in a directory only registers it.
-            if inner.walks.len() < WALKS_MAX {
+            if inner.walks.len() < WALKS_MAX || inner.make_room(now) {
                 inner.walks.insert(dir, Walk::new(now));
             }
             return None;
@@ -155,6 +175,11 @@ impl Walks {
         let stretch = inner.stretches.take(dir, now, believed_for)?;
         let fits = (JUDGED_AFTER..=STRETCH_ENTRIES_MAX as u64).contains(&stretch.entries);
         fits.then(|| walk.begins_stretch(stretch, now))
+    }
+
+    /// Takes the open directories of walks that [`Self::missed`] has ended. The caller must close them.
+    pub(super) fn take_unneeded(&self) -> Vec<(Gfid, Fd)> {
+        std::mem::take(&mut self.inner.lock().to_close)
     }
 
     /// Records that an application got these entries of `dir` without attributes.
@@ -243,7 +268,7 @@ mod tests {
     use mortar_types::fop::Dirent;
 
     use super::*;
-    use crate::bridge::walk::pace::{ENTRIES_PER_LOOKUP, LOOKUPS_MIN, PACE, USELESS_FOR};
+    use crate::bridge::walk::pace::{LOOKUPS_MIN, PACE, USELESS_FOR};
     use mortar_logic::changes::{Change, Changes};
 
     const DIR: Gfid = Gfid([1; 16]);
@@ -396,6 +421,58 @@ mod tests {
         assert!(walks.needs_sweeper());
         walks.sweep(now + SECOND, SECOND);
         assert_eq!(wanted(&walks, now + SECOND).0, LOOKUPS_MIN);
+    }
+
+    /// Looks up the first `wanted` of 200 files in each of 500 directories, one directory every 10 ms. Returns how many
+    /// lookups went to the volume, and how many directories were fetched.
+    fn through_a_tree(walks: &Walks, wanted: u64) -> (u64, usize) {
+        let (changes, start, believed_for) = (Arc::new(Changes::default()), Instant::now(), 10 * SECOND);
+        let (mut misses, mut fetched) = (0, 0);
+        for number in 0..500_u32 {
+            let (dir, now) = (Gfid(u128::from(number + 1000).to_be_bytes()), start + number * SECOND / 100);
+            for name in 0..wanted {
+                if walks.find(dir, &Bytes::from(name.to_string()), now, believed_for).is_some() {
+                    continue;
+                }
+                misses += 1;
+                if walks.missed(dir, now, believed_for).is_some() {
+                    walks.fetched(dir, asked(&changes, now), (0..200).map(entry).collect(), place(now), None);
+                    fetched += 1;
+                }
+            }
+        }
+        (misses, fetched)
+    }
+
+    #[test]
+    fn every_directory_of_a_large_tree_is_fetched_ahead() {
+        let walks = Walks::default();
+        assert_eq!(through_a_tree(&walks, 200), (500 * LOOKUPS_MIN, 500));
+        let inner = walks.inner.lock();
+        assert!(inner.walks.len() <= WALKS_MAX);
+        assert_eq!(inner.held, inner.walks.values().map(|walk| walk.entries.len()).sum::<usize>());
+    }
+
+    #[test]
+    fn few_directories_are_fetched_while_nothing_comes_of_it() {
+        assert_eq!(through_a_tree(&Walks::default(), LOOKUPS_MIN).1, WALKS_MAX);
+    }
+
+    #[test]
+    fn the_directory_of_a_walk_that_makes_room_is_closed() {
+        let (walks, changes, now) = (Walks::default(), Arc::new(Changes::default()), Instant::now());
+        wanted(&walks, now);
+        walks.fetched(DIR, asked(&changes, now), vec![entry(0)], place(now), Some(1));
+        let (_, next) = walks.find(DIR, &Bytes::from_static(b"0"), now, SECOND).unwrap();
+        assert!(next.is_some());
+        let later = now + 2 * PACE;
+        for number in 0..WALKS_MAX as u128 {
+            walks.missed(Gfid((number + 100).to_be_bytes()), later, SECOND);
+        }
+        assert_eq!(walks.take_unneeded(), [], "a fetch is under way");
+        walks.fetched(DIR, asked(&changes, now), vec![entry(1)], place(now), Some(2));
+        walks.missed(Gfid([9; 16]), later, SECOND);
+        assert_eq!(walks.take_unneeded(), [(DIR, Fd(5))]);
     }
 
     #[test]
