@@ -7,6 +7,7 @@
 //! Nothing is noted while there is no watch, so a change without concurrent lookups costs one atomic load.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,9 +15,12 @@ use bytes::Bytes;
 use mortar_types::{Gfid, Iatt, Request};
 use parking_lot::{Mutex, MutexGuard};
 
-/// Limits the changes that are remembered individually. Beyond it everything counts as changed, which costs one lookup
-/// per entry.
-const NOTES_MAX: usize = 4096;
+/// Limits the inodes and names whose changes are remembered, to about 20 MB. At the limit the older half is dropped, and
+/// for watches that began before it everything counts as changed, which costs one lookup per entry. The newer half is
+/// more than the 100,000 files that `rm -r` or `chown -R` changes after one listing.
+const NOTES_MAX: usize = 220_000;
+/// The room for notes that is kept while nobody watches.
+const KEPT_ROOM: usize = 1024;
 
 /// What a request changes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -49,12 +53,12 @@ struct Notes {
     /// Counts changes; the time of this module.
     clock: u64,
     inodes: HashMap<Gfid, u64>,
-    /// When each name last changed. Nested by directory, so that a lookup need not allocate a key.
-    names: HashMap<Gfid, HashMap<Bytes, u64>>,
-    names_len: usize,
+    /// When each name last changed, by the hash of directory and name. Names with one hash count as changed together.
+    names: HashMap<u64, u64>,
+    hasher: RandomState,
     /// When a link count last changed.
     links: u64,
-    /// The last time that notes were forgotten.
+    /// Changes up to this time may have been forgotten.
     forgotten: u64,
 }
 
@@ -94,26 +98,40 @@ impl Changes {
 impl Notes {
     fn note(&mut self, change: Change) {
         self.clock += 1;
-        if self.inodes.len() + self.names_len + change.inodes.len() + change.names.len() > NOTES_MAX {
-            self.forget();
+        if self.inodes.len() + self.names.len() + change.inodes.len() + change.names.len() > NOTES_MAX {
+            self.forget_older_half();
         }
         for gfid in change.inodes.into_iter().flatten() {
             self.inodes.insert(gfid, self.clock);
         }
         for (parent, name) in change.names.into_iter().flatten() {
-            let before = self.names.entry(parent).or_default().insert(name, self.clock);
-            self.names_len += usize::from(before.is_none());
+            self.names.insert(self.key(parent, &name), self.clock);
         }
         if change.links {
             self.links = self.clock;
         }
     }
 
+    fn key(&self, dir: Gfid, name: &[u8]) -> u64 {
+        self.hasher.hash_one((dir, name))
+    }
+
+    fn forget_older_half(&mut self) {
+        let mut times: Vec<u64> = self.inodes.values().chain(self.names.values()).copied().collect();
+        let half = times.len() / 2;
+        let middle = *times.select_nth_unstable(half).1;
+        debug_assert!(middle > self.forgotten, "every note is newer than what was forgotten");
+        self.inodes.retain(|_, at| *at > middle);
+        self.names.retain(|_, at| *at > middle);
+        self.forgotten = middle;
+    }
+
     /// Drops all notes. Everything then counts as changed for every existing watch.
     fn forget(&mut self) {
         self.inodes.clear();
         self.names.clear();
-        self.names_len = 0;
+        self.inodes.shrink_to(KEPT_ROOM);
+        self.names.shrink_to(KEPT_ROOM);
         self.forgotten = self.clock;
     }
 }
@@ -156,11 +174,14 @@ impl ChangesSince<'_> {
 
     /// Whether this directory entry may have changed since the watch began.
     pub fn is_stale(&self, dir: Gfid, name: &[u8], stat: &Iatt) -> bool {
+        if self.is_quiet() {
+            return false;
+        }
         let notes = &self.notes;
         let noted = |at: Option<&u64>| at.is_some_and(|at| *at > self.since);
         notes.forgotten > self.since
             || noted(notes.inodes.get(&stat.gfid))
-            || noted(notes.names.get(&dir).and_then(|names| names.get(name)))
+            || noted(notes.names.get(&notes.key(dir, name)))
             || notes.links > self.since && stat.nlink > 1 && !stat.is_dir()
     }
 }
@@ -223,6 +244,26 @@ mod tests {
         drop(watch);
         assert!(changes.notes.lock().inodes.is_empty());
         assert!(!changes.watch().look().is_stale(DIR, b"f", &stat(FILE, 1)));
+    }
+
+    /// `rm -r` and `chown -R` work through 100,000 names at a time, whose attributes were fetched in advance.
+    #[test]
+    fn a_hundred_thousand_changes_leave_other_entries_fresh_whatever_came_before() {
+        let changes = Arc::new(Changes::default());
+        let _earlier = changes.watch();
+        let file = |number: u128| Gfid((number + 100).to_be_bytes());
+        for first in [0, 100_000, 200_000] {
+            let watch = changes.watch();
+            for number in (first..first + 100_000).step_by(2) {
+                let names = [Some((DIR, Bytes::from(number.to_string()))), None];
+                changes.note(Change { inodes: [Some(DIR), None, None], names, links: true });
+                changes.note(inode(file(number + 1)));
+            }
+            let look = watch.look();
+            assert!(!look.is_stale(DIR, b"other", &stat(FILE, 1)));
+            let is_stale = |number: u128| look.is_stale(DIR, number.to_string().as_bytes(), &stat(file(number), 1));
+            assert!((first..first + 100_000).all(is_stale));
+        }
     }
 
     #[test]
