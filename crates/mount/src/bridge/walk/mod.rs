@@ -13,7 +13,8 @@
 //!                                              \--few answers come of it--> Useless
 //! ```
 //!
-//! A useless walk starts again with the stretch that the application has listed, if there is one ([`listed`]).
+//! A useless walk starts again with the stretch that the application has listed, if there is one ([`listed`]). A
+//! stretch that has answered many lookups is fetched again when its entries expire.
 
 mod listed;
 mod pace;

@@ -64,6 +64,24 @@ struct Walk {
     /// The offset at which the listing begins when the directory is opened.
     from: u64,
     entries: HashMap<Bytes, Prefetched>,
+    stretch: Option<FetchedStretch>,
+}
+
+/// The stretch that a walk has last begun to fetch.
+#[derive(Clone, Copy, Debug)]
+struct FetchedStretch {
+    stretch: Stretch,
+    begun: Instant,
+    /// The lookups that were answered since `begun`.
+    answered: u64,
+}
+
+impl FetchedStretch {
+    /// The stretch, if its entries have begun to expire and have answered enough lookups to pay for another fetch.
+    fn again(self, now: Instant, believed_for: Duration) -> Option<Stretch> {
+        let has_paid = self.answered * ENTRIES_PER_LOOKUP >= self.stretch.entries;
+        (has_paid && now.saturating_duration_since(self.begun) >= believed_for).then_some(self.stretch)
+    }
 }
 
 /// An open directory and an offset in it.
@@ -106,7 +124,7 @@ pub(super) struct NextFetch {
 
 impl Walk {
     fn new(now: Instant) -> Self {
-        Self { pace: Pace::new(now), place: None, from: 0, entries: HashMap::new() }
+        Self { pace: Pace::new(now), place: None, from: 0, entries: HashMap::new(), stretch: None }
     }
 
     const fn next(&self) -> NextFetch {
@@ -123,6 +141,7 @@ impl Walk {
     fn begins_stretch(&mut self, stretch: Stretch, now: Instant) -> NextFetch {
         self.pace.begins_stretch(stretch.entries);
         self.from = stretch.from;
+        self.stretch = Some(FetchedStretch { stretch, begun: now, answered: 0 });
         self.place = self.place.map(|place| ListingPosition { offset: stretch.from, begun: now, ..place });
         self.next()
     }
@@ -148,6 +167,9 @@ impl Walks {
             return None;
         }
         walk.pace.answered(now);
+        if let Some(stretch) = &mut walk.stretch {
+            stretch.answered += 1;
+        }
         inner.may_drop = (inner.may_drop + ENTRIES_PER_LOOKUP as usize).min(ENTRIES_MAX);
         let is_due = inner.held < walk.held_max() && walk.pace.is_due(now);
         Some((WalkHit { stat, age }, is_due.then(|| walk.next())))
@@ -172,9 +194,14 @@ impl Walks {
             return None;
         }
         // The lookups do not follow the order of the listing.
-        let stretch = inner.stretches.take(dir, now, believed_for)?;
-        let fits = (JUDGED_AFTER..=STRETCH_ENTRIES_MAX as u64).contains(&stretch.entries);
-        fits.then(|| walk.begins_stretch(stretch, now))
+        let fits = |stretch: &Stretch| (JUDGED_AFTER..=STRETCH_ENTRIES_MAX as u64).contains(&stretch.entries);
+        let listed = inner.stretches.take(dir, now, believed_for).filter(fits);
+        let stretch = listed.or_else(|| walk.stretch?.again(now, believed_for))?;
+        // Expired entries would take the room of the new ones until the next sweep.
+        let before = walk.entries.len();
+        walk.entries.retain(|_, ahead| now.saturating_duration_since(ahead.portion.at) < believed_for);
+        inner.held -= before - walk.entries.len();
+        Some(walk.begins_stretch(stretch, now))
     }
 
     /// Takes the open directories of walks that [`Self::missed`] has ended. The caller must close them.
@@ -409,6 +436,34 @@ mod tests {
         }
         assert!(misses < STRETCH / 10, "{misses} lookups went to the volume");
         assert!(fetched < 2 * STRETCH + 2 * JUDGED_AFTER, "{fetched} entries were fetched");
+    }
+
+    #[test]
+    fn a_stretch_that_takes_longer_than_the_timeout_is_fetched_again() {
+        const STRETCH: u64 = 40_000;
+        let (walks, changes, start) = (Walks::default(), Arc::new(Changes::default()), Instant::now());
+        let (mut misses, mut fetched) = (0, 0);
+        walks.listed(DIR, Stretch { from: 0, until: STRETCH, entries: STRETCH }, start);
+        // The stretch takes two and a half timeouts. After it come as many names that no listing has.
+        for at in 0..2 * STRETCH {
+            let now = start + SECOND * at as u32 / 16_000;
+            let name = if at < STRETCH { at * 7919 % STRETCH } else { at };
+            let next = match walks.find(DIR, &Bytes::from(name.to_string()), now, SECOND) {
+                Some((_, next)) => next,
+                None => {
+                    misses += u64::from(at < STRETCH);
+                    walks.missed(DIR, now, SECOND)
+                }
+            };
+            if let Some(next) = next {
+                let from = next.place.map_or(next.from, |place| place.offset);
+                let entries = (from..from + 200).map(entry).collect();
+                walks.fetched(DIR, asked(&changes, now), entries, place(now), Some(from + 200));
+                fetched += 200;
+            }
+        }
+        assert!(misses < STRETCH / 10, "{misses} lookups went to the volume");
+        assert!(fetched <= 4 * STRETCH + 2 * JUDGED_AFTER, "{fetched} entries were fetched");
     }
 
     #[test]
