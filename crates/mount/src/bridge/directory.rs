@@ -156,6 +156,7 @@ async fn give(
     }
     let fits_none = page.body.0.is_empty() && !portion.entries.is_empty();
     listing.put_back(portion);
+    listing.note_taken(page.stretch.entries, plus);
     if fits_none { Err(Errno::EINVAL) } else { Ok(page) }
 }
 

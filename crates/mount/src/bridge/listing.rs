@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,9 @@ const PORTION_BYTES: u32 = 48 * 1024;
 const AHEAD_MAX: usize = 2;
 /// Older entries are fetched again even if the attribute timeout is longer: the application paused in the listing.
 const AGE_MAX: Duration = Duration::from_secs(1);
+/// When the kernel has taken this many entries in a row without attributes, the prefetch asks for names alone. The kernel
+/// begins every listing with READDIRPLUS, and goes on with READDIR if the application does not use the attributes.
+const NAMES_ALONE_AFTER: u64 = 1024;
 
 /// Entries that the volume gave in one reply.
 #[derive(Debug)]
@@ -42,7 +46,7 @@ pub struct Portion {
     pub(super) offset: u64,
     /// Nothing follows `entries`.
     pub(super) eof: bool,
-    /// The entries have attributes.
+    /// The entries may answer a READDIRPLUS. The kernel looks up those that have no attributes.
     plus: bool,
     /// When the entries were requested. No data in them is older.
     pub(super) asked: Instant,
@@ -99,9 +103,18 @@ impl Question {
 
     /// Requests one portion after another while the channel has room. A failure is not passed on: the reader that needs
     /// the portion requests it again and reports that result.
-    async fn ask_on(mut self, volume: Arc<dyn Fops>, changes: Arc<Changes>, portions: mpsc::Sender<Portion>) {
+    async fn ask_on(
+        mut self,
+        volume: Arc<dyn Fops>,
+        changes: Arc<Changes>,
+        portions: mpsc::Sender<Portion>,
+        names_alone: Arc<AtomicBool>,
+    ) {
         while let Ok(room) = portions.reserve().await {
-            let Ok(portion) = self.clone().ask(Arc::clone(&volume), Arc::clone(&changes)).await else { return };
+            let question = Self { plus: self.plus && !names_alone.load(Ordering::Relaxed), ..self.clone() };
+            let Ok(mut portion) = question.ask(Arc::clone(&volume), Arc::clone(&changes)).await else { return };
+            // If the kernel wants attributes again, it gets these names without: no portion is read twice for that.
+            portion.plus = self.plus;
             let is_last = portion.eof || portion.entries.is_empty();
             self.offset = portion.end();
             room.send(portion);
@@ -120,6 +133,8 @@ struct Coming {
     plus: bool,
     /// Closed after the last portion, and after a failure.
     portions: mpsc::Receiver<Portion>,
+    /// Tells the prefetch to leave out attributes.
+    names_alone: Arc<AtomicBool>,
     /// The prefetching task; `None` if the prefetch finished without one.
     asking: Option<AbortHandle>,
 }
@@ -139,6 +154,8 @@ pub struct Listing {
     coming: Option<Coming>,
     /// Set when a prefetched portion went stale before it was read. Nothing more is prefetched then.
     is_slow: bool,
+    /// How many entries in a row the kernel has taken without attributes.
+    bare: u64,
 }
 
 impl Listing {
@@ -188,13 +205,23 @@ impl Listing {
         let plus = question.plus;
         let question = Question { offset, ..question };
         let (sender, portions) = mpsc::channel(AHEAD_MAX);
-        let mut asking = Box::pin(question.ask_on(Arc::clone(&volume.fops), Arc::clone(changes), sender));
+        let names_alone = Arc::<AtomicBool>::default();
+        let mut asking =
+            Box::pin(question.ask_on(Arc::clone(&volume.fops), Arc::clone(changes), sender, Arc::clone(&names_alone)));
         // Poll once here to send the request: a new task would not run until this task has written its answer.
         let asking = match poll_fn(|context| Poll::Ready(asking.as_mut().poll(context))).await {
             Poll::Ready(()) => None,
             Poll::Pending => Some(volume.background.spawn(asking).abort_handle()),
         };
-        self.coming = Some(Coming { offset, plus, portions, asking });
+        self.coming = Some(Coming { offset, plus, portions, names_alone, asking });
+    }
+
+    /// Records that the kernel has taken so many entries. `plus`: it asked for their attributes.
+    pub(super) fn note_taken(&mut self, entries: u64, plus: bool) {
+        self.bare = if plus { 0 } else { self.bare + entries };
+        if let Some(coming) = &self.coming {
+            coming.names_alone.store(self.bare >= NAMES_ALONE_AFTER, Ordering::Relaxed);
+        }
     }
 
     /// Keeps the entries that the kernel has not been given yet.

@@ -64,6 +64,24 @@ fn five_thousand_names_come_once_each_with_their_attributes() {
 }
 
 #[test]
+fn attributes_are_not_fetched_for_a_long_listing_of_names_alone() {
+    let Some(mount) = TestMount::new() else { return };
+    for number in 0..5000 {
+        mount.volume.make_file(&format!("file-{number:05}"), b"x");
+    }
+    mount.volume.take_calls();
+    // With the C library's large buffer. A small one makes the kernel go back, which ends the prefetch.
+    let names = fs::read_dir(mount.path("")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    assert_eq!(
+        counted(names).into_iter().filter(|(name, count)| name.starts_with("file-") && *count == 1).count(),
+        5000
+    );
+    // The whole directory with attributes takes 22 portions.
+    let portions = mount.volume.take_calls().into_iter().filter(|kind| *kind == FopKind::Readdirp).count();
+    assert!(portions <= 16, "{portions} portions with attributes");
+}
+
+#[test]
 fn names_made_and_removed_meanwhile_disturb_no_other() {
     let Some(mount) = TestMount::new() else { return };
     let directory = mount.path("dir");
