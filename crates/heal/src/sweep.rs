@@ -173,6 +173,8 @@ struct Queue {
     /// The inodes in `first` and `later`. One that is in both starts only once.
     waiting: HashSet<Gfid>,
     running: HashSet<Gfid>,
+    /// The inodes in [`Summary::left`], so that the list is searched only for an inode that it has.
+    left: HashSet<Gfid>,
 }
 
 impl Queue {
@@ -180,7 +182,7 @@ impl Queue {
         let waiting = directories.iter().chain(&later).copied().collect();
         let of_names = directories.iter().copied().collect();
         let (single, running) = (HashSet::new(), HashSet::new());
-        Self { first: directories, later, directories: of_names, single, waiting, running }
+        Self { first: directories, later, directories: of_names, single, waiting, running, left: HashSet::new() }
     }
 
     /// Takes up to `most` inodes that can be healed together. Directories, and files whose heal is not plain, are healed
@@ -378,7 +380,9 @@ impl Summary {
     ) {
         progress.done(gfid, &outcome);
         queue.end(gfid);
-        self.left.retain(|(earlier, _)| *earlier != gfid);
+        if queue.left.remove(&gfid) {
+            self.left.retain(|(earlier, _)| *earlier != gfid);
+        }
         let error = match outcome {
             Ok(HealOutcome::Healed(healed)) => {
                 self.healed += 1 + healed.whole.len();
@@ -392,6 +396,7 @@ impl Summary {
         if let Some(error) = error {
             tracing::debug!(volume = %set.name, %gfid, %error, "not healed");
             self.left.push((gfid, error));
+            queue.left.insert(gfid);
         }
     }
 
