@@ -5,7 +5,7 @@
 //! it ends. The reply to a request that was sent before that end is not cached either, because it may show the old
 //! state. This module reads no clock: the time is an argument.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,8 @@ use tokio::time::Instant;
 
 /// What an entry costs besides its bytes.
 const ENTRY_BYTES: u64 = 512;
+/// The most entries without contents. A walk makes one for every file that it passes, and would fill the whole cache.
+const BARE_MAX: usize = 49_152;
 /// The most ended changes that are remembered; each takes about 60 bytes.
 const CHANGES_MAX: usize = 4096;
 /// A change whose caller went away may reach a brick until the connection gives up on it (`network.frame-timeout`).
@@ -51,6 +53,8 @@ struct CacheState {
     entries: HashMap<Gfid, Entry>,
     /// The entries by last use, oldest first.
     order: BTreeMap<UseCount, Gfid>,
+    /// The keys in `order` with which entries without contents were inserted, oldest first. Such an entry keeps its key.
+    bare: VecDeque<UseCount>,
     bytes: u64,
     uses: UseCount,
     change: ChangeCount,
@@ -216,6 +220,7 @@ impl Cache {
         let mut inner = self.inner.lock();
         inner.entries.clear();
         inner.order.clear();
+        inner.bare.clear();
         inner.bytes = 0;
         inner.change.0 += 1;
         inner.floor = inner.change;
@@ -263,6 +268,14 @@ impl CacheState {
         let cost = entry.cost();
         if cost > bytes_max {
             return;
+        }
+        if entry.data.is_none() {
+            self.bare.push_back(entry.used);
+            if self.bare.len() > BARE_MAX
+                && let Some(&oldest) = self.bare.pop_front().and_then(|used| self.order.get(&used))
+            {
+                self.remove(oldest);
+            }
         }
         while self.bytes + cost > bytes_max {
             let Some((_, oldest)) = self.order.pop_first() else { break };
@@ -333,6 +346,18 @@ mod tests {
         assert!(cache.read(gfid(1), now + SECOND, SECOND).is_some());
         cache.confirm(&stat(1, 3, 7), cache.sent(now + SECOND), false);
         assert!(!cache.contains(gfid(1)));
+    }
+
+    #[test]
+    fn a_walk_neither_fills_the_cache_with_attributes_nor_evicts_contents() {
+        let (cache, now) = (Cache::new(128 << 20), Instant::now());
+        let listed = |number: u128| Iatt { gfid: Gfid(number.to_be_bytes()), ..stat(0, 3, 0) };
+        cache.confirm(&stat(1, 3, 0), cache.sent(now), true);
+        cache.keep(&stat(1, 3, 0), &Bytes::from_static(b"abc"), cache.sent(now));
+        (1..=270_000).for_each(|number| cache.confirm(&listed(number), cache.sent(now), true));
+        assert!(cache.contains(gfid(1)));
+        assert!(cache.peek(listed(230_000).gfid, now, SECOND).is_some());
+        assert!(cache.inner.lock().entries.len() <= 50_000);
     }
 
     #[test]
