@@ -2,12 +2,13 @@
 //!
 //! Offsets belong to one brick, so a listing stays with the child where it began. When that child is lost half-way, the listing
 //! starts again at another one and leaves out the names that the caller has had: it neither fails nor shows a name twice.
+//! A caller that goes back to an earlier offset has not had the names after it: a mount drops what it has fetched ahead.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use mortar_types::fop::ReaddirpReply;
+use mortar_types::fop::{Dirent, ReaddirpReply};
 use mortar_types::{ChildSet, Context, Errno, Failure, Fd, FileType, Gfid, Outcome, Reply, Request, SubvolId, keys};
 use tokio::time::Instant;
 
@@ -20,6 +21,17 @@ use crate::fds::{Fds, OpenFd};
 
 /// Names remembered per open directory, 8 bytes each. A longer listing fails when its child is lost.
 const SEEN_MAX: usize = 500_000;
+/// How many entries a caller may go back: several times what a mount fetches ahead.
+const LATEST_MAX: usize = 16_384;
+
+/// An entry that was given to the caller.
+struct GivenEntry {
+    /// The offset after the entry, and the child to which that offset belongs.
+    offset: u64,
+    child: Option<SubvolId>,
+    /// The hash of the name, if this entry added it to [`Listing::seen`].
+    added: Option<u64>,
+}
 
 /// The progress of the listing of an open directory.
 #[derive(Default)]
@@ -30,6 +42,8 @@ pub(crate) struct Listing {
     seen: HashSet<u64>,
     /// Set when the listing has restarted at another child. Names in `seen` are then skipped.
     moved: bool,
+    /// The entries given out last, in their order.
+    latest: VecDeque<GivenEntry>,
 }
 
 impl Listing {
@@ -37,17 +51,29 @@ impl Listing {
         *self = Self::default();
     }
 
+    /// Takes back the names that were given after `offset`. Returns the offset at which to read the current child: 0 if
+    /// `offset` belongs to a lost one.
+    fn continues_at(&mut self, offset: u64) -> u64 {
+        let Some(at) = self.latest.iter().rposition(|given| given.offset == offset) else { return offset };
+        for hash in self.latest.drain(at + 1..).filter_map(|given| given.added) {
+            self.seen.remove(&hash);
+        }
+        if self.latest[at].child == self.child { offset } else { 0 }
+    }
+
     /// Whether the caller has not had this name yet.
-    fn is_new(&mut self, name: &[u8]) -> bool {
+    fn is_new(&mut self, entry: &Dirent) -> bool {
         let mut hasher = DefaultHasher::new();
-        name.hash(&mut hasher);
+        entry.name.hash(&mut hasher);
         let hash = hasher.finish();
         if self.moved && self.seen.contains(&hash) {
             return false;
         }
-        if self.seen.len() < SEEN_MAX {
-            self.seen.insert(hash);
+        let added = (self.seen.len() < SEEN_MAX && self.seen.insert(hash)).then_some(hash);
+        if self.latest.len() == LATEST_MAX {
+            self.latest.pop_front();
         }
+        self.latest.push_back(GivenEntry { offset: entry.offset, child: self.child, added });
         true
     }
 }
@@ -71,10 +97,10 @@ impl Listings {
     ) -> Outcome<Reply> {
         self.children.up_quorum()?;
         let open = self.fds.get(fd)?;
-        if offset == 0
-            && let Some(open) = &open
-        {
-            open.listing.lock().restart();
+        match &open {
+            Some(open) if offset == 0 => open.listing.lock().restart(),
+            Some(open) => set_offset(&mut request, open.listing.lock().continues_at(offset)),
+            None => {}
         }
         let lister = open.as_ref().and_then(|open| open.listing.lock().child);
         let (mut reply, child) = match lister {
@@ -170,17 +196,18 @@ impl Listings {
     /// at.
     fn tidy(&self, gfid: Gfid, open: Option<&OpenFd>, reply: &mut Reply) -> Option<u64> {
         let mut listing = open.map(|open| open.listing.lock());
-        let mut shown =
-            |name: &[u8]| !is_hidden(gfid, name) && listing.as_mut().is_none_or(|listing| listing.is_new(name));
+        let mut shown = |entry: &Dirent| {
+            !is_hidden(gfid, &entry.name) && listing.as_mut().is_none_or(|listing| listing.is_new(entry))
+        };
         match reply {
             Reply::ReaddirReply(reply) => {
                 let last = reply.entries.last().map(|entry| entry.offset);
-                reply.entries.retain(|entry| shown(&entry.name));
+                reply.entries.retain(shown);
                 last.filter(|_| reply.entries.is_empty() && !reply.eof)
             }
             Reply::ReaddirpReply(reply) => {
                 let last = reply.entries.last().map(|entry| entry.entry.offset);
-                reply.entries.retain(|entry| shown(&entry.entry.name));
+                reply.entries.retain(|entry| shown(&entry.entry));
                 for entry in &mut reply.entries {
                     strip_counters(&mut entry.xdata);
                 }

@@ -126,6 +126,28 @@ async fn names_are_not_listed_while_the_only_copy_that_has_all_is_away() {
     assert_eq!(client.fop(list).await.unwrap_err().errno, Errno::EIO);
 }
 
+/// A mount drops what it has fetched ahead when the application pauses, and asks for those entries again.
+#[tokio::test(start_paused = true)]
+async fn names_that_are_asked_for_again_are_listed_although_the_brick_is_lost() {
+    let volume = Volume::new(2);
+    let client = volume.client_with(reads_second);
+    for name in ["a", "b", "c", "d", "e"] {
+        client.file(name).await;
+    }
+    client.layer.quiesce().await;
+    let fd = client.fop(Opendir { gfid: Gfid::ROOT, xdata: None }).await.unwrap().fd;
+    let from = async |offset| {
+        client.fop(Readdir { gfid: Gfid::ROOT, fd, offset, size: 4096, xdata: None }).await.unwrap().entries
+    };
+    let all = from(0).await;
+    assert_eq!(all.len(), 5);
+    volume.bricks[1].set_up(false);
+    for _ in 0..2 {
+        let rest = from(all[1].offset).await;
+        assert!(rest.iter().map(|entry| &entry.name).eq(all[2..].iter().map(|entry| &entry.name)), "{rest:?}");
+    }
+}
+
 /// A client with a fresh kept lock on the root, which has looked up enough absent names to list the root.
 async fn knowing(volume: &Volume) -> Client {
     let client = volume.client();
