@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use mortar_testkit::loop_disk::LoopDisk;
 use mortar_testkit::{needs, wait};
-use mortar_types::fop::{Fsync, Fsyncdir, Opendir, Releasedir, Statfs, Truncate};
+use mortar_types::fop::{Fsync, Fsyncdir, Opendir, Releasedir, Statfs, Truncate, Write};
+use mortar_types::open_flags::O_SYNC;
 use mortar_types::{Dict, Errno, Fd, Gfid, Value, keys};
 
 use crate::index::{PENDING, add, counters};
@@ -121,6 +122,17 @@ fn a_synced_file_is_whole_after_a_power_cut() {
     assert_eq!(brick.lookup(Gfid::ROOT, "mail").map(|stat| stat.gfid), Ok(gfid));
     assert_eq!((brick.stat(gfid), xattrs_on_disk(&brick.root().join("mail"))), before);
     assert_eq!(brick.read_all(gfid), Ok(contents));
+}
+
+#[test]
+fn a_synchronous_write_keeps_its_time_in_a_power_cut() {
+    let Some((disk, brick)) = logging("a_synchronous_write_keeps_its_time_in_a_power_cut") else { return };
+    let (gfid, reply) = brick.create_open(Gfid::ROOT, "f").expect("it is new");
+    let write = Write { gfid, fd: reply.fd, offset: 0, flags: O_SYNC, data: "new".into(), xdata: None };
+    let written = brick.call(write).expect("it writes").post;
+    assert!(is_logged(&brick, gfid));
+    let brick = brick.reopened_with(|_| disk.lose_power().expect("nothing is open"));
+    assert_eq!(brick.stat(gfid).map(|stat| (stat.size, stat.mtime)), Ok((3, written.mtime)));
 }
 
 #[test]

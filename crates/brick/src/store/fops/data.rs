@@ -148,11 +148,12 @@ impl Data<'_> {
         if let Some(fresh) = open.inode.memory().fresh.as_mut() {
             fresh.size += written as u64;
         }
+        // The times are stored before the sync, because O_SYNC promises them too.
+        self.tree.attributes().touch_contents(ctx, &open.inode, loc);
         if (request.flags | open.flags) & O_DSYNC != 0 {
             // O_SYNC contains O_DSYNC. A synced write that did not reach the disk has failed, whatever the cache holds.
             self.syncing.sync_locked(ctx, &open, &serial)?;
         }
-        self.tree.attributes().touch_contents(ctx, &open.inode, loc);
         let post = self.tree.attributes().iatt(&open.inode, loc)?;
         let xdata = write_answers(xdata, &open, is_append);
         let written = u32::try_from(written).map_err(|_| Errno::EINVAL)?;
