@@ -145,6 +145,9 @@ pub const COMPOUNDS_VERSION: i64 = 3;
 pub const FIRST_CONTENTS: &str = "mortar.first-contents";
 /// Together with [`FIRST_CONTENTS`]: also sync the new file to the disk.
 pub const FIRST_SYNC: &str = "mortar.first-sync";
+/// On WRITE with an open fd: sync the file afterwards. The value is FSYNC's `datasync`. The reply has the key if the file
+/// was synced on all copies; without it the caller sends an FSYNC. So a brick need not know the key.
+pub const THEN_SYNC: &str = "mortar.then-sync";
 /// On CREATE: close the file after everything that comes with the request is done. In the reply: the file is closed and
 /// has no fd.
 pub const CLOSED: &str = "mortar.closed";
@@ -267,6 +270,7 @@ const KNOWN: &[&str] = &[
     SYNC_ALSO,
     FIRST_CONTENTS,
     FIRST_SYNC,
+    THEN_SYNC,
     CLOSED,
     ANSWERED,
     WRITTEN_AT,

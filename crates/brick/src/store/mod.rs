@@ -160,6 +160,7 @@ impl Store {
             Request::Write(write) => {
                 write.data.len() > INLINE_IO_BYTES
                     || self.brick.syncing().must_sync_before(write.gfid, write.offset)
+                    || fops::data::sync_after(write).is_some()
                     || write.flags & open_flags::O_DSYNC != 0
                     || self.brick.tree.fds.is_synced(write.fd)
             }

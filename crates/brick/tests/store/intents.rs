@@ -136,6 +136,25 @@ fn a_synchronous_write_keeps_its_time_in_a_power_cut() {
 }
 
 #[test]
+fn a_write_that_reports_its_sync_survives_a_power_cut() {
+    // A write at the end of a new file goes into the log; any other is synced by the file system.
+    for (offset, datasync, contents) in [(3, 0, &b"oldnew"[..]), (1, 0, b"onew"), (1, 1, b"onew")] {
+        let Some((disk, brick)) = logging("a_write_that_reports_its_sync_survives_a_power_cut") else { return };
+        let (gfid, reply) = brick.create_open(Gfid::ROOT, "f").expect("it is new");
+        let write = |fd, offset, data: &'static str| {
+            let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(datasync)));
+            let reply = brick.call(Write { gfid, fd, offset, flags: 0, data: data.into(), xdata }).expect("it writes");
+            reply.xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC))
+        };
+        assert!(!write(Fd::ANONYMOUS, 0, "old"), "the anonymous fd could not report a failure");
+        brick.fsync(gfid, reply.fd).expect("it syncs");
+        assert!(write(reply.fd, offset, "new"));
+        let brick = brick.reopened_with(|_| disk.lose_power().expect("nothing is open"));
+        assert_eq!(brick.read_all(gfid).as_deref(), Ok(contents));
+    }
+}
+
+#[test]
 fn what_followed_a_promise_stands() {
     let Some((disk, brick)) = logging("what_followed_a_promise_stands") else { return };
     let root = Gfid::ROOT;

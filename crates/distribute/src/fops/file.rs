@@ -184,6 +184,12 @@ impl Files {
         outcome: Outcome<Reply>,
     ) -> Outcome<Reply> {
         let mut reply = outcome?;
+        // The reply is the source's, and says nothing of a sync at the target of a move.
+        if stat_of(&reply).is_some_and(|stat| linkto::phase(stat) != Phase::Resting)
+            && let Some(xdata) = reply.xdata_mut()
+        {
+            xdata.remove(keys::THEN_SYNC);
+        }
         for stat in stats_of(&mut reply) {
             linkto::strip(stat);
         }

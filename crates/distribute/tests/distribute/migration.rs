@@ -130,6 +130,19 @@ async fn writes_during_a_copy_go_to_both_and_marks_are_not_seen() {
 }
 
 #[tokio::test]
+async fn a_write_during_a_copy_leaves_the_sync_to_an_fsync() {
+    let Some((_volume, client, mover, fd)) = start().await else { return };
+    let is_synced = async || {
+        let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(0)));
+        let write = Write { gfid: mover.gfid, fd, offset: 0, flags: 0, data: Bytes::from("x"), xdata };
+        client.fop(write).await.unwrap().xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC))
+    };
+    assert!(is_synced().await);
+    mover.begin("f").await;
+    assert!(!is_synced().await);
+}
+
+#[tokio::test]
 async fn an_append_that_the_copier_has_seen_is_not_made_twice() {
     let Some((volume, client, mover, _)) = start().await else { return };
     const O_RDWR_APPEND: u32 = 0o2002;

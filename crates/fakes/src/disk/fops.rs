@@ -111,12 +111,16 @@ impl DiskState {
                 };
                 let offset = if appends { self.tree.get(gfid)?.data.len() as u64 } else { r.offset };
                 let (pre, post) = self.write(gfid, offset, &r.data, time)?;
-                if r.flags & O_DSYNC != 0 {
+                let then_syncs = !r.fd.is_anonymous() && xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC));
+                if r.flags & O_DSYNC != 0 || then_syncs {
                     self.sync(gfid)?;
                 }
                 let asked = xdata.is_some_and(|xdata| xdata.contains(keys::WRITE_IS_APPEND));
                 let appends = Value::Uint((offset == pre.size).into());
-                let xdata = asked.then(|| Dict::new().with(keys::WRITE_IS_APPEND, appends));
+                let mut xdata = asked.then(|| Dict::new().with(keys::WRITE_IS_APPEND, appends));
+                if then_syncs {
+                    xdata.get_or_insert_default().set(keys::THEN_SYNC, Value::Uint(1));
+                }
                 Ok(WriteReply { written: r.data.len() as u32, pre, post, xdata }.into())
             }
             Request::Truncate(r) => self.resize(r.gfid, r.offset, time),

@@ -9,7 +9,7 @@ use mortar_logic::replicate::burst::{BurstChange, Targets};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, Terms, Verdict};
-use mortar_types::fop::Fsync;
+use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
 
@@ -126,12 +126,7 @@ impl DataChanges {
         };
         let sent_to = if kind == BurstChange::Flush { targets.all } else { self.without_short(&inode, targets) };
         let unstable_before = hold.grant.burst.lock().unstable();
-        if let Request::Fsync(fsync) = &mut request
-            && !self.children.with_contents(self.children.everybody()).minus(targets.good).is_empty()
-        {
-            // Some copy is accused, and an fdatasync would leave the accusation in memory.
-            fsync.datasync = 0;
-        }
+        self.adapt_sync(&mut request, targets.good, sent_to);
         let appends_to = appends_to(&request, fd.as_deref());
         let sessions = self.children.disk_sessions();
         let sending = self.fds.send(ctx, &request, sent_to, fd.as_ref(), source_fd.as_ref());
@@ -141,6 +136,8 @@ impl DataChanges {
         let short =
             if was_alone { verdict::found_short(&sizes_before(&replies), targets.good) } else { ChildSet::NONE };
         let verdict = verdict::judge(&outcomes(&replies), &terms).with_stale(short, targets.good);
+        let is_synced = keep_sync_of_all(&mut replies, &verdict);
+        let kind = if is_synced { BurstChange::Write { durable: true } } else { kind };
         if replies.iter().any(|(_, reply)| wants_lock(reply.as_ref())) {
             hold.give_back();
         }
@@ -148,6 +145,9 @@ impl DataChanges {
             let mut burst = hold.grant.burst.lock();
             let is_complete = replies.iter().all(|(_, reply)| !matches!(reply, Some(Err(_))));
             burst.count(kind, is_append(&replies), is_complete, unstable_before);
+            if is_synced {
+                burst.count(BurstChange::Flush, false, is_complete, unstable_before);
+            }
             burst.set_good(targets.good.and(verdict.done).minus(short));
         }
         // A synchronous append that has failed may be torn as well.
@@ -161,6 +161,7 @@ impl DataChanges {
         self.record(&inode, &hold, kind, targets, &verdict, &replies).await?;
         match kind {
             _ if has_failed => {}
+            _ if is_synced => self.unsynced.note_synced(inode.gfid, verdict.done).await,
             BurstChange::Flush => self.unsynced.note_synced(inode.gfid, verdict.done).await,
             BurstChange::Write { durable: true } => self.unsynced.note_written_through(inode.gfid),
             BurstChange::Write { durable: false } | BurstChange::Alone { .. } => {
@@ -168,6 +169,23 @@ impl DataChanges {
             }
         }
         answer(replies, verdict.answer)
+    }
+
+    /// Adapts an FSYNC, or the sync that follows a WRITE, to the `good` copies and to those that it is sent to.
+    fn adapt_sync(&self, request: &mut Request, good: ChildSet, sent_to: ChildSet) {
+        let everybody = self.children.everybody();
+        let are_all_good = self.children.with_contents(everybody).minus(good).is_empty();
+        match request {
+            // Some copy is accused, and an fdatasync would leave the accusation in memory.
+            Request::Fsync(fsync) if !are_all_good => fsync.datasync = 0,
+            // An FSYNC follows unless every copy syncs with the write, so no copy needs to sync twice.
+            Request::Write(Write { xdata: Some(xdata), .. })
+                if !(are_all_good && sent_to == everybody && self.children.takes_compounds(everybody)) =>
+            {
+                xdata.remove(keys::THEN_SYNC);
+            }
+            _ => {}
+        }
     }
 
     /// Like [`Self::lock`], but waits while all good copies have missed an earlier change of this client.
@@ -340,6 +358,25 @@ pub(crate) fn ask_contention(xdata: &mut Option<Dict>, domain: &bytes::Bytes) {
 /// and the reply use different xdata keys.)
 fn wants_lock(reply: Option<&Outcome<Reply>>) -> bool {
     matches!(reply, Some(Ok(reply)) if reply.xdata().and_then(|xdata| xdata.get_i64(keys::INODELK_COUNT)) > Some(1))
+}
+
+/// Whether every copy has made a write and synced the file with it ([`keys::THEN_SYNC`]). If not, no reply says so any
+/// more: the FSYNC that the caller then sends syncs the other copies, and the accusation of those that failed.
+fn keep_sync_of_all(replies: &mut Replies, verdict: &Verdict) -> bool {
+    let says_so = |reply: &Reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::THEN_SYNC));
+    if verdict.mark == Mark::Clean
+        && replies.iter().all(|(_, reply)| matches!(reply, Some(Ok(reply)) if says_so(reply)))
+    {
+        return true;
+    }
+    for (_, reply) in replies.iter_mut() {
+        if let Some(Ok(reply)) = reply
+            && let Some(xdata) = reply.xdata_mut()
+        {
+            xdata.remove(keys::THEN_SYNC);
+        }
+    }
+    false
 }
 
 /// Whether all copies that made a write only appended.

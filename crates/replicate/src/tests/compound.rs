@@ -77,6 +77,50 @@ async fn a_burst_on_an_old_file_pays_one_message_for_lock_and_mark() {
     volume.assert_clean(&[&["a"]]);
 }
 
+/// Overwrites the start of a file and asks for a sync with the write. Returns whether the reply reports the sync.
+async fn write_then_sync(client: &Client, (gfid, fd): (Gfid, Fd)) -> bool {
+    let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(1)));
+    let reply = client.fop(Write { gfid, fd, offset: 0, flags: 0, data: "new".into(), xdata }).await.unwrap();
+    reply.xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_with_its_sync_leaves_nothing_to_flush_before_the_mark_is_cleared() {
+    let volume = compounds(2);
+    let client = warm(&volume).await;
+    let file = client.file("a").await;
+    client.write(file, 0, "one two").await.unwrap();
+    client.write(file, 4, "six").await.unwrap();
+    volume.clear_logs();
+    assert!(write_then_sync(&client, file).await);
+    assert_eq!(both(&volume.kinds()), ["WRITE"]);
+    for brick in &volume.bricks {
+        assert_eq!(brick.at(&["a"]).unwrap().synced, b"new six");
+    }
+    idle().await;
+    assert!(!both(&volume.kinds()).contains(&"FSYNC"));
+    volume.assert_clean(&[&["a"]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_reports_its_sync_only_if_every_copy_has_synced() {
+    let troubles: [fn(&Brick); 3] = [
+        |brick| brick.set_compounds(false),
+        |brick| brick.set_up(false),
+        |brick| {
+            let fails = |kind| if kind == FopKind::Write { Fault::Fail(Errno::EIO) } else { Fault::None };
+            brick.set_plan(move |call| fails(call.request.kind()));
+        },
+    ];
+    for trouble in troubles {
+        let volume = compounds(3);
+        let client = warm(&volume).await;
+        let file = client.file("a").await;
+        trouble(&volume.bricks[2]);
+        assert!(!write_then_sync(&client, file).await);
+    }
+}
+
 /// Far more than a tick of the clock.
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 

@@ -38,6 +38,8 @@ pub(super) enum JobKind {
         sent_early: usize,
         /// The write goes to the end of the file, whatever its offset says.
         appends: bool,
+        /// The fsync call that travels in the same message. It receives whether the bricks synced the file.
+        fsync: Option<oneshot::Sender<bool>>,
     },
     Other,
 }

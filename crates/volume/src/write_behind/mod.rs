@@ -31,6 +31,7 @@ mod pass;
 mod perform;
 mod queue;
 mod repeat;
+mod synced_files;
 #[cfg(test)]
 mod tests;
 mod waits;
@@ -207,7 +208,9 @@ impl Core {
             uses.iter_mut().for_each(|(_, usage)| *usage = Use::Alone);
         }
         let mut kind = match request {
-            Request::Write(_) => JobKind::Contents { bytes, sent_early: 0, appends: writes == Some(Writes::Appended) },
+            Request::Write(_) => {
+                JobKind::Contents { bytes, sent_early: 0, appends: writes == Some(Writes::Appended), fsync: None }
+            }
             _ => JobKind::Other,
         };
         if let (Reply::CreateReply(reply), Request::Create(create)) = (&mut reply, &mut request) {
@@ -281,6 +284,7 @@ impl Core {
     fn close(self: &Arc<Self>, ctx: &Context, release: Release) -> ControlFlow<Reply, Request> {
         let mut state = self.state.lock();
         state.failures.closed(release.fd);
+        state.queue.synced_files.closed(release.gfid, release.fd);
         if state.queue.is_empty() {
             return ControlFlow::Continue(release.into());
         }

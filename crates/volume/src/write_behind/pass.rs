@@ -22,7 +22,7 @@ struct Effects {
 impl Core {
     /// Has the layer below do a request, and waits for its reply.
     pub(super) async fn pass(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-        let synced_with_create = self.wait_for_dependencies(&request).await?;
+        let synced_along = self.wait_for_dependencies(&request).await?;
         if let Some(errno) = self.would_publish(&request).await {
             return Err(errno.into());
         }
@@ -38,8 +38,8 @@ impl Core {
             }
             (earlier_failure, state.known.epoch)
         };
-        // The CREATE is done by now, because the fsync has waited for it.
-        if let (Some(synced), None) = (synced_with_create, earlier_failure)
+        // The change that carried the fsync is done by now, because the fsync has waited for it.
+        if let (Some(synced), None) = (synced_along, earlier_failure)
             && synced.await == Ok(true)
         {
             return Ok(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into());
@@ -57,12 +57,16 @@ impl Core {
         outcome
     }
 
-    /// Waits for the queued changes that the request depends on. For an fsync that can travel with the CREATE of its file, returns a
-    /// channel that tells whether the bricks have synced the file.
+    /// Waits for the queued changes that the request depends on. For an fsync that can travel with a CREATE or
+    /// WRITE of its file, returns a channel that tells whether the bricks have synced the file.
     async fn wait_for_dependencies(&self, request: &Request) -> Outcome<Option<oneshot::Receiver<bool>>> {
         let overlaps = matches!(request, Request::Write(write) if self.state.lock().queue.overlaps(write));
         let synced = match request {
-            Request::Fsync(fsync) => self.state.lock().queue.sync_along(fsync.gfid),
+            Request::Fsync(fsync) => self.state.lock().queue.sync_along(fsync, Instant::now()),
+            Request::Write(write) => {
+                self.state.lock().queue.synced_files.written(write, Instant::now());
+                None
+            }
             _ => None,
         };
         let waited = match Wait::of(request) {

@@ -112,7 +112,7 @@ impl Core {
         self.changes.note(change.clone());
         {
             let mut state = self.state.lock();
-            state.deliver(kind, outcome);
+            state.deliver(kind, &change, outcome);
             if let Some(errno) = failed {
                 state.fail(&change, what, errno);
             }
@@ -154,8 +154,8 @@ impl WriteBehindState {
         }
     }
 
-    /// Gives the outcome of a CREATE or OPEN to what depends on it: the early fd, the first WRITE and the fsync calls.
-    fn deliver(&mut self, kind: JobKind, outcome: Outcome<Reply>) {
+    /// Gives the outcome of a change to what depends on it: the early fd, the first WRITE and the fsync calls.
+    fn deliver(&mut self, kind: JobKind, change: &Change, outcome: Outcome<Reply>) {
         match kind {
             JobKind::NewFile { fd, first_write, fsyncs } => {
                 let xdata = outcome.as_ref().ok().and_then(Reply::xdata);
@@ -170,6 +170,15 @@ impl WriteBehindState {
                 self.files.made(fd, outcome.and_then(fd_of));
             }
             JobKind::Open { fd } => self.files.made(fd, outcome.and_then(fd_of)),
+            JobKind::Contents { fsync: Some(fsync), .. } => {
+                let xdata = outcome.as_ref().ok().and_then(Reply::xdata);
+                let is_synced = xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC));
+                if let Some(gfid) = change.inodes[0] {
+                    self.queue.synced_files.carried(gfid, is_synced, Instant::now());
+                }
+                // An error means that the caller of the fsync has gone.
+                let _ = fsync.send(is_synced);
+            }
             JobKind::Contents { .. } | JobKind::Other => {}
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use mortar_logic::changes::Change;
 use mortar_logic::turns::{Turns, Use};
-use mortar_types::fop::{Write, setattr_valid};
+use mortar_types::fop::{Fsync, Write, setattr_valid};
 use mortar_types::{Context, Gfid, Iatt, Request, Value, keys};
 use mortar_wire::fop::encode_time;
 use tokio::sync::oneshot;
@@ -19,6 +19,7 @@ use super::forecast::set_fields;
 use super::job::{Job, JobKind};
 use super::new_files::{CreatePayload, NewFiles};
 use super::numbers::ChangeNumber;
+use super::synced_files::SyncedFiles;
 
 /// Limits on the number, the bytes and the age of queued changes. Beyond any of them, the next change waits. Another
 /// client must wait until the queue is empty, and bricks allow one second for that.
@@ -87,6 +88,7 @@ pub(super) struct Queue {
     /// The last change of each inode.
     latest_of: HashMap<Gfid, ChangeNumber>,
     new_files: NewFiles,
+    pub(super) synced_files: SyncedFiles,
     /// Changes whose dependencies are done, in the order in which they are sent.
     ready: VecDeque<(ChangeNumber, Box<Job>)>,
     /// Requests that wait for changes without blocking later changes.
@@ -98,7 +100,8 @@ pub(super) struct Queue {
     unsent: BTreeSet<ChangeNumber>,
     /// A request waits for the changes up to this one.
     awaited: ChangeNumber,
-    /// Up to this number, a CREATE is sent without waiting for the file's first contents.
+    /// Up to this number, a CREATE is sent without waiting for the file's first contents, and a WRITE without waiting
+    /// for its fsync.
     hurried: ChangeNumber,
 }
 
@@ -179,7 +182,10 @@ impl Queue {
             "bytes are added and subtracted under the same inode"
         );
         match &job.request {
-            Request::Write(write) => self.new_files.written(write.gfid, now),
+            Request::Write(write) => {
+                self.new_files.written(write.gfid, now);
+                self.synced_files.written(write, now);
+            }
             Request::Release(release) => self.new_files.closed(release.gfid, release.fd),
             _ => {}
         }
@@ -286,15 +292,19 @@ impl Queue {
     }
 
     /// Takes the next change to send. `is_idle` means that no change is in flight. While a CREATE waits for the file's
-    /// first contents, all changes behind it wait too, so that the bricks receive changes in order.
+    /// first contents, all changes behind it wait too, so that the bricks receive changes in order. A WRITE that waits
+    /// for its fsync delays no other change, because the fsync of another file may be waiting for that one.
     pub(super) fn next(&mut self, now: Instant, is_idle: bool) -> Next {
-        let Some((number, job)) = self.ready.front() else { return Next::Nothing };
+        let Some(at) = self.ready.iter().position(|(number, job)| !self.waits_for_fsync(*number, job, now)) else {
+            return if self.ready.is_empty() { Next::Nothing } else { Next::Later };
+        };
+        let (number, job) = &self.ready[at];
         let (makes, is_hurried) = (job.new_file(), *number <= self.hurried);
         let is_growing = || makes.is_some_and(|(gfid, _)| self.new_files.is_growing(gfid, now));
         if is_idle && !self.is_due(now) || !is_hurried && is_growing() {
             return Next::Later;
         }
-        let Some((number, mut job)) = self.ready.pop_front() else { return Next::Nothing };
+        let Some((number, mut job)) = self.ready.remove(at) else { return Next::Nothing };
         let was_unsent = self.unsent.remove(&number);
         debug_assert!(was_unsent, "a change leaves the queue once");
         debug_assert!(self.is_served, "only the task that serves the queue takes changes from it");
@@ -304,6 +314,16 @@ impl Queue {
             self.take_along(&mut job, sent);
         }
         Next::Job(number, job)
+    }
+
+    /// Whether the change is a WRITE that is held back, so that the expected fsync can go along.
+    fn waits_for_fsync(&self, number: ChangeNumber, job: &Job, now: Instant) -> bool {
+        let (Request::Write(write), JobKind::Contents { fsync: None, .. }) = (&job.request, &job.kind) else {
+            return false;
+        };
+        number > self.hurried
+            && self.synced_files.expects_fsync(write.gfid, now)
+            && self.latest_of.get(&write.gfid) == Some(&number)
     }
 
     /// Attaches the file's first contents, fsync and close to its CREATE. A file that was closed unwritten gets empty
@@ -402,10 +422,33 @@ impl Queue {
         Turn { come, number: self.last }
     }
 
-    /// Attaches an fsync to the file's CREATE, if that carries all contents. The channel tells whether the bricks
-    /// synced the file. `None`: the fsync must be sent separately.
-    pub(super) fn sync_along(&mut self, gfid: Gfid) -> Option<oneshot::Receiver<bool>> {
-        self.new_files.sync(gfid, self.latest_of.get(&gfid).copied())
+    /// Attaches an fsync to the file's CREATE if that carries all contents, or to its only WRITE. The channel tells
+    /// whether the bricks synced the file. `None`: the fsync must be sent separately.
+    pub(super) fn sync_along(&mut self, fsync: &Fsync, now: Instant) -> Option<oneshot::Receiver<bool>> {
+        let may_carry = self.synced_files.synced(fsync, now);
+        let last = self.latest_of.get(&fsync.gfid).copied();
+        let with_create = self.new_files.sync(fsync.gfid, last);
+        with_create.or_else(|| self.sync_with_write(fsync, last.filter(|_| may_carry)?))
+    }
+
+    /// Attaches an fsync to the change `last`, if that is an unsent WRITE and all that the fsync must wait for.
+    fn sync_with_write(&mut self, request: &Fsync, last: ChangeNumber) -> Option<oneshot::Receiver<bool>> {
+        let inode = InodeOrName::Inode(request.gfid);
+        if self.turns.users(&inode).any(|number| number != last.0) {
+            return None;
+        }
+        let (_, job) = self.ready.iter_mut().rfind(|(number, _)| *number == last)?;
+        let (Request::Write(write), JobKind::Contents { fsync: fsync @ None, .. }) = (&mut job.request, &mut job.kind)
+        else {
+            return None;
+        };
+        if write.fd != request.fd {
+            return None;
+        }
+        write.xdata.get_or_insert_default().set(keys::THEN_SYNC, Value::Uint(request.datasync.into()));
+        let (tell, told) = oneshot::channel();
+        *fsync = Some(tell);
+        Some(told)
     }
 
     /// Removes a change that is done, and wakes what waited for it.
@@ -514,7 +557,7 @@ mod tests {
         let (fd, data) = (Fd(1), Bytes::from(vec![0; length]));
         let request = Write { gfid: FILE, fd, offset, flags: 0, data, xdata: None };
         let change = Change { inodes: [Some(FILE), None, None], ..Change::default() };
-        let kind = JobKind::Contents { bytes: length, sent_early: 0, appends: false };
+        let kind = JobKind::Contents { bytes: length, sent_early: 0, appends: false, fsync: None };
         Job { ctx: Context::default(), request: request.into(), change, kind }
     }
 

@@ -2,6 +2,7 @@
 
 mod away;
 mod failing;
+mod syncing;
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;

@@ -7,7 +7,7 @@ use mortar_sys::{Loc, Result, at, file};
 use mortar_types::fop::{
     AckReply, ChangeReply, Flush, Fsync, Open as OpenRequest, OpenReply, Read, ReadReply, Write, WriteReply,
 };
-use mortar_types::keys::{OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, SYNC_ALSO, WRITE_IS_APPEND, WRITTEN_AT};
+use mortar_types::keys::{OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, SYNC_ALSO, THEN_SYNC, WRITE_IS_APPEND, WRITTEN_AT};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, TimeFlags, Value};
 use mortar_wire::fop::decode_time;
 use mortar_wire::record::RECORD_BYTES_MAX;
@@ -155,7 +155,15 @@ impl Data<'_> {
             self.syncing.sync_locked(ctx, &open, &serial)?;
         }
         let post = self.tree.attributes().iatt(&open.inode, loc)?;
-        let xdata = write_answers(xdata, &open, is_append);
+        let mut xdata = write_answers(xdata, &open, is_append);
+        if let Some(data_only) = sync_after(request).filter(|_| written == request.data.len()) {
+            let is_logged = self.syncing.promise(ctx, &open, &serial);
+            drop(serial);
+            // The write stands even if the sync fails. The fd keeps that failure for the FSYNC that the client then sends.
+            if is_logged || self.syncing.sync_file(&open, data_only).is_ok() {
+                xdata.set(THEN_SYNC, Value::Uint(1));
+            }
+        }
         let written = u32::try_from(written).map_err(|_| Errno::EINVAL)?;
         Ok(WriteReply { written, pre, post, xdata: Some(xdata) })
     }
@@ -195,6 +203,13 @@ impl Data<'_> {
         }
         Ok(AckReply { xdata: None })
     }
+}
+
+/// The sync that follows a write ([`THEN_SYNC`]): whether it is of the data only. `None` for the anonymous fd too, which
+/// cannot keep the failure of a sync.
+pub(crate) fn sync_after(request: &Write) -> Option<bool> {
+    let datasync = request.xdata.as_ref()?.get_u64(THEN_SYNC)?;
+    (!request.fd.is_anonymous()).then_some(datasync != 0)
 }
 
 /// The value of [`SYNC_ALSO`].
