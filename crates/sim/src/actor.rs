@@ -343,7 +343,7 @@ pub fn numbers(data: &[u8]) -> Vec<u64> {
 }
 
 /// Whether an errno means that the change was not made and never will be.
-const fn is_refusal(errno: Errno) -> bool {
+pub(crate) const fn is_refusal(errno: Errno) -> bool {
     matches!(
         errno,
         Errno::EEXIST

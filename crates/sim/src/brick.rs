@@ -13,6 +13,7 @@ use mortar_logic::locks::Config;
 use mortar_types::{ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
 
+use crate::faults::LostReplies;
 use crate::lead::Lead;
 use crate::link::LinkOptions;
 
@@ -35,6 +36,8 @@ pub struct Brick {
     next_mount: AtomicU64,
     has_power: AtomicBool,
     make_lead: Mutex<Option<MakeLead>>,
+    /// Set while replies of the lead are lost.
+    pub(crate) lost_replies: Mutex<Option<LostReplies>>,
 }
 
 fn with_leader(lead: Arc<Lead>) -> (Arc<Lead>, Arc<Leader>) {
@@ -82,7 +85,16 @@ impl Brick {
     pub fn new(id: usize, disk: Arc<Disk>) -> Arc<Self> {
         let (process, has_power) = (Mutex::new(None), AtomicBool::new(true));
         let (next_client, next_mount) = (AtomicU64::new(1), AtomicU64::new(1));
-        let brick = Self { id, disk, process, next_client, next_mount, has_power, make_lead: Mutex::default() };
+        let brick = Self {
+            id,
+            disk,
+            process,
+            next_client,
+            next_mount,
+            has_power,
+            make_lead: Mutex::default(),
+            lost_replies: Mutex::default(),
+        };
         brick.start();
         Arc::new(brick)
     }

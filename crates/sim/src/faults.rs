@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mortar_fakes::disk::Sickness;
 use mortar_fakes::rng::Rng;
+use mortar_logic::replicate::quorum::Quorum;
 
 use crate::actor::Stage;
 use crate::brick::Brick;
@@ -25,6 +26,31 @@ pub struct Faults {
     pub rng: Rng,
 }
 
+/// The percentage of a lead's changes whose reply is lost.
+const LOST_PERCENT: u64 = 10;
+
+/// Decides which replies of a lead are lost.
+pub(crate) struct LostReplies {
+    rng: Rng,
+    /// Whether the client's connection to the lead's brick may end.
+    may_reset: bool,
+}
+
+/// How a client finds out that it gets no reply.
+pub(crate) enum Loss {
+    /// The connection is reset. The client repeats the change on the other bricks.
+    Reset,
+    /// The client gets ENOTCONN, as from a lead that has lost its own connections. It repeats the change on all bricks.
+    Undecided,
+}
+
+impl LostReplies {
+    pub(crate) fn draw(&mut self) -> Option<Loss> {
+        let is_lost = self.rng.chance(LOST_PERCENT);
+        is_lost.then(|| if self.may_reset && self.rng.chance(25) { Loss::Reset } else { Loss::Undecided })
+    }
+}
+
 impl Faults {
     /// Lets faults happen for a while, one after the other or overlapping as the scenario allows, and ends all of them.
     pub async fn run(mut self, for_ms: u64) {
@@ -39,6 +65,14 @@ impl Faults {
         };
         let power_victim = victims.first().copied().unwrap_or_else(|| self.rng.index(self.bricks.len()));
         let (short, long) = self.everywhere(until);
+        if self.set.lost_reply {
+            let is_only_fault = !FaultSet { lost_reply: false, ..self.set }.may_lose_copies();
+            for (at, brick) in self.bricks.iter().enumerate() {
+                let may_reset = is_only_fault || self.scenario.quorum() != Quorum::None || victims.contains(&at);
+                *brick.lost_replies.lock() = Some(LostReplies { rng: self.rng.fork(), may_reset });
+                brick.disk.open_for_repeats();
+            }
+        }
         while self.stage.net.now_ms() < until {
             let pause = self.rng.between(20, 900);
             tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -53,6 +87,7 @@ impl Faults {
         self.stage.net.set_spikes(0);
         for brick in &self.bricks {
             brick.disk.set_sickness(Sickness::default());
+            *brick.lost_replies.lock() = None;
             brick.start();
         }
         for link in self.links.iter().flatten() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::changes::{Change, Changes};
-use mortar_types::fop::{Lookup, Read};
+use mortar_types::fop::{Fstat, Lookup, Read};
 use mortar_types::{
     Context, Errno, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, Recalled, Reply, Request, Upcall, UpcallSink,
 };
@@ -40,6 +40,8 @@ struct KernelCache {
     names: HashMap<(Gfid, Bytes), CacheEntry<Outcome<Reply>>>,
     /// Replies to reads, by inode, offset and size.
     contents: HashMap<Gfid, HashMap<(u64, u32), CacheEntry<Reply>>>,
+    /// The size of each file at its last FSTAT.
+    sizes: HashMap<Gfid, u64>,
 }
 
 struct CacheEntry<T> {
@@ -85,6 +87,20 @@ impl Kernel {
             self.caches.known.lock().names.insert(key, CacheEntry { what: what.clone(), at });
         }
         what
+    }
+
+    /// Drops a file's contents when its size has changed, as Linux does. The recall may still be on its way.
+    async fn fstat(&self, ctx: &Context, request: Fstat) -> Outcome<Reply> {
+        let gfid = request.gfid;
+        let reply = self.volume.call(ctx, request.into()).await?;
+        let Reply::StatReply(reply) = reply else { return Err(Errno::EPROTO.into()) };
+        let before = self.caches.known.lock().sizes.insert(gfid, reply.stat.size);
+        if before != Some(reply.stat.size) {
+            let change = Change { inodes: [Some(gfid), None, None], names: [None, None], links: false };
+            self.caches.changes.note(change.clone());
+            self.caches.forget(&change);
+        }
+        Ok(Reply::StatReply(reply))
     }
 
     async fn read(&self, ctx: &Context, request: Read) -> Outcome<Reply> {
@@ -137,6 +153,7 @@ impl Fops for Kernel {
         match request {
             Request::Lookup(request) if !request.name.is_empty() => self.lookup(ctx, request).await,
             Request::Read(request) => self.read(ctx, request).await,
+            Request::Fstat(request) => self.fstat(ctx, request).await,
             request => {
                 let Some(change) = Change::of(&request) else { return self.volume.call(ctx, request).await };
                 self.caches.forget(&change);

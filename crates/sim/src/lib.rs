@@ -21,6 +21,7 @@ pub mod link;
 pub mod net;
 pub mod plant;
 mod replicas;
+pub mod rules;
 pub mod run;
 pub mod scenario;
 mod sets;

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::brick::{Brick, ToLink};
+use crate::faults::{Loss, LostReplies};
 use crate::net::{Net, Pipe};
 use crate::plant::Plant;
 use crate::standstill::Standstill;
@@ -422,6 +423,11 @@ impl Link {
         state.session.filter(|_| state.up).map(|session| session.0)
     }
 
+    /// As [`Self::session`], but also `None` if the brick has ended the connection and the client does not know yet.
+    pub(crate) fn live_session(&self) -> Option<u64> {
+        self.session().filter(|session| self.brick.has_session(ClientId(*session)))
+    }
+
     /// Sends a request on the current session and waits for its answer.
     async fn exchange(self: &Arc<Self>, ctx: &Context, request: Request) -> Outcome<Reply> {
         let (answer, receiver) = oneshot::channel();
@@ -447,14 +453,25 @@ impl Link {
         let kind = request.kind();
         let facts = [10, u64::from(kind.number()), self.brick.id as u64, self.client as u64, call];
         self.trace.step(&facts, || self.line(&format!("<- #{call} {request:?}")));
+        let is_led = request.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD));
         let Some(running) = self.brick.accept(session, ctx, request) else { return };
         let link = Arc::clone(self);
         tokio::spawn(async move {
-            let outcome = running.await;
+            let mut outcome = running.await;
             if !link.brick.has_session(session) {
                 // Close the files that the request opened after its connection had ended.
                 link.brick.disk.close_all_of(session);
                 return;
+            }
+            if is_led && outcome.is_ok() && link.session() == Some(session.0) {
+                let loss = link.brick.lost_replies.lock().as_mut().and_then(LostReplies::draw);
+                if let Some(loss) = loss {
+                    link.note(8, || format!("fault: the reply to #{call} is lost"));
+                    match loss {
+                        Loss::Reset => return link.give_up(),
+                        Loss::Undecided => outcome = Err(Errno::ENOTCONN.into()),
+                    }
+                }
             }
             let target = Arc::clone(&link);
             link.from.send(move || target.answered(session, call, kind, outcome));

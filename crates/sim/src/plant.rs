@@ -1,8 +1,8 @@
 //! Bugs planted on purpose, to show that the checkers find them. They live in the simulated connections only.
 
 use bytes::Bytes;
-use mortar_types::fop::{AckReply, DictReply, EntryReply, LockType, ReadReply, WriteReply};
-use mortar_types::{Dict, Iatt, Reply, Request, keys};
+use mortar_types::fop::{AckReply, DictReply, EntryReply, LkReply, LockType, ReadReply, RenameReply, WriteReply};
+use mortar_types::{Dict, Errno, FopKind, Iatt, Reply, Request, keys};
 
 /// The xdata key with which distribute marks a change that it repeats on the target of a migration.
 const PROTECT_WRITES: &str = "trusted.glusterfs.protect.writes";
@@ -26,6 +26,12 @@ pub enum Plant {
     UnheardRecall,
     /// A client does not say that it had lost touch with the brick when it answered a change.
     UnsaidLoss,
+    /// A RENAME of a name that is gone, and a LINK to a name that exists, count as done.
+    HiddenRefusal,
+    /// The locks of applications are taken as granted without asking.
+    UnaskedLock,
+    /// A change that the client makes again, because the lead has not answered, has lost its id.
+    ForgottenId,
 }
 
 impl Plant {
@@ -44,6 +50,9 @@ impl Plant {
             "lost-linkto" => Self::LostLinkto,
             "unheard-recall" => Self::UnheardRecall,
             "unsaid-loss" => Self::UnsaidLoss,
+            "hidden-refusal" => Self::HiddenRefusal,
+            "unasked-lock" => Self::UnaskedLock,
+            "forgotten-id" => Self::ForgottenId,
             _ => return None,
         })
     }
@@ -78,6 +87,33 @@ impl Plant {
             }
             (Self::SkippedLock, Request::Finodelk(r)) if r.kind != LockType::Unlock => {
                 Some((AckReply { xdata: None }.into(), false))
+            }
+            (Self::UnaskedLock, Request::Lk(r)) => {
+                Some((LkReply { flock: r.flock.clone(), xdata: None }.into(), false))
+            }
+            _ => None,
+        }
+    }
+
+    /// Changes a request before it is sent.
+    pub fn alter(self, request: &mut Request) {
+        if self == Self::ForgottenId
+            && let Some(xdata) = request.xdata_mut().as_mut().filter(|xdata| !xdata.contains(keys::LEAD))
+        {
+            xdata.remove(keys::ONCE);
+        }
+    }
+
+    /// The false reply that takes the place of a brick's refusal. `None` if the bug does not affect it.
+    pub fn hide(self, kind: FopKind, errno: Errno) -> Option<Reply> {
+        let [stat, pre, post] = [Iatt::default(); 3];
+        match (self, kind, errno) {
+            (Self::HiddenRefusal, FopKind::Rename, Errno::ENOENT) => {
+                let (preoldparent, postoldparent, prenewparent, postnewparent) = (pre, post, pre, post);
+                Some(RenameReply { stat, preoldparent, postoldparent, prenewparent, postnewparent, xdata: None }.into())
+            }
+            (Self::HiddenRefusal, FopKind::Link, Errno::EEXIST) => {
+                Some(EntryReply { stat, preparent: pre, postparent: post, xdata: None }.into())
             }
             _ => None,
         }

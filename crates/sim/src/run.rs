@@ -51,6 +51,8 @@ const STALE_MS: u64 = 2_000;
 pub struct Report {
     pub hash: u64,
     pub steps: u64,
+    /// How often a brick got a change again that it had made, and only repeated its reply.
+    pub repeats: u64,
     /// The first check that failed.
     pub failure: Option<String>,
     pub lines: Vec<String>,
@@ -70,10 +72,12 @@ pub fn run(setup: &Setup) -> Report {
             match setup.scenario {
                 Scenario::Distribute => growth::play(setup, &trace).await,
                 Scenario::TwoByTwo | Scenario::TwoByThree => sets::play(setup, &trace).await,
+                _ if setup.rule.is_some() => sets::play(setup, &trace).await,
                 _ => {
                     let play = Play::new(setup, &trace);
                     let bricks = play.bricks.clone();
                     let result = play.run().await;
+                    trace.add_repeats(bricks.iter().map(|brick| brick.disk.repeats()).sum());
                     bricks.iter().for_each(|brick| brick.retire());
                     result
                 }
@@ -85,7 +89,7 @@ pub fn run(setup: &Setup) -> Report {
         }
     });
     runtime.shutdown_background();
-    Report { hash: trace.hash(), steps: trace.steps(), failure, lines: trace.take_lines() }
+    Report { hash: trace.hash(), steps: trace.steps(), repeats: trace.repeats(), failure, lines: trace.take_lines() }
 }
 
 struct Play {

@@ -3,6 +3,7 @@
 use mortar_logic::replicate::quorum::Quorum;
 
 use crate::plant::Plant;
+use crate::rules::Rule;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scenario {
@@ -92,6 +93,8 @@ pub struct Setup {
     pub folders: bool,
     /// Clients send contended changes to the lead, which is the first brick of each replica set.
     pub leads: bool,
+    /// Clients play this rule instead of the scenario's own work.
+    pub rule: Option<Rule>,
     pub with_text: bool,
 }
 
@@ -110,6 +113,8 @@ pub struct FaultSet {
     pub blackout: bool,
     /// No client reaches any brick.
     pub outage: bool,
+    /// A lead makes a change and its reply is lost, so that the client sends the change again.
+    pub lost_reply: bool,
 }
 
 impl FaultSet {
@@ -123,7 +128,9 @@ impl FaultSet {
         pause: false,
         blackout: false,
         outage: false,
+        lost_reply: false,
     };
+    /// All faults that need no lead.
     pub const ALL: Self = Self {
         kill: true,
         power_cut: true,
@@ -134,6 +141,7 @@ impl FaultSet {
         pause: true,
         blackout: true,
         outage: true,
+        lost_reply: false,
     };
 
     pub const fn is_any(self) -> bool {
@@ -153,7 +161,13 @@ impl FaultSet {
 
     /// Whether one client can lose a copy that another client still believes to be good.
     pub const fn may_lose_copies(self) -> bool {
-        self.kill || self.cuts_power() || self.partition || self.disk || self.late_delivery || self.outage
+        self.kill
+            || self.cuts_power()
+            || self.partition
+            || self.disk
+            || self.late_delivery
+            || self.outage
+            || self.lost_reply
     }
 
     /// From a list such as `kill,partition`; `all`, `none`.
@@ -161,7 +175,7 @@ impl FaultSet {
         let mut set = Self::NONE;
         for word in text.split(',') {
             match word {
-                "all" => set = Self::ALL,
+                "all" => set = Self { lost_reply: set.lost_reply, ..Self::ALL },
                 "none" => {}
                 "kill" => set.kill = true,
                 "power-cut" => set.power_cut = true,
@@ -172,6 +186,7 @@ impl FaultSet {
                 "pause" => set.pause = true,
                 "blackout" => set.blackout = true,
                 "outage" => set.outage = true,
+                "lost-reply" => set.lost_reply = true,
                 _ => return None,
             }
         }

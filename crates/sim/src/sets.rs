@@ -8,6 +8,8 @@
 //!
 //! No operation waits for ever. Without faults, none fails except with an ordinary refusal, and no client gives up a
 //! brick. In the end all clients remove everything concurrently, and nothing is left.
+//!
+//! The same clients, bricks and healers also play [`crate::rules`], on one replica set or on several.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +22,7 @@ use mortar_fakes::rng::Rng;
 use mortar_heal::ReplicaSet;
 use mortar_replicate::Replicate;
 use mortar_types::{Fops, Gfid};
+use tokio::task::JoinHandle;
 
 use crate::actor::{Actor, Stage};
 use crate::brick::Brick;
@@ -30,6 +33,7 @@ use crate::lead::{LEADING, Lead};
 use crate::link::{Link, LinkOptions};
 use crate::net::Net;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
+use crate::rules::{Host, Rule, Together};
 use crate::scenario::{Scenario, Setup};
 use crate::trace::Trace;
 use crate::walk::{self, walk};
@@ -61,6 +65,12 @@ struct SetsClient {
     mount: Option<Arc<Kernel>>,
 }
 
+impl SetsClient {
+    fn as_host(&self) -> Host {
+        Host { volume: Arc::clone(&self.volume), links: self.links.clone() }
+    }
+}
+
 struct Healer {
     replicas: Replicas,
     links: Vec<Arc<Link>>,
@@ -84,7 +94,10 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let mut rng = Rng::new(setup.seed);
     let net = Net::start(rng.fork());
     let count = setup.scenario.sets() * setup.scenario.bricks();
-    let brick = |id| Brick::new(id, Disk::new(format!("brick{id}"), rng.fork(), setup.faults.cuts_power(), false));
+    let brick = |id| {
+        let is_arbiter = setup.scenario.arbiter() == Some(id);
+        Brick::new(id, Disk::new(format!("brick{id}"), rng.fork(), setup.faults.cuts_power(), is_arbiter))
+    };
     let bricks: Vec<Arc<Brick>> = (0..count).map(brick).collect();
     let is_witnessed = setup.scenario == Scenario::TwoByTwo && rng.chance(50);
     let pool = is_witnessed.then(|| Pool::new(count, &net, trace)).transpose().map_err(|error| error.to_string())?;
@@ -105,7 +118,11 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
         let witness = play.pool.as_ref().map(|pool| pool.of(replicas, LEADING));
         Lead::install(replicas, &bricks[replicas.bricks()], (&net, trace), play.rng.fork(), link_options, witness);
     }
-    let result = play.run().await;
+    let result = match setup.rule {
+        Some(rule) => play.run_rule(rule).await,
+        None => play.run().await,
+    };
+    trace.add_repeats(bricks.iter().map(|brick| brick.disk.repeats()).sum());
     bricks.iter().for_each(|brick| brick.retire());
     result
 }
@@ -133,8 +150,11 @@ impl SetsPlay {
             }
             sets.push(set);
         }
-        let subvolumes = sets.iter().map(|set| Arc::clone(set) as Arc<dyn Fops>).collect();
-        let volume: Arc<dyn Fops> = Distribute::new("v-dht", subvolumes, self.options.clone());
+        let subvolumes: Vec<_> = sets.iter().map(|set| Arc::clone(set) as Arc<dyn Fops>).collect();
+        let volume: Arc<dyn Fops> = match &subvolumes[..] {
+            [only] => Arc::clone(only),
+            _ => Distribute::new("v-dht", subvolumes, self.options.clone()),
+        };
         let mount = self.setup.caches.then(|| Kernel::above(Arc::clone(&volume)));
         let volume = mount.clone().map_or(volume, |mount| mount as Arc<dyn Fops>);
         let host = faults::Client::new(number, &links);
@@ -167,29 +187,9 @@ impl SetsPlay {
         let clients: Vec<SetsClient> = (0..self.rng.between(2, 3) as usize).map(|at| self.client(at)).collect();
         let healers: Vec<Healer> = self.sets().map(|replicas| self.healer(replicas)).collect();
         let over = Arc::new(AtomicBool::new(false));
-        let mut healing = Vec::new();
-        for healer in &healers {
-            healing.push(tokio::spawn(heal_now_and_then(Arc::clone(&healer.set), self.rng.fork(), Arc::clone(&over))));
-            if let Some(pool) = &self.pool {
-                let (pool, bricks, over) = (Arc::clone(pool), healer.bricks.clone(), Arc::clone(&over));
-                healing.push(tokio::spawn(lift_now_and_then(pool, bricks, over)));
-            }
-        }
-        let links: Vec<Vec<Arc<Link>>> = clients
-            .iter()
-            .map(|client| &client.links)
-            .chain(healers.iter().map(|healer| &healer.links))
-            .cloned()
-            .collect();
-        let faults = Faults {
-            scenario: self.setup.scenario,
-            set: self.setup.faults,
-            bricks: self.bricks.clone(),
-            links: links.clone(),
-            clients: clients.iter().map(|client| client.host.clone()).collect(),
-            stage: self.stage.clone(),
-            rng: self.rng.fork(),
-        };
+        let healing = self.heal_meanwhile(&healers, &over);
+        let links = all_links(&clients, &healers);
+        let faults = self.faults(&clients, &links);
         let pause = 2 * (FAULTS_MS + RECOVERY_MS) / self.setup.operations.max(1) as u64;
         let mut actors = Vec::new();
         for (at, client) in clients.iter().enumerate() {
@@ -229,6 +229,58 @@ impl SetsPlay {
         self.settle(&clients, &healers).await?;
         self.check_nothing_is_left(&healers)?;
         self.check_calm()
+    }
+
+    /// Plays one of the rules for hosts that work at the same moment, in place of [`Self::run`].
+    async fn run_rule(mut self, rule: Rule) -> Result<(), String> {
+        self.bricks.iter().for_each(|brick| brick.disk.open_for_repeats());
+        let clients: Vec<SetsClient> = (0..self.rng.between(2, 3) as usize).map(|at| self.client(at)).collect();
+        let healers: Vec<Healer> = self.sets().map(|replicas| self.healer(replicas)).collect();
+        let over = Arc::new(AtomicBool::new(false));
+        let healing = self.heal_meanwhile(&healers, &over);
+        let links = all_links(&clients, &healers);
+        self.wait_for(&links).await?;
+        let together = Together::new(rule, &self.setup, &self.stage, &mut self.rng);
+        let hosts: Vec<Host> = clients.iter().map(SetsClient::as_host).collect();
+        let work = together.begin(&hosts, &mut self.rng).await?;
+        self.faults(&clients, &links).run(FAULTS_MS).await;
+        self.within(WORK_MS_MAX, work).await?;
+        together.check()?;
+        self.check_calm()?;
+        self.wait_for(&links).await?;
+        over.store(true, Ordering::Relaxed);
+        for task in healing {
+            task.await.map_err(|error| format!("panic: a heal did not come to its end: {error}"))?;
+        }
+        self.settle(&clients, &healers).await?;
+        let client = self.client(ASKING);
+        self.wait_for(std::slice::from_ref(&client.links)).await?;
+        together.check_end(&client.as_host(), ASKING).await
+    }
+
+    /// Starts the tasks that heal, and that lift the witness's fences, until `over` is set.
+    fn heal_meanwhile(&mut self, healers: &[Healer], over: &Arc<AtomicBool>) -> Vec<JoinHandle<()>> {
+        let mut healing = Vec::new();
+        for healer in healers {
+            healing.push(tokio::spawn(heal_now_and_then(Arc::clone(&healer.set), self.rng.fork(), Arc::clone(over))));
+            if let Some(pool) = &self.pool {
+                let (pool, bricks, over) = (Arc::clone(pool), healer.bricks.clone(), Arc::clone(over));
+                healing.push(tokio::spawn(lift_now_and_then(pool, bricks, over)));
+            }
+        }
+        healing
+    }
+
+    fn faults(&mut self, clients: &[SetsClient], links: &[Vec<Arc<Link>>]) -> Faults {
+        Faults {
+            scenario: self.setup.scenario,
+            set: self.setup.faults,
+            bricks: self.bricks.clone(),
+            links: links.to_vec(),
+            clients: clients.iter().map(|client| client.host.clone()).collect(),
+            stage: self.stage.clone(),
+            rng: self.rng.fork(),
+        }
     }
 
     /// Checks that in a run without faults no change failed and no brick was fenced.
@@ -312,6 +364,11 @@ impl SetsPlay {
         }
         Ok(())
     }
+}
+
+/// The connections of all clients, and then those of the healers.
+fn all_links(clients: &[SetsClient], healers: &[Healer]) -> Vec<Vec<Arc<Link>>> {
+    clients.iter().map(|client| &client.links).chain(healers.iter().map(|healer| &healer.links)).cloned().collect()
 }
 
 async fn lift_now_and_then(pool: Arc<Pool>, bricks: Vec<Arc<Brick>>, over: Arc<AtomicBool>) {

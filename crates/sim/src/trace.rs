@@ -14,12 +14,13 @@ struct TraceData {
     /// `None`: only the hash is kept.
     lines: Option<Vec<String>>,
     steps: u64,
+    repeats: u64,
 }
 
 impl Trace {
     pub fn new(with_text: bool) -> Self {
         let lines = with_text.then(Vec::new);
-        Self(Arc::new(Mutex::new(TraceData { hash: Xxh64::new(0), lines, steps: 0 })))
+        Self(Arc::new(Mutex::new(TraceData { hash: Xxh64::new(0), lines, steps: 0, repeats: 0 })))
     }
 
     /// Records one step. `facts` go into the hash; `text` is called only if the text is kept.
@@ -41,6 +42,15 @@ impl Trace {
 
     pub fn steps(&self) -> u64 {
         self.0.lock().steps
+    }
+
+    /// Counts changes that a brick has recognised as made already. They are no steps.
+    pub fn add_repeats(&self, count: u64) {
+        self.0.lock().repeats += count;
+    }
+
+    pub fn repeats(&self) -> u64 {
+        self.0.lock().repeats
     }
 
     pub fn take_lines(&self) -> Vec<String> {

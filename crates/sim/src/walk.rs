@@ -84,7 +84,7 @@ async fn read(fops: &dyn Fops, gfid: Gfid) -> Result<Bytes, Errno> {
     fops.fop(&ctx(), read).await.map(|reply| reply.data).map_err(|failure| failure.errno)
 }
 
-async fn list(fops: &dyn Fops, gfid: Gfid) -> Result<Vec<(Bytes, Gfid)>, String> {
+pub(crate) async fn list(fops: &dyn Fops, gfid: Gfid) -> Result<Vec<(Bytes, Gfid)>, String> {
     let failed = |failure: mortar_types::Failure| format!("walk: list {gfid}: {}", failure.errno);
     let fd = fops.fop(&ctx(), Opendir { gfid, xdata: None }).await.map_err(failed)?.fd;
     let (mut entries, mut offset) = (Vec::new(), 0);

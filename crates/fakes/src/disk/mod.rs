@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use mortar_brick::done::{Done, once};
+use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
 use mortar_types::{ClientId, Context, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Timespec};
 use parking_lot::Mutex;
 
@@ -77,6 +78,10 @@ struct DiskState {
     process: u64,
     /// Counts power cuts.
     session: u32,
+    /// Counts the changes that came again and were not made again.
+    repeats: u64,
+    /// See [`Disk::open_for_repeats`].
+    opens_for_repeats: bool,
 }
 
 impl Disk {
@@ -97,6 +102,8 @@ impl Disk {
             client: ClientId::default(),
             process: 0,
             session: 0,
+            repeats: 0,
+            opens_for_repeats: false,
         };
         Arc::new(Self { name, state: Mutex::new(state), done: Mutex::default() })
     }
@@ -138,6 +145,17 @@ impl Disk {
     /// How often its host has lost its power.
     pub fn session(&self) -> u32 {
         self.state.lock().session
+    }
+
+    /// How many changes came again and were not made again.
+    pub fn repeats(&self) -> u64 {
+        self.state.lock().repeats
+    }
+
+    /// Makes a CREATE that comes again open the file for its sender, as a real brick does. Otherwise the reply has the
+    /// fd of the first sender.
+    pub fn open_for_repeats(&self) {
+        self.state.lock().opens_for_repeats = true;
     }
 
     /// A client's connection has ended: its files are closed.
@@ -200,8 +218,20 @@ impl Fops for Disk {
         state.check_health(&request)?;
         let time = ctx.time.unwrap_or_else(|| state.now());
         state.client = ctx.client;
-        let perform = || state.perform(request, time, &self.name);
-        if let Some(done) = done { once(&done, perform) } else { perform() }
+        let Some(done) = done else { return state.perform(request, time, &self.name) };
+        let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
+        let mut is_repeat = true;
+        let mut reply = once(&done, || {
+            is_repeat = false;
+            state.perform(request, time, &self.name)
+        })?;
+        state.repeats += u64::from(is_repeat);
+        if let (Reply::CreateReply(reply), Some(flags), true) =
+            (&mut reply, created, is_repeat && state.opens_for_repeats)
+        {
+            reply.fd = state.open(reply.stat.gfid, flags & !(O_CREAT | O_EXCL | O_TRUNC))?;
+        }
+        Ok(reply)
     }
 
     fn name(&self) -> &str {

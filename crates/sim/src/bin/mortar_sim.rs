@@ -1,7 +1,7 @@
 //! Runs seeds of a scenario in one process and says which failed, and how to see one again.
 //!
 //! `mortar-sim --seeds 0..1000 --scenario replicate3 [--faults all] [--plant dropped-pre-op] [--operations 40]
-//! [--contended] [--caches] [--busy] [--folders] [--leads] [--shrink] [--jobs 2] [--trace]`
+//! [--contended] [--caches] [--busy] [--folders] [--leads] [--rule maildir] [--shrink] [--jobs 2] [--trace]`
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use mortar_sim::plant::Plant;
+use mortar_sim::rules::Rule;
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 use parking_lot::Mutex;
@@ -31,6 +32,7 @@ fn main() -> Result<ExitCode> {
     let began = Instant::now();
     let next = AtomicU64::new(arguments.from);
     let steps = AtomicU64::new(0);
+    let repeats = AtomicU64::new(0);
     let failures = Mutex::new(Vec::new());
     let kinds = Mutex::new(BTreeMap::<String, usize>::new());
     std::thread::scope(|scope| {
@@ -46,6 +48,7 @@ fn main() -> Result<ExitCode> {
                         println!("{line}");
                     }
                     steps.fetch_add(report.steps, Ordering::Relaxed);
+                    repeats.fetch_add(report.repeats, Ordering::Relaxed);
                     if let Some(failure) = report.failure {
                         *kinds.lock().entry(kind(&failure).to_owned()).or_default() += 1;
                         tell(&arguments, seed, &failure, failures.lock().len());
@@ -59,11 +62,12 @@ fn main() -> Result<ExitCode> {
     let seconds = began.elapsed().as_secs_f64();
     let failed = failures.lock().len();
     println!(
-        "{}: {seeds} seeds, {failed} failed, {:.1} s, {:.0} seeds/s, {:.0} messages a seed",
+        "{}: {seeds} seeds, {failed} failed, {:.1} s, {:.0} seeds/s, {:.0} messages a seed, {} repeats recognised",
         arguments.setup.scenario.name(),
         seconds,
         seeds as f64 / seconds,
         steps.load(Ordering::Relaxed) as f64 / seeds.max(1) as f64,
+        repeats.load(Ordering::Relaxed),
     );
     for (kind, count) in kinds.into_inner() {
         println!("  {kind}: {count}");
@@ -99,6 +103,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     let plant = if setup.busy { format!("{plant} --busy") } else { plant };
     let plant = if setup.folders { format!("{plant} --folders") } else { plant };
     let plant = if setup.leads { format!("{plant} --leads") } else { plant };
+    let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
     println!("seed {seed}: {failure}");
     println!(
         "  again: cargo run -p mortar-sim -- --scenario {} --seeds {seed}..{} --faults {} --operations {}{plant} --trace",
@@ -124,6 +129,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             busy: false,
             folders: false,
             leads: false,
+            rule: None,
             with_text: false,
         },
         faults: "kill,partition,disk,spikes".to_owned(),
@@ -151,6 +157,10 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
                 let value = value()?;
                 arguments.setup.plant = Some(Plant::parse(&value).with_context(|| format!("no plant {value}"))?);
             }
+            "--rule" => {
+                let value = value()?;
+                arguments.setup.rule = Some(Rule::parse(&value).with_context(|| format!("no rule {value}"))?);
+            }
             "--operations" => arguments.setup.operations = value()?.parse()?,
             "--jobs" => arguments.jobs = value()?.parse()?,
             "--contended" => arguments.setup.contended = true,
@@ -162,6 +172,13 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),
         }
+    }
+    let Setup { scenario, faults, caches, rule, .. } = arguments.setup;
+    if rule.is_some() && scenario == Scenario::Distribute {
+        bail!("--rule needs a scenario with replica sets");
+    }
+    if rule.is_some() && (faults.cuts_power() || caches && faults.may_refuse()) {
+        bail!("--rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause");
     }
     Ok(arguments)
 }

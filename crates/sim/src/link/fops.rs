@@ -102,7 +102,13 @@ impl Fops for LinkHandle {
             return Ok(answer);
         }
         let session = link.state.lock().session;
-        let mut reply = link.exchange(ctx, request).await?;
+        let kind = request.kind();
+        if let Some(plant) = link.options.plant {
+            plant.alter(&mut request);
+        }
+        let outcome = link.exchange(ctx, request).await;
+        let mut reply = outcome
+            .or_else(|failure| link.options.plant.and_then(|plant| plant.hide(kind, failure.errno)).ok_or(failure))?;
         let same = link.state.lock().session == session;
         match (&mut reply, opening) {
             (Reply::OpenReply(reply), Some(flags)) => {

@@ -15,6 +15,7 @@ const ALONE: Setup = Setup {
     busy: false,
     folders: false,
     leads: false,
+    rule: None,
     with_text: false,
 };
 const MOUNTS: Setup = Setup { caches: true, ..ALONE };

@@ -2,5 +2,6 @@
 
 mod everywhere;
 mod growth;
+mod rules;
 mod seeds;
 mod sets;

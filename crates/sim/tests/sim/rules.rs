@@ -1,0 +1,91 @@
+//! Seeds of the rules for hosts that work in one directory at the same moment; `crates/sim/README.md` says how to run
+//! more.
+
+use std::ops::Range;
+
+use mortar_sim::plant::Plant;
+use mortar_sim::rules::Rule;
+use mortar_sim::run::run;
+use mortar_sim::scenario::{FaultSet, Scenario, Setup};
+
+const SCENARIOS: [Scenario; 3] = [Scenario::Replicate2, Scenario::Replicate3, Scenario::TwoByTwo];
+
+fn setup(scenario: Scenario, rule: Rule, faults: &str, seed: u64) -> Setup {
+    Setup {
+        scenario,
+        seed,
+        plant: None,
+        faults: FaultSet::parse(faults).expect("a list of faults"),
+        operations: 20,
+        contended: false,
+        caches: false,
+        busy: false,
+        folders: false,
+        leads: true,
+        rule: Some(rule),
+        with_text: false,
+    }
+}
+
+/// Returns the number of repeats that bricks have recognised.
+fn check(scenario: Scenario, rule: Rule, faults: &str, seeds: Range<u64>) -> u64 {
+    let one = |seed| {
+        let report = run(&setup(scenario, rule, faults, seed));
+        assert_eq!(report.failure, None, "{} {} seed {seed}", scenario.name(), rule.name());
+        report.repeats
+    };
+    seeds.map(one).sum()
+}
+
+#[test]
+fn the_rules_hold_without_faults() {
+    for scenario in SCENARIOS {
+        for rule in Rule::ALL {
+            assert_eq!(check(scenario, rule, "none", 0..1), 0, "no change is sent twice");
+        }
+    }
+}
+
+#[test]
+fn the_rules_hold_while_bricks_and_leads_die() {
+    for scenario in SCENARIOS {
+        for rule in Rule::ALL {
+            check(scenario, rule, "kill", 2..3);
+        }
+    }
+}
+
+#[test]
+fn a_change_that_comes_twice_is_made_once() {
+    for rule in Rule::ALL {
+        let repeats: u64 = SCENARIOS.into_iter().map(|scenario| check(scenario, rule, "lost-reply", 2..3)).sum();
+        assert!(repeats > 0, "no brick has recognised a repeat in {}", rule.name());
+    }
+}
+
+#[test]
+fn the_checks_find_planted_bugs() {
+    for (plant, rule, faults, check) in [
+        (Plant::HiddenRefusal, Rule::Maildir, "none", "two winners:"),
+        (Plant::HiddenRefusal, Rule::Dotlock, "none", "two owners:"),
+        (Plant::UnaskedLock, Rule::Locks, "none", "two owners:"),
+        (Plant::ForgottenId, Rule::Grows, "lost-reply", "lines:"),
+    ] {
+        let sound = setup(Scenario::Replicate2, rule, faults, 0);
+        assert_eq!(run(&sound).failure, None);
+        let failure = run(&Setup { plant: Some(plant), ..sound }).failure;
+        assert!(failure.as_ref().is_some_and(|text| text.starts_with(check)), "{plant:?}: {failure:?}");
+    }
+}
+
+#[test]
+#[ignore = "known to fail: \"Moves that wait in a circle\" in crates/sim/README.md"]
+fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_other() {
+    check(Scenario::Replicate3, Rule::Maildir, "kill", 1..2);
+}
+
+#[test]
+#[ignore = "known to fail: \"Refused, and then made\" in crates/sim/README.md"]
+fn a_lead_does_not_make_a_change_whose_repeat_was_refused() {
+    check(Scenario::Replicate2, Rule::Crowd, "lost-reply", 4..5);
+}
