@@ -29,8 +29,7 @@ use crate::children::Children;
 use crate::fds::OpenFd;
 use crate::inode::Inode;
 use crate::read::known_names::Names;
-pub(crate) use name_lock::NameLock;
-use name_lock::OwnLock;
+pub(crate) use name_lock::{NameLock, OwnLock};
 
 /// Locks kept at most. Beyond that, each is given back after its operation. A brick holds as many for this client.
 const KEPT_MAX: usize = 8_192;

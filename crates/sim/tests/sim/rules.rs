@@ -79,9 +79,9 @@ fn the_checks_find_planted_bugs() {
 }
 
 #[test]
-#[ignore = "known to fail: \"Moves that wait in a circle\" in crates/sim/README.md"]
 fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_other() {
     check(Scenario::Replicate3, Rule::Maildir, "kill", 1..2);
+    check(Scenario::Replicate2, Rule::Maildir, "none", 75..76);
 }
 
 #[test]

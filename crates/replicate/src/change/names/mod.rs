@@ -39,8 +39,8 @@ use crate::children::Children;
 use crate::fds::Fds;
 use crate::inode::{Inodes, LastLookup};
 use crate::locks::at_create::CreateLock;
-use crate::locks::gate::Name;
-use crate::locks::kept::{KeptLocks, NameLock};
+use crate::locks::gate::{Name, Pass};
+use crate::locks::kept::{KeptLocks, NameLock, OwnLock};
 use crate::read::Reader;
 use crate::read::hints::{Hint, Hints};
 use crate::read::known_names::Names;
@@ -48,6 +48,9 @@ use informed::{Informed, fail_other_gfids};
 use last_names::{LastNames, ask_names, told_removed};
 use marks::{NameMarks, Raised};
 use undo::Undo;
+
+/// How often a move is planned at most while other clients keep replacing the directory under its new name.
+const PLANS_MAX: u32 = 8;
 
 /// What a change of names locks and marks.
 pub(crate) struct Plan {
@@ -57,6 +60,30 @@ pub(crate) struct Plan {
     victims: Vec<Gfid>,
     /// The kind of inode that it makes.
     makes: Option<NewInode>,
+}
+
+impl Plan {
+    /// What the change locks, in the one order of gates and locks: by gfid, whole directories first
+    /// (`afr/afr-lk-common.c`).
+    fn gates(&self) -> Vec<(Gfid, Name)> {
+        let mut gates: Vec<(Gfid, Name)> =
+            self.places.iter().map(|(parent, name)| (*parent, Name::One(name.clone()))).collect();
+        gates.extend(self.victims.iter().map(|victim| (*victim, Name::All)));
+        gates.sort();
+        // A directory is locked once: other clients may have moved the name into the directory that it is to replace.
+        gates.dedup_by(|later, first| later.0 == first.0 && (first.1 == Name::All || later.1 == first.1));
+        gates
+    }
+}
+
+/// A change whose turn has come within this client.
+struct NamesInOrder {
+    plan: Plan,
+    gates: Vec<(Gfid, Name)>,
+    /// Keeps this client's other changes of these names waiting.
+    order: Vec<Pass<Name>>,
+    /// The lock for directory moves, if the change needs it.
+    moves: Option<OwnLock>,
 }
 
 /// A change that is locked, and marked where that is needed.
@@ -148,22 +175,7 @@ impl NameChanges {
         if let Some(outcome) = self.led(ctx, &mut request).await {
             return outcome;
         }
-        let moves = match self.moves_directory(&request) {
-            true => Some(self.locks.hold_directory_moves().await?),
-            false => None,
-        };
-        let plan = self.plan(ctx, &request).await?;
-        let mut gates: Vec<(Gfid, Name)> =
-            plan.places.iter().map(|(parent, name)| (*parent, Name::One(name.clone()))).collect();
-        gates.extend(plan.victims.iter().map(|victim| (*victim, Name::All)));
-        // One order for gates and locks, everywhere: by gfid, whole directories first (`afr/afr-lk-common.c`).
-        gates.sort();
-        // A directory is locked once: other clients may have moved the name into the directory that it is to replace.
-        gates.dedup_by(|later, first| later.0 == first.0 && (first.1 == Name::All || later.1 == first.1));
-        let mut order = Vec::with_capacity(gates.len());
-        for (gfid, name) in &gates {
-            order.push(self.inodes.get(*gfid).names.enter(name.clone()).await);
-        }
+        let NamesInOrder { plan, gates, order, moves } = self.take_turn(ctx, &request).await?;
         let mut tries = Tries::default();
         let begun = loop {
             match self.begin(&request, &plan, &gates).await {
@@ -176,6 +188,31 @@ impl NameChanges {
         drop(order);
         drop(moves);
         outcome
+    }
+
+    /// Waits for this client's other changes of the same names, and then for the lock for directory moves if the change
+    /// needs it. In the other order it could wait in a circle: a change holds its gates while the lead makes it, and the
+    /// lead may need that lock.
+    async fn take_turn(&self, ctx: &Context, request: &Request) -> Outcome<NamesInOrder> {
+        let mut plan = self.plan(ctx, request).await?;
+        let mut plans = 1;
+        loop {
+            let gates = plan.gates();
+            let mut order = Vec::with_capacity(gates.len());
+            for (gfid, name) in &gates {
+                order.push(self.inodes.get(*gfid).names.enter(name.clone()).await);
+            }
+            if !self.moves_directory(request) {
+                return Ok(NamesInOrder { plan, gates, order, moves: None });
+            }
+            let moves = Some(self.locks.hold_directory_moves().await?);
+            // The moves that came first may have put another directory under the new name.
+            let newer = self.plan(ctx, request).await?;
+            if newer.victims == plan.victims || plans == PLANS_MAX {
+                return Ok(NamesInOrder { plan, gates, order, moves });
+            }
+            (plan, plans) = (newer, plans + 1);
+        }
     }
 
     /// Whether the request may move a directory to another parent.
