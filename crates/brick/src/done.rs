@@ -10,8 +10,15 @@ use parking_lot::Mutex;
 /// Changes remembered, some 500 bytes each. A client repeats one within seconds.
 const DONE_MAX: usize = 16_384;
 
-/// The reply to a change; `None` until the change has succeeded.
-pub type ReplySlot = Arc<Mutex<Option<Reply>>>;
+/// The outcome of a change: `None` until it has succeeded, or its client's repeat has failed.
+type Remembered = Arc<Mutex<Option<Outcome<Reply>>>>;
+
+/// One request's access to the outcome of its change.
+pub struct ReplySlot {
+    outcome: Remembered,
+    /// See [`keys::REPEAT`].
+    is_repeat: bool,
+}
 
 /// The replies to the latest changes that carry an id.
 #[derive(Default)]
@@ -19,7 +26,7 @@ pub struct Done(Mutex<RecentReplies>);
 
 #[derive(Default)]
 struct RecentReplies {
-    by_change: HashMap<[u8; 16], ReplySlot>,
+    by_change: HashMap<[u8; 16], Remembered>,
     /// The keys of `by_change`, oldest first.
     order: VecDeque<[u8; 16]>,
 }
@@ -27,34 +34,38 @@ struct RecentReplies {
 impl Done {
     /// Takes the change's id out of the request and returns the slot for its reply. `None` if the request has no id.
     pub fn of(&self, request: &mut Request) -> Option<ReplySlot> {
-        let once = request.xdata_mut().as_mut()?.remove(keys::ONCE)?;
+        let xdata = request.xdata_mut().as_mut()?;
+        let (is_repeat, once) = (xdata.remove(keys::REPEAT).is_some(), xdata.remove(keys::ONCE)?);
         let once: [u8; 16] = once.as_bytes()?.as_ref().try_into().ok()?;
         let mut answers = self.0.lock();
         if let Some(answer) = answers.by_change.get(&once) {
-            return Some(Arc::clone(answer));
+            return Some(ReplySlot { outcome: Arc::clone(answer), is_repeat });
         }
         if answers.order.len() >= DONE_MAX
             && let Some(oldest) = answers.order.pop_front()
         {
             answers.by_change.remove(&oldest);
         }
-        let answer = ReplySlot::default();
+        let answer = Remembered::default();
         answers.order.push_back(once);
         answers.by_change.insert(once, Arc::clone(&answer));
-        Some(answer)
+        Some(ReplySlot { outcome: answer, is_repeat })
     }
 }
 
 /// Performs the change unless it has succeeded already. A repetition that arrives while the change is under way waits.
-/// A change that has failed had no effect, and is tried again.
-pub fn once(answer: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
-    let mut answer = answer.lock();
-    if let Some(reply) = &*answer {
-        return Ok(reply.clone());
+/// A change that has failed had no effect, and is tried again. But the failure of the client's repeat stands for the
+/// lead, because the application has been told of it.
+pub fn once(slot: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
+    let mut remembered = slot.outcome.lock();
+    if let Some(outcome) = remembered.as_ref().filter(|outcome| outcome.is_ok() || !slot.is_repeat) {
+        return outcome.clone();
     }
-    let reply = perform()?;
-    *answer = Some(reply.clone());
-    Ok(reply)
+    let outcome = perform();
+    if outcome.is_ok() || slot.is_repeat {
+        *remembered = Some(outcome.clone());
+    }
+    outcome
 }
 
 #[cfg(test)]
@@ -81,5 +92,21 @@ mod tests {
             [unlink(Some(1)), unlink(Some(1)), unlink(Some(1)), unlink(Some(2)), unlink(None)],
             [Some(false), Some(true), Some(true), Some(false), None]
         );
+    }
+
+    #[test]
+    fn a_change_whose_repeat_was_refused_is_refused_to_the_lead() {
+        let done = Done::default();
+        let unlink = |is_repeat: bool, outcome: Outcome<Reply>| {
+            let mut xdata = Dict::new().with(keys::ONCE, Value::Ptr(vec![1; 16].into()));
+            if is_repeat {
+                xdata.set(keys::REPEAT, Value::Int(1));
+            }
+            let mut request = Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: Some(xdata) }.into();
+            once(&done.of(&mut request).expect("it has an id"), || outcome).is_ok()
+        };
+        assert!(!unlink(true, Err(Errno::ENOENT.into())));
+        assert!(!unlink(false, Ok(AckReply { xdata: None }.into())));
+        assert!(unlink(true, Ok(AckReply { xdata: None }.into())), "the client itself may try again");
     }
 }

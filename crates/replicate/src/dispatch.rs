@@ -163,7 +163,9 @@ impl Dispatch {
     }
 
     /// Requests that must be finished once begun.
-    pub(crate) async fn change(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    ///
+    /// `abandoned`: the caller has stopped waiting.
+    pub(crate) async fn change(&self, ctx: &Context, request: Request, abandoned: &AtomicBool) -> Outcome<Reply> {
         match request {
             Request::Create(_)
             | Request::Mknod(_)
@@ -172,7 +174,7 @@ impl Dispatch {
             | Request::Link(_)
             | Request::Unlink(_)
             | Request::Rmdir(_)
-            | Request::Rename(_) => self.names.call(ctx, request).await,
+            | Request::Rename(_) => self.names.call(ctx, request, abandoned).await,
             Request::Write(_)
             | Request::Truncate(_)
             | Request::Ftruncate(_)

@@ -173,7 +173,9 @@ impl Replicate {
         let is_answered = fence::ends_something(&request);
         // A change that has begun must be judged and recorded even when its caller is gone.
         let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
-        let change = async move { fence::watch(dispatch.change(&ctx, request)).await };
+        let abandoned = Arc::new(AtomicBool::new(false));
+        let _guard = SetOnDrop(Arc::clone(&abandoned));
+        let change = async move { fence::watch(dispatch.change(&ctx, request, &abandoned)).await };
         let (changed, missing) = Unbroken::new(&self.runtime, change).await?;
         if !is_answered && let Err(refused) = self.fences.fence_accused(missing).await {
             // The caller gets an error instead of the new fd, and so will not close it.

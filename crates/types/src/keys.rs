@@ -117,6 +117,9 @@ pub const AUTHOR: &str = "mortar.author";
 pub const WILL_WRITE: &str = "mortar.will-write";
 /// On any change: a unique id of 16 bytes. A brick that has already made the change repeats its reply.
 pub const ONCE: &str = "mortar.once";
+/// Beside [`ONCE`]: the client makes the change itself, because it has lost its lead. A brick that refuses it also
+/// refuses the lead's request, should that still come.
+pub const REPEAT: &str = "mortar.repeat";
 /// Our own brick's SETVOLUME reply: identifies the current mount of its file system. While the value stays the same,
 /// the brick has every change that it has answered, even if its process was restarted.
 pub const DISK_SESSION: &str = "mortar.disk-session";

@@ -117,6 +117,7 @@ impl Leads {
         match self.children.get(LEAD).call(ctx, led).await {
             Err(failure) if is_undecided(failure.errno) => {
                 *self.rests_until.lock() = Some(Instant::now() + RESTS_FOR);
+                request.xdata_mut().get_or_insert_default().set(keys::REPEAT, Value::Int(1));
                 None
             }
             Ok(mut reply) => {
@@ -134,6 +135,11 @@ pub(crate) fn stay_if_shared<'a>(led: &Outcome<Reply>, locks: impl IntoIterator<
     if led.as_ref().is_ok_and(|reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::SHARED))) {
         locks.into_iter().for_each(KeptLock::stays_contended);
     }
+}
+
+/// Whether this layer is a lead that has got the request from a client.
+pub(crate) fn is_for_a_client(request: &Request) -> bool {
+    request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE) && !xdata.contains(keys::REPEAT))
 }
 
 /// The request in a form that needs no open fd on the lead. `None` if the request is not one for the lead.

@@ -98,6 +98,21 @@ async fn a_change_whose_lead_is_lost_is_made_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lead_does_not_begin_a_change_whose_client_is_gone() {
+    let volume = Volume::new(2);
+    let lead = volume.client_with(|_| {});
+    lead.file("mail").await;
+    idle().await;
+    volume.bricks.iter().for_each(|brick| brick.set_delay(|| Duration::from_millis(10)));
+    let xdata = Some(Dict::new().with(keys::ONCE, Value::Ptr(vec![1; 16].into())));
+    let unlink = lead.fop(Unlink { parent: Gfid::ROOT, name: "mail".into(), flags: 0, xdata });
+    assert!(tokio::time::timeout(Duration::from_millis(1), unlink).await.is_err(), "it waits for its lock");
+    idle().await;
+    assert!(volume.bricks.iter().all(|brick| brick.at(&["mail"]).is_some()));
+    volume.assert_clean(&[&[]]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn names_that_two_clients_change_in_a_directory_are_made_by_a_brick() {
     let volume = Volume::new(2);
     let clients = pair(&volume);

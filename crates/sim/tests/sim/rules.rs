@@ -85,7 +85,6 @@ fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_o
 }
 
 #[test]
-#[ignore = "known to fail: \"Refused, and then made\" in crates/sim/README.md"]
 fn a_lead_does_not_make_a_change_whose_repeat_was_refused() {
     check(Scenario::Replicate2, Rule::Crowd, "lost-reply", 4..5);
 }

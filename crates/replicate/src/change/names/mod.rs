@@ -14,6 +14,7 @@ mod undo;
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +32,7 @@ use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
 use super::Tries;
-use super::led::Leads;
+use super::led::{Leads, is_for_a_client};
 use super::unsynced::Unsynced;
 use crate::Options;
 use crate::all_children::{Replies, answer, outcomes};
@@ -166,8 +167,8 @@ impl NameChanges {
         }
     }
 
-    /// CREATE, MKNOD, MKDIR, SYMLINK, LINK, UNLINK, RMDIR, RENAME.
-    pub(crate) async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    /// CREATE, MKNOD, MKDIR, SYMLINK, LINK, UNLINK, RMDIR, RENAME. `abandoned`: the caller has stopped waiting.
+    pub(crate) async fn call(&self, ctx: &Context, mut request: Request, abandoned: &AtomicBool) -> Outcome<Reply> {
         self.children.up_quorum()?;
         if makes_inode(&request) {
             require_gfid(request.xdata_mut());
@@ -183,6 +184,11 @@ impl NameChanges {
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
+        // A client that has lost its lead makes the change itself, perhaps without the lead's copy.
+        if abandoned.load(Ordering::Acquire) && is_for_a_client(&request) {
+            self.marks.lower(&plan, &begun.marked).await;
+            return Err(Errno::ENOTCONN.into());
+        }
         let outcome = self.run(ctx, request, &plan, &begun).await;
         drop(begun);
         drop(order);
