@@ -88,3 +88,11 @@ fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_o
 fn a_lead_does_not_make_a_change_whose_repeat_was_refused() {
     check(Scenario::Replicate2, Rule::Crowd, "lost-reply", 4..5);
 }
+
+/// A copy that has missed the file refuses its link, and dies or is healed before the client has asked it why.
+#[test]
+fn a_link_stays_when_a_copy_has_only_missed_the_file() {
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 201..202);
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 340..341);
+    check(Scenario::Replicate3, Rule::Dotlock, "kill,lost-reply", 125..126);
+}

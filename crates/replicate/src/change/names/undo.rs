@@ -9,8 +9,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mortar_logic::replicate::informed::PresenceReport;
 use mortar_types::fop::{Fsyncdir, Link, Lookup, Rmdir, Unlink};
-use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Request, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Reply, Request, Value, keys};
 
 use super::stat_of;
 use crate::all_children::Replies;
@@ -92,9 +93,8 @@ impl Undo {
         if targets.len() < 2 || (targets == self.children.everybody() && !self.children.lost_power_lately()) {
             return ChildSet::NONE;
         }
-        let lookup = Lookup { gfid: link.gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
-        let replies = self.children.broadcast(&Context::internal(ctx.pid), targets, &lookup.into()).await;
-        let having = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+        let replies = self.look(ctx, link.gfid, targets).await;
+        let having = named(&replies);
         match self.fate(ctx, link.gfid, having, lacking(&replies)).await {
             Fate::Gone | Fate::KnownBy(_) => having,
             Fate::Stays => ChildSet::NONE,
@@ -156,13 +156,28 @@ impl Undo {
         if informed.and(made).is_empty() {
             return Fate::KnownBy(informed);
         }
-        let have_missed_it = gone.minus(changelogs.missed_by(gfid, &reports).await).is_empty();
+        // The copies in `gone` may have died or been healed since they answered.
+        let as_answered = reports.map(|id, report| if gone[id] { PresenceReport::Absent } else { report.clone() });
+        let have_missed_it = gone.minus(changelogs.missed_by(gfid, &as_answered).await).is_empty();
         let is_uneven = self.children.may_be_uneven() && made.minus(informed).is_empty();
-        if have_missed_it || is_uneven { Fate::Stays } else { Fate::Gone }
+        if have_missed_it || is_uneven || !named(&self.look(ctx, gfid, gone).await).is_empty() {
+            return Fate::Stays;
+        }
+        Fate::Gone
+    }
+
+    async fn look(&self, ctx: &Context, gfid: Gfid, copies: ChildSet) -> Replies {
+        let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        self.children.broadcast(&Context::internal(ctx.pid), copies, &lookup.into()).await
     }
 }
 
 /// The copies that have answered that they do not have the file.
 fn lacking(replies: &Replies) -> ChildSet {
     replies.select(|_, reply| matches!(reply, Some(Err(failure)) if is_gone(failure.errno)))
+}
+
+/// The copies on which a lookup has found a file that has a name.
+fn named(replies: &Replies) -> ChildSet {
+    replies.select(|_, reply| matches!(reply, Some(Ok(Reply::LookupReply(reply))) if reply.stat.nlink > 0))
 }
