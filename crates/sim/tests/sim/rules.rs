@@ -96,3 +96,9 @@ fn a_link_stays_when_a_copy_has_only_missed_the_file() {
     check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 340..341);
     check(Scenario::Replicate3, Rule::Dotlock, "kill,lost-reply", 125..126);
 }
+
+/// The lead makes a link on the one good copy, its reply is lost, and the other copy is healed before the repeat.
+#[test]
+fn a_repeat_is_not_refused_for_its_own_name() {
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 2076..2077);
+}

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use mortar_logic::replicate::informed::{self, PresenceReport};
 use mortar_types::fop::Lookup;
-use mortar_types::{ChildSet, Context, Errno, Gfid, Outcome, Reply, Request};
+use mortar_types::{ChildSet, Context, Errno, Gfid, Outcome, Reply, Request, keys};
 
 use super::{Plan, stat_of};
 use crate::all_children::{Replies, outcomes};
@@ -142,6 +142,21 @@ impl Informed {
         }
         let informed = self.copies.changelogs.informed_of(parent).await;
         if targets.minus(informed).is_empty() { having } else { targets }
+    }
+
+    /// Turns EEXIST into a plain failure where a change that is repeated has met its own new name. The lead made that
+    /// name on some copies, which remember it, and a heal has brought it to the others since.
+    pub(crate) async fn excuse_healed(&self, request: &Request, replies: &mut Replies) {
+        let (Some((parent, name)), None) = request.made_and_removed() else { return };
+        let is_repeat = request.xdata().is_some_and(|xdata| xdata.contains(keys::REPEAT));
+        let refusing = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EEXIST));
+        let made = replies.iter().find_map(|(_, reply)| gfid_in(reply.as_ref()));
+        let Some(made) = made.filter(|_| is_repeat && !refusing.is_empty()) else { return };
+        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+        let found = self.children.broadcast(&Context::internal(Context::default().pid), refusing, &lookup.into()).await;
+        for id in refusing.iter().filter(|id| named(found[*id].as_ref()).is_some_and(|(gfid, _)| gfid == made)) {
+            replies[id] = Some(Err(Errno::EIO.into()));
+        }
     }
 
     /// Whether the copies in `missed`, which did not perform a removal, lack the name anyway and are not accused of
