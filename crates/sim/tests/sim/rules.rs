@@ -102,3 +102,9 @@ fn a_link_stays_when_a_copy_has_only_missed_the_file() {
 fn a_repeat_is_not_refused_for_its_own_name() {
     check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 2076..2077);
 }
+
+/// A brick dies while the client records that a third copy has missed a rename.
+#[test]
+fn a_missed_rename_is_recorded_in_both_directories() {
+    check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", 3512..3513);
+}

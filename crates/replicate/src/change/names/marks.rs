@@ -72,16 +72,18 @@ impl NameMarks {
     /// refusal.
     pub(crate) async fn accuse_strayed(&self, plan: &Plan, refusal: &InformedRefusal, is_marked: bool) -> Outcome<()> {
         let lower = if is_marked { Changelog::in_slot(Slot::Entry, 1).negated() } else { Changelog::CLEAN };
+        let mut is_recorded = true;
         for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE) {
             self.inodes.get(parent).distrust_data(refusal.strayed);
             let recorded =
                 self.changelogs.mark(parent, refusal.witnesses, refusal.strayed, Slot::Entry, lower, xdata).await;
             // A witness that no longer has the directory counts as recorded: the heal removes the directory, and the
             // stray name with it.
-            if !recorded.is_recorded() {
-                self.doubt_names(plan);
-                return Err(Errno::EIO.into());
-            }
+            is_recorded &= recorded.is_recorded();
+        }
+        if !is_recorded {
+            self.doubt_names(plan);
+            return Err(Errno::EIO.into());
         }
         Ok(())
     }
@@ -127,11 +129,16 @@ impl NameMarks {
                     let pending = verdict::new_inode_accusations(*missed, replies.len(), kind);
                     self.changelogs.mark_with(gfid, verdict.done, &pending, Changelog::CLEAN, None).await;
                 }
-                for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE) {
+                // The new name of a rename comes first, and no failure skips a directory. With an accusation in the old
+                // directory alone, a heal could remove the file from both.
+                let mut outcome = Ok(());
+                for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE).into_iter().rev() {
                     self.inodes.get(parent).distrust_data(*missed);
                     let recorded = self.changelogs.mark(parent, verdict.done, *missed, Slot::Entry, lower, xdata).await;
-                    self.changelogs.must_be_recorded(&recorded).inspect_err(|_| self.doubt_names(plan))?;
+                    let checked = self.changelogs.must_be_recorded(&recorded);
+                    outcome = outcome.and(checked);
                 }
+                outcome.inspect_err(|_| self.doubt_names(plan))?;
             }
             Mark::StayDirty => {
                 let mut is_recorded = !verdict.done.is_empty();
