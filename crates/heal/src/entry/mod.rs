@@ -7,6 +7,7 @@
 mod batch;
 mod create;
 mod delete;
+mod last_name;
 mod name;
 mod names;
 mod plain;
@@ -223,10 +224,11 @@ impl<'a> EntryHeal<'a> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
+        let unfinished = unfinished(&looks);
         let (session, dir, direction) = (self.session, self.dir, &direction);
         let found = find_all(session, dir, batch, &mut self.is_small).await;
         let beside = SiblingInodes::found(&found);
-        let one = |name, beside| NameHeal { session, dir, direction, name, beside };
+        let one = |name, beside| NameHeal { session, dir, direction, unfinished, name, beside };
         let decided = join_all(batch.iter().zip(&found).map(|(name, found)| one(name, &beside).decide(found))).await;
         let (mut right, mut left, mut come, mut go) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((name, found), decided) in batch.iter().zip(&found).zip(decided) {
@@ -269,8 +271,9 @@ impl<'a> EntryHeal<'a> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
+        let unfinished = unfinished(&looks);
         let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
-        let one = NameHeal { session, dir, direction, name, beside };
+        let one = NameHeal { session, dir, direction, unfinished, name, beside };
         let found = find(session, dir, name).await;
         match one.decide(&found).await? {
             Decided::Right => {}
@@ -382,6 +385,12 @@ async fn apply(one: NameHeal<'_>, (_, plan, found): &Change<'_>, done: Option<na
 /// The xdata that makes a brick remove a directory's names from its index when nothing is pending any more.
 pub(crate) fn purge() -> Dict {
     Dict::new().with(keys::XATTROP_PURGE_INDEX, Value::Int(1))
+}
+
+/// The copies of a directory that have a dirty mark. Under the directory's lock, no change is under way.
+fn unfinished(looks: &CopyStates) -> ChildSet {
+    let marks = looks.matrix(Slot::Entry);
+    marks.children().filter(|child| marks.dirty(child) != 0)
 }
 
 /// Turns "clean" into a merge. If a name differs although no mark says so (after a crash), nothing may be deleted.

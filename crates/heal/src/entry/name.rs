@@ -10,7 +10,7 @@ use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, SubvolId, SubvolMap
 use crate::Error;
 use crate::entry::batch::SiblingInodes;
 use crate::entry::names::NameOnCopies;
-use crate::entry::{create, delete};
+use crate::entry::{create, delete, last_name};
 use crate::look::nameless;
 use crate::set::Session;
 use crate::small::new_files::LockedNewFile;
@@ -21,6 +21,8 @@ pub(super) struct NameHeal<'a> {
     pub(super) session: &'a Session<'a>,
     pub(super) dir: Gfid,
     pub(super) direction: &'a EntryDecision,
+    /// The copies of the directory on which a change was left half-way.
+    pub(super) unfinished: ChildSet,
     pub(super) name: &'a Bytes,
     pub(super) beside: &'a SiblingInodes,
 }
@@ -72,6 +74,14 @@ impl NameHeal<'_> {
             let failures = plan.create.or(plan.assign).iter().map(|sink| (sink, Error::NotAllUp)).collect();
             return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
         }
+        let plan = match last_name::kept(self.session, &plan, found, self.unfinished).await? {
+            Some(_) if !self.session.is_complete() => {
+                // An absent brick may have seen the file's removal, or have its new name.
+                let failures = plan.delete.iter().map(|sink| (sink, Error::NotAllUp)).collect();
+                return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
+            }
+            kept => kept.unwrap_or(plan),
+        };
         let plan = self.without_lost_contents(plan, &found.seen).await?;
         let plan = self.without_former_name(plan, found).await?;
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
@@ -172,7 +182,9 @@ impl NameHeal<'_> {
 fn witnesses(direction: &EntryDecision, from: SubvolId, seen: &SubvolMap<NameOnChild>) -> ChildSet {
     let is_right = |child: SubvolId| seen[child] == seen[from];
     match direction {
-        EntryDecision::Follow { sources, .. } => sources.filter(is_right),
+        EntryDecision::Follow { sources, .. } if sources.contains(from) => sources.filter(is_right),
+        // A sink has the last name of a file.
+        EntryDecision::Follow { sinks, .. } => sinks.filter(is_right),
         EntryDecision::Merge { children, .. } => children.filter(is_right),
         EntryDecision::Clean => ChildSet::NONE,
     }

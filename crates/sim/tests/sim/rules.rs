@@ -108,3 +108,11 @@ fn a_repeat_is_not_refused_for_its_own_name() {
 fn a_missed_rename_is_recorded_in_both_directories() {
     check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", 3512..3513);
 }
+
+/// Bricks die during a rename, and its two directories are healed from different copies.
+#[test]
+fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
+    for seed in [3676, 4447] {
+        check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", seed..seed + 1);
+    }
+}
