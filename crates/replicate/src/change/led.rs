@@ -139,7 +139,12 @@ pub(crate) fn stay_if_shared<'a>(led: &Outcome<Reply>, locks: impl IntoIterator<
 
 /// Whether this layer is a lead that has got the request from a client.
 pub(crate) fn is_for_a_client(request: &Request) -> bool {
-    request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE) && !xdata.contains(keys::REPEAT))
+    request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE)) && !is_repeat(request)
+}
+
+/// Whether this client makes the change itself after it has lost its lead.
+pub(crate) fn is_repeat(request: &Request) -> bool {
+    request.xdata().is_some_and(|xdata| xdata.contains(keys::REPEAT))
 }
 
 /// The request in a form that needs no open fd on the lead. `None` if the request is not one for the lead.

@@ -116,3 +116,9 @@ fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
         check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", seed..seed + 1);
     }
 }
+
+/// The lead dies when its rename has reached one of the two other copies.
+#[test]
+fn a_change_that_a_lead_has_left_half_way_is_healed() {
+    check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", 4439..4440);
+}

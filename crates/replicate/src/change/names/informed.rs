@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use mortar_logic::replicate::informed::{self, PresenceReport};
 use mortar_types::fop::Lookup;
-use mortar_types::{ChildSet, Context, Errno, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{ChildSet, Context, Errno, Gfid, Outcome, Reply, Request};
 
 use super::{Plan, stat_of};
 use crate::all_children::{Replies, outcomes};
+use crate::change::led::is_repeat;
 use crate::children::Children;
 use crate::locks::is_gone;
 use crate::read::copies::{BELIEVED_FOR, Copies};
@@ -148,10 +149,9 @@ impl Informed {
     /// name on some copies, which remember it, and a heal has brought it to the others since.
     pub(crate) async fn excuse_healed(&self, request: &Request, replies: &mut Replies) {
         let (Some((parent, name)), None) = request.made_and_removed() else { return };
-        let is_repeat = request.xdata().is_some_and(|xdata| xdata.contains(keys::REPEAT));
         let refusing = replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == Errno::EEXIST));
         let made = replies.iter().find_map(|(_, reply)| gfid_in(reply.as_ref()));
-        let Some(made) = made.filter(|_| is_repeat && !refusing.is_empty()) else { return };
+        let Some(made) = made.filter(|_| is_repeat(request) && !refusing.is_empty()) else { return };
         let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
         let found = self.children.broadcast(&Context::internal(Context::default().pid), refusing, &lookup.into()).await;
         for id in refusing.iter().filter(|id| named(found[*id].as_ref()).is_some_and(|(gfid, _)| gfid == made)) {

@@ -32,7 +32,7 @@ use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
 use super::Tries;
-use super::led::{Leads, is_for_a_client};
+use super::led::{Leads, is_for_a_client, is_repeat};
 use super::unsynced::Unsynced;
 use crate::Options;
 use crate::all_children::{Replies, answer, outcomes};
@@ -271,7 +271,10 @@ impl NameChanges {
             let informed = informed.into_iter().reduce(ChildSet::and);
             return Ok(LockedNames { locks, targets, refused, marked, informed });
         }
-        self.marks.lower(plan, &marked).await;
+        // A lead that was lost may have made the change on some copies, and only these marks tell a heal of that.
+        if !is_repeat(request) {
+            self.marks.lower(plan, &marked).await;
+        }
         for (_, lock) in &locks {
             lock.give_back();
         }
