@@ -20,7 +20,7 @@ use crate::link::Link;
 use crate::scenario::Setup;
 use crate::walk::{self, walk};
 use ledger::Ledger;
-use process::Process;
+use process::RuleProcess;
 
 /// The rounds are spread over this time, which is a little longer than the faults last.
 const ROUNDS_MS: u64 = 10_000;
@@ -105,7 +105,7 @@ impl Together {
         let mut parts = Vec::new();
         for (client, host) in hosts.iter().enumerate() {
             for number in 0..count {
-                let mut process = Process::new(self, host, client, number, rng.fork());
+                let mut process = RuleProcess::new(self, host, client, number, rng.fork());
                 let cannot = |errno| format!("error: c{client}.{number} cannot begin: {errno}");
                 if parts.is_empty() {
                     process.make_files().await.map_err(cannot)?;
@@ -142,7 +142,7 @@ impl Together {
     /// Judges what a new client finds after the heals.
     pub(crate) async fn check_end(self: &Arc<Self>, host: &Host, client: usize) -> Result<(), String> {
         let tree: walk::Tree = walk(&*host.volume).await?;
-        let mut process = Process::new(self, host, client, 0, Rng::new(0));
+        let mut process = RuleProcess::new(self, host, client, 0, Rng::new(0));
         let unreadable = |errno| format!("new client: the shared file cannot be read: {errno}");
         match self.rule {
             Rule::Maildir => self.ledger.lock().check_mails_at_end(&tree)?,

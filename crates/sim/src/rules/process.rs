@@ -21,7 +21,7 @@ pub(super) type OpenFd = (Gfid, Fd);
 /// The connection to each brick; `None` where there is none.
 pub(super) type Sessions = Vec<Option<u64>>;
 
-pub(super) struct Process {
+pub(super) struct RuleProcess {
     pub(super) all: Arc<Together>,
     pub(super) host: Host,
     pub(super) client: usize,
@@ -39,7 +39,7 @@ pub(super) fn fate<T>(outcome: &Result<T, Errno>) -> Fate {
     }
 }
 
-impl Process {
+impl RuleProcess {
     pub(super) fn new(all: &Arc<Together>, host: &Host, client: usize, number: u64, rng: Rng) -> Self {
         Self { all: Arc::clone(all), host: host.clone(), client, number, rng, size: 0 }
     }

@@ -11,7 +11,7 @@ use mortar_types::{Dict, Errno, Gfid, Reply, Value, keys};
 
 use super::Rule;
 use super::ledger::{Fate, Mail, Measure, Moment, Move, Sight, Turn, Written, contents};
-use super::process::{OpenFd, Process, Sessions, fate};
+use super::process::{OpenFd, RuleProcess, Sessions, fate};
 use crate::actor::log::lines;
 use crate::walk;
 
@@ -31,7 +31,7 @@ const IN_A_ROW: usize = 4;
 
 /// What a process keeps for all rounds.
 #[derive(Clone, Copy)]
-pub(super) enum Files {
+pub(super) enum RuleFiles {
     Maildir([Gfid; 3]),
     Open(OpenFd),
     Nothing,
@@ -41,7 +41,7 @@ pub(super) fn lock_name(lock: u64) -> Bytes {
     format!("lock.{lock}").into()
 }
 
-impl Process {
+impl RuleProcess {
     pub(super) async fn make_files(&mut self) -> Result<(), Errno> {
         match self.all.rule {
             Rule::Maildir => {
@@ -60,37 +60,37 @@ impl Process {
         }
     }
 
-    pub(super) async fn find_files(&mut self) -> Result<Files, Errno> {
+    pub(super) async fn find_files(&mut self) -> Result<RuleFiles, Errno> {
         Ok(match self.all.rule {
             Rule::Maildir => {
                 let mut dirs = [Gfid::NULL; 3];
                 for (dir, name) in dirs.iter_mut().zip(MAILDIR) {
                     *dir = self.look_up(Gfid::ROOT, name.into(), &[]).await?;
                 }
-                Files::Maildir(dirs)
+                RuleFiles::Maildir(dirs)
             }
-            Rule::Grows => Files::Open(self.open(SHARED, O_RDWR | O_APPEND).await?),
-            Rule::Locks => Files::Open(self.open(LOCKED, O_RDWR).await?),
-            Rule::Replace | Rule::Dotlock | Rule::Crowd => Files::Nothing,
+            Rule::Grows => RuleFiles::Open(self.open(SHARED, O_RDWR | O_APPEND).await?),
+            Rule::Locks => RuleFiles::Open(self.open(LOCKED, O_RDWR).await?),
+            Rule::Replace | Rule::Dotlock | Rule::Crowd => RuleFiles::Nothing,
         })
     }
 
-    pub(super) async fn close_files(&self, files: Files) {
-        if let Files::Open(file) = files {
+    pub(super) async fn close_files(&self, files: RuleFiles) {
+        if let RuleFiles::Open(file) = files {
             self.close(file).await;
         }
     }
 
-    pub(super) async fn round(&mut self, files: Files) {
+    pub(super) async fn round(&mut self, files: RuleFiles) {
         let writes = self.number == 0 && (self.client == 0 || self.all.all_write);
         let times = if matches!(self.all.rule, Rule::Replace | Rule::Grows) { IN_A_ROW } else { 1 };
         for _ in 0..times {
             // The ledger has every failure that matters.
             let _failed = match (self.all.rule, files) {
-                (_, Files::Maildir(dirs)) => self.take_and_deliver(dirs, writes).await,
-                (Rule::Grows, Files::Open(file)) if writes => self.append(file).await,
-                (Rule::Grows, Files::Open(file)) => self.measure(file).await,
-                (_, Files::Open(file)) => self.turn_with_lock(file).await,
+                (_, RuleFiles::Maildir(dirs)) => self.take_and_deliver(dirs, writes).await,
+                (Rule::Grows, RuleFiles::Open(file)) if writes => self.append(file).await,
+                (Rule::Grows, RuleFiles::Open(file)) => self.measure(file).await,
+                (_, RuleFiles::Open(file)) => self.turn_with_lock(file).await,
                 (Rule::Replace, _) if writes => self.replace().await,
                 (Rule::Replace, _) => self.read_version().await,
                 _ => self.turn_with_lock_file().await,
