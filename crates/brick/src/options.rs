@@ -110,6 +110,7 @@ fn store_options(volfile: &Volfile, node_uuid: Option<Gfid>) -> Result<StoreOpti
     if let Some(index) = Layer::find(volfile, "features/index") {
         index.list("xattrop-pending-watchlist", &mut options.pending_watchlist);
         index.list("xattrop-dirty-watchlist", &mut options.dirty_watchlist);
+        options.lists_changed_dirs = index.switch("changed-directories", false)?;
     }
     Ok(options)
 }

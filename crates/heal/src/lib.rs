@@ -62,7 +62,7 @@ pub struct Healed {
     pub changed: bool,
     /// Content bytes written, over all sinks.
     pub bytes: u64,
-    /// Inodes that were made on a sink: empty there, to be healed next.
+    /// Inodes to be healed next: made on a sink and empty there, or found to differ in size.
     pub follow: Vec<Gfid>,
     /// Inodes that were made on a sink with their contents and attributes.
     pub whole: Vec<Gfid>,

@@ -1,7 +1,7 @@
 //! Reading a directory of one child to its end.
 
 use bytes::Bytes;
-use mortar_types::fop::{Opendir, Readdir, Releasedir};
+use mortar_types::fop::{DirentPlus, Opendir, Readdir, Readdirp, Releasedir};
 use mortar_types::{Errno, Fd, Gfid, SubvolId};
 
 use crate::Error;
@@ -12,41 +12,76 @@ const PAGE_BYTES: u32 = 128 << 10;
 
 /// All names without `.` and `..`; a directory that does not exist has none.
 pub(crate) async fn names(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Vec<Bytes>, Error> {
-    if session.set.children[child].compounds() {
-        return none_if_gone(read_all(session, child, dir, Fd::ANONYMOUS).await);
-    }
-    let fd = match session.call(child, Opendir { gfid: dir, xdata: None }).await {
-        Ok(reply) => reply.fd,
-        Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Ok(Vec::new()),
-        Err(failure) => return Err(Error::fop(child, mortar_types::FopKind::Opendir, failure.errno)),
-    };
-    let names = read_all(session, child, dir, fd).await;
-    // A failed close does not affect the names that were read.
-    let _closed = session.call(child, Releasedir { gfid: dir, fd, xdata: None }).await;
+    let Some(fd) = open(session, child, dir).await? else { return Ok(Vec::new()) };
+    let names = read_names(session, child, dir, fd).await;
+    close(session, child, dir, fd).await;
     none_if_gone(names)
 }
 
-/// A directory may be removed between its opening and the end of its listing.
-fn none_if_gone(names: Result<Vec<Bytes>, Error>) -> Result<Vec<Bytes>, Error> {
-    match names {
-        Err(Error::Fop { errno: Errno::ENOENT | Errno::ESTALE, .. }) => Ok(Vec::new()),
-        names => names,
+/// Calls `each` for all entries except `.` and `..`, with their attributes.
+pub(crate) async fn with_attributes(
+    session: &Session<'_>,
+    child: SubvolId,
+    dir: Gfid,
+    each: impl FnMut(DirentPlus),
+) -> Result<(), Error> {
+    let Some(fd) = open(session, child, dir).await? else { return Ok(()) };
+    let read = read_attributes(session, child, dir, fd, each).await;
+    close(session, child, dir, fd).await;
+    none_if_gone(read)
+}
+
+/// `None`: the directory does not exist.
+async fn open(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Fd>, Error> {
+    if session.set.children[child].compounds() {
+        return Ok(Some(Fd::ANONYMOUS));
+    }
+    none_if_gone(session.must(child, Opendir { gfid: dir, xdata: None }).await.map(|reply| Some(reply.fd)))
+}
+
+async fn close(session: &Session<'_>, child: SubvolId, dir: Gfid, fd: Fd) {
+    if fd != Fd::ANONYMOUS {
+        // A failed close does not affect the names that were read.
+        let _closed = session.call(child, Releasedir { gfid: dir, fd, xdata: None }).await;
     }
 }
 
-async fn read_all(session: &Session<'_>, child: SubvolId, dir: Gfid, fd: Fd) -> Result<Vec<Bytes>, Error> {
+/// A directory may be removed at any time before the end of its listing.
+fn none_if_gone<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+    match result {
+        Err(Error::Fop { errno: Errno::ENOENT | Errno::ESTALE, .. }) => Ok(T::default()),
+        result => result,
+    }
+}
+
+async fn read_names(session: &Session<'_>, child: SubvolId, dir: Gfid, fd: Fd) -> Result<Vec<Bytes>, Error> {
     let (mut names, mut offset) = (Vec::new(), 0);
     loop {
-        let request = Readdir { gfid: dir, fd, offset, size: PAGE_BYTES, xdata: None };
-        let page = session.must(child, request).await?;
-        let Some(last) = page.entries.last() else { return Ok(names) };
-        if last.offset == offset {
-            return Ok(names);
-        }
+        let page = session.must(child, Readdir { gfid: dir, fd, offset, size: PAGE_BYTES, xdata: None }).await?;
+        let Some(last) = page.entries.last().filter(|last| last.offset != offset) else { return Ok(names) };
         offset = last.offset;
         names.extend(page.entries.into_iter().map(|entry| entry.name).filter(|name| !is_dot(name)));
         if page.eof {
             return Ok(names);
+        }
+    }
+}
+
+async fn read_attributes(
+    session: &Session<'_>,
+    child: SubvolId,
+    dir: Gfid,
+    fd: Fd,
+    mut each: impl FnMut(DirentPlus),
+) -> Result<(), Error> {
+    let mut offset = 0;
+    loop {
+        let page = session.must(child, Readdirp { gfid: dir, fd, offset, size: PAGE_BYTES, xdata: None }).await?;
+        let Some(last) = page.entries.last().filter(|last| last.entry.offset != offset) else { return Ok(()) };
+        offset = last.entry.offset;
+        page.entries.into_iter().filter(|listed| !is_dot(&listed.entry.name)).for_each(&mut each);
+        if page.eof {
+            return Ok(());
         }
     }
 }

@@ -31,6 +31,7 @@ const FOUND_OUT_AFTER: Duration = Duration::from_secs(1);
 pub struct Brick {
     pub id: usize,
     pub disk: Arc<Disk>,
+    lists_changed_dirs: bool,
     process: Mutex<Option<Process>>,
     next_client: AtomicU64,
     next_mount: AtomicU64,
@@ -82,12 +83,13 @@ impl Process {
 }
 
 impl Brick {
-    pub fn new(id: usize, disk: Arc<Disk>) -> Arc<Self> {
+    pub fn new(id: usize, disk: Arc<Disk>, lists_changed_dirs: bool) -> Arc<Self> {
         let (process, has_power) = (Mutex::new(None), AtomicBool::new(true));
         let (next_client, next_mount) = (AtomicU64::new(1), AtomicU64::new(1));
         let brick = Self {
             id,
             disk,
+            lists_changed_dirs,
             process,
             next_client,
             next_mount,
@@ -111,6 +113,9 @@ impl Brick {
     pub fn start(&self) {
         let mut process = self.process.lock();
         if process.is_none() && self.has_power.load(Ordering::Relaxed) {
+            if self.lists_changed_dirs {
+                self.disk.mark_changed_dirs();
+            }
             let inner = Arc::clone(&self.disk) as Arc<dyn Fops>;
             let locks = Locks::new(inner, format!("sim:/{}", self.id), &Config::default());
             let options = upcall::UpcallOptions {

@@ -113,7 +113,7 @@ impl Play {
             .map(|id| {
                 let is_arbiter = setup.scenario.arbiter() == Some(id);
                 let disk = Disk::new(format!("brick{id}"), rng.fork(), setup.faults.cuts_power(), is_arbiter);
-                Brick::new(id, disk)
+                Brick::new(id, disk, !setup.unlisted)
             })
             .collect();
         let link_options = LinkOptions {
@@ -269,8 +269,9 @@ impl Play {
         // process that ends.
         over.store(true, Ordering::Relaxed);
         healing.await.map_err(|error| format!("panic: a heal did not come to its end: {error}"))?;
-        // What a client was doing when it died may be on one brick only, without a mark.
-        let has_gaps = self.setup.faults.cuts_power() || dies.is_some();
+        // What a client was doing when it died may be on one brick only, without a mark. After a blackout alone, the
+        // indexes must name every difference.
+        let has_gaps = self.setup.faults.power_cut || dies.is_some();
         heal_to_the_end(&self.heal_set, &self.bricks, has_gaps).await?;
         let trees: Vec<Tree> = self.bricks.iter().map(|brick| brick.disk.tree()).collect();
         self.replicas.compare(&self.heal_set, &trees)?;

@@ -93,6 +93,8 @@ pub struct Setup {
     pub folders: bool,
     /// Clients send contended changes to the lead, which is the first brick of each replica set.
     pub leads: bool,
+    /// Bricks keep no list of lately changed directories, like GlusterFS's.
+    pub unlisted: bool,
     /// Clients play this rule instead of the scenario's own work.
     pub rule: Option<Rule>,
     pub with_text: bool,

@@ -96,7 +96,11 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     let count = setup.scenario.sets() * setup.scenario.bricks();
     let brick = |id| {
         let is_arbiter = setup.scenario.arbiter() == Some(id);
-        Brick::new(id, Disk::new(format!("brick{id}"), rng.fork(), setup.faults.cuts_power(), is_arbiter))
+        Brick::new(
+            id,
+            Disk::new(format!("brick{id}"), rng.fork(), setup.faults.cuts_power(), is_arbiter),
+            !setup.unlisted,
+        )
     };
     let bricks: Vec<Arc<Brick>> = (0..count).map(brick).collect();
     let is_witnessed = setup.scenario == Scenario::TwoByTwo && rng.chance(50);

@@ -18,8 +18,8 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    pub(super) fn open(hidden: BorrowedFd<'_>, name: &'static str) -> Result<Self> {
-        let fd = at::open_dir(hidden, [b"indices/", name.as_bytes()].concat().as_slice())?;
+    pub(super) fn open(parent: BorrowedFd<'_>, name: &'static str) -> Result<Self> {
+        let fd = at::open_dir(parent, name.as_bytes())?;
         let folder = Self { name, fd, base: Mutex::new(None) };
         folder.tidy()?;
         Ok(folder)

@@ -11,9 +11,11 @@
 //! Source: GlusterFS `xlators/features/index/src/index.c`.
 //!
 //! ```text
-//! folder  one folder of the index: its base file and the links to it
+//! changed_dirs  the directories in which names have changed lately, for a comparison after a crash
+//! folder        one folder of the index: its base file and the links to it
 //! ```
 
+pub(crate) mod changed_dirs;
 mod folder;
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -57,7 +59,8 @@ impl Index {
                 Err(error) => return Err(error),
             }
         }
-        let folder = |name: &'static str| Folder::open(hidden, name);
+        let indices = at::open_dir(hidden, b"indices")?;
+        let folder = |name: &'static str| Folder::open(indices.as_fd(), name);
         let index = Self {
             folders: [folder("xattrop")?, folder("dirty")?],
             entry_changes: folder("entry-changes")?,

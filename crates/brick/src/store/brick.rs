@@ -13,6 +13,7 @@ use rustix::fs::Stat;
 
 use crate::done::{Done, once};
 use crate::index::Index;
+use crate::index::changed_dirs::ChangedDirs;
 use crate::intents::Intents;
 use crate::store::fops::attrs::Stats;
 use crate::store::fops::create::NewFiles;
@@ -41,6 +42,7 @@ use crate::tree::options::StoreOptions;
 pub(crate) struct StoreParts {
     pub(crate) tree: Arc<Tree>,
     pub(crate) index: Index,
+    pub(crate) changed_dirs: Arc<ChangedDirs>,
     pub(crate) intents: Arc<Intents>,
     pub(crate) landfill: Arc<Landfill>,
     room: Room,
@@ -57,18 +59,19 @@ pub(crate) struct OpenedBrick {
     /// Device and inode number of `.glusterfs`.
     pub(crate) hidden: (u64, u64),
     pub(crate) index: Index,
+    pub(crate) changed_dirs: ChangedDirs,
     pub(crate) intents: Intents,
     pub(crate) aside: Aside,
 }
 
 impl StoreParts {
     pub(crate) fn new(opened: OpenedBrick) -> Self {
-        let OpenedBrick { tree, hidden, index, intents, aside } = opened;
-        let (tree, intents) = (Arc::new(tree), Arc::new(intents));
+        let OpenedBrick { tree, hidden, index, changed_dirs, intents, aside } = opened;
+        let (tree, changed_dirs, intents) = (Arc::new(tree), Arc::new(changed_dirs), Arc::new(intents));
         let room = Room::new(Arc::clone(&tree), Arc::clone(&intents));
         let landfill = Arc::new(Landfill { tree: Arc::clone(&tree), intents: Arc::clone(&intents) });
         let (shared_sync, done) = (SharedSync::default(), Done::default());
-        Self { tree, index, intents, landfill, room, aside, shared_sync, done, hidden }
+        Self { tree, index, changed_dirs, intents, landfill, room, aside, shared_sync, done, hidden }
     }
 
     pub(super) fn reconfigure(&self, options: StoreOptions) {
@@ -91,6 +94,7 @@ impl StoreParts {
 
     /// Performs a fop to its end, unless it is a repetition of a change that was done.
     pub(crate) fn perform(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        self.note_changed_dirs(&request);
         let Some(answer) = self.done.of(&mut request) else { return self.perform_with_room(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_first = false;
@@ -106,6 +110,16 @@ impl StoreParts {
                 Ok(Reply::CreateReply(reply))
             }
             (reply, _) => Ok(reply),
+        }
+    }
+
+    /// Lists the directories in which the request changes names.
+    fn note_changed_dirs(&self, request: &Request) {
+        let (made, removed) = request.made_and_removed();
+        for (dir, _) in made.into_iter().chain(removed) {
+            if self.tree.settings.get().lists_changed_dirs && self.index.virtual_dir(dir).is_none() {
+                self.changed_dirs.note(dir);
+            }
         }
     }
 
@@ -270,7 +284,7 @@ impl StoreParts {
         }
     }
 
-    fn changelogs(&self) -> Changelogs<'_> {
+    pub(super) fn changelogs(&self) -> Changelogs<'_> {
         Changelogs { tree: &self.tree, index: &self.index, answers: self.answers() }
     }
 

@@ -24,6 +24,7 @@ mod opening;
 mod upkeep;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use brick::StoreParts;
@@ -32,6 +33,7 @@ use parking_lot::Mutex;
 use upkeep::health::{self, HealthCheck};
 use upkeep::landfill::{self, Janitor};
 
+use crate::index::changed_dirs::Expiry;
 use crate::intents::Keeper;
 use crate::tree::open_flags;
 
@@ -48,6 +50,7 @@ pub struct Store {
     brick: Arc<StoreParts>,
     name: String,
     _intents: Option<Keeper>,
+    _changed_dirs: Option<Expiry>,
     /// Threads that end with the store. They are restarted when their options change.
     background: Mutex<Background>,
 }
@@ -73,9 +76,9 @@ impl Store {
     pub fn open(options: StoreOptions) -> Result<Arc<Self>, OpenError> {
         let name = options.name.clone();
         let brick = Arc::new(StoreParts::open_brick(options)?);
-        let intents = brick.intents.tend();
+        let (intents, changed_dirs) = (brick.intents.tend(), brick.changed_dirs.expire());
         let background = Mutex::new(Background::start(&brick));
-        Ok(Arc::new(Self { brick, name, _intents: intents, background }))
+        Ok(Arc::new(Self { brick, name, _intents: intents, _changed_dirs: changed_dirs, background }))
     }
 
     /// Takes changed options. Which directory it is, the watchlists of its index and the size of its caches stay.
@@ -98,11 +101,12 @@ impl Store {
     }
 
     /// Brings everything to the disk, so that the brick can be served by GlusterFS from here on: it does not know of the
-    /// intent log.
+    /// intent log. The next start asks for no comparison of directories.
     ///
     /// # Errors
     /// What the file system says.
     pub fn come_to_rest(&self) -> mortar_sys::Result<()> {
+        self.brick.changed_dirs.forget_older_than(Duration::ZERO);
         self.brick.intents.rest()
     }
 

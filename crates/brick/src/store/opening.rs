@@ -3,13 +3,16 @@
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
+use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result, at, change_time, dirents, file};
-use mortar_types::keys::{XATTR_GFID, XATTR_VOLUME_ID};
-use mortar_types::{Errno, Gfid};
+use mortar_types::fop::{Xattrop, XattropOp};
+use mortar_types::keys::{XATTR_AFR_DIRTY, XATTR_GFID, XATTR_VOLUME_ID};
+use mortar_types::{Dict, Errno, Gfid, Value};
 use rustix::fs::{Mode, OFlags};
 
 use crate::index::Index;
+use crate::index::changed_dirs::ChangedDirs;
 use crate::intents;
 use crate::intents::{Intents, Unreadable};
 use crate::store::brick::{OpenedBrick, StoreParts};
@@ -33,12 +36,14 @@ impl StoreParts {
         prepare_hidden(root.as_fd(), &options)?;
         let brick = Self::new(open_parts(Arc::new(root), options)?);
         brick.replay_intents()?;
+        brick.mark_changed_dirs();
         brick.own_root();
         Ok(brick)
     }
 
     fn replay_intents(&self) -> std::result::Result<(), OpenError> {
-        let replayer = Replayer { tree: &self.tree, index: &self.index, intents: &self.intents };
+        let replayer =
+            Replayer { tree: &self.tree, index: &self.index, intents: &self.intents, changed_dirs: &self.changed_dirs };
         replayer.replay().map_err(|error| {
             let options = self.tree.settings.get();
             match error {
@@ -46,6 +51,31 @@ impl StoreParts {
                 Unreadable::Failed(source) => failed(&options, "mortar/intents")(source),
             }
         })
+    }
+
+    /// Gives a dirty mark to the directories that changed just before a crash, so that a heal compares their copies.
+    fn mark_changed_dirs(&self) {
+        let is_replica = self.tree.settings.get().lists_changed_dirs;
+        match self.changed_dirs.drain(|dir| if is_replica { self.mark_names_dirty(dir) } else { Ok(()) }) {
+            Ok(count) if count > 0 && is_replica => {
+                tracing::info!(count, "the brick did not end in order: its lately changed directories are compared");
+            }
+            Ok(_) => {}
+            Err(errno) => {
+                tracing::warn!(%errno, "cannot mark lately changed directories: run `volume heal VOLUME full`");
+            }
+        }
+    }
+
+    /// The mark is in the counter for contents, which on a directory stands for all of its names. Clients would take a
+    /// copy with a higher dirty counter for names to know more than the others.
+    fn mark_names_dirty(&self, dir: Gfid) -> Result<()> {
+        let mark = Value::ptr(Changelog::in_slot(Slot::Data, 1).to_bytes().to_vec());
+        let dict = Some(Dict::new().with(XATTR_AFR_DIRTY, mark));
+        match self.changelogs().xattrop(&Xattrop { gfid: dir, op: XattropOp::AddArray, dict, xdata: None }) {
+            Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Err(failure.errno),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -77,6 +107,7 @@ fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<
     let hidden_stat = Loc::Fd(hidden.as_fd()).stat().map_err(failed(&options, ""))?;
     let index = Index::open_at(hidden.as_fd(), options.pending_watchlist.clone(), options.dirty_watchlist.clone())
         .map_err(failed(&options, "indices"))?;
+    let changed_dirs = ChangedDirs::open_at(hidden.as_fd());
     let descriptors = file::raise_open_files_limit().unwrap_or(1024) / DESCRIPTORS_FOR_CACHE_SHARE;
     let inodes_max = options.inode_cache_max.min(usize::try_from(descriptors).unwrap_or(usize::MAX));
     let intents = Intents::open(Arc::clone(&root)).map_err(failed(&options, "mortar"))?;
@@ -85,7 +116,7 @@ fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<
     let are_times_exact = change_time::is_exact(hidden.as_fd()).unwrap_or(false);
     let known = IdentityTable::new(hidden_stat.st_dev, are_times_exact);
     let tree = Tree::new(root, options, InodeTable::new(inodes_max), known);
-    Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, intents, aside })
+    Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, changed_dirs, intents, aside })
 }
 
 fn check_root(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::Result<(), OpenError> {

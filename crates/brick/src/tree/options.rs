@@ -82,6 +82,8 @@ pub struct StoreOptions {
     pub pending_watchlist: Vec<String>,
     /// Keys whose non-zero xattrop marks the inode in `indices/dirty`.
     pub dirty_watchlist: Vec<String>,
+    /// The brick is a replica: directories that changed just before a crash get a dirty mark at the next start.
+    pub lists_changed_dirs: bool,
 }
 
 impl StoreOptions {
@@ -109,6 +111,7 @@ impl StoreOptions {
             inode_cache_max: 65_536,
             pending_watchlist: vec!["trusted.afr.".to_owned(), "trusted.ec.dirty".to_owned()],
             dirty_watchlist: vec!["trusted.afr.dirty".to_owned()],
+            lists_changed_dirs: false,
         }
     }
 }

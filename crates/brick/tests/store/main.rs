@@ -2,6 +2,7 @@
 //! trusted.* xattrs (ext4, xfs, btrfs); where that is missing they print so and pass.
 
 mod aside;
+mod changed_dirs;
 mod crash;
 mod entries;
 mod fixture;

@@ -86,6 +86,13 @@ impl Brick {
         Self::over(scratch, options)
     }
 
+    /// As [`Self::reopened`], with other options.
+    pub(crate) fn reopened_as(self, options: impl FnOnce(&Path) -> StoreOptions) -> Self {
+        let Self { scratch, store, .. } = self;
+        drop(store);
+        Self::over(scratch, options)
+    }
+
     pub(crate) fn root(&self) -> &Path {
         &self.scratch.0
     }

@@ -15,6 +15,7 @@ use super::{DiskState, Opened};
 impl DiskState {
     pub(super) fn perform(&mut self, request: Request, time: Timespec, brick: &str) -> Outcome<Reply> {
         self.check_parent_layout(&request)?;
+        self.note_changed_dirs(&request);
         Ok(self.dispatch(request, time, brick)?)
     }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_types::{Dict, Errno, Gfid, Value, keys};
+use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_types::{Dict, Errno, Gfid, Request, Value, keys};
 
 use super::DiskState;
 
@@ -123,6 +124,26 @@ impl DiskState {
         self.remember();
         self.leave(gfid, &reply, xdata);
         Ok(reply)
+    }
+
+    /// Lists the directories in which the request changes names.
+    pub(super) fn note_changed_dirs(&mut self, request: &Request) {
+        let (made, removed) = request.made_and_removed();
+        for (dir, _) in made.into_iter().chain(removed) {
+            if self.tree.dir(dir).is_ok() && !self.tree.changed_dirs.contains(&dir) {
+                Arc::make_mut(&mut self.tree.changed_dirs).insert(dir);
+            }
+        }
+    }
+
+    pub(super) fn mark_changed_dirs(&mut self) {
+        let mark = Value::ptr(Changelog::in_slot(Slot::Data, 1).to_bytes().to_vec());
+        let mark = Dict::new().with(keys::XATTR_AFR_DIRTY, mark);
+        for dir in Arc::clone(&self.tree.changed_dirs).iter() {
+            // The directory may have been removed.
+            let _marked = self.add_arrays(*dir, &mark, None);
+        }
+        self.tree.changed_dirs = Arc::default();
     }
 
     /// Adds an inode to the index or removes it, according to its counters.

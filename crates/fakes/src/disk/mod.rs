@@ -133,6 +133,11 @@ impl Disk {
         state.rng = rng;
     }
 
+    /// Gives a dirty mark to the directories in which names have changed, as a replica does when it starts after a crash.
+    pub fn mark_changed_dirs(&self) {
+        self.state.lock().mark_changed_dirs();
+    }
+
     /// The worst that a power cut can do to contents. Names and attributes are on the platter, and files stay open.
     pub fn lose_unsynced(&self) {
         let mut state = self.state.lock();

@@ -88,6 +88,8 @@ pub struct Tree {
     pub dirty: Arc<BTreeSet<Gfid>>,
     /// `indices/entry-changes`.
     pub changes: Arc<BTreeMap<Gfid, BTreeSet<Bytes>>>,
+    /// `mortar/changed`. Its entries do not expire here.
+    pub changed_dirs: Arc<BTreeSet<Gfid>>,
 }
 
 impl Tree {
@@ -99,6 +101,7 @@ impl Tree {
             pending: Arc::default(),
             dirty: Arc::default(),
             changes: Arc::default(),
+            changed_dirs: Arc::default(),
         }
     }
 

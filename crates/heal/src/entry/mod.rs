@@ -11,6 +11,7 @@ mod last_name;
 mod name;
 mod names;
 mod plain;
+mod unequal;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -107,6 +108,8 @@ struct EntryStart {
     entry: Matrix,
     crawl: Matrix,
     all_names: bool,
+    /// A brick has crashed soon after a change of the directory: names may differ that no index has.
+    follows_crash: bool,
 }
 
 impl<'a> EntryHeal<'a> {
@@ -134,7 +137,7 @@ impl<'a> EntryHeal<'a> {
         self.session.unlock(&lock).await;
         let Some(begun) = begun? else { return Ok(self.healed) };
 
-        let names = Names::collect(self.session, self.dir, begun.all_names).await?;
+        let names = self.names(&begun).await?;
         let mut result = Ok(());
         let mut batches = names.names.chunks(self.batch_max()).peekable();
         while let Some(batch) = batches.next() {
@@ -169,6 +172,16 @@ impl<'a> EntryHeal<'a> {
         Ok(self.verdict())
     }
 
+    /// The names to look at. Files whose copies are found to differ in size are healed next.
+    async fn names(&mut self, begun: &EntryStart) -> Result<Names, Error> {
+        if !begun.follows_crash {
+            return Names::collect(self.session, self.dir, begun.all_names).await;
+        }
+        let unequal = unequal::find(self.session, self.dir).await?;
+        self.healed.follow.extend(unequal.files);
+        Names::with_indexed(self.session, self.dir, unequal.names).await
+    }
+
     fn batch_max(&self) -> usize {
         match self.session.may_heal_together() {
             true if self.session.set.slots.is_alone() => BATCH_NAMES_ALONE,
@@ -188,8 +201,13 @@ impl<'a> EntryHeal<'a> {
         looks.complete()?;
         let crawl = looks.matrix(Slot::Data);
         let all_names = scope == Scope::All || needs_full_crawl(&crawl) || !self.session.set.granular;
-        let begun =
-            EntryStart { direction: self.direction(&looks)?, entry: looks.matrix(Slot::Entry), crawl, all_names };
+        let (entry, mut direction) = (looks.matrix(Slot::Entry), self.direction(&looks)?);
+        // A comparison that a copy has missed leaves an accusation for a full crawl, and none for names.
+        let follows_crash = crawl.dirty_max() != 0 || needs_full_crawl(&crawl) && direction == EntryDecision::Clean;
+        if follows_crash {
+            direction = merge_if_clean(direction, self.session.there);
+        }
+        let begun = EntryStart { direction, entry, crawl, all_names, follows_crash };
         if begun.direction == EntryDecision::Clean && scope == Scope::Changed {
             self.take_back(&begun, self.session.there, ChildSet::NONE).await?;
             return Ok(None);

@@ -22,21 +22,26 @@ impl Names {
     /// From the indexes of all children, or with `full` from all their directories. An index that names nothing although
     /// the directory is pending was not kept (a client without granular entry heal): then everything is looked at.
     pub(crate) async fn collect(session: &Session<'_>, dir: Gfid, full: bool) -> Result<Self, Error> {
-        let mut indexes = Vec::new();
-        if !full {
-            let changed = session.there.iter().map(|child| index::changed_names(session, child, dir));
-            for changed in join_all(changed).await {
-                indexes.extend(changed?);
-            }
-        }
-        let mut names: BTreeSet<Bytes> = indexes.iter().flat_map(|index| index.names.iter().cloned()).collect();
-        if names.is_empty() {
+        let indexes = if full { Vec::new() } else { indexes(session, dir).await? };
+        let mut names = BTreeSet::new();
+        if indexes.iter().all(|index| index.names.is_empty()) {
             for child in session.there.iter() {
                 names.extend(listing::names(session, child, dir).await?);
             }
         }
+        Ok(Self::new(session, dir, names, indexes))
+    }
+
+    /// `names`, and those of the indexes of all children.
+    pub(super) async fn with_indexed(session: &Session<'_>, dir: Gfid, names: BTreeSet<Bytes>) -> Result<Self, Error> {
+        let indexes = if session.set.granular { indexes(session, dir).await? } else { Vec::new() };
+        Ok(Self::new(session, dir, names, indexes))
+    }
+
+    fn new(session: &Session<'_>, dir: Gfid, mut names: BTreeSet<Bytes>, indexes: Vec<Changed>) -> Self {
+        names.extend(indexes.iter().flat_map(|index| index.names.iter().cloned()));
         names.retain(|name| !session.set.is_private(dir, name));
-        Ok(Self { names: names.into_iter().collect(), indexes })
+        Self { names: names.into_iter().collect(), indexes }
     }
 
     /// Takes names that are right everywhere off the indexes. Only under the directory's lock: a client that changes one
@@ -45,6 +50,12 @@ impl Names {
         let of_index = |index| names.iter().map(move |name| Changed::forget(index, session, name));
         join_all(self.indexes.iter().flat_map(of_index)).await;
     }
+}
+
+/// What the children's indexes have for a directory.
+async fn indexes(session: &Session<'_>, dir: Gfid) -> Result<Vec<Changed>, Error> {
+    let changed = join_all(session.there.iter().map(|child| index::changed_names(session, child, dir))).await;
+    changed.into_iter().filter_map(Result::transpose).collect()
 }
 
 /// What a name is on every child, and what it leads to.

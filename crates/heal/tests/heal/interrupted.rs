@@ -1,7 +1,12 @@
 //! A heal may lose its bricks after any fop; the next one finishes what it began.
 
+use std::sync::Arc;
+
 use mortar_heal::sweep::{Progress, empty_parking, index_sweep};
-use mortar_types::ChildSet;
+use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_types::fop::{Xattrop, XattropOp};
+use mortar_types::{ChildSet, Context, Fops, Gfid, SubvolMap};
+use mortar_volume::utime::Utime;
 use proptest::prelude::*;
 
 use crate::bricks::Cluster;
@@ -107,4 +112,30 @@ proptest! {
             check(fops, brick, compounds);
         }
     }
+}
+
+/// The other copy's index names one change. The others were made on one copy by a client that died with the bricks.
+#[tokio::test]
+async fn a_dirty_directory_is_compared_beyond_the_names_of_its_index() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.create("short", b"short").await.unwrap();
+    cluster.down(1);
+    files.create("indexed", b"indexed").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(1);
+    let one_copy: Arc<dyn Fops> = Utime::new("one".to_owned(), false, cluster.bricks[0].connect());
+    Files(&one_copy).create("unmarked", b"unmarked").await.unwrap();
+    Files(&one_copy).append("short", b" and longer").await.unwrap();
+
+    let dict = cluster.set().keys.xattrop(&SubvolMap::filled(2, Changelog::CLEAN), Changelog::in_slot(Slot::Data, 1));
+    let mark = Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict: Some(dict), xdata: None };
+    Fops::call(&*cluster.healer[1], &Context::default(), mark.into()).await.unwrap();
+    heal(&cluster).await;
+    assert_healed(&cluster);
+    let read = |name: &str| std::fs::read_to_string(cluster.bricks[1].root.join(name)).unwrap();
+    assert_eq!(["indexed", "unmarked", "short"].map(read), ["indexed", "unmarked", "short and longer"]);
 }

@@ -83,6 +83,10 @@ fn index_layer(graph: &mut Graph, volume: &Volume, path: &str) {
         index.set("xattrop-dirty-watchlist", "trusted.afr.dirty");
         index.set("xattrop-pending-watchlist", format!("trusted.afr.{}-", volume.name));
     }
+    if matches!(volume.layout, VolumeLayout::Replicate { .. }) {
+        // Only Mortar's bricks know this option.
+        index.set("changed-directories", "on");
+    }
 }
 
 fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {

@@ -86,7 +86,10 @@ fn client_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks:
 fn brick_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: &[&str], index: usize, shared: u32) {
     let golden = golden(name);
     let around = Surroundings { data_dir: Path::new("/var/lib/glusterd"), shared_brick_count: shared };
-    same(&volgen::brick(&volume(volume_name, layout, bricks, &golden), index, around).expect("is there"), &golden);
+    let written = volgen::brick(&volume(volume_name, layout, bricks, &golden), index, around).expect("is there");
+    let own = "    option changed-directories on\n";
+    assert_eq!(written.contains(own), matches!(layout, VolumeLayout::Replicate { .. }), "{written}");
+    same(&written.replace(own, ""), &golden);
 }
 
 fn shd_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: &[&str]) {

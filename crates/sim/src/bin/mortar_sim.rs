@@ -1,7 +1,7 @@
 //! Runs seeds of a scenario in one process and says which failed, and how to see one again.
 //!
 //! `mortar-sim --seeds 0..1000 --scenario replicate3 [--faults all] [--plant dropped-pre-op] [--operations 40]
-//! [--contended] [--caches] [--busy] [--folders] [--leads] [--rule maildir] [--shrink] [--jobs 2] [--trace]`
+//! [--contended] [--caches] [--busy] [--folders] [--leads] [--unlisted] [--rule maildir] [--shrink] [--jobs 2] [--trace]`
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -103,6 +103,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     let plant = if setup.busy { format!("{plant} --busy") } else { plant };
     let plant = if setup.folders { format!("{plant} --folders") } else { plant };
     let plant = if setup.leads { format!("{plant} --leads") } else { plant };
+    let plant = if setup.unlisted { format!("{plant} --unlisted") } else { plant };
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
     println!("seed {seed}: {failure}");
     println!(
@@ -129,6 +130,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             busy: false,
             folders: false,
             leads: false,
+            unlisted: false,
             rule: None,
             with_text: false,
         },
@@ -167,6 +169,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--caches" => arguments.setup.caches = true,
             "--busy" => arguments.setup.busy = true,
             "--folders" => arguments.setup.folders = true,
+            "--unlisted" => arguments.setup.unlisted = true,
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
             "--shrink" => arguments.shrink = true,

@@ -75,7 +75,7 @@ impl World {
         let brick = |id| {
             let disk = Disk::new(format!("brick{id}"), rng.fork(), keeps_earlier, false);
             disk.plant_xattr(Gfid::ROOT, keys::NODE_UUID, node_uuid(node_of(id)).to_string());
-            Brick::new(id, disk)
+            Brick::new(id, disk, false)
         };
         (0..BRICKS_MAX).map(brick).collect()
     }

@@ -15,6 +15,7 @@ const ALONE: Setup = Setup {
     busy: false,
     folders: false,
     leads: false,
+    unlisted: false,
     rule: None,
     with_text: false,
 };
@@ -39,6 +40,12 @@ fn all_bricks_lose_their_power_at_once() {
     check(0..20, ALONE, "blackout");
     check(0..10, MOUNTS, "blackout");
     check(0..10, Setup { scenario: Scenario::Replicate3, ..ALONE }, "blackout");
+}
+
+/// The marks that a brick raises at its start must not make clients prefer its copy of a directory.
+#[test]
+fn a_restarted_brick_is_not_taken_for_the_best_informed() {
+    check(2_006_839..2_006_840, ALONE, "kill,partition,disk,spikes");
 }
 
 /// Each brick may lose a different part of the creation or removal of a tree.

@@ -17,6 +17,7 @@ fn check(seeds: impl IntoIterator<Item = u64>, faults: &str) {
             busy: false,
             folders: false,
             leads: false,
+            unlisted: false,
             rule: None,
             with_text: false,
         };

@@ -22,6 +22,7 @@ fn setup(scenario: Scenario, rule: Rule, faults: &str, seed: u64) -> Setup {
         busy: false,
         folders: false,
         leads: true,
+        unlisted: false,
         rule: Some(rule),
         with_text: false,
     }
@@ -35,6 +36,12 @@ fn check(scenario: Scenario, rule: Rule, faults: &str, seeds: Range<u64>) -> u64
         report.repeats
     };
     seeds.map(one).sum()
+}
+
+/// Replays a seed with bricks that raise no dirty marks when they restart: such marks would change the course of the run.
+fn check_unlisted(scenario: Scenario, rule: Rule, seed: u64) {
+    let report = run(&Setup { unlisted: true, ..setup(scenario, rule, "kill,lost-reply", seed) });
+    assert_eq!(report.failure, None, "{} {} seed {seed}", scenario.name(), rule.name());
 }
 
 #[test]
@@ -100,25 +107,25 @@ fn a_link_stays_when_a_copy_has_only_missed_the_file() {
 /// The lead makes a link on the one good copy, its reply is lost, and the other copy is healed before the repeat.
 #[test]
 fn a_repeat_is_not_refused_for_its_own_name() {
-    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 2076..2077);
+    check_unlisted(Scenario::Replicate2, Rule::Dotlock, 2076);
 }
 
 /// A brick dies while the client records that a third copy has missed a rename.
 #[test]
 fn a_missed_rename_is_recorded_in_both_directories() {
-    check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", 3512..3513);
+    check_unlisted(Scenario::Replicate3, Rule::Maildir, 3512);
 }
 
 /// Bricks die during a rename, and its two directories are healed from different copies.
 #[test]
 fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
     for seed in [3676, 4447] {
-        check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", seed..seed + 1);
+        check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
     }
 }
 
 /// The lead dies when its rename has reached one of the two other copies.
 #[test]
 fn a_change_that_a_lead_has_left_half_way_is_healed() {
-    check(Scenario::Replicate3, Rule::Maildir, "kill,lost-reply", 4439..4440);
+    check_unlisted(Scenario::Replicate3, Rule::Maildir, 4439);
 }

@@ -16,6 +16,7 @@ fn setup(scenario: Scenario, seed: u64, faults: FaultSet) -> Setup {
         busy: false,
         folders: false,
         leads: false,
+        unlisted: false,
         rule: None,
         with_text: false,
     }

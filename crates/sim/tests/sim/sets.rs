@@ -18,6 +18,7 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
             busy: false,
             folders: false,
             leads: seed % 4 == 3,
+            unlisted: false,
             rule: None,
             with_text: false,
         };

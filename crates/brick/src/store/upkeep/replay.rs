@@ -13,6 +13,7 @@ use mortar_types::{Dict, Errno, Timespec, Value};
 use rustix::fs::Timestamps;
 
 use crate::index::Index;
+use crate::index::changed_dirs::ChangedDirs;
 use crate::intents::{Intents, Record, RecordNumber, Synced, Unreadable};
 use crate::tree::Tree;
 use crate::tree::attributes::timespec;
@@ -27,6 +28,7 @@ pub(crate) struct Replayer<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
     pub(crate) intents: &'a Intents,
+    pub(crate) changed_dirs: &'a ChangedDirs,
 }
 
 impl Replayer<'_> {
@@ -105,6 +107,8 @@ impl Replayer<'_> {
 
     fn restore_name(&self, opened: &OwnedFd, synced: &Synced) -> Result<()> {
         let parent = self.tree.open_dir(synced.parent)?;
+        // The power cut may have taken the directory's entry together with the name.
+        self.changed_dirs.note(synced.parent);
         match at::link_fd(opened.as_fd(), parent.as_fd(), synced.name.as_bytes()) {
             Err(Errno::EEXIST) => {
                 // This cannot happen on a file system that writes changes in their order, and only those have a log.

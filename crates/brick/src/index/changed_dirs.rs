@@ -1,0 +1,143 @@
+//! The directories in which names have changed lately, kept on the disk.
+//!
+//! A change of names leaves no mark while every copy takes part. If bricks die together with the client, or lose their
+//! power, some copies may have such a change and others not. So `.glusterfs/mortar/changed/` has an entry for each
+//! directory that has changed in the last minute, and a brick that finds entries at its start asks for a comparison of
+//! these directories (ADR 20).
+//!
+//! Invariant: the entry is made before the change. File systems commit changes of names in their order, so a change
+//! that survives a power cut has its entry.
+
+use std::collections::HashMap;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use mortar_sys::{Result, at, dirents};
+use mortar_types::{Errno, Gfid};
+use parking_lot::Mutex;
+
+use super::folder::Folder;
+use crate::tree::handle_path::{gfid_text, parse_gfid};
+
+const NAME: &str = "changed";
+/// By this time the file system of every copy has committed a change: ext4 does so after 5 s, XFS after 30 s.
+const COMMITTED_AFTER: Duration = Duration::from_secs(60);
+/// How often entries are checked for their age.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+pub(crate) struct ChangedDirs {
+    /// `None` if the folder cannot be made, as on a disk that is full or can only be read.
+    folder: Option<Folder>,
+    /// The time of the last change for each entry that this process has made.
+    last_change: Mutex<HashMap<Gfid, Instant>>,
+}
+
+/// Ends the thread that removes old entries when dropped.
+pub(crate) struct Expiry {
+    _stop: mpsc::Sender<()>,
+}
+
+impl ChangedDirs {
+    /// Opens the list below a brick's `.glusterfs`. A brick is served without the list, too.
+    pub(crate) fn open_at(hidden: BorrowedFd<'_>) -> Self {
+        let folder =
+            at::open_dir(hidden, b"mortar").and_then(|own| match at::mkdir(own.as_fd(), NAME.as_bytes(), 0o700) {
+                Ok(()) | Err(Errno::EEXIST) => Folder::open(own.as_fd(), NAME),
+                Err(errno) => Err(errno),
+            });
+        let folder = folder.inspect_err(|errno| {
+            tracing::warn!(%errno, "cannot list changed directories: after a crash, run `volume heal VOLUME full`");
+        });
+        Self { folder: folder.ok(), last_change: Mutex::default() }
+    }
+
+    /// To be called before names change in `dir`. A failure does not stop the change: removals must work on a full disk.
+    pub(crate) fn note(&self, dir: Gfid) {
+        let Some(folder) = &self.folder else { return };
+        let mut last_change = self.last_change.lock();
+        if !last_change.contains_key(&dir)
+            && let Err(errno) = folder.link(&gfid_text(dir))
+        {
+            tracing::debug!(%dir, %errno, "a changed directory is not listed");
+            return;
+        }
+        last_change.insert(dir, Instant::now());
+    }
+
+    /// Hands each listed directory to `take`, and removes its entry if that succeeds. Returns how many were taken. To be
+    /// called before the brick is served.
+    pub(crate) fn drain(&self, take: impl Fn(Gfid) -> Result<()>) -> Result<usize> {
+        let Some(folder) = &self.folder else { return Ok(0) };
+        let dirs: Vec<Gfid> = dirents::names(folder.fd())?.iter().filter_map(|name| parse_gfid(name)).collect();
+        for dir in &dirs {
+            take(*dir)?;
+            self.last_change.lock().remove(dir);
+            folder.unlink(&gfid_text(*dir))?;
+        }
+        Ok(dirs.len())
+    }
+
+    /// Removes the entries of directories that have not changed for `age`.
+    pub(crate) fn forget_older_than(&self, age: Duration) {
+        let Some(folder) = &self.folder else { return };
+        let is_old = |last: &Instant| last.elapsed() >= age;
+        let old: Vec<Gfid> =
+            self.last_change.lock().iter().filter(|(_, last)| is_old(last)).map(|(dir, _)| *dir).collect();
+        for dir in old {
+            // The lock covers the removal, so that a new change finds the entry and the table in agreement.
+            let mut last_change = self.last_change.lock();
+            if last_change.get(&dir).is_some_and(is_old) && folder.unlink(&gfid_text(dir)).is_ok() {
+                last_change.remove(&dir);
+            }
+        }
+    }
+
+    /// Starts the thread that removes an entry once every copy has committed the directory's last change.
+    pub(crate) fn expire(self: &Arc<Self>) -> Option<Expiry> {
+        let (list, (stop, stopped)) = (Arc::downgrade(self), mpsc::channel());
+        let started = std::thread::Builder::new().name(NAME.to_owned()).spawn(move || {
+            while stopped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                let Some(list) = Weak::upgrade(&list) else { return };
+                list.forget_older_than(COMMITTED_AFTER);
+            }
+        });
+        if let Err(error) = started {
+            tracing::warn!(%error, "the list of changed directories grows until the brick ends");
+            return None;
+        }
+        Some(Expiry { _stop: stop })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listed(hidden: BorrowedFd<'_>) -> Vec<Gfid> {
+        let folder = at::open_dir(hidden, b"mortar/changed").expect("it was made");
+        let mut dirs: Vec<Gfid> =
+            dirents::names(folder.as_fd()).expect("it lists").iter().filter_map(|name| parse_gfid(name)).collect();
+        dirs.sort();
+        dirs
+    }
+
+    #[test]
+    fn an_entry_lasts_from_the_last_change_and_is_made_again_by_the_next() {
+        let dir = tempfile::tempdir().expect("the temporary directory is writable");
+        std::fs::create_dir(dir.path().join("mortar")).expect("it is new");
+        let hidden = std::fs::File::open(dir.path()).expect("it opens");
+        let list = ChangedDirs::open_at(hidden.as_fd());
+        let (quiet, busy, age) = (Gfid([1; 16]), Gfid([2; 16]), Duration::from_secs(2));
+        for dir in [quiet, busy] {
+            list.note(dir);
+            *list.last_change.lock().get_mut(&dir).expect("it was noted") -= age;
+        }
+        list.note(busy);
+        list.forget_older_than(age);
+        assert_eq!(listed(hidden.as_fd()), [busy]);
+        list.note(quiet);
+        assert_eq!(listed(hidden.as_fd()), [quiet, busy]);
+    }
+}
