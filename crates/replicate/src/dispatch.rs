@@ -12,6 +12,7 @@ use crate::change::data::DataChanges;
 use crate::change::led::Leads;
 use crate::change::names::NameChanges;
 use crate::change::open::Opens;
+use crate::change::syncs::Syncs;
 use crate::change::unsynced::Unsynced;
 use crate::changelogs::strip_counters;
 use crate::children::Children;
@@ -175,15 +176,15 @@ impl Dispatch {
             | Request::Unlink(_)
             | Request::Rmdir(_)
             | Request::Rename(_) => self.names.call(ctx, request, abandoned).await,
-            Request::Write(_)
-            | Request::Truncate(_)
+            Request::Write(ref r) => self.syncs().write(ctx, (r.gfid, r.fd), request).await,
+            Request::Truncate(_)
             | Request::Ftruncate(_)
             | Request::Fallocate(_)
             | Request::Discard(_)
             | Request::Zerofill(_)
             | Request::CopyFileRange(_) => self.data.call(ctx, request).await,
-            Request::Fsync(request) => self.data.fsync(ctx, request).await,
-            Request::Fsyncdir(request) => self.opens.fsyncdir(ctx, request).await,
+            Request::Fsync(request) => self.syncs().fsync(ctx, request).await,
+            Request::Fsyncdir(request) => self.syncs().fsyncdir(ctx, request).await,
             Request::Setxattr(ref r) => {
                 if let Some(done) = self.split_brains.command(ctx, r).await? {
                     return Ok(done);
@@ -224,6 +225,10 @@ impl Dispatch {
     /// LK. `abandoned` becomes true when the caller has stopped waiting.
     pub(crate) async fn lk(&self, ctx: &Context, request: Lk, abandoned: &AtomicBool) -> Outcome<Reply> {
         self.posix_locks.lk(ctx, request, abandoned).await
+    }
+
+    fn syncs(&self) -> Syncs<'_> {
+        Syncs { data: &self.data, opens: &self.opens, lookups: &self.lookups, losses: &self.data.unsynced.losses }
     }
 
     async fn getxattr(&self, ctx: &Context, request: Getxattr) -> Outcome<Reply> {

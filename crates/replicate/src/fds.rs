@@ -134,6 +134,11 @@ impl Fds {
         Arc::new(Self { children, next: AtomicI64::new(0), table: Mutex::default(), spares: Mutex::default(), runtime })
     }
 
+    /// Every fd that has been given out is lower than this one.
+    pub(crate) fn next_fd(&self) -> Fd {
+        Fd(self.next.load(Ordering::Relaxed))
+    }
+
     /// Registers a file or directory that children have opened. `fds` has `None` for those that have not.
     pub(crate) fn register(
         self: &Arc<Self>,

@@ -100,6 +100,8 @@ struct Access {
     who: String,
     /// The write may be lost although it was acknowledged.
     may_be_lost: bool,
+    /// Only a power cut may have lost the write, and no fsync has failed since. One that succeeds vouches for it.
+    is_unreported: bool,
     /// Other clients need not see the write before this time, in ms.
     late_until: u64,
     /// The write succeeds only if the name is absent.
@@ -108,7 +110,16 @@ struct Access {
 
 impl Access {
     fn new(who: &str, value: Value, began: u64, ended: u64) -> Self {
-        Self { value, began, ended, who: who.to_owned(), may_be_lost: false, late_until: 0, is_exclusive: false }
+        Self {
+            value,
+            began,
+            ended,
+            who: who.to_owned(),
+            may_be_lost: false,
+            is_unreported: false,
+            late_until: 0,
+            is_exclusive: false,
+        }
     }
 }
 
@@ -288,6 +299,18 @@ impl History {
         let mut inner = self.inner.lock();
         let synced = inner.synced.entry((client(who).to_owned(), gfid)).or_default();
         *synced = began.max(*synced);
+        for (register, accesses) in &mut inner.registers {
+            // The fsync of a file does not look for lost names of the file, and that of a directory only for the last
+            // change of each name.
+            let last = accesses.writes.iter().map(|write| write.began).max();
+            let covers = |write: &Access| match register {
+                Register::Name(dir, _) => *dir == gfid && Some(write.began) == last,
+                _ => register.is_synced_with(write.value, gfid),
+            };
+            let own = accesses.writes.iter_mut().filter(|write| client(&write.who) == client(who));
+            own.filter(|write| write.is_unreported && write.ended < began && covers(write))
+                .for_each(|write| (write.may_be_lost, write.is_unreported) = (false, false));
+        }
     }
 
     /// Records a failed fsync: the client's changes of `gfid` since its last successful fsync may be lost.
@@ -297,7 +320,7 @@ impl History {
         for (register, accesses) in &mut inner.registers {
             let own = accesses.writes.iter_mut().filter(|write| client(&write.who) == client(who));
             own.filter(|write| write.ended >= since && register.is_synced_with(write.value, gfid))
-                .for_each(|write| write.may_be_lost = true);
+                .for_each(|write| (write.may_be_lost, write.is_unreported) = (true, false));
         }
     }
 
@@ -320,11 +343,14 @@ impl History {
         self.inner.lock().dead.contains(client(who))
     }
 
-    /// Records that all bricks have lost power: every unsynced change may be lost.
+    /// Records that all bricks have lost power: every unsynced change may be lost, unless a later fsync succeeds.
     pub fn lose_power(&self) {
         let moment = self.tick();
         let mut inner = self.inner.lock();
         inner.lost_power = Some(moment);
+        for write in inner.registers.values_mut().flat_map(|accesses| &mut accesses.writes) {
+            write.is_unreported |= !write.may_be_lost;
+        }
         inner.lose(|_| true);
     }
 

@@ -8,6 +8,7 @@ use mortar_testkit::{needs, wait};
 
 use crate::cluster::{self, System, Systems};
 use crate::ledger::Ledger;
+use crate::script::Script;
 
 /// Timeout for the writer's progress, enough for debug builds on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -55,6 +56,55 @@ fn the_cluster_loses_power(systems: Systems) -> Result<()> {
     match systems.servers {
         System::Mortar => cluster::bricks_are_identical(&lab),
         System::Glusterfs => cluster::bricks_are_identical_but_parked(&lab),
+    }
+}
+
+/// Writes, and syncs only when the file in its second argument exists.
+const SYNCS_LATER: &str = r#"
+import errno, os, sys, time
+file = os.open(sys.argv[1] + "/unsynced", os.O_RDWR | os.O_CREAT)
+os.fsync(file)
+os.write(file, b"x" * 5000)
+os.statvfs(sys.argv[1])  # Returns when the bricks have the write.
+print("written", flush=True)
+while not os.path.exists(sys.argv[2]):
+    time.sleep(0.05)
+try:
+    os.fsync(file)
+except OSError as error:
+    assert error.errno == errno.EIO, error
+    os.fsync(file)
+else:
+    for brick in sys.argv[3:]:
+        assert open(brick + "/unsynced", "rb").read() == b"x" * 5000, "fsync has vouched for a lost write"
+"#;
+
+fn an_fsync_follows_a_power_cut() -> Result<()> {
+    let lab = cluster::imap0()?;
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    let (servers, go_on) = (["gfs1", "gfs2"].map(|name| lab.host(name)), lab.dir().join("go-on"));
+    let bricks = servers.map(|server| cluster::brick_path(&lab, server.name()).display().to_string());
+    let args = format!("{} {} {}", cluster::SPOOL, go_on.display(), bricks.join(" "));
+    let script = Script::start(&lab, "kolab", "syncs-later", SYNCS_LATER, &args)?;
+    ensure!(wait::until(PATIENCE, || script.output().contains("written")), "{}", script.output());
+    // Without its links, the mount cannot sync the file on one server while the other one is being cut off.
+    servers.iter().try_for_each(|server| server.link(false))?;
+    servers.iter().try_for_each(|server| server.cut_power())?;
+    for server in servers {
+        server.restore_power()?;
+        cluster::start_daemon(server)?;
+    }
+    cluster::both_bricks_written(&lab)?;
+    cluster::healed(&lab, HEAL_LIMIT)?;
+    std::fs::write(&go_on, "")?;
+    script.finish(PATIENCE).map(drop)
+}
+
+#[test]
+fn an_fsync_does_not_vouch_for_a_write_that_a_power_cut_of_all_servers_has_lost() {
+    if needs::met("an_fsync_does_not_vouch_for_a_write_that_a_power_cut_of_all_servers_has_lost", &needs::LAB) {
+        cluster::must(an_fsync_follows_a_power_cut());
     }
 }
 

@@ -4,15 +4,19 @@
 //! * [`attributes`]: attributes and xattrs;
 //! * [`names`]: entries of directories;
 //! * [`led`]: writes that a brick makes, because other clients write to the same file;
+//! * [`lost`]: changes that a power cut may have taken from every copy;
 //! * [`open`]: opening and syncing directories;
+//! * [`syncs`]: syncs, which report such a loss;
 //! * [`torn`]: appends of which a power cut has left the size and not the contents;
 //! * [`unsynced`]: what a brick may have forgotten when it comes back after a power cut.
 
 pub(crate) mod attributes;
 pub(crate) mod data;
 pub(crate) mod led;
+pub(crate) mod lost;
 pub(crate) mod names;
 pub(crate) mod open;
+pub(crate) mod syncs;
 pub(crate) mod torn;
 pub(crate) mod unsynced;
 

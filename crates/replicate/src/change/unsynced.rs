@@ -15,11 +15,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Sessions};
-use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
+use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, NAMES_MAX, Sessions};
+use mortar_types::{
+    ChildSet, Context, Dict, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::lost::{Loss, Losses, NameResult};
 use super::torn::{Grown, Mender};
 use crate::all_children::{Replies, first_success};
 use crate::changelogs::Changelogs;
@@ -42,12 +45,40 @@ const MARKED_AT_ONCE: usize = 32;
 struct Entry {
     changes: InodeChanges,
     grown: Option<Grown>,
+    evidence: Evidence,
     last: Instant,
+}
+
+/// What speaks against the loss of changes that no copy is known to have kept.
+#[derive(Default)]
+struct Evidence {
+    /// The results of the changes of names, oldest first, for a lookup to confirm.
+    names: Vec<NameResult>,
+    /// A copy was accused of the changes while another one had them, so a heal may have synced them.
+    is_handed_on: bool,
+}
+
+impl Evidence {
+    /// The loss, if some change is on none of the `witnesses`. `next_fd`: see [`Loss::next_fd`].
+    fn loss(&self, forgotten: &Forgotten, witnesses: ChildSet, next_fd: Fd) -> Option<Loss> {
+        let is_lost = |lost: &&Lost| !lost.by.is_empty() && lost.kept.and(witnesses).is_empty();
+        let unnamed = [&forgotten.contents, &forgotten.attributes, &forgotten.more_names];
+        let unnamed: Vec<&Lost> = unnamed.into_iter().filter(is_lost).collect();
+        let named: Vec<_> = forgotten.names.iter().filter(|(_, lost)| is_lost(&lost)).collect();
+        if self.is_handed_on || unnamed.is_empty() && named.is_empty() {
+            return None;
+        }
+        let is_everywhere =
+            unnamed.iter().copied().chain(named.iter().map(|(_, lost)| lost)).any(|lost| lost.kept.is_empty());
+        let result = |name: &Bytes| self.names.iter().rfind(|(changed, _)| changed == name).cloned();
+        let names: Option<Vec<NameResult>> = named.iter().map(|(name, _)| result(name)).collect();
+        Some(Loss { names: names.filter(|_| unnamed.is_empty()), is_everywhere, next_fd })
+    }
 }
 
 impl Entry {
     fn new(last: Instant) -> Self {
-        Self { changes: InodeChanges::default(), grown: None, last }
+        Self { changes: InodeChanges::default(), grown: None, evidence: Evidence::default(), last }
     }
 
     /// Whether the entry can be dropped: it is empty, or all bricks have committed its changes. `lost`: when each child
@@ -130,7 +161,19 @@ impl Memory {
         let by = state.shared(by);
         let entry = state.entry(gfid, now);
         entry.last = now;
+        entry.evidence.is_handed_on = false;
+        if entry.changes.names.is_empty() {
+            entry.evidence.names.clear();
+        }
         entry.changes.note(what, by);
+    }
+
+    fn note_result(&self, dir: Gfid, result: NameResult) {
+        if let Some(entry) =
+            self.state.lock().inodes.get_mut(&dir).filter(|entry| entry.evidence.names.len() < NAMES_MAX)
+        {
+            entry.evidence.names.push(result);
+        }
     }
 
     fn note_grown(&self, gfid: Gfid, grown: Grown) {
@@ -183,6 +226,20 @@ impl Memory {
         self.state.lock().entry(gfid, Instant::now()).changes.join(changes);
     }
 
+    /// As [`Self::put_back`], with the evidence that was taken together with the changes.
+    fn put_back_with(&self, gfid: Gfid, changes: InodeChanges, mut evidence: Evidence) {
+        if changes.is_nothing() {
+            return;
+        }
+        let mut state = self.state.lock();
+        let entry = state.entry(gfid, Instant::now());
+        evidence.is_handed_on &= entry.changes.is_nothing();
+        evidence.names.append(&mut entry.evidence.names);
+        evidence.names.truncate(NAMES_MAX);
+        entry.evidence = evidence;
+        entry.changes.join(changes);
+    }
+
     fn doubt(&self, gfid: Gfid, what: ChangedAspect<'_>) {
         let mut state = self.state.lock();
         if state.doubts.len() >= INODES_MAX && !state.doubts.contains_key(&gfid) {
@@ -211,6 +268,7 @@ pub(crate) struct Unsynced {
     fds: Arc<Fds>,
     changelogs: Arc<Changelogs>,
     memory: Memory,
+    pub(crate) losses: Losses,
     mender: Mender,
     /// Write-locked while a returned child is being accused. During that time, the changes taken out of `memory` are
     /// recorded nowhere else, so syncs must wait.
@@ -226,9 +284,9 @@ impl Unsynced {
         changelogs: Arc<Changelogs>,
         names_are_indexed: bool,
     ) -> Arc<Self> {
-        let (memory, accusing) = Default::default();
+        let (memory, losses, accusing) = Default::default();
         let mender = Mender::new(&children);
-        Arc::new(Self { children, fds, changelogs, memory, mender, accusing, names_are_indexed })
+        Arc::new(Self { children, fds, changelogs, memory, losses, mender, accusing, names_are_indexed })
     }
 
     /// Notes a change that the children in `done` have made and may not have on disk. `asked`: the sessions of their disks when
@@ -242,7 +300,17 @@ impl Unsynced {
         if done.iter().any(|id| self.children.disk_session(id) != asked[id])
             && let Some(changes) = self.memory.take(gfid)
         {
-            self.accuse_of(gfid, changes, self.children.up()).await;
+            self.accuse_of(gfid, changes, Evidence::default(), self.children.up()).await;
+        }
+    }
+
+    /// Notes what the names of a request lead to after its success. `made`: the inode that has its new name.
+    pub(crate) fn note_results(&self, request: &Request, made: Option<Gfid>) {
+        let (new, old) = request.made_and_removed();
+        let results = old.map(|old| (old, None)).into_iter().chain(new.zip(made).map(|(new, gfid)| (new, Some(gfid))));
+        for ((dir, name), gfid) in results {
+            self.losses.forget_name(dir, name);
+            self.memory.note_result(dir, (name.clone(), gfid));
         }
     }
 
@@ -329,6 +397,11 @@ impl Unsynced {
             }
             return outcome;
         }
+        if synced.iter().any(|id| !self.children.is_up(id) || !self.children.get(id).is_up()) {
+            // The copies that have synced are gone too. A sync after their return finds out what is left.
+            self.memory.put_back(gfid, changes);
+            return Err(Errno::ENOTCONN.into());
+        }
         // No accusation could be recorded, so the copies are compared when all are back.
         self.doubt_all(gfid, &changes);
         tracing::warn!(%gfid, layer = %self.children.layer, "a directory was synced where not all of its changes are");
@@ -373,21 +446,27 @@ impl Unsynced {
         {
             self.memory.note_grown(gfid, elsewhere);
         }
-        self.accuse_of(gfid, entry.changes, witnesses).await;
+        self.accuse_of(gfid, entry.changes, entry.evidence, witnesses).await;
     }
 
     /// Accuses the children that made a change in an earlier session of their disk. A child that is away counts as still being in
     /// its last session until it is back.
-    async fn accuse_of(&self, gfid: Gfid, mut changes: InodeChanges, witnesses: ChildSet) {
+    async fn accuse_of(&self, gfid: Gfid, mut changes: InodeChanges, mut evidence: Evidence, witnesses: ChildSet) {
         let sessions = self.children.disk_sessions().map(|_, session| Some(*session));
         let forgotten = self.forgotten(&changes, &sessions);
+        match evidence.loss(&forgotten, witnesses, self.fds.next_fd()) {
+            Some(loss) => self.losses.note(gfid, loss),
+            None if !forgotten.is_nothing() => self.losses.note_kept(gfid),
+            None => {}
+        }
         if self.accuse_forgetful(gfid, &forgotten, witnesses).await {
+            evidence.is_handed_on |= !forgotten.is_nothing();
             // The copies that still have the change may yet forget it.
             changes.drop_forgetful(&sessions);
-            self.memory.put_back(gfid, changes);
+            self.memory.put_back_with(gfid, changes, evidence);
         } else if forgotten.is_kept() {
             // The copies that have the change are away.
-            self.memory.put_back(gfid, changes);
+            self.memory.put_back_with(gfid, changes, evidence);
             self.memory.state.lock().is_owed = true;
         } else {
             self.doubt_all(gfid, &changes);

@@ -127,7 +127,7 @@ async fn a_refused_change_keeps_the_name_of_an_older_miss_in_the_index() {
 }
 
 /// Cuts the power of `bricks`, and returns when clients use them again.
-async fn lose_power(volume: &Volume, bricks: &[usize]) {
+pub(super) async fn lose_power(volume: &Volume, bricks: &[usize]) {
     bricks.iter().for_each(|brick| volume.bricks[*brick].set_up(false));
     for brick in bricks {
         volume.bricks[*brick].lose_unsynced();

@@ -1,5 +1,6 @@
 //! The layer over bricks in memory.
 
+mod blackout;
 mod compound;
 mod degraded;
 mod healthy;

@@ -455,6 +455,7 @@ impl NameChanges {
             self.unsynced.note(gfid, what, verdict.done, sessions).await;
         }
         if matches!(verdict.answer, Answer::From(_)) {
+            self.unsynced.note_results(request, new_gfid(replies, verdict));
             plan.victims.iter().for_each(|victim| self.unsynced.forget(*victim));
         }
     }

@@ -1,0 +1,62 @@
+//! Syncs, which must not vouch for changes that a power cut has taken from every copy ([`super::lost`]).
+
+use mortar_types::fop::{Fsync, Fsyncdir, Lookup};
+use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
+
+use super::data::DataChanges;
+use super::lost::Losses;
+use super::open::Opens;
+use crate::read::lookup::Lookups;
+
+pub(crate) struct Syncs<'a> {
+    pub(crate) data: &'a DataChanges,
+    pub(crate) opens: &'a Opens,
+    pub(crate) lookups: &'a Lookups,
+    pub(crate) losses: &'a Losses,
+}
+
+impl Syncs<'_> {
+    pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
+        let (gfid, fd) = (request.gfid, request.fd);
+        let reply = self.data.fsync(ctx, request).await?;
+        self.report(gfid, fd).map(|()| reply)
+    }
+
+    pub(crate) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
+        let (dir, fd) = (request.gfid, request.fd);
+        // The lookups come first: one may heal its name, and the sync must cover that.
+        for (name, wanted) in self.losses.names(dir, fd) {
+            let lookup = Lookup { gfid: Gfid::NULL, parent: dir, flags: 0, name: name.clone(), xdata: None };
+            let is_right = match self.lookups.lookup(&Context { pid: ctx.pid, ..Context::default() }, lookup).await {
+                Ok(reply) => matches!(reply, Reply::LookupReply(reply) if Some(reply.stat.gfid) == wanted),
+                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
+                Err(failure) => failure.errno == Errno::ENOENT && wanted.is_none(),
+            };
+            if is_right {
+                self.losses.forget_name(dir, &name);
+            }
+        }
+        let reply = self.opens.fsyncdir(ctx, request).await?;
+        self.report(dir, fd).map(|()| reply)
+    }
+
+    /// A WRITE that may carry an fsync. If there is a loss to report, the caller is made to send the fsync by itself.
+    pub(crate) async fn write(&self, ctx: &Context, (gfid, fd): (Gfid, Fd), request: Request) -> Outcome<Reply> {
+        let mut reply = self.data.call(ctx, request).await?;
+        if let Some(xdata) = reply.xdata_mut()
+            && xdata.contains(keys::THEN_SYNC)
+            && self.losses.concerns(gfid, fd)
+        {
+            xdata.remove(keys::THEN_SYNC);
+        }
+        Ok(reply)
+    }
+
+    fn report(&self, gfid: Gfid, fd: Fd) -> Outcome<()> {
+        if !self.losses.tell(gfid, fd) {
+            return Ok(());
+        }
+        tracing::warn!(%gfid, "a sync fails: the servers lost power before earlier changes were on their disks");
+        Err(Errno::EIO.into())
+    }
+}

@@ -1,0 +1,68 @@
+//! Syncs after a power cut that the client has survived.
+
+use super::lost::lose_power;
+use super::*;
+
+fn errno<T>(outcome: Outcome<T>) -> Option<Errno> {
+    outcome.err().map(|failure| failure.errno)
+}
+
+async fn sync_root(client: &Client) -> Option<Errno> {
+    let fd = client.fop(Opendir { gfid: Gfid::ROOT, xdata: None }).await.unwrap().fd;
+    errno(client.fop(Fsyncdir { gfid: Gfid::ROOT, fd, datasync: 0, xdata: None }).await)
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_open_file_is_told_once_of_a_write_that_all_copies_have_lost() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let (synced, file) = (client.file("synced").await, client.file("a").await);
+    let other = (file.0, client.open(file.0, 2).await.unwrap());
+    client.write(synced, 0, "kept").await.unwrap();
+    client.fsync(synced).await.unwrap();
+    client.write(file, 0, "lost").await.unwrap();
+    lose_power(&volume, &[0, 1]).await;
+    assert_eq!(client.read(file).await.unwrap(), "");
+    assert_eq!(errno(client.fsync(synced).await), None);
+    for open in [file, other] {
+        assert_eq!(errno(client.fsync(open).await), Some(Errno::EIO));
+        assert_eq!(errno(client.fsync(open).await), None);
+    }
+    let later = (file.0, client.open(file.0, 2).await.unwrap());
+    assert_eq!(errno(client.fsync(later).await), None);
+}
+
+/// The first copy may have been healed before the second one lost its power.
+#[tokio::test(start_paused = true)]
+async fn servers_that_restart_in_turn_fail_no_sync() {
+    for in_turn in [&[0][..], &[0, 1]] {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        let file = client.file("a").await;
+        for brick in in_turn {
+            lose_power(&volume, &[*brick]).await;
+        }
+        assert_eq!(errno(client.fsync(file).await), None, "{in_turn:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sync_of_a_directory_fails_only_if_a_name_is_wrong() {
+    for is_lost in [false, true] {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        client.file("removed").await;
+        assert_eq!(sync_root(&client).await, None);
+        client.unlink(Gfid::ROOT, "removed").await.unwrap();
+        client.file("made").await;
+        client.layer.quiesce().await;
+        // The fake keeps names through a power cut, so the loss is made behind the client's back.
+        for brick in volume.bricks.iter().filter(|_| is_lost) {
+            let unlink = Unlink { parent: Gfid::ROOT, name: "made".into(), flags: 0, xdata: None };
+            (brick.connect() as Arc<dyn Fops>).fop(&Context::default(), unlink).await.unwrap();
+        }
+        lose_power(&volume, &[0, 1]).await;
+        assert_eq!(sync_root(&client).await, is_lost.then_some(Errno::EIO));
+        assert_eq!(sync_root(&client).await, None);
+    }
+}
