@@ -190,8 +190,8 @@ impl Link {
         }
         let (link, session) = (Arc::clone(self), self.state.lock().session);
         tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(SILENT_MS_MAX)).await;
-            if let Some(session) = session.filter(|_| link.standstill.is_now()) {
+            let ended = tokio::time::timeout(Duration::from_millis(SILENT_MS_MAX), link.standstill.end()).await;
+            if let Some(session) = session.filter(|_| ended.is_err()) {
                 link.brick.expel(session);
             }
         });

@@ -31,10 +31,6 @@ impl Standstill {
         self.0.send_replace(stands_still);
     }
 
-    pub fn is_now(&self) -> bool {
-        *self.0.borrow()
-    }
-
     pub async fn end(&self) {
         // This cannot fail: `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|stands_still| !stands_still).await;
