@@ -90,6 +90,7 @@ impl Counts {
         let value = words.get(1).map(String::as_str);
         match word.as_str() {
             "replica" => once(&mut self.replica, number(value, "replica")?, "replica")?,
+            "arbiter" if self.replica.is_none() => return refuse("arbiter option must be preceded by replica option."),
             "arbiter" => once(&mut self.arbiter, number(value, "arbiter")?, "arbiter")?,
             "disperse-data" => once(&mut self.disperse_data, number(value, "disperse-data")?, "disperse-data")?,
             "redundancy" => once(&mut self.redundancy, number(value, "redundancy")?, "redundancy")?,
@@ -123,10 +124,9 @@ impl Counts {
         }
         let arbiter = self.arbiter.unwrap_or(0);
         match self.replica {
-            None if self.arbiter.is_some() => refuse("arbiter option must be preceded by replica"),
             None => Ok(Layout::Distribute),
             Some(replica) if replica < 2 => refuse("replica count should be greater than 1"),
-            Some(_) if arbiter > 1 => refuse(
+            Some(_) if self.arbiter.is_some_and(|count| count != 1) => refuse(
                 "For arbiter configuration, replica count must be 2 and arbiter count must be 1. The 3rd brick of the replica will be the arbiter",
             ),
             // "replica 2 arbiter 1" and "replica 3 arbiter 1" mean the same: the third brick is the arbiter.
@@ -200,6 +200,16 @@ mod tests {
         let layout = Layout::Replicate { replica: 3, arbiter: 1 };
         assert_eq!(check("replica 2 arbiter 1 a:/b c:/d e:/f force"), Ok((layout, 3, true)));
         assert_eq!(check("replica 3 arbiter 1 transport tcp a:/b c:/d e:/f"), Ok((layout, 3, false)));
+    }
+
+    #[test]
+    fn an_arbiter_count_other_than_one_is_refused() {
+        for counts in ["replica 3 arbiter 0", "replica 2 arbiter 0", "replica 3 arbiter 2", "replica 4 arbiter 1"] {
+            let said = check(&format!("{counts} a:/b c:/d e:/f")).expect_err(counts);
+            assert!(said.starts_with("For arbiter configuration"), "{counts}: {said}");
+        }
+        let misplaced = Err("arbiter option must be preceded by replica option.".into());
+        assert_eq!(check("arbiter 1 replica 3 a:/b c:/d e:/f"), misplaced);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 use mortar_api::brick::{Add, RemoveCommit, RemoveStart, RemoveStatus, RemoveStop, Replace, ResetCommit, ResetStart};
 use mortar_api::rebalance::{Control, GetRebalanceStatus, Mode, StartRebalance, Steer};
 use mortar_api::volume::BrickRef;
+use mortar_logic::pool::change::ChangeRefusal;
 
 use crate::create::brick;
 
@@ -29,6 +30,10 @@ pub(crate) fn add(volume: String, words: &[String]) -> Result<Growth, String> {
     let (words, force) = without_last(words, "force");
     let (replica, words) = count(words, "replica")?;
     let (arbiter, words) = count(words, "arbiter")?;
+    // The API takes 0 for "no arbiter", so the daemon cannot refuse this count as it does the others.
+    if arbiter == Some(0) {
+        return Err(ChangeRefusal::ArbiterCount.to_string());
+    }
     let bricks = bricks(words)?;
     Ok(Growth::Add(Add { volume, bricks, replica, arbiter: arbiter.unwrap_or(0), force }))
 }
@@ -146,6 +151,12 @@ mod tests {
     fn add_brick_takes_a_replica_count_and_force() {
         let Ok(Growth::Add(add)) = add("v".into(), &words("replica 3 arbiter 1 a:/x b:/y force")) else { panic!() };
         assert_eq!((add.replica, add.arbiter, add.force, add.bricks.len()), (Some(3), 1, true, 2));
+    }
+
+    #[test]
+    fn arbiter_0_adds_no_brick_that_holds_contents() {
+        let said = add("v".into(), &words("replica 3 arbiter 0 a:/x")).expect_err("is refused");
+        assert!(said.starts_with("For arbiter configuration"), "{said}");
     }
 
     #[test]
