@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
-use mortar_api::{Error, Operation};
-use mortar_logic::pool::{NewVolume, VolumeLayout, old_marks};
+use mortar_api::{Error, ErrorKind, Operation};
+use mortar_logic::pool::{NewBrick, NewVolume, VolumeLayout, old_marks};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -52,12 +52,10 @@ pub(super) struct Takeover(Vec<(Uuid, String, BTreeMap<String, Vec<String>>)>);
 
 impl Takeover {
     /// # Errors
-    /// When a brick cannot be read: old contents could pass for good ones.
+    /// When a brick cannot be read or its marks cannot be placed: old contents could pass for good ones.
     pub(super) async fn find(node: &Node, new: &NewVolume) -> Result<Self, Error> {
         let mut renames = Vec::new();
-        if !matches!(new.layout, VolumeLayout::Replicate { .. }) {
-            return Ok(Self(renames));
-        }
+        let VolumeLayout::Replicate { arbiter, .. } = new.layout else { return Ok(Self(renames)) };
         for (set, bricks) in new.bricks.chunks(new.layout.group().max(1) as usize).enumerate() {
             let ids: Vec<String> =
                 (0..bricks.len()).map(|at| format!("{}-client-{}", new.name, set * bricks.len() + at)).collect();
@@ -66,6 +64,9 @@ impl Takeover {
                 let request = OldMarks { path: brick.path.clone(), rename: None };
                 let owner = brick.node.unwrap_or_else(|| node.uuid());
                 accused.push(ask(node, owner, &request, PREPARE_TIMEOUT).await?);
+            }
+            if let Some(id) = old_marks::unplaced(&accused, (arbiter > 0).then(|| bricks.len() - 1)) {
+                return Err(unplaced(bricks, id));
             }
             for (brick, renamed) in bricks.iter().zip(old_marks::rename(&accused, &ids)) {
                 if !renamed.is_empty() {
@@ -86,4 +87,14 @@ impl Takeover {
         }
         Ok(())
     }
+}
+
+fn unplaced(bricks: &[NewBrick], id: &str) -> Error {
+    let names: Vec<String> = bricks.iter().map(|brick| format!("{}:{}", brick.host, brick.path)).collect();
+    let message = format!(
+        "The bricks {} have pending heals against {id} of an earlier volume, and nothing on them shows which brick that \
+         was. Take that volume over with 'mortar adopt', which knows its bricks, or let it heal first.",
+        names.join(", ")
+    );
+    Error::new(ErrorKind::Conflict, message)
 }

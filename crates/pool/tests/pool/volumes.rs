@@ -270,3 +270,29 @@ async fn a_dispersed_volume_is_not_created() {
     assert!(!Path::new(&node.brick("a").path).exists());
     node.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bricks_whose_marks_cannot_be_placed_stay_with_their_volume() {
+    const GFID: &str = "ab120000-0000-4000-8000-000000000001";
+    const VOLUME_ID: &str = "trusted.glusterfs.volume-id";
+    let node = Node::up("127.78.43.1", 34431).await;
+    let bricks = ["a", "b", "c"].map(|name| node.brick(name)).to_vec();
+    // Only the arbiter has a mark, against one of the other two.
+    let arbiter = Path::new(&bricks[2].path).to_owned();
+    for folder in ["ab/12", "indices/xattrop"] {
+        std::fs::create_dir_all(arbiter.join(".glusterfs").join(folder)).expect("makes it");
+        std::fs::write(arbiter.join(".glusterfs").join(folder).join(GFID), "").expect("writes");
+    }
+    let set =
+        |path: &Path, name, value: &[u8]| rustix::fs::setxattr(path, name, value, rustix::fs::XattrFlags::empty());
+    set(&arbiter.join(".glusterfs/ab/12").join(GFID), "trusted.afr.old-client-4", &[1; 12]).expect("marks");
+    set(&arbiter, VOLUME_ID, &[7; 16]).expect("sets");
+
+    let layout = Layout::Replicate { replica: 3, arbiter: 1 };
+    let message = node.refused(&Create { name: "new".to_owned(), layout, bricks, force: true }).await.message;
+    assert!(message.contains("old-client-4") && message.contains("'mortar adopt'"), "{message}");
+    let mut id = [0; 16];
+    rustix::fs::getxattr(&arbiter, VOLUME_ID, &mut id).expect("reads");
+    assert_eq!(id, [7; 16]);
+    node.end().await;
+}
