@@ -74,6 +74,12 @@ pub struct ReplacedNode {
     pub warnings: Vec<String>,
 }
 
+/// Marks the asked node as left to GlusterFS and takes its vote, so that the other members keep their quorum without it.
+/// It stays a member, and takes part again when its daemon is restarted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Leave {}
+operation!(Leave, "pool/leave" -> ());
+
 /// Asks for the configuration, to be kept by the admin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Save {}

@@ -16,20 +16,21 @@ use crate::volgen::{self, Trust};
 /// # Errors
 /// When the volume's own volfile cannot be run.
 pub(crate) fn as_client(node: &Node, volume: &Volume) -> Result<Graph, Error> {
-    graph(node, &volgen::client(volume, Trust::Trusted), GraphOptions::new("mortard", volume.name.clone()))
+    graph(node.options.port, &volgen::client(volume, Trust::Trusted), GraphOptions::new("mortard", volume.name.clone()))
 }
 
 /// Begins to connect to the volume's bricks with heald's `volfile`. The bricks know this client by the name `process`.
+/// Their hosts' daemons listen on `port`.
 ///
 /// # Errors
 /// When the volfile cannot be run.
-pub(crate) fn as_healer(node: &Node, process: &'static str, volume: &str, volfile: &str) -> Result<Graph, Error> {
-    graph(node, volfile, GraphOptions::new(process, format!("shd/{volume}")))
+pub(crate) fn as_healer(port: u16, process: &'static str, volume: &str, volfile: &str) -> Result<Graph, Error> {
+    graph(port, volfile, GraphOptions::new(process, format!("shd/{volume}")))
 }
 
-fn graph(node: &Node, volfile: &str, mut options: GraphOptions) -> Result<Graph, Error> {
+fn graph(port: u16, volfile: &str, mut options: GraphOptions) -> Result<Graph, Error> {
     let volfile: Volfile = Volfile::parse(volfile).map_err(Error::internal)?;
-    options.glusterd_port = Some(node.options.port);
+    options.glusterd_port = Some(port);
     Graph::build(&volfile, options).map_err(Error::internal)
 }
 

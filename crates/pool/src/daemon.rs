@@ -119,7 +119,12 @@ fn keep_in_touch(mortard: &Mortard, tasks: &mut JoinSet<()>) {
     let node = &mortard.node;
     let hears = Arc::clone(node);
     let on_standing = move |from: Uuid, answer| membership::hear_standing(&hears, from, &answer);
-    tasks.spawn(peers::maintain(Arc::clone(&node.peers), node.watch_view(), Arc::new(on_standing)));
+    tasks.spawn(peers::maintain(
+        Arc::clone(&node.peers),
+        node.options.peer_port,
+        node.watch_view(),
+        Arc::new(on_standing),
+    ));
     tasks.spawn(membership::keep_membership(Arc::clone(node)));
 }
 

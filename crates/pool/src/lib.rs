@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `daemon` | starts the listeners and the tasks, and ends them |
 //! | `admin`, `web` | the operations of the API, and what members ask each other; the console and the metrics |
+//! | `switch` | what `mortar adopt` and `mortar release` do while this node's daemon does not run |
 //! | `mortard` | `Mortard`: all parts side by side, for the operations that need several |
 //! | `observe`, `heal`, `bricks` | this node's and the pool's state; questions about heal; brick directories, their ages and marks |
 //! | `supervisor` | the processes of bricks, heald and rebalances |
@@ -43,6 +44,7 @@ mod observe;
 mod options;
 mod paths;
 mod supervisor;
+pub mod switch;
 pub mod volgen;
 mod web;
 

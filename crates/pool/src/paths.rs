@@ -61,6 +61,11 @@ impl Paths {
         self.data.join("ports.json")
     }
 
+    /// The pool that this node was in when it was given back to GlusterFS.
+    pub(crate) fn released(&self) -> PathBuf {
+        self.data.join("released")
+    }
+
     pub(crate) fn api_socket(&self) -> PathBuf {
         self.run.join(mortar_api::SOCKET_NAME)
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::change::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
-use super::v1::{Member, NewBrick, NewVolume, PoolConfig};
+use super::v1::{Member, NewBrick, NewVolume, PoolConfig, VolumeState};
 
 /// An entry of the pool's log. Part of the stored format: variants and fields are only ever added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +104,28 @@ pub enum Command {
         pool_id: Uuid,
         state: Box<PoolConfig>,
     },
+}
+
+impl Command {
+    /// Whether GlusterFS's daemons would have to learn of the command, if they serve some hosts of the pool.
+    pub fn concerns_glusterfs(&self, state: &PoolConfig) -> bool {
+        match self {
+            Self::StartVolume { name, .. } => {
+                state.volumes.get(name).is_some_and(|volume| volume.state != VolumeState::Started)
+            }
+            Self::Form { .. }
+            | Self::RaiseVersion { .. }
+            | Self::AddMember { .. }
+            | Self::NameMember { .. }
+            | Self::UpdateMember { .. }
+            | Self::SteerTask { .. }
+            | Self::ReportTask(_)
+            | Self::Fence { .. }
+            | Self::LiftFence { .. }
+            | Self::Recover { .. } => false,
+            _ => true,
+        }
+    }
 }
 
 /// What a command did.

@@ -53,13 +53,21 @@ pub struct Member {
     pub hostname: String,
     /// Further names and addresses it is known by.
     pub other_names: Vec<String>,
-    /// Where its pool port listens.
+    /// Where its pool port listens, or [`Self::NO_PEER_PORT`].
     pub peer_port: u16,
     /// Where its volfile server listens.
     pub port: u16,
 }
 
 impl Member {
+    /// The pool port of a member that is left to GlusterFS, which has no such port.
+    pub const NO_PEER_PORT: u16 = 0;
+
+    /// Whether the host has not been adopted yet, or has been released. Such a member has no vote.
+    pub const fn is_left_to_glusterfs(&self) -> bool {
+        self.peer_port == Self::NO_PEER_PORT
+    }
+
     /// Whether it is known by this name (names compare without case, as DNS does).
     pub fn is_named(&self, name: &str) -> bool {
         self.names().any(|known| known.eq_ignore_ascii_case(name))

@@ -33,6 +33,10 @@ pub(super) async fn around<T>(
     options: &[(String, String)],
     change: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
+    // A script must not withdraw a share for a change that is then refused. A start may be no change at all.
+    if operation != Operation::Start {
+        node.glusterfs_serves_nowhere().await?;
+    }
     let event = Event { operation, volume: volume.to_owned(), options: options.to_vec() };
     everywhere(node, &event, When::Pre).await;
     let done = change.await?;

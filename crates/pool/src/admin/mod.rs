@@ -7,6 +7,7 @@
 //! | `strangers`, `forward` | limits for callers without a certificate; requests that another member is to answer |
 //! | `messages`, `internal` | what members ask each other, and the answers |
 //! | `peer`, `join`, `replace_node` | probe, detach, recover; how a fresh node is taken in; a new machine for a lost one |
+//! | `switch` | a host of GlusterFS asks to come in; this node is given back |
 //! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
 //! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
 //! | `brick_maintenance` | clearing locks, rotating logs |
@@ -34,6 +35,7 @@ mod replace_node;
 mod routing;
 mod status;
 mod strangers;
+mod switch;
 mod takeover;
 mod version;
 mod volume;
@@ -51,13 +53,13 @@ use crate::mortard::Mortard;
 pub(crate) fn local_router(mortard: Arc<Mortard>) -> Router {
     let forward = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), forward::forward);
     let limit = axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX);
-    api_routes(Router::new()).layer(limit).layer(forward).with_state(mortard)
+    switch::local_routes(api_routes(Router::new())).layer(limit).layer(forward).with_state(mortard)
 }
 
 /// What 24008 serves.
 pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
     let router = internal::routes(join::routes(api_routes(Router::new())));
-    let router = profile::internal_routes(router);
+    let router = switch::internal_routes(profile::internal_routes(router));
     let router = observe::internal_routes(version::internal_routes(takeover::routes(router)));
     let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);
     router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(mortard)

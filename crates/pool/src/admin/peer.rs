@@ -208,7 +208,7 @@ async fn bring_back(node: &Arc<Node>, lost: Member, hello: HelloAnswer) -> Resul
     admit(node, member, None).await
 }
 
-async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
+pub(super) async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
     match node.metrics().current_leader {
         Some(leader) if leader == node.uuid() => crate::members::membership::forget_voter(node, uuid).await,
         Some(leader) => Ok(node.channel(leader).call(&ForgetVoter { uuid }).await?),

@@ -24,7 +24,7 @@ pub(crate) enum Caller {
     Local,
     /// A node with a certificate of the pool, proved under this generation of the TLS material.
     Member { uuid: Uuid, generation: u64 },
-    /// A caller without a certificate. It may only claim a fresh node.
+    /// A caller without a certificate. It may only claim a fresh node, or knock as a host of GlusterFS.
     Stranger { address: std::net::SocketAddr },
 }
 

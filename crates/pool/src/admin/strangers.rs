@@ -13,9 +13,10 @@ use super::join::{Claim, Hello};
 use super::routing::{Caller, forbidden};
 use crate::members::node::Node;
 use crate::members::peers::HEARTBEAT;
+use crate::switch::knock::Knock;
 
 /// The routes that strangers and detached nodes may call.
-const OPEN: [&str; 3] = [Hello::PATH, Claim::PATH, HEARTBEAT];
+const OPEN: [&str; 4] = [Hello::PATH, Claim::PATH, Knock::PATH, HEARTBEAT];
 /// The limit on a stranger's request body. The largest real one, a claim, has about 1 KiB.
 const BODY_BYTES_MAX: usize = 4 << 10;
 /// The time that a stranger has to send the head of a request, and again to send its body.

@@ -106,9 +106,18 @@ fn indexed(brick: &Path) -> io::Result<Vec<Marked>> {
 pub(crate) fn accused(brick: &Path) -> io::Result<BTreeSet<String>> {
     let mut accused = BTreeSet::new();
     for inode in indexed(brick)? {
-        accused.extend(inode.marks()?.into_keys());
+        match inode.marks() {
+            Ok(marks) => accused.extend(marks.into_keys()),
+            // A running brick has removed the inode or one of its marks meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_no_data(&error) => {}
+            Err(error) => return Err(error),
+        }
     }
     Ok(accused)
+}
+
+fn is_no_data(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::NODATA.raw_os_error())
 }
 
 /// Gives marks the names in `renamed`.

@@ -222,7 +222,7 @@ struct Watched {
 
 impl Watched {
     fn new(node: &Node, volume: &str, volfile: String) -> Result<Self, Error> {
-        let graph = connect::as_healer(node, "mortard", volume, &volfile)?;
+        let graph = connect::as_healer(node.options.port, "mortard", volume, &volfile)?;
         Ok(Self { volfile, graph, away: BTreeMap::new() })
     }
 

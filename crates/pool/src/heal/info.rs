@@ -37,11 +37,7 @@ pub(crate) async fn pending(
     let asked = async {
         let mut answer = Vec::new();
         for (number, (set, bricks)) in sets(&graph, volume)?.into_iter().enumerate() {
-            let found = heal::info::info(&set).await;
-            let connected: Vec<bool> = found.iter().map(|of_brick| of_brick.connected).collect();
-            let words = HealAdvisor { volume: &volume.name, bricks, connected: &connected, heals: heals(volume) };
-            let mut of_set: Vec<BrickPending> =
-                found.into_iter().zip(bricks).map(|(pending, brick)| told(pending, brick, number, &words)).collect();
+            let mut of_set = pending_in_set(volume, number, &set, bricks).await;
             // Read the fences after asking the bricks: a client may have fenced one meanwhile.
             let view = node.view();
             let is_fenced = |brick: &Brick| fence::fenced(&view.state, volume).any(|fenced| fenced == brick.brick_id);
@@ -55,6 +51,19 @@ pub(crate) async fn pending(
     tokio::time::timeout(INFO_TIMEOUT, asked).await.unwrap_or_else(|_| {
         Err(Error::new(ErrorKind::Unreachable, "The bricks take too long to tell what is pending."))
     })
+}
+
+/// Asks the bricks of the volume's replica set `number`.
+pub(crate) async fn pending_in_set(
+    volume: &Volume,
+    number: usize,
+    set: &heal::ReplicaSet,
+    bricks: &[Brick],
+) -> Vec<BrickPending> {
+    let found = heal::info::info(set).await;
+    let connected: Vec<bool> = found.iter().map(|of_brick| of_brick.connected).collect();
+    let words = HealAdvisor { volume: &volume.name, bricks, connected: &connected, heals: heals(volume) };
+    found.into_iter().zip(bricks).map(|(pending, brick)| told(pending, brick, number, &words)).collect()
 }
 
 /// Lists the root as pending while the brick at index `fenced` is still fenced and nothing else is pending. People and
@@ -198,7 +207,7 @@ fn brick_ref(brick: &Brick) -> BrickRef {
 }
 
 /// The replica sets as heal knows them, each with its bricks.
-fn sets<'a>(graph: &Graph, volume: &'a Volume) -> Result<Vec<(heal::ReplicaSet, &'a [Brick])>, Error> {
+pub(crate) fn sets<'a>(graph: &Graph, volume: &'a Volume) -> Result<Vec<(heal::ReplicaSet, &'a [Brick])>, Error> {
     let groups = volume.bricks.chunks(volume.layout.group().max(1) as usize);
     let of_set = |(set, bricks): (&ReplicaSet, &'a [Brick])| {
         let children: Vec<Arc<dyn Fops>> = set.bricks.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();

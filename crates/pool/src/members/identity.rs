@@ -96,7 +96,7 @@ impl Identity {
         }
     }
 
-    fn read(bytes: &[u8], path: &Path) -> Result<Self, IdentityError> {
+    pub(crate) fn read(bytes: &[u8], path: &Path) -> Result<Self, IdentityError> {
         let unreadable = |error| IdentityError::Format { path: path.to_owned(), error };
         let Format { format } = serde_json::from_slice(bytes).map_err(unreadable)?;
         if format > FORMAT {

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::members::node::Node;
 use crate::members::peers::{HeartbeatAnswer, Standing};
-use crate::members::resolve::host_port;
+use crate::members::resolve::pool_address;
 
 /// More voters make changes slower and survive no more realistic failures.
 const VOTERS_MAX: usize = 5;
@@ -74,10 +74,6 @@ async fn rejoin_log(node: &Node, reason: &str) {
     tracing::info!("this node takes part in the pool's log again");
 }
 
-fn address(member: &Member) -> BasicNode {
-    BasicNode::new(host_port(&member.hostname, member.peer_port))
-}
-
 /// The first difference between the configuration's members and the consensus's; one change at a time.
 fn next_change(node: &Node) -> Option<ChangeMembers<Uuid, BasicNode>> {
     let view = node.view();
@@ -88,25 +84,33 @@ fn next_change(node: &Node) -> Option<ChangeMembers<Uuid, BasicNode>> {
         return None;
     }
     let voters: BTreeSet<Uuid> = membership.voter_ids().collect();
+    // A leader that has removed itself is about to step down. openraft panics if it adds itself as a learner.
+    if !voters.contains(&node.uuid()) {
+        return None;
+    }
     let learners: BTreeSet<Uuid> = membership.learner_ids().collect();
     let members = &view.state.members;
-    let gone: BTreeSet<Uuid> = voters.iter().filter(|voter| !members.contains_key(voter)).copied().collect();
+    let reachable = |uuid: &Uuid| node.peers.is_connected(*uuid);
+    let may_vote = |uuid: &Uuid| members.get(uuid).is_some_and(|member| !member.is_left_to_glusterfs());
+    let gone: BTreeSet<Uuid> = voters.iter().filter(|voter| !may_vote(voter)).copied().collect();
     if !gone.is_empty() && gone.len() < voters.len() {
         return Some(ChangeMembers::RemoveVoters(gone));
     }
-    let gone: BTreeSet<Uuid> = learners.iter().filter(|learner| !members.contains_key(learner)).copied().collect();
+    // A member that is left to GlusterFS gets the log while its daemon answers: it has just been adopted, or is leaving.
+    let may_learn = |uuid: &Uuid| may_vote(uuid) || (members.contains_key(uuid) && reachable(uuid));
+    let gone: BTreeSet<Uuid> = learners.iter().filter(|learner| !may_learn(learner)).copied().collect();
     if !gone.is_empty() {
         return Some(ChangeMembers::RemoveNodes(gone));
     }
-    let reachable = |uuid: &Uuid| node.peers.is_connected(*uuid);
     let new = members.values().find(|member| membership.get_node(&member.uuid).is_none() && reachable(&member.uuid));
     if let Some(member) = new {
-        return Some(ChangeMembers::AddNodes([(member.uuid, address(member))].into()));
+        let address = BasicNode::new(pool_address(member, node.options.peer_port));
+        return Some(ChangeMembers::AddNodes([(member.uuid, address)].into()));
     }
     // A learner votes as soon as it has what is applied here; before, its vote would only hold up changes.
     let applied = view.applied_index;
     let caught_up = |uuid: &Uuid| reachable(uuid) && node.peers.applied_by(*uuid) + 1 >= applied;
-    let promoted = learners.iter().find(|learner| voters.len() < VOTERS_MAX && caught_up(learner));
+    let promoted = learners.iter().find(|learner| voters.len() < VOTERS_MAX && may_vote(learner) && caught_up(learner));
     promoted.map(|learner| ChangeMembers::AddVoterIds([*learner].into()))
 }
 
@@ -147,7 +151,7 @@ async fn update_own_record(node: &Node) {
     let view = node.view();
     let Some(known) = view.state.members.get(&node.uuid()) else { return };
     let own = node.own_member();
-    if (known.port, known.peer_port) == (own.port, own.peer_port) || !node.freshness().quorum {
+    if (known.port, known.peer_port) == (own.port, own.peer_port) || node.is_leaving() || !node.freshness().quorum {
         return;
     }
     let member = Member { port: own.port, peer_port: own.peer_port, ..known.clone() };

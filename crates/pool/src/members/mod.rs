@@ -11,11 +11,13 @@
 //! | `peers` | the other members: where they are, whether they answer, requests to them |
 //! | `raft` | the pool's log and the state that results from it, on disk |
 //! | `membership` | keeps the consensus's voters and learners as the configuration has them |
+//! | `glusterfs_hosts` | members that are left to GlusterFS: what waits for them, and how this node becomes one |
 //! | `resolve` | which member a host name means |
 //! | `backup` | the configuration saved to a file, and restored from it |
 
 pub(crate) mod ask;
 pub(crate) mod backup;
+mod glusterfs_hosts;
 pub(crate) mod identity;
 pub(crate) mod membership;
 pub(crate) mod node;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use mortar_api::{Error, ErrorKind, Freshness};
@@ -14,6 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use crate::members::glusterfs_hosts::take_out_glusterfs_peers;
 use crate::members::identity::{Authority, Identity, IdentityError, Origin};
 use crate::members::peers::{Channel, Peers};
 use crate::members::raft::{self, Database, DatabaseError, Metrics, Network, Raft, View};
@@ -74,6 +76,8 @@ pub(crate) struct Node {
     /// Held by the task that adds or removes a member or moves this node to another pool, so that only one runs at a
     /// time.
     pub membership: Semaphore,
+    /// Set while this node is being given back to GlusterFS, so that it does not ask for its vote again.
+    pub(super) leaving: AtomicBool,
     pub started: Instant,
 }
 
@@ -107,6 +111,7 @@ impl Node {
             raft: RwLock::new(life),
             view,
             membership: Semaphore::new(1),
+            leaving: AtomicBool::new(false),
             started: Instant::now(),
         }))
     }
@@ -175,13 +180,18 @@ impl Node {
             // This node is the only voter, so it need not wait for an election timeout.
             raft.trigger().elect().await.map_err(Error::internal)?;
         }
-        let state = self.view().state.clone();
+        let mut state = self.view().state.clone();
         if state.pool_id.is_nil() {
             let (pool_id, member) = (identity.pool_id, self.own_member());
             self.write(Command::Form { pool_id, member, born: NEWEST }).await?;
         } else if state.pool_id != identity.pool_id {
+            let spared = take_out_glusterfs_peers(&mut state, identity.uuid);
             let (survivor, pool_id, state) = (identity.uuid, identity.pool_id, Box::new(state));
             self.write(Command::Recover { survivor, pool_id, state }).await?;
+            // A crash here forgets these hosts. They have no bricks, and come back by `peer probe`.
+            for member in spared {
+                self.write(Command::AddMember { member }).await?;
+            }
         }
         Ok(())
     }

@@ -58,6 +58,9 @@ impl Node {
     /// Commits a command, after raising the pool's version if the command needs that. Returns the command's index in
     /// the log.
     async fn propose(&self, command: Command) -> Result<(u64, Applied), Error> {
+        if command.concerns_glusterfs(&self.view().state) {
+            self.glusterfs_serves_nowhere().await?;
+        }
         if let Some(to) = self.version_to_raise(&command).await? {
             self.propose_as_it_is(Command::RaiseVersion { to }).await?;
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-use mortar_logic::pool::PoolConfig;
+use mortar_logic::pool::{Member, PoolConfig};
 use uuid::Uuid;
 
 /// The addresses of a host; none when it does not resolve.
@@ -21,6 +21,11 @@ pub(crate) async fn addresses(host: &str) -> BTreeSet<IpAddr> {
 pub(crate) fn host_port(host: &str, port: u16) -> String {
     let host = plain_host(host);
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// Where a member's pool port is. One that is left to GlusterFS will have `usual_port` once it is adopted.
+pub(crate) fn pool_address(member: &Member, usual_port: u16) -> String {
+    host_port(&member.hostname, if member.is_left_to_glusterfs() { usual_port } else { member.peer_port })
 }
 
 /// A host as the pool keeps it: an IPv6 address without brackets.

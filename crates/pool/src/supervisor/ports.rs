@@ -55,6 +55,16 @@ impl Ports {
         port
     }
 
+    /// Gives a brick the port that it had under GlusterFS, unless another brick has it: GlusterFS can serve several
+    /// bricks on one port.
+    pub(crate) fn keep(&self, volume: &str, path: &str, port: u16) {
+        let mut known = self.known.lock();
+        if known.values().all(|taken| *taken != port) {
+            known.insert(format!("{volume}:{path}"), port);
+            self.save(&known);
+        }
+    }
+
     /// Whether a brick could listen there now.
     pub(crate) fn is_free(&self, port: u16) -> bool {
         TcpListener::bind(SocketAddr::new(self.listen, port)).is_ok()

@@ -128,7 +128,10 @@ impl Line {
 }
 
 async fn dial(address: &str, config: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<Line> {
-    let stream = TcpStream::connect(address).await?;
+    shake_hands(TcpStream::connect(address).await?, config, name).await
+}
+
+async fn shake_hands(stream: TcpStream, config: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<Line> {
     stream.set_nodelay(true)?;
     let stream = TlsConnector::from(config).connect(name, stream).await?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
@@ -213,7 +216,20 @@ pub(crate) async fn claim_call<Q: Serialize + Sync, A: DeserializeOwned>(
     path: &str,
     request: &Q,
 ) -> Result<A, CallError> {
+    stranger_call(TcpStream::connect(address), config, path, request).await
+}
+
+/// [`claim_call`] over a connection that the caller makes.
+///
+/// # Errors
+/// As [`claim_call`].
+pub(crate) async fn stranger_call<Q: Serialize + Sync, A: DeserializeOwned>(
+    connecting: impl Future<Output = io::Result<TcpStream>>,
+    config: Arc<ClientConfig>,
+    path: &str,
+    request: &Q,
+) -> Result<A, CallError> {
     let name = ServerName::try_from("unclaimed.mortar").map_err(|error| CallError::Broken(error.to_string()))?;
-    let mut line = within(CONNECT_TIMEOUT, dial(address, config, name)).await?;
+    let mut line = within(CONNECT_TIMEOUT, async { shake_hands(connecting.await?, config, name).await }).await?;
     line.post(Uuid::nil(), path, request).await
 }

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::Peers;
 use super::channel::{CallError, Line};
 use crate::members::raft::View;
-use crate::members::resolve::host_port;
+use crate::members::resolve::pool_address;
 
 pub(crate) const HEARTBEAT: &str = "internal/heartbeat";
 
@@ -57,6 +57,7 @@ pub(crate) struct HeartbeatAnswer {
 /// not "member".
 pub(crate) async fn maintain(
     peers: Arc<Peers>,
+    own_port: u16,
     mut view: watch::Receiver<Arc<View>>,
     on_standing: Arc<dyn Fn(Uuid, HeartbeatAnswer) + Send + Sync>,
 ) {
@@ -65,7 +66,7 @@ pub(crate) async fn maintain(
         let members: HashMap<Uuid, String> = {
             let view = view.borrow_and_update();
             let others = view.state.members.values().filter(|member| member.uuid != peers.local());
-            others.map(|member| (member.uuid, host_port(&member.hostname, member.peer_port))).collect()
+            others.map(|member| (member.uuid, pool_address(member, own_port))).collect()
         };
         tasks.retain(|uuid, _| members.contains_key(uuid));
         for (uuid, address) in members {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-pub(crate) use channel::{CallError, Channel, POOL_HEADER, claim_call};
+pub(crate) use channel::{CallError, Channel, POOL_HEADER, claim_call, stranger_call};
 pub(crate) use heartbeat::{HEARTBEAT, Heartbeat, HeartbeatAnswer, Standing, maintain};
 
 use crate::members::tls::Tls;
