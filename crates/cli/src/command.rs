@@ -200,7 +200,9 @@ pub enum Misuse {
 }
 
 /// Top-level words that only `mortar` knows.
-const ROLES: [&str; 15] = [
+const ROLES: [&str; 17] = [
+    "adopt",
+    "release",
     "doctor",
     "status",
     "explain",

@@ -80,6 +80,16 @@ pub enum Top {
     /// What GlusterFS keeps for its own tools
     #[command(subcommand, name = "system::", infer_subcommands = true)]
     System(System),
+    /// Take this host over from GlusterFS, while the other hosts and all clients go on
+    #[command(
+        after_help = "Exit codes: 0 done or ready, 1 not now (something must heal or come back first), 2 not as it is."
+    )]
+    Adopt(Adopt),
+    /// Give this host back to GlusterFS
+    #[command(
+        after_help = "Exit codes: 0 done or ready, 1 not now (something must heal or come back first), 2 not as it is."
+    )]
+    Release(Switch),
     /// Start a whole cluster on this machine: two nodes, volume imap0, mounted
     Quickstart(Quickstart),
     /// Run the node's daemon (mortard)
@@ -300,6 +310,32 @@ pub struct Doctor {
     /// The daemon's socket
     #[arg(long, value_name = "PATH")]
     pub socket: Option<std::path::PathBuf>,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct Adopt {
+    #[command(flatten)]
+    pub switch: Switch,
+    /// With --check: judge a copy of /var/lib/glusterd, without looking at bricks or other hosts
+    #[arg(long, value_name = "DIR", requires = "check")]
+    pub from: Option<std::path::PathBuf>,
+}
+
+/// What `adopt` and `release` have in common.
+#[derive(Args, Debug, Clone)]
+pub struct Switch {
+    /// Change nothing; list what was found, each with a verdict and what to do
+    #[arg(long)]
+    pub check: bool,
+    /// With --check: answer in JSON
+    #[arg(long, requires = "check")]
+    pub json: bool,
+    /// How long to heal and to wait for other hosts before giving up
+    #[arg(long, default_value_t = 120, value_name = "SECONDS", conflicts_with = "check")]
+    pub wait: u32,
+    /// Go on after that time, although applications may get errors while this host's bricks are down
+    #[arg(long, conflicts_with = "check")]
+    pub force: bool,
 }
 
 #[derive(Args, Debug, Clone)]

@@ -98,6 +98,8 @@ fn is_role(word: &str) -> bool {
     matches!(
         word,
         "doctor"
+            | "adopt"
+            | "release"
             | "trace"
             | "metrics"
             | "quickstart"

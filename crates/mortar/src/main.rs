@@ -10,6 +10,7 @@ mod prepare;
 mod quickstart;
 mod roles;
 mod runtime;
+mod switch;
 mod systemd;
 
 use std::path::Path;

@@ -17,7 +17,7 @@ use mortar_mount::options::Options;
 use mortar_mount::unmount::Unmount;
 use mortar_mount::{glusterfs_args, helper};
 
-use crate::{daemon, doctor, glusterd_args, mounts, prepare, quickstart, runtime};
+use crate::{daemon, doctor, glusterd_args, mounts, prepare, quickstart, runtime, switch};
 
 fn finish(output: &Output) -> ExitCode {
     print(output);
@@ -90,6 +90,8 @@ fn play(role: Top) -> ExitCode {
             ask_around("mortar trace", async { mounts::trace(&options).await.map(|()| Output::default()) })
         }
         Top::Doctor(options) => ask_around("mortar doctor", async { doctor::run(&options).await }),
+        Top::Adopt(words) => ask_around("mortar adopt", async { Ok(switch::adopt(&words).await) }),
+        Top::Release(words) => ask_around("mortar release", async { Ok(switch::release(&words).await) }),
         Top::Metrics => ask_around("mortar metrics", async { Ok(Output::out(mounts::metrics().await)) }),
         Top::Completions { shell, name } => {
             finish(&Output::out(String::from_utf8_lossy(&documents::completions(shell, name)).into_owned()))
