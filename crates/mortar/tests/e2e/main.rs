@@ -32,3 +32,4 @@ mod stalls;
 mod status;
 mod stored;
 mod stress;
+mod switch;
