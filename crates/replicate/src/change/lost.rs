@@ -7,7 +7,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use mortar_types::{Fd, Gfid};
+use mortar_logic::replicate::unsynced::{Forgotten, Lost};
+use mortar_types::{ChildSet, Fd, Gfid};
 use parking_lot::Mutex;
 
 /// Limits the inodes whose loss is remembered. Beyond it, those that were reported make room.
@@ -24,6 +25,33 @@ pub(crate) struct Loss {
     pub(crate) is_everywhere: bool,
     /// Fds from this one on were opened after the loss.
     pub(crate) next_fd: Fd,
+}
+
+/// What speaks against the loss of changes that no copy is known to have kept.
+#[derive(Default)]
+pub(super) struct Evidence {
+    /// The results of the changes of names, oldest first, for a lookup to confirm.
+    pub(super) names: Vec<NameResult>,
+    /// A copy was accused of the changes while another one had them, so a heal may have synced them.
+    pub(super) is_handed_on: bool,
+}
+
+impl Evidence {
+    /// The loss, if some change is on none of the `witnesses`. `next_fd`: see [`Loss::next_fd`].
+    pub(super) fn loss(&self, forgotten: &Forgotten, witnesses: ChildSet, next_fd: Fd) -> Option<Loss> {
+        let is_lost = |lost: &&Lost| !lost.by.is_empty() && lost.kept.and(witnesses).is_empty();
+        let unnamed = [&forgotten.contents, &forgotten.attributes, &forgotten.more_names];
+        let unnamed: Vec<&Lost> = unnamed.into_iter().filter(is_lost).collect();
+        let named: Vec<_> = forgotten.names.iter().filter(|(_, lost)| is_lost(&lost)).collect();
+        if self.is_handed_on || unnamed.is_empty() && named.is_empty() {
+            return None;
+        }
+        let is_everywhere =
+            unnamed.iter().copied().chain(named.iter().map(|(_, lost)| lost)).any(|lost| lost.kept.is_empty());
+        let result = |name: &Bytes| self.names.iter().rfind(|(changed, _)| changed == name).cloned();
+        let names: Option<Vec<NameResult>> = named.iter().map(|(name, _)| result(name)).collect();
+        Some(Loss { names: names.filter(|_| unnamed.is_empty()), is_everywhere, next_fd })
+    }
 }
 
 struct Record {

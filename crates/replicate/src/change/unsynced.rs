@@ -15,14 +15,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, NAMES_MAX, Sessions};
-use mortar_types::{
-    ChildSet, Context, Dict, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys,
-};
+use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, NAMES_MAX, Sessions};
+use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::lost::{Loss, Losses, NameResult};
+use super::lost::{Evidence, Losses, NameResult};
 use super::torn::{Grown, Mender};
 use crate::all_children::{Replies, first_success};
 use crate::changelogs::Changelogs;
@@ -47,33 +45,6 @@ struct Entry {
     grown: Option<Grown>,
     evidence: Evidence,
     last: Instant,
-}
-
-/// What speaks against the loss of changes that no copy is known to have kept.
-#[derive(Default)]
-struct Evidence {
-    /// The results of the changes of names, oldest first, for a lookup to confirm.
-    names: Vec<NameResult>,
-    /// A copy was accused of the changes while another one had them, so a heal may have synced them.
-    is_handed_on: bool,
-}
-
-impl Evidence {
-    /// The loss, if some change is on none of the `witnesses`. `next_fd`: see [`Loss::next_fd`].
-    fn loss(&self, forgotten: &Forgotten, witnesses: ChildSet, next_fd: Fd) -> Option<Loss> {
-        let is_lost = |lost: &&Lost| !lost.by.is_empty() && lost.kept.and(witnesses).is_empty();
-        let unnamed = [&forgotten.contents, &forgotten.attributes, &forgotten.more_names];
-        let unnamed: Vec<&Lost> = unnamed.into_iter().filter(is_lost).collect();
-        let named: Vec<_> = forgotten.names.iter().filter(|(_, lost)| is_lost(&lost)).collect();
-        if self.is_handed_on || unnamed.is_empty() && named.is_empty() {
-            return None;
-        }
-        let is_everywhere =
-            unnamed.iter().copied().chain(named.iter().map(|(_, lost)| lost)).any(|lost| lost.kept.is_empty());
-        let result = |name: &Bytes| self.names.iter().rfind(|(changed, _)| changed == name).cloned();
-        let names: Option<Vec<NameResult>> = named.iter().map(|(name, _)| result(name)).collect();
-        Some(Loss { names: names.filter(|_| unnamed.is_empty()), is_everywhere, next_fd })
-    }
 }
 
 impl Entry {
