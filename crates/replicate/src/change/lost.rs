@@ -5,6 +5,7 @@
 //! for a later fd if nobody has been told. Names can be looked up, so they count as lost only if they are wrong.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use mortar_logic::replicate::unsynced::{Forgotten, Lost};
@@ -68,12 +69,16 @@ impl Record {
 }
 
 #[derive(Default)]
-pub(crate) struct Losses(Mutex<HashMap<Gfid, Record>>);
+pub(crate) struct Losses {
+    records: Mutex<HashMap<Gfid, Record>>,
+    /// A loss has been reported since a full table was last searched for such records. Changed under the lock.
+    has_told: AtomicBool,
+}
 
 impl Losses {
     pub(crate) fn note(&self, gfid: Gfid, mut loss: Loss) {
-        let mut records = self.0.lock();
-        if records.len() >= INODES_MAX {
+        let mut records = self.records.lock();
+        if records.len() >= INODES_MAX && self.has_told.swap(false, Ordering::Relaxed) {
             records.retain(|_, record| record.told.is_empty());
         }
         match records.remove(&gfid) {
@@ -85,7 +90,10 @@ impl Losses {
                     names
                 });
             }
-            None if records.len() >= INODES_MAX => return,
+            None if records.len() >= INODES_MAX => {
+                tracing::error!(%gfid, "unsynced changes may be lost, and no fsync will report it: too many losses are unreported");
+                return;
+            }
             _ => {}
         }
         records.insert(gfid, Record { loss, told: Vec::new() });
@@ -93,7 +101,7 @@ impl Losses {
 
     /// A copy that was away has come back with the changes.
     pub(crate) fn note_kept(&self, gfid: Gfid) {
-        let mut records = self.0.lock();
+        let mut records = self.records.lock();
         if records.get(&gfid).is_some_and(|record| !record.loss.is_everywhere) {
             records.remove(&gfid);
         }
@@ -101,14 +109,14 @@ impl Losses {
 
     /// The name was found right, or has been changed again.
     pub(crate) fn forget_name(&self, dir: Gfid, name: &Bytes) {
-        if let Some(names) = self.0.lock().get_mut(&dir).and_then(|record| record.loss.names.as_mut()) {
+        if let Some(names) = self.records.lock().get_mut(&dir).and_then(|record| record.loss.names.as_mut()) {
             names.retain(|(lost, _)| lost != name);
         }
     }
 
     /// The names to look up before a sync through `fd`.
     pub(crate) fn names(&self, dir: Gfid, fd: Fd) -> Vec<NameResult> {
-        let records = self.0.lock();
+        let records = self.records.lock();
         records
             .get(&dir)
             .filter(|record| record.concerns(fd))
@@ -118,14 +126,33 @@ impl Losses {
 
     /// Whether a sync through `fd` would have to fail.
     pub(crate) fn concerns(&self, gfid: Gfid, fd: Fd) -> bool {
-        self.0.lock().get(&gfid).is_some_and(|record| record.concerns(fd))
+        self.records.lock().get(&gfid).is_some_and(|record| record.concerns(fd))
     }
 
     /// Whether this sync must fail. It does so once.
     pub(crate) fn tell(&self, gfid: Gfid, fd: Fd) -> bool {
-        let mut records = self.0.lock();
+        let mut records = self.records.lock();
         let Some(record) = records.get_mut(&gfid).filter(|record| record.concerns(fd)) else { return false };
         record.told.push(fd);
+        self.has_told.store(true, Ordering::Relaxed);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_keeps_what_is_unreported_and_makes_room_from_what_was_reported() {
+        let (losses, fd) = (Losses::default(), Fd(0));
+        let gfid = |number: usize| Gfid((number as u128).to_be_bytes());
+        let note = |number| losses.note(gfid(number), Loss { names: None, is_everywhere: true, next_fd: Fd(0) });
+        // A search of the table for each loss beyond the limit would take minutes.
+        (0..2 * INODES_MAX).for_each(note);
+        assert_eq!(losses.records.lock().len(), INODES_MAX);
+        assert!(losses.tell(gfid(0), fd));
+        note(INODES_MAX);
+        assert!(losses.concerns(gfid(1), fd) && losses.concerns(gfid(INODES_MAX), fd));
     }
 }
