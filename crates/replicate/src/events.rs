@@ -311,7 +311,7 @@ impl Upcalls {
                 }
                 self.upwards.tell(upcall);
             }
-            Upcall::RecallLease { .. } => self.upwards.tell(upcall),
+            Upcall::RecallLease { .. } | Upcall::Silent { .. } => self.upwards.tell(upcall),
         }
     }
 }

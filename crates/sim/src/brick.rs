@@ -193,7 +193,7 @@ impl Brick {
         &self,
         sink: Arc<dyn UpcallSink>,
         options: LinkOptions,
-        mount: u64,
+        (mount, owner): (u64, usize),
         (client, root): (ClientId, Root),
         closed: impl Fn(ClientId) + Send + Sync + 'static,
     ) -> Option<u64> {
@@ -202,7 +202,7 @@ impl Brick {
         let process = process.as_mut()?;
         let newcomer = Newcomer {
             believes: options.promises.then_some(2 * PROMISED_FOR),
-            process: None,
+            process: Some(owner.to_string().into()),
             drops_missing: true,
             is_background: options.is_healer,
             mount: Some(mount.to_string()),

@@ -329,7 +329,8 @@ impl Link {
             }
         };
         let client = (session, root);
-        let Some(since) = self.brick.connect(Arc::new(sink), self.options, self.mount, client, closed) else {
+        let Some(since) = self.brick.connect(Arc::new(sink), self.options, (self.mount, self.client), client, closed)
+        else {
             return false;
         };
         let is_lost = {

@@ -76,6 +76,9 @@ pub enum Upcall {
     /// cache keeps one until it has invalidated its entries. `id`: the brick's number for the recall, 0 if the brick
     /// does not wait for it.
     Recall { id: u64, what: Arc<[Recalled]>, release: RecallGuard },
+    /// The brick has fenced the client that runs in `process`. A mount passes this on to all bricks of the volume
+    /// ([`crate::keys::IPC_SILENT`]), so that they do not wait for that client one after the other.
+    Silent { process: bytes::Bytes },
 }
 
 /// How long a cache trusts a reply of bricks that promise to recall it. An upper cache may take over data that is

@@ -92,6 +92,9 @@ pub const HELD_MS: &str = "mortar.held-ms";
 /// a gfid and a client's number.
 pub const IPC_LOCKERS: i32 = 0x6d6f_0006;
 pub const LOCKERS: &str = "mortar.lockers";
+/// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
+pub const IPC_SILENT: i32 = 0x6d6f_0007;
+pub const SILENT: &str = "mortar.silent";
 /// Our own brick's SETVOLUME reply: [`COMPOUNDS_VERSION`] when it takes the keys below. They are sent to no brick that has not
 /// said so.
 pub const COMPOUNDS: &str = "mortar.compounds";

@@ -41,6 +41,10 @@ pub enum Callback {
     InodelkContention(InodelkContention),
     EntrylkContention(EntrylkContention),
     Recall(Recall),
+    /// See [`Upcall::Silent`].
+    Silent {
+        process: Bytes,
+    },
 }
 
 /// The brick recalls promises: the client must invalidate what it cached ([`Upcall::Recall`]).
@@ -169,6 +173,7 @@ impl Callback {
             Self::InodelkContention(_) => procedure::INODELK_CONTENTION,
             Self::EntrylkContention(_) => procedure::ENTRYLK_CONTENTION,
             Self::Recall(_) => procedure::RECALL,
+            Self::Silent { .. } => procedure::SILENT,
         }
     }
 
@@ -183,6 +188,7 @@ impl Callback {
             Self::InodelkContention(body) => body.put(out),
             Self::EntrylkContention(body) => body.put(out),
             Self::Recall(body) => body.put(out),
+            Self::Silent { process } => out.opaque(process),
         }
     }
 
@@ -202,6 +208,7 @@ impl Callback {
             procedure::INODELK_CONTENTION => Self::InodelkContention(Field::take(&mut from)?),
             procedure::ENTRYLK_CONTENTION => Self::EntrylkContention(Field::take(&mut from)?),
             procedure::RECALL => Self::Recall(Field::take(&mut from)?),
+            procedure::SILENT => Self::Silent { process: from.opaque()? },
             other => return Err(DecodeError::Unknown { field: "callback procedure", value: other.into() }),
         };
         from.finish()?;
@@ -234,6 +241,7 @@ impl Callback {
             Self::Recall(body) => {
                 Upcall::Recall { id: body.id, what: body.what.into(), release: RecallGuard::default() }
             }
+            Self::Silent { process } => Upcall::Silent { process },
             Self::FetchSpec | Self::InodeFlush | Self::EventNotify(_) | Self::GetSnaps | Self::Statedump { .. } => {
                 return None;
             }
@@ -276,6 +284,7 @@ impl From<Upcall> for Callback {
                 Self::RecallLease(RecallLease { gfid, kind, id, xdata: no_xdata() })
             }
             Upcall::Recall { id, what, .. } => Self::Recall(Recall { id, what: what.to_vec() }),
+            Upcall::Silent { process } => Self::Silent { process },
         }
     }
 }
@@ -347,6 +356,13 @@ mod tests {
         let callback = Callback::from(upcall);
         round_trip(&callback);
         assert!(matches!(callback.into_upcall(), Some(Upcall::RecallLease { kind: 2, id: [9, ..], .. })));
+    }
+
+    #[test]
+    fn a_silent_client_is_named() {
+        let callback = Callback::from(Upcall::Silent { process: Bytes::from_static(b"id") });
+        round_trip(&callback);
+        assert!(matches!(callback.into_upcall(), Some(Upcall::Silent { process }) if process == "id"));
     }
 
     #[test]

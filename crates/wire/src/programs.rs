@@ -73,6 +73,8 @@ pub mod callback {
     pub const ENTRYLK_CONTENTION: u32 = 11;
     /// Mortar's own, for clients that asked for promises (`mortar_types::keys::PROMISES`).
     pub const RECALL: u32 = 0x6d6f;
+    /// Mortar's own, for clients that understand fences (`mortar_types::keys::FENCES`).
+    pub const SILENT: u32 = 0x6d70;
 }
 
 /// Whether a procedure number of [`FOP`] exists (an unknown one is answered with PROC_UNAVAIL).

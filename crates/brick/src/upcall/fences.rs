@@ -7,17 +7,14 @@
 //! same part since ([`Belief::OVERTAKEN`]).
 
 use std::collections::HashMap;
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::Poll;
-use std::time::Duration;
 
 use mortar_logic::overtaken::{ChangedPart, Overtaken};
 use mortar_types::fop::Ipc;
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{
-    Belief, ClientId, Context, Errno, FopKind, Outcome, Pid, RecallGuard, Recalled, Reply, Request, Upcall, keys,
+    Belief, ClientId, Context, Errno, FopKind, Outcome, Pid, RecallGuard, Recalled, Request, Upcall, keys,
 };
 use parking_lot::Mutex;
 
@@ -27,11 +24,6 @@ use super::flags::{MODE, OWN, PERM, SIZE, XATTR, XATTR_REMOVED};
 
 /// The most disconnected or silent mounts remembered. A forgotten mount counts as out of touch since the brick's start.
 const BEHIND_MAX: usize = 4096;
-/// When a request has waited this long for a lock, the brick checks whether the holder is silent.
-const SUSPICIOUS_AFTER: Duration = Duration::from_millis(100);
-/// How often the check for silent clients is repeated while a request waits for a lock: the holder may fall silent
-/// later.
-const SUSPICIOUS_EVERY: Duration = Duration::from_secs(1);
 
 /// Identifies a mount, with the same number on all of its connections.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -42,7 +34,7 @@ pub(super) struct MountId(pub(super) u64);
 pub(super) struct Fences {
     state: Mutex<FenceTable>,
     /// Locked while clients are asked whether they are there.
-    asking: tokio::sync::Mutex<()>,
+    pub(super) asking: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -126,6 +118,11 @@ impl Fences {
 impl ClientFence {
     pub(super) const fn is_fenceable(&self) -> bool {
         self.is_fenceable
+    }
+
+    /// Whether the client was fenced, and has not been heard from since.
+    pub(super) fn is_fenced(&self) -> bool {
+        self.fence.load(Ordering::SeqCst) != 0 && self.is_behind.load(Ordering::SeqCst)
     }
 }
 
@@ -216,51 +213,11 @@ impl PromiseLayer {
                 tracing::warn!(client = client.0, errno = %failure.errno, "the locks of a silent client stay");
             }
         }
+        // Other requests need not wait for their own recalls to run out.
+        self.recalls.give_up(client);
         let recalled = if fence.is_some() { Recalled::fenced() } else { Recalled::everything() };
         let (id, what) = (fence.unwrap_or(0), [recalled].into());
         known.sink.upcall(Upcall::Recall { id, what, release: RecallGuard::default() });
-    }
-
-    /// Performs a request that may wait for a lock. While it waits, the other clients are probed, to find silent ones.
-    pub(super) async fn lock_inode(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        let mut call = std::pin::pin!(self.watched(ctx, request, true));
-        // Most requests are done at once, and need neither the clock nor a timer.
-        let mut polled = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await;
-        let mut patience = SUSPICIOUS_AFTER;
-        let outcome = loop {
-            if let Poll::Ready(outcome) = polled {
-                break outcome;
-            }
-            polled = tokio::time::timeout(patience, &mut call).await.map_or(Poll::Pending, Poll::Ready);
-            if polled.is_pending() {
-                self.probe(ctx.client);
-                patience = SUSPICIOUS_EVERY;
-            }
-        };
-        if outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EAGAIN) {
-            self.probe(ctx.client);
-        }
-        outcome
-    }
-
-    /// Looks for silent clients in a task that outlives the request. A probe that ended with the request could leave a
-    /// client fenced without telling it, and each later request would begin the wait for a silent client anew.
-    fn probe(&self, but: ClientId) {
-        if let Some(layer) = self.me.upgrade() {
-            tokio::spawn(async move { layer.look_for_silent(but).await });
-        }
-    }
-
-    /// Sends an empty recall to all clients but one, and fences those that do not answer.
-    async fn look_for_silent(&self, but: ClientId) {
-        // Another task is already probing the clients.
-        let Ok(_asking) = self.fences.asking.try_lock() else { return };
-        let clients: Vec<ClientId> = {
-            let clients = self.clients.read();
-            let others = clients.iter().filter(|(id, client)| **id != but && client.touch.is_fenceable);
-            others.map(|(id, _)| *id).collect()
-        };
-        self.tell_clients(&clients, &[]).await;
     }
 }
 

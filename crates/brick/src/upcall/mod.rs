@@ -36,6 +36,7 @@ mod lockers;
 mod memory;
 mod recalls;
 mod removed_files;
+mod silence;
 mod sole;
 mod telling;
 
@@ -135,8 +136,7 @@ struct Client {
     sink: Arc<dyn UpcallSink>,
     /// How long the client caches a reply; `None` if it is not promised recalls.
     promised: Option<Duration>,
-    /// The id by which a lead names this client as the author of a change. Set only for a client that drops missing
-    /// names: only such a client needs no recalls of its own changes.
+    /// The id of the client's process, the same at every brick.
     process: Option<Arc<str>>,
     drops_missing: bool,
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
@@ -151,7 +151,7 @@ pub struct Newcomer {
     pub believes: Option<Duration>,
     /// See [`keys::DROPS_MISSING`].
     pub drops_missing: bool,
-    /// See [`keys::AUTHOR`].
+    /// The id of its process ([`keys::AUTHOR`], [`keys::SILENT`]).
     pub process: Option<Arc<str>>,
     /// The client heals or moves files.
     pub is_background: bool,
@@ -215,7 +215,7 @@ impl PromiseLayer {
         let name = mount.map_or_else(|| fences::unnamed(client), |mount| MountId(self.names.hash_one(mount)));
         let (touch, since) = self.fences.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
-        let process = newcomer.process.clone().filter(|_| drops_missing);
+        let process = newcomer.process.clone();
         self.clients.write().insert(client, Client { sink, promised, process, drops_missing, activity, touch });
         since
     }
@@ -239,7 +239,7 @@ impl PromiseLayer {
             self.clients.write().remove(&client);
             self.memory.lock().forget_client(client);
             self.lockers.forget_client(client);
-            self.recalls.disconnected(client);
+            self.recalls.give_up(client);
             self.sole.end(client);
             self.claims.forget_client(client);
         }
@@ -314,7 +314,9 @@ impl PromiseLayer {
     fn author(&self, ctx: &Context, request: &mut Request) -> Option<ClientId> {
         let author = request.xdata_mut().as_mut()?.remove(keys::AUTHOR).filter(|_| !ctx.is_stranger)?;
         let author = author.as_str()?;
-        self.clients.read().iter().find(|(_, client)| client.process.as_deref() == Some(author)).map(|(id, _)| *id)
+        // Only a client that drops missing names needs no recalls of its own changes.
+        let is_author = |client: &Client| client.drops_missing && client.process.as_deref() == Some(author);
+        self.clients.read().iter().find(|(_, client)| is_author(client)).map(|(id, _)| *id)
     }
 
     /// Performs a fop that changes nothing. An inode that is found by name is noted only after it was read, so if it
@@ -454,6 +456,11 @@ impl Fops for PromiseLayer {
                 if let Some(id) = id {
                     self.recalls.answered(ctx.client, RecallId(id.cast_unsigned()));
                 }
+                Ok(AckReply { xdata: None }.into())
+            }
+            Request::Ipc(ipc) if ipc.op == keys::IPC_SILENT => {
+                let process = ipc.xdata.as_ref().and_then(|xdata| xdata.get(keys::SILENT)?.as_bytes());
+                self.check_reported(process.ok_or(Errno::EINVAL)?).await;
                 Ok(AckReply { xdata: None }.into())
             }
             // A client registers the xattrs that it caches. Changes of all xattrs are reported, so there is nothing to

@@ -55,8 +55,8 @@ impl Recalls {
         }
     }
 
-    /// The client has gone, and its caches with it: nothing is left to wait for.
-    pub(super) fn disconnected(&self, client: ClientId) {
+    /// Ends all waits for a client that has gone or is fenced.
+    pub(super) fn give_up(&self, client: ClientId) {
         self.inner.lock().waiting.retain(|(waiting, _), _| *waiting != client);
     }
 

@@ -121,7 +121,7 @@ impl PromiseLayer {
                         memory.released(*gfid, client, *interest, sent.before);
                     }
                 }
-                RecallOutcome::Nothing => self.fence(client).await,
+                RecallOutcome::Nothing => self.fence_and_report(client).await,
                 RecallOutcome::Life => self.promise_nothing(client),
             }
             self.recalls.forget(&sent.recall);
@@ -156,7 +156,7 @@ impl PromiseLayer {
     }
 
     /// Sends an empty recall to check that the client responds. `None` if the client does not understand fences.
-    fn greet(&self, client: ClientId) -> Option<Recall> {
+    pub(super) fn greet(&self, client: ClientId) -> Option<Recall> {
         let is_fenceable = self.clients.read().get(&client).is_some_and(|client| client.touch.is_fenceable());
         if is_fenceable { self.tell_one(client, &[]).map(|sent| sent.recall) } else { None }
     }

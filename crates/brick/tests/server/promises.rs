@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use mortar_brick::locks::Locks;
 use mortar_brick::upcall::{Newcomer, PromiseLayer, UpcallOptions};
 use mortar_logic::locks::Config;
@@ -57,11 +58,27 @@ impl UpcallSink for Sink {
     }
 }
 
+/// Keeps the reports of silent clients apart from the other upcalls.
+struct MountSink {
+    upcalls: Sink,
+    reports: UnboundedSender<Bytes>,
+}
+
+impl UpcallSink for MountSink {
+    fn upcall(&self, upcall: Upcall) {
+        match upcall {
+            Upcall::Silent { process } => self.reports.send(process).unwrap(),
+            other => self.upcalls.upcall(other),
+        }
+    }
+}
+
 /// A mount that caches for an hour.
 struct Mount {
     layer: Arc<dyn Fops>,
     ctx: Context,
     upcalls: UnboundedReceiver<Upcall>,
+    reports: UnboundedReceiver<Bytes>,
 }
 
 impl Mount {
@@ -79,11 +96,13 @@ impl Mount {
             is_background: false,
             mount: Some(client.to_string()),
         };
-        layer.connect(ClientId(client), Arc::new(Sink(sender)), &newcomer);
+        let (reporter, reports) = unbounded_channel();
+        layer.connect(ClientId(client), Arc::new(MountSink { upcalls: Sink(sender), reports: reporter }), &newcomer);
         Self {
             layer: Arc::clone(layer) as Arc<dyn Fops>,
             ctx: Context { client: ClientId(client), ..Context::default() },
             upcalls,
+            reports,
         }
     }
 
@@ -130,6 +149,12 @@ impl Mount {
                 return id;
             }
         }
+    }
+
+    /// Tells the brick that another one has found the client in `process` silent.
+    async fn report(&self, process: Bytes) {
+        let xdata = Some(Dict::new().with(keys::SILENT, Value::Ptr(process)));
+        self.layer.fop(&self.ctx, Ipc { op: keys::IPC_SILENT, xdata }).await.unwrap();
     }
 
     /// Answers the next recall, and returns what it recalled.
@@ -401,6 +426,32 @@ async fn a_silent_client_is_fenced_although_the_request_that_began_the_probe_has
     };
     assert_eq!(tokio::join!(waiter.lock(LockType::Write), unlock), (Ok(()), Ok(())));
     tokio::time::timeout(Duration::from_secs(30), silent.fence()).await.expect("the probe runs to its end");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_one_brick_has_found_silent_delays_nobody_at_the_next() {
+    let [first, next] = [(); 2].map(|()| PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default()));
+    let (mut writer, silent) = (Mount::new(&first, 1), Mount::new(&first, 2));
+    let (mut writer_at_next, mut silent_at_next) = (Mount::new(&next, 1), Mount::new(&next, 2));
+    silent.look(FILE).await;
+    silent_at_next.look(FILE).await;
+    writer.write(FILE, Belief::default()).await.unwrap();
+
+    let begun = tokio::time::Instant::now();
+    let report = writer_at_next.report(writer.reports.try_recv().expect("the first brick names the client"));
+    assert_eq!(tokio::join!(writer_at_next.write(FILE, Belief::default()), report).0, Ok(()));
+    assert!(begun.elapsed() < Duration::from_millis(500), "{:?}", begun.elapsed());
+    silent_at_next.fence().await;
+    assert!(writer_at_next.reports.try_recv().is_err(), "a report is not passed on again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reported_client_that_answers_is_not_fenced() {
+    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
+    let (reporter, mut reported) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
+    tokio::join!(reporter.report("2".into()), reported.answer());
+    assert_eq!(reported.write(FILE, Belief::default()).await, Ok(()));
+    assert!(reported.upcalls.try_recv().is_err());
 }
 
 /// A runtime without a time driver panics when a timer is made.

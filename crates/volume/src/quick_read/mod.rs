@@ -422,7 +422,10 @@ impl QuickReadCore {
                 self.cache.clear();
                 self.open_before(None, &RecallGuard::default());
             }
-            Upcall::InodelkContention { .. } | Upcall::EntrylkContention { .. } | Upcall::RecallLease { .. } => {}
+            Upcall::InodelkContention { .. }
+            | Upcall::EntrylkContention { .. }
+            | Upcall::RecallLease { .. }
+            | Upcall::Silent { .. } => {}
         }
         if let Some(above) = &*self.sink.load() {
             above.0.upcall(upcall);

@@ -42,12 +42,14 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
+use bytes::Bytes;
 use mortar_logic::changes::{Change, Changes};
 use mortar_logic::turns::Use;
-use mortar_types::fop::{AckReply, Flush, Open, OpenReply, Release};
+use mortar_types::fop::{AckReply, Flush, Ipc, Open, OpenReply, Release};
 use mortar_types::open_flags::{O_ACCMODE, O_EXCL, O_TRUNC};
 use mortar_types::{
-    Context, Exclusivity, Fops, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall, UpcallSink, Value, keys,
+    Context, Dict, Exclusivity, Fops, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall, UpcallSink, Value,
+    keys,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -335,9 +337,21 @@ impl Core {
                 state.unsettled = Some(Instant::now());
                 self.is_back.notify_waiters();
             }
+            Upcall::Silent { process } => return self.report_silent(process.clone()),
             _ => {}
         }
         self.tell(upcall);
+    }
+
+    /// Tells all bricks that one of them has found a client silent. This layer does so because it is the topmost one of
+    /// a mount, and reaches every replica set.
+    fn report_silent(&self, process: Bytes) {
+        let report = Ipc { op: keys::IPC_SILENT, xdata: Some(Dict::new().with(keys::SILENT, Value::Ptr(process))) };
+        let child = Arc::clone(&self.child);
+        self.runtime.spawn(async move {
+            // A brick that misses the report finds the client silent by itself.
+            drop(child.fop(&Context::internal(Context::default().pid), report).await);
+        });
     }
 
     fn tell(&self, upcall: Upcall) {
