@@ -47,10 +47,12 @@ mod xattrs;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use mortar_api::metrics::Counted;
 use mortar_observe::metrics::Operations;
 use mortar_observe::trace;
-use mortar_types::{Errno, Fops, Gfid, Pid, TraceId};
+use mortar_types::fop::Lookup;
+use mortar_types::{Context, Errno, Fops, Gfid, Pid, TraceId};
 
 use self::callers::Callers;
 use self::changes::{change_by, made_by};
@@ -131,6 +133,15 @@ impl Bridge {
     /// The caches to invalidate when other clients make changes.
     pub(crate) const fn memory(&self) -> &Memory {
         &self.memory
+    }
+
+    /// Whether the bricks say that the inode has no name any more.
+    pub(crate) async fn is_removed(&self, gfid: Gfid) -> bool {
+        let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        match self.volume.asked_by(&Context::default()).ask(lookup).await {
+            Ok(found) => found.stat.nlink == 0,
+            Err(errno) => matches!(errno, Errno::ENOENT | Errno::ESTALE),
+        }
     }
 
     /// Releases the kept lock of the inode, because another client asks for a lock on it.

@@ -8,6 +8,7 @@
 //! request of this mount blocks one, the recall is answered without waiting for it. Attributes need no lock, and are
 //! invalidated first.
 
+mod lock_files;
 mod names;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::lock_files::LockFiles;
 use self::names::{Doubt, NameInvalidation, TAKEN_WITHIN};
 use crate::bridge::Bridge;
 use crate::caches::late_names::Forgetting;
@@ -57,6 +59,7 @@ pub struct Invalidator {
     bridge: Weak<Bridge>,
     load: Arc<Mutex<Load>>,
     threads: Arc<Semaphore>,
+    lock_files: LockFiles,
     /// The mount's runtime. Upcalls may arrive on any thread.
     runtime: Handle,
     /// Whether the kernel can expire a name without dropping it.
@@ -96,7 +99,8 @@ impl Load {
 impl Invalidator {
     pub fn new(device: Arc<Device>, bridge: &Arc<Bridge>, expires: bool) -> Arc<Self> {
         let (threads, runtime) = (Arc::new(Semaphore::new(THREADS_MAX)), Handle::current());
-        Arc::new(Self { device, bridge: Arc::downgrade(bridge), load: Arc::default(), threads, runtime, expires })
+        let (bridge, lock_files) = (Arc::downgrade(bridge), LockFiles::new(Arc::clone(&device), runtime.clone()));
+        Arc::new(Self { device, bridge, load: Arc::default(), threads, lock_files, runtime, expires })
     }
 
     fn forget(&self, what: Arc<[Recalled]>, release: RecallGuard) {
@@ -110,6 +114,9 @@ impl Invalidator {
                 drop(release);
             });
             return;
+        }
+        for recalled in what.iter().filter(|recalled| recalled.flags & up::NLINK != 0) {
+            self.lock_files.follow(&bridge, recalled.gfid);
         }
         if !self.load.lock().begin(&release) {
             return;
@@ -146,8 +153,11 @@ impl UpcallSink for Invalidator {
             }
             Upcall::Down => tracing::warn!("the volume is not available"),
             Upcall::Up => tracing::info!("the volume is available"),
-            // The layers below handle these locks and leases.
-            Upcall::InodelkContention { .. } | Upcall::EntrylkContention { .. } | Upcall::RecallLease { .. } => {}
+            // The layers below handle these.
+            Upcall::InodelkContention { .. }
+            | Upcall::EntrylkContention { .. }
+            | Upcall::RecallLease { .. }
+            | Upcall::Silent { .. } => {}
         }
     }
 }

@@ -96,6 +96,16 @@ impl Device {
         self.notify_entry(parent, name, abi::EXPIRE_ONLY)
     }
 
+    /// Tells the kernel that `child` was removed with this name, its last one. The kernel drops the name and informs
+    /// those who watch the file with inotify. May block like [`Self::invalidate_inode`].
+    pub fn delete_entry(&self, parent: u64, child: u64, name: &[u8]) -> Result<(), Errno> {
+        let mut body = reply::Body::with_capacity(24 + name.len() + 1);
+        body.u64(parent).u64(child).u32(u32::try_from(name.len()).unwrap_or(u32::MAX)).u32(0);
+        body.0.extend_from_slice(name);
+        body.0.push(0);
+        self.send(abi::notify::DELETE, 0, &body.0)
+    }
+
     fn notify_entry(&self, parent: u64, name: &[u8], flags: u32) -> Result<(), Errno> {
         let mut body = reply::Body::with_capacity(16 + name.len() + 1);
         body.u64(parent).u32(u32::try_from(name.len()).unwrap_or(u32::MAX)).u32(flags);

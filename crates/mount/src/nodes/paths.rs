@@ -39,6 +39,13 @@ impl NodeTable {
         places.filter(|place| table.believes(place, now)).cloned().collect()
     }
 
+    /// The node of an inode, and a name with this suffix under which the kernel has seen it.
+    pub(crate) fn name_ending_in(&self, gfid: Gfid, suffix: &[u8]) -> Option<(NodeId, NameInDirectory)> {
+        let mut table = self.table.lock();
+        let id = table.find(gfid)?;
+        Some((id, table.nodes.get(&id)?.places.iter().find(|place| place.name.ends_with(suffix))?.clone()))
+    }
+
     /// Whether the kernel may still have the name cached as existing.
     pub fn believes(&self, place: &NameInDirectory, now: Instant) -> bool {
         self.table.lock().believes(place, now)
