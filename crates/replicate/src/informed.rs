@@ -12,13 +12,23 @@ use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, SubvolId, SubvolMap};
 
 use crate::all_children::Replies;
 use crate::changelogs::Changelogs;
-use crate::read::lookup::typed;
+use crate::read::lookup::{ANONYMOUS_INODE_PREFIX, typed};
 
 /// How many names of a file are followed upwards at most: each costs a message per directory on its way.
 const PATHS_MAX: usize = 32;
 
 /// What the children say of one inode.
 pub(crate) type Reports = SubvolMap<PresenceReport>;
+
+/// The directories above one name of an inode.
+struct Ancestry {
+    /// The nearest one first. For a parked name, without the parking directory and the root, whose marks say nothing
+    /// about it.
+    directories: Vec<Gfid>,
+    /// A heal has removed the name, or one above it, and has parked the inode only because a good copy still had it. A
+    /// copy that lacks the inode now has seen its removal.
+    is_parked: bool,
+}
 
 impl Changelogs {
     /// The copies that are informed about a directory or an inode, as the bricks say now.
@@ -53,10 +63,11 @@ impl Changelogs {
             return informed;
         }
         let has_it = reports.select(|_, report| matches!(report, PresenceReport::Present(_)));
-        let Some(having) = has_it.first() else { return ChildSet::NONE };
+        let lacking = reports.select(|_, report| *report == PresenceReport::Absent);
         let mut found = Vec::new();
-        for above in self.directories_above(having, gfid).await {
-            found.extend(self.informed_above(&above, reports).await);
+        for above in self.ancestries(has_it, gfid).await {
+            let informed = self.informed_above(&above.directories, reports).await;
+            found.extend(informed.or_else(|| above.is_parked.then_some(lacking)));
         }
         // Different names of the file may give different results. "Removed" takes precedence over "new".
         let rank = |informed: &ChildSet| (!informed.and(has_it).is_empty(), informed.is_empty());
@@ -70,10 +81,12 @@ impl Changelogs {
         let mut missed = informed::missed_birth(reports);
         let has_it = reports.select(|_, report| matches!(report, PresenceReport::Present(_)));
         let lacking = reports.select(|_, report| *report == PresenceReport::Absent).minus(missed);
-        let Some(having) = has_it.first().filter(|_| !lacking.is_empty()) else { return missed };
-        for above in self.directories_above(having, gfid).await {
+        if lacking.is_empty() {
+            return missed;
+        }
+        for above in self.ancestries(has_it, gfid).await {
             let mut lacking = lacking;
-            for (height, dir) in above.into_iter().enumerate() {
+            for (height, dir) in above.directories.into_iter().enumerate() {
                 let said = informed::missed_below(&self.reports_of(dir).await, reports, height == 0);
                 missed = missed.or(lacking.filter(|id| said[id] == Some(true)));
                 lacking = lacking.filter(|id| said[id].is_none());
@@ -89,8 +102,8 @@ impl Changelogs {
     pub(crate) async fn that_know_names(&self, gfid: Gfid, having: ChildSet) -> ChildSet {
         let mut knowing = having;
         for id in having.iter() {
-            for above in self.directories_above(id, gfid).await {
-                let Some(directory) = above.first() else { continue };
+            for above in self.ancestries_on(id, gfid).await {
+                let Some(directory) = above.directories.first() else { continue };
                 let said = self.reports_of(*directory).await;
                 let accuses = |other, report: &PresenceReport| matches!(report, PresenceReport::Present(counters) if counters.accuses(other, Slot::Entry));
                 knowing = knowing.filter(|other| !said.iter().any(|(_, report)| accuses(other, report)));
@@ -99,14 +112,29 @@ impl Changelogs {
         knowing
     }
 
-    /// For each of an inode's names on a copy that has it, the directories above, the nearest one first.
-    async fn directories_above(&self, having: SubvolId, gfid: Gfid) -> Vec<Vec<Gfid>> {
+    /// The ancestries of an inode's names on the first copy of `having` where it is not parked, else on the last one.
+    async fn ancestries(&self, having: ChildSet, gfid: Gfid) -> Vec<Ancestry> {
+        let mut found = Vec::new();
+        for id in having.iter() {
+            found = self.ancestries_on(id, gfid).await;
+            if !found.iter().any(|ancestry| ancestry.is_parked) {
+                break;
+            }
+        }
+        found
+    }
+
+    /// The ancestry of each of an inode's names on a copy that has it.
+    async fn ancestries_on(&self, having: SubvolId, gfid: Gfid) -> Vec<Ancestry> {
         let ctx = Context::internal(Context::default().pid);
         let child = &**self.children.get(having);
         let mut found = Vec::new();
         for path in path::paths(&ctx, child, gfid).await.into_iter().take(PATHS_MAX) {
             let steps = path::steps(&ctx, child, gfid, &path).await.ok().flatten().unwrap_or_default();
-            found.push(steps.into_iter().rev().map(|(dir, _)| dir).collect());
+            let is_parked = path.strip_prefix(b"/").is_some_and(|path| path.starts_with(ANONYMOUS_INODE_PREFIX));
+            let left_out = if is_parked { 2 } else { 0 };
+            let directories = steps.into_iter().skip(left_out).rev().map(|(dir, _)| dir).collect();
+            found.push(Ancestry { directories, is_parked });
         }
         found
     }

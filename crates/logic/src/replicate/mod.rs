@@ -16,6 +16,7 @@
 pub mod burst;
 pub mod changelog;
 pub mod informed;
+pub mod last_contents;
 pub mod lookup;
 pub mod name_change;
 pub mod outage;

@@ -242,3 +242,23 @@ fn a_removal_does_not_wait_for_the_lock_of_a_client_that_stands_still() {
     let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate2, 1_002_125, faults) };
     assert_eq!(run(&setup).failure, None);
 }
+
+/// A heal parks the stale copy of a file, the file is removed on the good copy, and a client links it by its gfid.
+#[test]
+fn a_parked_copy_of_a_removed_file_gets_no_name() {
+    check_found(Scenario::Replicate2, 2_031_823, "kill,partition,disk,spikes");
+}
+
+/// A power cut leaves a second name only on the copy that then misses a write. The first name is removed.
+#[test]
+fn the_only_good_contents_do_not_go_with_their_last_name() {
+    check_found(Scenario::Replicate2, 2_040_193, "blackout");
+}
+
+/// One brick waits for the client during a rename, and the other two would during the next create.
+#[test]
+fn bricks_do_not_wait_for_a_stalled_client_in_turn() {
+    let faults = FaultSet::parse("pause").expect("a list of faults");
+    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate3, 2_049_075, faults) };
+    assert_eq!(run(&setup).failure, None);
+}

@@ -6,10 +6,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mortar_logic::replicate::changelog::Changelog;
 use mortar_logic::replicate::informed::PresenceReport;
+use mortar_logic::replicate::last_contents::{NamedFile, must_keep_name};
 use mortar_logic::replicate::verdict::{self, NewInode};
-use mortar_types::{Errno, FileType, Outcome, Reply, Request, Value, keys};
+use mortar_types::fop::{Lookup, LookupReply};
+use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Reply, Request, Value, keys};
 
 use super::Plan;
 use crate::all_children::Replies;
@@ -46,12 +49,7 @@ impl LastNames {
 
     /// Before a file loses its name: clears its dirty mark, because afterwards no client could.
     pub(crate) async fn settle_victims(&self, plan: &Plan, request: &Request) {
-        let removed = match request {
-            Request::Unlink(_) => plan.places.first(),
-            Request::Rename(_) => plan.places.get(1),
-            _ => None,
-        };
-        let Some((parent, name)) = removed else { return };
+        let Some((parent, name)) = victim_name(plan, request) else { return };
         let Some(hint) = self.hints.get(*parent, name) else { return };
         if hint.kind == FileType::Regular
             && let Some(inode) = self.inodes.peek(hint.gfid)
@@ -59,6 +57,26 @@ impl LastNames {
         {
             self.locks.give_back_now(&inode, LockKind::Data).await;
         }
+    }
+
+    /// Those of `targets` that the change must leave out, because it would destroy the only good contents of a file that
+    /// has other names elsewhere. These copies are then accused like any that missed the change, and the heal keeps the
+    /// contents when it removes the name. The bricks are asked only while a power cut may have left unequal names.
+    pub(crate) async fn that_keep_contents(&self, plan: &Plan, request: &Request, targets: ChildSet) -> ChildSet {
+        let children = &self.changelogs.children;
+        let victim = victim_name(plan, request).filter(|_| targets.len() > 1 && children.may_be_uneven());
+        let Some((parent, name)) = victim else { return ChildSet::NONE };
+        let (keys, mut xdata) = (&self.changelogs.keys, Dict::new());
+        keys.request(&mut xdata);
+        let lookup = Lookup { gfid: Gfid::NULL, parent: *parent, flags: 0, name: name.clone(), xdata: Some(xdata) };
+        let replies = children.broadcast(&Context::internal(Context::default().pid), targets, &lookup.into()).await;
+        must_keep_name(&replies.map(|_, reply| match reply {
+            Some(Ok(Reply::LookupReply(found))) if !found.stat.is_dir() => {
+                let LookupReply { stat, xdata, .. } = &**found;
+                Some(NamedFile { gfid: stat.gfid, links: stat.nlink, counters: keys.parse(xdata.as_ref()) })
+            }
+            _ => None,
+        }))
     }
 
     /// Accuses the copies on which the file `removed` lost its last name while other copies still have a name for it.
@@ -100,6 +118,15 @@ impl LastNames {
             hold.give_back();
         }
         if is_recorded { Ok(()) } else { Err(Errno::EIO.into()) }
+    }
+}
+
+/// The name that an UNLINK removes or a RENAME replaces, with its directory.
+fn victim_name<'a>(plan: &'a Plan, request: &Request) -> Option<&'a (Gfid, Bytes)> {
+    match request {
+        Request::Unlink(_) => plan.places.first(),
+        Request::Rename(_) => plan.places.get(1),
+        _ => None,
     }
 }
 

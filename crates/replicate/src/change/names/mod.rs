@@ -1,15 +1,19 @@
 //! Changes of names: under entry locks, without a dirty mark while every child takes part.
 //!
+//! * [`plan`]: what a change locks, and its turn within this client;
 //! * [`marks`]: the dirty marks and accusations on the directories;
 //! * [`led`]: changes that a brick makes, because other clients change names in the same directory;
 //! * [`informed`]: which copies know all names, before and after the change;
 //! * [`last_names`]: files that lose their last name on some copies only;
-//! * [`undo`]: names that only stale copies have made.
+//! * [`undo`]: names that only stale copies have made;
+//! * [`opened`]: the fds that a CREATE opens.
 
 mod informed;
 mod last_names;
 mod led;
 mod marks;
+mod opened;
+mod plan;
 mod undo;
 
 use std::borrow::Cow;
@@ -17,14 +21,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_logic::replicate::name_change::{NameChangeStep, Start};
 use mortar_logic::replicate::readable::Readable;
 use mortar_logic::replicate::refusal::{self, InformedRefusal};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Terms, Verdict};
-use mortar_types::fop::{Lookup, Release};
 use mortar_types::{
     ChildSet, Context, Dict, Errno, Fd, FileType, Gfid, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys,
 };
@@ -40,52 +42,17 @@ use crate::children::Children;
 use crate::fds::Fds;
 use crate::inode::{Inodes, LastLookup};
 use crate::locks::at_create::CreateLock;
-use crate::locks::gate::{Name, Pass};
-use crate::locks::kept::{KeptLocks, NameLock, OwnLock};
+use crate::locks::gate::Name;
+use crate::locks::kept::{KeptLocks, NameLock};
 use crate::read::Reader;
 use crate::read::hints::{Hint, Hints};
 use crate::read::known_names::Names;
 use informed::{Informed, fail_other_gfids};
 use last_names::{LastNames, ask_names, told_removed};
 use marks::{NameMarks, Raised};
+use opened::OpenedByCreate;
+use plan::{NamesInOrder, Plan};
 use undo::Undo;
-
-/// How often a move is planned at most while other clients keep replacing the directory under its new name.
-const PLANS_MAX: u32 = 8;
-
-/// What a change of names locks and marks.
-pub(crate) struct Plan {
-    /// The names that it changes, each with its directory.
-    places: Vec<(Gfid, Bytes)>,
-    /// Directories that the change removes. No client may create names in them meanwhile.
-    victims: Vec<Gfid>,
-    /// The kind of inode that it makes.
-    makes: Option<NewInode>,
-}
-
-impl Plan {
-    /// What the change locks, in the one order of gates and locks: by gfid, whole directories first
-    /// (`afr/afr-lk-common.c`).
-    fn gates(&self) -> Vec<(Gfid, Name)> {
-        let mut gates: Vec<(Gfid, Name)> =
-            self.places.iter().map(|(parent, name)| (*parent, Name::One(name.clone()))).collect();
-        gates.extend(self.victims.iter().map(|victim| (*victim, Name::All)));
-        gates.sort();
-        // A directory is locked once: other clients may have moved the name into the directory that it is to replace.
-        gates.dedup_by(|later, first| later.0 == first.0 && (first.1 == Name::All || later.1 == first.1));
-        gates
-    }
-}
-
-/// A change whose turn has come within this client.
-struct NamesInOrder {
-    plan: Plan,
-    gates: Vec<(Gfid, Name)>,
-    /// Keeps this client's other changes of these names waiting.
-    order: Vec<Pass<Name>>,
-    /// The lock for directory moves, if the change needs it.
-    moves: Option<OwnLock>,
-}
 
 /// A change that is locked, and marked where that is needed.
 struct LockedNames {
@@ -196,38 +163,6 @@ impl NameChanges {
         outcome
     }
 
-    /// Waits for this client's other changes of the same names, and then for the lock for directory moves if the change
-    /// needs it. In the other order it could wait in a circle: a change holds its gates while the lead makes it, and the
-    /// lead may need that lock.
-    async fn take_turn(&self, ctx: &Context, request: &Request) -> Outcome<NamesInOrder> {
-        let mut plan = self.plan(ctx, request).await?;
-        let mut plans = 1;
-        loop {
-            let gates = plan.gates();
-            let mut order = Vec::with_capacity(gates.len());
-            for (gfid, name) in &gates {
-                order.push(self.inodes.get(*gfid).names.enter(name.clone()).await);
-            }
-            if !self.moves_directory(request) {
-                return Ok(NamesInOrder { plan, gates, order, moves: None });
-            }
-            let moves = Some(self.locks.hold_directory_moves().await?);
-            // The moves that came first may have put another directory under the new name.
-            let newer = self.plan(ctx, request).await?;
-            if newer.victims == plan.victims || plans == PLANS_MAX {
-                return Ok(NamesInOrder { plan, gates, order, moves });
-            }
-            (plan, plans) = (newer, plans + 1);
-        }
-    }
-
-    /// Whether the request may move a directory to another parent.
-    fn moves_directory(&self, request: &Request) -> bool {
-        let Request::Rename(rename) = request else { return false };
-        let source = self.hints.get(rename.old_parent, &rename.old_name);
-        rename.old_parent != rename.new_parent && source.is_none_or(|hint| hint.kind == FileType::Directory)
-    }
-
     /// Locks the names, marks the directories where that is needed, and finds the copies that the change goes to.
     async fn begin(&self, request: &Request, plan: &Plan, gates: &[(Gfid, Name)]) -> Outcome<LockedNames> {
         let locks = self.lock(gates).await?;
@@ -242,6 +177,10 @@ impl NameChanges {
         }
         let (quorum, takes_away) = (self.children.quorum, takes_away(request));
         let informed = if takes_away { self.informed.lately(plan).await } else { self.informed.remembered(plan) };
+        let others = targets.minus(self.last_names.that_keep_contents(plan, request, targets).await);
+        if informed.is_none_or(|informed| !informed.and(others).is_empty()) {
+            targets = others;
+        }
         let mut raised = Raised { at: Vec::new(), informed: Vec::new(), witnesses: targets };
         let needs_mark = Start { targets, children: self.children.len(), quorum, takes_away }.needs_mark(informed);
         if !self.is_optimistic || needs_mark {
@@ -460,61 +399,6 @@ impl NameChanges {
         }
     }
 
-    async fn plan(&self, ctx: &Context, request: &Request) -> Outcome<Plan> {
-        let one = |parent: Gfid, name: &Bytes, makes| Plan {
-            places: vec![(parent, name.clone())],
-            victims: Vec::new(),
-            makes,
-        };
-        Ok(match request {
-            Request::Create(r) => one(r.parent, &r.name, Some(NewInode::Regular)),
-            Request::Mkdir(r) => one(r.parent, &r.name, Some(NewInode::Directory)),
-            Request::Mknod(r) => {
-                let regular = matches!(FileType::from_mode(r.mode), Some(FileType::Regular) | None);
-                one(r.parent, &r.name, Some(if regular { NewInode::Regular } else { NewInode::Special }))
-            }
-            Request::Symlink(r) => one(r.parent, &r.name, None),
-            Request::Link(r) => one(r.new_parent, &r.new_name, None),
-            Request::Unlink(r) => one(r.parent, &r.name, None),
-            Request::Rmdir(r) => {
-                let victim = self.resolve(ctx, r.parent, &r.name).await?;
-                Plan { victims: directory(victim), ..one(r.parent, &r.name, None) }
-            }
-            Request::Rename(r) => {
-                let mut plan = one(r.old_parent, &r.old_name, None);
-                let new = (r.new_parent, r.new_name.clone());
-                if plan.places[0] != new {
-                    plan.places.push(new);
-                }
-                // Only a directory can replace a directory.
-                let source = self.hints.get(r.old_parent, &r.old_name);
-                if source.is_none_or(|hint| hint.kind == FileType::Directory) {
-                    plan.victims = directory(self.resolve(ctx, r.new_parent, &r.new_name).await?);
-                }
-                plan
-            }
-            _ => return Err(Errno::EINVAL.into()),
-        })
-    }
-
-    /// What a name leads to now. `None` when there is no such name.
-    async fn resolve(&self, ctx: &Context, parent: Gfid, name: &Bytes) -> Outcome<Option<Hint>> {
-        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
-        let ctx = Context::internal(ctx.pid);
-        match self.reader.read_one(&ctx, parent, None, lookup.into()).await {
-            Ok(Reply::LookupReply(reply)) => {
-                let hint = Hint::of(&reply.stat);
-                if let Some(hint) = hint {
-                    self.hints.note(parent, name, hint);
-                }
-                Ok(hint)
-            }
-            Ok(_) => Err(Errno::EPROTO.into()),
-            Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
-            Err(failure) => Err(failure),
-        }
-    }
-
     /// Updates the hints, and caches which copies of a new inode are good.
     fn note_names(&self, request: &Request, verdict: &Verdict, replies: &Replies) {
         let (made, removed) = request.made_and_removed();
@@ -543,45 +427,6 @@ impl NameChanges {
             self.inodes.get(stat.gfid).learn(LastLookup { generation, learnt: Instant::now(), kind, readable });
         }
     }
-}
-
-/// The fds that a CREATE opened on the bricks and that the caller may never get. Dropping this closes the fds that were
-/// not taken. Otherwise the bricks would keep unlinked files until the client disconnects.
-struct OpenedByCreate {
-    owner: Arc<Fds>,
-    opener: Context,
-    fds: SubvolMap<Option<(Gfid, Fd)>>,
-}
-
-impl OpenedByCreate {
-    fn new(owner: &Arc<Fds>, opener: &Context, replies: &Replies) -> Self {
-        let fds = replies.map(|_, reply| match reply {
-            Some(Ok(Reply::CreateReply(reply))) => Some((reply.stat.gfid, reply.fd)),
-            _ => None,
-        });
-        Self { owner: Arc::clone(owner), opener: opener.clone(), fds }
-    }
-
-    /// The fds of the file that the caller gets.
-    fn take(&mut self, gfid: Gfid) -> SubvolMap<Option<Fd>> {
-        let ids = self.fds.ids();
-        let taken = ids.map(|id| self.fds[id].take_if(|(opened, _)| *opened == gfid).map(|(_, fd)| fd));
-        taken.collect::<Vec<_>>().into()
-    }
-}
-
-impl Drop for OpenedByCreate {
-    fn drop(&mut self) {
-        for (id, fd) in self.fds.iter() {
-            if let Some((gfid, fd)) = fd {
-                self.owner.close_on(id, self.opener.clone(), Release { gfid: *gfid, fd: *fd, xdata: None }.into());
-            }
-        }
-    }
-}
-
-fn directory(hint: Option<Hint>) -> Vec<Gfid> {
-    hint.filter(|hint| hint.kind == FileType::Directory).map(|hint| hint.gfid).into_iter().collect()
 }
 
 /// Whether `locks` includes the kept lock of the directory `gfid`, which covers all of its names.

@@ -1,0 +1,141 @@
+//! What a change of names locks, and its turn among this client's other changes.
+
+use bytes::Bytes;
+use mortar_logic::replicate::verdict::NewInode;
+use mortar_types::fop::Lookup;
+use mortar_types::{Context, Errno, FileType, Gfid, Outcome, Reply, Request};
+
+use super::NameChanges;
+use crate::locks::gate::{Name, Pass};
+use crate::locks::kept::OwnLock;
+use crate::read::hints::Hint;
+
+/// How often a move is planned at most while other clients keep replacing the directory under its new name.
+const PLANS_MAX: u32 = 8;
+
+/// What a change of names locks and marks.
+pub(crate) struct Plan {
+    /// The names that it changes, each with its directory.
+    pub(super) places: Vec<(Gfid, Bytes)>,
+    /// Directories that the change removes. No client may create names in them meanwhile.
+    pub(super) victims: Vec<Gfid>,
+    /// The kind of inode that it makes.
+    pub(super) makes: Option<NewInode>,
+}
+
+impl Plan {
+    /// What the change locks, in the one order of gates and locks: by gfid, whole directories first
+    /// (`afr/afr-lk-common.c`).
+    fn gates(&self) -> Vec<(Gfid, Name)> {
+        let mut gates: Vec<(Gfid, Name)> =
+            self.places.iter().map(|(parent, name)| (*parent, Name::One(name.clone()))).collect();
+        gates.extend(self.victims.iter().map(|victim| (*victim, Name::All)));
+        gates.sort();
+        // A directory is locked once: other clients may have moved the name into the directory that it is to replace.
+        gates.dedup_by(|later, first| later.0 == first.0 && (first.1 == Name::All || later.1 == first.1));
+        gates
+    }
+}
+
+/// A change whose turn has come within this client.
+pub(super) struct NamesInOrder {
+    pub(super) plan: Plan,
+    pub(super) gates: Vec<(Gfid, Name)>,
+    /// Keeps this client's other changes of these names waiting.
+    pub(super) order: Vec<Pass<Name>>,
+    /// The lock for directory moves, if the change needs it.
+    pub(super) moves: Option<OwnLock>,
+}
+
+impl NameChanges {
+    /// Waits for this client's other changes of the same names, and then for the lock for directory moves if the change
+    /// needs it. In the other order it could wait in a circle: a change holds its gates while the lead makes it, and the
+    /// lead may need that lock.
+    pub(super) async fn take_turn(&self, ctx: &Context, request: &Request) -> Outcome<NamesInOrder> {
+        let mut plan = self.plan(ctx, request).await?;
+        let mut plans = 1;
+        loop {
+            let gates = plan.gates();
+            let mut order = Vec::with_capacity(gates.len());
+            for (gfid, name) in &gates {
+                order.push(self.inodes.get(*gfid).names.enter(name.clone()).await);
+            }
+            if !self.moves_directory(request) {
+                return Ok(NamesInOrder { plan, gates, order, moves: None });
+            }
+            let moves = Some(self.locks.hold_directory_moves().await?);
+            // The moves that came first may have put another directory under the new name.
+            let newer = self.plan(ctx, request).await?;
+            if newer.victims == plan.victims || plans == PLANS_MAX {
+                return Ok(NamesInOrder { plan, gates, order, moves });
+            }
+            (plan, plans) = (newer, plans + 1);
+        }
+    }
+
+    /// Whether the request may move a directory to another parent.
+    fn moves_directory(&self, request: &Request) -> bool {
+        let Request::Rename(rename) = request else { return false };
+        let source = self.hints.get(rename.old_parent, &rename.old_name);
+        rename.old_parent != rename.new_parent && source.is_none_or(|hint| hint.kind == FileType::Directory)
+    }
+
+    async fn plan(&self, ctx: &Context, request: &Request) -> Outcome<Plan> {
+        let one = |parent: Gfid, name: &Bytes, makes| Plan {
+            places: vec![(parent, name.clone())],
+            victims: Vec::new(),
+            makes,
+        };
+        Ok(match request {
+            Request::Create(r) => one(r.parent, &r.name, Some(NewInode::Regular)),
+            Request::Mkdir(r) => one(r.parent, &r.name, Some(NewInode::Directory)),
+            Request::Mknod(r) => {
+                let regular = matches!(FileType::from_mode(r.mode), Some(FileType::Regular) | None);
+                one(r.parent, &r.name, Some(if regular { NewInode::Regular } else { NewInode::Special }))
+            }
+            Request::Symlink(r) => one(r.parent, &r.name, None),
+            Request::Link(r) => one(r.new_parent, &r.new_name, None),
+            Request::Unlink(r) => one(r.parent, &r.name, None),
+            Request::Rmdir(r) => {
+                let victim = self.resolve(ctx, r.parent, &r.name).await?;
+                Plan { victims: directory(victim), ..one(r.parent, &r.name, None) }
+            }
+            Request::Rename(r) => {
+                let mut plan = one(r.old_parent, &r.old_name, None);
+                let new = (r.new_parent, r.new_name.clone());
+                if plan.places[0] != new {
+                    plan.places.push(new);
+                }
+                // Only a directory can replace a directory.
+                let source = self.hints.get(r.old_parent, &r.old_name);
+                if source.is_none_or(|hint| hint.kind == FileType::Directory) {
+                    plan.victims = directory(self.resolve(ctx, r.new_parent, &r.new_name).await?);
+                }
+                plan
+            }
+            _ => return Err(Errno::EINVAL.into()),
+        })
+    }
+
+    /// What a name leads to now. `None` when there is no such name.
+    async fn resolve(&self, ctx: &Context, parent: Gfid, name: &Bytes) -> Outcome<Option<Hint>> {
+        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+        let ctx = Context::internal(ctx.pid);
+        match self.reader.read_one(&ctx, parent, None, lookup.into()).await {
+            Ok(Reply::LookupReply(reply)) => {
+                let hint = Hint::of(&reply.stat);
+                if let Some(hint) = hint {
+                    self.hints.note(parent, name, hint);
+                }
+                Ok(hint)
+            }
+            Ok(_) => Err(Errno::EPROTO.into()),
+            Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+fn directory(hint: Option<Hint>) -> Vec<Gfid> {
+    hint.filter(|hint| hint.kind == FileType::Directory).map(|hint| hint.gfid).into_iter().collect()
+}
