@@ -1,9 +1,12 @@
 //! Bringing a name to a stale child: by linking or moving the inode if the child has it, by making it otherwise.
 
 use bytes::Bytes;
+use mortar_logic::heal::undo::Correction;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Symlink};
-use mortar_types::{ChildSet, Context, Dict, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, TimeFlags, Value, keys};
+use mortar_types::{
+    ChildSet, Context, Dict, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap, TimeFlags, Value, keys,
+};
 
 use crate::Error;
 use crate::entry::batch::SiblingInodes;
@@ -92,9 +95,28 @@ impl Maker<'_> {
                 };
                 self.session.accuse(gfid, self.witnesses, ChildSet::only(sink), slots).await?;
                 self.make_new(sink, kind).await?;
+                if kind == FileType::Regular {
+                    self.excuse_revived(sink).await?;
+                }
                 Ok(Made::New)
             }
         }
+    }
+
+    /// Withdraws the accusation of being empty if the sink's file is not new and is ahead of a witness; otherwise the two
+    /// would accuse each other. A brick keeps a file without a name while a client has it open, and gives the name to that
+    /// file, which may have taken changes that other copies missed.
+    async fn excuse_revived(&self, sink: SubvolId) -> Result<(), Error> {
+        let (gfid, children) = (self.model.stat.gfid, self.session.set.children.len());
+        let copies = self.session.look_asking(gfid, ChildSet::only(sink), Dict::new()).await;
+        let Some(copy) = copies.get(sink) else { return Ok(()) };
+        let withdrawal =
+            Correction { pending: SubvolMap::from_fn(children, |child| -i32::from(child == sink)), dirty: 0 };
+        let corrections = |slot| {
+            let behind = self.witnesses.filter(|witness| copy.counters.accuses(witness, slot));
+            (slot, SubvolMap::from_fn(children, |child| behind[child].then(|| withdrawal.clone())))
+        };
+        self.session.correct(gfid, FileType::Regular, &[Slot::Data, Slot::Metadata].map(corrections), None).await
     }
 
     /// Adds the name as a hard link on a sink that has the inode under another name, or parked.

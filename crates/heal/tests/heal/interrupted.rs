@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use mortar_heal::sweep::{Progress, empty_parking, index_sweep};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_types::fop::{Xattrop, XattropOp};
-use mortar_types::{ChildSet, Context, Fops, Gfid, SubvolMap};
+use mortar_types::fop::{Fxattrop, Open, Unlink, Write, Xattrop, XattropOp};
+use mortar_types::open_flags::O_RDWR;
+use mortar_types::{ChildSet, Context, Fops, Gfid, SubvolId, SubvolMap};
 use mortar_volume::utime::Utime;
 use proptest::prelude::*;
 
@@ -138,4 +139,35 @@ async fn a_dirty_directory_is_compared_beyond_the_names_of_its_index() {
     assert_healed(&cluster);
     let read = |name: &str| std::fs::read_to_string(cluster.bricks[1].root.join(name)).unwrap();
     assert_eq!(["indexed", "unmarked", "short"].map(read), ["indexed", "unmarked", "short and longer"]);
+}
+
+/// A removal has reached one brick only, and a client that has the file open then writes to that brick alone.
+#[tokio::test]
+async fn an_open_copy_that_gets_its_name_back_keeps_its_newer_contents() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.create("a", b"old").await.unwrap();
+    let gfid = files.stat("a").await.unwrap().gfid;
+    cluster.client.replicate.quiesce().await;
+
+    let (brick, ctx): (&dyn Fops, _) = (&*cluster.healer[1], Context::default());
+    let fd = brick.fop(&ctx, Open { gfid, flags: O_RDWR, xdata: None }).await.unwrap().fd;
+    brick.fop(&ctx, Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None }).await.unwrap();
+    brick.fop(&ctx, Write { gfid, fd, offset: 0, flags: 0, data: "new".into(), xdata: None }).await.unwrap();
+    let mut pending = SubvolMap::filled(2, Changelog::CLEAN);
+    pending[SubvolId(0)] = Changelog::in_slot(Slot::Data, 1);
+    let dict = Some(cluster.set().keys.xattrop(&pending, Changelog::CLEAN));
+    brick.fop(&ctx, Fxattrop { gfid, fd, op: XattropOp::AddArray, dict, xdata: None }).await.unwrap();
+    let dict = cluster.set().keys.xattrop(&SubvolMap::filled(2, Changelog::CLEAN), Changelog::in_slot(Slot::Data, 1));
+    brick
+        .fop(&ctx, Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict: Some(dict), xdata: None })
+        .await
+        .unwrap();
+
+    heal(&cluster).await;
+    assert_healed(&cluster);
+    assert_eq!(std::fs::read_to_string(cluster.bricks[0].root.join("a")).unwrap(), "new");
 }
