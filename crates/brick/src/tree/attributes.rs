@@ -71,7 +71,8 @@ impl Attributes<'_> {
 
     /// As [`Self::remember`], after a change: a listing that follows need not read what is known.
     pub(crate) fn remember_changed(&self, inode: &Inode, stat: &Stat) {
-        if !is_dir(stat) && self.tree.known.is_exact() && inode.memory().handle_checked {
+        // A file with a single link has no handle: an admin has removed it, and perhaps the gfid too.
+        if !is_dir(stat) && stat.st_nlink > 1 && self.tree.known.is_exact() && inode.memory().handle_checked {
             self.remember(inode, stat, identities::now());
         }
     }

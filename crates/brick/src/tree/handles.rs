@@ -235,11 +235,12 @@ impl Handles<'_> {
             inode.memory().handle_checked = true;
             return Ok(inode);
         }
-        let gfid = match gfid_of(loc)? {
-            Some(gfid) if !gfid.is_null() => gfid,
-            _ => give_gfid(loc, stat, gfid_req)?,
-        };
-        let inode = self.tree.inodes.get(gfid);
+        let stored = gfid_of(loc)?.filter(|gfid| !gfid.is_null());
+        let inode = self.tree.inodes.get(stored.map_or_else(|| give_gfid(loc, stat, gfid_req), Ok)?);
+        if stored.is_none() || !is_dir(stat) && stat.st_nlink == 1 {
+            // The handle that was checked earlier has been removed by hand, or leads to another inode.
+            inode.memory().handle_checked = false;
+        }
         self.check(&inode, parent, name, stat)?;
         Ok(inode)
     }

@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use mortar_types::fop::{Create, Lookup};
-use mortar_types::{Context, Errno, Gfid, Pid};
+use mortar_types::fop::{Create, Fxattrop, Lookup, XattropOp};
+use mortar_types::{Context, Dict, Errno, Gfid, Pid};
 
 use crate::support::{Brick, bytes, gfid_req, xattrs_on_disk};
 
@@ -202,4 +202,22 @@ fn a_directory_that_somebody_removed_or_moved_in_a_running_brick_is_missing_for_
     std::fs::rename(brick.root().join("moved"), brick.root().join("elsewhere")).expect("it was there");
     assert_eq!([below, removed, moved].map(find), [Err(Errno::ENOENT); 3]);
     assert_eq!(find(kept), Ok(()));
+}
+
+#[test]
+fn a_gfid_and_a_handle_that_are_removed_from_a_running_brick_are_made_again() {
+    let Some(brick) = Brick::new() else { return };
+    let (gfid, created) = brick.create_open(Gfid::ROOT, "f").expect("it is new");
+    brick.lookup(Gfid::ROOT, "f").expect("it is there");
+    rustix::fs::removexattr(brick.root().join("f"), "trusted.gfid").expect("it has one");
+    std::fs::remove_file(brick.handle(gfid)).expect("it has one");
+    // A change through the open file must not make the brick believe in the gfid again.
+    let dict = Some(Dict::new().with("trusted.afr.dirty", crate::index::counters(1, 0, 0)));
+    let (fd, op) = (created.fd, XattropOp::AddArray);
+    brick.call(Fxattrop { gfid, fd, op, dict, xdata: None }).expect("it adds");
+    assert_eq!(brick.lookup(Gfid::ROOT, "f"), Err(Errno::ENODATA));
+    // A younger inode gets no gfid.
+    std::thread::sleep(std::time::Duration::from_millis(1_100));
+    brick.lookup_with(Gfid::ROOT, "f", gfid_req(gfid)).expect("it gets the gfid");
+    assert!(brick.handle(gfid).exists());
 }
