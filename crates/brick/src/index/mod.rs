@@ -106,7 +106,8 @@ impl Index {
         Ok(())
     }
 
-    /// After an xattrop: the inode leaves every kind whose keys in the answer are all zero.
+    /// After an xattrop: the inode leaves every kind whose keys in the answer are all zero, and enters the others. So
+    /// an xattrop that adds nothing corrects the index, also after a caller that did not know all keys.
     pub(crate) fn after(&self, inode: &Inode, answer: &Dict, xdata: Option<&Dict>) -> Result<()> {
         let mut pending = [None; 2];
         for (key, value) in answer.iter() {
@@ -115,8 +116,10 @@ impl Index {
             pending[kind] = Some(pending[kind] == Some(true) || !zero);
         }
         for kind in [PENDING, DIRTY] {
-            if pending[kind] == Some(false) {
-                self.leave(inode, kind)?;
+            match pending[kind] {
+                Some(true) => self.enter(inode, kind)?,
+                Some(false) => self.leave(inode, kind)?,
+                None => {}
             }
         }
         if let Some(name) = entry_name(xdata, XATTROP_ENTRY_DELETE)? {

@@ -176,3 +176,14 @@ fn a_virtual_directory_says_what_its_entries_are() {
         assert_eq!(answer.get_u64(INDEX_TYPE_RESPONSE), Some(kind), "{key}");
     }
 }
+
+#[test]
+fn an_xattrop_that_adds_nothing_enters_a_marked_inode_again() {
+    let Some(brick) = Brick::new() else { return };
+    let pending = virtual_gfid(&brick, XATTROP_INDEX_GFID);
+    add(&brick, Gfid::ROOT, &[(PENDING, counters(1, 1, 1))], None).expect("it adds");
+    // As a healer does that does not know the accused brick yet.
+    add(&brick, Gfid::ROOT, &[("trusted.afr.vol-client-0", counters(0, 0, 0))], None).expect("it reads");
+    add(&brick, Gfid::ROOT, &[(PENDING, counters(0, 0, 0))], None).expect("it reads");
+    assert_eq!(listed(&brick, pending), [(Gfid::ROOT.to_string(), 4)]);
+}
