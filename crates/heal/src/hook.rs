@@ -1,5 +1,5 @@
 //! Heal on access: inodes whose copies a client's replicate layer finds different are healed in the background, a few
-//! at a time.
+//! at a time. An application waits only for a missing gfid, and for a split-brain that the volume's policy settles.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use mortar_logic::heal::Resolve;
+use mortar_logic::heal::name::Conflict;
 use mortar_replicate::{HealHook, SplitBrain};
-use mortar_types::{Errno, Fops, Gfid, SubvolId};
+use mortar_types::{ChildSet, Errno, Fops, Gfid, SubvolId};
 use mortar_volume::graph;
 use mortar_volume::pace::Slots;
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ use tokio::sync::mpsc;
 use crate::entry::{self, Scope};
 use crate::resolve::{self, Failure, Target};
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, info, inode, volfile};
+use crate::{Error, HealOutcome, Healed, error, info, inode, volfile};
 
 /// Inodes healed at once (`cluster.background-self-heal-count`).
 const PARALLEL_MAX: usize = 8;
@@ -30,6 +31,11 @@ const QUEUE_MAX: usize = 128;
 const PAUSE: Duration = Duration::from_secs(5);
 /// Suspects remembered for [`PAUSE`].
 const RECENT_MAX: usize = 4096;
+/// How long an application waits for a heal, which then goes on in the background. A mount's first heal takes 2 s
+/// longer than later ones.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How often a waiting application tries an inode that another healer works on.
+const BUSY_POLL: Duration = Duration::from_millis(20);
 
 /// An inode or a name whose copies may differ.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -42,7 +48,8 @@ enum Suspect {
 pub struct Healer {
     set: Arc<ReplicaSet>,
     queue: mpsc::Sender<Suspect>,
-    recent: Mutex<HashMap<Suspect, Instant>>,
+    /// When each suspect was reported, with the bricks that could be healed then: a brick that returns ends the pause.
+    recent: Mutex<HashMap<(Suspect, Option<ChildSet>), Instant>>,
 }
 
 impl Healer {
@@ -55,9 +62,9 @@ impl Healer {
     }
 
     fn is_new(&self, suspect: &Suspect) -> bool {
-        let now = Instant::now();
+        let (now, key) = (Instant::now(), (suspect.clone(), self.set.healable()));
         let mut recent = self.recent.lock();
-        if recent.get(suspect).is_some_and(|last| now.duration_since(*last) < PAUSE) {
+        if recent.get(&key).is_some_and(|last| now.duration_since(*last) < PAUSE) {
             return false;
         }
         if recent.len() >= RECENT_MAX {
@@ -66,7 +73,7 @@ impl Healer {
         if recent.len() >= RECENT_MAX {
             return false;
         }
-        recent.insert(suspect.clone(), now);
+        recent.insert(key, now);
         true
     }
 }
@@ -95,6 +102,47 @@ impl HealHook for Healer {
         }
     }
 
+    async fn heal_name(&self, parent: Gfid, name: &Bytes) -> Result<(), Errno> {
+        let (set, name) = (Arc::clone(&self.set), name.clone());
+        let healed = awaited(async move {
+            if !set.is_ready().await {
+                return Err(Error::NotAllUp);
+            }
+            entry::heal_name(&Session::new(&set), parent, &name).await
+        });
+        let Some(Ok(healed)) = healed.await else { return Ok(()) };
+        healed.follow.iter().for_each(|gfid| self.suspect(*gfid, Gfid::NULL, &Bytes::new()));
+        match healed.left {
+            Some(Error::SplitBrain(error::SplitBrain::Names(names)))
+                if names.iter().any(|(_, conflict)| matches!(conflict, Conflict::Type { .. })) =>
+            {
+                Err(Errno::EIO)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn apply_policy(&self, gfid: Gfid) -> bool {
+        if self.set.policy == Resolve::Leave || !self.set.are_all_up() {
+            return false;
+        }
+        let set = Arc::clone(&self.set);
+        let healed = awaited(async move {
+            let deadline = tokio::time::Instant::now() + WAIT_MAX;
+            loop {
+                match inode::heal(&set, gfid, Scope::Changed).await {
+                    Err(Error::Busy) | Ok(HealOutcome::Healed(Healed { left: Some(Error::Busy), .. }))
+                        if tokio::time::Instant::now() < deadline =>
+                    {
+                        tokio::time::sleep(BUSY_POLL).await;
+                    }
+                    healed => return healed,
+                }
+            }
+        });
+        matches!(healed.await, Some(Ok(_)))
+    }
+
     async fn split_brain(&self, gfid: Gfid) -> Result<SplitBrain, Errno> {
         info::split_brain(&self.set, gfid).await.map_err(|error| errno_of(&error))
     }
@@ -107,6 +155,12 @@ impl HealHook for Healer {
             _ => Errno::EINVAL,
         })
     }
+}
+
+/// The result of a heal that ends within [`WAIT_MAX`]. The heal has a task of its own, so that it gives its locks back
+/// even if the caller is gone.
+async fn awaited<T: Send + 'static>(heal: impl Future<Output = T> + Send + 'static) -> Option<T> {
+    tokio::time::timeout(WAIT_MAX, tokio::spawn(heal)).await.ok()?.ok()
 }
 
 const fn errno_of(error: &Error) -> Errno {

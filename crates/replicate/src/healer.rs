@@ -16,6 +16,19 @@ pub trait HealHook: Send + Sync {
     /// known. Must not block: an application waits for the calling operation.
     fn suspect(&self, gfid: Gfid, parent: Gfid, name: &Bytes);
 
+    /// Heals a name whose inode lacks its gfid on some copy, and returns when that is done or takes too long. Fails
+    /// with EIO if the name has two types and no copy is known to be right.
+    async fn heal_name(&self, parent: Gfid, name: &Bytes) -> Result<(), Errno> {
+        self.suspect(Gfid::NULL, parent, name);
+        Ok(())
+    }
+
+    /// Heals an inode without a good copy if `cluster.favorite-child-policy` chooses one. Returns whether the copies
+    /// may have changed.
+    async fn apply_policy(&self, _gfid: Gfid) -> bool {
+        false
+    }
+
     /// Whether a file is in split-brain.
     async fn split_brain(&self, _gfid: Gfid) -> Result<SplitBrain, Errno> {
         Err(Errno::EOPNOTSUPP)
@@ -43,6 +56,16 @@ impl Healer {
         if let Some(hook) = &*self.hook.load() {
             hook.0.suspect(gfid, parent, name);
         }
+    }
+
+    pub(crate) async fn heal_name(&self, parent: Gfid, name: &Bytes) -> Result<(), Errno> {
+        let Ok(hook) = self.get() else { return Ok(()) };
+        hook.heal_name(parent, name).await
+    }
+
+    pub(crate) async fn apply_policy(&self, gfid: Gfid) -> bool {
+        let Ok(hook) = self.get() else { return false };
+        hook.apply_policy(gfid).await
     }
 
     pub(crate) fn get(&self) -> Outcome<Arc<dyn HealHook>> {

@@ -10,6 +10,7 @@ mod fixtures;
 mod interrupted;
 mod joined;
 mod more;
+mod on_access;
 mod scenarios;
 mod split_brain;
 mod together;

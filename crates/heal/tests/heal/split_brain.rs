@@ -173,7 +173,7 @@ async fn deletions_on_one_side_and_additions_on_the_other_keep_everything() {
     assert!(["old", "other", "new"].iter().all(|name| cluster.bricks[0].root.join(name).exists()));
 }
 
-async fn data_split_brain(one: &'static [u8], other: &'static [u8]) -> Cluster {
+pub(crate) async fn data_split_brain(one: &'static [u8], other: &'static [u8]) -> Cluster {
     diverge(
         async |f| f.create("sb", b"common").await,
         async |f| f.write_at("sb", 0, one).await,

@@ -36,7 +36,7 @@ impl Opens {
             // The reply to the lock tells which copies are good, so a split-brain is reported by the write instead.
             self.lock_ahead(&inode);
         } else {
-            match self.copies.known(ctx, &inode, None).await {
+            match self.copies.known_or_settled(ctx, &inode).await {
                 // In a split-brain the user may have chosen a copy to read.
                 Ok(known) if known.readable.data.is_empty() && self.copies.chosen(gfid).is_empty() => {
                     return Err(Errno::EIO.into());

@@ -70,6 +70,15 @@ impl Copies {
         tokio::time::timeout(ANSWER_WAIT, self.refresh(ctx, inode, fd)).await.unwrap_or(Ok(known))
     }
 
+    /// As [`Self::known`], but waits for the volume's policy to settle a split-brain. The caller must hold no lock.
+    pub(crate) async fn known_or_settled(&self, ctx: &Context, inode: &Arc<Inode>) -> Outcome<LastLookup> {
+        let known = self.known(ctx, inode, None).await?;
+        if known.readable.both().is_empty() && !ctx.pid.is_internal() && self.healer.apply_policy(inode.gfid).await {
+            return self.refresh(ctx, inode, None).await;
+        }
+        Ok(known)
+    }
+
     /// As [`Self::known`], before a change that only good copies may make. A heal makes a distrusted copy good and tells no
     /// client, so while a copy that is up is distrusted, the bricks are asked again from time to time.
     pub(crate) async fn known_lately(

@@ -40,6 +40,15 @@ struct Survey {
     parent_readable: Option<ChildSet>,
 }
 
+/// What a lookup has met that a heal should mend before the application goes on.
+#[derive(Default)]
+struct Flaws {
+    /// Some copy has the name, but no gfid for its inode.
+    lacks_gfid: bool,
+    /// The inode, if it has no good copy.
+    split: Option<Gfid>,
+}
+
 pub(crate) struct Lookups {
     pub(crate) children: Arc<Children>,
     pub(crate) copies: Arc<Copies>,
@@ -52,17 +61,31 @@ pub(crate) struct Lookups {
 impl Lookups {
     pub(crate) async fn lookup(&self, ctx: &Context, mut request: Lookup) -> Outcome<Reply> {
         let fresh = request.xdata.as_mut().and_then(|xdata| xdata.remove(keys::GFID_REQ));
-        let found = self.look(ctx, &mut request).await;
-        if found.as_ref().err().is_none_or(|failure| failure.errno != Errno::ENODATA) {
-            return found;
+        let mut flaws = Flaws::default();
+        let mut found = self.look(ctx, &mut request, &mut flaws).await;
+        if found.as_ref().is_err_and(|failure| failure.errno == Errno::ENODATA) {
+            match fresh.filter(|_| !request.name.is_empty()) {
+                Some(Value::Gfid(gfid)) if self.adopt(ctx, &request, gfid).await => {
+                    found = self.look(ctx, &mut request, &mut flaws).await;
+                }
+                _ => self.copies.healer.suspect(request.gfid, request.parent, &request.name),
+            }
         }
-        if let Some(Value::Gfid(gfid)) = fresh.filter(|_| !request.name.is_empty())
-            && self.adopt(ctx, &request, gfid).await
-        {
-            return self.look(ctx, &mut request).await;
+        if found.is_ok() && !ctx.pid.is_internal() && self.mend(&request, &flaws).await? {
+            return self.look(ctx, &mut request, &mut flaws).await;
         }
-        self.copies.healer.suspect(request.gfid, request.parent, &request.name);
         found
+    }
+
+    /// Waits for the heal of what a lookup has met. A copy without the gfid would fail every operation on the inode, and
+    /// so would an inode without a good copy. Returns whether the copies may have changed.
+    async fn mend(&self, request: &Lookup, flaws: &Flaws) -> Outcome<bool> {
+        if flaws.lacks_gfid && !request.name.is_empty() {
+            self.copies.healer.heal_name(request.parent, &request.name).await?;
+            return Ok(true);
+        }
+        let Some(gfid) = flaws.split else { return Ok(false) };
+        Ok(self.copies.healer.apply_policy(gfid).await)
     }
 
     /// Assigns `gfid` to an inode that has none on any copy: a file that was in the brick's directory before the volume
@@ -94,7 +117,7 @@ impl Lookups {
         Unbroken::new(&self.locks.runtime, taking).await
     }
 
-    async fn look(&self, ctx: &Context, request: &mut Lookup) -> Outcome<Reply> {
+    async fn look(&self, ctx: &Context, request: &mut Lookup, flaws: &mut Flaws) -> Outcome<Reply> {
         let named = !request.name.is_empty();
         if named && is_hidden(request.parent, &request.name) && !ctx.pid.is_internal() {
             return Err(Errno::ENOENT.into());
@@ -110,6 +133,7 @@ impl Lookups {
         }
         let mut survey = self.ask_copies(ctx, request, parent.as_ref(), up).await;
         self.clear_up_doubts(ctx, request, parent.as_ref(), &mut survey).await?;
+        flaws.lacks_gfid |= survey.reports.iter().any(|(_, it)| *it == rules::LookupReport::Failed(Errno::ENODATA));
         // This client's own kept lock does not mean that a change is under way.
         let entry_locked =
             parent.as_ref().is_none_or(|parent| parent.entry.is_free()) && is_any_entry_locked(&survey.replies);
@@ -120,7 +144,7 @@ impl Lookups {
         }
         match judged.decision {
             LookupDecision::Found { among } => {
-                self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect).await
+                self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect, flaws).await
             }
             LookupDecision::Fail(errno) => {
                 if let Some(parent) = &parent {
@@ -217,6 +241,7 @@ impl Lookups {
         survey: &mut Survey,
         among: ChildSet,
         suspect: bool,
+        flaws: &mut Flaws,
     ) -> Outcome<Reply> {
         let Survey { bearers, generation, asked, parent_readable, ref mut replies, ref reports, .. } = *survey;
         let Some((gfid, kind)) = identity(reports, among) else { return Err(Errno::EIO.into()) };
@@ -227,6 +252,7 @@ impl Lookups {
         let mut good = known.readable.both().and(among);
         if good.is_empty() {
             good = self.copies.chosen(gfid).and(among);
+            flaws.split = good.is_empty().then_some(gfid);
         }
         let inode = self.copies.inodes.get(gfid);
         let told = inode.told_size.get();
