@@ -18,7 +18,7 @@ use super::routing::route;
 use super::volume::{changed, settle};
 use super::{heal, hooks, status};
 use crate::bricks::UndoRecord;
-use crate::bricks::mark_empty_bricks::{Accuser, accuse};
+use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, mark_dirty};
 use crate::hooks::Operation;
 use crate::members::node::{Node, refusal_error};
 use crate::mortard::Mortard;
@@ -91,7 +91,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     let made = work.make(node, &view.state).await?;
     let written = async {
         if !witnesses.is_empty() {
-            accuse(node, before, &witnesses, true).await?;
+            accuse(node, before, &witnesses, true, Marking::Anew).await?;
         }
         hooks::around(node, Operation::AddBrick, &request.volume, &[], node.write(command)).await
     };
@@ -105,7 +105,7 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     let mut answer = changed(applied);
     answer.warnings.extend(settled(node, &request.volume).await);
     if !witnesses.is_empty() {
-        fill(node, before.clone(), witnesses);
+        fill(node, before.clone(), witnesses).await;
     }
     Ok(answer)
 }
@@ -162,12 +162,16 @@ async fn settled(node: &Node, name: &str) -> Vec<String> {
 
 /// Starts the heal that fills the new bricks. Sets the marks again, now that every heald knows the bricks: a heald that
 /// did not know them yet may have found nothing to do on the root and dropped it from its index.
-fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>) {
+async fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>) {
+    let empty: Vec<String> = witnesses.iter().flat_map(|witness| witness.empty.clone()).collect();
+    if let Some(now) = node.view().state.volumes.get(&volume.name) {
+        mark_dirty(node, now, &empty).await;
+    }
     let node = Arc::clone(node);
     tokio::spawn(async move {
         for attempt in 1..=HEAL_ATTEMPTS {
             tokio::time::sleep(HEAL_DELAY).await;
-            let marked = accuse(&node, &volume, &witnesses, false).await;
+            let marked = accuse(&node, &volume, &witnesses, false, Marking::Again).await;
             let view = node.view();
             let Some(now) = view.state.volumes.get(&volume.name) else { return };
             let healing = match marked {
@@ -314,7 +318,7 @@ async fn joined(
     match done {
         Ok((mut answer, witnesses)) => {
             answer.warnings.extend(settled(node, &before.name).await);
-            fill(node, before.clone(), witnesses);
+            fill(node, before.clone(), witnesses).await;
             Ok(answer)
         }
         Err(error) => {
@@ -337,7 +341,7 @@ async fn exchange(
     settled(node, &before.name).await;
     let witnesses = place_of(before, &reset.brick).map(|index| others_of_set(before, index)).unwrap_or_default();
     let replaced = async {
-        accuse(node, before, &witnesses, false).await?;
+        accuse(node, before, &witnesses, false, Marking::Anew).await?;
         node.write(command).await
     };
     match replaced.await {
@@ -375,7 +379,7 @@ async fn reset_commit(node: &Arc<Node>, request: api::ResetCommit) -> Result<Cha
     let made = work.make(node, &view.state).await?;
     let witnesses = place_of(before, &reset.brick).map(|index| others_of_set(before, index)).unwrap_or_default();
     let written = async {
-        accuse(node, before, &witnesses, false).await?;
+        accuse(node, before, &witnesses, false, Marking::Anew).await?;
         Ok((changed(node.write(command).await?), witnesses))
     };
     let done = written.await;

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::bricks::mark_empty_bricks::{Accuser, accuse};
+use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse};
 use crate::bricks::volume_id_of;
 use crate::members::ask::ask;
 use crate::members::node::Node;
@@ -250,7 +250,7 @@ impl Unfit {
 }
 
 /// Makes the bricks in `good` accuse this brick of missing everything.
-async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String]) -> Result<(), String> {
+async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String], marking: Marking) -> Result<(), String> {
     let empty = vec![own.id().to_owned()];
     let witnesses: Vec<Accuser> = own
         .others()
@@ -260,7 +260,7 @@ async fn accuse_from(node: &Node, own: &LocalBrick, good: &[String]) -> Result<(
     if witnesses.is_empty() {
         return Err("no other brick of its replica set that has everything can be asked".to_owned());
     }
-    accuse(node, &own.volume, &witnesses, false).await.map_err(|error| error.message)?;
+    accuse(node, &own.volume, &witnesses, false, marking).await.map_err(|error| error.message)?;
     if own.volume.option(fence::OPTION) == Some(fence::WITNESS) {
         // No client may use this brick alone. The pool refuses the fence if the other brick is fenced, and that fence
         // then keeps clients away.
@@ -366,7 +366,9 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
         brick_state::mark_joining(&own.path, Joining::SetBack).map_err(|errno| Refused::Now(errno.to_string()))?;
     }
     ages.waiting.lock().insert(own.path.clone());
-    accuse_from(&ages.node, own, &good).await.map_err(|reason| {
+    // The command that has added a brick has accused it already, unless the volume was stopped.
+    let marking = if joining == Some(Joining::Added) { Marking::Again } else { Marking::Anew };
+    accuse_from(&ages.node, own, &good, marking).await.map_err(|reason| {
         let advice = "Its contents are older than what it has acknowledged. It starts when a good brick of its replica set is \
                       up, or as it is by 'volume start VOLUME force'.";
         Refused::Now(format!("{} ({reason})", advice.replace("VOLUME", &own.volume.name)))
@@ -431,7 +433,7 @@ async fn look_after(ages: &Arc<Ages>, supervisor: &Supervisor, own: &LocalBrick,
     }
     let AgeVerdict::SetBack { good } = judge(&record, &others) else { return raise(ages, own, &others).await };
     // While no good brick is up, an old one is better than none.
-    if let Err(reason) = accuse_from(&ages.node, own, &good).await {
+    if let Err(reason) = accuse_from(&ages.node, own, &good, Marking::Anew).await {
         tracing::warn!(brick = own.id(), reason, "serves contents that are older than what it has acknowledged");
         return;
     }

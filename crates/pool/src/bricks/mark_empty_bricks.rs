@@ -12,9 +12,10 @@ use std::time::Duration;
 use mortar_api::{Error, ErrorKind};
 use mortar_client::BrickClient;
 use mortar_logic::pool::Volume;
-use mortar_logic::replicate::changelog::Changelog;
+use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_logic::values::boolean;
 use mortar_types::fop::{Fsyncdir, Xattrop, XattropOp};
-use mortar_types::{Context, Dict, Fd, Fops, Gfid, Pid, Value, keys};
+use mortar_types::{Context, Dict, Fd, Fops, Gfid, Outcome, Pid, Value, keys};
 
 use crate::connect;
 use crate::members::node::Node;
@@ -22,6 +23,17 @@ use crate::members::node::Node;
 /// Bricks that run on a network that works answer in milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command waits for the dirty mark of a new brick, which it can do without.
+const DIRTY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How a mark is set where the root accuses the brick already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Marking {
+    /// It is counted once more. A heal that is under way takes back only what it has read.
+    Anew,
+    /// The accusation is left as it is: it was made for the same brick, while that was empty.
+    Again,
+}
 
 /// A good brick whose root gets the marks: its index in the volume, and the ids of the empty bricks that it must
 /// accuse.
@@ -36,12 +48,18 @@ pub(crate) struct Accuser {
 ///
 /// # Errors
 /// When too few witnesses take the mark. Marks that were set stay; they only cost a heal that finds nothing.
-pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Accuser], all: bool) -> Result<(), Error> {
+pub(crate) async fn accuse(
+    node: &Node,
+    volume: &Volume,
+    witnesses: &[Accuser],
+    all: bool,
+    marking: Marking,
+) -> Result<(), Error> {
     let graph = connect::as_client(node, volume)?;
     let bricks = graph.bricks();
     let marks = witnesses.iter().map(|witness| async move {
         let brick = bricks.get(witness.brick)?;
-        match tokio::time::timeout(MARK_TIMEOUT, mark(brick, &witness.empty)).await {
+        match tokio::time::timeout(MARK_TIMEOUT, mark(brick, volume, &witness.empty, marking)).await {
             Ok(true) => Some(witness),
             Ok(false) | Err(_) => None,
         }
@@ -63,31 +81,82 @@ pub(crate) async fn accuse(node: &Node, volume: &Volume, witnesses: &[Accuser], 
     Ok(())
 }
 
-async fn mark(brick: &Arc<BrickClient>, empty: &[String]) -> bool {
+/// Gives the roots of the `empty` bricks, which run by now, a dirty mark, so that their own indexes and healers know of
+/// the heal. A brick gets it only while all others of its set accuse it: among copies that nobody accuses, the one with
+/// a dirty mark is taken for the newest.
+pub(crate) async fn mark_dirty(node: &Node, volume: &Volume, empty: &[String]) {
+    let Ok(graph) = connect::as_client(node, volume) else { return };
+    let bricks = graph.bricks();
+    let is_empty = |index: &usize| empty.contains(&volume.bricks[*index].brick_id);
+    let marks = (0..volume.bricks.len()).filter(is_empty).map(async |index| {
+        let id = std::slice::from_ref(&volume.bricks[index].brick_id);
+        let first = index - volume.place_in_group(index);
+        for other in (first..first + volume.layout.group() as usize).filter(|other| !is_empty(other)) {
+            let other = bricks.get(other)?;
+            connect::comes_up(other, DIRTY_TIMEOUT).await.then_some(())?;
+            let marks = read(&**other, volume, id).await.ok()?;
+            (stored(&marks, &id[0]).get(Slot::Entry) != 0).then_some(())?;
+        }
+        let own = bricks.get(index)?;
+        connect::comes_up(own, DIRTY_TIMEOUT).await.then_some(())?;
+        add(&**own, [("dirty", Changelog::in_slot(Slot::Entry, 1))]).await.ok()
+    });
+    let _marked = tokio::time::timeout(DIRTY_TIMEOUT, futures::future::join_all(marks)).await;
+}
+
+async fn mark(brick: &Arc<BrickClient>, volume: &Volume, empty: &[String], marking: Marking) -> bool {
     if !connect::comes_up(brick, CONNECT_TIMEOUT).await {
         return false;
     }
-    // On a directory the data counter says that all names are to be compared, not only those that an index has.
-    let changelog = Changelog([1; 3]);
-    let mut dict = Dict::new();
-    for id in empty {
-        dict.set(format!("{}{id}", keys::XATTR_AFR_PREFIX), Value::ptr(changelog.to_bytes().to_vec()));
-    }
-    let request = Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict: Some(dict), xdata: None };
-    let fops: Arc<dyn Fops> = Arc::clone(brick) as Arc<dyn Fops>;
-    let ctx = Context::internal(Pid::SELF_HEAL_DAEMON);
-    let marked = match fops.fop(&ctx, request).await {
-        // Sync the mark: nothing else keeps clients from using the empty brick's contents.
-        Ok(_) => {
-            fops.fop(&ctx, Fsyncdir { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }).await.map(drop)
+    let fops: &dyn Fops = &**brick;
+    let marked = async {
+        let marks = if marking == Marking::Again { read(fops, volume, empty).await? } else { Dict::new() };
+        let lacking = empty.iter().map(|id| (id.as_str(), lacking(stored(&marks, id), volume)));
+        let lacking: Vec<_> = lacking.filter(|(_, counters)| !counters.is_clean()).collect();
+        if !lacking.is_empty() {
+            add(fops, lacking).await?;
         }
-        Err(failure) => Err(failure),
+        // Sync the mark: nothing else keeps clients from using the empty brick's contents.
+        let sync = Fsyncdir { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
+        fops.fop(&Context::internal(Pid::SELF_HEAL_DAEMON), sync).await
     };
-    match marked {
-        Ok(()) => true,
+    match marked.await {
+        Ok(_) => true,
         Err(failure) => {
             tracing::warn!(brick = fops.name(), errno = %failure.errno, "the root could not be marked");
             false
         }
     }
+}
+
+/// What must be added to the counters that accuse an empty brick. On a directory the data counter says that all names
+/// are to be compared, not only those that an index has. Without granular entry heal, all are compared anyway.
+fn lacking(stored: Changelog, volume: &Volume) -> Changelog {
+    let is_granular = volume.option("cluster.granular-entry-heal").is_none_or(|value| boolean(value) != Some(false));
+    let wanted = [is_granular, true, true];
+    Changelog(std::array::from_fn(|slot| u32::from(wanted[slot] && stored.0[slot] == 0)))
+}
+
+/// The root's marks against the volume's bricks and `more`. The brick corrects its index by them, so all are named.
+async fn read(brick: &dyn Fops, volume: &Volume, more: &[String]) -> Outcome<Dict> {
+    let ids = volume.bricks.iter().map(|brick| &brick.brick_id).chain(more);
+    add(brick, ids.map(|id| (id.as_str(), Changelog::CLEAN)).collect::<Vec<_>>()).await
+}
+
+/// Adds to the root's marks, and returns the sums.
+async fn add<'a>(brick: &dyn Fops, marks: impl IntoIterator<Item = (&'a str, Changelog)>) -> Outcome<Dict> {
+    let mut dict = Dict::new();
+    for (id, counters) in marks {
+        dict.set(key(id), Value::ptr(counters.to_bytes().to_vec()));
+    }
+    let request = Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict: Some(dict), xdata: None };
+    Ok(brick.fop(&Context::internal(Pid::SELF_HEAL_DAEMON), request).await?.dict.unwrap_or_default())
+}
+
+fn stored(marks: &Dict, id: &str) -> Changelog {
+    marks.get_bytes(&key(id)).and_then(|bytes| Changelog::from_bytes(bytes)).unwrap_or_default()
+}
+
+fn key(id: &str) -> String {
+    format!("{}{id}", keys::XATTR_AFR_PREFIX)
 }
