@@ -40,6 +40,8 @@ pub struct Config {
     pub selinux: bool,
     /// Asks the bricks not to map root to the anonymous user (`server.root-squash`).
     pub no_root_squash: bool,
+    /// Root reaches each inode as `.gfid/GFID` (option `aux-gfid-mount`).
+    pub by_gfid: bool,
 }
 
 impl Config {
@@ -67,6 +69,7 @@ impl Default for Config {
             acl: false,
             selinux: false,
             no_root_squash: false,
+            by_gfid: false,
         }
     }
 }

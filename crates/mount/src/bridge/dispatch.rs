@@ -8,7 +8,7 @@ use super::locking::Interrupted;
 use super::opening::Opening;
 use super::response::{Response, Result};
 use super::xattrs::{Served, Xattrs};
-use super::{Bridge, attributes, directory, entries, exported, files, lookup, opening, set_id, settling};
+use super::{Bridge, attributes, by_gfid, directory, entries, exported, files, lookup, opening, set_id, settling};
 use crate::kernel::abi::O_DIRECT;
 use crate::kernel::reply::Answer;
 use crate::kernel::request::{Header, Operation};
@@ -30,6 +30,9 @@ impl Bridge {
         let inode = gfid.map(|gfid| Inode { node, gfid, known });
         let names = || inode.map(|parent| NameOperations { call, parent, directories: &memory.directories });
         let xattrs = || inode.map(|inode| Xattrs { call, inode, served: Served::from(&self.config) });
+        if self.config.by_gfid && by_gfid::is_concerned(known, node, &operation) {
+            return by_gfid::perform(call, known, node, &operation).await;
+        }
         match operation {
             Operation::Lookup { name } if matches!(&name[..], b"." | b"..") => {
                 exported::lookup(call, known, node, gfid.ok(), &name).await

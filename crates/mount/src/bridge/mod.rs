@@ -17,6 +17,7 @@
 //! Nothing here waits except for the volume; no lock is held while it does.
 
 mod attributes;
+mod by_gfid;
 mod callers;
 mod changes;
 mod config;

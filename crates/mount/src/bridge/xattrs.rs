@@ -18,6 +18,9 @@ const CAPABILITY: &str = "security.capability";
 /// Commands to a brick's lock table, given by asking for an xattr.
 const CLEAR_LOCKS_PREFIX: &str = "glusterfs.clrlk.";
 
+/// GlusterFS's client moves a file when this is set. Storing it would tell a script that the file has moved.
+const MIGRATE_DATA: &str = "trusted.distribute.migrate-data";
+
 /// Names that belong to bricks and translators: never listed.
 const HIDDEN_PREFIXES: [&str; 6] =
     ["glusterfs.", "trusted.glusterfs.", "trusted.gfid", "trusted.afr.", "trusted.mortar.", "trusted.pgfid."];
@@ -61,6 +64,7 @@ impl Served {
         match key {
             keys::XATTR_ACL_ACCESS | keys::XATTR_ACL_DEFAULT if !self.acl => Err(Errno::EOPNOTSUPP),
             SELINUX if !self.selinux => Err(Errno::EOPNOTSUPP),
+            MIGRATE_DATA => Err(Errno::EOPNOTSUPP),
             _ if GUARDED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) => Err(Errno::EPERM),
             _ => Ok(()),
         }

@@ -282,7 +282,8 @@ impl Options {
             "enable-ino32" => self.config.inode_numbers = InodeNumbers::Folded,
             "fopen-keep-cache" => self.config.keep_cache = true,
             "remount" => self.remount = true,
-            "worm" | "mem-accounting" | "aux-gfid-mount" | "thin-client" => {
+            "aux-gfid-mount" => self.config.by_gfid = true,
+            "worm" | "mem-accounting" | "thin-client" => {
                 self.warnings.push(format!("mount option '{word}' is not handled"));
             }
             "no-root-squash" => self.config.no_root_squash = true,

@@ -506,3 +506,45 @@ fn one_fsync_that_the_volume_does_not_know_switches_no_others_off() {
     file.sync_all().unwrap();
     assert!(mount.volume.take_calls().contains(&FopKind::Fsync));
 }
+
+#[test]
+fn root_reaches_inodes_by_their_gfids_if_the_mount_has_the_option() {
+    let Some(mount) = TestMount::with(Config { by_gfid: true, ..Config::default() }) else { return };
+    fs::create_dir(mount.path("dir")).unwrap();
+    fs::write(mount.path("dir/file"), "contents").unwrap();
+    let by_gfid = |path: &str| {
+        let mut text = [0; 64];
+        let len = rustix::fs::getxattr(mount.path(path), "glusterfs.gfid.string", &mut text).unwrap();
+        mount.path(".gfid").join(String::from_utf8_lossy(&text[..len]).trim_end_matches('\0'))
+    };
+    let (dir, file) = (by_gfid("dir"), by_gfid("dir/file"));
+    assert_eq!(fs::read(&file).unwrap(), b"contents");
+    fs::write(dir.join("new"), "new").unwrap();
+    assert_eq!(fs::read(mount.path("dir/new")).unwrap(), b"new");
+    assert!(!Command::new("cat").arg(&file).uid(1000).output().unwrap().status.success());
+
+    let own = mount.path(".gfid");
+    let refused = [
+        fs::remove_dir(&own),
+        fs::remove_file(&file),
+        fs::rename(&own, mount.path("other")),
+        fs::rename(mount.path("dir"), &own),
+        fs::rename(mount.path("dir/new"), own.join("new")),
+        fs::create_dir(own.join("new")),
+    ];
+    assert!(refused.iter().all(Result::is_err), "{refused:?}");
+    assert_eq!(fs::read_dir(mount.root()).unwrap().count(), 1, "it is not listed");
+    fs::remove_file(mount.path("dir/file")).unwrap();
+    assert_eq!(fs::metadata(&file).unwrap_err().kind(), std::io::ErrorKind::NotFound);
+
+    let Some(plain) = TestMount::new() else { return };
+    fs::create_dir(plain.path(".gfid")).unwrap();
+}
+
+#[test]
+fn the_order_to_move_a_file_is_not_stored_as_an_xattr() {
+    let Some(mount) = TestMount::new() else { return };
+    fs::write(mount.path("file"), "").unwrap();
+    let set = rustix::fs::setxattr(mount.path("file"), "trusted.distribute.migrate-data", b"1", XattrFlags::empty());
+    assert_eq!(set, Err(rustix::io::Errno::OPNOTSUPP));
+}
