@@ -46,14 +46,14 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Compares all blocks and copies those that differ. Returns whether any differed. The result is final only while
-    /// writers are stopped.
+    /// Compares all blocks, except in holes that both copies have, and copies those that differ. Returns whether any
+    /// differed. The copies must have the same size. The result is final only while writers are stopped.
     pub(super) async fn mend(&self, size: u64) -> Result<bool, Error> {
         let mut differed = false;
         let mut at = 0;
         while at < size {
             let (ours, theirs) = tokio::try_join!(self.read(self.source, at, size), self.read(self.target, at, size))?;
-            let len = ours.len() as u64;
+            let (len, may_be_hole) = (ours.len() as u64, ours.iter().all(|byte| *byte == 0));
             if ours != theirs {
                 differed = true;
                 if ours.is_empty() {
@@ -65,6 +65,10 @@ impl Copies<'_> {
                 break;
             }
             at += len;
+            if may_be_hole && at < size {
+                let (ours, theirs) = tokio::join!(self.hole_end(self.source, at), self.hole_end(self.target, at));
+                at = ours.min(theirs);
+            }
         }
         Ok(differed)
     }
@@ -75,7 +79,7 @@ impl Copies<'_> {
 
     /// The next stretch of data from `at` on, below `size`.
     async fn next_data(&self, at: u64, size: u64) -> Result<(u64, u64), Error> {
-        let start = match self.seek(at, SeekWhat::Data).await {
+        let start = match self.seek(self.source, at, SeekWhat::Data).await {
             Ok(start) => start,
             // Nothing but a hole from here.
             Err(error) if error.errno() == Some(Errno::ENXIO) => return Ok((size, size)),
@@ -83,7 +87,7 @@ impl Copies<'_> {
             Err(error) if matches!(error.errno(), Some(Errno::EINVAL | Errno::EOPNOTSUPP)) => return Ok((at, size)),
             Err(error) => return Err(error),
         };
-        let end = match self.seek(start, SeekWhat::Hole).await {
+        let end = match self.seek(self.source, start, SeekWhat::Hole).await {
             Ok(end) => end,
             Err(error) if error.errno() == Some(Errno::ENXIO) => size,
             Err(error) => return Err(error),
@@ -91,9 +95,18 @@ impl Copies<'_> {
         Ok((start.min(size), end.clamp(start, size)))
     }
 
-    async fn seek(&self, offset: u64, what: SeekWhat) -> Result<u64, Error> {
+    /// Where the hole at `at` ends: at `at` if there is none, or if the subvolume cannot tell.
+    async fn hole_end(&self, of: &Subvolume, at: u64) -> u64 {
+        match self.seek(of, at, SeekWhat::Data).await {
+            Ok(start) => start.max(at),
+            Err(error) if error.errno() == Some(Errno::ENXIO) => u64::MAX,
+            Err(_) => at,
+        }
+    }
+
+    async fn seek(&self, of: &Subvolume, offset: u64, what: SeekWhat) -> Result<u64, Error> {
         let request = Seek { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, what, xdata: None };
-        Ok(self.mover.must(self.source, request).await?.offset)
+        Ok(self.mover.must(of, request).await?.offset)
     }
 
     /// Copies one block, with writers stopped. Returns the offset of the next block.

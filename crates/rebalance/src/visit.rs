@@ -458,7 +458,8 @@ impl OneFile {
         let file = moves::File {
             hashed: self.hashed,
             cached: self.at,
-            size_bytes: stat.size,
+            // Holes are not copied, and a thin image may be larger than any brick.
+            size_bytes: stat.size.min(stat.blocks.saturating_mul(512)),
             links: stat.nlink,
             // The mover checks for locks itself, because they may change until then.
             is_locked: false,
