@@ -22,6 +22,8 @@ const READY: &str = "ready";
 const RUN_DIR: &str = "/run/mortar";
 /// Where libgfapi, qemu and `gluster --glusterd-sock` look for the machine's own daemon.
 const GLUSTERD_SOCKET: &str = "/var/run/glusterd.socket";
+/// Where scripts look for the pid files of bricks.
+const GLUSTERFS_PID_DIR: &str = "/var/run/gluster/vols";
 
 /// Whether this is the process that another one has started in the background.
 pub(crate) fn is_background() -> bool {
@@ -127,6 +129,9 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
             {
                 tracing::warn!(link = %link.display(), %error, "programs that look for GlusterFS's socket will not find this daemon");
             }
+            if usual_link.is_some() {
+                show_pid_files();
+            }
             if let Some(manager) = systemd::Manager::of_environment() {
                 if let Err(error) = manager.tell("READY=1") {
                     tracing::warn!(%error, "systemd cannot be told that the daemon serves");
@@ -145,6 +150,17 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
         let _ = std::fs::remove_file(link);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Links GlusterFS's folder of pid files to Mortar's, unless GlusterFS has made it since the last boot. The link stays
+/// when the daemon ends, as the bricks do.
+fn show_pid_files() {
+    let link = Path::new(GLUSTERFS_PID_DIR);
+    let made = std::fs::create_dir_all(link.parent().unwrap_or(link))
+        .and_then(|()| std::os::unix::fs::symlink(Path::new(RUN_DIR).join("vols"), link));
+    if let Some(error) = made.err().filter(|error| error.kind() != std::io::ErrorKind::AlreadyExists) {
+        tracing::warn!(link = %link.display(), %error, "scripts for GlusterFS will not find the pid files of bricks");
+    }
 }
 
 /// Makes `link` a symbolic link to `socket`, replacing what an earlier daemon left there. Fails if another daemon

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use mortar_testkit::lab::Host;
+use mortar_testkit::lab::{Host, Lab, Options};
 use mortar_testkit::needs::{self, Need};
-use mortar_testkit::wait;
+use mortar_testkit::{tree, wait};
 
 use crate::cluster::{self, SPOOL, System, must};
 
@@ -167,4 +167,58 @@ fn project() -> Result<()> {
     says(gfs1, "readlink /srv/xfs/brick/user/latest", "inbox/1.")?;
     cluster::mount_at(&lab, "kolab", SPOOL)?;
     says(kolab, &format!("readlink {SPOOL}/user/latest"), "inbox/1.")
+}
+
+#[test]
+fn scripts_find_the_marks_of_a_new_brick_and_begin_anew_as_with_glusterfs() {
+    if needs::met("scripts_find_the_marks_of_a_new_brick_and_begin_anew_as_with_glusterfs", &needs::QUICK_LAB) {
+        must(marks_and_a_new_beginning());
+    }
+}
+
+fn marks_and_a_new_beginning() -> Result<()> {
+    let lab = Lab::start(&Options::howto(1, Some(cluster::binary())))?;
+    let gfs1 = lab.host("gfs1");
+    let gluster = |words: &str| gfs1.ok(&format!("gluster --mode=script volume {words}"));
+    let mark = |brick: &str, key: &str| -> Result<Vec<u8>> {
+        let xattrs = tree::xattrs(&cluster::seen_from_outside(&lab, "gfs1", brick))?;
+        let value = xattrs.into_iter().find(|(name, _)| *name == format!("trusted.afr.{key}"));
+        Ok(value.map(|(_, value)| value.into_iter().skip(3).step_by(4).collect()).unwrap_or_default())
+    };
+    for (granular, wanted) in [("on", [1, 1, 1]), ("off", [0, 1, 1])] {
+        gfs1.kill_all();
+        gfs1.ok("test -L /var/lib/mortar || rm -r /var/lib/mortar; rm -rf /var/lib/glusterd/* /srv/gfs/[abc]")?;
+        cluster::start_daemon(gfs1)?;
+        gluster("create v replica 2 gfs1:/srv/gfs/a gfs1:/srv/gfs/b force")?;
+        gluster(&format!("set v cluster.granular-entry-heal {granular} self-heal-daemon off build-pgfid on"))?;
+        gluster("start v")?;
+        gfs1.ok("grep -qa /srv/gfs/a /proc/$(cat /var/run/gluster/vols/v/gfs1-srv-gfs-a.pid)/cmdline")?;
+        gluster("replace-brick v gfs1:/srv/gfs/b gfs1:/srv/gfs/c commit force")?;
+        let marks = (mark("/srv/gfs/a", "v-client-1")?, mark("/srv/gfs/c", "dirty")?);
+        ensure!(marks == (wanted.to_vec(), vec![0, 0, 1]), "with granular entry heal {granular}: {marks:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_thin_image_that_is_larger_than_any_brick_leaves_its_brick() {
+    if needs::met("a_thin_image_that_is_larger_than_any_brick_leaves_its_brick", &needs::QUICK_LAB) {
+        must(thin_image());
+    }
+}
+
+fn thin_image() -> Result<()> {
+    let lab = cluster::lab(1)?;
+    let gfs1 = lab.host("gfs1");
+    let gluster = |words: &str| gfs1.ok(&format!("gluster --mode=script volume {words}"));
+    gluster("create imap0 gfs1:/srv/gfs/a")?;
+    gluster("start imap0")?;
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    lab.host("kolab").ok(&format!("echo end | dd of={SPOOL}/image bs=1G seek=20 && umount {SPOOL}"))?;
+    gluster("add-brick imap0 gfs1:/srv/gfs/b")?;
+    gluster("remove-brick imap0 gfs1:/srv/gfs/a start")?;
+    let is_committed =
+        wait::until(Duration::from_secs(60), || gluster("remove-brick imap0 gfs1:/srv/gfs/a commit").is_ok());
+    ensure!(is_committed, "{}", gluster("remove-brick imap0 gfs1:/srv/gfs/a status")?);
+    says(gfs1, "tail -c 4 /srv/gfs/b/image", "end")
 }
