@@ -1,5 +1,8 @@
 //! `mortar` in text: tables, and what to do next.
 
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+
 use mortar_api::peer::{Members, Probed};
 use mortar_api::pool::ReplacedNode;
 use mortar_api::volume::{ProcessKind, Volume, VolumePhase, VolumeStatus};
@@ -45,11 +48,25 @@ pub fn render(command: &Command, result: &Result<Answer, CallError>) -> Output {
     }
 }
 
+/// What to do about a daemon that does not answer on `socket`.
+fn how_to_start(socket: &Path) -> &'static str {
+    if socket.starts_with("/run/mortar") && is_host_of_glusterfs() {
+        return "This host belongs to GlusterFS. `mortar adopt --check` (as root) says whether Mortar can take it over.";
+    }
+    "Start it with `mortar daemon` (as root), or try everything at once with `mortar quickstart`."
+}
+
+/// Whether GlusterFS's daemon has its socket here (Mortar's has a link there), or has served from this host and Mortar's
+/// never has. Mortar's daemon would then fail for its port, or begin a pool without the volumes.
+pub fn is_host_of_glusterfs() -> bool {
+    let has = |path: &str| Path::new(path).exists();
+    std::fs::symlink_metadata("/var/run/glusterd.socket").is_ok_and(|it| it.file_type().is_socket())
+        || has("/var/lib/glusterd/glusterd.info") && !has("/var/lib/mortar/node.json")
+}
+
 pub(crate) fn failed(error: &CallError) -> Output {
     let hint = match error {
-        CallError::NotRunning(_) => {
-            Some("Start it with `mortar daemon` (as root), or try everything at once with `mortar quickstart`.")
-        }
+        CallError::NotRunning(socket) => Some(how_to_start(socket)),
         CallError::TimedOut(_) => Some("Look at its log, /var/log/mortar/mortard.log, and try again."),
         CallError::MemberAway(_) => Some("See `mortar pool list`."),
         CallError::Refused(refusal) => refusal.hint.as_deref(),

@@ -122,6 +122,9 @@ fn daemon(status: Option<&PoolStatus>) -> Vec<Check> {
         .filter(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err())
         .map(|port| port.to_string())
         .collect();
+    if mortar_cli::face::plain::is_host_of_glusterfs() {
+        return vec![Check::doubtful("daemon", "this host belongs to GlusterFS", "mortar adopt --check")];
+    }
     if taken.is_empty() {
         return vec![Check::doubtful("daemon", "mortard does not run; clients need none", "systemctl start mortard")];
     }
