@@ -5,6 +5,7 @@
 //!  2. end GlusterFS's processes             nobody serves; its files are untouched, so it can be started again
 //!  3. write ports, database and node.json   with node.json the host is Mortar's
 //!  4. start the daemon                      Mortar serves
+//!  5. hand over this host's rebalances      GlusterFS's files still name them, so a repeat finds them
 //! ```
 //!
 //! The command can be repeated after an interruption anywhere. Step 3 follows step 2 so that no daemon of Mortar ever
@@ -13,16 +14,17 @@
 use std::path::Path;
 
 use futures::future::join_all;
+use mortar_api::rebalance::AdoptRebalance;
 use mortar_logic::pool::{Member, PoolConfig};
 use mortar_pool::switch::Knock;
-use mortar_pool::volgen;
+use mortar_pool::{BRICK_PORTS, volgen};
 use tokio::time::{Duration, Instant};
 use uuid::Uuid;
 
 use crate::host::{self, daemon, glusterfs};
 use crate::judge::peers::Entrance;
 use crate::report::{Finding, Report, Topic, Verdict, worst};
-use crate::store::{self, Site, disk};
+use crate::store::{self, Site, disk, is_same_volume};
 use crate::watch::{Patience, Watch};
 use crate::{Error, judge};
 
@@ -48,7 +50,7 @@ pub async fn check() -> Result<Report, Error> {
     if let Some(node) = adopted_node()? {
         return Ok(Report::new(served_twice(node)?, "This host is adopted already."));
     }
-    let site = read(Path::new(store::DIR))?;
+    let site = read_host()?;
     let own = configuration(&site);
     let mut found = unserved(&site).await?;
     found.extend(knock(site.node, &own, false).await.1);
@@ -75,7 +77,7 @@ pub async fn run(patience: Patience, say: &dyn Fn(&str)) -> Result<Report, Error
         }
         return serve(node).await;
     }
-    let site = read(Path::new(store::DIR))?;
+    let site = read_host()?;
     let entrance = match prepare(&site, patience, say).await? {
         Ok(entrance) => entrance,
         Err(found) => return Ok(Report::of_refusal(found)),
@@ -86,7 +88,7 @@ pub async fn run(patience: Patience, say: &dyn Fn(&str)) -> Result<Report, Error
     glusterfs::end(site.node)?;
     let ports =
         site.volumes.iter().flat_map(|it| it.ports.iter().map(|(path, port)| (&*it.volume.name, &**path, *port)));
-    daemon::files().keep_ports(ports)?;
+    daemon::files().keep_ports(&site.settings.brick_ports().unwrap_or(BRICK_PORTS), ports)?;
     match &entrance {
         Entrance::Join(invitation) => daemon::files().join_pool(site.node, invitation)?,
         Entrance::Begin => daemon::files().begin_pool(site.node, &configuration(&site))?,
@@ -123,7 +125,7 @@ async fn prepare(site: &Site, patience: Patience, say: &dyn Fn(&str)) -> Result<
         return Ok(Err(found));
     }
     // The wait may have been long: GlusterFS may have changed a volume, and another host may have begun the pool.
-    if configuration(&read(Path::new(store::DIR))?) != own {
+    if configuration(&read_host()?) != own {
         let text = "GlusterFS has changed its configuration while the command waited.";
         return Ok(Err(vec![Finding::new(Verdict::Wait, Topic::Host, "this host", text)]));
     }
@@ -131,7 +133,7 @@ async fn prepare(site: &Site, patience: Patience, say: &dyn Fn(&str)) -> Result<
     Ok(if is_open(&entrance, &found) { Ok(entrance) } else { Err(found) })
 }
 
-/// Step 4.
+/// Steps 4 and 5.
 async fn serve(node: Uuid) -> Result<Report, Error> {
     daemon::start()?;
     let mut lacking = daemon::until_it_serves(node).await?;
@@ -150,6 +152,9 @@ async fn serve(node: Uuid) -> Result<Report, Error> {
             "This host is adopted and does not serve fully. See 'mortar status' before you go on to the next.";
         return Ok(Report::new(found.collect(), summary));
     }
+    for job in rebalances(&state) {
+        daemon::adopt_rebalance(&job).await?;
+    }
     let left = state.members.values().filter(|member| member.is_left_to_glusterfs());
     let mut left: Vec<&str> = left.map(|member| member.hostname.as_str()).collect();
     left.sort_unstable();
@@ -160,11 +165,26 @@ async fn serve(node: Uuid) -> Result<Report, Error> {
     Ok(Report::new(Vec::new(), summary))
 }
 
+/// The rebalances that GlusterFS's files name as running on this host, of volumes that have not changed since. An
+/// interrupted `release` may have left the files unreadable; the jobs were handed over before it then.
+fn rebalances(state: &PoolConfig) -> Vec<AdoptRebalance> {
+    let mut stored = read_host().map(|site| site.volumes).unwrap_or_default();
+    stored.retain(|it| state.volumes.get(&it.volume.name).is_some_and(|volume| is_same_volume(volume, &it.volume)));
+    let jobs = stored.into_iter().filter_map(|it| Some((it.rebalance()?, it.volume.name)));
+    jobs.map(|((task, mode), volume)| AdoptRebalance { volume, task, mode }).collect()
+}
+
 /// This host's uuid if step 3 is done. GlusterFS's other files do not count then: an interrupted `release` may have left
 /// them half written.
 fn adopted_node() -> Result<Option<Uuid>, Error> {
-    let of_glusterfs = store::node_of(&disk::read(Path::new(store::DIR))?);
+    let of_glusterfs = store::node_of(&disk::read(&disk::settings()?.dir())?);
     Ok(daemon::files().uuid()?.filter(|node| of_glusterfs == Some(*node)))
+}
+
+fn read_host() -> Result<Site, Error> {
+    let settings = disk::settings()?;
+    let site = read(&settings.dir())?;
+    Ok(Site { settings, ..site })
 }
 
 fn read(dir: &Path) -> Result<Site, Error> {
@@ -184,8 +204,9 @@ async fn unserved(site: &Site) -> Result<Vec<Finding>, Error> {
     let mut found = judge::site::findings(site);
     // GlusterFS records a rebalance some time after it has started the process.
     for volume in glusterfs::rebalanced(site.node)? {
-        if !found.iter().any(|it| it.topic == Topic::Task && it.verdict == Verdict::Stop) {
-            found.push(judge::site::rebalance_runs(&volume));
+        let stored = site.volumes.iter().find(|it| it.volume.name == volume);
+        if !stored.is_some_and(|it| it.volume.is_removing() || it.rebalance().is_some()) {
+            found.push(judge::site::job_is_not_recorded(&volume));
         }
     }
     // Without node.json, a database is what an interrupted run has left.

@@ -10,15 +10,13 @@
 //!
 //! Until step 5 the host is Mortar's: the command can be repeated, and `mortar adopt` undoes it.
 
-use std::path::Path;
-
 use mortar_logic::pool::{PoolConfig, VolumeState};
 use mortar_pool::Options;
 use uuid::Uuid;
 
 use crate::host::{self, daemon, glusterfs};
 use crate::report::{Finding, Report, Topic, Verdict, worst};
-use crate::store::{DIR, Edit, Files, disk, give_back, node_of};
+use crate::store::{Edit, Files, disk, give_back, node_of};
 use crate::watch::{Patience, Watch};
 use crate::{Error, judge};
 
@@ -32,7 +30,7 @@ pub async fn check() -> Result<Report, Error> {
     host::must_be_root()?;
     let Some(node) = daemon::files().uuid()? else { return Ok(Report::new(Vec::new(), NO_NODE)) };
     let state = daemon::configuration().await?;
-    let mut found = obstacles(&disk::read(Path::new(DIR))?, &state, node);
+    let mut found = obstacles(&disk::read(&disk::settings()?.dir())?, &state, node);
     found.extend(Watch::begin(node, state.volumes.values()).await?.survey().await?);
     Ok(Report::of_check(found, "release"))
 }
@@ -44,7 +42,7 @@ pub async fn check() -> Result<Report, Error> {
 pub async fn run(patience: Patience, say: &dyn Fn(&str)) -> Result<Report, Error> {
     let _alone = host::lock()?;
     let Some(node) = daemon::files().uuid()? else { return Ok(Report::new(Vec::new(), NO_NODE)) };
-    let dir = Path::new(DIR);
+    let dir = &disk::settings()?.dir();
     if glusterfs::runs(node)? {
         return finish_beside_glusterfs(node).await;
     }
@@ -66,7 +64,7 @@ pub async fn run(patience: Patience, say: &dyn Fn(&str)) -> Result<Report, Error
         daemon::start()?;
         return Ok(Report::of_refusal(found));
     }
-    say(&format!("Writing the configuration to {DIR}."));
+    say(&format!("Writing the configuration to {}.", dir.display()));
     disk::edit(dir, &edits(&files, &state, node))?;
     say("Ending Mortar's daemon, bricks and healer.");
     let notes = end()?;
@@ -86,7 +84,7 @@ async fn prepare(node: Uuid, patience: Patience, say: &dyn Fn(&str)) -> Result<V
             }));
     }
     let state = daemon::configuration().await?;
-    found.extend(obstacles(&disk::read(Path::new(DIR))?, &state, node));
+    found.extend(obstacles(&disk::read(&disk::settings()?.dir())?, &state, node));
     if !patience.accepts(&found) {
         return Ok(found);
     }
@@ -96,7 +94,7 @@ async fn prepare(node: Uuid, patience: Patience, say: &dyn Fn(&str)) -> Result<V
 
 /// Steps 4 and 5, for a host on which GlusterFS was started before they were done.
 async fn finish_beside_glusterfs(node: Uuid) -> Result<Report, Error> {
-    if edits(&disk::read(Path::new(DIR))?, &daemon::configuration().await?, node).is_empty() {
+    if edits(&disk::read(&disk::settings()?.dir())?, &daemon::configuration().await?, node).is_empty() {
         return Ok(Report::new(end()?, "This host is given back, and GlusterFS runs on it."));
     }
     let text = "GlusterFS runs on it with another configuration than Mortar's.";
@@ -108,12 +106,12 @@ async fn finish_beside_glusterfs(node: Uuid) -> Result<Report, Error> {
 fn end() -> Result<Vec<Finding>, Error> {
     daemon::stop()?;
     daemon::end_bricks()?;
-    let data_dir = Options::default().data_dir;
-    let staying = disk::move_admins_files(&data_dir, Path::new(DIR))?;
+    let (data_dir, dir) = (Options::default().data_dir, disk::settings()?.dir());
+    let staying = disk::move_admins_files(&data_dir, &dir)?;
     daemon::files().forget()?;
     let note = |path: String| {
         let topic = if path.starts_with("groups/") { Topic::Group } else { Topic::Hook };
-        let text = format!("It stays in {}: {DIR} has another file of that name.", data_dir.display());
+        let text = format!("It stays in {}: {} has another file of that name.", data_dir.display(), dir.display());
         Finding::new(Verdict::Note, topic, path, text)
     };
     Ok(staying.into_iter().map(note).collect())

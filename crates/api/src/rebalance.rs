@@ -291,6 +291,16 @@ pub struct StartRebalance {
 }
 operation!(StartRebalance, "rebalance/start" -> Started);
 
+/// Takes over a rebalance that GlusterFS was running on an adopted host, unless the volume has a job. It goes on when
+/// all hosts with bricks of the volume are adopted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdoptRebalance {
+    pub volume: String,
+    pub task: Uuid,
+    pub mode: Mode,
+}
+operation!(AdoptRebalance, "rebalance/adopt" -> ());
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Started {
     pub task: Uuid,

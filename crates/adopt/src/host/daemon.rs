@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use mortar_api::pool::{Leave, Save};
+use mortar_api::rebalance::AdoptRebalance;
 use mortar_cli::client::{CallError, Client};
 use mortar_logic::pool::{PoolConfig, VolumeState};
 use mortar_pool::Options;
@@ -43,6 +44,10 @@ pub(crate) async fn configuration() -> Result<PoolConfig, Error> {
 /// Gives up this node's vote.
 pub(crate) async fn leave() -> Result<(), CallError> {
     Client::new(&socket(), ANSWER_TIMEOUT).call(&Leave {}).await
+}
+
+pub(crate) async fn adopt_rebalance(job: &AdoptRebalance) -> Result<(), CallError> {
+    Client::new(&socket(), ANSWER_TIMEOUT).call(job).await
 }
 
 /// Starts the daemon unless it runs. It answers when this returns.

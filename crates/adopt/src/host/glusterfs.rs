@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::process::Process;
 use crate::Error;
-use crate::store::DIR;
+use crate::store::disk;
 
 /// What a process of GlusterFS does for the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ fn servers(node: Uuid) -> Result<Vec<(Role, Process)>, Error> {
     let proc = Path::new("/proc");
     let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
     let own_network = network(&proc.join("self"));
-    let mut servers = Vec::new();
+    let (dir, mut servers) = (disk::settings()?.dir(), Vec::new());
     for entry in fs::read_dir(proc).map_err(Error::at(proc))?.flatten() {
         let pid = entry.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
         // A container on this machine has a network of its own, and may be another node.
@@ -54,7 +54,7 @@ fn servers(node: Uuid) -> Result<Vec<(Role, Process)>, Error> {
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line);
         let words: Vec<&str> = line.split('\0').collect();
-        let Some(role) = role(&words, node) else { continue };
+        let Some(role) = role(&words, node, &dir) else { continue };
         if fs::read_to_string(entry.path().join("maps")).is_ok_and(|maps| maps.contains("/libglusterfs.so")) {
             servers.extend(Process::open(words[0], pid)?.map(|process| (role, process)));
         }
@@ -62,10 +62,11 @@ fn servers(node: Uuid) -> Result<Vec<(Role, Process)>, Error> {
     Ok(servers)
 }
 
-fn role(words: &[&str], node: Uuid) -> Option<Role> {
+/// `own_dir`: the folder of the node's configuration.
+fn role(words: &[&str], node: Uuid, own_dir: &Path) -> Option<Role> {
     if words.first()?.rsplit('/').next() == Some("glusterd") {
         let dir = words.iter().find_map(|word| word.split_once("working-directory=")).map(|(_, dir)| dir);
-        return dir.is_none_or(|dir| Path::new(dir) == Path::new(DIR)).then_some(Role::Daemon);
+        return dir.is_none_or(|dir| Path::new(dir) == own_dir).then_some(Role::Daemon);
     }
     let named = format!("-uuid={node}");
     words.iter().find(|word| word.ends_with(&named))?;
@@ -80,7 +81,8 @@ mod tests {
     #[test]
     fn only_the_servers_of_this_node_have_a_role() {
         let node = Uuid::from_u128(1);
-        let of = |line: &str| role(&line.replace("NODE", &node.to_string()).split(' ').collect::<Vec<_>>(), node);
+        let dir = Path::new(crate::store::DIR);
+        let of = |line: &str| role(&line.replace("NODE", &node.to_string()).split(' ').collect::<Vec<_>>(), node, dir);
         assert_eq!(of("/usr/sbin/glusterd -p /var/run/glusterd.pid"), Some(Role::Daemon));
         assert_eq!(of("glusterd --xlator-option management.working-directory=/d/2"), None);
         assert_eq!(of("/usr/sbin/glusterfsd --xlator-option *-posix.glusterd-uuid=NODE"), Some(Role::Worker));

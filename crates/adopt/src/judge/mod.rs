@@ -3,12 +3,14 @@
 //! | module | judges |
 //! |---|---|
 //! | `site` | whether Mortar serves what GlusterFS's configuration asks for |
+//! | `settings` | whether Mortar's daemon does what `glusterd.vol` asks for |
 //! | `peers` | whether this host begins a pool or joins one |
 //! | `bricks` | whether this host's bricks may go down now |
 //! | `way_back` | whether GlusterFS serves what Mortar's configuration asks for |
 
 pub mod bricks;
 pub mod peers;
+mod settings;
 pub mod site;
 pub mod way_back;
 

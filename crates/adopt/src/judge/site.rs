@@ -1,11 +1,13 @@
 //! Whether Mortar serves what GlusterFS's configuration asks for: a finding for each volume, option, peer and script.
 
+use std::path::Path;
+
 use mortar_logic::pool::served::{self, Effect};
 use mortar_logic::pool::{Volume, VolumeLayout, VolumeState, options};
 use mortar_logic::values::boolean;
 use mortar_pool::volgen;
 
-use super::{address, bricks, of_volume};
+use super::{address, bricks, of_volume, settings};
 use crate::report::{Finding, Topic, Verdict, worst};
 use crate::store::{DIR, Site, SitePeer, SiteVolume, TaskPhase, Unserved};
 
@@ -17,6 +19,7 @@ const COPY_AWAY: &str = "Copy its files to a replicated volume through mounts, t
 
 pub fn findings(site: &Site) -> Vec<Finding> {
     let mut found = host(site);
+    found.extend(settings::findings(&site.settings));
     found.extend(site.peers.iter().map(peer));
     found.extend(site.options.iter().map(|(key, value)| option("all", key, value)));
     for it in &site.volumes {
@@ -26,6 +29,10 @@ pub fn findings(site: &Site) -> Vec<Finding> {
         Finding::new(Verdict::Stop, Topic::Snapshot, format!("snapshot {name}"), "Mortar has no snapshots.")
             .advise(format!("Copy what you need from it, then: gluster snapshot delete {name}"))
     }));
+    // The finding about the folder says that its hooks and groups are not used.
+    if site.settings.dir() != Path::new(DIR) {
+        return found;
+    }
     found.extend(site.hooks.iter().filter_map(|path| hook(path)));
     found.extend(site.groups.iter().map(|name| {
         Finding::new(
@@ -125,32 +132,39 @@ fn unserved(volume: &Volume, what: Unserved) -> Finding {
     Finding::new(Verdict::Stop, Topic::Volume, of_volume(volume), text).advise(advice)
 }
 
-/// Mortar takes over no job: it cannot know how far GlusterFS's has come, or whether it runs on other hosts.
+/// A job is taken over from its beginning: a host's files do not say how far it has come. Files that are in their
+/// places stay there.
 fn task(stored: &SiteVolume) -> Option<Finding> {
     let volume = &stored.volume;
     let name = &volume.name;
-    let about = |verdict, text: &str| Finding::new(verdict, Topic::Task, of_volume(volume), text);
+    let note = |text: &str, advice| Finding::new(Verdict::Note, Topic::Task, of_volume(volume), text).advise(advice);
     if volume.is_removing() {
         let leaving: Vec<String> = volume.bricks.iter().filter(|brick| brick.decommissioned).map(address).collect();
         let command = format!("gluster volume remove-brick {name} {}", leaving.join(" "));
-        let advice = format!("When '{command} status' says completed, 'commit' it; or 'stop' it.");
-        return Some(about(Verdict::Stop, "A removal of bricks has begun and is not committed.").advise(advice));
+        return Some(note(
+            "A removal of bricks has begun and is not committed. Mortar goes on with it when all hosts are adopted.",
+            format!("When '{command} status' says completed after that, 'commit' it."),
+        ));
     }
-    match stored.task {
-        TaskPhase::NoneOrComplete => None,
-        TaskPhase::Running => Some(rebalance_runs(name)),
-        TaskPhase::Unfinished => Some(
-            about(Verdict::Note, "Its last rebalance was stopped or has failed. All files are served where they are.")
-                .advise(format!("When all hosts are adopted: mortar volume rebalance {name} start")),
-        ),
+    if stored.rebalance().is_some() {
+        return Some(note(
+            "GlusterFS is rebalancing it. Mortar goes on with that when all hosts are adopted.",
+            format!("Then see: mortar volume rebalance {name} status"),
+        ));
     }
+    (stored.task != TaskPhase::NoneOrComplete).then(|| {
+        note(
+            "Its last rebalance was stopped or has failed. All files are served where they are.",
+            format!("When all hosts are adopted: mortar volume rebalance {name} start"),
+        )
+    })
 }
 
-/// The finding for a volume whose files GlusterFS is moving.
-pub(crate) fn rebalance_runs(volume: &str) -> Finding {
-    Finding::new(Verdict::Stop, Topic::Task, format!("volume {volume}"), "GlusterFS is rebalancing it.").advise(format!(
-        "Wait for the end, or run 'gluster volume rebalance {volume} stop' and start it again when all hosts are adopted."
-    ))
+/// The finding for a volume whose files GlusterFS is moving, although this host's files name no such job.
+pub(crate) fn job_is_not_recorded(volume: &str) -> Finding {
+    let text = "A rebalance runs that GlusterFS has not recorded, so Mortar would not go on with it.";
+    Finding::new(Verdict::Wait, Topic::Task, format!("volume {volume}"), text)
+        .advise(format!("Run 'gluster volume rebalance {volume} status', and this command again."))
 }
 
 /// Every option keeps its value, also one that does nothing in Mortar, so that it is there on the way back.

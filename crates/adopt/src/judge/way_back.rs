@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{address, bricks, of_volume};
 use crate::report::{Finding, Topic, Verdict};
-use crate::store::{DIR, Files, brick_file_name, node_of};
+use crate::store::{DIR, Files, brick_file_name, is_stored, node_of};
 
 /// `files`: what this host still has of GlusterFS's configuration.
 pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
@@ -19,7 +19,10 @@ pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
         found.push(Finding::new(Verdict::Stop, Topic::Host, "this host", text).advise(advice));
     }
     for volume in state.volumes.values() {
-        let obstacles = obstacles(volume);
+        // A job that was taken over has not begun until the last host is adopted, so it is still GlusterFS's.
+        let is_glusterfs_job = state.shares_with_glusterfs(volume) && is_stored(files, volume, node);
+        let mut obstacles = obstacles(volume);
+        obstacles.retain(|finding| !(is_glusterfs_job && finding.topic == Topic::Task));
         if obstacles.is_empty() {
             found.push(Finding::new(Verdict::Fine, Topic::Volume, of_volume(volume), "GlusterFS can serve it."));
         }

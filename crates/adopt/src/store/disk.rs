@@ -5,11 +5,12 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use super::{Edit, Files};
+use super::{Edit, Files, Settings};
 use crate::Error;
 
 /// The files whose text matters; `*` stands for any name.
-const READ: [&str; 7] = [
+const READ: [&str; 8] = [
+    Settings::NAME,
     "glusterd.info",
     "glusterd.upgrade",
     "options",
@@ -22,6 +23,17 @@ const READ: [&str; 7] = [
 const LISTED: [&str; 4] = ["secure-access", "snaps/*/info", "groups/*", "hooks/1/*/*/*"];
 /// A file or folder on its way in or out. It is outside of the folders that GlusterFS lists.
 const IN_TRANSIT: &str = "mortar-in-transit";
+
+/// This host's settings; none if GlusterFS's package has been purged.
+///
+/// # Errors
+/// When the file cannot be read.
+pub(crate) fn settings() -> Result<Settings, Error> {
+    match fs::read(Settings::PATH) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Settings::default()),
+        read => Ok(Settings::parse(&String::from_utf8_lossy(&read.map_err(Error::at(Path::new(Settings::PATH)))?))),
+    }
+}
 
 /// The files below `dir`; none if it is missing.
 ///

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::Files;
 use super::lines::{Lines, names_in};
-use super::site::{self, BEFRIENDED, OP_VERSION, brick_file_name, is_same_volume, node_of, pool_options};
+use super::site::{self, BEFRIENDED, OP_VERSION, TaskPhase, brick_file_name, is_stored, node_of, pool_options};
 
 /// The op-version of GlusterFS 10, for a pool that was not adopted.
 const OP_VERSION_10: u32 = 100_000;
@@ -83,8 +83,12 @@ fn peer(files: &Files, member: &Member) -> Option<Edit> {
 
 fn volume_edits(files: &Files, volume: &Volume, node: Uuid, op_version: u32) -> Vec<Edit> {
     let name = &volume.name;
-    if site::volume(files, name, node, &[]).is_ok_and(|stored| is_same_volume(&stored.volume, volume)) {
-        return Vec::new();
+    let no_task = Edit::Write(format!("vols/{name}/node_state.info"), NO_TASK.to_owned());
+    if is_stored(files, volume, node) {
+        // GlusterFS's daemon would start a job again that Mortar has taken over and ended.
+        let was_running = matches!(site::task(files, name, volume.id), Ok((_, TaskPhase::Running { .. })));
+        let has_ended = volume.task.as_ref().is_some_and(|task| task.state.is_final());
+        return (was_running && has_ended).then_some(no_task).into_iter().collect();
     }
     let info_file = format!("vols/{name}/info");
     let info = Lines::of(files, &info_file).ok();
@@ -105,7 +109,7 @@ fn volume_edits(files: &Files, volume: &Volume, node: Uuid, op_version: u32) -> 
             edits.push(Edit::Write(file, brick_text(brick)));
         }
     }
-    edits.push(Edit::Write(format!("vols/{name}/node_state.info"), NO_TASK.to_owned()));
+    edits.push(no_task);
     edits.push(Edit::Write(format!("vols/{name}/snapd.info"), "snapd-port=0\n".to_owned()));
     edits.push(Edit::Write(info_file, info_text(volume, earlier.as_ref(), op_version)));
     // GlusterFS reads only the bricks that `info` names, so files that an interruption leaves here do no harm.
@@ -167,6 +171,7 @@ fn describes(files: &Files, file: &str, brick: &Brick) -> bool {
         lines.required::<Uuid>("uuid") == Ok(brick.node)
             && lines.text("path") == Some(&brick.path)
             && lines.text("brick-id") == Some(&brick.brick_id)
+            && lines.text("decommissioned").is_some_and(|flag| flag != "0") == brick.decommissioned
     })
 }
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use mortar_api::rebalance::Mode;
 use mortar_logic::pool::version::NEWEST;
-use mortar_logic::pool::{Brick, Member, PoolConfig, Volume, VolumeLayout, VolumeState};
+use mortar_logic::pool::{Brick, Member, PoolConfig, Task, TaskMode, Volume, VolumeLayout, VolumeState};
 use mortar_pool::{PEER_PORT, PORT};
 use uuid::Uuid;
 
-use super::Files;
 use super::lines::{Damage, Lines, names_in};
+use super::{Files, Settings};
 
 /// The pool-wide option that keeps the site's op-version. A host that is given back must state the same one as the
 /// others, also if it never ran GlusterFS.
@@ -31,6 +32,7 @@ pub struct Site {
     pub groups: Vec<String>,
     /// The daemons and their clients talk TLS.
     pub has_secure_access: bool,
+    pub settings: Settings,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,9 +69,22 @@ pub enum Unserved {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskPhase {
     NoneOrComplete,
-    Running,
+    Running {
+        id: Uuid,
+        mode: Mode,
+    },
     /// It was stopped, or has failed.
     Unfinished,
+}
+
+impl SiteVolume {
+    /// The id and the kind of the rebalance in which this host is at work.
+    pub fn rebalance(&self) -> Option<(Uuid, Mode)> {
+        let volume = &self.volume;
+        let TaskPhase::Running { id, mode } = self.task else { return None };
+        let can_run = volume.state == VolumeState::Started && volume.subvolumes() > 1 && !volume.is_removing();
+        can_run.then_some((id, mode))
+    }
 }
 
 impl Site {
@@ -92,6 +107,7 @@ impl Site {
             hooks: owned(files.keys().filter_map(|path| path.strip_prefix("hooks/1/")).collect()),
             groups: owned(names_in(files, "groups")),
             has_secure_access: files.contains_key("secure-access"),
+            settings: files.get(Settings::NAME).map(|text| Settings::parse(text)).unwrap_or_default(),
         })
     }
 
@@ -137,6 +153,11 @@ pub(crate) fn is_same_volume(one: &Volume, other: &Volume) -> bool {
     stored(one) == stored(other)
 }
 
+/// Whether the files of host `node` describe the volume as it is.
+pub(crate) fn is_stored(files: &Files, wanted: &Volume, node: Uuid) -> bool {
+    volume(files, &wanted.name, node, &[]).is_ok_and(|stored| is_same_volume(&stored.volume, wanted))
+}
+
 /// The name of a brick's file in `vols/VOLUME/bricks`.
 pub(crate) fn brick_file_name(brick: &Brick) -> String {
     format!("{}:{}", brick.host, brick.path.replace('/', "-"))
@@ -175,9 +196,14 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         }
         bricks.push(brick);
     }
+    let id = info.required("volume-id")?;
+    let (task_id, task) = task(files, name, id)?;
+    // The bricks are gone through again even if GlusterFS has completed: only Mortar's own job allows the commit.
+    let leaving = || bricks.iter().filter(|brick| brick.decommissioned).map(|brick| brick.node);
+    let removal = leaving().next().map(|_| Task::new(task_id, TaskMode::Decommission, leaving()));
     let volume = Volume {
         name: name.to_owned(),
-        id: info.required("volume-id")?,
+        id,
         state: match info.required::<u32>("status")? {
             0 => VolumeState::Created,
             1 => VolumeState::Started,
@@ -192,9 +218,9 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         next_brick,
         version: info.required("version")?,
         created_ms: 0,
-        task: None,
+        task: removal,
     };
-    Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task: task(files, name)? })
+    Ok(SiteVolume { volume, unserved: unserved(&info)?, ports, task })
 }
 
 fn layout(info: &Lines<'_>) -> Result<VolumeLayout, Damage> {
@@ -252,14 +278,24 @@ fn unserved(info: &Lines<'_>) -> Result<Vec<Unserved>, Damage> {
     Ok(found.into_iter().filter_map(|(what, is_found)| is_found.then_some(what)).collect())
 }
 
-fn task(files: &Files, name: &str) -> Result<TaskPhase, Damage> {
+/// The id of the volume's last job, or `otherwise` if this host has none, and this host's part in it.
+pub(super) fn task(files: &Files, name: &str, otherwise: Uuid) -> Result<(Uuid, TaskPhase), Damage> {
     let Ok(lines) = Lines::of(files, &format!("vols/{name}/node_state.info")) else {
-        return Ok(TaskPhase::NoneOrComplete);
+        return Ok((otherwise, TaskPhase::NoneOrComplete));
+    };
+    let id = lines.optional::<Uuid>("rebalance-id")?.filter(|id| !id.is_nil()).unwrap_or(otherwise);
+    // `rebalance_status` holds the command that has begun the job.
+    let mode = match lines.optional::<u32>("rebalance_status")? {
+        Some(4) => Mode::FixLayout,
+        Some(5) => Mode::Force,
+        _ => Mode::Rebalance,
     };
     // 1 to 4 are started, stopped, complete and failed; 5 to 8 are the same for `fix-layout`.
-    Ok(match lines.optional::<u32>("status")? {
-        Some(1 | 5) => TaskPhase::Running,
+    let phase = match lines.optional::<u32>("status")? {
+        Some(1) => TaskPhase::Running { id, mode },
+        Some(5) => TaskPhase::Running { id, mode: Mode::FixLayout },
         Some(2 | 4 | 6 | 8) => TaskPhase::Unfinished,
         _ => TaskPhase::NoneOrComplete,
-    })
+    };
+    Ok((id, phase))
 }

@@ -2,10 +2,10 @@
 
 use mortar_adopt::store::{Edit, Files, Site, disk, give_back};
 use mortar_adopt::{Verdict, judge};
-use mortar_logic::pool::PoolConfig;
+use mortar_logic::pool::{PoolConfig, Task, TaskMode, TaskState};
 use uuid::Uuid;
 
-use crate::{SITE, assert_say, configuration, files, lines, site};
+use crate::{SITE, UNSERVED, assert_say, configuration, files, lines, site};
 
 const CHANGED: &str = include_str!("../fixtures/site-changed.txt");
 
@@ -88,4 +88,32 @@ fn a_witness_a_removal_and_the_files_of_another_node_stop_the_way_back() {
     state.volumes.get_mut("pair").expect("is there").options.push(witness);
     state.volumes.get_mut("wide").expect("is there").bricks[0].decommissioned = true;
     assert_say(&stops(&state, node), &["volume set pair cluster.quorum-type none", "not committed"]);
+}
+
+#[test]
+fn a_job_that_was_taken_over_goes_back_until_it_has_begun() {
+    let (node, mut state) = (site(UNSERVED).node, configuration(UNSERVED));
+    state.volumes.retain(|name, _| name == "leaving");
+    let stops = |state: &PoolConfig| lines(&judge::way_back::findings(&files(UNSERVED), state, node), Verdict::Stop);
+    assert_say(&stops(&state), &[]);
+    state.members.values_mut().for_each(|member| member.peer_port = 24008);
+    assert_say(&stops(&state), &["not committed"]);
+
+    let leaving = state.volumes.get_mut("leaving").expect("is there");
+    leaving.bricks.iter_mut().for_each(|brick| brick.decommissioned = false);
+    let written = after(&files(UNSERVED), &give_back(&files(UNSERVED), &state, node));
+    assert!(!Site::parse(&written).expect("is read").volumes[0].volume.is_removing(), "after 'stop'");
+}
+
+#[test]
+fn glusterfs_does_not_start_a_rebalance_again_that_mortar_has_ended() {
+    let (running, node) = (files(&SITE.replace("\nstatus=3\n", "\nstatus=1\n")), site(SITE).node);
+    let runs_after = |state| {
+        let mut pool = configuration(SITE);
+        let task = Task { state, ..Task::new(Uuid::from_u128(1), TaskMode::Rebalance, [node].into_iter()) };
+        pool.volumes.get_mut("wide").expect("is there").task = Some(task);
+        let site = Site::parse(&after(&running, &give_back(&running, &pool, node))).expect("is read");
+        site.volumes.iter().any(|volume| volume.rebalance().is_some())
+    };
+    assert_eq!([TaskState::InProgress, TaskState::Completed].map(runs_after), [true, false]);
 }

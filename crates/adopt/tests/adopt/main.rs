@@ -2,7 +2,8 @@
 //!
 //! `site.txt` has the volumes `arb` (with an arbiter), `pair` (replica 2) and `wide` (2 x 2). `site-changed.txt` is the
 //! same host after GlusterFS has deleted `arb`, created `more`, and changed the bricks and options of `pair`.
-//! `site-unserved.txt` has volumes that Mortar cannot take.
+//! `site-unserved.txt` has volumes that Mortar cannot take. `site-9.txt` and `site-11.txt` are from single hosts of
+//! GlusterFS 9.2 and 11.1, with a removal of bricks and a running `fix-layout`.
 
 mod bricks;
 mod give_back;
@@ -13,6 +14,7 @@ use mortar_adopt::{Finding, Verdict};
 use mortar_logic::pool::PoolConfig;
 
 const SITE: &str = include_str!("../fixtures/site.txt");
+const UNSERVED: &str = include_str!("../fixtures/site-unserved.txt");
 
 /// The files of a fixture, in which each begins with `==> PATH`.
 fn files(fixture: &str) -> Files {

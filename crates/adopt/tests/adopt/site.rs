@@ -1,15 +1,14 @@
 //! What is read from GlusterFS's files, and the verdicts on it.
 
 use mortar_adopt::judge::peers::{self, Entrance};
-use mortar_adopt::store::{Edit, Site, disk};
+use mortar_adopt::store::{Edit, Site, disk, give_back};
 use mortar_adopt::{Verdict, adoption, judge};
+use mortar_api::rebalance::Mode;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{VolumeLayout, VolumeState};
+use mortar_logic::pool::{TaskMode, VolumeLayout, VolumeState};
 use mortar_pool::switch::PeerReply;
 
-use crate::{SITE, assert_say, configuration, files, lines, site};
-
-const UNSERVED: &str = include_str!("../fixtures/site-unserved.txt");
+use crate::{SITE, UNSERVED, assert_say, configuration, files, lines, site};
 
 fn stops(fixture: &str) -> Vec<String> {
     lines(&judge::site::findings(&site(fixture)), Verdict::Stop)
@@ -74,7 +73,6 @@ fn what_a_site_cannot_keep_stops_it_with_what_to_do() {
     for words in [
         "volume disp: Mortar does not serve dispersed volumes",
         "volume thin: Mortar has no thin arbiters",
-        "gluster volume remove-brick leaving gfs2:/srv/gfs/leaving status",
         "gluster volume quota limited disable",
         "gluster volume bitrot limited disable",
         "gluster volume reset shards config.gfproxyd",
@@ -85,7 +83,7 @@ fn what_a_site_cannot_keep_stops_it_with_what_to_do() {
 }
 
 #[test]
-fn sessions_snapshots_running_jobs_and_tls_stop_it() {
+fn sessions_snapshots_and_tls_stop_it() {
     for key in ["slave1", "secondary1"] {
         let said = stops(&with_lines(&format!("{key}=uuid:ssh://far::copy:uuid")));
         assert_say(&said, &["cannot be adopted", "geo-replication"]);
@@ -93,7 +91,6 @@ fn sessions_snapshots_running_jobs_and_tls_stop_it() {
     assert_say(&stops(&with_lines("features.encryption=on")), &["cannot be adopted", "decrypt"]);
     assert_say(&stops(&format!("{SITE}==> snaps/monday/info\n")), &["gluster snapshot delete monday"]);
     assert_say(&stops(&format!("{SITE}==> secure-access\n")), &["TLS"]);
-    assert_say(&stops(&SITE.replace("\nstatus=3\n", "\nstatus=1\n")), &["cannot be adopted", "rebalance wide stop"]);
     assert_say(&stops(&SITE.replacen("\nstate=3\n", "\nstate=6\n", 1)), &["rejected"]);
     assert_say(&stops(&SITE.replace("\noperating-version=100000", "\noperating-version=120000")), &["later than 11"]);
 }
@@ -167,4 +164,77 @@ fn changes_that_glusterfs_made_after_the_first_host_are_not_undone() {
     let mut ahead = before.clone();
     ahead.volumes.insert("pair".to_owned(), after.volumes["pair"].clone());
     assert_say(&lines(&peers::changed_meanwhile(&before, &ahead), Verdict::Stop), &[]);
+}
+
+#[test]
+fn a_running_rebalance_is_taken_over_with_its_id_and_its_kind() {
+    let job = |text: &str| site(text).volumes.iter().find_map(mortar_adopt::store::SiteVolume::rebalance);
+    assert_eq!(job(SITE), None);
+    for (command, mode) in [(1, Mode::Rebalance), (4, Mode::FixLayout), (5, Mode::Force)] {
+        let running =
+            SITE.replace("rebalance_status=1\nstatus=3\n", &format!("rebalance_status={command}\nstatus=1\n"));
+        let (id, found) = job(&running).expect("runs");
+        assert!(found == mode && SITE.contains(&format!("rebalance-id={id}\n")), "{id} {found:?}");
+        assert_say(&stops(&running), &[]);
+        let notes = lines(&judge::site::findings(&site(&running)), Verdict::Note).join("\n");
+        assert!(notes.contains("mortar volume rebalance wide status"), "{notes}");
+    }
+}
+
+#[test]
+fn a_removal_of_bricks_is_a_job_of_their_hosts() {
+    let state = configuration(UNSERVED);
+    let task = state.volumes["leaving"].task_in_progress().expect("has a job");
+    assert_eq!(
+        (task.mode, task.id.to_string().as_str()),
+        (TaskMode::Decommission, "66c39bb2-7a16-4ee7-ad78-31a4b711437e")
+    );
+    assert_eq!(task.nodes.keys().map(|node| state.members[node].hostname.as_str()).collect::<Vec<_>>(), ["gfs2"]);
+    assert!(state.shares_with_glusterfs(&state.volumes["leaving"]), "it waits for gfs2");
+    assert!(!stops(UNSERVED).join("\n").contains("volume leaving"));
+    let notes = lines(&judge::site::findings(&site(UNSERVED)), Verdict::Note).join("\n");
+    assert!(notes.contains("gluster volume remove-brick leaving gfs2:/srv/gfs/leaving status"), "{notes}");
+}
+
+#[test]
+fn the_daemons_settings_are_taken_over_or_named() {
+    let with = |options: &str| {
+        let options: String = options.split(',').map(|option| format!("    option {option}\n")).collect();
+        site(&format!("{SITE}==> glusterd.vol\nvolume management\n#   option base-port 1\n{options}end-volume\n"))
+    };
+    let said = |options: &str| {
+        let found = judge::site::findings(&with(options));
+        found.iter().map(ToString::to_string).filter(|line| line.contains("  glusterd.vol")).collect::<Vec<_>>()
+    };
+    let usual = "working-directory /var/lib/glusterd,transport.socket.listen-port 24007,ping-timeout 0,max-port  60999";
+    assert_say(&said(usual), &[]);
+    assert_eq!(with("base-port 50000 # the firewall's,max-port 50009").settings.brick_ports(), Some(50_000..=50_009));
+    assert_eq!(with("working-directory \"/srv/glusterd\"").settings.dir().to_str(), Some("/srv/glusterd"));
+    for (options, words) in [
+        ("max-port 49160", "fine  glusterd.vol, max-port 49160: Bricks get the ports 49152 to 49160."),
+        ("max-port 80", "STOP"),
+        ("base-port many", "STOP"),
+        ("transport.socket.listen-port 24017", "STOP"),
+        ("transport.socket.bind-address 10.0.0.1", "STOP"),
+        ("working-directory /srv/glusterd", "note"),
+        ("rpc-auth-allow-insecure off", "note"),
+        ("mountbroker.geoaccount v", "note"),
+    ] {
+        assert_say(&said(options), &[words]);
+    }
+}
+
+#[test]
+fn the_files_of_glusterfs_9_and_11_are_taken_and_left_as_they_are() {
+    let (of_9, of_11) = (include_str!("../fixtures/site-9.txt"), include_str!("../fixtures/site-11.txt"));
+    for (fixture, op_version) in [(of_9, 90_000), (of_11, 110_000)] {
+        let (read, state) = (site(fixture), configuration(fixture));
+        assert_eq!(read.op_version, op_version);
+        assert_say(&stops(fixture), &[]);
+        assert_eq!(state.volumes["arb"].layout, VolumeLayout::Replicate { replica: 3, arbiter: 1 });
+        assert_eq!(state.volumes["leaving"].task_in_progress().map(|task| task.mode), Some(TaskMode::Decommission));
+        let modes: Vec<_> = read.volumes.iter().map(|volume| volume.rebalance().map(|(_, mode)| mode)).collect();
+        assert_eq!(modes, [None, None, Some(Mode::FixLayout)]);
+        assert_eq!(give_back(&files(fixture), &state, read.node), []);
+    }
 }

@@ -37,6 +37,14 @@ const fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
+impl PoolConfig {
+    /// Whether a brick of the volume is on a host that is left to GlusterFS. The volume's job waits then: GlusterFS may
+    /// be moving the same files.
+    pub fn shares_with_glusterfs(&self, volume: &Volume) -> bool {
+        volume.bricks.iter().any(|brick| self.members.get(&brick.node).is_some_and(Member::is_left_to_glusterfs))
+    }
+}
+
 /// Sets an option; a changed one keeps its place.
 pub(super) fn put(options: &mut Vec<(String, String)>, key: &str, value: &str) {
     match options.iter_mut().find(|(known, _)| known == key) {

@@ -1,5 +1,6 @@
 //! A living site of real GlusterFS is adopted host by host, grown and given back, under writers on both kinds of client.
 
+mod jobs;
 mod site;
 mod troubles;
 

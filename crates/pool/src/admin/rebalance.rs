@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::Router;
 use mortar_api::rebalance::{
-    Control, GetRebalanceStatus, Mode, NodeStatus, Progress, RESET_BY_REPLACE, RESET_BY_RESET, RebalanceReport,
-    RebalanceState, StartRebalance, Started, Steer,
+    AdoptRebalance, Control, GetRebalanceStatus, Mode, NodeStatus, Progress, RESET_BY_REPLACE, RESET_BY_RESET,
+    RebalanceReport, RebalanceState, StartRebalance, Started, Steer,
 };
 use mortar_api::volume::{BrickRef, Task as ApiTask};
 use mortar_api::{Error, ErrorKind};
@@ -26,6 +26,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: StartRebalance| async move { start(&mortard.node, request).await });
+    let router = route(router, |mortard, request: AdoptRebalance| async move { adopt(&mortard.node, request).await });
     let router = route(router, |mortard, request: Steer| async move { steer(&mortard, &request).await });
     route(router, |mortard, request: GetRebalanceStatus| async move { status(&mortard, &request.volume).await })
 }
@@ -41,16 +42,29 @@ pub(super) fn can_move_files(node: &Node) -> Result<(), Error> {
     ))
 }
 
-async fn start(node: &Node, request: StartRebalance) -> Result<Started, Error> {
-    let mode = match request.mode {
-        Mode::FixLayout => TaskMode::FixLayout,
-        Mode::Rebalance => TaskMode::Rebalance,
-        Mode::Force => TaskMode::Force,
+fn task_mode(mode: Mode) -> Result<TaskMode, Error> {
+    match mode {
+        Mode::FixLayout => Ok(TaskMode::FixLayout),
+        Mode::Rebalance => Ok(TaskMode::Rebalance),
+        Mode::Force => Ok(TaskMode::Force),
         Mode::Decommission => {
-            return Err(Error::new(ErrorKind::Invalid, "Bricks are emptied by 'volume remove-brick … start'."));
+            Err(Error::new(ErrorKind::Invalid, "Bricks are emptied by 'volume remove-brick … start'."))
         }
-    };
-    let task = Uuid::new_v4();
+    }
+}
+
+async fn adopt(node: &Node, request: AdoptRebalance) -> Result<(), Error> {
+    let AdoptRebalance { volume, task, mode } = request;
+    if Node::find_volume(&node.view().state, &volume)?.task.is_some() {
+        return Ok(());
+    }
+    can_move_files(node)?;
+    let start = StartTask { volume, task, mode: task_mode(mode)?, path: None, dry_run: false };
+    node.record_from_glusterfs(Command::StartTask(start)).await
+}
+
+async fn start(node: &Node, request: StartRebalance) -> Result<Started, Error> {
+    let (task, mode) = (Uuid::new_v4(), task_mode(request.mode)?);
     let (volume, path, dry_run) = (request.volume, request.path, request.dry_run);
     let command = Command::StartTask(StartTask { volume: volume.clone(), task, mode, path, dry_run });
     check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
@@ -122,7 +136,11 @@ pub(super) async fn gathered(mortard: &Mortard, volume: &Volume, task: &Task) ->
             let part = task.nodes.get(&member).cloned().unwrap_or_default();
             let (connected, progress) = part_of(mortard, volume, task, member).await;
             let host = if member == node.uuid() { "localhost".to_owned() } else { name_of(state, member) };
-            NodeStatus { host, node: member, connected, progress: agreed(task, &part, progress) }
+            let mut progress = agreed(task, &part, progress);
+            if !part.state.is_final() && state.shares_with_glusterfs(volume) {
+                progress.message = Some("waits until all hosts with bricks of the volume are adopted".to_owned());
+            }
+            NodeStatus { host, node: member, connected, progress }
         }
     });
     RebalanceReport { task: task.id, mode: api_mode(task.mode), nodes: futures::future::join_all(nodes).await }

@@ -48,6 +48,16 @@ impl Node {
         self.propose(command).await.map(|(_, applied)| applied)
     }
 
+    /// Commits a change that GlusterFS's daemons have made themselves, so that they need not learn of it.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub(crate) async fn record_from_glusterfs(&self, command: Command) -> Result<(), Error> {
+        let (index, _) = self.propose_in_its_version(command).await?;
+        self.reach(index).await;
+        Ok(())
+    }
+
     /// Waits until this node has applied an entry of the log, for a bounded time.
     pub(crate) async fn reach(&self, index: u64) {
         let mut view = self.watch_view();
@@ -55,12 +65,16 @@ impl Node {
         let _ = tokio::time::timeout(APPLY_TIMEOUT, view.wait_for(|view| view.applied_index >= index)).await;
     }
 
-    /// Commits a command, after raising the pool's version if the command needs that. Returns the command's index in
-    /// the log.
+    /// Commits a command that no daemon of GlusterFS would miss. Returns the command's index in the log.
     async fn propose(&self, command: Command) -> Result<(u64, Applied), Error> {
         if command.concerns_glusterfs(&self.view().state) {
             self.glusterfs_serves_nowhere().await?;
         }
+        self.propose_in_its_version(command).await
+    }
+
+    /// Commits a command, after raising the pool's version if the command needs that.
+    async fn propose_in_its_version(&self, command: Command) -> Result<(u64, Applied), Error> {
         if let Some(to) = self.version_to_raise(&command).await? {
             self.propose_as_it_is(Command::RaiseVersion { to }).await?;
         }

@@ -30,6 +30,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 pub(crate) use ports::Ports;
+pub use ports::RANGE as BRICK_PORTS;
 pub(crate) use process::{Admission, Refused, Running, Spec};
 use process::{Brick, Report};
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use parking_lot::Mutex;
@@ -9,7 +10,9 @@ use parking_lot::Mutex;
 use crate::paths::replace_file;
 
 /// GlusterFS 10's `base-port` and `max-port`.
-const RANGE: std::ops::RangeInclusive<u16> = 49152..=60999;
+pub const RANGE: RangeInclusive<u16> = 49152..=60999;
+/// The keys of the entries that hold another range. Older programs take them for two more bricks.
+const RANGE_KEYS: [&str; 2] = ["base-port", "max-port"];
 
 /// The key of the entry that holds the file's format. Older programs take it for one more brick.
 const FORMAT_KEY: &str = "format";
@@ -44,7 +47,7 @@ impl Ports {
             if let Some(port) = before.filter(|port| self.is_free(*port)) {
                 return port;
             }
-            let port = draw(|port| known.values().all(|taken| *taken != port) && self.is_free(port));
+            let port = draw(range(&known), |port| !is_taken(&known, port) && self.is_free(port));
             if let Some(before) = before {
                 tracing::warn!(volume, path, before, port, "the brick's port is in use, it gets another one");
             }
@@ -59,10 +62,20 @@ impl Ports {
     /// bricks on one port.
     pub(crate) fn keep(&self, volume: &str, path: &str, port: u16) {
         let mut known = self.known.lock();
-        if known.values().all(|taken| *taken != port) {
+        if !is_taken(&known, port) {
             known.insert(format!("{volume}:{path}"), port);
             self.save(&known);
         }
+    }
+
+    /// Draws further ports from `range`, as GlusterFS did on this host: a firewall may let only those pass.
+    pub(crate) fn keep_range(&self, range: &RangeInclusive<u16>) {
+        let mut known = self.known.lock();
+        known.retain(|key, _| !RANGE_KEYS.contains(&key.as_str()));
+        if *range != RANGE {
+            known.extend(RANGE_KEYS.map(str::to_owned).into_iter().zip([*range.start(), *range.end()]));
+        }
+        self.save(&known);
     }
 
     /// Whether a brick could listen there now.
@@ -79,17 +92,22 @@ impl Ports {
     }
 }
 
-/// A random port that fits, or the last one tried: the brick itself says so when it cannot listen.
-fn draw(fits: impl Fn(u16) -> bool) -> u16 {
-    const ATTEMPTS: u32 = 1000;
-    let mut port = *RANGE.start();
-    for _ in 0..ATTEMPTS {
-        port = rand::random_range(RANGE);
-        if fits(port) {
-            break;
-        }
+fn is_taken(known: &BTreeMap<String, u16>, port: u16) -> bool {
+    known.iter().any(|(key, taken)| *taken == port && key.contains(':'))
+}
+
+fn range(known: &BTreeMap<String, u16>) -> RangeInclusive<u16> {
+    match RANGE_KEYS.map(|key| known.get(key)) {
+        [Some(&first), Some(&last)] if first <= last => first..=last,
+        _ => RANGE,
     }
-    port
+}
+
+/// The first port that fits from a random one on. If none does, the random one: the brick itself says so when it cannot
+/// listen.
+fn draw(range: RangeInclusive<u16>, fits: impl Fn(u16) -> bool) -> u16 {
+    let random = rand::random_range(range.clone());
+    (random..=*range.end()).chain(*range.start()..random).find(|port| fits(*port)).unwrap_or(random)
 }
 
 #[cfg(test)]
@@ -132,5 +150,16 @@ mod tests {
         assert_ne!(next, port);
         drop(other);
         assert_eq!(ports.for_start("v", "/b"), next, "clients know this one now");
+    }
+
+    #[test]
+    fn a_kept_range_is_used_to_its_last_port() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let load = || Ports::load(dir.path().join("ports.json"), IpAddr::V4(Ipv4Addr::new(127, 0, 9, 43)));
+        load().keep_range(&(61_431..=61_433));
+        load().keep("v", "/a", 61_431);
+        let mut ports = ["/a", "/b", "/c"].map(|path| load().for_start("v", path));
+        ports[1..].sort_unstable();
+        assert_eq!(ports, [61_431, 61_432, 61_433]);
     }
 }

@@ -11,7 +11,7 @@ impl Supervisor {
     /// Adds a process to `wanted` for each job in which this node's part is not finished.
     pub(super) fn wanted_rebalances(&self, state: &PoolConfig, wanted: &mut BTreeMap<Key, (Spec, String)>) {
         for volume in state.volumes.values() {
-            if let Some(task) = own_part(volume, self.peers.local()) {
+            if let Some(task) = own_part(state, volume, self.peers.local()) {
                 let key = Key::Rebalance { volume: volume.name.clone() };
                 // The process fetches its volfile itself and is notified of changes.
                 wanted.insert(key, (self.rebalance_spec(&volume.name, task), String::new()));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mortar_api::process::Request;
 use mortar_api::rebalance::{AskRebalanceProgress, Control, Mode, Progress, RebalanceState};
 use mortar_logic::pool::change::TaskReport;
-use mortar_logic::pool::{Command, NodePart, Task, TaskMode, TaskState, Volume, VolumeState};
+use mortar_logic::pool::{Command, NodePart, PoolConfig, Task, TaskMode, TaskState, Volume, VolumeState};
 use mortar_rpc::control::Client;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -85,9 +85,9 @@ fn is_at_work(task: &Task, node: Uuid) -> bool {
 }
 
 /// The job of a volume that this node has a part in and that is to be worked on.
-pub(crate) fn own_part(volume: &Volume, node: Uuid) -> Option<&Task> {
+pub(crate) fn own_part<'a>(state: &PoolConfig, volume: &'a Volume, node: Uuid) -> Option<&'a Task> {
     let task = volume.task_in_progress().filter(|task| is_at_work(task, node))?;
-    (volume.state == VolumeState::Started).then_some(task)
+    (volume.state == VolumeState::Started && !state.shares_with_glusterfs(volume)).then_some(task)
 }
 
 pub(crate) const fn api_mode(mode: TaskMode) -> Mode {
@@ -131,7 +131,8 @@ pub(crate) async fn follow(node: &Node, supervisor: &Supervisor, jobs: &Jobs) {
     let mut view = node.watch_view();
     loop {
         let now = view.borrow_and_update().clone();
-        let parts = now.state.volumes.values().filter_map(|volume| Some((volume, own_part(volume, node.uuid())?)));
+        let parts =
+            now.state.volumes.values().filter_map(|volume| Some((volume, own_part(&now.state, volume, node.uuid())?)));
         let tended = parts.map(|(volume, task)| tend(node, supervisor, jobs, &volume.name, task));
         futures::future::join_all(tended).await;
         jobs.known.lock().retain(|name, _| now.state.volumes.contains_key(name));

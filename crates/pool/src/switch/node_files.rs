@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use mortar_logic::pool::PoolConfig;
@@ -101,13 +102,18 @@ impl NodeFiles {
         std::fs::File::open(&self.paths.data).and_then(|dir| dir.sync_all()).map_err(at(&self.paths.data))
     }
 
-    /// Lets bricks, named by volume and path, listen where they did under GlusterFS.
+    /// Lets bricks, named by volume and path, listen where they did under GlusterFS, and further ones in `range`.
     ///
     /// # Errors
     /// When the data directory cannot be made.
-    pub fn keep_ports<'a>(&self, ports: impl Iterator<Item = (&'a str, &'a str, u16)>) -> Result<(), NodeFilesError> {
+    pub fn keep_ports<'a>(
+        &self,
+        range: &RangeInclusive<u16>,
+        ports: impl Iterator<Item = (&'a str, &'a str, u16)>,
+    ) -> Result<(), NodeFilesError> {
         self.paths.prepare().map_err(at(&self.paths.data))?;
         let known = Ports::load(self.paths.ports(), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        known.keep_range(range);
         ports.for_each(|(volume, path, port)| known.keep(volume, path, port));
         Ok(())
     }

@@ -4,11 +4,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::refusal::ChangeRefusal;
-use super::task::new_task;
 use super::{is_started, position};
 use crate::pool::create::is_arbiter;
 use crate::pool::refusal::Refusal;
-use crate::pool::v1::{NewBrick, PoolConfig, TaskMode, TaskState, Volume, VolumeLayout};
+use crate::pool::v1::{NewBrick, PoolConfig, Task, TaskMode, TaskState, Volume, VolumeLayout};
 
 /// `remove-brick … start`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +148,7 @@ pub(in crate::pool) fn start(state: &PoolConfig, request: &StartRemoval) -> Resu
         leaving.bricks[*place].decommissioned = true;
     }
     let owners = places.iter().map(|place| volume.bricks[*place].node);
-    leaving.task = Some(new_task(request.task, TaskMode::Decommission, owners));
+    leaving.task = Some(Task::new(request.task, TaskMode::Decommission, owners));
     leaving.version += 1;
     Ok(leaving)
 }

@@ -36,20 +36,21 @@ pub struct TaskReport {
     pub part: NodePart,
 }
 
-pub(super) fn new_task(id: Uuid, mode: TaskMode, owners: impl Iterator<Item = Uuid>) -> Task {
-    Task {
-        id,
-        mode,
-        path: None,
-        dry_run: false,
-        paused: false,
-        state: TaskState::InProgress,
-        nodes: owners.map(|node| (node, NodePart::default())).collect(),
-        reset_by: None,
-    }
-}
-
 impl Task {
+    /// A job that has just begun, with a part for each of `owners`.
+    pub fn new(id: Uuid, mode: TaskMode, owners: impl Iterator<Item = Uuid>) -> Self {
+        Self {
+            id,
+            mode,
+            path: None,
+            dry_run: false,
+            paused: false,
+            state: TaskState::InProgress,
+            nodes: owners.map(|node| (node, NodePart::default())).collect(),
+            reset_by: None,
+        }
+    }
+
     /// Ends the parts that are still running.
     pub(super) fn stop(&mut self) {
         for part in self.nodes.values_mut().filter(|part| !part.state.is_final()) {
@@ -91,7 +92,7 @@ pub(in crate::pool) fn start(state: &PoolConfig, request: &StartTask) -> Result<
         return Err(ChangeRefusal::BadPath(path.clone()).into());
     }
     let mut working = volume.clone();
-    let task = new_task(request.task, request.mode, volume.bricks.iter().map(|brick| brick.node));
+    let task = Task::new(request.task, request.mode, volume.bricks.iter().map(|brick| brick.node));
     working.task = Some(Task { path: request.path.clone(), dry_run: request.dry_run, ..task });
     Ok(working)
 }

@@ -121,7 +121,10 @@ impl Site {
 
     /// The lines of `volume info`, sorted: GlusterFS lists options in another order after a restart.
     pub(super) fn described(&self, host: &str) -> Result<String> {
-        self.host(host).ok("set -o pipefail; gluster volume info | LC_ALL=C sort")
+        // GlusterFS 11 shows an option of its NFS server that it does not store, until its next restart.
+        let stored =
+            "if grep -qs ^nfs.disable= /var/lib/glusterd/vols/*/info; then cat; else grep -v ^nfs.disable:; fi";
+        self.host(host).ok(&format!("set -o pipefail; gluster volume info | {stored} | LC_ALL=C sort"))
     }
 
     pub(super) fn is_described_as(&self, host: &str, wanted: &str) -> Result<()> {

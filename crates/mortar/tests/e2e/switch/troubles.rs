@@ -12,7 +12,7 @@ use crate::cluster;
 const CREATE: &str = "create pair replica 2 gfs1:/srv/gfs/pair gfs2:/srv/gfs/pair";
 const FILES: &str = "find /var/lib/glusterd /var/lib/mortar -type f | LC_ALL=C sort | xargs sha256sum";
 
-fn says(site: &Site, host: &str, words: &str, code: i32, wanted: &str) -> Result<()> {
+pub(super) fn says(site: &Site, host: &str, words: &str, code: i32, wanted: &str) -> Result<()> {
     let (found, said) = site.mortar(host, words)?;
     ensure!(found == code && said.contains(wanted), "{host}# mortar {words}\n{said}(exit code {found})");
     Ok(())
