@@ -12,6 +12,7 @@ mod cluster;
 mod early;
 mod exchange;
 mod faults;
+mod gfapi;
 mod growth;
 mod habits;
 mod howto;

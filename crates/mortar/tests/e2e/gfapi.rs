@@ -1,0 +1,117 @@
+//! Programs that reach a volume through GlusterFS's library libgfapi write while a server dies, and read everything back.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use mortar_testkit::lab::Lab;
+use mortar_testkit::{needs, tree, wait};
+
+use crate::cluster::{self, Systems};
+
+/// Names a folder in which `.ci/unpack-clients` has unpacked what is not installed.
+const UNPACKED: &str = "MORTAR_E2E_CLIENTS";
+/// Each file that is needed, below `/usr` or its folder of libraries, and its Debian package.
+const FILES: [(&str, &str); 7] = [
+    ("bin/qemu-img", "qemu-utils"),
+    ("qemu/block-gluster.so", "qemu-block-extra"),
+    ("bin/fio", "fio"),
+    ("samba/vfs/glusterfs.so", "samba and samba-vfs-modules"),
+    ("bin/smbclient", "smbclient"),
+    ("ganesha/libfsalgluster.so", "nfs-ganesha-gluster"),
+    ("bin/nfs-cp", "libnfs-utils"),
+];
+/// The first two wait for the server's death. The others end after some seconds, so they begin last.
+const CLIENTS: [&str; 4] = ["samba", "ganesha", "qemu", "fio"];
+/// More than an empty image or a directory takes on a disk.
+const BEGUN_BLOCKS: u64 = 1024;
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// One call of `clients.sh` on `kolab`.
+struct Step {
+    child: Child,
+    output: PathBuf,
+}
+
+impl Step {
+    fn start(lab: &Lab, verb: &str) -> Result<Self> {
+        let line = format!("cd {} && exec bash clients.sh {verb} >{verb}.out 2>&1", lab.dir().display());
+        Ok(Self { child: lab.host("kolab").spawn(&line)?, output: lab.dir().join(format!("{verb}.out")) })
+    }
+
+    fn said(&self) -> String {
+        format!("{}:\n{}", self.output.display(), std::fs::read_to_string(&self.output).unwrap_or_default())
+    }
+
+    fn finish(mut self) -> Result<()> {
+        wait::until(PATIENCE, || !matches!(self.child.try_wait(), Ok(None)));
+        ensure!(self.child.try_wait()?.is_some_and(|status| status.success()), "{}", self.said());
+        Ok(())
+    }
+}
+
+/// Starts writers, and waits until each has written something to the server that will die.
+fn begin(lab: &Lab, clients: &[&str]) -> Result<Vec<Step>> {
+    let steps =
+        clients.iter().map(|client| Step::start(lab, &format!("write_{client}"))).collect::<Result<Vec<_>>>()?;
+    for (client, step) in clients.iter().zip(&steps) {
+        let path = cluster::brick_path(lab, "gfs1").join(client);
+        let has_begun = || path.join("2").exists() || path.metadata().is_ok_and(|it| it.blocks() > BEGUN_BLOCKS);
+        ensure!(wait::until(PATIENCE, has_begun), "{client} does not begin; {}", step.said());
+    }
+    Ok(steps)
+}
+
+fn outlive_a_server(unpacked: Option<&Path>) -> Result<()> {
+    let lab = cluster::imap0_of(Systems::THEIR_CLIENT)?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    gfs1.ok("gluster volume set imap0 network.ping-timeout 3")?;
+    if let Some(dir) = unpacked {
+        kolab.ok(&format!("mount -t overlay overlay -o lowerdir={}/usr:/usr /usr", dir.display()))?;
+    }
+    std::fs::write(lab.dir().join("clients.sh"), include_str!("gfapi/clients.sh"))?;
+    cluster::mount_spool(&lab)?;
+    Step::start(&lab, "prepare")?.finish()?;
+    kolab.ok(&format!("umount {}", cluster::SPOOL))?;
+
+    let mut writers = begin(&lab, &CLIENTS[..2])?;
+    writers.extend(begin(&lab, &CLIENTS[2..])?);
+    // No connection is closed: the clients must notice the silence.
+    gfs1.link(false)?;
+    gfs1.kill_all();
+    std::fs::write(lab.dir().join("dead"), "")?;
+    writers.into_iter().try_for_each(Step::finish)?;
+    for client in CLIENTS {
+        let marks = tree::xattrs(&cluster::brick_path(&lab, "gfs2").join(client))?;
+        let accuses = marks.get("trusted.afr.imap0-client-0").is_some_and(|mark| mark.iter().any(|byte| *byte != 0));
+        ensure!(accuses, "{client} has written nothing without the dead server");
+    }
+
+    gfs1.link(true)?;
+    cluster::start_daemon(gfs1)?;
+    let readers = CLIENTS.map(|client| Step::start(&lab, &format!("check_{client}")));
+    readers.into_iter().try_for_each(|reader| reader?.finish())?;
+    cluster::healed(&lab, PATIENCE)?;
+    cluster::bricks_are_identical(&lab)
+}
+
+#[test]
+fn qemu_fio_samba_and_ganesha_outlive_a_server() {
+    const NAME: &str = "qemu_fio_samba_and_ganesha_outlive_a_server";
+    if !needs::met(NAME, &cluster::with_glusterfs(&needs::LAB)) {
+        return;
+    }
+    let unpacked = std::env::var_os(UNPACKED).map(PathBuf::from);
+    let libraries = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let is_there = |file: &str| {
+        let roots = unpacked.as_deref().into_iter().chain([Path::new("/")]);
+        roots.flat_map(|root| [root.join("usr"), root.join(&libraries)]).any(|dir| dir.join(file).exists())
+    };
+    let missing: Vec<&str> = FILES.iter().filter(|(file, _)| !is_there(file)).map(|(_, package)| *package).collect();
+    if !missing.is_empty() {
+        return needs::skip(&format!("{NAME}: needs Debian's {} (see .ci/unpack-clients)", missing.join(", ")));
+    }
+    cluster::must(outlive_a_server(unpacked.as_deref()));
+}
