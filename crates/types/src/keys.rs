@@ -41,6 +41,10 @@ pub const GET_LINK_COUNT: &str = "get-link-count";
 pub const SYNC_BACKEND_XATTRS: &str = "sync_backend_xattrs";
 /// Asks for the attributes of what was changed or removed, in replies that have none of their own (DHT_IATT_IN_XDATA_KEY).
 pub const IATT_IN_XATTR: &str = "dht-get-iatt-in-xattr";
+/// Asks for the mode of a regular file, in replies that have no attributes (DHT_MODE_IN_XDATA_KEY).
+pub const MODE_IN_XATTR: &str = "dht-get-mode-in-xattr";
+/// On WRITE: no other write may come between the attributes before and after it. Mortar's bricks always work so.
+pub const WRITE_UPDATE_ATOMIC: &str = "glusterfs.write-update-atomic";
 pub const REQUEST_LINK_COUNT: &str = "gf_request_link_count";
 pub const RESPONSE_LINK_COUNT: &str = "gf_response_link_count";
 pub const GET_FILE_BLOCK_COUNT: &str = "gf_get_file_block_count";
@@ -209,6 +213,10 @@ pub const XATTR_AFR_DIRTY: &str = "trusted.afr.dirty";
 pub const XATTR_DHT: &str = "trusted.glusterfs.dht";
 pub const XATTR_DHT_MDS: &str = "trusted.glusterfs.dht.mds";
 pub const XATTR_DHT_LINKTO: &str = "trusted.glusterfs.dht.linkto";
+/// On the base of a sharded file: the size of its pieces.
+pub const XATTR_SHARD_BLOCK_SIZE: &str = "trusted.glusterfs.shard.block-size";
+/// On the base of a sharded file: the size and the blocks of the whole file.
+pub const XATTR_SHARD_FILE_SIZE: &str = "trusted.glusterfs.shard.file-size";
 pub const XATTR_ACL_ACCESS: &str = "system.posix_acl_access";
 pub const XATTR_ACL_DEFAULT: &str = "system.posix_acl_default";
 
@@ -289,11 +297,14 @@ const KNOWN: &[&str] = &[
     XATTR_DHT,
     XATTR_DHT_MDS,
     XATTR_DHT_LINKTO,
+    XATTR_SHARD_BLOCK_SIZE,
+    XATTR_SHARD_FILE_SIZE,
     XATTR_ACL_ACCESS,
     XATTR_ACL_DEFAULT,
     "changelog.rename-op",
     IATT_IN_XATTR,
-    "dht-get-mode-in-xattr",
+    MODE_IN_XATTR,
+    WRITE_UPDATE_ATOMIC,
     "fd-reopen-status",
     "glusterfs.posix.acl",
     "glusterfs.posix.default_acl",

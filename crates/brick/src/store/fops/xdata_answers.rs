@@ -5,7 +5,7 @@
 use mortar_logic::wildcard::{is_pattern, wildcard};
 use mortar_sys::{Loc, Result, file, xattr};
 use mortar_types::keys::{
-    CONTENT, GET_SIZE, LINK_COUNT, LIST_XATTR, OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, XATTR_ACL_ACCESS,
+    CONTENT, GET_SIZE, LINK_COUNT, LIST_XATTR, MODE_IN_XATTR, OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, XATTR_ACL_ACCESS,
     XATTR_ACL_DEFAULT, XATTR_GFID, XATTR_GFID2PATH_PREFIX, XATTR_VOLUME_ID, XATTROP_INDEX_COUNT,
 };
 use mortar_types::{Dict, Errno, Value, key};
@@ -20,9 +20,6 @@ use crate::tree::{acl_text, open_flags};
 
 /// The most of a file that a lookup carries: quick-read's largest setting is 1 MiB.
 const CONTENT_BYTES_MAX: u64 = 1024 * 1024;
-
-/// The mode of a regular file, by which distribute sees that it is being moved.
-const DHT_MODE: &str = "dht-get-mode-in-xattr";
 
 /// What a request asks about.
 pub(crate) struct Subject<'a> {
@@ -55,8 +52,8 @@ impl XdataAnswers<'_> {
                 OPEN_ACTIVE_FD_COUNT => {
                     reply.set(OPEN_ACTIVE_FD_COUNT, Value::Uint(subject.inode.open_fds().into()));
                 }
-                DHT_MODE if is_regular(subject.stat) => {
-                    reply.set(DHT_MODE, Value::Int(i64::from(subject.stat.st_mode)));
+                MODE_IN_XATTR if is_regular(subject.stat) => {
+                    reply.set(MODE_IN_XATTR, Value::Int(i64::from(subject.stat.st_mode)));
                 }
                 GET_SIZE if is_regular(subject.stat) => {
                     reply.set(GET_SIZE, Value::Uint(u64::try_from(subject.stat.st_size).unwrap_or(0)));
