@@ -87,8 +87,8 @@ impl Effects {
             R::Create(r) if r.flags & O_TRUNC != 0 => effects.object_flags = SIZE | TIMES,
             R::Link(r) => effects.change(r.gfid, NLINK | TIMES),
             R::Rename(_) => effects.object_flags = RENAME | TIMES,
-            R::Xattrop(r) => effects.accusation(r.gfid, r.dict.as_ref()),
-            R::Fxattrop(r) => effects.accusation(r.gfid, r.dict.as_ref()),
+            R::Xattrop(r) => effects.counters(r.gfid, r.dict.as_ref()),
+            R::Fxattrop(r) => effects.counters(r.gfid, r.dict.as_ref()),
             other => effects.seen.extend(inode_of(other)),
         }
         effects
@@ -135,8 +135,12 @@ impl Effects {
         self
     }
 
-    /// Replicate notes that a copy missed a change: readers must learn it before the change is answered.
-    fn accusation(&mut self, gfid: Gfid, counters: Option<&Dict>) {
+    /// Replicate notes that a copy missed a change, or shard stores the size of a file. Readers must learn either before
+    /// the change is answered.
+    fn counters(&mut self, gfid: Gfid, counters: Option<&Dict>) {
+        if counters.is_some_and(|counters| counters.contains(keys::XATTR_SHARD_FILE_SIZE)) {
+            self.change(gfid, SIZE | TIMES);
+        }
         let accuses = |(key, value): (&str, &Value)| {
             let counts = || value.as_bytes().is_some_and(|bytes| bytes.iter().any(|byte| *byte != 0));
             key.starts_with(keys::XATTR_AFR_PREFIX) && key != keys::XATTR_AFR_DIRTY && counts()
@@ -228,7 +232,7 @@ fn inode_of(request: &Request) -> Option<Gfid> {
 mod tests {
     use bytes::Bytes;
     use mortar_types::Fd;
-    use mortar_types::fop::{AckReply, ChangeReply, Removexattr, Unlink, Write, WriteReply};
+    use mortar_types::fop::{AckReply, ChangeReply, Removexattr, Unlink, Write, WriteReply, Xattrop, XattropOp};
 
     use super::*;
 
@@ -260,6 +264,16 @@ mod tests {
         let reply = ChangeReply { pre: stat(DIRECTORY), post: stat(DIRECTORY), xdata: None }.into();
         let effects = Effects::of(&request, Some(FILE)).completed(&reply);
         assert_eq!(summary(&effects), [(DIRECTORY, PARENT_TIMES | TIMES, 5), (FILE, NLINK | TIMES, 0)]);
+    }
+
+    #[test]
+    fn the_size_of_a_sharded_file_is_recalled_like_a_write() {
+        let xattrop = |key: &'static str| {
+            let dict = Some(Dict::new().with(key, Value::ptr(vec![0; 32])));
+            summary(&Effects::of(&Xattrop { gfid: FILE, op: XattropOp::AddArray64, dict, xdata: None }.into(), None))
+        };
+        assert_eq!(xattrop(keys::XATTR_SHARD_FILE_SIZE), [(FILE, SIZE | TIMES, 0)]);
+        assert_eq!(xattrop(keys::XATTR_AFR_DIRTY), []);
     }
 
     #[test]
