@@ -212,7 +212,8 @@ fn unlink_answers(gfid: Option<Gfid>, victim: &Stat, request: Option<&Dict>) -> 
         reply.set(RESPONSE_LINK_COUNT, Value::Uint(links));
     }
     if asked(GET_FILE_BLOCK_COUNT) {
-        reply.set(GET_FILE_BLOCK_COUNT, Value::Uint(u64::try_from(victim.st_blocks).unwrap_or(0)));
+        // The count that clients have seen: they subtract it from the blocks of a sharded file.
+        reply.set(GET_FILE_BLOCK_COUNT, Value::Uint(backend_iatt(Gfid::NULL, victim).blocks));
     }
     if asked(IATT_IN_XATTR) {
         let mut stat = backend_iatt(gfid.unwrap_or(Gfid::NULL), victim);
