@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mortar_types::fop::{Create, Open, Release, Releasedir};
 use mortar_types::open_flags::O_DIRECT;
-use mortar_types::{Context, Errno, Outcome, Reply, Request};
+use mortar_types::{Context, Errno, Outcome, Reply, Request, keys};
 
 use super::shared::Shared;
 use crate::held_locks::gfid_of;
@@ -38,6 +38,9 @@ impl Shared {
                 if let Request::Write(write) = &request {
                     self.open_for_appending(&link, write.fd).await?;
                 }
+                if !link.compounds {
+                    drop_layout_guard(&mut request);
+                }
                 let is_for_reading = self.is_for_reading(&request);
                 self.translate(&mut request, link.generation)?;
                 match request {
@@ -49,5 +52,37 @@ impl Shared {
                 }
             }
         }
+    }
+}
+
+/// GlusterFS's bricks check the parent's layout for CREATE and MKDIR only. With MKNOD and SYMLINK they would store it as an
+/// xattr of the new inode.
+fn drop_layout_guard(request: &mut Request) {
+    if matches!(request, Request::Mknod(_) | Request::Symlink(_))
+        && let Some(xdata) = request.xdata_mut()
+        && xdata.remove(keys::PREOP_PARENT_KEY).is_some()
+    {
+        xdata.remove(keys::XATTR_DHT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_types::fop::{Mkdir, Mknod};
+    use mortar_types::{Dict, Gfid, Value};
+
+    use super::*;
+
+    #[test]
+    fn a_node_loses_the_layout_guard_and_a_directory_keeps_it() {
+        let guard = Dict::new().with(keys::PREOP_PARENT_KEY, Value::str(keys::XATTR_DHT));
+        let (parent, name, xdata) = (Gfid::ROOT, "a", Some(guard.with(keys::XATTR_DHT, Value::ptr("layout"))));
+        let keys_left = |mut request: Request| {
+            drop_layout_guard(&mut request);
+            request.xdata().map(Dict::len)
+        };
+        let mknod = Mknod { parent, dev: 0, mode: 0, umask: 0, name: name.into(), xdata: xdata.clone() };
+        let mkdir = Mkdir { parent, mode: 0, umask: 0, name: name.into(), xdata };
+        assert_eq!([keys_left(mknod.into()), keys_left(mkdir.into())], [Some(0), Some(2)]);
     }
 }
