@@ -8,6 +8,7 @@ use crate::admin::Admin;
 use crate::fops::attributes::Attributes;
 use crate::fops::create::NewFiles;
 use crate::fops::directory_changes::DirectoryChanges;
+use crate::fops::entry_locks::EntryLocks;
 use crate::fops::file::Files;
 use crate::fops::list::Listings;
 use crate::fops::remove::Removals;
@@ -26,6 +27,7 @@ pub(crate) struct Dispatch {
     pub(crate) removals: Removals,
     pub(crate) renames: Renames,
     pub(crate) listings: Listings,
+    pub(crate) entry_locks: EntryLocks,
     pub(crate) admin: Admin,
 }
 
@@ -48,6 +50,7 @@ impl Dispatch {
             removals: Removals::new(&lookups),
             renames: Renames::new(&lookups, &directory_changes, runtime),
             listings: Listings::new(&lookups, &fds),
+            entry_locks: EntryLocks::new(&lookups),
             admin: Admin { members, memories, locker, directories },
             lookups,
             files,
@@ -82,7 +85,7 @@ impl Dispatch {
             Request::Access(ref r) => self.files.on_any(ctx, r.gfid, request).await,
             Request::Xattrop(ref r) => self.files.on_any(ctx, r.gfid, request).await,
             Request::Inodelk(ref r) => self.files.on_any(ctx, r.gfid, request).await,
-            Request::Entrylk(ref r) => self.files.on_any(ctx, r.gfid, request).await,
+            Request::Entrylk(request) => self.entry_locks.call(ctx, request).await,
             Request::Ipc(request) => self.admin.ipc(ctx, &request).await,
             Request::CopyFileRange(request) => self.files.copy_file_range(ctx, request).await,
             // The layers above never send ICREATE.

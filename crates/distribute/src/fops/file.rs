@@ -171,6 +171,10 @@ impl Files {
         if asks_for_stat(&request) {
             request.xdata_mut().get_or_insert_with(Dict::new).set(keys::IATT_IN_XATTR, Value::Int(1));
         }
+        if matches!(request.effect(), Effect::Marks) {
+            request.xdata_mut().get_or_insert_with(Dict::new).set(keys::MODE_IN_XATTR, Value::Int(1));
+            return at.call(ctx, request).await.map(with_stat_of_mode);
+        }
         at.call(ctx, request).await
     }
 
@@ -314,7 +318,9 @@ fn leave_nameless_inode(
 
 /// Whether a change must be made at both ends of a copy.
 const fn is_repeated(request: &Request) -> bool {
-    is_content(request) || matches!(request.effect(), Effect::Xattrs) || matches!(request, Request::Fsync(_))
+    is_content(request)
+        || matches!(request.effect(), Effect::Xattrs | Effect::Marks)
+        || matches!(request, Request::Fsync(_))
 }
 
 /// Whether the request changes the contents of one file. COPY_FILE_RANGE uses two files and is handled separately.
@@ -335,6 +341,16 @@ fn append_in_place(request: &Request, open: Option<&OpenFd>, reply: &Reply) -> O
 /// Whether the request must ask in its xdata for the attributes that show the phase of a move: its reply has none.
 const fn asks_for_stat(request: &Request) -> bool {
     matches!(request.effect(), Effect::Xattrs)
+}
+
+/// Gives the reply to an XATTROP attributes that show the phase of a move. Bricks return the mode alone there.
+fn with_stat_of_mode(mut reply: Reply) -> Reply {
+    if let Some(xdata) = reply.xdata_mut()
+        && let Some(mode) = xdata.remove(keys::MODE_IN_XATTR).and_then(|mode| u32::try_from(mode.as_i64()?).ok())
+    {
+        xdata.set(keys::IATT_IN_XATTR, Value::Iatt(Box::new(Iatt { mode, nlink: 1, ..Iatt::default() })));
+    }
+    reply
 }
 
 fn stats_of(reply: &mut Reply) -> Vec<&mut Iatt> {

@@ -177,7 +177,7 @@ pub(crate) fn stat_of(reply: &Reply) -> Option<&Iatt> {
         Reply::ReadReply(r) => Some(&r.stat),
         Reply::WriteReply(r) => Some(&r.post),
         Reply::ChangeReply(r) => Some(&r.pre),
-        Reply::AckReply(r) => r.xdata.as_ref()?.get(keys::IATT_IN_XATTR)?.as_iatt(),
+        Reply::AckReply(_) | Reply::DictReply(_) => reply.xdata()?.get(keys::IATT_IN_XATTR)?.as_iatt(),
         _ => None,
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod attributes;
 pub(crate) mod create;
 pub(crate) mod directory_changes;
 pub(crate) mod empty;
+pub(crate) mod entry_locks;
 pub(crate) mod file;
 pub(crate) mod list;
 pub(crate) mod migrating;

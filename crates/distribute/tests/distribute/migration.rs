@@ -270,3 +270,34 @@ async fn what_somebody_has_open_at_the_old_place_takes_no_changes() {
     assert_eq!(volume.bricks[mover.target()].mode("d/f"), Some(0o600));
     client.release((mover.gfid, fd)).await;
 }
+
+#[tokio::test]
+async fn counters_reach_both_ends_of_a_copy_and_follow_the_move() {
+    let Some((volume, client, mover, fd)) = start().await else { return };
+    let add_one = async || {
+        let dict = Some(Dict::new().with("trusted.count", Value::ptr(1_u64.to_be_bytes().to_vec())));
+        client.fop(Fxattrop { gfid: mover.gfid, fd, op: XattropOp::AddArray64, dict, xdata: None }).await.unwrap();
+    };
+    let count = |at: usize| volume.bricks[at].xattr("d/f", "trusted.count").map(|value| value[7]);
+    mover.begin("f").await;
+    add_one().await;
+    assert_eq!([count(0), count(1)], [Some(1); 2]);
+    mover.end().await;
+    add_one().await;
+    assert_eq!(count(mover.target()), Some(2));
+}
+
+#[tokio::test]
+async fn an_entry_lock_is_given_back_where_it_was_granted() {
+    let Some((_volume, client, mover, fd)) = start().await else { return };
+    let ctx = Context::default().with_owner(mortar_types::LkOwner::from_u64(9));
+    let (gfid, kind, domain) = (mover.gfid, EntrylkType::Write, Bytes::from_static(b"above"));
+    let lock = |cmd| Request::from(Entrylk { gfid, cmd, kind, name: None, domain: domain.clone(), xdata: None });
+    client.layer.call(&ctx, lock(EntrylkCmd::Lock)).await.unwrap();
+    mover.begin("f").await;
+    mover.copy().await;
+    mover.end().await;
+    client.write((gfid, fd), 0, "moved").await.unwrap();
+    client.layer.call(&ctx, lock(EntrylkCmd::Unlock)).await.unwrap();
+    mover.brick(mover.source).call(&ctx, lock(EntrylkCmd::LockNonBlocking)).await.unwrap();
+}
