@@ -14,6 +14,7 @@ use mortar_distribute::{self as distribute, Distribute};
 use mortar_logic::values::{byte_size, is_on};
 use mortar_replicate::witness;
 use mortar_replicate::{self as replicate, Replicate};
+use mortar_shard::{self as shard, Shard};
 use mortar_types::Fops;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
@@ -126,6 +127,7 @@ pub(super) struct Layer {
     brick: Option<Arc<BrickClient>>,
     set: Option<ReplicaSet>,
     pub(super) distribute: Option<Arc<Distribute>>,
+    shard: Option<Arc<Shard>>,
     /// The section that the layer was built from.
     section: VolfileVolume,
     below: Vec<Arc<dyn Fops>>,
@@ -176,6 +178,7 @@ impl Builder<'_> {
             Kind::Replicate => return self.replicate(section, below),
             Kind::PassThrough => return below.first().cloned().ok_or(GraphError::Empty),
             Kind::Distribute => return distribute(section, below),
+            Kind::Shard => return self.shard(section, first()?),
             Kind::Utime => {
                 let noatime = section.option("noatime").is_none_or(is_on);
                 Utime::new(name, !noatime, first()?)
@@ -208,6 +211,14 @@ impl Builder<'_> {
         Ok(Layer { set: Some(set), ..Layer::new(section, layer) })
     }
 
+    fn shard(&self, section: &VolfileVolume, child: Arc<dyn Fops>) -> Result<Layer, GraphError> {
+        let is_subdir = self.plan.options.subdir.as_deref().is_some_and(|path| !path.trim_matches('/').is_empty());
+        let options = shard::Options { is_subdir, ..shard::Options::from_volfile(section)? };
+        let before = self.before.and_then(|before| before.layers.get(&section.name)?.shard.as_deref());
+        let layer = Shard::new(options, child, before);
+        Ok(Layer { shard: Some(Arc::clone(&layer)), ..Layer::new(section, layer) })
+    }
+
     fn witness(&self, section: &VolfileVolume, options: &replicate::Options) -> Result<witness::Pool, GraphError> {
         let bricks = section.subvolumes.iter().filter_map(|name| self.plan.volfile.volume(name));
         let bricks: Vec<ClientOptions> = bricks
@@ -225,7 +236,15 @@ impl Builder<'_> {
 
 impl Layer {
     fn new(section: &VolfileVolume, fops: Arc<dyn Fops>) -> Self {
-        Self { fops, brick: None, set: None, distribute: None, section: section.clone(), below: Vec::new() }
+        Self {
+            fops,
+            brick: None,
+            set: None,
+            distribute: None,
+            shard: None,
+            section: section.clone(),
+            below: Vec::new(),
+        }
     }
 }
 
@@ -280,6 +299,10 @@ fn check(
         Kind::Distribute => {
             distribute::Options::from_volfile(section)?;
             (found > 0, "at least one")
+        }
+        Kind::Shard => {
+            shard::Options::from_volfile(section)?;
+            (found == 1, "one")
         }
         Kind::Utime | Kind::ReadOnly => (found == 1, "one"),
     };

@@ -10,6 +10,7 @@ pub(super) enum Kind {
     Client,
     Replicate,
     Distribute,
+    Shard,
     Utime,
     /// Also does the work of `performance/open-behind`.
     QuickRead,
@@ -27,7 +28,7 @@ impl Kind {
             "cluster/replicate" => Self::Replicate,
             "cluster/distribute" => Self::Distribute,
             "cluster/disperse" => Self::NotServed("erasure coding (disperse)"),
-            "features/shard" => Self::NotServed("sharding"),
+            "features/shard" => Self::Shard,
             "features/cdc" => Self::NotServed("compression (cdc)"),
             "features/cloudsync" => Self::NotServed("cloudsync"),
             "features/utime" => Self::Utime,

@@ -76,7 +76,7 @@ pub enum GraphError {
     #[error(transparent)]
     Distribute(#[from] distribute::OptionsError),
     #[error(transparent)]
-    QuickRead(#[from] BadValue),
+    BadValue(#[from] BadValue),
     #[error("volume {name}: type {kind} is not known")]
     UnknownType { name: String, kind: String },
     #[error("volume {name}: {what} is not served yet")]
@@ -216,7 +216,9 @@ mod tests {
             sentence(&over("features/utime", "")),
             "volume t: type features/utime needs one, the volfile gives it 0 subvolumes"
         );
-        assert!(sentence(&over("features/shard", " subvolumes c\n")).contains("sharding"));
+        assert!(sentence(&over("features/cdc", " subvolumes c\n")).contains("compression"));
+        let tiny_pieces = over("features/shard", " option shard-block-size 1KB\n subvolumes c\n");
+        assert!(sentence(&tiny_pieces).ends_with("expected a size from 4MB to 4TB"));
         assert!(sentence("volume c\n type protocol/client\nend-volume").contains("remote-host is missing"));
     }
 

@@ -1,0 +1,61 @@
+//! FSYNC: of the base and of every piece that this client has changed since its last sync, all at the same time.
+
+use futures::{StreamExt as _, stream};
+use mortar_types::fop::{ChangeReply, Fsync};
+use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply};
+
+use crate::layer::{as_root, is_gone};
+use crate::state::file::UnsyncedPiece;
+use crate::steps::base::Target;
+
+/// A guest's flush may follow writes all over its image, and a brick's file system commits concurrent syncs together.
+const SYNCED_AT_ONCE: usize = 64;
+
+pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Reply> {
+    let (datasync, root) = (request.datasync, &as_root(target.ctx));
+    if datasync == 0 {
+        target.pay().await;
+    }
+    let plan = target.file.memory.lock().sync_plan();
+    if plan.size.is_some() {
+        // The size is an xattr, which an fdatasync leaves in memory.
+        request.datasync = 0;
+    }
+    let pieces = stream::iter(plan.pieces).map(|(gfid, piece)| sync_piece(target, root, gfid, piece, datasync));
+    // All pieces are synced even if one fails.
+    let pieces = pieces.buffer_unordered(SYNCED_AT_ONCE).fold(Ok(()), |all, one| async { all.and(one) });
+    let (pieces, base) = tokio::join!(pieces, target.layer.child.fop(target.ctx, request));
+    base?;
+    target.file.memory.lock().size_synced(plan.size);
+    pieces?;
+    let stat = target.remembered_base().map(|base| target.whole(&base)).unwrap_or_default();
+    Ok(ChangeReply { pre: stat, post: stat, xdata: None }.into())
+}
+
+async fn sync_piece(
+    target: Target<'_>,
+    root: &Context,
+    gfid: Gfid,
+    piece: UnsyncedPiece,
+    datasync: u32,
+) -> Outcome<()> {
+    let datasync = if piece.is_new { 0 } else { datasync };
+    let is_lost = match target.layer.child.fop(root, Fsync { gfid, fd: Fd::ANONYMOUS, datasync, xdata: None }).await {
+        Ok(_) => false,
+        Err(failure) if is_gone(&failure) => !piece.has_lost_name && is_lost(target, root, piece.index).await?,
+        Err(failure) => return Err(failure),
+    };
+    target.file.memory.lock().piece_synced(gfid, piece);
+    if is_lost {
+        tracing::warn!(gfid = %target.file.gfid, piece.index, "a sync fails: a piece that was written is gone");
+        return Err(Errno::EIO.into());
+    }
+    Ok(())
+}
+
+/// Whether a piece that is gone was lost, as when all its bricks lose power. If another client has truncated the file,
+/// it lies beyond the end or has been made again.
+async fn is_lost(target: Target<'_>, root: &Context, index: u64) -> Outcome<bool> {
+    let size = target.fresh_base().await?.size();
+    Ok(index < target.file.geometry.count(size) && target.find_piece(root, index).await?.is_none())
+}

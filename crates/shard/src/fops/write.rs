@@ -1,0 +1,167 @@
+//! WRITE, FALLOCATE, ZEROFILL and DISCARD.
+//!
+//! The pieces change first and the size afterwards, so no client sees a size whose bytes it cannot read. If the client
+//! dies in between, the change was not answered, and its bytes lie beyond the end of the file.
+
+use std::ops::Range;
+
+use futures::future::join_all;
+use mortar_types::fop::{ChangeReply, Discard, Fallocate, Fsync, Write, WriteReply, Zerofill};
+use mortar_types::open_flags::{O_APPEND, O_DSYNC, O_SYNC};
+use mortar_types::{Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
+
+use crate::geometry::{self, Span};
+use crate::layer::PIECES_AT_ONCE;
+use crate::state::file::Base;
+use crate::steps::base::Target;
+use crate::steps::pieces::{IfMissing, PieceReply};
+use crate::steps::timers::time_of;
+
+const FALLOC_FL_KEEP_SIZE: u32 = 1;
+
+/// How far a change of several pieces has come.
+struct Progress {
+    /// The change is done up to this offset of the file.
+    end: u64,
+    has_new_piece: bool,
+    /// Why it stopped there; `None` also after a short write.
+    failure: Option<Failure>,
+}
+
+pub(super) async fn write(target: Target<'_>, mut request: Write) -> Outcome<Reply> {
+    let flags = request.flags | target.layer.fds.get(target.fd).map_or(0, |open| open.flags);
+    request.flags = request.flags & !O_APPEND | flags & O_SYNC;
+    let xdata = request.xdata.get_or_insert_default();
+    // The sync of one piece is not the sync of the file. Without the key in the reply, the caller sends an FSYNC.
+    xdata.remove(keys::THEN_SYNC);
+    xdata.set(keys::WRITE_UPDATE_ATOMIC, Value::Uint(4));
+    let _contents = target.file.contents.read().await;
+    let before = target.base().await?;
+    let pre = target.whole(&before);
+    let (start, done, after) = if flags & O_APPEND == 0 {
+        let done = write_at(target, &before, request.offset, &request).await?;
+        let after = if done.end > request.offset { target.grow(done.end, done.has_new_piece).await? } else { before };
+        (request.offset, done, after)
+    } else {
+        let mut turn = target.size_turn().await?;
+        let start = turn.base.size();
+        let done = write_at(target, &turn.base, start, &request).await?;
+        turn.grow_to(done.end).await?;
+        (start, done, turn.base)
+    };
+    if flags & O_DSYNC != 0 {
+        sync_size(target).await?;
+    }
+    let written = u32::try_from(done.end - start).map_err(|_| Errno::EINVAL)?;
+    Ok(WriteReply { written, pre, post: target.whole(&after), xdata: None }.into())
+}
+
+/// Writes the pieces. Fails only if nothing was written at `offset`.
+async fn write_at(target: Target<'_>, base: &Base, offset: u64, request: &Write) -> Outcome<Progress> {
+    let range = geometry::range(offset, request.data.len() as u64).ok_or(Errno::EFBIG)?;
+    let build = |span: Span, gfid, fd| {
+        let from = (span.start - offset) as usize;
+        let data = request.data.slice(from..from + span.bytes as usize);
+        Write { gfid, fd, offset: span.offset, flags: request.flags, data, xdata: request.xdata.clone() }.into()
+    };
+    let mut done = change_pieces(target, range, IfMissing::Make(base.stat.mode), build).await;
+    match done.failure.take() {
+        Some(failure) if done.end == offset => Err(failure),
+        _ => Ok(done),
+    }
+}
+
+/// Brings a changed size to the disks, as a synchronous write must.
+async fn sync_size(target: Target<'_>) -> Outcome<()> {
+    let planned = target.file.memory.lock().unsynced_size();
+    if planned.is_some() {
+        let fsync = Fsync { gfid: target.file.gfid, fd: target.fd, datasync: 0, xdata: None };
+        target.layer.child.fop(target.ctx, fsync).await?;
+        target.file.memory.lock().size_synced(planned);
+    }
+    Ok(())
+}
+
+/// FALLOCATE, ZEROFILL and DISCARD.
+pub(super) async fn change_range(target: Target<'_>, request: Request) -> Outcome<Reply> {
+    let (offset, size, keeps_size) = match &request {
+        Request::Fallocate(r) => (r.offset, r.size, r.flags & FALLOC_FL_KEEP_SIZE != 0),
+        Request::Zerofill(r) => (r.offset, r.size, false),
+        Request::Discard(r) => (r.offset, r.size, true),
+        _ => return Err(Errno::EINVAL.into()),
+    };
+    let mut range = geometry::range(offset, size).ok_or(Errno::EFBIG)?;
+    let _contents = target.file.contents.read().await;
+    let mut base = if target.layer.child.promises() { target.base().await? } else { target.fresh_base().await? };
+    let (pre, geometry) = (target.whole(&base), target.file.geometry);
+    let last_piece_end = geometry.start_of(geometry.count(base.size()));
+    let mut missing = IfMissing::Make(base.stat.mode);
+    if matches!(request, Request::Discard(_)) {
+        (range.end, missing) = (range.end.min(last_piece_end), IfMissing::Skip);
+    } else if keeps_size && range.end > last_piece_end {
+        // The size tells which pieces a file has, so pieces beyond it could not be found for their removal.
+        return Err(Errno::EOPNOTSUPP.into());
+    }
+    let build = |Span { offset, bytes: size, .. }, gfid, fd| match &request {
+        Request::Fallocate(r) => Fallocate { gfid, fd, offset, size, flags: r.flags, xdata: None }.into(),
+        Request::Zerofill(_) => Zerofill { gfid, fd, offset, size, xdata: None }.into(),
+        _ => Discard { gfid, fd, offset, size, xdata: None }.into(),
+    };
+    let done = change_pieces(target, range, missing, build).await;
+    // After a failure the size still grows over what was done, as on ext4.
+    if done.end > offset && (!keeps_size || done.has_new_piece) {
+        base = target.grow(if keeps_size { 0 } else { done.end }, done.has_new_piece).await?;
+    }
+    match done.failure {
+        Some(failure) => Err(failure),
+        None => Ok(ChangeReply { pre, post: target.whole(&base), xdata: None }.into()),
+    }
+}
+
+/// Sends a change to each piece of the range, until one fails.
+async fn change_pieces(
+    target: Target<'_>,
+    range: Range<u64>,
+    missing: IfMissing,
+    build: impl Fn(Span, Gfid, Fd) -> Request + Sync,
+) -> Progress {
+    let mut done = Progress { end: range.start, has_new_piece: false, failure: None };
+    let (end, build) = (range.end, &build);
+    let mut spans = target.file.geometry.spans(range);
+    let mut is_unbroken = true;
+    while is_unbroken && done.end < end {
+        let change = |span: Span| async move {
+            (span, target.at_piece(span.index, missing, move |gfid, fd| build(span, gfid, fd)).await)
+        };
+        for (span, outcome) in join_all(spans.by_ref().take(PIECES_AT_ONCE).map(change)).await {
+            let changed = outcome.and_then(|found| match found {
+                Some(found) => record(target, span, &found, &mut done),
+                None => Ok(span.bytes),
+            });
+            if is_unbroken {
+                done.end += changed.as_ref().copied().unwrap_or(0);
+                done.failure = changed.err();
+                is_unbroken = done.end == span.end();
+            }
+        }
+    }
+    target.pay_later();
+    done
+}
+
+/// Records what the change of a piece means for the file. Returns how many bytes of the span are done.
+fn record(target: Target<'_>, span: Span, found: &PieceReply, done: &mut Progress) -> Outcome<u64> {
+    let (pre, post, bytes) = match &found.reply {
+        Reply::WriteReply(reply) => (&reply.pre, &reply.post, span.bytes.min(reply.written.into())),
+        Reply::ChangeReply(reply) => (&reply.pre, &reply.post, span.bytes),
+        _ => return Err(Errno::EPROTO.into()),
+    };
+    let blocks = post.blocks.wrapping_sub(pre.blocks).cast_signed();
+    target.file.memory.lock().piece_changed(span.index, found.piece, blocks, time_of(target.ctx));
+    if span.index > 0 {
+        target.show();
+    }
+    // GlusterFS's clients make an empty piece wherever they read a hole.
+    done.has_new_piece |= span.index > 0 && pre.size == 0 && post.size > 0;
+    Ok(bytes)
+}

@@ -1,0 +1,90 @@
+//! Large files as pieces of one size, stored as GlusterFS's `features/shard` stores them (ADR 22).
+//!
+//! The first piece of a file, its *base*, has the file's names, owner, mode, times and xattrs. Two more xattrs hold
+//! the size of a piece and the size of the whole file. Every other piece is an ordinary file `/.shard/GFID.N`, which
+//! the layers below place, replicate, heal and move like any other. A piece that is missing or short reads as zeros.
+//! Files without the two xattrs pass through unchanged.
+//!
+//! ```text
+//! format, geometry   names and xattrs; which pieces a range has (no I/O)
+//! state              what is remembered of files and of open files
+//! steps              the directories, pieces, locks and sizes on the bricks; the removal of pieces; timers
+//! fops               one file for each family of requests
+//! recalls            a recall of a piece becomes a recall of its file
+//! ```
+#![forbid(unsafe_code)]
+
+mod fops;
+pub mod format;
+mod geometry;
+mod layer;
+mod options;
+mod recalls;
+mod state;
+mod steps;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use mortar_client::unbroken::Unbroken;
+use mortar_types::{Context, Effect, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+
+use layer::Layer;
+pub use options::Options;
+
+/// The shard layer.
+pub struct Shard {
+    layer: Arc<Layer>,
+}
+
+impl Shard {
+    /// Must be called within a tokio runtime. `before` is the layer of the previous graph. This one takes over what that
+    /// knows of files, above all which pieces an fsync still has to cover.
+    pub fn new(options: Options, child: Arc<dyn Fops>, before: Option<&Self>) -> Arc<Self> {
+        let layer = Layer::new(options, child, before.map(|before| &*before.layer));
+        recalls::listen(&layer);
+        Arc::new(Self { layer })
+    }
+}
+
+#[async_trait]
+impl Fops for Shard {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if must_finish(&request) {
+            let (layer, ctx) = (Arc::clone(&self.layer), ctx.clone());
+            return Unbroken::new(&self.layer.runtime, async move { fops::perform(&layer, &ctx, request).await }).await;
+        }
+        fops::perform(&self.layer, ctx, request).await
+    }
+
+    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
+        *self.layer.above.lock() = Some(sink);
+    }
+
+    fn is_up(&self) -> bool {
+        self.layer.child.is_up()
+    }
+
+    fn sole(&self) -> Exclusivity {
+        self.layer.child.sole()
+    }
+
+    /// A claim of a base covers its pieces: other clients ask for the base before they use one.
+    async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {
+        self.layer.child.claim(inodes).await
+    }
+
+    fn promises(&self) -> bool {
+        self.layer.child.promises()
+    }
+
+    fn name(&self) -> &str {
+        &self.layer.options.name
+    }
+}
+
+/// Whether a request has steps that must all be taken, even when its caller is gone.
+const fn must_finish(request: &Request) -> bool {
+    matches!(request.effect(), Effect::Contents | Effect::Removes | Effect::Renames)
+        || matches!(request, Request::Release(_) | Request::Fsync(_) | Request::Flush(_))
+}

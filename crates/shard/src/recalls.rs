@@ -1,0 +1,62 @@
+//! Upcalls from below. The caches above know a file by its base alone, so what is said of a piece is repeated of the
+//! base.
+
+use std::sync::{Arc, Weak};
+
+use mortar_types::{Iatt, Recalled, Upcall, UpcallSink};
+
+use crate::layer::Layer;
+
+/// Recalls that come before a change, or without one.
+const NO_CHANGE: u32 = Recalled::NAME_GOES | Recalled::LOCKS | Recalled::SOLE;
+
+pub(crate) fn listen(layer: &Arc<Layer>) {
+    layer.child.subscribe(Arc::new(Below(Arc::downgrade(layer))));
+}
+
+struct Below(Weak<Layer>);
+
+impl UpcallSink for Below {
+    fn upcall(&self, mut upcall: Upcall) {
+        let Some(layer) = self.0.upgrade() else { return };
+        match &mut upcall {
+            Upcall::Up | Upcall::Down => layer.files.forget_all(),
+            Upcall::Recall { what, .. } => {
+                let bases: Vec<Recalled> = what.iter().filter_map(|recalled| heed(&layer, recalled)).collect();
+                if !bases.is_empty() {
+                    *what = what.iter().cloned().chain(bases).collect();
+                }
+            }
+            Upcall::CacheInvalidation { gfid, flags, stat, .. } => {
+                if let Some(base) = heed(&layer, &Recalled { gfid: *gfid, flags: *flags, name: None }) {
+                    (*gfid, *flags) = (base.gfid, base.flags);
+                }
+                // Its size is that of one piece.
+                if stat.is_regular() {
+                    *stat = Iatt::default();
+                }
+            }
+            Upcall::InodelkContention { .. } | Upcall::EntrylkContention { .. } | Upcall::RecallLease { .. } => {}
+        }
+        layer.tell(upcall);
+    }
+}
+
+/// Forgets what is recalled. For a piece, returns the recall of its file's contents.
+fn heed(layer: &Layer, recalled: &Recalled) -> Option<Recalled> {
+    if recalled.is_everything() {
+        layer.files.forget_all();
+        return None;
+    }
+    if recalled.flags & NO_CHANGE != 0 || recalled.name.is_some() {
+        return None;
+    }
+    let Some(file) = layer.files.owner_of(recalled.gfid) else {
+        layer.files.forget(recalled.gfid);
+        return None;
+    };
+    if recalled.flags & Recalled::NLINK != 0 {
+        file.memory.lock().lost_name(recalled.gfid);
+    }
+    Some(Recalled { gfid: file.gfid, flags: Recalled::SIZE, name: None })
+}

@@ -1,0 +1,191 @@
+//! Changes of the size xattr.
+//!
+//! A new size depends on the old one, so Mortar's clients change it under a lock, which a sole client leaves out. They
+//! *set* the xattr. Adding a difference, as GlusterFS's clients do, would keep copies apart that a client's death has
+//! left with different sizes. Those clients take no lock; the brick returns the value that was replaced, and what they
+//! have added in between is added again.
+
+use std::sync::Arc;
+
+use mortar_types::fop::{Fxattrop, Xattrop, XattropOp};
+use mortar_types::keys::XATTR_SHARD_FILE_SIZE;
+use mortar_types::{Errno, Exclusivity, Outcome};
+use tokio::sync::OwnedMutexGuard;
+
+use super::base::Target;
+use super::locks::HeldLock;
+use super::markers;
+use crate::format::Totals;
+use crate::layer::{as_root, is_gone};
+use crate::state::file::Base;
+
+/// The right to change the size of a file. It is given back when this is dropped.
+pub(crate) struct SizeTurn<'a> {
+    target: Target<'a>,
+    /// The base as it is during the turn.
+    pub(crate) base: Base,
+    _locks: SizeLocks,
+}
+
+struct SizeLocks {
+    here: Option<OwnedMutexGuard<()>>,
+    on_bricks: Option<HeldLock>,
+    runtime: tokio::runtime::Handle,
+}
+
+impl Drop for SizeLocks {
+    /// No caller waits for the unlock. This client's next turn does, or it would find the lock taken.
+    fn drop(&mut self) {
+        if let Some(lock) = self.on_bricks.take() {
+            let here = self.here.take();
+            self.runtime.spawn(async move {
+                lock.unlock().await;
+                drop(here);
+            });
+        }
+    }
+}
+
+impl<'a> Target<'a> {
+    pub(crate) async fn size_turn(self) -> Outcome<SizeTurn<'a>> {
+        self.size_turn_after(Arc::clone(&self.file.turn).lock_owned().await).await
+    }
+
+    /// Makes the file at least `end` bytes long, after its pieces have been written up to there. Writes that wait for
+    /// the same turn share one change. `has_new_piece`: the xattr is stored in any case, which recalls the hole from the
+    /// caches of other clients.
+    pub(crate) async fn grow(self, end: u64, has_new_piece: bool) -> Outcome<Base> {
+        let is_enough = || self.remembered_base().filter(|base| base.size() >= end && !has_new_piece);
+        if let Some(base) = is_enough() {
+            return Ok(base);
+        }
+        self.file.memory.lock().wanted_ends.push(end);
+        let here = Arc::clone(&self.file.turn).lock_owned().await;
+        let turn = match is_enough() {
+            Some(base) => Err(base),
+            None => Ok(self.size_turn_after(here).await),
+        };
+        let wanted = {
+            let ends = &mut self.file.memory.lock().wanted_ends;
+            let wanted = ends.iter().copied().max().unwrap_or(end);
+            ends.iter().position(|other| *other == end).map(|at| ends.swap_remove(at));
+            wanted
+        };
+        let mut turn = match turn {
+            Ok(turn) => turn?,
+            Err(base) => return Ok(base),
+        };
+        if wanted > turn.base.size() || has_new_piece {
+            turn.grow_to(wanted).await?;
+        }
+        Ok(turn.base)
+    }
+
+    /// Adds to the xattr, and returns its new value.
+    pub(crate) async fn add_totals(self, more: Totals) -> Outcome<Totals> {
+        let totals = self.xattrop(XattropOp::AddArray64, more).await?;
+        self.layer.files.stored(self.file, totals);
+        Ok(totals)
+    }
+
+    async fn size_turn_after(self, here: OwnedMutexGuard<()>) -> Outcome<SizeTurn<'a>> {
+        let mut locks = SizeLocks { here: Some(here), on_bricks: None, runtime: self.layer.runtime.clone() };
+        if self.layer.child.sole() == Exclusivity::Everywhere {
+            return Ok(SizeTurn { target: self, base: self.base().await?, _locks: locks });
+        }
+        match HeldLock::of_size(self.layer, self.ctx, self.file.gfid).await {
+            Ok(lock) => locks.on_bricks = Some(lock),
+            // GlusterFS's bricks do not lock a file that is only open.
+            Err(failure) if is_gone(&failure) => {}
+            Err(failure) => return Err(failure),
+        }
+        Ok(SizeTurn { target: self, base: self.fresh_base().await?, _locks: locks })
+    }
+
+    async fn xattrop(self, op: XattropOp, totals: Totals) -> Outcome<Totals> {
+        let (child, root) = (&self.layer.child, as_root(self.ctx));
+        let (gfid, fd, dict) = (self.file.gfid, self.fd, Some(totals.to_dict()));
+        let outcome = if fd.is_anonymous() {
+            child.fop(&root, Xattrop { gfid, op, dict, xdata: None }).await
+        } else {
+            child.fop(&root, Fxattrop { gfid, fd, op, dict, xdata: None }).await
+        };
+        let decoded = outcome.and_then(|reply| {
+            let value = reply.dict.as_ref().and_then(|dict| dict.get_bytes(XATTR_SHARD_FILE_SIZE));
+            value.and_then(|value| Totals::decode(value)).ok_or_else(|| Errno::EIO.into())
+        });
+        // The change may have been made all the same.
+        decoded.inspect_err(|_| self.layer.files.forget(gfid))
+    }
+}
+
+impl SizeTurn<'_> {
+    /// Makes the file at least `end` bytes long.
+    pub(crate) async fn grow_to(&mut self, end: u64) -> Outcome<()> {
+        self.store(end.max(self.base.size()), Sizing::AtLeast).await
+    }
+
+    pub(crate) async fn truncate_to(&mut self, size: u64) -> Outcome<()> {
+        self.store(size, Sizing::Exactly).await
+    }
+
+    /// Stores the size, together with the blocks that this client owes.
+    async fn store(&mut self, size: u64, sizing: Sizing) -> Outcome<()> {
+        let (target, before) = (self.target, self.base.totals);
+        let owed = target.file.memory.lock().owed.blocks;
+        // An empty file has no blocks, whatever error the count has gathered.
+        let blocks = if size == 0 { 0 } else { before.blocks.saturating_add(owed) };
+        let mut totals = Totals { size: i64::try_from(size).map_err(|_| Errno::EFBIG)?, blocks };
+        let replaced = target.xattrop(XattropOp::GetAndSet, totals).await;
+        {
+            let mut memory = target.file.memory.lock();
+            memory.owed.blocks -= owed;
+            memory.size_changed();
+        }
+        let missed = sizing.missed(before, replaced?, totals);
+        if missed == Totals::default() {
+            target.layer.files.stored(target.file, totals);
+        } else {
+            totals = target.add_totals(missed).await?;
+        }
+        self.base.totals = totals;
+        let geometry = target.file.geometry;
+        if self.base.stat.nlink == 0 && geometry.count(size) > geometry.count(before.bytes()) {
+            // The file is only open. If this client dies, the marker must cover the new pieces.
+            markers::leave(target.layer, &as_root(target.ctx), target.file, size).await;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Sizing {
+    AtLeast,
+    Exactly,
+}
+
+impl Sizing {
+    /// What has to be added after `stored` has replaced `replaced`, where `expected` was read before.
+    fn missed(self, expected: Totals, replaced: Totals, stored: Totals) -> Totals {
+        let size = match self {
+            Self::AtLeast => replaced.size.saturating_sub(stored.size).max(0),
+            Self::Exactly => 0,
+        };
+        Totals { size, blocks: replaced.blocks.wrapping_sub(expected.blocks) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_another_client_has_added_meanwhile_is_added_again() {
+        let totals = |size, blocks| Totals { size, blocks };
+        let missed = |sizing: Sizing, replaced| sizing.missed(totals(10, 1), replaced, totals(20, 2));
+        assert_eq!(missed(Sizing::AtLeast, totals(10, 1)), totals(0, 0));
+        assert_eq!(missed(Sizing::AtLeast, totals(15, 4)), totals(0, 3));
+        assert_eq!(missed(Sizing::AtLeast, totals(50, 4)), totals(30, 3));
+        assert_eq!(missed(Sizing::Exactly, totals(50, 4)), totals(0, 3));
+    }
+}

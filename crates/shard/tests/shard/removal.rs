@@ -1,0 +1,101 @@
+//! The pieces of a file go when its last name and its last fd have gone, and not before.
+
+use std::time::Duration;
+
+use mortar_types::Gfid;
+use mortar_types::fop::{Link, Rename};
+use mortar_types::open_flags::O_RDWR;
+
+use crate::volume::{PIECE, Volume, bytes, eventually};
+
+const ROOT: Gfid = Gfid::ROOT;
+/// Long enough for a sweep and its first repetition.
+const SWEEPS: Duration = Duration::from_millis(400);
+
+#[tokio::test]
+async fn a_rename_removes_the_pieces_of_the_file_that_it_replaces() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let (old, new) = (client.put("old", 3).await, client.put("new", 2).await);
+    let (old_name, new_name) = (bytes("new"), bytes("old"));
+    client.fop(Rename { old_parent: ROOT, new_parent: ROOT, old_name, new_name, xdata: None }).await.unwrap();
+    volume.swept(old).await;
+    assert_eq!(volume.pieces(new), [(1, PIECE)]);
+}
+
+#[tokio::test]
+async fn the_pieces_go_with_the_last_of_several_names() {
+    let Some(volume) = Volume::new() else { return };
+    let (one, other) = (volume.client(), volume.client());
+    let gfid = one.put("a", 3).await;
+    for name in ["b", "c"] {
+        one.fop(Link { gfid, new_parent: ROOT, new_name: bytes(name), xdata: None }).await.unwrap();
+    }
+    one.unlink("a").await.unwrap();
+    tokio::time::sleep(SWEEPS).await;
+    assert_eq!((volume.pieces(gfid).len(), volume.markers()), (2, 0));
+    tokio::try_join!(one.unlink("b"), other.unlink("c")).unwrap();
+    volume.swept(gfid).await;
+}
+
+#[tokio::test]
+async fn a_file_that_is_open_elsewhere_keeps_its_pieces_and_may_grow() {
+    for pieces in [1, 3] {
+        let Some(volume) = Volume::new() else { return };
+        let (user, remover) = (volume.client(), volume.client());
+        let file = user.open(user.put("f", pieces).await, O_RDWR).await;
+        remover.unlink("f").await.unwrap();
+        user.write(file, 9 * PIECE, b"far").await.unwrap();
+        tokio::time::sleep(SWEEPS).await;
+        assert_eq!(volume.markers(), 1, "in case the user dies");
+        assert_eq!(user.read(file, pieces * PIECE - 1, 2).await.unwrap(), [7, 0][..]);
+        assert_eq!(user.read(file, 9 * PIECE, 9).await.unwrap(), "far");
+        user.close(file).await;
+        volume.swept(file.0).await;
+    }
+}
+
+#[tokio::test]
+async fn wherever_a_client_dies_the_next_one_leaves_the_whole_file_or_nothing() {
+    let Some(volume) = Volume::new() else { return };
+    for fops in 0.. {
+        let (client, name) = (volume.client(), format!("f{fops}"));
+        let gfid = client.put(&name, 4).await;
+        client.cut_after(fops);
+        let is_removed = client.unlink(&name).await.is_ok();
+        eventually("the cut or the sweep", || client.is_cut() || volume.markers() == 0).await;
+        let is_finished = is_removed && volume.markers() == 0;
+        client.die();
+        let next = volume.client();
+        next.stat(ROOT).await;
+        if next.lookup(&name).await.is_ok() {
+            eventually("the removal of the marker", || volume.markers() == 0).await;
+            assert_eq!(volume.pieces(gfid).len(), 3, "after {fops} fops");
+        } else {
+            volume.swept(gfid).await;
+        }
+        if is_finished {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn pieces_that_a_dead_client_has_left_beyond_the_size_go_too() {
+    let Some(volume) = Volume::new() else { return };
+    let gfid = volume.client().put("f", 2).await;
+    for fops in 0.. {
+        let client = volume.client();
+        let file = client.open(gfid, O_RDWR).await;
+        client.close(file).await;
+        client.cut_after(fops);
+        client.write((gfid, mortar_types::Fd::ANONYMOUS), 2 * PIECE, b"x").await.unwrap_err();
+        client.die();
+        if volume.pieces(gfid).len() == 2 {
+            break;
+        }
+    }
+    let client = volume.client();
+    client.unlink("f").await.unwrap();
+    volume.swept(gfid).await;
+}
