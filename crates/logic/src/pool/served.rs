@@ -169,7 +169,6 @@ mod tests {
             assert!(row.meaning.len() > 10 && !row.meaning.ends_with('.'), "{}: {}", row.name, row.meaning);
         }
         for key in [
-            "features.shard",
             "features.trash",
             "client.ssl",
             "server.ssl",
@@ -189,7 +188,7 @@ mod tests {
         }
         assert_eq!(set("network.tcp-window-size", "1MB").refused.len(), 1);
         assert_eq!(set("cluster.server-quorum-type", "server").refused.len(), 1);
-        assert_eq!(set("shard", "Enable").refused.len(), 1, "by its short name, in another word for on");
+        assert_eq!(set("uss", "Enable").refused.len(), 1, "by its short name, in another word for on");
     }
 
     #[test]

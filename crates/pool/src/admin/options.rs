@@ -7,8 +7,9 @@ use std::sync::Arc;
 use axum::Router;
 use mortar_api::volume as api;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Command, PoolConfig, Volume, apply, check};
+use mortar_logic::pool::{Command, PoolConfig, Volume, VolumeState, apply, check};
 use mortar_logic::pool::{fence, groups, options, served};
+use mortar_logic::values::is_on;
 
 use super::hooks;
 use super::routing::route;
@@ -20,6 +21,8 @@ use crate::volgen;
 
 /// The size limit of a group file. A real one has a few dozen lines.
 const GROUP_BYTES_MAX: u64 = 64 << 10;
+
+const SHARD: &str = "features.shard";
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: api::Set| async move { set(&mortard.node, request).await });
@@ -50,6 +53,9 @@ async fn set(node: &Node, request: api::Set) -> Result<api::Changed, Error> {
     }
     let command = command(&judged.taken);
     fits_our_processes(&view.state, &command, &volume)?;
+    if ends_sharding(&view.state, &command, &volume) {
+        return Err(sharding_stays(&volume));
+    }
     let setting = node.write(command);
     let mut answer = changed(hooks::around(node, Operation::Set, &volume, &judged.taken, setting).await?);
     if let Some(group) = group {
@@ -114,8 +120,13 @@ fn fits_our_processes(state: &PoolConfig, command: &Command, name: &str) -> Resu
 
 async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> {
     let api::Reset { name, key, force } = request;
+    let is_insisted = force && key.as_deref().and_then(options::complete).is_some_and(|known| known.key == SHARD);
     let command = Command::ResetOptions { volume: name.clone(), key, force };
     check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
+    let cuts_files = ends_sharding(&node.view().state, &command, &name);
+    if cuts_files && !is_insisted {
+        return Err(sharding_stays(&name));
+    }
     let has_witness = || node.view().state.volumes.get(&name).is_some_and(fence::is_used);
     let had_witness = has_witness();
     let mut answer = changed(hooks::around(node, Operation::Reset, &name, &[], node.write(command)).await?);
@@ -125,7 +136,33 @@ async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> 
             "The two replicas have no witness now and may end in split-brain. To have one again: {again}"
         ));
     }
+    if cuts_files {
+        answer.warnings.push(format!(
+            "Sharded files end after their first piece now, and a write damages them. To undo that: volume set {name} {SHARD} on"
+        ));
+    }
     Ok(answer)
+}
+
+/// Whether the command turns sharding off on a volume that may have sharded files. Whether it has any is not known
+/// here: a mount may be making the first one.
+fn ends_sharding(state: &PoolConfig, command: &Command, name: &str) -> bool {
+    let may_have_pieces = |state: &PoolConfig| {
+        let volume = state.volumes.get(name);
+        volume.is_some_and(|volume| volume.state != VolumeState::Created && volume.option(SHARD).is_some_and(is_on))
+    };
+    may_have_pieces(state) && {
+        let mut after = state.clone();
+        apply(&mut after, command.clone()).is_ok() && !may_have_pieces(&after)
+    }
+}
+
+fn sharding_stays(name: &str) -> Error {
+    let why = format!(
+        "{SHARD} stays on: without it, every sharded file would end after its first piece. Copy the files to a volume without \
+         sharding. If this one has no sharded file: volume reset {name} {SHARD} force"
+    );
+    Error::new(ErrorKind::Invalid, why)
 }
 
 fn get(node: &Node, request: &api::Get) -> Result<Vec<api::OptionValue>, Error> {

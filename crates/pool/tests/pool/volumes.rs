@@ -240,7 +240,7 @@ async fn options_that_protect_nothing_are_refused_and_left_out_of_groups() {
     let options = async || node.must(&Info { name: None }).await.volumes.remove(0).options;
     let before = options().await;
     for (key, value, why) in [
-        ("features.shard", "on", "Mortar does not split files into shards"),
+        ("features.leases", "on", "Mortar grants no leases"),
         ("features.trash", "enable", "Mortar deletes what is deleted"),
         ("network.tcp-window-size", "1MB", "mounts hang with it"),
         ("server.keepalive-time", "soon", "which is not a number"),
@@ -252,10 +252,34 @@ async fn options_that_protect_nothing_are_refused_and_left_out_of_groups() {
 
     let group = Set { name: "imap0".to_owned(), options: vec![("group".to_owned(), "virt".to_owned())] };
     let warnings = node.must(&group).await.warnings;
-    assert!(warnings.iter().any(|text| text.starts_with("Left out of group virt: features.shard")), "{warnings:?}");
+    let is_left_out = |text: &String| text.starts_with("Left out of group virt: cluster.server-quorum-type");
+    assert!(warnings.iter().any(is_left_out), "{warnings:?}");
     let now = options().await;
     assert!(now.contains(&("network.ping-timeout".to_owned(), "20".to_owned())));
-    assert!(!now.iter().any(|(key, _)| key == "features.shard" || key == "cluster.server-quorum-type"));
+    assert!(now.contains(&("features.shard".to_owned(), "on".to_owned())));
+    assert!(!now.iter().any(|(key, _)| key == "cluster.server-quorum-type"));
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sharding_stays_on_once_the_volume_has_run() {
+    let node = Node::up("127.78.144.1", 34441).await;
+    node.must(&replica_2("vm", [node.brick("a"), node.brick("b")])).await;
+    let set = |value: &str| Set { name: "vm".to_owned(), options: vec![("shard".to_owned(), value.to_owned())] };
+    let reset = |key: Option<&str>, force| Reset { name: "vm".to_owned(), key: key.map(str::to_owned), force };
+    for value in ["on", "off", "on"] {
+        node.must(&set(value)).await;
+    }
+    node.must(&start("vm")).await;
+    node.must(&stop("vm")).await;
+    let refusals = [
+        node.refused(&set("disable")).await,
+        node.refused(&reset(Some("features.shard"), false)).await,
+        node.refused(&reset(None, true)).await,
+    ];
+    assert!(refusals.iter().all(|error| error.message.starts_with("features.shard stays on")), "{refusals:?}");
+    let warnings = node.must(&reset(Some("features.shard"), true)).await.warnings;
+    assert!(warnings.iter().any(|text| text.contains("volume set vm features.shard on")), "{warnings:?}");
     node.end().await;
 }
 
