@@ -37,9 +37,10 @@ pub fn directories(volume: &Volume, sights: &[BrickSight]) -> Vec<Finding> {
             let text = format!("Its directory is missing or does not belong to volume {}.", volume.name);
             found.push(about(Verdict::Wait, &text).advise("Mount its disk. With --force the brick stays down."));
         }
-        if sight.has_shards {
-            let advice = "Turn features.shard on, copy the files to a volume without shards, and delete this one.";
-            found.push(about(Verdict::Stop, "It holds shards, which Mortar does not put together.").advise(advice));
+        if sight.has_shards && !volume.option("features.shard").is_some_and(mortar_logic::values::is_on) {
+            let advice = format!("Turn it on again: gluster volume set {} features.shard on", volume.name);
+            let text = "It holds shards, but features.shard is off, so large files are cut short.";
+            found.push(about(Verdict::Stop, text).advise(advice));
         }
         if sight.is_being_filled {
             let advice = format!("Wait until 'mortar volume heal {} info' lists nothing.", volume.name);

@@ -195,7 +195,6 @@ fn option(volume: &str, key: &str, value: &str) -> Finding {
 /// How GlusterFS turns a feature off.
 fn way_off(volume: &str, key: &str) -> String {
     let command = match key {
-        "features.shard" => return format!("Do not turn it off: large files would be cut short. {COPY_AWAY}"),
         "cluster.dht-xattr-name" | "features.cloudsync" => return COPY_AWAY.to_owned(),
         "features.quota" | "features.inode-quota" => format!("quota {volume} disable"),
         "features.bitrot" => format!("bitrot {volume} disable"),

@@ -36,14 +36,17 @@ fn a_brick_is_waited_for_while_it_accuses_its_partner_by_that_ones_number() {
 }
 
 #[test]
-fn a_directory_must_be_the_volumes_and_without_shards() {
+fn a_directory_must_be_the_volumes_and_have_shards_only_with_sharding_on() {
     let (volume, _) = wide();
     let good = BrickSight { volume_id: Some(volume.id), ..BrickSight::default() };
     let verdicts = |sight| bricks::directories(&volume, &[sight]).iter().map(|it| it.verdict).collect::<Vec<_>>();
     assert_eq!(verdicts(good.clone()), []);
     assert_eq!(verdicts(BrickSight::default()), [Verdict::Wait]);
     assert_eq!(verdicts(BrickSight { is_being_filled: true, ..good.clone() }), [Verdict::Wait]);
-    assert_eq!(verdicts(BrickSight { has_shards: true, ..good }), [Verdict::Stop]);
+    assert_eq!(verdicts(BrickSight { has_shards: true, ..good.clone() }), [Verdict::Stop]);
+    let mut sharded = volume.clone();
+    sharded.options.push(("features.shard".to_owned(), "on".to_owned()));
+    assert!(bricks::directories(&sharded, &[BrickSight { has_shards: true, ..good }]).is_empty());
 }
 
 #[test]

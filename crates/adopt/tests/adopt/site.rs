@@ -76,10 +76,10 @@ fn what_a_site_cannot_keep_stops_it_with_what_to_do() {
         "gluster volume quota limited disable",
         "gluster volume bitrot limited disable",
         "gluster volume reset shards config.gfproxyd",
-        "Do not turn it off",
     ] {
         assert!(said.contains(words), "no {words:?} in\n{said}");
     }
+    assert!(!said.contains("features.shard"), "{said}");
 }
 
 #[test]
