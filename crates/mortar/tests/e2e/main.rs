@@ -27,6 +27,7 @@ mod old_contents;
 mod outage;
 mod script;
 mod service;
+mod sharding;
 mod shared;
 mod split_brain;
 mod stalls;
