@@ -147,8 +147,8 @@ async fn run(volume: &Volume, steps: Vec<(bool, Step)>) {
         assert_eq!(client.stat(gfid).await.size, model.len() as u64);
         client.close(file).await;
     }
-    clients[1].unlink(&name).await.unwrap();
-    volume.swept(gfid).await;
+    clients[1].fop(Truncate { gfid, offset: 0, xdata: None }).await.unwrap();
+    assert_eq!(volume.pieces(gfid), []);
     clients.into_iter().for_each(Client::die);
 }
 

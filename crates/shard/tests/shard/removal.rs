@@ -55,18 +55,19 @@ async fn a_file_that_is_open_elsewhere_keeps_its_pieces_and_may_grow() {
     }
 }
 
+/// The clients have no promises: for clients that have them, a brick keeps each removed file for a while.
 #[tokio::test]
 async fn wherever_a_client_dies_the_next_one_leaves_the_whole_file_or_nothing() {
     let Some(volume) = Volume::new() else { return };
     for fops in 0.. {
-        let (client, name) = (volume.client(), format!("f{fops}"));
+        let (client, name) = (volume.unpromised_client(), format!("f{fops}"));
         let gfid = client.put(&name, 4).await;
         client.cut_after(fops);
         let is_removed = client.unlink(&name).await.is_ok();
         eventually("the cut or the sweep", || client.is_cut() || volume.markers() == 0).await;
         let is_finished = is_removed && volume.markers() == 0;
         client.die();
-        let next = volume.client();
+        let next = volume.unpromised_client();
         next.stat(ROOT).await;
         if next.lookup(&name).await.is_ok() {
             eventually("the removal of the marker", || volume.markers() == 0).await;
@@ -83,11 +84,11 @@ async fn wherever_a_client_dies_the_next_one_leaves_the_whole_file_or_nothing() 
 #[tokio::test]
 async fn pieces_that_a_dead_client_has_left_beyond_the_size_go_too() {
     let Some(volume) = Volume::new() else { return };
-    let gfid = volume.client().put("f", 2).await;
+    let owner = volume.unpromised_client();
+    let gfid = owner.put("f", 2).await;
     for fops in 0.. {
-        let client = volume.client();
-        let file = client.open(gfid, O_RDWR).await;
-        client.close(file).await;
+        let client = volume.unpromised_client();
+        client.stat(gfid).await;
         client.cut_after(fops);
         client.write((gfid, mortar_types::Fd::ANONYMOUS), 2 * PIECE, b"x").await.unwrap_err();
         client.die();
@@ -95,7 +96,6 @@ async fn pieces_that_a_dead_client_has_left_beyond_the_size_go_too() {
             break;
         }
     }
-    let client = volume.client();
-    client.unlink("f").await.unwrap();
+    owner.unlink("f").await.unwrap();
     volume.swept(gfid).await;
 }
