@@ -36,7 +36,10 @@ impl UpcallSink for Below {
                     *stat = Iatt::default();
                 }
             }
-            Upcall::InodelkContention { .. } | Upcall::EntrylkContention { .. } | Upcall::RecallLease { .. } => {}
+            Upcall::InodelkContention { .. }
+            | Upcall::EntrylkContention { .. }
+            | Upcall::RecallLease { .. }
+            | Upcall::Silent { .. } => {}
         }
         layer.tell(upcall);
     }
