@@ -57,9 +57,6 @@ pub(crate) fn glusterd(words: &[String]) -> ExitCode {
                     eprintln!("glusterd: {option} has no effect in Mortar");
                 }
             }
-            if let Err(error) = mortar_pool::keep_data_below_glusterfs_dir(&options.data_dir) {
-                return fail("glusterd", &format!("{}: {error}", options.data_dir.display()));
-            }
             daemon::run(&options)
         }
         Ok(glusterd_args::GlusterdAction::Version) => finish(&mortar_cli::face::gluster::version()),

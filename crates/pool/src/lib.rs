@@ -55,5 +55,4 @@ pub use members::node::StartError;
 pub use members::raft::DatabaseError;
 pub use members::tls::TlsError;
 pub use options::{Options, PEER_PORT, PORT, WEB_PORT, Web, everywhere};
-pub use paths::keep_data_below_glusterfs_dir;
 pub use supervisor::BRICK_PORTS;

@@ -9,28 +9,6 @@ use crate::volgen::{brick_volfile_id, dashed};
 pub(crate) const DATA_DIR: &str = "/var/lib/mortar";
 /// GlusterFS's data directory, on a node that ran GlusterFS before.
 const GLUSTERFS_DIR: &str = "/var/lib/glusterd";
-/// Where [`DATA_DIR`] leads on a node that was first started as `glusterd`.
-const BELOW_GLUSTERFS_DIR: &str = "/var/lib/glusterd/mortar";
-
-/// Keeps the configuration of a new node below GlusterFS's folder, if `data_dir` is the usual one. Scripts that start
-/// `glusterd` save that folder, and empty it to begin anew. A folder that GlusterFS has served from is left alone.
-///
-/// # Errors
-/// When the link cannot be made.
-pub fn keep_data_below_glusterfs_dir(data_dir: &Path) -> io::Result<()> {
-    if data_dir != Path::new(DATA_DIR) || Path::new(GLUSTERFS_DIR).join("glusterd.info").exists() {
-        return Ok(());
-    }
-    match std::fs::remove_dir(data_dir) {
-        // The node is not new, or the admin has put a link or a disk there.
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Ok(()),
-        _ => {
-            std::os::unix::fs::symlink(BELOW_GLUSTERFS_DIR, data_dir)?;
-            // Without the link, the next start by another name would begin a new node.
-            std::fs::File::open(data_dir.parent().unwrap_or(data_dir))?.sync_all()
-        }
-    }
-}
 
 /// The daemon's three directories and the files in them.
 #[derive(Debug, Clone)]
@@ -49,10 +27,6 @@ impl Paths {
     /// # Errors
     /// When one cannot be made.
     pub(crate) fn prepare(&self) -> io::Result<()> {
-        // Any other link that leads nowhere is an error: its disk may not be mounted.
-        if std::fs::read_link(&self.data).is_ok_and(|target| target == Path::new(BELOW_GLUSTERFS_DIR)) {
-            std::fs::create_dir_all(BELOW_GLUSTERFS_DIR)?;
-        }
         for dir in [&self.data, &self.run, &self.log] {
             std::fs::create_dir_all(dir)?;
         }

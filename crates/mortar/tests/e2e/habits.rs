@@ -170,13 +170,13 @@ fn project() -> Result<()> {
 }
 
 #[test]
-fn scripts_find_the_marks_of_a_new_brick_and_begin_anew_as_with_glusterfs() {
-    if needs::met("scripts_find_the_marks_of_a_new_brick_and_begin_anew_as_with_glusterfs", &needs::QUICK_LAB) {
-        must(marks_and_a_new_beginning());
+fn scripts_find_pid_files_and_the_marks_of_a_new_brick() {
+    if needs::met("scripts_find_pid_files_and_the_marks_of_a_new_brick", &needs::QUICK_LAB) {
+        must(pid_files_and_marks());
     }
 }
 
-fn marks_and_a_new_beginning() -> Result<()> {
+fn pid_files_and_marks() -> Result<()> {
     let lab = Lab::start(&Options::howto(1, Some(cluster::binary())))?;
     let gfs1 = lab.host("gfs1");
     let gluster = |words: &str| gfs1.ok(&format!("gluster --mode=script volume {words}"));
@@ -187,7 +187,7 @@ fn marks_and_a_new_beginning() -> Result<()> {
     };
     for (granular, wanted) in [("on", [1, 1, 1]), ("off", [0, 1, 1])] {
         gfs1.kill_all();
-        gfs1.ok("test -L /var/lib/mortar || rm -r /var/lib/mortar; rm -rf /var/lib/glusterd/* /srv/gfs/[abc]")?;
+        gfs1.ok("rm -rf /var/lib/mortar/* /srv/gfs/[abc]")?;
         cluster::start_daemon(gfs1)?;
         gluster("create v replica 2 gfs1:/srv/gfs/a gfs1:/srv/gfs/b force")?;
         gluster(&format!("set v cluster.granular-entry-heal {granular} self-heal-daemon off build-pgfid on"))?;
