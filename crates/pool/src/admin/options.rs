@@ -121,22 +121,35 @@ fn fits_our_processes(state: &PoolConfig, command: &Command, name: &str) -> Resu
 async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> {
     let api::Reset { name, key, force } = request;
     let is_insisted = force && key.as_deref().and_then(options::complete).is_some_and(|known| known.key == SHARD);
+    let is_of_all = key.as_deref().is_none_or(|key| key == "all");
     let command = Command::ResetOptions { volume: name.clone(), key, force };
     check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
     let cuts_files = ends_sharding(&node.view().state, &command, &name);
-    if cuts_files && !is_insisted {
+    let keeps_sharding = cuts_files && is_of_all;
+    if cuts_files && !is_insisted && !keeps_sharding {
         return Err(sharding_stays(&name));
     }
+    let commands =
+        if keeps_sharding { all_but_sharding(&node.view().state, command, &name, force) } else { vec![command] };
+    let resetting = async {
+        let mut applied = None;
+        for command in commands {
+            applied = Some(node.write(command).await?);
+        }
+        applied.ok_or_else(|| sharding_stays(&name))
+    };
     let has_witness = || node.view().state.volumes.get(&name).is_some_and(fence::is_used);
     let had_witness = has_witness();
-    let mut answer = changed(hooks::around(node, Operation::Reset, &name, &[], node.write(command)).await?);
+    let mut answer = changed(hooks::around(node, Operation::Reset, &name, &[], resetting).await?);
     if had_witness && !has_witness() {
         let again = format!("volume set {name} {} {}", fence::OPTION, fence::WITNESS);
         answer.warnings.push(format!(
             "The two replicas have no witness now and may end in split-brain. To have one again: {again}"
         ));
     }
-    if cuts_files {
+    if keeps_sharding {
+        answer.warnings.push(sharding_stays(&name).message);
+    } else if cuts_files {
         answer.warnings.push(format!(
             "Sharded files end after their first piece now, and a write damages them. To undo that: volume set {name} {SHARD} on"
         ));
@@ -155,6 +168,19 @@ fn ends_sharding(state: &PoolConfig, command: &Command, name: &str) -> bool {
         let mut after = state.clone();
         apply(&mut after, command.clone()).is_ok() && !may_have_pieces(&after)
     }
+}
+
+/// One command for each option that the reset of all options would change, except those of sharding. The command for
+/// all cannot spare them: every version of Mortar must apply it in the same way.
+fn all_but_sharding(state: &PoolConfig, all: Command, name: &str, force: bool) -> Vec<Command> {
+    let mut after = state.clone();
+    if apply(&mut after, all).is_err() {
+        return Vec::new();
+    }
+    let (Some(before), Some(after)) = (state.volumes.get(name), after.volumes.get(name)) else { return Vec::new() };
+    let changed =
+        before.options.iter().filter(|option| !option.0.starts_with(SHARD) && !after.options.contains(option));
+    changed.map(|(key, _)| Command::ResetOptions { volume: name.to_owned(), key: Some(key.clone()), force }).collect()
 }
 
 fn sharding_stays(name: &str) -> Error {
