@@ -17,10 +17,10 @@ use crate::kernel::device::Device;
 
 const SUFFIX: &[u8] = b".lock";
 /// The most removals that are followed at a time. The waiters for further lock files look again by themselves.
-const FOLLOWED_MAX: usize = 16;
+const FOLLOWED_MAX: usize = 64;
 /// The pauses before each check that the file is gone. The recall comes from one copy, and the others may not have
 /// removed the file yet.
-const PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_millis(2), Duration::from_millis(20)];
+const PAUSES_MS: [u64; 5] = [0, 2, 20, 200, 1000];
 
 pub(super) struct LockFiles {
     device: Arc<Device>,
@@ -51,10 +51,10 @@ impl LockFiles {
     }
 }
 
-/// Whether the inode loses its last name within [`PAUSES`]. The kernel sets the link count to 0 when it is told, so a
+/// Whether the inode loses its last name within [`PAUSES_MS`]. The kernel sets the link count to 0 when it is told, so a
 /// file that has only lost one of its names, or has moved to another brick, must not be reported.
 async fn goes(bridge: &Bridge, gfid: Gfid) -> bool {
-    for pause in PAUSES {
+    for pause in PAUSES_MS.map(Duration::from_millis) {
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
