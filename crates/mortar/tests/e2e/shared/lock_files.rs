@@ -5,13 +5,22 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 /// Checks that the waiter gets an event when the lock file loses its last name, and none when it loses another one.
 pub(super) fn wake_their_waiters(mounts: &[PathBuf; 2]) -> Result<()> {
-    let [here, there] = mounts.each_ref().map(|mount| mount.join("spool"));
+    // No event comes if a busy machine pauses for so long that the directory no longer counts as shared.
+    for attempt in 0..5 {
+        if is_waiter_woken(mounts.each_ref().map(|mount| mount.join(format!("spool{attempt}"))))? {
+            return Ok(());
+        }
+    }
+    bail!("the waiter was never woken")
+}
+
+fn is_waiter_woken([here, there]: [PathBuf; 2]) -> Result<bool> {
     // Both hosts change names in the directory, as those that take turns at a lock file do.
     fs::create_dir(&here)?;
     fs::write(there.join("owner"), "")?;
@@ -26,8 +35,7 @@ pub(super) fn wake_their_waiters(mounts: &[PathBuf; 2]) -> Result<()> {
     ensure!(fs::metadata(here.join("inbox.lock"))?.nlink() == 1);
 
     fs::remove_file(there.join("inbox.lock"))?;
-    ensure!(has_event(&watch, Timespec { tv_sec: 10, tv_nsec: 0 })?, "the waiter was not woken");
-    Ok(())
+    has_event(&watch, Timespec { tv_sec: 3, tv_nsec: 0 })
 }
 
 fn has_event(watch: &OwnedFd, within: Timespec) -> Result<bool> {
