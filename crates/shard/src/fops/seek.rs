@@ -57,6 +57,11 @@ async fn next_hole(target: Target<'_>, from: u64, size: u64) -> Outcome<u64> {
 
 /// Seeks in one piece, and returns the offset in the file. `None` if the piece has nothing from `offset` on.
 async fn seek_in(target: Target<'_>, index: u64, offset: u64, what: SeekWhat) -> Outcome<Option<u64>> {
+    // Another client may have replaced the remembered piece. A brick still answers for a removed piece for a moment, and
+    // the reply to a seek has no link count that would show it.
+    if index != 0 && target.find_piece(&as_root(target.ctx), index).await?.is_none() {
+        return Ok(None);
+    }
     let build = |gfid, fd| Seek { gfid, fd, offset, what, xdata: None }.into();
     match target.at_piece(index, IfMissing::Skip, build).await {
         Ok(Some(found)) => {

@@ -161,6 +161,18 @@ fn a_sharded_file_is_a_vector_of_bytes() {
 }
 
 #[tokio::test]
+async fn a_seek_does_not_ask_a_piece_that_another_client_has_replaced() {
+    let Some(volume) = Volume::new() else { return };
+    let steps = vec![
+        (false, Step::Write(0, PIECE + 9, 1)),
+        (true, Step::Truncate(PIECE)),
+        (true, Step::Write(PIECE, PIECE, 2)),
+        (false, Step::Seek(0)),
+    ];
+    run(&volume, steps).await;
+}
+
+#[tokio::test]
 async fn the_blocks_of_a_file_are_those_of_its_pieces() {
     let Some(volume) = Volume::new() else { return };
     let (client, mut model) = (volume.client(), Vec::new());
