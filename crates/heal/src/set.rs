@@ -89,9 +89,10 @@ impl ReplicaSet {
         Gfid(bytes)
     }
 
-    /// Whether the name is the parking directory, which is never healed.
+    /// Whether the name is the parking directory or lies in it. Such a name is never healed: a parked inode is stale, and
+    /// a copy of it on another brick would look like a good one.
     pub fn is_private(&self, parent: Gfid, name: &[u8]) -> bool {
-        parent.is_root() && name == &self.parking_name()[..]
+        parent == self.parking_gfid() || parent.is_root() && name == &self.parking_name()[..]
     }
 
     /// The same bricks, with another rule for split-brain.

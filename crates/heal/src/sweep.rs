@@ -335,10 +335,14 @@ async fn one(set: &ReplicaSet, gfid: Gfid, found: SweepKind, job: Job<'_>) -> Re
 /// bring the name back.
 async fn bring_name(set: &ReplicaSet, gfid: Gfid, missing: ChildSet) -> bool {
     let session = Session::new(set);
-    let Some(witness) = session.there.minus(missing).first() else { return false };
-    // A failure here shows again when the directory is healed, and is reported then.
-    let Ok(Some((parent, name))) = session.place(witness, gfid).await else { return false };
-    entry::heal_name(&session, parent, &name).await.is_ok_and(|healed| healed.changed)
+    for witness in session.there.minus(missing).iter() {
+        // A failure here shows again when the directory is healed, and is reported then.
+        let Ok(Some((parent, name))) = session.place(witness, gfid).await else { return false };
+        if !set.is_private(parent, &name) {
+            return entry::heal_name(&session, parent, &name).await.is_ok_and(|healed| healed.changed);
+        }
+    }
+    false
 }
 
 /// Heals everything by walking the tree from the root: every name of every directory, then every inode. Finds what no

@@ -105,7 +105,12 @@ pub(crate) async fn lives_on(session: &Session<'_>, gfid: Gfid, sources: ChildSe
 /// Moves the last name to the parking directory. Never onto another link of the same inode: rename(2) would then do
 /// nothing and the name would stay, which is why only last names come here and the target is looked at first.
 async fn park(session: &Session<'_>, dir: Gfid, name: &Bytes, gfid: Gfid, sink: SubvolId) -> Result<(), Error> {
-    ensure_parking(session, sink).await?;
+    if ensure_parking(session, sink).await? {
+        // The bricks should look equal as soon as nothing is pending. After a failure, the end of a sweep sees to that.
+        for other in session.there.minus(ChildSet::only(sink)).iter() {
+            let _made = ensure_parking(session, other).await;
+        }
+    }
     if is_parked(session, sink, gfid).await? {
         // The inode is parked already, so it is a file with two links (a directory has only one name). Remove this
         // link.
@@ -166,16 +171,17 @@ pub(crate) async fn throw_away_parked(session: &Session<'_>, child: SubvolId, gf
     ignore_missing(unlink(session, parent, &name, child).await)
 }
 
-pub(crate) async fn ensure_parking(session: &Session<'_>, child: SubvolId) -> Result<(), Error> {
+/// Makes the child's parking directory. Returns whether it was missing.
+pub(crate) async fn ensure_parking(session: &Session<'_>, child: SubvolId) -> Result<bool, Error> {
     if session.exists(child, session.set.parking_gfid()).await?.is_some() {
-        return Ok(());
+        return Ok(false);
     }
     let xdata = internal().with(keys::GFID_REQ, Value::Gfid(session.set.parking_gfid()));
     let request =
         Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: session.set.parking_name(), xdata: Some(xdata) };
     match session.call(child, request).await {
-        Ok(_) => Ok(()),
-        Err(failure) if failure.errno == Errno::EEXIST => Ok(()),
+        Ok(_) => Ok(true),
+        Err(failure) if failure.errno == Errno::EEXIST => Ok(true),
         Err(failure) => Err(Error::fop(child, FopKind::Mkdir, failure.errno)),
     }
 }

@@ -112,6 +112,14 @@ struct EntryStart {
     follows_crash: bool,
 }
 
+impl EntryStart {
+    /// Whether the sources are still to be compared with each other. After a crash they may differ too, and the sinks
+    /// follow only one of them. The mark of the crash then stays, so that the next heal merges all copies.
+    fn leaves_sources_uncompared(&self) -> bool {
+        self.follows_crash && matches!(self.direction, EntryDecision::Follow { sources, .. } if sources.len() > 1)
+    }
+}
+
 impl<'a> EntryHeal<'a> {
     const fn new(session: &'a Session<'a>, dir: Gfid) -> Self {
         let healed = Healed { changed: false, bytes: 0, follow: Vec::new(), whole: Vec::new(), left: None };
@@ -364,6 +372,9 @@ impl<'a> EntryHeal<'a> {
         let mut crawl = session.undo(&begun.crawl, good, failed);
         for (child, names) in names.iter() {
             let (Some(names), Some(crawl)) = (names, &mut crawl[child]) else { continue };
+            if begun.leaves_sources_uncompared() {
+                crawl.dirty = 0;
+            }
             // A copy that accuses anew does not have the changed names in its index, so all names are to be compared.
             for (accused, _) in names.pending.iter().filter(|(_, delta)| **delta == 1) {
                 if begun.crawl.count(child, accused) == 0 {

@@ -487,3 +487,24 @@ async fn many_names() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn all_bricks_have_the_parking_directory_as_soon_as_one_needs_it() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    for dir in ["from", "to", "from/moves"] {
+        files.mkdir(dir).await.unwrap();
+    }
+    cluster.client.replicate.quiesce().await;
+    cluster.down(1);
+    files.rename("from/moves", "to/moves").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(1);
+    let (set, from) = (cluster.set(), files.stat("from").await.unwrap().gfid);
+    mortar_heal::inode::heal(&set, from, mortar_heal::entry::Scope::Changed).await.unwrap();
+    let name = String::from_utf8(set.parking_name().to_vec()).unwrap();
+    assert!(cluster.bricks.iter().all(|brick| brick.root.join(&name).is_dir()));
+}

@@ -249,6 +249,22 @@ fn a_parked_copy_of_a_removed_file_gets_no_name() {
     check_found(Scenario::Replicate2, 2_031_823, "kill,partition,disk,spikes");
 }
 
+/// A power cut takes a name from one of two unaccused copies, and the third copy follows that one.
+#[test]
+fn two_sources_are_compared_with_each_other_after_a_power_cut() {
+    let faults = FaultSet::parse("blackout").expect("a list of faults");
+    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate3, 2_050_670, faults) };
+    assert_eq!(run(&setup).failure, None);
+}
+
+/// Only a stale copy makes the link to a removed file, and its disk fails when the link is taken back.
+#[test]
+fn a_refused_link_that_a_copy_cannot_take_back_is_removed_by_the_heal() {
+    let faults = FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults");
+    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate3, 2_053_033, faults) };
+    assert_eq!(run(&setup).failure, None);
+}
+
 /// A power cut leaves a second name only on the copy that then misses a write. The first name is removed.
 #[test]
 fn the_only_good_contents_do_not_go_with_their_last_name() {
