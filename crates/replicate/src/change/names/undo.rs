@@ -109,7 +109,8 @@ impl Undo {
     ///
     /// Returns the informed copies if the copies that have the file are not among them; the change must then be
     /// refused. This cannot be found out a second time: a heal may meanwhile remove the old name from the stale copies,
-    /// and that name is the evidence.
+    /// and that name is the evidence. If a copy fails to remove the new name, returns the copies without the file, so
+    /// that they accuse it and the heal removes the name.
     pub(crate) async fn take_back_if_lost(
         &self,
         ctx: &Context,
@@ -125,14 +126,10 @@ impl Undo {
         tracing::info!(gfid = %link.gfid, "another client removed the file, so its new name is taken back");
         let unlink = Unlink { parent: link.new_parent, name: link.new_name.clone(), flags: 0, xdata: None };
         let taken = self.take_back(ctx, link.new_parent, made, &unlink.into()).await;
-        for (id, reply) in taken.iter() {
-            match reply {
-                Some(Ok(_)) => replies[id] = Some(Err(Errno::ENOENT.into())),
-                Some(Err(failure)) => replies[id] = Some(Err(failure.clone())),
-                None => {}
-            }
+        for id in taken.select(|_, reply| matches!(reply, Some(Ok(_)))).iter() {
+            replies[id] = Some(Err(Errno::ENOENT.into()));
         }
-        None
+        taken.iter().any(|(_, reply)| matches!(reply, Some(Err(_)))).then(|| lacking(replies))
     }
 
     /// What became of the file that the copies in `made` still have, and those in `gone` do not.
