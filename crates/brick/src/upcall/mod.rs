@@ -460,7 +460,7 @@ impl Fops for PromiseLayer {
             }
             Request::Ipc(ipc) if ipc.op == keys::IPC_SILENT => {
                 let process = ipc.xdata.as_ref().and_then(|xdata| xdata.get(keys::SILENT)?.as_bytes());
-                self.check_reported(process.ok_or(Errno::EINVAL)?).await;
+                self.heed_report(Bytes::copy_from_slice(process.ok_or(Errno::EINVAL)?)).await;
                 Ok(AckReply { xdata: None }.into())
             }
             // A client registers the xattrs that it caches. Changes of all xattrs are reported, so there is nothing to

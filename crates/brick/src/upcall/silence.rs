@@ -36,8 +36,16 @@ impl PromiseLayer {
         self.fence(silent).await;
     }
 
+    /// Checks a report of a silent process in a task that outlives the request, for the same reason as [`Self::probe`].
+    pub(super) async fn heed_report(&self, process: Bytes) {
+        let Some(layer) = self.me.upgrade() else { return };
+        if let Err(error) = tokio::spawn(async move { layer.check_reported(&process).await }).await {
+            tracing::debug!(%error, "a report of a silent client was not checked");
+        }
+    }
+
     /// Asks the clients of a process that another brick has found silent, and fences those that do not answer.
-    pub(super) async fn check_reported(&self, process: &[u8]) {
+    async fn check_reported(&self, process: &[u8]) {
         let is_reported = |client: &Client| client.process.as_deref().is_some_and(|own| own.as_bytes() == process);
         let reported: Vec<ClientId> = {
             let clients = self.clients.read();
