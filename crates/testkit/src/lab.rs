@@ -292,7 +292,7 @@ impl Host {
         format!(
             "hostname {name}
              mount --bind {dir}/srv /srv; mkdir -p /srv/gfs; mount -o loop {dir}/disk.img /srv/gfs
-             for d in mortar/vols glusterd; do mkdir -p {dir}/lib/$d; done
+             for d in mortar glusterd; do mkdir -p {dir}/lib/$d; done
              mkdir -p {dir}/var; mount -t overlay overlay -o lowerdir=/var/lib,upperdir={dir}/lib,workdir={dir}/var /var/lib
              mount --bind {dir}/log /var/log; mkdir -p /var/log/glusterfs /var/log/mortar
              mount --bind {lab}/hosts /etc/hosts; mount --bind {dir}/fstab /etc/fstab

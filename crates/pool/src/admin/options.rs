@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Router;
 use mortar_api::volume as api;
 use mortar_api::{Error, ErrorKind};
-use mortar_logic::pool::{Command, PoolConfig, Volume, VolumeState, apply, check};
+use mortar_logic::pool::{Applied, Command, PoolConfig, Volume, VolumeState, apply, check};
 use mortar_logic::pool::{fence, groups, options, served};
 use mortar_logic::values::is_on;
 
@@ -132,11 +132,12 @@ async fn reset(node: &Node, request: api::Reset) -> Result<api::Changed, Error> 
     let commands =
         if keeps_sharding { all_but_sharding(&node.view().state, command, &name, force) } else { vec![command] };
     let resetting = async {
-        let mut applied = None;
+        let volume = node.view().state.volumes.get(&name).map(|volume| (name.clone(), volume.id));
+        let mut applied = Applied { volume, ..Applied::default() };
         for command in commands {
-            applied = Some(node.write(command).await?);
+            applied = node.write(command).await?;
         }
-        applied.ok_or_else(|| sharding_stays(&name))
+        Ok(applied)
     };
     let has_witness = || node.view().state.volumes.get(&name).is_some_and(fence::is_used);
     let had_witness = has_witness();

@@ -274,8 +274,14 @@ async fn sharding_stays_on_once_the_volume_has_run() {
     node.must(&stop("vm")).await;
     let refusals = [node.refused(&set("disable")).await, node.refused(&reset(Some("features.shard"), false)).await];
     node.must(&Set { name: "vm".to_owned(), options: vec![("network.ping-timeout".to_owned(), "7".to_owned())] }).await;
-    let warnings = node.must(&reset(None, true)).await.warnings;
-    assert!(warnings.iter().any(|text| text.starts_with("features.shard stays on")), "{warnings:?}");
+    // The second reset finds nothing but sharding.
+    for _ in 0..2 {
+        let warnings = node.must(&reset(None, true)).await.warnings;
+        assert!(warnings.iter().any(|text| text.starts_with("features.shard stays on")), "{warnings:?}");
+        let options = node.must(&Info { name: None }).await.volumes.remove(0).options;
+        let is_set = |wanted: &str| options.iter().any(|(key, _)| key == wanted);
+        assert!(is_set("features.shard") && !is_set("network.ping-timeout"), "{options:?}");
+    }
     assert!(refusals.iter().all(|error| error.message.starts_with("features.shard stays on")), "{refusals:?}");
     let warnings = node.must(&reset(Some("features.shard"), true)).await.warnings;
     assert!(warnings.iter().any(|text| text.contains("volume set vm features.shard on")), "{warnings:?}");
