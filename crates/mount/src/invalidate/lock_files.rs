@@ -36,14 +36,17 @@ impl LockFiles {
     /// To be called when another client has changed the link count of an inode. If the kernel knows it as a lock file
     /// and it has no name left, tells the kernel in the background.
     pub(super) fn follow(&self, bridge: &Arc<Bridge>, gfid: Gfid) {
-        let Some((node, place)) = bridge.nodes().name_ending_in(gfid, SUFFIX) else { return };
+        let Some((node, places)) = bridge.nodes().names_if_one_ends_in(gfid, SUFFIX) else { return };
         let Ok(permit) = Arc::clone(&self.followed).try_acquire_owned() else { return };
         let (bridge, device) = (Arc::clone(bridge), Arc::clone(&self.device));
         self.runtime.spawn(async move {
             if goes(&bridge, gfid).await {
                 tokio::task::spawn_blocking(move || {
-                    // The kernel answers ENOENT if it has dropped the name, or knows another file under it.
-                    let _ = device.delete_entry(place.parent.0, node.0, &place.name);
+                    // The kernel raises the event only when it has no name of the inode left, not even an expired one.
+                    // It answers ENOENT if it has dropped a name, or knows another file under it.
+                    for place in places {
+                        let _ = device.delete_entry(place.parent.0, node.0, &place.name);
+                    }
                     drop(permit);
                 });
             }

@@ -39,11 +39,12 @@ impl NodeTable {
         places.filter(|place| table.believes(place, now)).cloned().collect()
     }
 
-    /// The node of an inode, and a name with this suffix under which the kernel has seen it.
-    pub(crate) fn name_ending_in(&self, gfid: Gfid, suffix: &[u8]) -> Option<(NodeId, NameInDirectory)> {
+    /// The node of an inode and all names under which the kernel has seen it, if one of them has this suffix.
+    pub(crate) fn names_if_one_ends_in(&self, gfid: Gfid, suffix: &[u8]) -> Option<(NodeId, Vec<NameInDirectory>)> {
         let mut table = self.table.lock();
         let id = table.find(gfid)?;
-        Some((id, table.nodes.get(&id)?.places.iter().find(|place| place.name.ends_with(suffix))?.clone()))
+        let places = &table.nodes.get(&id)?.places;
+        places.iter().any(|place| place.name.ends_with(suffix)).then(|| (id, places.to_vec()))
     }
 
     /// Whether the kernel may still have the name cached as existing.
