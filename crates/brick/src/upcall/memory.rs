@@ -1,7 +1,7 @@
 //! Which clients may still cache something of an inode: its *viewers*. Inodes whose viewers have all expired are
 //! evicted first; at the limit, an inode that was not used lately is evicted.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use mortar_types::{ClientId, Gfid};
@@ -46,7 +46,7 @@ pub(super) struct ViewerTable {
     /// Every key of `inodes` once, next candidate first.
     order: VecDeque<Gfid>,
     /// Clients that may be among the viewers.
-    clients: HashSet<ClientId>,
+    clients: BTreeSet<ClientId>,
     /// Until when [`LOST`] may be among the viewers.
     lost_until: Duration,
     inodes_max: usize,
@@ -57,7 +57,7 @@ impl ViewerTable {
         Self {
             inodes: HashMap::new(),
             order: VecDeque::new(),
-            clients: HashSet::new(),
+            clients: BTreeSet::new(),
             lost_until: Duration::ZERO,
             inodes_max: inodes_max.max(1),
         }

@@ -40,7 +40,7 @@ mod silence;
 mod sole;
 mod telling;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -166,7 +166,8 @@ pub struct PromiseLayer {
     enabled: AtomicBool,
     options: RwLock<UpcallOptions>,
     memory: Mutex<ViewerTable>,
-    clients: RwLock<HashMap<ClientId, Client>>,
+    /// Ordered, so that a simulation with the same seed tells the clients in the same order.
+    clients: RwLock<BTreeMap<ClientId, Client>>,
     recalls: Recalls,
     /// The clients that may keep locks which no process needs.
     lockers: Lockers,
@@ -187,7 +188,7 @@ impl PromiseLayer {
             enabled: AtomicBool::new(options.enabled),
             options: RwLock::new(options),
             memory: Mutex::new(ViewerTable::new(options.inodes_max)),
-            clients: RwLock::new(HashMap::new()),
+            clients: RwLock::new(BTreeMap::new()),
             recalls: Recalls::default(),
             lockers: Lockers::new(options.inodes_max.min(KEPT_MAX)),
             sole: SoleClient::default(),

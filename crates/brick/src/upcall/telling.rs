@@ -1,6 +1,6 @@
 //! Sends recalls and invalidations, and waits until clients have invalidated their caches.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mortar_types::{ClientId, Gfid, Iatt, RecallGuard, Recalled, Upcall};
@@ -36,7 +36,7 @@ enum RecallOutcome {
 impl PromiseLayer {
     /// Tells each client of an inode, and waits for all.
     pub(super) async fn tell_of(&self, inodes: &[(ClientId, Gfid)], flags: u32) {
-        let mut effects: HashMap<ClientId, Vec<Effect>> = HashMap::new();
+        let mut effects: BTreeMap<ClientId, Vec<Effect>> = BTreeMap::new();
         for (client, gfid) in inodes {
             effects.entry(*client).or_default().push(Effect::new(*gfid, flags));
         }

@@ -33,8 +33,8 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
 #[test]
 fn the_same_seed_is_the_same_run_step_for_step() {
     // Left out because they are not reproducible: distribute, which draws random lock owners (no lock's order depends
-    // on them; its seeds are in growth.rs); power cuts, after which clients go through what they remember in hash table
-    // order; and pauses, after which a brick notifies clients in such an order.
+    // on them; its seeds are in growth.rs); and power cuts and pauses, after which clients and bricks go through the
+    // inodes that they remember in hash table order.
     let faults = FaultSet { power_cut: false, blackout: false, pause: false, outage: false, ..FaultSet::ALL };
     for scenario in [Scenario::Replicate2, Scenario::Replicate3, Scenario::Arbiter] {
         for seed in 0..5 {
