@@ -28,14 +28,14 @@ pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response
     let flags = listing_flags(nodes, node, known.trust.now().promised);
     // The kernel has a cached listing, so the OPENDIR is deferred until the kernel asks for entries. OPENDIR also
     // checks ACLs, so it is deferred only if the volume has already allowed it for the same caller.
-    let fd = if flags & fopen::KEEP_CACHE != 0 && nodes.would_open_for(node, caller) {
+    let fd = if flags == fopen::CACHE_DIR | fopen::KEEP_CACHE && nodes.would_open_for(node, caller) {
         None
     } else {
         let reply = call.ask(Opendir { gfid, xdata: None }).await?;
         nodes.opened_for(node, caller);
         Some(reply.fd)
     };
-    let handle = known.handles.insert_dir(gfid, fd, recalls);
+    let handle = known.handles.insert_dir(gfid, fd, recalls, flags & fopen::CACHE_DIR != 0);
     Ok(Response { answer: Answer::Body(Body::opened(handle, flags)), grant: Grant::Dir(handle) })
 }
 
@@ -44,6 +44,10 @@ pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response
 fn listing_flags(nodes: &NodeTable, node: NodeId, promised: Duration) -> u32 {
     if promised.is_zero() {
         0
+    } else if nodes.is_listing_being_filled(node) {
+        // The kernel takes entries from every reader that continues where the cached listing ends. Those of the earlier
+        // reader may be older than this OPENDIR, so the new reader must not use the cache.
+        fopen::KEEP_CACHE
     } else if nodes.was_listed(node, Instant::now(), promised / 2) {
         fopen::CACHE_DIR | fopen::KEEP_CACHE
     } else {
@@ -102,6 +106,9 @@ pub(super) async fn readdir(
     walker: &Walker,
     wanted: ReaddirWindow,
 ) -> Result<Response> {
+    if dir.is_cached {
+        dir.filling.get_or_init(|| inode.known.nodes.fill_listing(inode.node));
+    }
     // Taken, not borrowed: a concurrent reader of the same open directory fetches its own entries.
     let mut listing = std::mem::take(&mut *dir.listing.lock());
     let result = match dir_fd(call, dir).await {

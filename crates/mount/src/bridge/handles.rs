@@ -1,8 +1,8 @@
 //! Open files and directories: the kernel's file handle numbers and what we know behind them.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use mortar_types::{Fd, Gfid};
 use parking_lot::{Mutex, RwLock};
@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 
 use super::listing::Listing;
 use crate::kernel::request::HandleId;
-use crate::nodes::FileHandle;
+use crate::nodes::{FileHandle, Filling};
 
 /// An open directory.
 #[derive(Debug)]
@@ -20,6 +20,10 @@ pub struct DirHandle {
     pub fd: OnceCell<Fd>,
     /// [`NodeTable::recalls`](crate::nodes::NodeTable::recalls) when it was opened.
     pub recalls: u32,
+    /// Whether the kernel uses its cached listing for this open directory.
+    pub is_cached: bool,
+    /// Set when the kernel has begun to add this directory's entries to that listing.
+    pub filling: OnceLock<Arc<Filling>>,
     /// Entries that were fetched and that the kernel has not read yet.
     pub listing: Mutex<Listing>,
 }
@@ -43,11 +47,13 @@ impl HandleTable {
         self.insert(Handle::File(Arc::new(handle)))
     }
 
-    pub fn insert_dir(&self, gfid: Gfid, fd: Option<Fd>, recalls: u32) -> HandleId {
+    pub fn insert_dir(&self, gfid: Gfid, fd: Option<Fd>, recalls: u32, is_cached: bool) -> HandleId {
         self.insert(Handle::Dir(Arc::new(DirHandle {
             gfid,
             fd: OnceCell::new_with(fd),
             recalls,
+            is_cached,
+            filling: OnceLock::new(),
             listing: Mutex::default(),
         })))
     }
@@ -112,15 +118,15 @@ mod tests {
     #[test]
     fn numbers_are_not_used_again() {
         let handles = HandleTable::default();
-        let first = handles.insert_dir(Gfid::ROOT, None, 0);
+        let first = handles.insert_dir(Gfid::ROOT, None, 0, false);
         assert!(handles.remove_dir(first).is_some());
-        assert_ne!(handles.insert_dir(Gfid::ROOT, None, 0), first);
+        assert_ne!(handles.insert_dir(Gfid::ROOT, None, 0, false), first);
     }
 
     #[test]
     fn a_directory_is_no_file() {
         let handles = HandleTable::default();
-        let number = handles.insert_dir(Gfid::ROOT, None, 0);
+        let number = handles.insert_dir(Gfid::ROOT, None, 0, false);
         assert!(handles.file(number).is_none());
         assert!(handles.dir(number).is_some());
     }

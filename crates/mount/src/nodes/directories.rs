@@ -1,5 +1,6 @@
 //! What is remembered of a directory: whether other clients change it, and whether the kernel may keep its listing.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{NodeId, NodeTable};
@@ -7,6 +8,10 @@ use super::{NodeId, NodeTable};
 /// How long a directory counts as shared after another client has changed names in it. The kernel caches none of its
 /// names in that time: more such changes are likely, and each would wait for the kernel to drop a name.
 pub(super) const SHARED_FOR: Duration = Duration::from_secs(3);
+
+/// Held by the open directories that add entries to the kernel's cached listing.
+#[derive(Debug)]
+pub struct Filling;
 
 impl NodeTable {
     /// Marks the directory as shared, because another client has changed names in it. Returns true if it was not
@@ -32,6 +37,19 @@ impl NodeTable {
             node.listed = Some(now);
         }
         is_young
+    }
+
+    /// Records that an open directory adds entries to the kernel's listing, until the result is dropped.
+    pub fn fill_listing(&self, id: NodeId) -> Arc<Filling> {
+        let mut table = self.table.lock();
+        let Some(node) = table.node(id) else { return Arc::new(Filling) };
+        let filling = node.filling.upgrade().unwrap_or_else(|| Arc::new(Filling));
+        node.filling = Arc::downgrade(&filling);
+        filling
+    }
+
+    pub fn is_listing_being_filled(&self, id: NodeId) -> bool {
+        self.table.lock().node(id).is_some_and(|node| node.filling.strong_count() > 0)
     }
 
     /// Records that the volume has opened the directory for this user and group.

@@ -15,11 +15,14 @@ mod surplus;
 mod tests;
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Weak;
 use std::time::Instant;
 
 use bytes::Bytes;
 use mortar_types::{FileType, Gfid, Pid};
 use parking_lot::Mutex;
+
+pub use self::directories::Filling;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
@@ -66,6 +69,8 @@ struct Node {
     size: Option<Size>,
     /// For a directory: when the listing that the kernel caches began.
     listed: Option<Instant>,
+    /// For a directory: alive while an open directory adds entries to that listing.
+    filling: Weak<Filling>,
     /// For a directory: the user and group for which the volume last opened it.
     opened_for: Option<(u32, u32)>,
     /// How often the volume said that the directory had changed.
@@ -91,6 +96,7 @@ impl Node {
             mode,
             size: None,
             listed: None,
+            filling: Weak::new(),
             opened_for: None,
             recalls: 0,
             shared: None,
