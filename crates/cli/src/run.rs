@@ -27,6 +27,8 @@ pub enum Next {
     Print(Output),
     /// One of the binary's own roles, which its caller runs.
     Role(Box<Top>),
+    /// Print the version. The binary does so, because no other crate is to be compiled again for a new commit.
+    Version,
 }
 
 /// Reads the words after the program's name and, for a command, asks the daemon.
@@ -53,7 +55,7 @@ pub(crate) async fn perform_words(face: Face, globals: &Globals, words: Vec<Stri
     };
     match asked(face, &globals, words).await {
         Next::Print(output) => output,
-        Next::Role(_) => Output::fail("this is no command for the shell", 1),
+        Next::Role(_) | Next::Version => Output::fail("this is no command for the shell", 1),
     }
 }
 
@@ -66,7 +68,7 @@ fn unknown_option(face: Face, unknown: &UnknownOption) -> Output {
 
 async fn asked(face: Face, globals: &Globals, words: Vec<String>) -> Next {
     if let Some(instead) = globals.instead {
-        return Next::Print(instead_of_command(face, instead, &words));
+        return instead_of_command(face, instead, &words);
     }
     if globals.watch && face == Face::Gluster {
         return Next::Print(unknown_option(face, &UnknownOption("--watch".to_owned())));
@@ -143,15 +145,15 @@ fn help(words: &[String]) -> Output {
     Output::out(command.render_long_help().to_string())
 }
 
-fn instead_of_command(face: Face, instead: Instead, words: &[String]) -> Output {
-    match (face, instead) {
+fn instead_of_command(face: Face, instead: Instead, words: &[String]) -> Next {
+    Next::Print(match (face, instead) {
         (_, Instead::PrintLogdir) => Output::out("/var/log/mortar\n"),
         (_, Instead::PrintStatedumpdir) => Output::out("/run/mortar\n"),
         (Face::Gluster, Instead::Help) => gluster::usage(),
         (Face::Mortar, Instead::Help) => help(words),
         (Face::Gluster, Instead::Version) => gluster::version(),
-        (Face::Mortar, Instead::Version) => Output::out(format!("mortar {}\n", env!("CARGO_PKG_VERSION"))),
-    }
+        (Face::Mortar, Instead::Version) => return Next::Version,
+    })
 }
 
 /// Moves the cursor to the top and clears the screen.

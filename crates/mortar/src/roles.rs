@@ -42,7 +42,15 @@ pub(crate) fn command_line(face: Face, words: Vec<String>) -> ExitCode {
     match next {
         Next::Print(output) => finish(&output),
         Next::Role(role) => play(*role),
+        Next::Version => finish(&Output::out(version(option_env!("MORTAR_SOURCE")))),
     }
+}
+
+/// `mortar --version`; scripts take the second word. `packaging/build` sets `MORTAR_SOURCE` to the commit. A plain build
+/// names none, so that a new commit alone compiles nothing.
+fn version(source: Option<&str>) -> String {
+    let source = source.map(|source| format!(" (source {source})")).unwrap_or_default();
+    format!("mortar {}{source}\n", env!("CARGO_PKG_VERSION"))
 }
 
 /// `glusterd …`: GlusterFS's options, our daemon.
@@ -219,4 +227,16 @@ fn mount_asked(name: &str, asked: Result<HelperAction, HelperError>) -> ExitCode
 
 fn mount(name: &str, options: &Options) -> Result<Output, HelperError> {
     helper::mount(name, options).map(|()| Output::default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::version;
+
+    #[test]
+    fn the_source_follows_the_number_on_the_same_line() {
+        let number = env!("CARGO_PKG_VERSION");
+        assert_eq!(version(None), format!("mortar {number}\n"));
+        assert_eq!(version(Some("0123456789ab")), format!("mortar {number} (source 0123456789ab)\n"));
+    }
 }
