@@ -85,6 +85,7 @@ rm -r lib sbin etc/default usr/share/zsh/vendor-completions
 /usr/sbin/glusterfsd
 %{unitdir}/mortard.service
 %{unitdir}/mortar-bricks.service
+%{unitdir}/mortar-upgrade.service
 %{unitdir}/glusterd.service
 %config(noreplace) /etc/sysconfig/mortar
 /usr/share/mortar
@@ -104,6 +105,11 @@ if [ $1 -eq 0 ]; then systemctl disable --quiet mortar-mounts.service >/dev/null
 systemctl daemon-reload >/dev/null 2>&1 || :
 # A new node is started by its admin, as is usual here; an upgraded daemon finds its bricks again.
 if [ $1 -gt 1 ]; then systemctl try-restart mortard.service >/dev/null 2>&1 || :; fi
+
+# Only a trigger can tell another version from the same one installed again.
+%triggerpostun server -- mortar-server < %{version}, mortar-server > %{version}
+install -Dm644 /dev/null /var/lib/mortar/upgrading
+if systemctl is-active --quiet mortard.service; then systemctl restart --no-block mortar-upgrade.service >/dev/null 2>&1 || :; fi
 
 %preun server
 if [ $1 -eq 0 ]; then
