@@ -6,6 +6,7 @@
 
 pub mod at;
 pub mod background;
+pub mod bind_mount;
 pub mod brick_file;
 pub mod brick_place;
 pub mod brick_state;
