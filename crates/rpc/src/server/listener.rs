@@ -115,7 +115,8 @@ impl Drop for Listener {
     }
 }
 
-pub(crate) fn bind_unix_socket(path: &Path) -> io::Result<UnixListener> {
+/// Listens on `path`. A socket that a dead process has left there is replaced.
+pub fn bind_unix_socket(path: &Path) -> io::Result<UnixListener> {
     match UnixListener::bind(path) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && is_stale_socket(path) => {
             std::fs::remove_file(path)?;

@@ -24,7 +24,7 @@ mod room;
 mod session;
 
 pub use connection::{Connection, Peer};
-pub(crate) use listener::bind_unix_socket;
+pub use listener::bind_unix_socket;
 pub use listener::{Listener, Server};
 pub use mortar_wire::programs::Program;
 pub use options::Options;
