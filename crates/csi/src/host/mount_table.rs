@@ -1,0 +1,106 @@
+//! The kernel's table of mounts. Reading it never asks a file system, so it works for mounts that hang or are dead.
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use mortar_sys::mount_table::unescape;
+
+use crate::error::{Error, Result, cannot, if_there, required};
+use crate::rules::ids::VolumeId;
+use crate::rules::publishing::Occupant;
+
+/// The topmost mount at each path.
+pub(crate) struct MountTable(HashMap<PathBuf, MountEntry>);
+
+struct MountEntry {
+    /// `MAJOR:MINOR`. A bind mount has that of its origin.
+    device: String,
+    kind: String,
+    source: String,
+}
+
+impl MountTable {
+    pub(crate) fn read() -> Result<Self> {
+        let path = Path::new("/proc/self/mountinfo");
+        Ok(Self::parse(&fs::read(path).map_err(cannot("read", path))?))
+    }
+
+    fn parse(text: &[u8]) -> Self {
+        let entry = |line: &[u8]| {
+            let mut fields = line.split(|byte| *byte == b' ');
+            let text = |field| String::from_utf8_lossy(&unescape(field)).into_owned();
+            let (device, path) = (text(fields.nth(2)?), unescape(fields.nth(1)?));
+            let mut fields = fields.skip_while(|field| *field != b"-");
+            let (kind, source) = (text(fields.nth(1)?), text(fields.next()?));
+            Some((OsString::from_vec(path).into(), MountEntry { device, kind, source }))
+        };
+        Self(text.split(|byte| *byte == b'\n').filter_map(entry).collect())
+    }
+
+    /// The source of the mount of Mortar's at `path`.
+    pub(crate) fn source(&self, path: &Path) -> Option<&str> {
+        self.0.get(path).filter(|entry| entry.kind == "fuse.mortar").map(|entry| entry.source.as_str())
+    }
+
+    pub(crate) fn occupant(&self, path: &Path, id: &VolumeId) -> Occupant {
+        match self.source(path) {
+            Some(source) if id.is_shown_by(source) => Occupant::Volume,
+            _ if self.0.contains_key(path) => Occupant::Other,
+            _ => Occupant::Nothing,
+        }
+    }
+
+    /// Whether one process serves the mounts at both paths.
+    pub(crate) fn is_same_mount(&self, one: &Path, other: &Path) -> bool {
+        self.0.get(one).zip(self.0.get(other)).is_some_and(|(one, other)| one.device == other.device)
+    }
+}
+
+/// The path in a request's `field`, as the table would have it. Its last name is not looked at: a dead mount may be there.
+pub(crate) fn mount_point(field: &'static str, text: &str) -> Result<PathBuf> {
+    let path = Path::new(required(field, text)?);
+    let is_plain =
+        path.is_absolute() && !text.contains('\0') && path.components().all(|name| name != Component::ParentDir);
+    let Some((parent, name)) = path.parent().zip(path.file_name()).filter(|_| is_plain) else {
+        return Err(Error::Invalid { field, why: "it must be an absolute path below the root, without .." });
+    };
+    let real = if_there(parent.canonicalize()).map_err(cannot("resolve", parent))?;
+    Ok(real.as_deref().unwrap_or(parent).join(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_topmost_mount_at_a_path_counts() {
+        let table = MountTable::parse(
+            br"35 20 0:40 / /my\040stage rw shared:3 master:1 - fuse.mortar a,b:/v/csi/volumes/f rw
+36 20 0:40 / /pod ro - fuse.mortar a,b:/v/csi/volumes/f rw
+37 20 0:39 / /old rw - fuse.mortar a:/v/csi/volumes/f rw
+38 20 0:40 / /covered rw - fuse.mortar a:/v/csi/volumes/f rw
+39 38 0:41 / /covered rw - nfs a:/v/csi/volumes/f rw
+",
+        );
+        let occupant = |path: &str, id| table.occupant(path.as_ref(), &VolumeId::parse(id).unwrap());
+        assert_eq!(occupant("/my stage", "v/f"), Occupant::Volume);
+        assert_eq!([occupant("/pod", "v/g"), occupant("/covered", "v/f")], [Occupant::Other; 2]);
+        assert_eq!(occupant("/my", "v/f"), Occupant::Nothing);
+        let shows_stage = |path: &str| table.is_same_mount("/my stage".as_ref(), path.as_ref());
+        assert!(shows_stage("/pod") && !shows_stage("/old") && !shows_stage("/none"));
+    }
+
+    #[test]
+    fn links_are_followed_up_to_the_last_name() {
+        let temporary = tempfile::tempdir().unwrap();
+        let real = temporary.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink(&real, real.join("link")).unwrap();
+        assert_eq!(mount_point("path", &format!("{}/link/link/", real.display())).unwrap(), real.join("link"));
+        for wrong in ["", "/", "a/b", "/a/../b", "/a\0"] {
+            assert!(mount_point("path", wrong).is_err(), "{wrong:?}");
+        }
+    }
+}
