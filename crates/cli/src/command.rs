@@ -200,9 +200,10 @@ pub enum Misuse {
 }
 
 /// Top-level words that only `mortar` knows.
-const ROLES: [&str; 17] = [
+const ROLES: [&str; 18] = [
     "adopt",
     "release",
+    "csi",
     "doctor",
     "status",
     "explain",

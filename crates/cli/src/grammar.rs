@@ -90,6 +90,9 @@ pub enum Top {
         after_help = "Exit codes: 0 done or ready, 1 not now (something must heal or come back first), 2 not as it is."
     )]
     Release(Switch),
+    /// Run a part of the driver for Kubernetes (CSI)
+    #[command(subcommand)]
+    Csi(Csi),
     /// Start a whole cluster on this machine: two nodes, volume imap0, mounted
     Quickstart(Quickstart),
     /// Run the node's daemon (mortard)
@@ -105,6 +108,7 @@ pub enum Top {
     #[command(hide = true)]
     Rebalance(Rebalance),
     /// Print a shell's completion script
+    #[command(alias = "c")]
     Completions {
         shell: clap_complete::Shell,
         /// The command to complete
@@ -496,6 +500,70 @@ pub struct Brick {
     /// What volfiles call the brick.
     #[arg(long, hide = true)]
     pub brick_id: Option<String>,
+}
+
+#[derive(Subcommand, Debug, Clone)]
+pub enum Csi {
+    /// Make, expand and delete Kubernetes's volumes, as folders of Mortar's volumes
+    Controller(CsiController),
+    /// Give the pods of this node their volumes
+    Node(CsiNode),
+    /// Hold this node's mounts, so that they outlive a restart of `mortar csi node`
+    Keeper {
+        /// Where to listen for `mortar csi node`
+        #[arg(long, value_name = "PATH")]
+        socket: std::path::PathBuf,
+    },
+    /// Serve one mount (started by the keeper and the controller)
+    #[command(hide = true)]
+    Mount { source: String, directory: std::path::PathBuf, options: Vec<String> },
+}
+
+/// What the controller and the nodes of one driver have in common.
+#[derive(Args, Debug, Clone)]
+pub struct CsiDriver {
+    /// Where to listen, as unix:///PATH [default: the variable CSI_ENDPOINT]
+    #[arg(long)]
+    pub endpoint: Option<String>,
+    /// Servers of the pool, asked in this order
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', required = true)]
+    pub servers: Vec<String>,
+    /// The driver's name in Kubernetes; each pool needs its own
+    #[arg(long, default_value = "mortar.csi")]
+    pub name: String,
+    /// The folder for what this process keeps on its machine
+    #[arg(long, value_name = "PATH")]
+    pub state_dir: std::path::PathBuf,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct CsiController {
+    #[command(flatten)]
+    pub driver: CsiDriver,
+    /// Mortar's volumes that hold the folders; the first is the default
+    #[arg(long, value_name = "VOLUME,...", value_delimiter = ',', required = true)]
+    pub volumes: Vec<String>,
+    /// How much of a volume's size all claims may add up to; more than 100 overcommits
+    #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    pub claim_percent: u32,
+}
+
+#[derive(Args, Debug, Clone)]
+pub struct CsiNode {
+    #[command(flatten)]
+    pub driver: CsiDriver,
+    /// This node's name in Kubernetes
+    #[arg(long, value_name = "NAME")]
+    pub node_id: String,
+    /// The name or address that this node has in the names of bricks [default: the node's name]
+    #[arg(long, value_name = "HOST")]
+    pub brick_host: Option<String>,
+    /// The socket of `mortar csi keeper`
+    #[arg(long, value_name = "PATH")]
+    pub keeper: std::path::PathBuf,
+    /// The least time between two counts of what a volume holds; 0 never counts
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    pub count_every: u32,
 }
 
 #[derive(Args, Debug, Clone)]

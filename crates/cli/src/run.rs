@@ -100,6 +100,7 @@ fn is_role(word: &str) -> bool {
         "doctor"
             | "adopt"
             | "release"
+            | "csi"
             | "trace"
             | "metrics"
             | "quickstart"

@@ -1,6 +1,7 @@
 //! The single binary. The name it was called by, or its first argument, selects its role.
 #![forbid(unsafe_code)]
 
+mod csi;
 mod daemon;
 mod doctor;
 mod ending;

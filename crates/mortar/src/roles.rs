@@ -17,7 +17,7 @@ use mortar_mount::options::Options;
 use mortar_mount::unmount::Unmount;
 use mortar_mount::{glusterfs_args, helper};
 
-use crate::{daemon, doctor, glusterd_args, mounts, prepare, quickstart, runtime, switch};
+use crate::{csi, daemon, doctor, glusterd_args, mounts, prepare, quickstart, runtime, switch};
 
 fn finish(output: &Output) -> ExitCode {
     print(output);
@@ -92,6 +92,7 @@ fn play(role: Top) -> ExitCode {
         Top::Doctor(options) => ask_around("mortar doctor", async { doctor::run(&options).await }),
         Top::Adopt(words) => ask_around("mortar adopt", async { Ok(switch::adopt(&words).await) }),
         Top::Release(words) => ask_around("mortar release", async { Ok(switch::release(&words).await) }),
+        Top::Csi(words) => csi::run(words).unwrap_or_else(|error| fail("mortar csi", &error)),
         Top::Metrics => ask_around("mortar metrics", async { Ok(Output::out(mounts::metrics().await)) }),
         Top::Completions { shell, name } => {
             finish(&Output::out(String::from_utf8_lossy(&documents::completions(shell, name)).into_owned()))
