@@ -9,6 +9,7 @@ mod bad_input;
 mod brick_fields;
 mod brick_prepare;
 mod cluster;
+mod csi;
 mod early;
 mod exchange;
 mod faults;

@@ -1,0 +1,32 @@
+//! The driver for Kubernetes, called over its sockets as the kubelet and the sidecars call it.
+
+mod controller;
+mod node;
+mod requests;
+mod site;
+mod two_nodes;
+
+use mortar_testkit::needs;
+
+use crate::cluster;
+
+#[test]
+fn the_controller_answers_as_the_specification_demands() {
+    if needs::met("the_controller_answers_as_the_specification_demands", &needs::QUICK_LAB) {
+        cluster::must(controller::conforms());
+    }
+}
+
+#[test]
+fn a_node_answers_as_the_specification_demands() {
+    if needs::met("a_node_answers_as_the_specification_demands", &needs::QUICK_LAB) {
+        cluster::must(node::conforms());
+    }
+}
+
+#[test]
+fn two_nodes_write_one_volume_while_their_drivers_are_killed() {
+    if needs::met("two_nodes_write_one_volume_while_their_drivers_are_killed", &needs::QUICK_LAB) {
+        cluster::must(two_nodes::write_together());
+    }
+}
