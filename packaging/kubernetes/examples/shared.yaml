@@ -1,0 +1,32 @@
+# A claim, and three pods that append to one file in it.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: shared
+spec:
+  storageClassName: mortar
+  accessModes: [ReadWriteMany]
+  resources:
+    requests: {storage: 1Gi}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: writers
+spec:
+  replicas: 3
+  selector:
+    matchLabels: {app: writers}
+  template:
+    metadata:
+      labels: {app: writers}
+    spec:
+      containers:
+        - name: writer
+          image: busybox:1.37
+          command: [sh, -c, 'while sleep 1; do hostname >>/data/log; done']
+          volumeMounts:
+            - {name: data, mountPath: /data}
+      volumes:
+        - name: data
+          persistentVolumeClaim: {claimName: shared}
