@@ -73,15 +73,16 @@ pub(super) async fn fsyncdir(call: Call<'_>, dir: &DirHandle, datasync: bool) ->
 }
 
 /// Closes a directory in the background.
-pub(super) fn release(volume: &Volume, dir: Arc<DirHandle>) {
+pub(super) fn release(volume: &Volume, dir: &DirHandle) {
     // Dropping the listing cancels its prefetch.
     drop(std::mem::take(&mut *dir.listing.lock()));
     let Some(fd) = dir.fd.get().copied() else { return };
-    let fops = Arc::clone(&volume.fops);
+    // The task must not keep `dir`: the next reader may use the kernel's listing only when that is gone.
+    let (fops, gfid) = (Arc::clone(&volume.fops), dir.gfid);
     volume.background.spawn(async move {
-        let request = Releasedir { gfid: dir.gfid, fd, xdata: None };
+        let request = Releasedir { gfid, fd, xdata: None };
         if let Err(failure) = fops.fop(&Context::default(), request).await {
-            tracing::debug!(gfid = %dir.gfid, errno = %failure.errno, "releasedir failed");
+            tracing::debug!(%gfid, errno = %failure.errno, "releasedir failed");
         }
     });
 }

@@ -294,7 +294,7 @@ impl Bridge {
 
     fn releasedir(&self, handle: HandleId) {
         if let Some(dir) = self.inodes.handles.remove_dir(handle) {
-            directory::release(&self.volume, dir);
+            directory::release(&self.volume, &dir);
         }
     }
 }
