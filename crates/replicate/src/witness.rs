@@ -55,10 +55,12 @@ impl Pool {
         self.ask(&format!("/{step}/{brick}/{number}"), None).await.map(drop)
     }
 
-    /// Sends a request to the daemons in turn. `without`: the brick whose host is asked last.
+    /// Sends a request to the daemons in turn. `without`: the brick whose host is asked last. That host may have led
+    /// the pool, and an election takes longer than [`TIMEOUT`], so the other host is then asked twice.
     async fn ask(&self, words: &str, without: Option<usize>) -> Result<String, Errno> {
         let (last, first): (Vec<_>, Vec<_>) = self.bricks.iter().enumerate().partition(|(at, _)| Some(*at) == without);
-        let servers = first.into_iter().chain(last).map(|(_, (_, daemon))| daemon.clone()).collect();
+        let again = first.iter().filter(|_| without.is_some());
+        let servers = first.iter().chain(again).chain(&last).map(|(_, (_, daemon))| daemon.clone()).collect();
         let key = format!("witness/{}{words}", self.volume);
         let asked = getspec::GetspecOptions { timeout: TIMEOUT, ..getspec::GetspecOptions::new(servers, key) };
         match VolfileServer::connect(asked).await {

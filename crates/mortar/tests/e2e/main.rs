@@ -36,3 +36,4 @@ mod status;
 mod stored;
 mod stress;
 mod switch;
+mod witness;

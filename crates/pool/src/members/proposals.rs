@@ -6,6 +6,7 @@ use std::time::Duration;
 use mortar_api::Error;
 use mortar_logic::pool::{Applied, Command, check};
 use tokio::time::Instant;
+use uuid::Uuid;
 
 use super::node::{Node, refusal_error};
 use super::peers::CallError;
@@ -102,7 +103,12 @@ impl Node {
                 Some(leader) => {
                     let request = Write { command: command.clone() };
                     let asked = self.channel(leader);
-                    match tokio::time::timeout_at(deadline, asked.call(&request)).await {
+                    let answer = tokio::select! {
+                        answer = tokio::time::timeout_at(deadline, asked.call(&request)) => answer,
+                        // A leader that has lost its power does not end the connection.
+                        () = self.has_other_leader(leader) => continue,
+                    };
+                    match answer {
                         Err(_) => return Err(self.no_quorum()),
                         Ok(Ok(written)) => Some(written.map(|written| (written.index, written.applied))),
                         // A refusal is final. After a broken connection it is unknown whether the leader took the
@@ -119,6 +125,13 @@ impl Node {
                 Some(None) | None if begun.elapsed() >= LEADER_TIMEOUT => return Err(self.no_quorum()),
                 Some(None) | None => tokio::time::sleep(WRITE_RETRY).await,
             }
+        }
+    }
+
+    /// Returns when this node knows of a leader other than `than`.
+    async fn has_other_leader(&self, than: Uuid) {
+        while self.metrics().current_leader.is_none_or(|leader| leader == than) {
+            tokio::time::sleep(WRITE_RETRY).await;
         }
     }
 
