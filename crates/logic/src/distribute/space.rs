@@ -2,6 +2,10 @@
 
 use mortar_types::{Statvfs, SubvolId, SubvolMap};
 
+/// Among full subvolumes, another one than the hashed takes a file only if it has so many percentage points more room.
+/// The detour costs a link file, and gains nothing where the bricks share a disk.
+const WORTH_A_DETOUR: f64 = 0.5;
+
 /// When a subvolume counts as full (`cluster.min-free-disk`, `cluster.min-free-inodes`).
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct SpaceLimits {
@@ -63,7 +67,8 @@ impl Usage {
 }
 
 /// The subvolume that takes a new file: the hashed one while it has room, otherwise the candidate with the most room
-/// above the limits, otherwise the one with the most room at all. `None` in `usages`: not known or not a candidate.
+/// above the limits, otherwise the one with clearly the most room at all. `None` in `usages`: not known or not a
+/// candidate.
 pub fn choose(hashed: SubvolId, usages: &SubvolMap<Option<Usage>>, limits: &SpaceLimits) -> SubvolId {
     if usages[hashed].is_some_and(|usage| !usage.is_full(limits)) {
         return hashed;
@@ -72,8 +77,11 @@ pub fn choose(hashed: SubvolId, usages: &SubvolMap<Option<Usage>>, limits: &Spac
     let most = |candidates: &mut dyn Iterator<Item = (SubvolId, Usage)>| {
         candidates.max_by(|(_, a), (_, b)| a.free_percent.total_cmp(&b.free_percent)).map(|(id, _)| id)
     };
+    let has_inodes = |usage: &Usage| usage.free_inodes_percent > 0.0;
+    let own = usages[hashed].filter(|own| has_inodes(own) && own.free_percent > WORTH_A_DETOUR);
+    let is_better = |usage: &Usage| own.is_none_or(|own| usage.free_percent >= own.free_percent + WORTH_A_DETOUR);
     most(&mut known().filter(|(_, usage)| !usage.is_full(limits)))
-        .or_else(|| most(&mut known().filter(|(_, usage)| usage.free_inodes_percent > 0.0)))
+        .or_else(|| most(&mut known().filter(|(_, usage)| has_inodes(usage) && is_better(usage))))
         .unwrap_or(hashed)
 }
 
@@ -100,6 +108,13 @@ mod tests {
     #[test]
     fn when_all_are_full_the_emptiest_takes_files() {
         assert_eq!(chosen(&[usage(3), usage(5), usage(4)]), 1);
+    }
+
+    #[test]
+    fn equally_full_subvolumes_keep_their_own_files() {
+        let nearly = |free_percent| usage(5).map(|usage| Usage { free_percent, ..usage });
+        assert_eq!(chosen(&[usage(5), usage(5), nearly(5.01)]), 0);
+        assert_eq!(chosen(&[nearly(0.0), nearly(0.4)]), 1, "the last room is used wherever it is");
     }
 
     #[test]
