@@ -12,12 +12,13 @@
 //! does not check this).
 
 use bytes::Bytes;
-use mortar_logic::heal::blocks::{self, BLOCK_BYTES, BlockStep};
+use futures::future::join_all;
+use mortar_logic::heal::blocks::{self, BLOCK_BYTES, BlockStep, PART_BYTES, Refinement};
 use mortar_logic::heal::data::{DataDecision, DataPlan, decide};
 use mortar_logic::heal::undo::{accuse_short, drop_accusations};
 use mortar_logic::heal::{Correction, Matrix};
 use mortar_logic::replicate::changelog::Slot;
-use mortar_types::fop::{Discard, Rchecksum, RchecksumReply, Read, Truncate, Write};
+use mortar_types::fop::{Discard, Rchecksum, RchecksumReply, Read, Seek, SeekWhat, Truncate, Write};
 use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId, SubvolMap};
 
 use crate::error::SplitBrain;
@@ -45,6 +46,7 @@ struct DataHeal<'a> {
     sinks: ChildSet,
     failed: Vec<(SubvolId, Error)>,
     bytes: u64,
+    refinement: Refinement,
 }
 
 /// The result of the first lookup under the lock.
@@ -108,7 +110,8 @@ impl<'a> DataHeal<'a> {
             DataDecision::SplitBrain => return Err(Error::SplitBrain(SplitBrain::Data)),
             DataDecision::OnlyArbiterIsGood => return Err(Error::OnlyArbiterIsGood),
         };
-        let mut heal = Self { session, gfid, plan, read, sinks: plan.sinks, failed: Vec::new(), bytes: 0 };
+        let (failed, refinement) = (Vec::new(), Refinement::default());
+        let mut heal = Self { session, gfid, plan, read, sinks: plan.sinks, failed, bytes: 0, refinement };
         if plan.resolved_split_brain {
             heal.mark(drop_accusations(&heal.read, plan.source, plan.sinks)).await?;
         }
@@ -178,30 +181,53 @@ impl<'a> DataHeal<'a> {
         self.lose(failed)
     }
 
-    /// Copies one block to the sinks that differ. `before`: the copies before the sinks were truncated or extended.
+    /// Copies what differs in one block. `before`: the copies before the sinks were truncated or extended.
     async fn copy_block(&mut self, offset: u64, len: u64, before: &CopyStates) -> Result<(), Error> {
-        let sinks = self.full_sinks();
         let old_size = |child| before.get(child).map_or(0, |look| look.stat.size);
         let step = |child| blocks::step(self.session.set.algorithm, offset, old_size(child));
+        let source = before.get(self.plan.source);
+        let is_sparse = source.is_some_and(|look| blocks::is_sparse(look.stat.size, look.stat.blocks));
+        let holes = if is_sparse { self.find_common_holes(offset, len).await } else { ChildSet::NONE };
+        let sinks = self.full_sinks().minus(holes);
         let compared = sinks.filter(|child| step(child) == BlockStep::Compare);
-        let equal = self.find_equal(compared, offset, len).await?;
-        let unequal = sinks.minus(equal);
+        let empty = sinks.filter(|child| step(child) == BlockStep::Fill);
+        let unequal = sinks.minus(self.find_equal(compared, offset, len).await);
         if unequal.is_empty() {
             return Ok(());
         }
-        let source = self.plan.source;
-        let size = u32::try_from(len).unwrap_or(u32::MAX);
-        let read = Read { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, size, flags: 0, xdata: None };
-        let data = self.session.must(source, read).await?.data;
-        let is_sparse = before.get(source).is_some_and(|look| blocks::is_sparse(look.stat.size, look.stat.blocks));
-        let filled = unequal.filter(|child| is_sparse && step(child) == BlockStep::Fill);
-        let written = unequal.minus(filled);
-        let punched =
-            if is_sparse && blocks::is_zeros(&data) { self.punch(written, offset, len).await } else { ChildSet::NONE };
-        self.write(written.minus(punched), offset, data.clone()).await?;
-        for part in blocks::written_parts(&data) {
-            let at = offset + part.start as u64;
-            self.write(filled.and(self.sinks), at, data.slice(part)).await?;
+        let is_refined = unequal.minus(compared).is_empty() && len > PART_BYTES as u64 && self.refinement.is_due();
+        let ranges = if is_refined { self.find_unequal_parts(unequal, offset, len).await } else { vec![(offset, len)] };
+        for (offset, len) in ranges {
+            let size = u32::try_from(len).unwrap_or(u32::MAX);
+            let read = Read { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, size, flags: 0, xdata: None };
+            let data = self.session.must(self.plan.source, read).await?.data;
+            if is_sparse {
+                self.write_sparse(unequal, empty, offset, &data).await?;
+            } else {
+                self.write(unequal.and(self.sinks), offset, data).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes `data` with holes for its zeros. The `empty` children have a hole there already.
+    ///
+    /// No hole is punched where data belongs, not even for a moment: a sink that no mark accuses may be the source of the
+    /// next heal.
+    async fn write_sparse(
+        &mut self,
+        children: ChildSet,
+        empty: ChildSet,
+        offset: u64,
+        data: &Bytes,
+    ) -> Result<(), Error> {
+        for (run, is_zeros) in blocks::zeros_and_data(data) {
+            let (at, mut children) = (offset + run.start as u64, children.and(self.sinks));
+            if is_zeros {
+                children = children.minus(empty);
+                children = children.minus(self.punch(children, at, run.len() as u64).await);
+            }
+            self.write(children, at, data.slice(run)).await?;
         }
         Ok(())
     }
@@ -233,21 +259,50 @@ impl<'a> DataHeal<'a> {
         children.filter(|child| matches!(answers[child], Some(Ok(_))))
     }
 
-    /// Those of `sinks` whose block has the source's checksums.
-    async fn find_equal(&self, sinks: ChildSet, offset: u64, len: u64) -> Result<ChildSet, Error> {
+    /// The sinks on which the whole block is a hole, if it is one on the source.
+    async fn find_common_holes(&self, offset: u64, len: u64) -> ChildSet {
+        // GlusterFS's clients do not use SEEK in a heal, so its bricks are not relied on for it.
+        if len < BLOCK_BYTES || !self.session.all_compound() {
+            return ChildSet::NONE;
+        }
+        let request = |_| Seek { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, what: SeekWhat::Data, xdata: None };
+        let answers = self.session.each(self.full_sinks().or(ChildSet::only(self.plan.source)), request).await;
+        let is_hole = |child: SubvolId| match &answers[child] {
+            Some(Ok(data)) => data.offset >= offset + len,
+            Some(Err(failure)) => failure.errno == Errno::ENXIO,
+            None => false,
+        };
+        self.full_sinks().filter(|child| is_hole(self.plan.source) && is_hole(child))
+    }
+
+    /// The offsets and lengths of the parts of a block in which any of `sinks` differs.
+    async fn find_unequal_parts(&mut self, sinks: ChildSet, offset: u64, len: u64) -> Vec<(u64, u64)> {
+        let this = &*self;
+        let parts = (0..len).step_by(PART_BYTES).map(|start| async move {
+            let len = (len - start).min(PART_BYTES as u64);
+            (len as usize, this.find_equal(sinks, offset + start, len).await != sinks)
+        });
+        let parts = join_all(parts).await;
+        self.refinement.note(parts.iter().filter(|(_, differs)| *differs).count(), parts.len());
+        let unequal = blocks::runs(parts).into_iter().filter(|(_, differs)| *differs);
+        unequal.map(|(run, _)| (offset + run.start as u64, run.len() as u64)).collect()
+    }
+
+    /// Those of `sinks` whose range has the source's checksums.
+    async fn find_equal(&self, sinks: ChildSet, offset: u64, len: u64) -> ChildSet {
         if sinks.is_empty() {
-            return Ok(ChildSet::NONE);
+            return ChildSet::NONE;
         }
         let source = self.plan.source;
         let len = u32::try_from(len).unwrap_or(u32::MAX);
         let request = |_| Rchecksum { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, len, flags: 0, xdata: None };
         let answers = self.session.each(sinks.or(ChildSet::only(source)), request).await;
         // A brick that computes no checksum is no obstacle: the block is copied.
-        let Some(Ok(model)) = &answers[source] else { return Ok(ChildSet::NONE) };
+        let Some(Ok(model)) = &answers[source] else { return ChildSet::NONE };
         let is_equal = |reply: &RchecksumReply| {
             (reply.flags, reply.weak, &reply.strong) == (model.flags, model.weak, &model.strong)
         };
-        Ok(sinks.filter(|child| matches!(&answers[child], Some(Ok(reply)) if is_equal(reply))))
+        sinks.filter(|child| matches!(&answers[child], Some(Ok(reply)) if is_equal(reply)))
     }
 
     /// Checks that the source is still good, copies its times, and takes back the marks. The caller holds the lock on

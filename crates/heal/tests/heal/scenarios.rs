@@ -432,6 +432,38 @@ async fn holes_stay_holes_and_reserved_room_stays_reserved() {
 }
 
 #[tokio::test]
+async fn the_heal_of_a_thin_image_sends_what_has_changed_and_fills_no_hole() {
+    use std::os::unix::fs::MetadataExt;
+    const MIB: u64 = 1 << 20;
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.create("image", &vec![1; MIB as usize]).await.unwrap();
+    files.write_at("image", 3 * MIB, &[1; 8192]).await.unwrap();
+    files.truncate("image", 32 * MIB).await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.down(1);
+    // What the sink has at 3 MiB becomes a hole.
+    files.truncate("image", MIB).await.unwrap();
+    files.truncate("image", 32 * MIB).await.unwrap();
+    for block in (0..32).step_by(2) {
+        files.write_at("image", block * MIB + 8192, &[2; 4096]).await.unwrap();
+    }
+    cluster.client.replicate.quiesce().await;
+    cluster.up(1);
+    cluster.healer.iter().for_each(|connection| connection.take_compounds());
+    let progress = Progress::default();
+    assert_eq!(index_sweep(&cluster.set(), ChildSet::all(2), &progress).await.unwrap().left, []);
+    assert_healed(&cluster);
+    assert_eq!(progress.snapshot().bytes_copied, (64 << 10) + 15 * 4096);
+    let [source, sink] = [0, 1].map(|at| std::fs::metadata(cluster.bricks[at].root.join("image")).unwrap().blocks());
+    // The file system may need a few more blocks for its own records.
+    assert!(sink <= source + 32, "the sink takes {sink} blocks, the source {source}");
+}
+
+#[tokio::test]
 async fn everything_of_the_fixture_at_once() {
     check(
         async |f| {

@@ -23,8 +23,8 @@ pub enum Algorithm {
 pub enum BlockStep {
     /// Compare checksums and copy when they differ.
     Compare,
-    /// The sink has nothing here (it was extended by truncate): write, unless the source's block is all zeros, which the
-    /// hole already is.
+    /// The sink has nothing here (it was extended by truncate): write, except for a sparse source's zeros, which
+    /// the hole already is.
     Fill,
     /// Write whatever is there.
     Copy,
@@ -56,27 +56,54 @@ pub const fn is_sparse(size: u64, sectors: u64) -> bool {
     sectors.saturating_mul(SECTOR_BYTES) < size
 }
 
-pub fn is_zeros(data: &[u8]) -> bool {
-    data.iter().all(|byte| *byte == 0)
+/// The granularity of hole detection: a block of the usual file systems. With a larger one, the copy of a thin image
+/// would take more space than its source.
+pub const HOLE_BYTES: usize = 4 << 10;
+
+/// The runs of zeros and of data in `data`, in order, each with whether it is zeros.
+pub fn zeros_and_data(data: &[u8]) -> Vec<(Range<usize>, bool)> {
+    static ZEROS: [u8; HOLE_BYTES] = [0; HOLE_BYTES];
+    runs(data.chunks(HOLE_BYTES).map(|chunk| (chunk.len(), *chunk == ZEROS[..chunk.len()])))
 }
 
-/// The granularity of hole detection. Writing a smaller run of zeros is cheaper than one more call.
-pub const HOLE_BYTES: usize = 64 << 10;
-
-/// The parts of a block that must be written where the sink has a hole: everything but runs of zeros.
-pub fn written_parts(data: &[u8]) -> Vec<Range<usize>> {
-    let mut parts: Vec<Range<usize>> = Vec::new();
-    for (at, piece) in data.chunks(HOLE_BYTES).enumerate() {
-        if is_zeros(piece) {
-            continue;
-        }
-        let start = at * HOLE_BYTES;
-        match parts.last_mut() {
-            Some(last) if last.end == start => last.end += piece.len(),
-            _ => parts.push(start..start + piece.len()),
+/// Joins neighbours that have the same flag. Each item is a length with its flag.
+pub fn runs(items: impl IntoIterator<Item = (usize, bool)>) -> Vec<(Range<usize>, bool)> {
+    let mut runs: Vec<(Range<usize>, bool)> = Vec::new();
+    for (len, flag) in items {
+        let start = runs.last().map_or(0, |(run, _)| run.end);
+        match runs.last_mut() {
+            Some((run, last)) if *last == flag => run.end += len,
+            _ => runs.push((start..start + len, flag)),
         }
     }
-    parts
+    runs
+}
+
+/// The parts of a block that differs are compared on their own, and have this many bytes.
+pub const PART_BYTES: usize = 64 << 10;
+
+/// Whether comparing the parts of a block is worth its checksums. It is not where a file was written anew.
+#[derive(Default, Debug)]
+pub struct Refinement {
+    /// So many more blocks that differ are copied whole.
+    skipped: u32,
+}
+
+impl Refinement {
+    /// The blocks that are copied whole after one in which most parts differed.
+    const SKIPPED: u32 = 7;
+
+    /// To be asked once for each block that differs.
+    pub const fn is_due(&mut self) -> bool {
+        let is_due = self.skipped == 0;
+        self.skipped = self.skipped.saturating_sub(1);
+        is_due
+    }
+
+    /// Notes that `unequal` of a block's `all` parts have differed.
+    pub const fn note(&mut self, unequal: usize, all: usize) {
+        self.skipped = if 4 * unequal > 3 * all { Self::SKIPPED } else { 0 };
+    }
 }
 
 #[cfg(test)]
@@ -93,11 +120,23 @@ mod tests {
     #[test]
     fn runs_of_zeros_are_not_written() {
         let mut data = vec![0; 5 * HOLE_BYTES + 3];
-        assert!(written_parts(&data).is_empty());
+        assert_eq!(zeros_and_data(&data), [(0..data.len(), true)]);
         data[HOLE_BYTES] = 1;
         data[2 * HOLE_BYTES + 9] = 1;
         data[5 * HOLE_BYTES] = 1;
-        assert_eq!(written_parts(&data), [HOLE_BYTES..3 * HOLE_BYTES, 5 * HOLE_BYTES..5 * HOLE_BYTES + 3]);
+        let [one, three, five] = [1, 3, 5].map(|count| count * HOLE_BYTES);
+        let expected = [(0..one, true), (one..three, false), (three..five, true), (five..five + 3, false)];
+        assert_eq!(zeros_and_data(&data), expected);
+    }
+
+    #[test]
+    fn parts_are_compared_seldom_while_most_of_them_differ() {
+        let mut refinement = Refinement::default();
+        assert!(refinement.is_due());
+        refinement.note(3, 16);
+        assert!(refinement.is_due());
+        refinement.note(16, 16);
+        assert_eq!((0..8).position(|_| refinement.is_due()), Some(7));
     }
 
     #[test]
