@@ -34,6 +34,7 @@ pub mod progress;
 pub mod resolve;
 pub mod set;
 mod small;
+mod survey;
 pub mod sweep;
 pub mod under_way;
 pub mod verify;

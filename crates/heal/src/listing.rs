@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{DirentPlus, Opendir, Readdir, Readdirp, Releasedir};
-use mortar_types::{Errno, Fd, Gfid, SubvolId};
+use mortar_types::{Dict, Errno, Fd, Gfid, SubvolId};
 
 use crate::Error;
 use crate::set::Session;
@@ -18,15 +18,16 @@ pub(crate) async fn names(session: &Session<'_>, child: SubvolId, dir: Gfid) -> 
     none_if_gone(names)
 }
 
-/// Calls `each` for all entries except `.` and `..`, with their attributes.
+/// Calls `each` for all entries except `.` and `..`, with their attributes and the answers to `questions`.
 pub(crate) async fn with_attributes(
     session: &Session<'_>,
     child: SubvolId,
     dir: Gfid,
+    questions: Option<Dict>,
     each: impl FnMut(DirentPlus),
 ) -> Result<(), Error> {
     let Some(fd) = open(session, child, dir).await? else { return Ok(()) };
-    let read = read_attributes(session, child, dir, fd, each).await;
+    let read = read_attributes(session, child, dir, fd, questions, each).await;
     close(session, child, dir, fd).await;
     none_if_gone(read)
 }
@@ -72,11 +73,13 @@ async fn read_attributes(
     child: SubvolId,
     dir: Gfid,
     fd: Fd,
+    questions: Option<Dict>,
     mut each: impl FnMut(DirentPlus),
 ) -> Result<(), Error> {
     let mut offset = 0;
     loop {
-        let page = session.must(child, Readdirp { gfid: dir, fd, offset, size: PAGE_BYTES, xdata: None }).await?;
+        let request = Readdirp { gfid: dir, fd, offset, size: PAGE_BYTES, xdata: questions.clone() };
+        let page = session.must(child, request).await?;
         let Some(last) = page.entries.last().filter(|last| last.entry.offset != offset) else { return Ok(()) };
         offset = last.entry.offset;
         page.entries.into_iter().filter(|listed| !is_dot(&listed.entry.name)).for_each(&mut each);

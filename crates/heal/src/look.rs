@@ -109,9 +109,7 @@ impl Session<'_> {
     /// Asks only `children`, with extra keys in `xdata` whose answers appear among the xattrs. Other children count as
     /// disconnected.
     pub(super) async fn look_asking(&self, gfid: Gfid, children: ChildSet, mut xdata: Dict) -> CopyStates {
-        self.set.keys.request(&mut xdata);
-        xdata.set(keys::LIST_XATTR, Value::Int(1));
-        xdata.set(keys::XATTR_MDATA, Value::Uint(64));
+        self.add_questions(&mut xdata);
         let request = |_| nameless(gfid, Some(xdata.clone()));
         let answers = self.each(children, request).await;
         let answers = answers.map(|_, answer| match answer {
@@ -123,6 +121,13 @@ impl Session<'_> {
             None => Err(Errno::ENOTCONN),
         });
         CopyStates { answers, asked: children }
+    }
+
+    /// Asks for what a heal compares: the marks, the kept times and all other xattrs.
+    pub(super) fn add_questions(&self, xdata: &mut Dict) {
+        self.set.keys.request(xdata);
+        xdata.set(keys::LIST_XATTR, Value::Int(1));
+        xdata.set(keys::XATTR_MDATA, Value::Uint(64));
     }
 
     /// Which copies are right, according to this slot's counters. Fails if only absent bricks know that.

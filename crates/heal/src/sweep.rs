@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use mortar_types::{ChildSet, FileType, Gfid, SubvolId};
+use mortar_types::{ChildSet, Gfid, SubvolId};
 
-use crate::entry::{self, Scope, seen};
+use crate::entry::{self, Scope};
 use crate::index::Index;
 use crate::inode::{self, HealOutcome};
 use crate::progress::Job;
 pub use crate::progress::{Progress, Snapshot};
 use crate::set::{ReplicaSet, Session};
 use crate::small::messages;
+use crate::survey::Survey;
 use crate::under_way::UnderWay;
 use crate::{Error, index, listing};
 
@@ -361,14 +362,18 @@ async fn walk(set: &ReplicaSet, progress: &Progress) -> Result<Summary, Error> {
         if !set.is_ready().await {
             return Err(Error::NotAllUp);
         }
+        let heal = async |gfids, scope| {
+            pass(set, Queue::new(VecDeque::new(), gfids), SweepKind::ByWalk(scope), progress).await
+        };
+        let equal = Survey::of_equal_copies(&Session::new(set), dir).await?;
         // The names first, the inodes they lead to afterwards.
-        total.add(
-            pass(set, Queue::new(VecDeque::new(), VecDeque::from([dir])), SweepKind::ByWalk(Scope::All), progress)
-                .await,
-        );
-        let (below, files) = entries(set, dir).await?;
-        total.add(pass(set, Queue::new(VecDeque::new(), files), SweepKind::ByWalk(Scope::Changed), progress).await);
-        directories.extend(below);
+        total.add(heal(VecDeque::from([dir]), if equal.is_some() { Scope::Changed } else { Scope::All }).await);
+        let survey = match equal {
+            Some(survey) => survey,
+            None => Survey::by_lookups(&Session::new(set), dir).await?,
+        };
+        total.add(heal(survey.files.into_iter().collect(), Scope::Changed).await);
+        directories.extend(survey.directories);
     }
     Ok(total)
 }
@@ -408,35 +413,6 @@ impl Summary {
         self.healed += other.healed;
         self.left.extend(other.left);
     }
-}
-
-/// Directories and other inodes that a directory names on any child.
-async fn entries(set: &ReplicaSet, dir: Gfid) -> Result<(Vec<Gfid>, VecDeque<Gfid>), Error> {
-    let session = Session::new(set);
-    let mut names = BTreeSet::new();
-    for child in session.there.iter() {
-        names.extend(listing::names(&session, child, dir).await?);
-    }
-    let (mut directories, mut files) = (Vec::new(), VecDeque::new());
-    for name in names.iter().filter(|name| !set.is_private(dir, name)) {
-        for (_, seen) in seen(&session, dir, name).await.iter() {
-            match seen {
-                mortar_logic::heal::name::NameOnChild::Present { gfid, kind: FileType::Directory } => {
-                    directories.push(*gfid);
-                }
-                mortar_logic::heal::name::NameOnChild::Present { gfid, .. } if !gfid.is_null() => {
-                    files.push_back(*gfid);
-                }
-                _ => {}
-            }
-        }
-    }
-    directories.sort_unstable();
-    directories.dedup();
-    files.make_contiguous().sort_unstable();
-    let mut files: Vec<Gfid> = files.into();
-    files.dedup();
-    Ok((directories, files.into()))
 }
 
 /// Cleans the children's parking directories. Removes inodes that no good copy has any more, and the parked names of

@@ -157,8 +157,8 @@ impl DiskState {
     }
 
     pub(super) fn readdirp(&self, gfid: Gfid, offset: u64, size: u32, xdata: Option<&Dict>) -> Result<Reply, Errno> {
-        // Only distribute, which asks for the linkto xattr, needs xattrs in a listing.
-        let xdata = xdata.filter(|xdata| xdata.contains(keys::XATTR_DHT_LINKTO));
+        // Only distribute, which asks for the linkto xattr, and a full heal need xattrs in a listing.
+        let xdata = xdata.filter(|xdata| xdata.contains(keys::XATTR_DHT_LINKTO) || xdata.contains(keys::LIST_XATTR));
         let answers = |stat: &Iatt| {
             let mut answers = self.answers(self.tree.get(stat.gfid).ok()?, xdata);
             // Like Mortar's bricks, leave out the linkto xattr of a file that is not being migrated.

@@ -47,7 +47,7 @@ pub(super) async fn find(session: &Session<'_>, dir: Gfid) -> Result<Unequal, Er
                 unequal.files.insert(stat.gfid);
             }
         };
-        listing::with_attributes(session, child, dir, compare).await?;
+        listing::with_attributes(session, child, dir, None, compare).await?;
     }
     unequal.names = listed.into_iter().filter(|(_, first)| first.on != session.there).map(|(name, _)| name).collect();
     Ok(unequal)

@@ -70,6 +70,48 @@ async fn a_full_heal_finds_what_no_index_names() {
 }
 
 #[tokio::test]
+async fn a_full_sweep_of_equal_copies_only_lists_them_and_still_finds_each_kind_of_difference() {
+    use std::os::unix::fs::PermissionsExt as _;
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    cluster.healer.iter().for_each(|connection| connection.take_compounds());
+    let files = Files(&cluster.client.top);
+    for dir in ["marks", "mode", "name", "size", "xattr"] {
+        files.mkdir(dir).await.unwrap();
+        for number in 0..20 {
+            files.create(&format!("{dir}/{number}"), b"old").await.unwrap();
+        }
+    }
+    cluster.client.replicate.quiesce().await;
+    let sweep = async || assert_eq!(full_sweep(&cluster.set(), &Progress::default()).await.unwrap().left, []);
+    sweep().await;
+    let calls = cluster.healer[0].take_kinds().len();
+    assert!(calls <= 6 * 4, "{calls} calls for six directories");
+
+    let [good, stale] = [0, 1].map(|at| &cluster.bricks[at].root);
+    cluster.down(1);
+    files.write_at("marks/7", 0, b"new").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(1);
+    std::fs::set_permissions(stale.join("mode/7"), std::fs::Permissions::from_mode(0o600)).unwrap();
+    std::fs::remove_file(stale.join("name/7")).unwrap();
+    std::fs::write(stale.join("size/7"), "o").unwrap();
+    rustix::fs::setxattr(stale.join("xattr/7"), "user.a", b"b", rustix::fs::XattrFlags::empty()).unwrap();
+    sweep().await;
+    let read = |path: &str| std::fs::read_to_string(stale.join(path)).unwrap();
+    assert_eq!(["marks/7", "name/7", "size/7"].map(read), ["new", "old", "old"]);
+    let [one, other] = [good, stale].map(|root| {
+        (
+            std::fs::metadata(root.join("mode/7")).unwrap().permissions(),
+            crate::tree::xattr(&root.join("xattr/7"), "user.a"),
+        )
+    });
+    assert_eq!(one, other);
+}
+
+#[tokio::test]
 async fn an_inode_that_was_removed_after_it_was_parked_is_thrown_away() {
     if !crate::can_run() {
         return;
