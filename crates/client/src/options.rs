@@ -12,6 +12,8 @@ pub const GLUSTERD_PORT: u16 = 24007;
 
 /// GlusterFS's default for `network.ping-timeout`. This value in a volfile selects `SILENCE` instead.
 const GLUSTERFS_PING_TIMEOUT_SECS: u32 = 42;
+/// The ping timeout that the group `virt` sets.
+const PING_TIMEOUT_OF_VIRT: Duration = Duration::from_secs(20);
 /// The default ping timeout: a brick that owes a reply and is silent for this long is disconnected.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The connect timeout. It is short because the kernel retries only after 1, 3 and 7 s, and a host that returns in
@@ -156,6 +158,14 @@ impl Options {
             options.frame_timeout = Duration::from_secs(seconds.into());
         }
         Ok(options)
+    }
+
+    /// For a sharded volume. The group `virt` lowers the ping timeout so that guests wait less than with GlusterFS's
+    /// default, and must not make them wait longer than with Mortar's.
+    pub fn discount_ping_timeout_of_virt(&mut self) {
+        if self.ping_timeout == PING_TIMEOUT_OF_VIRT {
+            self.ping_timeout = SILENCE;
+        }
     }
 }
 

@@ -72,6 +72,11 @@ impl BrickClient {
         (&own.host, &own.subvolume, &own.subdir) == (&options.host, &options.subvolume, &options.subdir)
     }
 
+    /// How long the brick may be silent; zero means for ever.
+    pub fn ping_timeout(&self) -> Duration {
+        self.shared.options.load().ping_timeout
+    }
+
     /// Takes new options. The ping timeout applies immediately, and the others from the next connection on. If the
     /// brick's address or path has changed, the client reconnects.
     pub fn reconfigure(&self, options: Options) {

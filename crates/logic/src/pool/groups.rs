@@ -1,7 +1,8 @@
 //! Named sets of options, for `volume set VOL group NAME`.
 //!
 //! The files are lines of `KEY=VALUE`. Those named as GlusterFS's hold the same settings as the ones that it installs in
-//! `/var/lib/glusterd/groups`; `mail` and `shared` are ours (docs/options.md says what it does and why).
+//! `/var/lib/glusterd/groups`, except that `virt` leaves out the heal algorithm `full`. `mail` and `shared` are ours.
+//! docs/options.md says what they do and why.
 
 use super::fence;
 use super::v1::Volume;

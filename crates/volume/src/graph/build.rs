@@ -48,6 +48,9 @@ impl Plan {
             options.keeps_times = volfile.volumes.iter().any(|section| section.kind == "features/utime");
             let replicas = || volfile.volumes.iter().filter(|section| Kind::of(section) == Kind::Replicate);
             options.is_replicated = replicas().any(|set| set.subvolumes.contains(&section.name));
+            if volfile.volumes.iter().any(|section| Kind::of(section) == Kind::Shard) {
+                options.discount_ping_timeout_of_virt();
+            }
             let brick = match known.iter().position(|brick| brick.leads_to(&options)) {
                 Some(at) => {
                     let brick = known.swap_remove(at);

@@ -174,6 +174,16 @@ mod tests {
                           option remote-subvolume /b\nend-volume\n";
 
     #[tokio::test]
+    async fn the_ping_timeout_of_the_group_virt_is_no_wish_for_patience() {
+        let seconds = |timeout: u32, above: &str| {
+            let client = CLIENT.replace("end-volume", &format!(" option ping-timeout {timeout}\nend-volume"));
+            build(&(client + above)).unwrap().bricks()[0].ping_timeout().as_secs()
+        };
+        let sharded = "volume s\n type features/shard\n subvolumes c\nend-volume\n";
+        assert_eq!([seconds(20, sharded), seconds(21, sharded), seconds(20, "")], [1, 21, 20]);
+    }
+
+    #[tokio::test]
     async fn real_volfiles_of_replicated_volumes_become_graphs() {
         let fixtures = [
             include_str!("../../../wire/tests/fixtures/volfiles/replica2.client.vol"),
