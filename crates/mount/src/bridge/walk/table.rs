@@ -187,16 +187,24 @@ impl Walks {
         }
         let inner = &mut *inner;
         let walk = inner.walks.get_mut(&dir)?;
+        let is_out_of_order = walk.stretch.is_some() || matches!(walk.pace.stage, Stage::Useless(_));
+        let fits = |stretch: &Stretch| (JUDGED_AFTER..=STRETCH_ENTRIES_MAX as u64).contains(&stretch.entries);
+        if is_out_of_order
+            && walk.pace.stage != Stage::Fetching
+            && let Some(listed) = inner.stretches.take(dir, now, believed_for).filter(fits)
+        {
+            // The application has moved on, and what is left of its last stretch would take the room of this one.
+            inner.held -= walk.entries.len();
+            walk.entries.clear();
+            return Some(walk.begins_stretch(listed, now));
+        }
         if inner.held < walk.held_max() && walk.pace.missed(now, believed_for) {
             return Some(walk.next());
         }
         if !matches!(walk.pace.stage, Stage::Useless(_)) {
             return None;
         }
-        // The lookups do not follow the order of the listing.
-        let fits = |stretch: &Stretch| (JUDGED_AFTER..=STRETCH_ENTRIES_MAX as u64).contains(&stretch.entries);
-        let listed = inner.stretches.take(dir, now, believed_for).filter(fits);
-        let stretch = listed.or_else(|| walk.stretch?.again(now, believed_for))?;
+        let stretch = walk.stretch?.again(now, believed_for)?;
         // Expired entries would take the room of the new ones until the next sweep.
         let before = walk.entries.len();
         walk.entries.retain(|_, ahead| now.saturating_duration_since(ahead.portion.at) < believed_for);
@@ -464,6 +472,33 @@ mod tests {
         }
         assert!(misses < STRETCH / 10, "{misses} lookups went to the volume");
         assert!(fetched <= 4 * STRETCH + 2 * JUDGED_AFTER, "{fetched} entries were fetched");
+    }
+
+    #[test]
+    fn what_was_fetched_again_leaves_room_for_the_next_stretch() {
+        const STRETCH: u64 = 100_000;
+        let (walks, changes, start) = (Walks::default(), Arc::new(Changes::default()), Instant::now());
+        let mut misses = 0;
+        for at in 0..3 * STRETCH {
+            // Each stretch takes a little longer than the timeout.
+            let (now, first) = (start + SECOND * at as u32 / 85_000, at - at % STRETCH);
+            if at == first {
+                walks.listed(DIR, Stretch { from: first, until: first + STRETCH, entries: STRETCH }, now);
+            }
+            let next = match walks.find(DIR, &Bytes::from((first + at * 7919 % STRETCH).to_string()), now, SECOND) {
+                Some((_, next)) => next,
+                None => {
+                    misses += 1;
+                    walks.missed(DIR, now, SECOND)
+                }
+            };
+            if let Some(next) = next {
+                let from = next.place.map_or(next.from, |place| place.offset);
+                let entries = (from..from + 200).map(entry).collect();
+                walks.fetched(DIR, asked(&changes, now), entries, place(now), Some(from + 200));
+            }
+        }
+        assert!(misses < 3 * STRETCH / 10, "{misses} lookups went to the volume");
     }
 
     #[test]
