@@ -157,7 +157,12 @@ impl Bridge {
 
     /// What the mount has counted since it began.
     pub fn counted(&self) -> Counted {
-        self.counters.read(self.inodes.nodes.count())
+        self.counters.read(self.known_inodes())
+    }
+
+    /// How many inodes the kernel knows.
+    pub fn known_inodes(&self) -> usize {
+        self.inodes.nodes.count()
     }
 
     /// Answers a request. `interrupted` is given for requests that may wait for another owner's lock.

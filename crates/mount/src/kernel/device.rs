@@ -106,6 +106,17 @@ impl Device {
         self.send(abi::notify::DELETE, 0, &body.0)
     }
 
+    /// Makes the kernel forget those of the nodes that nothing uses, as it does when memory is short. Fails with EINVAL
+    /// before Linux 6.18.
+    pub fn prune(&self, nodes: &[u64]) -> Result<(), Errno> {
+        let mut body = reply::Body::with_capacity(16 + 8 * nodes.len());
+        body.u32(u32::try_from(nodes.len()).map_err(|_| Errno::E2BIG)?).u32(0).u64(0);
+        for node in nodes {
+            body.u64(*node);
+        }
+        self.send(abi::notify::PRUNE, 0, &body.0)
+    }
+
     fn notify_entry(&self, parent: u64, name: &[u8], flags: u32) -> Result<(), Errno> {
         let mut body = reply::Body::with_capacity(16 + name.len() + 1);
         body.u64(parent).u32(u32::try_from(name.len()).unwrap_or(u32::MAX)).u32(flags);

@@ -14,7 +14,7 @@ mod surplus;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::HashMap;
 use std::sync::Weak;
 use std::time::Instant;
 
@@ -27,6 +27,8 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use self::names::{NameTable, Repeating};
+use self::surplus::AgeQueue;
+pub use self::surplus::Surplus;
 use crate::kernel::abi::ROOT_ID;
 use crate::kernel::request::HandleId;
 use crate::nodes::size::Size;
@@ -116,8 +118,10 @@ struct Table {
     names: NameTable,
     /// The threads that are resolving a path again after an ESTALE.
     repeating: HashMap<Pid, Repeating>,
-    /// The nodes that are not directories, oldest first. May hold forgotten nodes and duplicates.
-    files: VecDeque<NodeId>,
+    /// The nodes that are not directories.
+    files: AgeQueue,
+    /// The directories, without the root.
+    directories: AgeQueue,
 }
 
 /// All nodes that the kernel knows.
@@ -136,8 +140,7 @@ impl NodeTable {
     pub fn new(root: Gfid, limit: usize) -> Self {
         let nodes = HashMap::from([(NodeId::ROOT, Node::new(root, 0))]);
         let odd = HashMap::from([(root, NodeId::ROOT)]);
-        let table =
-            Table { nodes, odd, names: NameTable::default(), repeating: HashMap::new(), files: VecDeque::new() };
+        let table = Table { nodes, odd, ..Table::default() };
         Self { table: Mutex::new(table), limit, surplus: Notify::new() }
     }
 
@@ -224,13 +227,8 @@ impl Table {
         let replaced = self.nodes.insert(id, Node::new(gfid, mode));
         debug_assert!(replaced.is_none(), "no two inodes share a node id");
         debug_assert_eq!(self.id_of(gfid), id, "a new node is found by its gfid");
-        if FileType::from_mode(mode) != Some(FileType::Directory) {
-            self.files.push_back(id);
-            if self.files.len() > 2 * self.nodes.len() + KEPT_ROOM {
-                let mut seen = HashSet::new();
-                self.files.retain(|id| self.nodes.contains_key(id) && seen.insert(*id));
-            }
-        }
+        let queue = if is_directory(mode) { &mut self.directories } else { &mut self.files };
+        queue.add(id, &self.nodes);
         id
     }
 
@@ -245,6 +243,8 @@ impl Table {
             return;
         }
         let (gfid, places) = (node.gfid, std::mem::take(&mut node.places));
+        let queue = if is_directory(node.mode) { &mut self.directories } else { &mut self.files };
+        queue.note_forgotten();
         debug_assert_eq!(self.id_of(gfid), id, "an inode keeps its node id until it is forgotten");
         self.forget_names_of(id, &places);
         self.nodes.remove(&id);
@@ -255,4 +255,8 @@ impl Table {
             self.names.shrink_to(2 * self.nodes.len());
         }
     }
+}
+
+fn is_directory(mode: u32) -> bool {
+    FileType::from_mode(mode) == Some(FileType::Directory)
 }

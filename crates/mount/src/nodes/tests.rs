@@ -78,12 +78,22 @@ async fn with_too_many_nodes_the_kernel_is_to_forget_the_files_that_it_has_known
     nodes.opened(open, HandleId(7));
     let old = look_up(3, "old", 0o100_644);
     assert!(nodes.surplus().now_or_never().is_none());
-    look_up(4, "new", 0o100_644);
-    assert_eq!(nodes.surplus().await, [place("old")]);
+    let new = look_up(4, "new", 0o100_644);
+    assert_eq!(nodes.surplus().await.files, [(old, place("old"))]);
     nodes.forget(old, 1);
     nodes.released(open, HandleId(7));
     look_up(5, "newest", 0o100_644);
-    assert_eq!(nodes.surplus().await, [place("new")], "the open one has had its turn");
+    assert_eq!(nodes.surplus().await.files, [(new, place("new"))], "the open one has had its turn");
+}
+
+#[tokio::test]
+async fn directories_may_be_half_of_the_nodes() {
+    let nodes = NodeTable::new(Gfid::ROOT, 4);
+    let ids = [1, 2, 3, 4].map(|number| nodes.looked_up(gfid(number), 0o040_755, None, Instant::now()));
+    assert_eq!(nodes.surplus().await.directories, [ids[1], ids[0]]);
+    nodes.forget(ids[1], 1);
+    nodes.looked_up(gfid(5), 0o100_644, None, Instant::now());
+    assert_eq!(nodes.surplus().await.directories, [ids[2]], "the one that is in use has had its turn");
 }
 
 const LONG: Duration = Duration::from_secs(100);

@@ -2,6 +2,7 @@
 
 mod fuse;
 mod listing;
+mod node_limit;
 mod submounts;
 mod support;
 mod walk;

@@ -69,6 +69,11 @@ impl TestMount {
         self.directory.path()
     }
 
+    /// How many inodes the kernel knows.
+    pub(crate) fn known_inodes(&self) -> usize {
+        self.runtime.as_ref().map_or(0, |(_, running)| running.bridge().known_inodes())
+    }
+
     /// Unmounts and waits for the session's end.
     pub(crate) fn unmount(mut self) {
         self.end();
