@@ -2,13 +2,52 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+
 /// The user whose socket leads from `local` to `remote`; `None`: this machine has no such socket, or it is closed.
 pub(crate) fn owner(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
-    // A socket for IPv6 may carry IPv4.
-    ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
-        let table = std::fs::read_to_string(table).ok()?;
-        owner_in(&table, canonical(local), canonical(remote))
-    })
+    let (local, remote) = (canonical(local), canonical(remote));
+    // Reading a table takes tens of milliseconds, however few sockets it has. A socket for IPv6 may carry IPv4.
+    let in_table = |table| owner_in(&std::fs::read_to_string(table).ok()?, local, remote);
+    ask_kernel(local, remote).or_else(|| ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().find_map(in_table))
+}
+
+/// Asks for the one socket, as sock_diag(7) describes. `None` also on a kernel without the module `tcp_diag`.
+fn ask_kernel(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+    /// Where `inet_diag_msg` has its state and its user, after the 16 bytes of `nlmsghdr`.
+    const STATE_AT: usize = 17;
+    const USER_AT: usize = 80;
+    const TCP_ESTABLISHED: u8 = 1;
+    let (family, kind, protocol) = (AddressFamily::NETLINK, SocketType::DGRAM, Some(netlink::SOCK_DIAG));
+    let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC, protocol).ok()?;
+    rustix::net::send(&socket, &question(local, remote), SendFlags::empty()).ok()?;
+    let mut answer = [0; USER_AT + 4];
+    // The kernel has answered when `send` returns.
+    let (received, _) = rustix::net::recv(&socket, &mut answer, RecvFlags::DONTWAIT).ok()?;
+    let is_socket = received == answer.len() && answer[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
+    (is_socket && answer[STATE_AT] == TCP_ESTABLISHED).then_some(u32::from_ne_bytes(*answer.last_chunk()?))
+}
+
+/// The type of the question and of its answer. An error has another.
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+
+/// A `nlmsghdr` with an `inet_diag_req_v2` for one TCP socket.
+fn question(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
+    const BYTES: u32 = 72;
+    const NLM_F_REQUEST: u16 = 1;
+    const IPPROTO_TCP: u8 = 6;
+    let family = if local.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let octets = |address: SocketAddr| match address.ip() {
+        IpAddr::V4(address) => [&address.octets()[..], &[0; 12]].concat(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    };
+    let (unnumbered, all_states, any_interface, no_cookie) = ([0; 8], [0xff; 4], [0; 4], [0xff; 8]);
+    let header =
+        [&BYTES.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY.to_ne_bytes(), &NLM_F_REQUEST.to_ne_bytes(), &unnumbered];
+    let wanted = [&[family.as_raw() as u8, IPPROTO_TCP, 0, 0][..], &all_states];
+    let ports = [local.port().to_be_bytes(), remote.port().to_be_bytes()];
+    let socket = [ports.as_flattened(), &octets(local), &octets(remote), &any_interface, &no_cookie];
+    [header.concat(), wanted.concat(), socket.concat()].concat()
 }
 
 /// The state of an open connection. Sockets that are being closed are listed as root's, whichever user owned them
@@ -47,7 +86,7 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
-    use super::{owner, owner_in};
+    use super::{ask_kernel, owner, owner_in};
 
     #[test]
     #[cfg(target_endian = "little")]
@@ -78,5 +117,21 @@ mod tests {
         let (local, remote) = (client.local_addr().expect("has one"), client.peer_addr().expect("has one"));
         assert_eq!(owner(local, remote), Some(rustix::process::geteuid().as_raw()));
         assert!(owner(remote, local).is_some(), "the accepted end");
+    }
+
+    #[test]
+    fn the_kernel_names_the_user_of_an_open_connection_only() {
+        let server = TcpListener::bind("127.0.0.1:0").expect("listens");
+        let client = TcpStream::connect(server.local_addr().expect("has one")).expect("connects");
+        let (local, remote) = (client.local_addr().expect("has one"), client.peer_addr().expect("has one"));
+        let mut user = rustix::process::geteuid().as_raw();
+        // Root's id is 0, like most other bytes of the answer.
+        if std::os::unix::fs::fchown(&client, Some(4711), None).is_ok() {
+            user = 4711;
+        }
+        assert_eq!(ask_kernel(local, remote), Some(user));
+        assert_eq!(ask_kernel(remote, ([127, 0, 0, 1], 1).into()), None, "the listener is no connection");
+        drop(client);
+        assert_eq!(ask_kernel(local, remote), None);
     }
 }
