@@ -80,6 +80,11 @@ impl Globals {
                 rest.extend(words);
                 break;
             }
+            // After a command's first word, it may be a value.
+            if word == "-V" && rest.is_empty() {
+                self.instead = Some(Instead::Version);
+                continue;
+            }
             if !word.starts_with("--") {
                 rest.push(word);
                 continue;
@@ -142,6 +147,12 @@ mod tests {
     #[test]
     fn an_unknown_option_is_named() {
         assert_eq!(Globals::extract(words("--badopt volume info")), Err(UnknownOption("--badopt".into())));
+    }
+
+    #[test]
+    fn a_capital_v_asks_for_the_version_unless_it_is_a_value() {
+        let instead = |text| Globals::extract(words(text)).unwrap().0.instead;
+        assert!(matches!((instead("-V"), instead("volume set v k -V")), (Some(Instead::Version), None)));
     }
 
     #[test]
