@@ -8,13 +8,17 @@
 
 mod beside;
 mod foreground;
+mod growth;
 mod heal;
+mod many;
 mod peers;
 mod rebalance;
 mod report;
 mod system;
+mod usage;
 mod work;
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -75,6 +79,19 @@ enum Command {
     /// Read a file for a moment and print the rate (run by the harness inside the brick's host)
     #[command(hide = true)]
     ReadImage { kind: beside::Kind, image: PathBuf, seed: usize },
+    /// Compare what a file costs among ten thousand, a hundred thousand and a million
+    Growth(growth::GrowthOptions),
+    /// Make empty files below the working directory (run by the harness inside the client host)
+    #[command(hide = true)]
+    MakeEmpty { files: NonZeroUsize, per_folder: NonZeroUsize },
+    /// Look at some of these files (run by the harness inside the client host)
+    #[command(hide = true)]
+    LookUp { files: NonZeroUsize, per_folder: NonZeroUsize },
+    /// Compare what many volumes and mounts cost while idle, and how a change reaches them
+    Many(many::ManyOptions),
+    /// Append to a file and watch it on all mounts (run by the harness inside the client host)
+    #[command(hide = true)]
+    SpreadAppends { mounts: usize },
 }
 
 impl Command {
@@ -90,6 +107,11 @@ impl Command {
             Self::Heal(options) => heal::compare(&options, systems, mortar)?,
             Self::Beside(options) => beside::run(&options, mortar, own)?,
             Self::ReadImage { kind, image, seed } => println!("{}", beside::read(kind, &image, seed)?),
+            Self::Growth(options) => growth::run(&options, systems, mortar, own)?,
+            Self::MakeEmpty { files, per_folder } => growth::make_empty(files.get(), per_folder)?,
+            Self::LookUp { files, per_folder } => growth::look_up(files.get(), per_folder)?,
+            Self::Many(options) => many::run(&options, systems, mortar, own)?,
+            Self::SpreadAppends { mounts } => many::spread_appends(mounts)?,
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::process::Child;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use mortar_testkit::lab::Lab;
+use mortar_testkit::lab::{Host, Lab};
 
 use crate::foreground::Latencies;
 use crate::system::{self, SPOOL, System};
@@ -48,9 +48,9 @@ enum Part {
 }
 
 /// How far a rebalance got.
-struct Spread {
-    files: u64,
-    time: Duration,
+pub(crate) struct Spread {
+    pub(crate) files: u64,
+    pub(crate) time: Duration,
     completed: bool,
 }
 
@@ -155,7 +155,7 @@ fn filled(options: &RebalanceOptions, system: System, mortar: &Path, own: &Path)
 }
 
 /// Adds the other two hosts and lets the files spread, for at most `limit`.
-fn spread(lab: &Lab, limit: Duration) -> Result<Spread> {
+pub(crate) fn spread(lab: &Lab, limit: Duration) -> Result<Spread> {
     for host in ["gfs3", "gfs4"] {
         system::join(lab, host)?;
     }
@@ -179,6 +179,15 @@ fn spread(lab: &Lab, limit: Duration) -> Result<Spread> {
             return Ok(Spread { files, time, completed });
         }
     }
+}
+
+/// Ends a rebalance that is still running.
+pub(crate) fn stop(server: &Host, spread: &Spread) -> Result<()> {
+    if !spread.completed {
+        // The command fails if the rebalance has just completed.
+        server.run("gluster --mode=script volume rebalance imap0 stop")?;
+    }
+    Ok(())
 }
 
 /// Files moved and the state over all nodes, from the command's XML.

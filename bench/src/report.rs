@@ -34,7 +34,7 @@ pub(crate) fn table(rates: &Rates) -> String {
     let others: Vec<System> = systems.iter().copied().filter(|system| *system != System::Mortar).collect();
     let shown =
         |number: Option<f64>, digits| number.map_or_else(|| "-".to_owned(), |number| format!("{number:.digits$}"));
-    let mut text = format!("{:<14}", "operation/s");
+    let mut text = format!("{:<16}", "operation/s");
     text.extend(systems.iter().map(|system| format!("{:>12}", system.name())));
     text.extend(others.iter().map(|system| format!("{:>18}", format!("mortar:{}", system.name()))));
     text.push('\n');
@@ -42,7 +42,7 @@ pub(crate) fn table(rates: &Rates) -> String {
         if systems.iter().all(|system| !rates.contains_key(&(*system, operation))) {
             continue;
         }
-        let _ = write!(text, "{operation:<14}");
+        let _ = write!(text, "{operation:<16}");
         text.extend(systems.iter().map(|system| format!("{:>12}", shown(rate(rates, *system, operation), 0))));
         for other in &others {
             let _ = write!(text, "{:>18}", shown(ratio(rates, System::Mortar, *other, operation), 2));

@@ -42,25 +42,51 @@ impl System {
         }
     }
 
-    /// Hosts that run this system, nothing started yet.
-    pub(crate) fn lab(self, servers: usize, mortar: &Path) -> Result<Lab> {
-        let binary = matches!(self, Self::Baseline | Self::Mortar).then(|| mortar.to_owned());
-        Lab::start(&Options::howto(servers, binary))
+    /// Whether the system has volumes and bricks, and answers GlusterFS's commands.
+    pub(crate) const fn has_bricks(self) -> bool {
+        matches!(self, Self::Glusterfs | Self::Baseline | Self::Mortar)
     }
 
-    /// The lab with the volume mounted on `kolab`; a bare directory needs neither.
+    /// Where the work is done on a client.
+    pub(crate) const fn folder(self) -> &'static str {
+        if matches!(self, Self::Local) { "/srv/gfs/local" } else { SPOOL }
+    }
+
+    pub(crate) fn lab_options(self, servers: usize, mortar: &Path) -> Options {
+        Options::howto(servers, matches!(self, Self::Baseline | Self::Mortar).then(|| mortar.to_owned()))
+    }
+
+    /// Hosts that run this system, nothing started yet.
+    pub(crate) fn lab(self, servers: usize, mortar: &Path) -> Result<Lab> {
+        Lab::start(&self.lab_options(servers, mortar))
+    }
+
+    /// The lab with the volume mounted on `kolab`.
     pub(crate) fn start(self, mortar: &Path) -> Result<Lab> {
         let lab = self.lab(2, mortar)?;
-        match self {
-            Self::Local => {}
-            Self::Fuse => peers::start_fuse(&lab)?,
-            Self::Moosefs => peers::start_moosefs(&lab)?,
-            Self::Glusterfs | Self::Baseline | Self::Mortar => cluster(&lab)?,
-        }
+        self.set_up(&lab)?;
         Ok(lab)
     }
 
-    /// The command with which `kolab` mounts this system; `None` for a local directory.
+    /// Starts the servers and mounts the volume on `kolab`; a bare directory needs neither.
+    pub(crate) fn set_up(self, lab: &Lab) -> Result<()> {
+        match self {
+            Self::Local => Ok(()),
+            Self::Fuse => peers::start_fuse(lab),
+            Self::Moosefs => peers::start_moosefs(lab),
+            Self::Glusterfs | Self::Baseline | Self::Mortar => cluster(lab),
+        }
+    }
+
+    /// Gives a client a fresh mount, which has nothing in its caches.
+    pub(crate) fn mount_anew(self, client: &Host) -> Result<()> {
+        let Some(mount) = self.mount() else { return Ok(()) };
+        client.ok(&format!("! mountpoint -q {SPOOL} || umount {SPOOL}"))?;
+        ensure!(wait::until(PATIENCE, || client.ok(&mount).is_ok()), "{mount} fails");
+        Ok(())
+    }
+
+    /// The command with which a client mounts this system; `None` for a local directory.
     fn mount(self) -> Option<String> {
         match self {
             Self::Local => None,
@@ -75,19 +101,16 @@ impl System {
 pub(crate) struct Running {
     pub(crate) system: System,
     lab: Lab,
-    /// On the client host: where the work is done.
-    folder: &'static str,
 }
 
 impl Running {
     pub(crate) fn start(system: System, mortar: &Path) -> Result<Self> {
-        let folder = if system == System::Local { "/srv/gfs/local" } else { SPOOL };
-        Ok(Self { system, lab: system.start(mortar)?, folder })
+        Ok(Self { system, lab: system.start(mortar)? })
     }
 
     /// Prints how to enter the hosts, and keeps the system up until standard input ends.
     pub(crate) fn hold(&self) -> Result<()> {
-        println!("{}", self.folder);
+        println!("{}", self.system.folder());
         for host in self.lab.hosts() {
             println!("{}: nsenter -t {} --net --mount --uts", host.name(), host.holder_pid());
         }
@@ -97,23 +120,18 @@ impl Running {
 
     /// Runs one operation of a round and returns its rate. The round's earlier operations must have been run.
     pub(crate) fn measure(&self, own: &Path, operation: &str, round: usize, files: usize) -> Result<f64> {
-        let folder = format!("{}/round{round}", self.folder);
+        let folder = format!("{}/round{round}", self.system.folder());
         if work::wants_new_mount(operation) {
             self.forget()?;
         }
         let text = self.lab.host("kolab").ok(&format!("{} work '{operation}' {folder} {files}", own.display()))?;
         text.trim().parse().with_context(|| text.clone())
     }
-}
 
-impl Running {
     /// Empties the caches of the client and of its kernel.
     fn forget(&self) -> Result<()> {
         let kolab = self.lab.host("kolab");
-        if let Some(mount) = self.system.mount() {
-            kolab.ok(&format!("umount {SPOOL}"))?;
-            ensure!(wait::until(PATIENCE, || kolab.ok(&mount).is_ok()), "{mount} fails");
-        }
+        self.system.mount_anew(kolab)?;
         kolab.ok("sync; echo 3 >/proc/sys/vm/drop_caches")?;
         Ok(())
     }

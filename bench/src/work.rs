@@ -13,7 +13,7 @@ use anyhow::{Result, bail, ensure};
 
 /// The operations in the order in which they are run and shown. Those in the folder `small` use the files of earlier
 /// ones.
-pub(crate) const OPERATIONS: [&str; 37] = [
+pub(crate) const OPERATIONS: [&str; 43] = [
     "create",
     "create + fsync",
     "stat",
@@ -28,6 +28,7 @@ pub(crate) const OPERATIONS: [&str; 37] = [
     "stream read",
     "fetch",
     "fetch mmap",
+    "fetch mmap 4",
     "grep -r",
     "find",
     "list 1000",
@@ -38,13 +39,18 @@ pub(crate) const OPERATIONS: [&str; 37] = [
     "flag 4",
     "expunge",
     "new mailbox",
+    "rmdir",
     "append sync",
+    "append sync 4",
     "create 2",
     "untar",
     "rm -rf",
     "grep -r cold",
     "random write",
     "write + sync",
+    "write + sync 4",
+    "write + fsync 1",
+    "write + fsync 4",
     "random read 1",
     "random read 4",
     "deliver 16",
@@ -141,7 +147,7 @@ pub(crate) fn run(operation: &str, folder: &Path, files: usize) -> Result<f64> {
             rate
         }
         "fetch" => tree::fetch(folder, files),
-        "fetch mmap" => tree::map(folder, files),
+        "fetch mmap" => tree::map(folder, files, 1),
         "fetch cold" => tree::fetch_once(folder, files),
         "grep -r" => tree::grep_warm(folder, files),
         "grep -r cold" => tree::grep_once(folder, files),
@@ -152,9 +158,10 @@ pub(crate) fn run(operation: &str, folder: &Path, files: usize) -> Result<f64> {
         "rm -rf" => tree::remove(folder, files),
         "expunge" => together::expunge(folder, files, 1),
         "new mailbox" => together::make_mailboxes(folder, files, 1),
+        "rmdir" => together::remove_folders(folder, files),
         "append sync" => together::append_synced(folder, files, 1),
         "random write" => together::write_randomly(folder, files),
-        "write + sync" => together::write_randomly_synced(folder, files),
+        "write + sync" => together::write_randomly_synced(folder, files, 1, File::sync_data),
         _ => run_shared(operation, folder, files),
     }
 }
@@ -167,6 +174,10 @@ fn run_shared(operation: &str, folder: &Path, files: usize) -> Result<f64> {
         "deliver" => together::deliver_mails(folder, files, workers),
         "flag" => together::flag(folder, files, workers),
         "create" => together::create(folder, files, workers),
+        "append sync" => together::append_synced(folder, files, workers),
+        "write + sync" => together::write_randomly_synced(folder, files, workers, File::sync_data),
+        "fetch mmap" => tree::map(folder, files, workers),
+        "write + fsync" => together::write_randomly_synced(folder, files, workers, File::sync_all),
         "random read" => together::read_randomly(folder, files, workers),
         _ => bail!("no operation {operation}; there are {OPERATIONS:?}"),
     }

@@ -1,7 +1,7 @@
 //! Changes by one or several concurrent workers, and the random I/O of databases and virtual machines.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -64,6 +64,13 @@ pub(super) fn make_mailboxes(folder: &Path, count: usize, workers: usize) -> Res
     })
 }
 
+pub(super) fn remove_folders(folder: &Path, count: usize) -> Result<f64> {
+    let place = place(folder, "folders", 1)?;
+    (0..count).try_for_each(|number| fs::create_dir(place.join(format!("{number}"))))?;
+    File::open(&place)?.sync_all()?;
+    shared(count, 1, |number| Ok(fs::remove_dir(place.join(format!("{number}")))?))
+}
+
 pub(super) fn append_synced(folder: &Path, count: usize, workers: usize) -> Result<f64> {
     let place = place(folder, "logs", workers)?;
     let open = |number: usize| OpenOptions::new().append(true).create(true).open(place.join(format!("{number}")));
@@ -106,10 +113,24 @@ pub(super) fn write_randomly(folder: &Path, count: usize) -> Result<f64> {
     shared(count, 1, |number| Ok(image.write_all_at(&[b'w'; BLOCK_BYTES], offset(number))?))
 }
 
-pub(super) fn write_randomly_synced(folder: &Path, count: usize) -> Result<f64> {
-    let image = image(folder)?;
-    shared(count, 1, |number| {
-        image.write_all_at(&[b'w'; BLOCK_BYTES], offset(number))?;
-        Ok(image.sync_data()?)
+/// Each worker has a file of its own, because the kernel syncs one file of FUSE once at a time.
+pub(super) fn write_randomly_synced(
+    folder: &Path,
+    count: usize,
+    workers: usize,
+    sync: fn(&File) -> io::Result<()>,
+) -> Result<f64> {
+    const BYTES: usize = 16 << 20;
+    let place = place(folder, "tables", workers)?;
+    let make = |number: usize| {
+        let mut file = File::create(place.join(format!("{number}")))?;
+        file.write_all(&vec![b't'; BYTES])?;
+        file.sync_all().map(|()| file)
+    };
+    let images = (0..workers).map(make).collect::<Result<Vec<File>, _>>()?;
+    shared(count, workers, |number| {
+        let image = &images[number % workers];
+        image.write_all_at(&[b'w'; BLOCK_BYTES], offset(number) % BYTES as u64)?;
+        Ok(sync(image)?)
     })
 }

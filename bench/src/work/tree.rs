@@ -71,13 +71,19 @@ pub(super) fn fetch_once(folder: &Path, count: usize) -> Result<f64> {
     timed(count, || read_all(&mails))
 }
 
-pub(super) fn map(folder: &Path, count: usize) -> Result<f64> {
+/// Each of the `workers` maps every mail.
+pub(super) fn map(folder: &Path, count: usize, workers: usize) -> Result<f64> {
     let paths: Vec<u8> =
         mails(folder, count)?.iter().flat_map(|mail| [mail.as_os_str().as_encoded_bytes(), b"\0"].concat()).collect();
-    warm(count, || {
+    let start = |_| {
         let mut python = Command::new("/usr/bin/python3").args(["-c", MAP_ALL]).stdin(Stdio::piped()).spawn()?;
         std::io::Write::write_all(&mut python.stdin.take().context("it is piped")?, &paths)?;
-        ensure!(python.wait()?.success());
+        Ok(python)
+    };
+    warm(count * workers, || {
+        for mut python in (0..workers).map(start).collect::<Result<Vec<_>>>()? {
+            ensure!(python.wait()?.success());
+        }
         Ok(())
     })
 }

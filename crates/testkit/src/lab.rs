@@ -31,6 +31,8 @@ pub struct Options {
     pub without_binary: Vec<String>,
     /// Size of each host's brick disk, bytes (sparse).
     pub disk_bytes: u64,
+    /// Size of an inode on these disks. From 512 bytes on, a brick's xattrs take no block of their own.
+    pub inode_bytes: u32,
 }
 
 impl Options {
@@ -39,7 +41,8 @@ impl Options {
         let mut hosts: Vec<String> = (1..=servers).map(|number| format!("gfs{number}")).collect();
         hosts.push("kolab".to_owned());
         let gfs = hosts.iter().take(2).cloned().collect();
-        Self { hosts, aliases: vec![("gfs".to_owned(), gfs)], binary, without_binary: Vec::new(), disk_bytes: 2 << 30 }
+        let aliases = vec![("gfs".to_owned(), gfs)];
+        Self { hosts, aliases, binary, without_binary: Vec::new(), disk_bytes: 2 << 30, inode_bytes: 256 }
     }
 
     /// The same lab, where the hosts that `keeps` names use the machine's own GlusterFS instead of `binary`.
@@ -253,7 +256,8 @@ impl Host {
         fs::write(dir.join("fstab"), "")?;
         let disk = fs::File::create(dir.join("disk.img"))?;
         disk.set_len(options.disk_bytes)?;
-        program::output(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(dir.join("disk.img")))?;
+        let inode_bytes = options.inode_bytes.to_string();
+        program::output(Command::new("mkfs.ext4").args(["-q", "-F", "-I", &inode_bytes]).arg(dir.join("disk.img")))?;
         let holder = Holder::start(&["--net", "--mount", "--uts", "--propagation", "private"])?;
         let host = Self { name: name.to_owned(), address, dir, holder };
         host.connect(switch)?;
