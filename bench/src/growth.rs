@@ -105,7 +105,8 @@ pub(crate) fn run(options: &GrowthOptions, systems: &[System], mortar: &Path, ow
             };
             for &step in Step::value_variants().iter().filter(is_wanted) {
                 let what = format!("{}, {files} files, {}", system.name(), step.name());
-                let cost = volume.measure(step).with_context(|| what.clone())?;
+                // Later steps build on this one, but other systems and sizes do not.
+                let Ok(cost) = volume.measure(step).inspect_err(|error| eprintln!("{what}: {error:#}")) else { break };
                 let [mount, server] = cost.peaks_kib.map(|kib| kib >> 10);
                 eprintln!("{what}: {:.1} µs a file; mount {mount} MiB, server {server} MiB", cost.micros_a_file);
                 costs.insert((step, system, files), cost);

@@ -23,7 +23,8 @@ pub(crate) fn start_fuse(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn mount_fuse() -> String {
-    format!("{FUSE_PROGRAM} -o source=/srv/gfs/fuse {SPOOL}")
+    // It keeps a descriptor for each inode that the kernel knows.
+    format!("ulimit -n hard; {FUSE_PROGRAM} -o source=/srv/gfs/fuse {SPOOL}")
 }
 
 /// A master and two chunk servers, which keep two copies of everything.
