@@ -39,27 +39,30 @@ struct Digest {
 
 impl Survey {
     /// From one listing of each copy, if these agree in everything that a heal compares: then only files with marks need
-    /// one. `None` if they differ, which a client's change at the same moment causes too.
-    pub(crate) async fn of_equal_copies(session: &Session<'_>, dir: Gfid) -> Result<Option<Self>, Error> {
+    /// one. `None` if they differ, which a client's change at the same moment causes too. Also `None` if a listing fails:
+    /// one bad inode may cause that, and must not end the walk.
+    pub(crate) async fn of_equal_copies(session: &Session<'_>, dir: Gfid) -> Option<Self> {
         // Only Mortar's bricks are known to put all xattrs into a listing.
         if !session.all_compound() {
-            return Ok(None);
+            return None;
         }
         let key = RandomState::new();
         let digest = async |child| Digest::of(session, child, dir, &key).await.map(|digest| (child, digest));
-        let digests = try_join_all(session.there.iter().map(digest)).await?;
+        let digests = try_join_all(session.there.iter().map(digest)).await;
+        let digests =
+            digests.inspect_err(|error| tracing::info!(%dir, %error, "names are looked up one by one")).ok()?;
         let attributes: BTreeSet<u64> = digests.iter().map(|(_, digest)| digest.attributes).collect();
         let with_contents = digests.iter().filter(|(child, _)| !session.set.is_arbiter(*child));
         let sizes: BTreeSet<u64> = with_contents.map(|(_, digest)| digest.sizes).collect();
         if attributes.len() > 1 || sizes.len() > 1 || digests.iter().any(|(_, digest)| digest.has_gaps) {
-            return Ok(None);
+            return None;
         }
         let mut all = Self::default();
         for (_, digest) in digests {
             all.directories.extend(digest.survey.directories);
             all.files.extend(digest.survey.files);
         }
-        Ok(Some(all))
+        Some(all)
     }
 
     /// All inodes that the directory names on any copy.

@@ -365,7 +365,7 @@ async fn walk(set: &ReplicaSet, progress: &Progress) -> Result<Summary, Error> {
         let heal = async |gfids, scope| {
             pass(set, Queue::new(VecDeque::new(), gfids), SweepKind::ByWalk(scope), progress).await
         };
-        let equal = Survey::of_equal_copies(&Session::new(set), dir).await?;
+        let equal = Survey::of_equal_copies(&Session::new(set), dir).await;
         // The names first, the inodes they lead to afterwards.
         total.add(heal(VecDeque::from([dir]), if equal.is_some() { Scope::Changed } else { Scope::All }).await);
         let survey = match equal {

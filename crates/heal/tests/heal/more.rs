@@ -1,8 +1,10 @@
 //! Three replicas, lost marks, and what waits in the parking directory.
 
+use std::sync::Arc;
+
 use mortar_heal::sweep::{Progress, empty_parking, full_sweep, index_sweep};
 use mortar_types::fop::Link;
-use mortar_types::{ChildSet, Context, Pid, SubvolId};
+use mortar_types::{ChildSet, Context, Errno, Fops, Outcome, Pid, Reply, Request, SubvolId};
 
 use crate::bricks::Cluster;
 use crate::files::Files;
@@ -109,6 +111,38 @@ async fn a_full_sweep_of_equal_copies_only_lists_them_and_still_finds_each_kind_
         )
     });
     assert_eq!(one, other);
+}
+
+/// A brick that lists names but not their attributes, as when one inode of a directory cannot be read.
+struct WithoutReaddirp(Arc<dyn Fops>);
+
+#[async_trait::async_trait]
+impl Fops for WithoutReaddirp {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if matches!(request, Request::Readdirp(_)) { Err(Errno::EIO.into()) } else { self.0.call(ctx, request).await }
+    }
+
+    fn compounds(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test]
+async fn a_full_sweep_goes_on_where_a_listing_with_attributes_fails() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.mkdir("d").await.unwrap();
+    files.create("d/f", b"whole").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    let stale = cluster.bricks[1].root.join("d/f");
+    std::fs::write(&stale, "w").unwrap();
+    let mut set = cluster.set();
+    set.children = set.children.map(|_, child| Arc::new(WithoutReaddirp(Arc::clone(child))) as Arc<dyn Fops>);
+    assert_eq!(full_sweep(&set, &Progress::default()).await.unwrap().left, []);
+    assert_eq!(std::fs::read(stale).unwrap(), b"whole");
 }
 
 #[tokio::test]
