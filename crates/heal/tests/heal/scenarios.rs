@@ -441,7 +441,7 @@ async fn the_heal_of_a_thin_image_sends_what_has_changed_and_fills_no_hole() {
     let cluster = Cluster::new(2);
     let files = Files(&cluster.client.top);
     files.create("image", &vec![1; MIB as usize]).await.unwrap();
-    files.write_at("image", 3 * MIB, &[1; 8192]).await.unwrap();
+    files.write_at("image", 3 * MIB, &vec![1; 256 << 10]).await.unwrap();
     files.truncate("image", 32 * MIB).await.unwrap();
     cluster.client.replicate.quiesce().await;
     cluster.down(1);

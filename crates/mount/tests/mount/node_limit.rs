@@ -29,6 +29,8 @@ fn a_tree_of_many_directories_stays_within_the_limit_and_one_in_use_keeps_its_na
     for number in 0..2 * LIMIT {
         fs::create_dir_all(mailbox(number)).unwrap();
         fs::write(mailbox(number).join("mail"), "text").unwrap();
+        // The kernel prunes a directory together with its last file, but an empty one only when it is told to.
+        fs::create_dir(mailbox(number).with_file_name("new")).unwrap();
     }
     let mut more = 0..;
     let is_within = wait::until(Duration::from_secs(20), || {
