@@ -418,6 +418,18 @@ mod tests {
         assert_eq!(walks.sweep(now + USELESS_FOR, SECOND), (vec![], false));
     }
 
+    /// Looks a name up, and fetches the 200 entries that this makes due. Returns whether the lookup went to the volume,
+    /// and how many entries were fetched.
+    fn look_up(walks: &Walks, changes: &Arc<Changes>, name: u64, now: Instant) -> (bool, u64) {
+        let found = walks.find(DIR, &Bytes::from(name.to_string()), now, SECOND);
+        let Some(next) = found.map_or_else(|| walks.missed(DIR, now, SECOND), |(_, next)| next) else {
+            return (found.is_none(), 0);
+        };
+        let from = next.place.map_or(next.from, |place| place.offset);
+        walks.fetched(DIR, asked(changes, now), (from..from + 200).map(entry).collect(), place(now), Some(from + 200));
+        (found.is_none(), 200)
+    }
+
     #[test]
     fn stretches_that_were_listed_are_fetched_for_lookups_in_any_order() {
         const STRETCH: u64 = 100_000;
@@ -427,19 +439,8 @@ mod tests {
             walks.listed(DIR, Stretch { from: first, until: first + STRETCH, entries: STRETCH }, now);
             // The factor has no divisor in common with the length, so each name comes once.
             for name in (0..STRETCH).map(|at| first + at * 7919 % STRETCH) {
-                let next = match walks.find(DIR, &Bytes::from(name.to_string()), now, SECOND) {
-                    Some((_, next)) => next,
-                    None => {
-                        misses += 1;
-                        walks.missed(DIR, now, SECOND)
-                    }
-                };
-                if let Some(next) = next {
-                    let from = next.place.map_or(next.from, |place| place.offset);
-                    let entries = (from..from + 200).map(entry).collect();
-                    walks.fetched(DIR, asked(&changes, now), entries, place(now), Some(from + 200));
-                    fetched += 200;
-                }
+                let (is_missed, entries) = look_up(&walks, &changes, name, now);
+                (misses, fetched) = (misses + u64::from(is_missed), fetched + entries);
             }
         }
         assert!(misses < STRETCH / 10, "{misses} lookups went to the volume");
@@ -456,19 +457,8 @@ mod tests {
         for at in 0..2 * STRETCH {
             let now = start + SECOND * at as u32 / 16_000;
             let name = if at < STRETCH { at * 7919 % STRETCH } else { at };
-            let next = match walks.find(DIR, &Bytes::from(name.to_string()), now, SECOND) {
-                Some((_, next)) => next,
-                None => {
-                    misses += u64::from(at < STRETCH);
-                    walks.missed(DIR, now, SECOND)
-                }
-            };
-            if let Some(next) = next {
-                let from = next.place.map_or(next.from, |place| place.offset);
-                let entries = (from..from + 200).map(entry).collect();
-                walks.fetched(DIR, asked(&changes, now), entries, place(now), Some(from + 200));
-                fetched += 200;
-            }
+            let (is_missed, entries) = look_up(&walks, &changes, name, now);
+            (misses, fetched) = (misses + u64::from(is_missed && at < STRETCH), fetched + entries);
         }
         assert!(misses < STRETCH / 10, "{misses} lookups went to the volume");
         assert!(fetched <= 4 * STRETCH + 2 * JUDGED_AFTER, "{fetched} entries were fetched");
@@ -485,18 +475,7 @@ mod tests {
             if at == first {
                 walks.listed(DIR, Stretch { from: first, until: first + STRETCH, entries: STRETCH }, now);
             }
-            let next = match walks.find(DIR, &Bytes::from((first + at * 7919 % STRETCH).to_string()), now, SECOND) {
-                Some((_, next)) => next,
-                None => {
-                    misses += 1;
-                    walks.missed(DIR, now, SECOND)
-                }
-            };
-            if let Some(next) = next {
-                let from = next.place.map_or(next.from, |place| place.offset);
-                let entries = (from..from + 200).map(entry).collect();
-                walks.fetched(DIR, asked(&changes, now), entries, place(now), Some(from + 200));
-            }
+            misses += u64::from(look_up(&walks, &changes, first + at * 7919 % STRETCH, now).0);
         }
         assert!(misses < 3 * STRETCH / 10, "{misses} lookups went to the volume");
     }
