@@ -23,6 +23,8 @@ const SERVERS: [&str; 4] = ["gfs1", "gfs2", "gfs3", "gfs4"];
 const LOOKED_UP_MAX: usize = 10_000;
 /// The files that are made while a server is away.
 const MISSED: usize = 1000;
+/// The longest wait for the heal of these files.
+const HEALED_WITHIN: Duration = Duration::from_secs(600);
 /// The interval between two questions about a heal.
 const LOOK: Duration = Duration::from_millis(250);
 /// The interval between two readings of the memory, which take processor time from the step.
@@ -217,6 +219,7 @@ impl Volume<'_> {
             Step::Outage => {
                 system::start_daemon(self.lab.host("gfs2"))?;
                 await_heal(gfs1)?;
+                self.lab.host("gfs2").ok(&format!("ls /srv/gfs/brick/files/0/missed{{1..{MISSED}}}"))?;
             }
             Step::Rebalance => {
                 let spread = rebalance::spread(&self.lab, Duration::from_secs(self.options.seconds))?;
@@ -259,9 +262,9 @@ fn heal_all(server: &Host) -> Result<()> {
 
 /// Waits until both bricks answer and list nothing.
 fn await_heal(server: &Host) -> Result<()> {
-    while server.ok("gluster volume heal imap0 statistics heal-count")?.matches("Number of entries: 0\n").count() < 2 {
-        thread::sleep(LOOK);
-    }
+    let counts = || server.ok("gluster volume heal imap0 statistics heal-count");
+    let is_healed = || counts().is_ok_and(|text| text.matches("Number of entries: 0\n").count() == 2);
+    ensure!(wait::until(HEALED_WITHIN, is_healed), "something is still pending after {HEALED_WITHIN:?}");
     Ok(())
 }
 
