@@ -1,7 +1,7 @@
 //! What the outcomes of a change mean for the caller, and for the counters that accuse the copies that missed it
 //! (`afr/afr-transaction.c` afr_changelog_post_op_do, afr_is_symmetric_error, afr_has_fop_cbk_quorum).
 
-use mortar_types::{ChildSet, Errno, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Errno, FileType, SubvolId, SubvolMap};
 
 use super::changelog::{Changelog, Slot};
 use super::lookup::final_errno;
@@ -144,6 +144,23 @@ pub fn short_writes(written: &SubvolMap<Option<u32>>) -> ChildSet {
 /// +1 in `slot` for each accused child: the pending part of an xattrop.
 pub fn accusations(accused: ChildSet, children: usize, slot: Slot) -> SubvolMap<Changelog> {
     of_accused(accused, children, Changelog::in_slot(slot, 1))
+}
+
+/// The accusations after a change of attributes that `missed` have not made.
+///
+/// A copy from which a regular file is `gone` is accused of missing its contents instead. That copy may have seen the
+/// file's removal, and the heal reads accusations of both contents and attributes as a missed creation
+/// ([`new_inode_accusations`]).
+pub fn attribute_accusations(
+    missed: ChildSet,
+    gone: ChildSet,
+    children: usize,
+    kind: FileType,
+) -> SubvolMap<Changelog> {
+    accusations(missed, children, Slot::Metadata).map(|child, accusation| {
+        let lacks_file = kind == FileType::Regular && missed.and(gone).contains(child);
+        if lacks_file { Changelog::in_slot(Slot::Data, 1) } else { *accusation }
+    })
 }
 
 /// The kind of a new inode, as far as its marks care.

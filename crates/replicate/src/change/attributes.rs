@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
-use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, Request, Timespec, keys};
+use mortar_types::{ChildSet, Context, Errno, FileType, Outcome, Reply, Request, Timespec, keys};
 
 use super::Tries;
 use super::unsynced::Unsynced;
@@ -23,6 +23,7 @@ use crate::read::copies::Copies;
 struct LockedAttributes {
     /// The metadata lock. `None` if the caller already holds it.
     hold: Option<Hold>,
+    kind: FileType,
     /// The copies with good attributes.
     good: ChildSet,
     /// The copies that the change goes to: a quorum.
@@ -54,7 +55,7 @@ impl AttributeChanges {
         let has_lock = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::HAS_LOCK)).is_some();
         let _order = inode.attributes.enter(Range::ALL).await;
         let mut tries = Tries::default();
-        let LockedAttributes { hold, good, targets, refused, marked, gone: gone_before } = loop {
+        let LockedAttributes { hold, kind, good, targets, refused, marked, gone: gone_before } = loop {
             match self.begin(ctx, &inode, fd.as_ref(), has_lock).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
@@ -86,8 +87,9 @@ impl AttributeChanges {
             }
             Mark::Accuse(missed) => {
                 inode.distrust_metadata(*missed);
-                self.changelogs.fences.owe(missed.minus(gone_before).minus(gone(&replies)));
-                let pending = verdict::accusations(*missed, self.children.len(), Slot::Metadata);
+                let gone = gone_before.or(gone(&replies));
+                self.changelogs.fences.owe(missed.minus(gone));
+                let pending = verdict::attribute_accusations(*missed, gone, self.children.len(), kind);
                 let recorded = self.changelogs.record(inode.gfid, verdict.done, &pending, lower, None).await;
                 give_back(hold.as_ref());
                 let is_recorded = self.changelogs.must_be_recorded(&recorded);
@@ -122,7 +124,8 @@ impl AttributeChanges {
         fd: Option<&Arc<OpenFd>>,
         has_lock: bool,
     ) -> Outcome<LockedAttributes> {
-        let mut good = self.copies.known_lately(ctx, inode, fd).await?.readable.metadata;
+        let known = self.copies.known_lately(ctx, inode, fd).await?;
+        let (kind, mut good) = (known.kind, known.readable.metadata);
         if good.is_empty() {
             return Err(Errno::EIO.into());
         }
@@ -143,7 +146,7 @@ impl AttributeChanges {
         // With no quorum configured, one copy is enough for a change, but it must be a good one.
         let is_on_good = !good.and(targets).is_empty();
         if self.children.is_quorum(targets) && is_on_good {
-            return Ok(LockedAttributes { hold, good, targets, refused, marked, gone });
+            return Ok(LockedAttributes { hold, kind, good, targets, refused, marked, gone });
         }
         if !is_on_good {
             refused = refused.or(Some(Errno::EIO));

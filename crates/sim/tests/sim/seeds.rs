@@ -278,3 +278,9 @@ fn bricks_do_not_wait_for_a_stalled_client_in_turn() {
     let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate3, 2_049_075, faults) };
     assert_eq!(run(&setup).failure, None);
 }
+
+/// Attributes and contents of a removed file are changed on the stale copy that still has it.
+#[test]
+fn changes_of_a_removed_file_do_not_look_like_its_creation() {
+    check_found(Scenario::Replicate2, 2_101_592, "kill,partition,disk,spikes");
+}
