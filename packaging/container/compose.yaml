@@ -39,7 +39,7 @@ services:
     devices: [/dev/fuse]
     security_opt: ["apparmor=unconfined"]
     networks: {pool: {ipv4_address: 172.28.24.21}}
-    volumes: ["/mnt/mortar:/mnt:rshared"]
+    volumes: ["imap0-key:/var/lib/mortar", "/mnt/mortar:/mnt:rshared"]
 
 networks:
   pool:
@@ -56,3 +56,4 @@ volumes:
   gfs3-state:
   gfs3-logs:
   gfs3-brick:
+  imap0-key:

@@ -28,6 +28,9 @@ spec:
         - name: mortar
           image: mortar
           args: [csi, keeper, --socket=/csi/keeper.sock]
+          env:
+            # The node keeps its key when the pod is replaced.
+            - {name: MORTAR_KEY_DIR, value: /csi/keys}
           securityContext: {privileged: true}
           # No limit for memory and no liveness probe: either could end all mounts of the node.
           resources:

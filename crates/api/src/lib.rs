@@ -5,6 +5,7 @@
 //! command line, the dashboard and automation use nothing else.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod brick;
 pub mod error;
 pub mod heal;

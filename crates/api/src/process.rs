@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::access::{AskServedHosts, ServedHost};
 use crate::heal::{self, NodeProgress, SubvolumeCrawls};
 use crate::metrics::{FileCount, SlowOperation};
 use crate::rebalance;
@@ -37,6 +38,8 @@ pub enum Request {
     Observe,
     /// The files that clients use most, at most `limit` for each counter. Bricks.
     Files { limit: usize },
+    /// The hosts that are connected. Bricks.
+    ServedHosts,
     /// The operations since the last `Trace` that took longer than `slower_us` microseconds. The process records them
     /// only while this request comes every few seconds. Mounts.
     Trace { slower_us: u64 },
@@ -56,6 +59,9 @@ pub enum Reply {
     Observed(Box<Observed>),
     Files {
         files: Vec<FileCount>,
+    },
+    ServedHosts {
+        hosts: Vec<ServedHost>,
     },
     Slow {
         operations: Vec<SlowOperation>,
@@ -127,6 +133,8 @@ question!(heal::AskHealProgress => NodeProgress,
     heal::AskHealProgress { volume } => Request::Progress { volume }, Reply::Progress(progress) => progress);
 question!(rebalance::AskRebalanceProgress => rebalance::Progress,
     rebalance::AskRebalanceProgress => Request::RebalanceStatus, Reply::Rebalance(progress) => *progress);
+question!(AskServedHosts => Vec<ServedHost>,
+    AskServedHosts => Request::ServedHosts, Reply::ServedHosts { hosts } => hosts);
 question!(Observe => Observed, Observe => Request::Observe, Reply::Observed(observed) => *observed);
 
 #[cfg(test)]

@@ -6,9 +6,11 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use mortar_logic::guard::{BadGuardOption, Guard, KEY_FILE};
 use mortar_logic::locks;
 use mortar_logic::protection::Protection;
 use mortar_logic::values::{boolean, byte_size};
+use mortar_rpc::tls::HostKey;
 use mortar_types::Gfid;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
@@ -34,6 +36,10 @@ pub struct BrickOptions {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerOptions {
     pub auth: Rules,
+    /// Who is let in, if the volume is secured.
+    pub guard: Option<Guard>,
+    /// The key of the brick's host. With it, clients may speak TLS.
+    pub key: Option<HostKey>,
     /// `server.dynamic-auth`: when the rules change, clients that are no longer allowed are disconnected.
     pub dynamic_auth: bool,
     /// `features.read-only`, `features.worm`: what ordinary callers may not change.
@@ -62,6 +68,10 @@ pub enum OptionsError {
     Invalid { volume: String, option: String, value: String, expected: &'static str },
     #[error("volume \"{volume}\": option {option} is on, but this brick cannot do that; set it to off")]
     Unsupported { volume: String, option: &'static str },
+    #[error(transparent)]
+    Guard(#[from] BadGuardOption),
+    #[error("{0}")]
+    Key(String),
 }
 
 impl BrickOptions {
@@ -145,8 +155,11 @@ fn server_options(volfile: &Volfile, layer: &Layer<'_>, brick: &str) -> Result<S
     };
     let gid_timeout = layer.seconds("gid-timeout", Duration::from_secs(300))?;
     let outstanding: usize = layer.number("rpc.outstanding-rpc-limit", 64)?;
+    let key = layer.0.option(KEY_FILE).map(|path| HostKey::load(path.as_ref()));
     Ok(ServerOptions {
         auth: auth_rules(layer, brick)?,
+        guard: Guard::of_options(&layer.0.options)?,
+        key: key.transpose().map_err(|error| OptionsError::Key(error.to_string()))?,
         dynamic_auth: layer.switch("dynamic-auth", true)?,
         protection,
         squash: squash(layer)?,

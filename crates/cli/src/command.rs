@@ -10,6 +10,7 @@ use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
 use mortar_api::volume::{BrickRef, ClearLocks, Create, RotateLogs};
 
+use crate::access::AccessCommand;
 use crate::face::help::Topic;
 use crate::grammar::{Top, Words};
 use crate::growth::Growth;
@@ -116,6 +117,7 @@ pub enum Command {
         volume: Option<String>,
     },
     Growth(Growth),
+    Access(AccessCommand),
     ClearLocks(ClearLocks),
     RotateLogs(RotateLogs),
     VolumeSync,
@@ -200,7 +202,8 @@ pub enum Misuse {
 }
 
 /// Top-level words that only `mortar` knows.
-const ROLES: [&str; 18] = [
+const ROLES: [&str; 19] = [
+    "client",
     "adopt",
     "release",
     "csi",
@@ -243,6 +246,10 @@ pub fn parse(words: &[String], roles: bool) -> Result<Invocation, Misuse> {
             | Invocation::Explain(_)
             | Invocation::Command(Command::PoolStatus | Command::PoolTop { .. }),
         ) if !roles => Err(Misuse::UnknownWord { word: words.first().cloned().unwrap_or_default(), position: 0 }),
+        Ok(Invocation::Command(Command::Access(_))) if !roles => {
+            let position = usize::from(!"client".starts_with(&words[0]));
+            Err(Misuse::UnknownWord { word: words[position].clone(), position })
+        }
         Ok(asked) => Ok(asked),
         Err(why) => Err(Misuse::Usage { why, usage: usage_of(words) }),
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mortar_api::access::{AuditTrail, ClientList, Invited, ServedHost};
 use mortar_api::brick::Removal;
 use mortar_api::heal::{
     BrickCrawls, BrickPending, GetHealInfo, GetHealProgress, Heal, NodeProgress, Settle, Settled, Statistics, Verified,
@@ -49,6 +50,11 @@ pub enum Answer {
     Pool(Box<PoolStatus>),
     Profile(Vec<BrickProfile>),
     Top(Vec<BrickTop>),
+    Clients(ClientList),
+    Invited(Invited),
+    /// By volume.
+    Hosts(BTreeMap<String, Vec<ServedHost>>),
+    Audit(AuditTrail),
     Text(String),
 }
 
@@ -135,6 +141,7 @@ pub async fn execute(client: &Client, command: &Command) -> Result<Answer, CallE
             Answer::Pending(client.call(&GetHealInfo { volume: name }).await?)
         }
         Command::Growth(growth) => grow(client, &growth).await?,
+        Command::Access(access) => crate::access::execute(client, &access).await?,
         Command::ClearLocks(clear) => Answer::Names(client.call(&clear).await?),
         Command::RotateLogs(rotate) => {
             client.call(&rotate).await?;

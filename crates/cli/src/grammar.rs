@@ -4,6 +4,8 @@
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::access::words::ClientWords;
+
 /// Mortar holds bricks together: a replicated, self-healing file system that speaks GlusterFS.
 #[derive(Parser, Debug)]
 #[command(
@@ -47,6 +49,9 @@ pub enum Top {
     /// The pool as a whole
     #[command(subcommand, infer_subcommands = true)]
     Pool(Pool),
+    /// Hosts that may use volumes, and their rights
+    #[command(subcommand, infer_subcommands = true)]
+    Client(ClientWords),
     /// Volumes
     #[command(subcommand, infer_subcommands = true)]
     Volume(Box<Volume>),
@@ -127,6 +132,12 @@ pub enum Peer {
     /// Remove a host that holds no brick from the pool
     #[command(override_usage = "peer detach { <HOSTNAME> | <IP-address> } [force]")]
     Detach { host: String, force: Option<Force> },
+    /// On a new node: let a host take it into its pool, after the first hour or from a public address
+    #[command(override_usage = "peer accept { <HOSTNAME> | <IP-address> }")]
+    Accept { host: String },
+    /// Shut a stolen member out at once; its bricks count as down
+    #[command(override_usage = "peer revoke { <HOSTNAME> | <IP-address> }")]
+    Revoke { host: String },
     /// List the other members and whether they answer
     #[command(override_usage = "peer status")]
     Status,
@@ -154,6 +165,18 @@ pub enum Pool {
     /// Make this node the whole pool after the others are lost for good
     #[command(override_usage = "pool recover")]
     Recover,
+    /// Let only known hosts into a volume, or into each, and encrypt; the hosts that use it now stay in
+    #[command(override_usage = "pool secure [<VOLNAME>] [check]")]
+    Secure { words: Vec<String> },
+    /// Let every host into a volume again, without encryption
+    #[command(override_usage = "pool open <VOLNAME>")]
+    Open { volume: String },
+    /// Show who has changed what, and who was let in or refused
+    #[command(override_usage = "pool audit [<COUNT>]")]
+    Audit {
+        #[arg(default_value_t = 100)]
+        count: usize,
+    },
 }
 
 /// Commands that have completions.
@@ -387,6 +410,9 @@ pub struct Daemon {
     /// Where the console and the metrics are served: ADDRESS:PORT, or off [default: port 24010, to this machine only]
     #[arg(long, value_name = "WHERE")]
     pub web: Option<String>,
+    /// How long private hosts need no yes to mount a new volume or to probe this node: a time, shut, or none for no door at all
+    #[arg(long, value_name = "TIME", default_value = "1h")]
+    pub door: String,
     /// Stay in the foreground
     #[arg(long, short = 'N')]
     pub no_daemon: bool,

@@ -5,6 +5,7 @@
 //! a [`Command`], [`execute`] calls the daemon, and [`face`] formats the result without I/O.
 #![forbid(unsafe_code)]
 
+pub mod access;
 pub mod client;
 pub mod command;
 pub mod create;

@@ -5,6 +5,7 @@ use std::io::{BufRead, Write};
 use mortar_api::volume::Layout;
 
 use crate::Command;
+use crate::access::AccessCommand;
 use crate::face::gluster_growth;
 
 /// What to ask before the command, if anything; GlusterFS's words.
@@ -32,6 +33,9 @@ pub fn question(command: &Command) -> Option<&'static str> {
             "Recovering makes this node the whole pool. The other members must never come back as they are: their \
              copies of the configuration would disagree with this one. Are they lost for good?",
         ),
+        Command::Access(AccessCommand::RevokeMember(_)) => {
+            Some("The member's bricks will be down until a new machine takes its place. Do you want to continue?")
+        }
         Command::Growth(growth) => gluster_growth::question(growth),
         _ => None,
     }

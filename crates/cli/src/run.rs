@@ -5,6 +5,7 @@ use std::io::{IsTerminal as _, Write};
 use mortar_api::pool::Saved;
 use mortar_logic::terminal_text::visible_json;
 
+use crate::access::{self, AccessCommand};
 use crate::client::Client;
 use crate::command::{Invocation, parse};
 use crate::execute::{Answer, execute, with_brick_as_listed};
@@ -164,6 +165,9 @@ pub(crate) const CLEAR: &str = "\x1b[H\x1b[2J";
 const VERIFY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 3600);
 
 async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
+    if matches!(command, Command::Access(_)) && globals.format == Format::Xml {
+        return Output::fail("mortar: GlusterFS has no XML for this command; use --json", 2);
+    }
     if !globals.script
         && let Some(question) = prompt::question(command)
     {
@@ -181,6 +185,14 @@ async fn perform(face: Face, globals: &Globals, command: &Command) -> Output {
     let client = Client::new(&globals.socket, timeout).answered_by(globals.member.clone());
     if *command == Command::PoolUpgrade && globals.format == Format::Text {
         return upgrade::run(&client, globals.script).await.visible();
+    }
+    if let (Command::Access(AccessCommand::Secure { volume, check: false }), false) = (command, globals.script) {
+        if globals.format != Format::Text {
+            return Output::fail("mortar: with --json, say 'check' to look or --yes to secure", 2);
+        }
+        return access::secure_in_turn(&client, volume.as_deref())
+            .await
+            .unwrap_or_else(|error| plain::failed(&error).visible());
     }
     if let Command::GetState(request) = command {
         return state::write(&client, request).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mortar_rpc::client::{CallError, ClientConnection, Events};
+use mortar_rpc::tls::ClientTls;
 use mortar_rpc::{AuthKind, Endpoint, Procedure, client as rpc};
 use mortar_types::{Context, Dict, Errno, Gfid, Value, keys};
 use mortar_wire::handshake::{DUMP_ID, DumpReply, DumpRequest, SetvolumeReply, SetvolumeRequest};
@@ -49,6 +50,11 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// Whether the brick's guard does not know this host. A brick learns of a yes a moment after its daemon.
+    pub fn is_not_let_in(&self) -> bool {
+        matches!(self, Self::AuthFailed { text, .. } if text == mortar_logic::guard::NOT_LET_IN)
+    }
+
     /// Whether a connection from a port below 1024 might be admitted instead. With `server.allow-insecure off`, bricks
     /// refuse all other ports with just this message (`server-handshake.c`).
     pub(super) fn may_be_for_the_port(&self) -> bool {
@@ -99,7 +105,7 @@ pub(super) async fn connect(
             PortOrBrick::Brick(step) => return set_volume(options, step, attempt, volume_id).await,
         },
     };
-    let step = Step::connect(options, port, options.ping_timeout, events).await?;
+    let step = Step::connect(options, port, options.tls.as_ref(), events).await?;
     let programs = step.dump().await?;
     if !programs.has(programs::FOP) {
         return Err(ConnectError::WrongProgram { endpoint: step.endpoint });
@@ -114,8 +120,8 @@ enum PortOrBrick {
 
 async fn find_port(options: &Options, events: &Arc<dyn Events>) -> Result<PortOrBrick, ConnectError> {
     // The end of the portmap connection must not reach `events`. If a brick answers here, it is connected anew with
-    // them.
-    let step = Step::connect(options, options.glusterd_port, options.ping_timeout, Arc::new(Silent)).await?;
+    // them. The port is no secret, and the brick there proves its key.
+    let step = Step::connect(options, options.glusterd_port, None, Arc::new(Silent)).await?;
     let programs = step.dump().await?;
     if programs.has(programs::PORTMAP) {
         let request = PortByBrickRequest { brick: options.subvolume.clone() };
@@ -131,7 +137,7 @@ async fn find_port(options: &Options, events: &Arc<dyn Events>) -> Result<PortOr
     }
     drop(step);
     Ok(PortOrBrick::Brick(
-        Step::connect(options, options.glusterd_port, options.ping_timeout, Arc::clone(events)).await?,
+        Step::connect(options, options.glusterd_port, options.tls.as_ref(), Arc::clone(events)).await?,
     ))
 }
 
@@ -205,6 +211,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
         .with("volfile-checksum", Value::Int(0))
         .with("volfile-key", Value::str(options.volfile_key.clone()))
         .with("ping-timeout", Value::Uint(options.ping_timeout.as_secs()))
+        .with(keys::HAS_KEY, Value::Int(1))
         .with(keys::PULSE, Value::Int(1));
     let optional =
         [("username", &options.username), ("password", &options.password), ("subdir-mount", &options.subdir)];
@@ -235,20 +242,20 @@ impl Step {
     async fn connect(
         options: &Options,
         port: u16,
-        ping_timeout: Duration,
+        tls: Option<&ClientTls>,
         events: Arc<dyn Events>,
     ) -> Result<Self, ConnectError> {
         let endpoint = Endpoint::Host { host: options.host.clone(), port };
         let rpc_options = rpc::ConnectOptions {
             connect_timeout: options.connect_timeout,
-            ping_timeout,
+            ping_timeout: options.ping_timeout,
             frame_timeout: options.frame_timeout,
             gather: options.gather,
             watched_for: options.believes.unwrap_or_default(),
             low_port: options.low_port,
             ..rpc::ConnectOptions::default()
         };
-        let connected = ClientConnection::connect(&endpoint, rpc_options, events).await;
+        let connected = ClientConnection::connect_with(&endpoint, rpc_options, tls, events).await;
         let endpoint = endpoint.to_string();
         match connected {
             Ok(connection) => Ok(Self { connection, endpoint, timeout: options.step_timeout }),

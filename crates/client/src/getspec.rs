@@ -4,18 +4,26 @@
 //! the server calls FETCHSPEC when a volume has changed, and the volfile is fetched again. When the connection breaks,
 //! the next server is tried, round and round, without end; bricks are separate connections, so nothing stops meanwhile.
 
+mod trust;
+
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mortar_logic::guard::of_list;
+use mortar_logic::pool::access::plain_name;
 use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
+use mortar_rpc::tls::{self, ClientTls, UnknownServer};
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
-use mortar_types::{Context, Dict, Errno, Value};
+use mortar_types::{Context, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{GetspecReply, GetspecRequest};
 use mortar_wire::message::Message as _;
 use mortar_wire::programs;
 use mortar_wire::xdr::{DecodeError, Writer};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+
+use trust::ServerTrust;
 
 /// The GETSPEC flag that asks for the list of other volfile servers (`glusterfsd-mgmt.c: glusterfs_volfile_fetch_one`).
 const WANT_SERVERS: u32 = 1;
@@ -39,6 +47,10 @@ pub struct GetspecOptions {
     pub timeout: Duration,
     /// If a server is silent for this long during a request, the next one is tried.
     pub ping_timeout: Duration,
+    /// The keys of both ends, if the caller knows them. Otherwise they are the host's own and its known servers'.
+    pub tls: Option<ClientTls>,
+    /// The secret of an invitation. It is sent only over TLS.
+    pub invitation: Option<String>,
 }
 
 impl GetspecOptions {
@@ -49,6 +61,8 @@ impl GetspecOptions {
             op_version: 100_000,
             timeout: Duration::from_secs(10),
             ping_timeout: Duration::from_secs(10),
+            tls: None,
+            invitation: None,
         }
     }
 }
@@ -90,12 +104,31 @@ pub enum GetspecError {
     Refused { server: String, key: String, errno: Errno },
     #[error("volfile server {server} answers nonsense: {reason}")]
     Protocol { server: String, reason: String },
+    #[error("volfile server {server} gives {key} only over TLS")]
+    NeedsTls { server: String, key: String },
+    #[error("this host is not let into volume {volume} yet. On a server, run: mortar client admit {name} {code}")]
+    AwaitsAdmission { volume: String, name: String, code: String },
+    /// `files`: those that hold the expected keys.
+    #[error(
+        "volfile server {server} has a key that this host does not know, so another machine may answer in its place{}",
+        way_out(files)
+    )]
+    Untrusted { server: String, files: String },
+    #[error("{0}")]
+    OwnKey(String),
+}
+
+fn way_out(files: &str) -> String {
+    if files.is_empty() {
+        return String::new();
+    }
+    format!(". If the pool was really made anew, or the volume is no longer secured, run: rm {files}")
 }
 
 impl GetspecError {
     /// Whether a server replied with a refusal. That is more useful to report than an unreachable server.
     pub const fn is_an_answer(&self) -> bool {
-        matches!(self, Self::UnknownVolume { .. } | Self::TooOld { .. } | Self::Refused { .. })
+        !matches!(self, Self::NoServer | Self::Unreachable { .. } | Self::Timeout { .. } | Self::Protocol { .. })
     }
 }
 
@@ -117,7 +150,8 @@ impl VolfileServer {
     /// Fetches the volfile from the first server that gives it. The error is the last server's, unless one of them said
     /// that the volume does not exist: that is the more useful one.
     pub async fn connect(options: GetspecOptions) -> Result<Self, GetspecError> {
-        let mut follower = Follower { servers: options.servers.clone(), at: 0, options };
+        let mut follower =
+            Follower { servers: options.servers.clone(), at: 0, trust: ServerTrust::of(&options), options };
         let mut worst = GetspecError::NoServer;
         for at in 0..follower.servers.len() {
             follower.at = at;
@@ -187,6 +221,7 @@ struct Follower {
     servers: Vec<Endpoint>,
     /// The index of the server in use.
     at: usize,
+    trust: ServerTrust,
 }
 
 impl Follower {
@@ -244,6 +279,14 @@ impl Follower {
     }
 
     async fn fetch_anew(&mut self) -> Result<(Session, Arc<str>), GetspecError> {
+        match self.fetch_over(self.trust.insists_on_tls()).await {
+            Err(GetspecError::NeedsTls { .. }) => self.fetch_over(true).await,
+            fetched => fetched,
+        }
+    }
+
+    async fn fetch_over(&mut self, is_encrypted: bool) -> Result<(Session, Arc<str>), GetspecError> {
+        let tls = is_encrypted.then(|| self.trust.tls()).transpose()?;
         let endpoint = self.servers.get(self.at).ok_or(GetspecError::NoServer)?;
         let news = Arc::new(News::default());
         let options = ConnectOptions {
@@ -252,22 +295,35 @@ impl Follower {
             ..ConnectOptions::default()
         };
         let server = endpoint.to_string();
-        let connection = ClientConnection::connect(endpoint, options, Arc::clone(&news) as Arc<dyn Events>)
-            .await
-            .map_err(|error| GetspecError::Unreachable { server: server.clone(), reason: error.to_string() })?;
+        let events = Arc::clone(&news) as Arc<dyn Events>;
+        let connecting = ClientConnection::connect_with(endpoint, options, tls.as_ref(), events);
+        let connection = connecting.await.map_err(|error| self.not_connected(server.clone(), &error))?;
         let session = Session { connection, server, news };
         let text = self.fetch(&session).await?;
         Ok((session, text))
     }
 
+    fn not_connected(&self, server: String, error: &io::Error) -> GetspecError {
+        let files = self.trust.files();
+        if error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<UnknownServer>) {
+            return GetspecError::Untrusted { server, files };
+        }
+        // A server that knows no TLS takes the handshake for a bad record, and closes the connection. So does one that
+        // is ending, which is why this does not count as an answer.
+        let is_closed = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
+        let reason = if is_closed { format!("it speaks no TLS{}", way_out(&files)) } else { error.to_string() };
+        GetspecError::Unreachable { server, reason }
+    }
+
     async fn fetch(&mut self, session: &Session) -> Result<Arc<str>, GetspecError> {
         let server = || session.server.clone();
-        let key = || self.options.key.clone();
+        let asked = self.options.key.clone();
+        let key = || asked.clone();
         let protocol = |error: DecodeError| GetspecError::Protocol { server: server(), reason: error.to_string() };
         let procedure =
             Procedure::new(programs::HANDSHAKE.number, programs::HANDSHAKE.version, programs::handshake::GETSPEC);
         let mut head = Writer::new();
-        self.request().encode(&mut head);
+        self.request(session.connection.server_key().is_some()).encode(&mut head);
         let context = Context::default();
         let call = session.connection.call(procedure, AuthKind::V2, &context, head.into_inner(), None);
         let answer = match tokio::time::timeout(self.options.timeout, call).await {
@@ -280,26 +336,46 @@ impl Follower {
             Ok(Ok(answer)) => answer,
         };
         let reply = GetspecReply::decode(answer).map_err(protocol)?;
+        let (xdata, connection) = (reply.xdata.into_dict(), &session.connection);
         // On success `op_ret` is the text's length. An empty volfile counts as a failure.
-        if reply.op_ret <= 0 || reply.spec.is_empty() {
+        let is_given = reply.op_ret > 0 && !reply.spec.is_empty();
+        let members = xdata.get_str(keys::MEMBER_KEYS).and_then(of_list);
+        if (connection.server_key().is_some() || connection.is_local()) && (is_given || members.is_some()) {
+            self.trust.learn(members, connection.is_local());
+        }
+        if !is_given {
+            if xdata.contains(keys::NEEDS_TLS) {
+                return Err(GetspecError::NeedsTls { server: server(), key: key() });
+            }
+            if let (Some(name), Some(server_key)) = (xdata.get_str(keys::WAITS_AS), connection.server_key()) {
+                let code = tls::code(self.trust.tls()?.key.public(), server_key);
+                let volume = asked.trim_start_matches('/').to_owned();
+                return Err(GetspecError::AwaitsAdmission { volume, name: plain_name(name), code });
+            }
             return Err(match Errno(reply.op_errno) {
                 Errno::ENOENT => GetspecError::UnknownVolume { server: server(), key: key() },
                 Errno::EOPNOTSUPP => GetspecError::TooOld { server: server(), key: key() },
                 errno => GetspecError::Refused { server: server(), key: key(), errno },
             });
         }
-        let others = reply.xdata.into_dict();
-        if let Some(others) = others.get_str("cluster.brick-vol-servers").or_else(|| others.get_str("servers-list")) {
+        if let Some(others) = xdata.get_str("cluster.brick-vol-servers").or_else(|| xdata.get_str("servers-list")) {
             self.learn(others);
         }
         Ok(reply.spec.into())
     }
 
-    fn request(&self) -> GetspecRequest {
-        let xdata = Dict::new()
+    fn request(&self, is_encrypted: bool) -> GetspecRequest {
+        let mut xdata = Dict::new()
             .with("min-op-version", Value::Int(1))
             .with("max-op-version", Value::Int(self.options.op_version.into()))
-            .with("mortar.witness", Value::Int(1));
+            .with("mortar.witness", Value::Int(1))
+            .with(keys::HAS_KEY, Value::Int(1));
+        if is_encrypted {
+            xdata.set(keys::HOST_NAME, Value::str(rustix::system::uname().nodename().to_string_lossy()));
+        }
+        if let Some(secret) = self.options.invitation.clone().filter(|_| is_encrypted) {
+            xdata.set(keys::INVITATION, Value::str(secret));
+        }
         GetspecRequest { flags: WANT_SERVERS, key: self.options.key.clone(), xdata: xdata.into() }
     }
 

@@ -15,6 +15,7 @@
 //!     connect, backoff         the handshake, and the pause before the next attempt
 //!     fds, held_locks          what is open and locked, to be restored on the next connection
 //!     fences, sole             what the brick has said about this client
+//!     host_key                 this host's key, and the keys of the servers that it knows
 //!     own_brick                reads the files of a brick on this machine directly
 //!
 //!   for the layers above:      getspec (volfiles), section (their options), path (from a gfid to a path),
@@ -29,6 +30,7 @@ mod fds;
 pub mod fences;
 pub mod getspec;
 mod held_locks;
+pub mod host_key;
 mod link;
 mod listing;
 mod options;

@@ -1,11 +1,16 @@
 //! The options of a brick connection, and the identity that it presents to the brick.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use mortar_logic::guard::{KEY_FILE, SERVER_KEYS, of_list};
 use mortar_logic::values::{boolean, is_on};
+use mortar_rpc::tls::{ClientTls, HostKey};
 use mortar_wire::volfile::VolfileVolume;
 use uuid::Uuid;
+
+use crate::host_key;
 
 /// Where glusterd listens.
 pub const GLUSTERD_PORT: u16 = 24007;
@@ -67,6 +72,8 @@ pub struct Options {
     /// Only trusted volfiles have a username and a password.
     pub username: Option<String>,
     pub password: Option<String>,
+    /// How the connection is encrypted, if the volume is secured.
+    pub tls: Option<ClientTls>,
     /// A brick that sends nothing for this long is disconnected; zero means never.
     pub ping_timeout: Duration,
     /// The timeout for connecting to one address of the host.
@@ -104,8 +111,10 @@ pub enum OptionsError {
     Missing { volume: String, key: &'static str },
     #[error("volume {volume}: option {key} has the value {value:?}, expected a number")]
     BadNumber { volume: String, key: &'static str, value: String },
-    #[error("volume {volume}: TLS between client and bricks is not served; set client.ssl and server.ssl off")]
+    #[error("volume {volume}: GlusterFS's TLS with certificates is not served; set client.ssl and server.ssl off")]
     Tls { volume: String },
+    #[error("volume {volume}: {reason}")]
+    Keys { volume: String, reason: String },
 }
 
 impl Options {
@@ -118,6 +127,7 @@ impl Options {
             glusterd_port: GLUSTERD_PORT,
             username: None,
             password: None,
+            tls: None,
             ping_timeout: SILENCE,
             connect_timeout: CONNECT,
             step_timeout: Duration::from_secs(10),
@@ -147,6 +157,7 @@ impl Options {
         options.port = number(section, "remote-port")?;
         options.username = section.option("username").map(str::to_owned);
         options.password = section.option("password").map(str::to_owned);
+        options.tls = tls(section, options.password.is_some())?;
         match number::<u32>(section, "ping-timeout")? {
             // Generated volfiles always contain the default, so it is not an admin's choice.
             None | Some(GLUSTERFS_PING_TIMEOUT_SECS) => {}
@@ -167,6 +178,18 @@ impl Options {
             self.ping_timeout = SILENCE;
         }
     }
+}
+
+fn tls(section: &VolfileVolume, has_password: bool) -> Result<Option<ClientTls>, OptionsError> {
+    let Some(servers) = section.option(SERVER_KEYS) else { return Ok(None) };
+    let failed = |reason: String| OptionsError::Keys { volume: section.name.clone(), reason };
+    let servers: BTreeSet<_> = of_list(servers).ok_or_else(|| failed(format!("option {SERVER_KEYS} holds no keys")))?;
+    // A mount in a container may not see the file of its server's key.
+    let of_member = section.option(KEY_FILE).and_then(|path| HostKey::load(path.as_ref()).ok());
+    let key = of_member.map_or_else(host_key::own, Ok).map_err(|error| failed(error.to_string()))?;
+    // Within the brick's own machine nobody listens, and the password is enough.
+    let unless_local = has_password && servers.contains(&key.public());
+    Ok(Some(ClientTls { key, servers: Some(servers), unless_local }))
 }
 
 fn number<N: std::str::FromStr>(section: &VolfileVolume, key: &'static str) -> Result<Option<N>, OptionsError> {

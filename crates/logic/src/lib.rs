@@ -6,6 +6,7 @@ pub mod capacity;
 pub mod changes;
 pub mod compound;
 pub mod distribute;
+pub mod guard;
 pub mod heal;
 pub mod health;
 pub mod liveness;

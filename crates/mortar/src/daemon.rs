@@ -112,6 +112,7 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
         peer_port: options.peer_port,
         web: web(options.web.as_deref())?,
         moves_files: true,
+        door: options.door.parse().map_err(anyhow::Error::msg)?,
         ..mortar_pool::Options::default()
     };
     runtime::run(

@@ -56,6 +56,7 @@ pub(crate) fn parse(words: &[String], defaults: Daemon) -> Result<GlusterdAction
             "-L" | "--log-level" => daemon.log_level = value()?,
             "-p" | "--pid-file" => daemon.pid_file = Some(value()?.into()),
             "-l" | "--log-file" => daemon.log_file = Some(value()?.into()),
+            "--door" => daemon.door = value()?,
             "-V" | "--version" => return Ok(GlusterdAction::Version),
             "--xlator-option" => {
                 let option = value()?;

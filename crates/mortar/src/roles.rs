@@ -7,6 +7,7 @@ use std::sync::Arc;
 use clap::Parser;
 
 use mortar_brick::run::MakeSet;
+use mortar_cli::access::words::ClientWords;
 use mortar_cli::grammar::{Brick, BrickTask, BrickWords, Heald, Rebalance, Top, Words};
 use mortar_cli::run::{Face, Next, print, run};
 use mortar_cli::{Output, documents};
@@ -100,6 +101,7 @@ fn play(role: Top) -> ExitCode {
         Top::Doctor(options) => ask_around("mortar doctor", async { doctor::run(&options).await }),
         Top::Adopt(words) => ask_around("mortar adopt", async { Ok(switch::adopt(&words).await) }),
         Top::Release(words) => ask_around("mortar release", async { Ok(switch::release(&words).await) }),
+        Top::Client(ClientWords::Join(words)) => ask_around("mortar client join", crate::invitation::join(&words)),
         Top::Csi(words) => csi::run(words).unwrap_or_else(|error| fail("mortar csi", &error)),
         Top::Metrics => ask_around("mortar metrics", async { Ok(Output::out(mounts::metrics().await)) }),
         Top::Completions { shell, name } => {
@@ -112,6 +114,7 @@ fn play(role: Top) -> ExitCode {
         Top::Status
         | Top::Explain { .. }
         | Top::Top { .. }
+        | Top::Client(_)
         | Top::Peer(_)
         | Top::Pool(_)
         | Top::Plan { .. }

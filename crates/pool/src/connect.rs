@@ -16,7 +16,14 @@ use crate::volgen::{self, Trust};
 /// # Errors
 /// When the volume's own volfile cannot be run.
 pub(crate) fn as_client(node: &Node, volume: &Volume) -> Result<Graph, Error> {
-    graph(node.options.port, &volgen::client(volume, Trust::Trusted), GraphOptions::new("mortard", volume.name.clone()))
+    let volfile = with_keys(node, volume, &volgen::client(volume, Trust::Trusted))?;
+    graph(node.options.port, &volfile, GraphOptions::new("mortard", volume.name.clone()))
+}
+
+/// A volfile with the keys that a process of this node needs for a secured volume.
+pub(crate) fn with_keys(node: &Node, volume: &Volume, volfile: &str) -> Result<String, Error> {
+    volgen::keys::for_client(volfile, &node.view().state, volume, Some(&node.paths.host_key()))
+        .ok_or_else(|| Error::internal("the volfile cannot hold the path of the node's key"))
 }
 
 /// Begins to connect to the volume's bricks with heald's `volfile`. The bricks know this client by the name `process`.

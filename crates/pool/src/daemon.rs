@@ -71,7 +71,9 @@ impl Daemon {
         if let Some(address) = node.options.web_address() {
             tasks.spawn(web::serve(address, Arc::clone(&mortard)));
         }
-        let volfile_server = VolfileServer::new(Arc::clone(&node), Arc::clone(&mortard.portmap), unaware);
+        tasks.spawn(admin::keep_doors(Arc::clone(&node)));
+        let (portmap, waiting) = (Arc::clone(&mortard.portmap), Arc::clone(&mortard.waiting));
+        let volfile_server = VolfileServer::new(Arc::clone(&node), portmap, waiting, unaware);
         let serve = |listener: Listener| {
             listener.serve(Arc::new(Front(Arc::clone(&volfile_server))), volfile_server::options())
         };

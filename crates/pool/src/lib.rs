@@ -23,12 +23,13 @@
 //! | `clients` | port 24007: volfiles, portmap, the witness |
 //! | `connect` | the daemon's own connections to a volume's bricks |
 //! | `members` | `Node`: one member, with identity, TLS, the consensus and the way to the other members |
-//! | `options`, `hooks` | how the daemon is started; the admin's scripts |
+//! | `options`, `hooks`, `audit` | how the daemon is started; the admin's scripts; who has changed what |
 //! | `paths` | where the daemon keeps what |
 //! | `volgen`, `connection_limit` | the text of volfiles; a bound on the connections of a port |
 #![forbid(unsafe_code)]
 
 mod admin;
+mod audit;
 mod bricks;
 mod clients;
 mod connect;
@@ -54,5 +55,5 @@ pub use members::identity::IdentityError;
 pub use members::node::StartError;
 pub use members::raft::DatabaseError;
 pub use members::tls::TlsError;
-pub use options::{Options, PEER_PORT, PORT, WEB_PORT, Web, everywhere};
+pub use options::{DoorMode, Options, PEER_PORT, PORT, WEB_PORT, Web, everywhere};
 pub use supervisor::BRICK_PORTS;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::bricks::ages::Ages;
+use crate::clients::door::WaitingRoom;
 use crate::clients::portmap::Portmap;
 use crate::heal::connections::Connections;
 use crate::members::node::{Node, StartError};
@@ -18,6 +19,7 @@ pub(crate) struct Mortard {
     pub node: Arc<Node>,
     pub supervisor: Arc<Supervisor>,
     pub portmap: Arc<Portmap>,
+    pub waiting: Arc<WaitingRoom>,
     pub rebalances: Jobs,
     pub ages: Arc<Ages>,
     pub heal_connections: Connections,
@@ -46,6 +48,7 @@ impl Mortard {
             node,
             supervisor,
             portmap,
+            waiting: Arc::default(),
             rebalances: Jobs::default(),
             ages,
             heal_connections: Connections::default(),

@@ -2,6 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
+use std::time::Duration;
+
+use mortar_logic::guard::Opening;
 
 use crate::paths::{DATA_DIR, Paths};
 
@@ -29,6 +32,48 @@ pub enum Web {
     Off,
 }
 
+/// How a new volume lets its first clients in, and a new node its first pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DoorMode {
+    /// Hosts in private networks need no yes for this long.
+    OpenFor(Duration),
+    /// Every host needs a yes.
+    Shut,
+    /// No host does: new volumes are not secured, and any host may take this node into its pool.
+    None,
+}
+
+impl Default for DoorMode {
+    fn default() -> Self {
+        Self::OpenFor(Duration::from_secs(3600))
+    }
+}
+
+impl DoorMode {
+    /// The opening of a door that opens now.
+    pub(crate) fn opening(self) -> Option<Opening> {
+        let Self::OpenFor(time) = self else { return None };
+        let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Some(Opening { until_ms: mortar_sys::clock::now_ms().saturating_add(time_ms), to: None })
+    }
+}
+
+impl std::str::FromStr for DoorMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let seconds = |(unit, seconds): (char, u64)| {
+            text.strip_suffix(unit)?.parse::<u32>().ok().map(|count| seconds * u64::from(count))
+        };
+        match (text, [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(seconds)) {
+            ("shut", _) => Ok(Self::Shut),
+            ("none", _) => Ok(Self::None),
+            (_, Some(seconds)) => Ok(Self::OpenFor(Duration::from_secs(seconds))),
+            (_, None) => Err(format!("--door {text}: expected shut, none, or a time such as 90s, 10m or 1h")),
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct Options {
     pub data_dir: PathBuf,
@@ -48,6 +93,7 @@ pub struct Options {
     /// Whether `executable` has the role `rebalance`. If not, operations that must move files are refused before any
     /// change.
     pub moves_files: bool,
+    pub door: DoorMode,
 }
 
 impl Default for Options {
@@ -63,6 +109,7 @@ impl Default for Options {
             executable: None,
             web: Web::default(),
             moves_files: false,
+            door: DoorMode::default(),
         }
     }
 }

@@ -35,7 +35,7 @@ impl Paths {
         for dir in [&volfiles, &self.run.join("vols"), &self.log.join("bricks")] {
             std::fs::create_dir_all(dir)?;
         }
-        for secret in [volfiles, self.identity(), self.database()] {
+        for secret in [volfiles, self.identity(), self.host_key(), self.database()] {
             make_private(&secret)?;
         }
         Ok(())
@@ -50,6 +50,10 @@ impl Paths {
 
     pub(crate) fn identity(&self) -> PathBuf {
         self.data.join("node.json")
+    }
+
+    pub(crate) fn host_key(&self) -> PathBuf {
+        self.data.join(mortar_rpc::tls::HostKey::FILE)
     }
 
     pub(crate) fn database(&self) -> PathBuf {

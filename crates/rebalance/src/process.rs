@@ -165,6 +165,7 @@ impl Handler for Answers {
             | Request::Progress { .. }
             | Request::Crawls { .. }
             | Request::Files { .. }
+            | Request::ServedHosts
             | Request::Trace { .. } => Reply::Error { message: "this is a rebalance, not a heal daemon".to_owned() },
         }
     }

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use mortar_client as client;
 use mortar_client::getspec::{self, GetspecError, VolfileServer};
 use mortar_rpc::Endpoint;
+use mortar_rpc::tls::ClientTls;
 use mortar_types::{Errno, SubvolId, keys};
 
 use crate::{Options, Witness};
@@ -19,6 +20,8 @@ pub struct Pool {
     volume: String,
     /// For each brick of the set: its name in the pool, and the daemon on its host.
     bricks: Vec<(String, Endpoint)>,
+    /// The keys for those daemons, if the volume is secured.
+    tls: Option<ClientTls>,
 }
 
 impl Pool {
@@ -27,7 +30,10 @@ impl Pool {
         let volume = set.name.rsplit_once("-replicate-").map_or(&set.name[..], |(volume, _)| volume).to_owned();
         let ids = set.keys.pending.iter().map(|(_, key)| key.trim_start_matches(keys::XATTR_AFR_PREFIX).to_owned());
         let daemons = bricks.iter().map(|brick| Endpoint::Host { host: brick.host.clone(), port: brick.glusterd_port });
-        Self { volume, bricks: ids.zip(daemons).collect() }
+        let mut keys = bricks.iter().filter_map(|brick| brick.tls.as_ref());
+        let servers = Some(keys.clone().flat_map(|tls| tls.servers.iter().flatten().copied()).collect());
+        let tls = keys.next().map(|first| ClientTls { key: first.key.clone(), servers, unless_local: false });
+        Self { volume, bricks: ids.zip(daemons).collect(), tls }
     }
 
     /// Asks through one daemon only: a daemon lifts fences only for processes on its own machine.
@@ -35,6 +41,7 @@ impl Pool {
         for (_, known) in &mut self.bricks {
             known.clone_from(daemon);
         }
+        self.tls = None;
         self
     }
 
@@ -62,7 +69,11 @@ impl Pool {
         let again = first.iter().filter(|_| without.is_some());
         let servers = first.iter().chain(again).chain(&last).map(|(_, (_, daemon))| daemon.clone()).collect();
         let key = format!("witness/{}{words}", self.volume);
-        let asked = getspec::GetspecOptions { timeout: TIMEOUT, ..getspec::GetspecOptions::new(servers, key) };
+        let asked = getspec::GetspecOptions {
+            timeout: TIMEOUT,
+            tls: self.tls.clone(),
+            ..getspec::GetspecOptions::new(servers, key)
+        };
         match VolfileServer::connect(asked).await {
             Ok(answer) => Ok(answer.volfile().borrow().to_string()),
             Err(GetspecError::Refused { errno, .. }) => Err(errno),

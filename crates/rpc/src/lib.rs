@@ -1,4 +1,4 @@
-//! ONC RPC as GlusterFS speaks it, over TCP and Unix sockets: servers, clients, control sockets.
+//! ONC RPC as GlusterFS speaks it, over TCP, TLS and Unix sockets: servers, clients, control sockets.
 //!
 //! Both ends keep one task per connection that decodes records. A sender writes to the socket directly, under a short
 //! lock, and leaves to that task only what the socket does not take. So a call costs one system call to send and no hop
@@ -10,6 +10,7 @@ pub mod control;
 mod outbox;
 pub mod server;
 mod socket;
+pub mod tls;
 
 pub use mortar_wire::auth::Kind as AuthKind;
 pub use mortar_wire::header::Procedure;

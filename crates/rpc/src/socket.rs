@@ -1,4 +1,4 @@
-//! TCP and Unix stream sockets behind one type, with the options that GlusterFS sets.
+//! TCP, TLS and Unix stream sockets behind one type, with the options that GlusterFS sets.
 
 use std::fmt;
 use std::io;
@@ -12,6 +12,8 @@ use std::time::Duration;
 use rustix::net::{Shutdown, shutdown, sockopt};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::{TcpStream, UnixStream, tcp, unix};
+
+use crate::tls::{self, TlsReader, TlsWriter};
 
 /// Where a server listens.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -65,9 +67,17 @@ pub(crate) fn set_options(stream: &TcpStream, keepalive: Keepalive, user_timeout
     Ok(())
 }
 
+/// Whether both ends of the connection are on this machine.
+pub(crate) fn is_within_machine(stream: &TcpStream) -> io::Result<bool> {
+    let peer = stream.peer_addr()?.ip();
+    Ok(peer.is_loopback() || peer == stream.local_addr()?.ip())
+}
+
 #[derive(Debug)]
 pub(crate) enum Stream {
     Tcp(TcpStream),
+    /// After the handshake.
+    Tls(TcpStream, Box<rustls::Connection>),
     Unix(UnixStream),
 }
 
@@ -77,6 +87,10 @@ impl Stream {
             Self::Tcp(stream) => {
                 let (read, write) = stream.into_split();
                 (ReadHalf::Tcp(read), WriteHalf::Tcp(write))
+            }
+            Self::Tls(stream, session) => {
+                let (read, write) = tls::split(stream, *session);
+                (ReadHalf::Tls(read), WriteHalf::Tls(write))
             }
             Self::Unix(stream) => {
                 let (read, write) = stream.into_split();
@@ -89,6 +103,7 @@ impl Stream {
 #[derive(Debug)]
 pub(crate) enum ReadHalf {
     Tcp(tcp::OwnedReadHalf),
+    Tls(TlsReader),
     Unix(unix::OwnedReadHalf),
 }
 
@@ -96,15 +111,18 @@ impl AsyncRead for ReadHalf {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(half) => Pin::new(half).poll_read(cx, buf),
+            Self::Tls(half) => Pin::new(half).poll_read(cx, buf),
             Self::Unix(half) => Pin::new(half).poll_read(cx, buf),
         }
     }
 }
 
-/// Writes through a shared reference: several tasks send on one connection.
+/// Writes through a shared reference: several tasks send on one connection. Bytes that were not written must be offered
+/// again, before any others.
 #[derive(Debug)]
 pub(crate) enum WriteHalf {
     Tcp(tcp::OwnedWriteHalf),
+    Tls(TlsWriter),
     Unix(unix::OwnedWriteHalf),
 }
 
@@ -112,6 +130,7 @@ impl WriteHalf {
     pub(crate) fn try_write(&self, data: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(half) => half.try_write(data),
+            Self::Tls(half) => half.try_write_vectored(&[io::IoSlice::new(data)]),
             Self::Unix(half) => half.try_write(data),
         }
     }
@@ -119,6 +138,7 @@ impl WriteHalf {
     pub(crate) fn try_write_vectored(&self, data: &[io::IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Self::Tcp(half) => half.try_write_vectored(data),
+            Self::Tls(half) => half.try_write_vectored(data),
             Self::Unix(half) => half.try_write_vectored(data),
         }
     }
@@ -126,14 +146,14 @@ impl WriteHalf {
     /// Whether the socket takes data. Only the connection's own task may ask: one waker is kept.
     pub(crate) fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Self::Tcp(half) => half.as_ref().poll_write_ready(cx),
+            Self::Tcp(half) | Self::Tls(TlsWriter { socket: half, .. }) => half.as_ref().poll_write_ready(cx),
             Self::Unix(half) => half.as_ref().poll_write_ready(cx),
         }
     }
 
     /// Lowers TCP_USER_TIMEOUT (see [`set_options`]) to `limit`.
     pub(crate) fn limit_user_timeout(&self, limit: Duration) {
-        let Self::Tcp(half) = self else { return };
+        let (Self::Tcp(half) | Self::Tls(TlsWriter { socket: half, .. })) = self else { return };
         let limit = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
         let is_lower = sockopt::tcp_user_timeout(half.as_ref()).is_ok_and(|now| now == 0 || now > limit);
         // Ignore an error: a closed socket needs no timeout.
@@ -150,7 +170,7 @@ impl WriteHalf {
 impl AsFd for WriteHalf {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
-            Self::Tcp(half) => half.as_ref().as_fd(),
+            Self::Tcp(half) | Self::Tls(TlsWriter { socket: half, .. }) => half.as_ref().as_fd(),
             Self::Unix(half) => half.as_ref().as_fd(),
         }
     }

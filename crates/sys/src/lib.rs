@@ -11,6 +11,7 @@ pub mod brick_file;
 pub mod brick_place;
 pub mod brick_state;
 pub mod change_time;
+pub mod clock;
 pub mod daemon;
 pub mod dirents;
 pub mod disk_order;

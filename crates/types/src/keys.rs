@@ -99,6 +99,22 @@ pub const LOCKERS: &str = "mortar.lockers";
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";
+/// IPC's `op` within a brick: asks the store where inodes are. In the request, [`BELOW`] holds the gfid of a directory
+/// and then those of the inodes, 16 bytes each. The reply has a byte for each inode under the same key.
+pub const IPC_BELOW: i32 = 0x6d6f_0008;
+pub const BELOW: &str = "mortar.below";
+/// In GETSPEC and SETVOLUME by our own clients: 1, they have a key and can speak TLS.
+pub const HAS_KEY: &str = "mortar.has-key";
+/// In GETSPEC by our own clients: the name of their host, to be shown to the admin.
+pub const HOST_NAME: &str = "mortar.host-name";
+/// In GETSPEC over TLS: the secret of an invitation.
+pub const INVITATION: &str = "mortar.invitation";
+/// In the reply to GETSPEC for a secured volume: the keys of the pool's members, separated by commas.
+pub const MEMBER_KEYS: &str = "mortar.member-keys";
+/// In a refusal of GETSPEC: 1, the volume is secured and the client must ask again over TLS.
+pub const NEEDS_TLS: &str = "mortar.needs-tls";
+/// In a refusal of GETSPEC over TLS: the client waits for an admin's yes, under this name.
+pub const WAITS_AS: &str = "mortar.waits-as";
 /// Our own brick's SETVOLUME reply: [`COMPOUNDS_VERSION`] when it takes the keys below. They are sent to no brick that has not
 /// said so.
 pub const COMPOUNDS: &str = "mortar.compounds";

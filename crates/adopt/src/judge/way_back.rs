@@ -23,6 +23,11 @@ pub fn findings(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Finding> {
         let is_glusterfs_job = state.shares_with_glusterfs(volume) && is_stored(files, volume, node);
         let mut obstacles = obstacles(volume);
         obstacles.retain(|finding| !(is_glusterfs_job && finding.topic == Topic::Task));
+        if state.access.is_secured(volume) {
+            let text = "It is secured by keys, and GlusterFS would let every host in that auth.allow does not refuse.";
+            let advice = format!("Set auth.allow if you need it, then run: mortar pool open {}", volume.name);
+            obstacles.push(Finding::new(Verdict::Stop, Topic::Option, of_volume(volume), text).advise(advice));
+        }
         if obstacles.is_empty() {
             found.push(Finding::new(Verdict::Fine, Topic::Volume, of_volume(volume), "GlusterFS can serve it."));
         }

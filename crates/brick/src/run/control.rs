@@ -78,6 +78,7 @@ impl Handler for Control {
             Request::Terminate => self.send(Event::Terminate).await,
             Request::Reload => self.send(Event::Reload).await,
             Request::Observe => Reply::Observed(Box::new(self.brick.observe())),
+            Request::ServedHosts => Reply::ServedHosts { hosts: self.brick.served_hosts() },
             Request::Files { limit } => self.files(limit).await,
             _ => Reply::Error { message: "this is a brick, not the heal daemon".to_owned() },
         }

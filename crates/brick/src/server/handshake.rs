@@ -1,15 +1,20 @@
 //! SETVOLUME: identifies the client, finds the brick and directory that it wants, and checks whether it may have them.
 //! Order of the checks, texts and error numbers are those of `xlators/protocol/server/src/server-handshake.c`.
 
-use mortar_rpc::server::Peer;
+use std::sync::Arc;
+
+use mortar_api::access::Rights;
+use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
+use mortar_rpc::server::{Connection, Peer};
 use mortar_types::keys::{
-    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, LEADS, MANY_GROUPS, PLACE, PROMISES, ROOT_GFID, TRACES,
+    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, HAS_KEY, LEADS, MANY_GROUPS, PLACE, PROMISES, ROOT_GFID, TRACES,
 };
 use mortar_types::{ClientId, Dict, Errno, Gfid, Value};
 use mortar_wire::handshake::SetvolumeReply;
 use mortar_wire::programs::FOP;
 
 use super::Brick;
+use super::limits::Limits;
 use super::subdir::Root;
 use crate::auth::{Claim, Origin, Resolved, Rules, Verdict};
 
@@ -23,8 +28,15 @@ const VALUE_BYTES_MAX: usize = 4096;
 #[derive(Clone, Debug)]
 pub(super) struct AdmittedClient {
     pub(super) root: Root,
-    /// The client has given the volume's password.
+    /// The client has given the volume's password, and on a secured volume it is a member too.
     pub(super) trusted: bool,
+    /// `None`: the client may do everything.
+    pub(super) limits: Option<Arc<Limits>>,
+    pub(super) visitor: Visitor,
+    /// The client's program can speak TLS.
+    pub(super) has_key: bool,
+    rights: Rights,
+    knows_password: bool,
     pub(super) op_version: u32,
     /// `fuse`, `glustershd`, …
     pub(super) process_name: String,
@@ -58,6 +70,36 @@ impl AdmittedClient {
     pub(super) fn is_admitted(&self, rules: &Rules, resolved: &Resolved) -> bool {
         rules.judge(&self.identity.claim(), resolved) != Verdict::Refused
     }
+
+    /// Whether this guard would admit the client as it is admitted now. A client that it would trust more stays as it is.
+    pub(super) async fn is_let_in(&self, guard: Option<&Guard>, members: &mut Option<Resolved>) -> bool {
+        let judged = pass(guard, &self.visitor, self.knows_password, members).await;
+        judged.is_some_and(|(trusted, rights)| (trusted || !self.trusted) && rights == self.rights)
+    }
+}
+
+/// Whether the guard lets a visitor in: as a trusted process of the pool or not, and with which rights.
+///
+/// The password may have been overheard, or be that of a former member. So it counts only with a member's key, or from
+/// a member's address, as GlusterFS's mounts on the servers come. `members`: those addresses, once they are resolved.
+async fn pass(
+    guard: Option<&Guard>,
+    visitor: &Visitor,
+    knows_password: bool,
+    members: &mut Option<Resolved>,
+) -> Option<(bool, Rights)> {
+    let Some(guard) = guard else { return Some((knows_password, Rights::default())) };
+    let has_member_key = visitor.key.is_some_and(|key| guard.member_keys.contains(&key));
+    if knows_password && !has_member_key && !visitor.is_local() && members.is_none() {
+        *members = Some(resolve(guard.member_hosts.iter().map(String::as_str)).await);
+    }
+    let mut addresses = members.iter().flat_map(Resolved::values).flatten();
+    if knows_password
+        && (has_member_key || visitor.is_local() || addresses.any(|it| it.to_canonical() == visitor.address))
+    {
+        return Some((true, Rights::default()));
+    }
+    guard.judge(visitor).map(|pass| (false, pass.rights()))
 }
 
 /// A refusal: error number and text of the reply.
@@ -72,12 +114,11 @@ impl Refusal {
 /// Answers SETVOLUME. Also returns the client, if it is admitted.
 pub(super) async fn setvolume(
     brick: &Brick,
-    client: ClientId,
-    peer: &Peer,
+    connection: &Connection,
     params: &Dict,
 ) -> (SetvolumeReply, Option<AdmittedClient>) {
     let mut reply = Dict::new();
-    match admit(brick, client, peer, params, &mut reply).await {
+    match admit(brick, connection, params, &mut reply).await {
         Ok(bound) => {
             reply.set("ERROR", Value::str("Success"));
             // Real bricks leave EINVAL in the errno of a success; clients look at op_ret alone.
@@ -92,11 +133,11 @@ pub(super) async fn setvolume(
 
 async fn admit(
     brick: &Brick,
-    client: ClientId,
-    peer: &Peer,
+    connection: &Connection,
     params: &Dict,
     reply: &mut Dict,
 ) -> Result<AdmittedClient, Refusal> {
+    let (client, peer, visitor) = (connection.id(), connection.peer(), connection.visitor());
     let text = |key: &str| params.get_str(key).map(str::to_owned);
     if params.iter().any(|(_, value)| value.as_bytes().is_some_and(|bytes| bytes.len() > VALUE_BYTES_MAX)) {
         return Err(Refusal::new(Errno::EINVAL, "Internal error: failed to unserialize request dictionary"));
@@ -124,11 +165,21 @@ async fn admit(
         subdir: subdir.clone().unwrap_or_else(|| "/".to_owned()),
     };
     let rules = brick.options();
-    let resolved = resolve(&rules.auth).await;
-    let Verdict::Admitted { trusted } = rules.auth.judge(&identity.claim(), &resolved) else {
+    let resolved = resolve(rules.auth.host_names()).await;
+    let Verdict::Admitted { trusted: knows_password } = rules.auth.judge(&identity.claim(), &resolved) else {
         tracing::error!(%peer, process_uuid, "refused a client: authentication failed");
         brick.refusals.note(peer);
         return Err(Refusal::new(Errno::EACCES, "Authentication failed"));
+    };
+    let (trusted, rights) = match pass(rules.guard.as_ref(), &visitor, knows_password, &mut None).await {
+        Some((trusted, rights)) if rights.cover(&identity.subdir) => (trusted, rights),
+        refused => {
+            tracing::error!(%peer, process_uuid, "refused a client: it is not let in");
+            brick.refusals.note(peer);
+            let folder = refused.and_then(|(_, rights)| rights.folder);
+            let only = |folder| format!("This host may mount only the folder {folder}");
+            return Err(Refusal(Errno::EACCES, folder.map_or_else(|| NOT_LET_IN.to_owned(), only)));
+        }
     };
     brick.refusals.forget(peer);
     describe_brick(brick, reply);
@@ -139,6 +190,11 @@ async fn admit(
     Ok(AdmittedClient {
         root,
         trusted,
+        limits: Limits::of(&rights, root.gfid()).map(Arc::new),
+        visitor,
+        has_key: params.contains(HAS_KEY),
+        rights,
+        knows_password,
         op_version: params.get_u64("opversion").and_then(|version| version.try_into().ok()).unwrap_or(0),
         process_name: text("process-name").unwrap_or_else(|| "unknown".to_owned()),
         process_uuid,
@@ -202,10 +258,14 @@ fn origin(peer: &Peer) -> Origin {
     }
 }
 
-/// The addresses of the host names in the rules. A name that cannot be resolved matches no client.
-pub(super) async fn resolve(rules: &Rules) -> Resolved {
+/// The addresses of host names. A name that cannot be resolved matches no client.
+pub(super) fn resolve<'a>(names: impl Iterator<Item = &'a str>) -> impl Future<Output = Resolved> + 'a {
+    resolve_all(names.collect())
+}
+
+async fn resolve_all(names: Vec<&str>) -> Resolved {
     let mut resolved = Resolved::new();
-    for name in rules.host_names() {
+    for name in names {
         if resolved.contains_key(name) {
             continue;
         }
@@ -213,11 +273,11 @@ pub(super) async fn resolve(rules: &Rules) -> Resolved {
         let addresses = match found {
             Ok(Ok(addresses)) => addresses.map(|address| address.ip()).collect(),
             Ok(Err(error)) => {
-                tracing::warn!(name, %error, "a host name in auth.allow or auth.reject is not known");
+                tracing::warn!(name, %error, "a host name that admits or refuses clients is not known");
                 Vec::new()
             }
             Err(_) => {
-                tracing::warn!(name, "a host name in auth.allow or auth.reject could not be resolved in time");
+                tracing::warn!(name, "a host name that admits or refuses clients could not be resolved in time");
                 Vec::new()
             }
         };

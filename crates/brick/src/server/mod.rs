@@ -9,6 +9,7 @@
 //! connection_name  the parts of the name that a client gives its connection
 //! fds              a connection's fd numbers
 //! gids             the groups of a user, where the brick looks them up
+//! limits           holds a client to its rights
 //! subdir           mounts of one directory of the volume
 //! sequence, lead   requests that carry other requests; changes that this brick makes on all copies
 //! authors          the inodes that it changes for several clients
@@ -24,21 +25,24 @@ mod file_usage;
 mod gids;
 mod handshake;
 mod lead;
+mod limits;
 mod refusals;
 mod sequence;
 mod session;
 mod sink;
 mod subdir;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use mortar_api::access::ServedHost;
 use mortar_api::metrics::FileCount;
 use mortar_api::status::Observed;
 use mortar_api::volume::BrickClient;
 use mortar_observe::metrics::names;
 use mortar_rpc::server::{Connection, Room, Service, Session};
+use mortar_rpc::tls::Acceptor;
 use mortar_sys::brick_place::BrickPlace;
 use mortar_types::{ClientId, Context, Fops, Gfid};
 use parking_lot::{Mutex, RwLock};
@@ -53,6 +57,7 @@ use counters::Counters;
 use file_usage::FileUsage;
 use gids::Gids;
 pub use lead::Leader;
+use limits::Limits;
 use refusals::Refusals;
 pub use sequence::perform_all;
 use session::ClientSession;
@@ -140,17 +145,28 @@ impl Brick {
         self.leader.get_or_init(|| Leader::new(set));
     }
 
-    /// Takes changed options. Clients that the new rules refuse are disconnected, unless the options say otherwise.
+    /// Takes changed options. Clients that the new rules refuse, or give other rights, are disconnected. With
+    /// `server.dynamic-auth off`, that holds for the guard only.
     pub async fn reconfigure(&self, options: ServerOptions) {
         *self.options.write() = Arc::new(options);
         let options = self.options();
-        if !options.dynamic_auth {
-            return;
-        }
-        let resolved = handshake::resolve(&options.auth).await;
+        // The guard comes first, because it seldom waits for a name server.
+        let mut members = None;
         for session in self.sessions() {
-            session.judge_again(&options.auth, &resolved);
+            session.guard_again(options.guard.as_ref(), &mut members).await;
         }
+        if options.dynamic_auth {
+            let resolved = handshake::resolve(options.auth.host_names()).await;
+            self.sessions().iter().for_each(|session| session.judge_again(&options.auth, &resolved));
+        }
+    }
+
+    /// The hosts of the connected clients.
+    pub fn served_hosts(&self) -> Vec<ServedHost> {
+        let options = self.options();
+        let sessions = self.sessions();
+        let hosts: BTreeSet<_> = sessions.iter().filter_map(|session| session.host(options.guard.as_ref())).collect();
+        hosts.into_iter().collect()
     }
 
     /// The connected clients, oldest first.
@@ -201,9 +217,12 @@ impl Brick {
     }
 
     /// Applies squashing and `server.manage-gids` to a caller's ids.
-    async fn identify(&self, ctx: &mut Context) {
+    async fn identify(&self, ctx: &mut Context, limits: Option<&Limits>) {
         let options = self.options();
         options.squash.apply(ctx);
+        if let Some(limits) = limits {
+            limits.squash(options.squash, ctx);
+        }
         if let Some(timeout) = options.manage_gids
             && ctx.uid != 0
             && let Some(groups) = self.gids.of(ctx.uid, timeout).await
@@ -241,5 +260,9 @@ impl Service for BrickService {
         let session = Arc::new(ClientSession::new(Arc::clone(&self.0), connection));
         self.0.sessions.lock().insert(session.id(), Arc::clone(&session));
         session
+    }
+
+    fn tls(&self) -> Option<Acceptor> {
+        self.0.options().key.as_ref().map(Acceptor::new)
     }
 }

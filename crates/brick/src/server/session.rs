@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use mortar_api::access::ServedHost;
 use mortar_api::status::Client;
 use mortar_api::volume::BrickClient;
+use mortar_logic::guard::Guard;
 use mortar_logic::protection::Protection;
 use mortar_observe::metrics::Operations;
 use mortar_rpc::Procedure;
@@ -150,12 +152,39 @@ impl ClientSession {
         }
     }
 
+    /// Disconnects the client when the guard no longer lets it in with the rights that it has.
+    pub(super) async fn guard_again(&self, guard: Option<&Guard>, members: &mut Option<Resolved>) {
+        if let Some(bound) = self.bound()
+            && !bound.is_let_in(guard, members).await
+        {
+            tracing::info!(peer = %self.connection.peer(), "disconnecting a client whose rights have changed");
+            self.connection.close();
+        }
+    }
+
+    /// The client's host; `None` before SETVOLUME.
+    pub(super) fn host(&self, guard: Option<&Guard>) -> Option<ServedHost> {
+        let bound = self.bound()?;
+        let (process, key) = (connection_name::process(&bound.process_uuid), bound.visitor.key);
+        Some(ServedHost {
+            address: bound.visitor.address,
+            name: process.rsplit_once(':').map_or(&*process, |(host, _pid)| host).to_owned(),
+            key,
+            has_key: bound.has_key,
+            is_member: bound.trusted || key.zip(guard).is_some_and(|(key, guard)| guard.member_keys.contains(&key)),
+        })
+    }
+
     /// Ends the connection when the client has a new one: it does not use this one any more, but its locks would stay until the
     /// network has given up.
     pub(super) fn end_before(&self, new: &AdmittedClient) {
         if let Some(bound) = self.bound()
             && connection_name::replaces(&new.process_uuid, &bound.process_uuid)
             && (new.trusted || !bound.trusted)
+            && bound
+                .visitor
+                .key
+                .is_none_or(|key| new.visitor.key == Some(key) || new.visitor.address == bound.visitor.address)
         {
             tracing::info!(peer = %self.connection.peer(), "the client has connected anew");
             self.connection.close();
@@ -199,8 +228,8 @@ impl ClientSession {
     }
 
     async fn setvolume(&self, request: SetvolumeRequest) -> Response {
-        let params = request.dict.into_dict();
-        let (mut reply, bound) = setvolume(&self.brick, self.id(), self.connection.peer(), &params).await;
+        let (params, options) = (request.dict.into_dict(), self.brick.options());
+        let (mut reply, bound) = setvolume(&self.brick, &self.connection, &params).await;
         if let Some(bound) = bound {
             if params.get_i64(keys::PULSE) == Some(1) {
                 self.connection.want_pulse();
@@ -222,6 +251,11 @@ impl ClientSession {
             let since = self.brick.stack.upcall.connect(self.id(), sink, &newcomer);
             reply.dict = reply.dict.into_dict().with(keys::FENCES, Value::Uint(since)).into();
             *self.bound.write() = Some(Arc::new(bound));
+            // A change of the options during the handshake has not found this client among the admitted.
+            let newest = self.brick.options();
+            if !Arc::ptr_eq(&options, &newest) {
+                self.guard_again(newest.guard.as_ref(), &mut None).await;
+            }
         }
         answer(&reply)
     }
@@ -255,7 +289,7 @@ impl ClientSession {
             ctx.belief = belief;
         }
         ctx.is_stranger = !bound.trusted;
-        self.brick.identify(&mut ctx).await;
+        self.brick.identify(&mut ctx, bound.limits.as_deref()).await;
         let is_one_way = kind == FopKind::Ipc && request.xdata().is_some_and(|xdata| xdata.contains(keys::NO_REPLY));
         let on_disk_us = AtomicU64::new(0);
         let mut outcome = perform_all(request, |request| self.count(&bound, &ctx, request, &on_disk_us)).await;
@@ -321,10 +355,14 @@ impl ClientSession {
             Err(UnknownFd::Unknown(errno)) => return Err(errno.into()),
         };
         check_gfids(&mut request)?;
+        if let Some(limits) = &bound.limits {
+            limits.check(&*self.brick.stack.locks, ctx, &mut request).await?;
+        }
         if request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
             return self.lead_change(bound, ctx, request).await;
         }
         let opened = opened_gfid(&request);
+        let open_flags = if let Request::Open(open) = &request { Some(open.flags) } else { None };
         let is_dir = matches!(request, Request::Opendir(_));
         let listed = match &request {
             Request::Readdir(r) => Some(r.gfid),
@@ -344,6 +382,9 @@ impl ClientSession {
                     read.data = taken.hold(std::mem::take(&mut read.data));
                 }
                 self.leave_fds(ctx, opened, is_dir, reply).await?;
+                if let Some(limits) = &bound.limits {
+                    limits.learn(opened.zip(open_flags), reply);
+                }
                 if !bound.root.is_whole() {
                     bound.root.leave(listed, reply);
                 }
@@ -371,6 +412,9 @@ impl ClientSession {
             Value::str(connection_name::context(&bound.process_uuid).unwrap_or_default().to_owned()),
         );
         let mut reply = self.brick.leader.get().ok_or(Errno::EOPNOTSUPP)?.lead(ctx, request).await?;
+        if let Some(limits) = &bound.limits {
+            limits.learn(None, &reply);
+        }
         if !bound.root.is_whole() {
             bound.root.leave(None, &mut reply);
         }
@@ -426,7 +470,7 @@ impl ClientSession {
 
 /// Whether it is a request that the layers of a brick send to each other. Clients may not send these.
 fn is_between_layers(request: &Request) -> bool {
-    matches!(request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_REVOKE | keys::IPC_HOLD | keys::IPC_LOCKERS))
+    matches!(request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_REVOKE | keys::IPC_HOLD | keys::IPC_LOCKERS | keys::IPC_BELOW))
 }
 
 /// An fd number that the client was not given.

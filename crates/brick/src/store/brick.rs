@@ -16,6 +16,7 @@ use crate::index::Index;
 use crate::index::changed_dirs::ChangedDirs;
 use crate::intents::Intents;
 use crate::store::fops::attrs::Stats;
+use crate::store::fops::below::locate_all;
 use crate::store::fops::create::NewFiles;
 use crate::store::fops::data::Data;
 use crate::store::fops::extents::Extents;
@@ -214,6 +215,7 @@ impl StoreParts {
             Request::Fxattrop(r) => self.changelogs().fxattrop(&r)?.into(),
 
             Request::Ipc(r) if r.op == keys::IPC_HOLD => hold_all(&self.tree, &r)?.into(),
+            Request::Ipc(r) if r.op == keys::IPC_BELOW => locate_all(&self.tree, &self.index, &r)?.into(),
             // Questions to translators that a Mortar brick does not have (change log, EC): `posix_ipc`.
             Request::Ipc(_) => return Err(Errno::EOPNOTSUPP.into()),
             // Locks and leases are layers above; no client sends the last four (`ICREATE` and `NAMELINK` have no

@@ -31,9 +31,9 @@ impl Want {
 
     pub(crate) const fn of_open(flags: u32) -> Self {
         let bits = match flags & O_ACCMODE {
-            _ if flags & O_EXEC != 0 => EXECUTE,
             O_WRONLY => WRITE,
             O_RDWR => READ | WRITE,
+            _ if flags & O_EXEC != 0 => EXECUTE,
             _ => READ,
         };
         Self(if flags & O_TRUNC != 0 { bits | WRITE } else { bits })

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
+use mortar_rpc::tls::ClientTls;
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
 use mortar_types::fop::{Create, CreateReply, Lookup, LookupReply};
 use mortar_types::keys::{self, GFID_REQ};
-use mortar_types::{Context, Dict, Errno, Fop, Gfid, LkOwner, Pid, Upcall, Value};
+use mortar_types::{Context, Dict, Errno, Fop, Gfid, LkOwner, Pid, Reply, Request, Upcall, Value};
 use mortar_wire::callback::Callback;
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::handshake::{SetvolumeReply, SetvolumeRequest};
@@ -41,10 +42,15 @@ pub(crate) struct Client {
 impl Client {
     /// Connects without a handshake.
     pub(crate) async fn connect(address: SocketAddr) -> Self {
+        Self::connect_with(address, None).await
+    }
+
+    pub(crate) async fn connect_with(address: SocketAddr, tls: Option<&ClientTls>) -> Self {
         let (sender, upcalls) = mpsc::unbounded_channel();
         let endpoint = Endpoint::Address(address);
         let options = ConnectOptions { record_bytes_max: RECORD_BYTES_MAX, ..ConnectOptions::default() };
-        let connection = ClientConnection::connect(&endpoint, options, Arc::new(Heard(sender))).await.unwrap();
+        let connection =
+            ClientConnection::connect_with(&endpoint, options, tls, Arc::new(Heard(sender))).await.unwrap();
         let ctx = Context { pid: Pid(1), lk_owner: LkOwner::from_u64(1), ..Context::default() };
         Self { connection, upcalls, ctx }
     }
@@ -96,12 +102,20 @@ impl Client {
     }
 
     async fn try_fop_as<F: Fop>(&self, ctx: &Context, request: F) -> Result<Result<F::Reply, Errno>, CallError> {
+        Ok(self.try_request_as(ctx, request.into()).await?.map(|reply| F::Reply::try_from(reply).unwrap()))
+    }
+
+    pub(crate) async fn try_request(&self, request: Request) -> Result<Result<Reply, Errno>, CallError> {
+        self.try_request_as(&self.ctx, request).await
+    }
+
+    async fn try_request_as(&self, ctx: &Context, request: Request) -> Result<Result<Reply, Errno>, CallError> {
         let mut out = Writer::new();
-        let payload = encode_request(&request.into(), &mut out);
-        let procedure = Procedure::new(FOP.number, FOP.version, F::KIND.number());
+        let payload = encode_request(&request, &mut out);
+        let procedure = Procedure::new(FOP.number, FOP.version, request.kind().number());
         let body = self.connection.call(procedure, AuthKind::V3, ctx, out.into_inner(), payload).await?;
-        let outcome = decode_reply(F::KIND, body).expect("the brick's answer is well-formed");
-        Ok(outcome.map_err(|failure| failure.errno).map(|reply| F::Reply::try_from(reply).unwrap()))
+        let outcome = decode_reply(request.kind(), body).expect("the brick's answer is well-formed");
+        Ok(outcome.map_err(|failure| failure.errno))
     }
 
     pub(crate) async fn create(&self, parent: Gfid, name: &str) -> Result<CreateReply, Errno> {

@@ -7,6 +7,7 @@ mod client;
 mod compounds;
 mod crash;
 mod fops;
+mod guard;
 mod handshake;
 mod locks;
 mod promises;

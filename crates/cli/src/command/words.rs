@@ -1,10 +1,12 @@
 //! Parses the arguments that follow a command's name.
 
+use mortar_api::access::{AcceptProbe, GetAudit, RevokeMember, Unsecure};
 use mortar_api::heal::{HealAction, Rule};
 use mortar_api::pool::ReplaceNode;
 use mortar_api::volume::{BrickRef, ClearLocks, RotateLogs};
 
 use super::{Command, GetState, HealView, Invocation, StateContent, StatusView};
+use crate::access::{self, AccessCommand};
 use crate::create;
 use crate::face::help::Topic;
 use crate::grammar::{Peer, Pool, System, Top, Volume};
@@ -17,6 +19,15 @@ pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
         Top::Peer(Peer::Probe { host }) => Command::PeerProbe { host },
         Top::Peer(Peer::Detach { host, force }) => Command::PeerDetach { host, force: force.is_some() },
         Top::Peer(Peer::Status) => Command::PeerStatus,
+        Top::Peer(Peer::Accept { host }) => Command::Access(AccessCommand::AcceptProbe(AcceptProbe { host })),
+        Top::Peer(Peer::Revoke { host }) => Command::Access(AccessCommand::RevokeMember(RevokeMember { host })),
+        Top::Client(words) => match access::words::command_of(&words)? {
+            Some(command) => Command::Access(command),
+            None => return Ok(Invocation::Role(Box::new(Top::Client(words)))),
+        },
+        Top::Pool(Pool::Secure { words }) => Command::Access(secure(&words)?),
+        Top::Pool(Pool::Open { volume }) => Command::Access(AccessCommand::Open(Unsecure { volume })),
+        Top::Pool(Pool::Audit { count }) => Command::Access(AccessCommand::Audit(GetAudit { limit: count })),
         Top::Pool(Pool::List) => Command::PoolList,
         Top::Pool(Pool::Recover) => Command::PoolRecover,
         Top::Pool(Pool::ReplaceNode { host, words }) => Command::PoolReplaceNode(replace_node(host, &words)?),
@@ -47,6 +58,18 @@ pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
         role => return Ok(Invocation::Role(Box::new(role))),
     };
     Ok(Invocation::Command(command))
+}
+
+fn secure(words: &[String]) -> Result<AccessCommand, String> {
+    let (words, check) = match words {
+        [words @ .., last] if last == "check" => (words, true),
+        words => (words, false),
+    };
+    if words.len() > 1 {
+        Err(String::new())
+    } else {
+        Ok(AccessCommand::Secure { volume: words.first().cloned(), check })
+    }
 }
 
 fn replace_node(host: String, words: &[String]) -> Result<ReplaceNode, String> {

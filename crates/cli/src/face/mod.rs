@@ -3,6 +3,7 @@
 //! There are three outputs: `gluster` (GlusterFS's text), `plain` (Mortar's text) and `xml`. Each has its larger subjects in
 //! files that begin with its name. `table`, `units` and `volume_words` are shared.
 
+pub(crate) mod access;
 pub mod gluster;
 pub mod gluster_growth;
 mod gluster_heal;

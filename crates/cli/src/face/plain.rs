@@ -37,6 +37,9 @@ pub fn misuse(misuse: &Misuse) -> Output {
 pub fn render(command: &Command, result: &Result<Answer, CallError>) -> Output {
     match result {
         Ok(answer) => {
+            if let Command::Access(command) = command {
+                return super::access::render(command, answer);
+            }
             let mut output = success(command, answer);
             // The output of growth commands already includes their warnings.
             if !matches!(command, Command::Growth(_)) {

@@ -30,6 +30,7 @@ fn refused(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     }
     let allowed = volume.option("auth.allow").filter(|allowed| *allowed != "*");
     let is_rejected = volume.option("auth.reject").is_some();
+    let is_secured = snapshot.state.access.is_secured(volume);
     let told = attempts.into_iter().map(|(address, attempts)| {
         let (name, times) =
             (&*volume.name, if attempts == 1 { "once".to_owned() } else { format!("{attempts} times") });
@@ -44,8 +45,10 @@ fn refused(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
                     "shows who is rejected; set it without this host",
                 )]
             }
+            None if is_secured => vec![remedy(&["mortar", "client", "list"], "shows who is let in, and to what")],
             None => Vec::new(),
         };
+        let by = if is_secured && allowed.is_none() && !is_rejected { "its door" } else { "auth.allow or auth.reject" };
         Finding {
             volume: Some(name.to_owned()),
             effect: Some(format!("{address} cannot use the volume: its mount fails or hangs")),
@@ -53,7 +56,7 @@ fn refused(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
             ..finding(
                 &faults::CLIENT_REFUSED,
                 address,
-                format!("{address} has asked for volume {name} {times} and is refused by auth.allow or auth.reject"),
+                format!("{address} has asked for volume {name} {times} and is refused by {by}"),
             )
         }
     });
@@ -102,7 +105,7 @@ fn cut_off(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
 }
 
 fn open(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
-    if volume.option("auth.allow").is_some_and(|allowed| allowed != "*") {
+    if volume.option("auth.allow").is_some_and(|allowed| allowed != "*") || snapshot.state.access.is_secured(volume) {
         return None;
     }
     let name = &*volume.name;
@@ -125,7 +128,10 @@ fn open(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
     Some(Finding {
         severity,
         volume: Some(name.to_owned()),
-        remedies: vec![remedy(&["mortar", "volume", "set", name, "auth.allow", &hosts], note)],
+        remedies: vec![
+            remedy(&["mortar", "volume", "set", name, "auth.allow", &hosts], note),
+            remedy(&["mortar", "pool", "secure", name], "also encrypts, and knows hosts by their keys"),
+        ],
         ..finding(&faults::VOLUME_OPEN, name, format!("Volume {name} is open to everybody: {reach}"))
     })
 }

@@ -2,11 +2,13 @@
 
 use uuid::Uuid;
 
+use super::access::{self, AccessRefusal};
 use super::command::{Applied, Command};
 use super::options::{self, Scope};
 use super::refusal::Refusal;
 use super::v1::{Member, NewVolume, PoolConfig, Volume, VolumeState, put};
 use super::{change, create, fence, validate, version};
+use crate::values::is_on;
 
 /// Applies a command; a refused one changes nothing.
 ///
@@ -65,6 +67,7 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
         Command::Fence { volume, brick } => fence::fence(state, &volume, &brick),
         Command::LiftFence { volume, brick, number, done } => fence::lift(state, &volume, &brick, number, done),
         Command::Recover { survivor, pool_id, state: kept } => recover(state, survivor, pool_id, *kept),
+        Command::ChangeAccess(change) => access::apply(state, change),
     }
 }
 
@@ -121,6 +124,7 @@ fn remove_member(state: &mut PoolConfig, uuid: Uuid) -> Result<Applied, Refusal>
         return Err(Refusal::PeerHasBricks(member.hostname.clone()));
     }
     state.members.remove(&uuid);
+    state.access.forget_member(uuid);
     state.removed.insert(uuid);
     Ok(changed())
 }
@@ -139,6 +143,10 @@ fn update_member(state: &mut PoolConfig, member: Member) -> Result<Applied, Refu
         None => Err(Refusal::NotAMember(member.hostname)),
         Some(known) if *known == member => Ok(Applied::default()),
         Some(known) => {
+            // The host may be adopted again with another key.
+            if member.is_left_to_glusterfs() {
+                state.access.forget_member(member.uuid);
+            }
             *known = member;
             Ok(changed())
         }
@@ -211,6 +219,7 @@ fn delete_volume(state: &mut PoolConfig, name: &str) -> Result<Applied, Refusal>
     let applied = changed_volume(volume);
     if let Some(volume) = state.volumes.remove(name) {
         fence::forget(state, &volume);
+        state.access.forget_volume(volume.id);
     }
     Ok(applied)
 }
@@ -230,6 +239,11 @@ fn set_options(state: &mut PoolConfig, name: &str, wanted: &[(String, String)]) 
     let volume = volume_mut(state, name)?;
     // All are checked before the first is set.
     let resolved = validate::of_volume(volume, wanted)?;
+    let (id, shards) = (volume.id, |(key, value): &(String, String)| key == "features.shard" && is_on(value));
+    if resolved.iter().any(shards) && state.access.has_folders(id) {
+        return Err(AccessRefusal::FolderOfSharded(name.to_owned()).into());
+    }
+    let volume = volume_mut(state, name)?;
     if let Some((_, value)) = resolved.iter().find(|(key, _)| key == fence::OPTION) {
         if value == fence::WITNESS && members < fence::MEMBERS_MIN {
             return Err(Refusal::NoWitness { members });
@@ -344,6 +358,7 @@ fn recover(state: &mut PoolConfig, survivor: Uuid, pool_id: Uuid, kept: PoolConf
         state.members.keys().copied().filter(|uuid| *uuid != survivor && !with_bricks.contains(uuid)).collect();
     for uuid in gone {
         state.members.remove(&uuid);
+        state.access.forget_member(uuid);
         state.removed.insert(uuid);
     }
     debug_assert!(state.members.contains_key(&survivor), "the survivor stays a member of the recovered pool");

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::access::AccessChange;
 use super::change::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
 use super::v1::{Member, NewBrick, NewVolume, PoolConfig, VolumeState};
 
@@ -104,6 +105,7 @@ pub enum Command {
         pool_id: Uuid,
         state: Box<PoolConfig>,
     },
+    ChangeAccess(AccessChange),
 }
 
 impl Command {
@@ -122,6 +124,7 @@ impl Command {
             | Self::ReportTask(_)
             | Self::Fence { .. }
             | Self::LiftFence { .. }
+            | Self::ChangeAccess(AccessChange::KeyMember { .. })
             | Self::Recover { .. } => false,
             _ => true,
         }

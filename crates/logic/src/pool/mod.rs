@@ -11,11 +11,13 @@
 //! |---|---|
 //! | `v1`, `command`, `refusal` | the stored types, the entries of the log, the reasons to refuse one |
 //! | `apply` | what each command does, with `create` (new volumes), `change` (bricks and jobs) and `fence` (the witness) |
+//! | `access` | members' keys, the doors of volumes, clients and their rights |
 //! | `options`, `served`, `groups` | the options that exist, what Mortar does with each, named sets of them |
 //! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
 //! | `version` | which pool version a command needs |
 //! | `age`, `old_marks` | whether a brick's contents were set back; changelogs that an earlier volume has left |
 
+pub mod access;
 pub mod age;
 mod apply;
 pub mod change;

@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::access::AccessRefusal;
+
 /// A refused command. The variants carry what a caller may want to know; the `Display` is what a person reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
@@ -85,6 +87,8 @@ pub enum Refusal {
     NoSuchBrick { volume: String, host: String, path: String },
     #[error(transparent)]
     Change(#[from] super::change::refusal::ChangeRefusal),
+    #[error(transparent)]
+    Access(#[from] AccessRefusal),
     /// The log's first entry came twice.
     #[error("The pool is formed already")]
     AlreadyFormed,
@@ -102,6 +106,9 @@ impl Refusal {
     pub const fn kind(&self) -> RefusalKind {
         match self {
             Self::Change(refusal) => refusal.kind(),
+            Self::Access(AccessRefusal::NoSuchClient(_) | AccessRefusal::NoInvitation) => RefusalKind::NotFound,
+            Self::Access(AccessRefusal::BadName(_) | AccessRefusal::BadRights(_)) => RefusalKind::Invalid,
+            Self::Access(_) => RefusalKind::Conflict,
             Self::NoSuchVolume(_) | Self::NotAMember(_) | Self::NoSuchBrick { .. } => RefusalKind::NotFound,
             Self::NoSuchOption { .. } | Self::NoSuchOptionToReset { .. } => RefusalKind::NotFound,
             Self::VolumeExists(_)

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::access::Access;
+
 /// Everything the members agree on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolConfig {
@@ -31,6 +33,9 @@ pub struct PoolConfig {
     /// The newest pool version that the program which formed the pool knew.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub born: u32,
+    /// Who gets in; from version 3 on.
+    #[serde(default, skip_serializing_if = "Access::is_empty")]
+    pub access: Access,
 }
 
 const fn is_zero(number: &u32) -> bool {

@@ -10,6 +10,7 @@ mod brick_fields;
 mod brick_prepare;
 mod cluster;
 mod csi;
+mod doors;
 mod early;
 mod exchange;
 mod faults;

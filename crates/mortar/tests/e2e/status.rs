@@ -77,7 +77,7 @@ fn faults() -> Result<()> {
     let lab = cluster::lab(3)?;
     let [gfs1, gfs2, gfs3] = ["gfs1", "gfs2", "gfs3"].map(|name| lab.host(name));
     cluster::create_imap0(&lab, cluster::System::Mortar)?;
-    gfs1.ok("gluster peer probe gfs3")?;
+    gfs1.ok("gluster peer probe gfs3 && mortar pool open imap0")?;
     cluster::mount_spool(&lab)?;
     cluster::both_bricks_written(&lab)?;
     lab.hosts().try_for_each(|host| host.ok(SYSTEMCTL).map(drop))?;

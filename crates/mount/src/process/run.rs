@@ -373,15 +373,23 @@ fn heal_on_access(sets: &[ReplicaSet]) {
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// Fetches the volfile, with as many attempts as the options say. At boot it retries until the mount timeout. A
-/// server's refusal is final.
+/// server's refusal is final, except that a host waits for an admin's yes until the mount timeout.
 async fn volfile_server(
     asked: &getspec::GetspecOptions,
     options: &Options,
     begun: Instant,
 ) -> Result<VolfileServer, GetspecError> {
-    let mut attempt = 1;
+    let (mut attempt, mut has_asked_for_yes) = (1, false);
     loop {
         match VolfileServer::connect(asked.clone()).await {
+            Err(error @ GetspecError::AwaitsAdmission { .. }) if begun.elapsed() + FETCH_PAUSE < options.wait => {
+                if !std::mem::replace(&mut has_asked_for_yes, true) {
+                    eprintln!(
+                        "{error}\nWaiting {} s for that. After a later yes, mount again.",
+                        options.wait.as_secs()
+                    );
+                }
+            }
             Err(error) if !error.is_an_answer() => {
                 let waits = options.at_boot && begun.elapsed() + FETCH_PAUSE < options.wait;
                 if !waits && attempt >= options.fetch_attempts {

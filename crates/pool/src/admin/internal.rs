@@ -22,6 +22,7 @@ use super::routing::{Caller, guarded, json, pool_of, refusal, route};
 use crate::bricks::ages::{self, Meet};
 use crate::bricks::path::check_overlap;
 use crate::bricks::{self, BrickDirectory, UndoRecord};
+use crate::members::keys::MemberKeys;
 use crate::members::node::Node;
 use crate::members::peers::messages::{Reached, Write, Written};
 use crate::members::peers::{HEARTBEAT, Heartbeat, HeartbeatAnswer, Standing};
@@ -115,7 +116,9 @@ fn heartbeat(node: &Node, caller: Caller, request: &Heartbeat) -> HeartbeatAnswe
         Standing::Stranger
     };
     let out_of_log = node.out_of_log().is_some();
-    HeartbeatAnswer { pool_id, applied: view.applied_index, standing, out_of_log }
+    let is_behind = request.applied < view.applied_index && !view.state.access.member_keys.is_empty();
+    let keys = (is_behind && standing == Standing::Member).then(|| MemberKeys::of(&view.state));
+    HeartbeatAnswer { pool_id, applied: view.applied_index, standing, out_of_log, keys }
 }
 
 async fn prepare(node: Arc<Node>, request: Prepare) -> Result<Vec<UndoRecord>, Error> {

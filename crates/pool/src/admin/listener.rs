@@ -21,9 +21,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use uuid::Uuid;
 
-use super::routing::Caller;
+use super::routing::{Caller, LocalUser};
 use super::strangers::STRANGER_TIMEOUT;
 use crate::connection_limit::BoundedTasks;
+use crate::members::keys::key_in;
 use crate::members::node::Node;
 use crate::members::tls::Material;
 
@@ -101,9 +102,9 @@ async fn handshake(
     };
     let stream =
         shaking.await.inspect_err(|error| tracing::debug!(%address, %error, "a peer's handshake failed")).ok()?;
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(node_of);
-    let caller = match shown {
-        Some(uuid) => Caller::Member { uuid, generation: material.generation },
+    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let caller = match shown.and_then(node_of) {
+        Some(uuid) => Caller::Member { uuid, generation: material.generation, key: shown.and_then(key_in) },
         None => Caller::Stranger { address },
     };
     Some((stream, caller))
@@ -186,10 +187,23 @@ async fn serve_local(stream: UnixStream, router: Router, rpc: mpsc::Sender<UnixS
         let _ = rpc.send(stream).await;
         return;
     }
+    let router = router.layer(Extension(person(&stream)));
     let served = http1::Builder::new().serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     if let Err(error) = served.await {
         tracing::debug!(%error, "a connection to the API socket ended");
     }
+}
+
+/// The user who logged in, also behind sudo(8); for a service, the user that it runs as.
+fn person(stream: &UnixStream) -> LocalUser {
+    let credentials = stream.peer_cred().ok();
+    let login = credentials.and_then(|it| std::fs::read_to_string(format!("/proc/{}/loginuid", it.pid()?)).ok());
+    let login = login.and_then(|text| text.trim().parse::<u32>().ok()).filter(|uid| *uid != u32::MAX);
+    let uid = login.or_else(|| credentials.map(|it| it.uid())).unwrap_or(0).to_string();
+    // The file alone is read, because a directory service may take seconds.
+    let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let name = users.lines().find(|line| line.split(':').nth(2) == Some(&uid)).and_then(|line| line.split(':').next());
+    LocalUser(name.map_or_else(|| format!("uid {uid}"), str::to_owned))
 }
 
 #[cfg(test)]
@@ -197,6 +211,7 @@ mod tests {
     use mortar_api::Operation;
     use mortar_api::peer::List;
     use mortar_logic::pool::Command;
+    use mortar_logic::pool::access::AccessChange;
     use rustls::ClientConfig;
     use rustls::pki_types::ServerName;
     use rustls::pki_types::pem::PemObject as _;
@@ -220,7 +235,11 @@ mod tests {
 
     impl Port {
         async fn open() -> Self {
-            let (_dir, mortard) = fixture::mortard().await;
+            let (dir, mortard) = fixture::mortard().await;
+            Self::of(dir, mortard).await
+        }
+
+        async fn of(_dir: tempfile::TempDir, mortard: Arc<crate::mortard::Mortard>) -> Self {
             let node = Arc::clone(&mortard.node);
             node.agree(Command::AddMember { member: fixture::member(1) }).await.expect("is agreed");
             let listener = PeerListener::bind(fixture::ANY_PORT).expect("listens");
@@ -293,6 +312,26 @@ mod tests {
         let port = Port::open().await;
         assert_eq!(port.ask(port.certified(2), List::PATH, 2, "{}").await, "403");
         assert_eq!(port.ask(port.certified(2), VOTE, 2, "{}").await, "400", "it is read, and is no vote");
+    }
+
+    #[tokio::test]
+    async fn with_keys_in_the_log_the_pools_authority_alone_opens_nothing() {
+        let (_dir, mortard) = fixture::mortard().await;
+        let node = Arc::clone(&mortard.node);
+        node.record_missing_keys().await.expect("raises the version");
+        let port = Port::of(_dir, mortard).await;
+        let Identity { pool_id, authority, .. } = node.identity();
+        let member = Identity::of(Uuid::from_u128(1), pool_id, Origin::Joined, authority).expect("issues");
+        let (member, key) = member.with_host_key(&port._dir.path().join("other.key")).expect("makes a key");
+        let (uuid, member) = (member.uuid, Arc::clone(&Tls::new(&member).expect("is usable").current().client));
+        node.record_key_of(uuid, Some(key.public())).await.expect("is agreed");
+
+        assert_eq!(port.ask(Arc::clone(&member), List::PATH, 2, "{}").await, "200");
+        for forged in [1, 2] {
+            assert_eq!(port.ask(port.certified(forged), VOTE, 2, "{}").await, "403", "node {forged}");
+        }
+        node.change_access(AccessChange::RevokeMember { uuid }).await.expect("is agreed");
+        assert_eq!(port.ask(member, VOTE, 2, "{}").await, "403");
     }
 
     #[test]

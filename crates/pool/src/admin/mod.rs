@@ -7,6 +7,7 @@
 //! | `strangers`, `forward` | limits for callers without a certificate; requests that another member is to answer |
 //! | `messages`, `internal` | what members ask each other, and the answers |
 //! | `peer`, `join`, `replace_node` | probe, detach, recover; how a fresh node is taken in; a new machine for a lost one |
+//! | `clients`, `doors`, `trail` | hosts and their rights; the doors of volumes; the audit logs of all members |
 //! | `switch` | a host of GlusterFS asks to come in; this node is given back |
 //! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
 //! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
@@ -19,6 +20,8 @@
 mod brick_maintenance;
 mod brick_placement;
 mod bricks;
+mod clients;
+mod doors;
 mod forward;
 mod heal;
 mod hooks;
@@ -37,6 +40,7 @@ mod status;
 mod strangers;
 mod switch;
 mod takeover;
+mod trail;
 mod version;
 mod volume;
 
@@ -44,6 +48,7 @@ use std::sync::Arc;
 
 use axum::Router;
 
+pub(crate) use doors::keep_doors;
 pub(crate) use listener::{PeerListener, serve_peers, serve_unix};
 use routing::REQUEST_BYTES_MAX;
 
@@ -61,12 +66,13 @@ pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
     let router = internal::routes(join::routes(api_routes(Router::new())));
     let router = switch::internal_routes(profile::internal_routes(router));
     let router = observe::internal_routes(version::internal_routes(takeover::routes(router)));
+    let router = trail::internal_routes(doors::internal_routes(clients::internal_routes(router)));
     let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);
     router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(mortard)
 }
 
 fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    let router = bricks::routes(rebalance::routes(router));
+    let router = trail::routes(doors::routes(clients::routes(bricks::routes(rebalance::routes(router)))));
     let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(router)))));
     profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
 }

@@ -1,15 +1,17 @@
-//! Membership: probe, detach, list, recover.
+//! Membership: probe, accept, detach, revoke, list, recover.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use mortar_api::access::{AcceptProbe, PublicKey, RevokeMember};
 use mortar_api::peer::{Detach, List, Members, Peer, PeerState, Probe, Probed, Recover};
 use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::access::AccessChange;
 use mortar_logic::pool::{Command, Member, Refusal, check};
 use uuid::Uuid;
 
-use super::join::{Claim, Hello, HelloAnswer};
+use super::join::{self, Claim, Claimed, Hello, HelloAnswer};
 use super::messages::{ForgetVoter, Released};
 use super::routing::route;
 use crate::members::node::{Node, refusal_error};
@@ -25,6 +27,8 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: Probe| async move { probe(&mortard.node, &request.host).await });
     let router = route(router, |mortard, request: Detach| async move { detach(&mortard.node, &request).await });
     let router = route(router, |mortard, _: List| async move { Ok(list(&mortard.node)) });
+    let router = route(router, |mortard, AcceptProbe { host }| async move { join::accept(&mortard.node, &host).await });
+    let router = route(router, |mortard, RevokeMember { host }| async move { revoke(&mortard.node, &host).await });
     route(router, |mortard, request: Recover| async move { recover(&mortard.node, &request).await })
 }
 
@@ -77,6 +81,14 @@ async fn probe(node: &Arc<Node>, host: &str) -> Result<Probed, Error> {
     if let Some(member) = known.filter(|member| member.uuid != found) {
         return bring_back(node, member.clone(), hello).await;
     }
+    if view.state.access.revoked_members.contains(&found) {
+        let error = Error::new(ErrorKind::Conflict, format!("{host} is revoked."));
+        return Err(error.with_hint(format!("Install it anew, then run: mortar pool replace-node {host}")));
+    }
+    if known.is_some() && view.state.access.valid_key(found).is_some_and(|key| Some(key) != hello.key) {
+        // The log is older than the member's key, as after a restore.
+        node.record_key_of(found, hello.key).await?;
+    }
     take_fresh(node, host, hello).await
 }
 
@@ -103,19 +115,25 @@ async fn take_fresh(node: &Arc<Node>, host: &str, hello: HelloAnswer) -> Result<
     if !hello.fresh {
         return Err(if is_copy { copied(host, found) } else { not_free(host, hello.you.as_deref()) });
     }
-    knows_enough(node, host, &hello)?;
-    // A node whose disk is a copy gets a new uuid. A version that sends no `instance` is too old to accept one.
-    let uuid = is_copy.then(Uuid::new_v4);
+    can_join(node, host, &hello)?;
+    // A node whose disk is a copy gets a new uuid and a new key. A version that sends no `instance` is too old to accept one.
+    let shares_key = hello.key.is_some_and(|key| {
+        key == node.peers.own_key().public() || view.state.access.member_keys.values().any(|known| *known == key)
+    });
+    let uuid = (is_copy || shares_key && !view.state.access.member_keys.contains_key(&found)).then(Uuid::new_v4);
     if is_copy && hello.instance.is_nil() {
         return Err(copied(host, found));
     }
-    let claimed = claim(node, host, uuid).await?;
-    let member = Member { hostname: host.to_owned(), other_names: Vec::new(), ..claimed };
-    admit(node, member, hello.you).await
+    let Claimed { member, key } = claim(node, host, uuid).await?;
+    let member = Member { hostname: host.to_owned(), other_names: Vec::new(), ..member };
+    admit(node, member, key, hello.you).await
 }
 
-/// Refuses a node that does not know the pool's version: it could not read the configuration.
-fn knows_enough(node: &Node, host: &str, hello: &HelloAnswer) -> Result<(), Error> {
+/// Refuses a node whose door is shut, or that does not know the pool's version: it could not read the configuration.
+fn can_join(node: &Node, host: &str, hello: &HelloAnswer) -> Result<(), Error> {
+    if let Some(refusal) = &hello.refusal {
+        return Err(refusal.clone());
+    }
     let version = node.view().state.version();
     if hello.knows >= version {
         return Ok(());
@@ -158,7 +176,7 @@ fn copied(host: &str, uuid: Uuid) -> Error {
         ErrorKind::Conflict,
         format!(
             "{host} has the id of a node of this pool ({uuid}): its disk was copied from that one. Give it an id of its own: on \
-             {host} stop the daemon, remove node.json and pool.redb from /var/lib/mortar, start it, and probe it again. It \
+             {host} stop the daemon, remove node.json, host.key and pool.redb from /var/lib/mortar, start it, and probe it again. It \
              forgets the volumes it copied."
         ),
     )
@@ -178,12 +196,12 @@ fn not_free(host: &str, own_name: Option<&str>) -> Error {
 }
 
 /// Makes a fresh node join this pool, under `uuid` if one is given.
-async fn claim(node: &Node, host: &str, uuid: Option<Uuid>) -> Result<Member, Error> {
+async fn claim(node: &Node, host: &str, uuid: Option<Uuid>) -> Result<Claimed, Error> {
     let identity = node.identity();
     let claim = Claim { pool_id: identity.pool_id, authority: identity.authority, uuid };
     let address = host_port(host, node.options.peer_port);
     let stranger = Arc::clone(&node.tls.current().stranger);
-    let claiming = claim_call::<_, Member>(&address, stranger, "claim/claim", &claim);
+    let claiming = claim_call::<_, Claimed>(&address, stranger, "claim/claim", &claim);
     tokio::time::timeout(CLAIM_TIMEOUT, claiming).await.map_err(|_| not_connected())?.map_err(Error::from)
 }
 
@@ -193,7 +211,7 @@ async fn bring_back(node: &Arc<Node>, lost: Member, hello: HelloAnswer) -> Resul
     if !hello.fresh || hello.instance.is_nil() {
         return Err(not_free(&lost.hostname, hello.you.as_deref()));
     }
-    knows_enough(node, &lost.hostname, &hello)?;
+    can_join(node, &lost.hostname, &hello)?;
     tracing::warn!(host = lost.hostname, uuid = %lost.uuid, "the member's host was installed anew; it is taken in again");
     if node.freshness().quorum {
         forget_voter(node, lost.uuid).await?;
@@ -203,9 +221,9 @@ async fn bring_back(node: &Arc<Node>, lost: Member, hello: HelloAnswer) -> Resul
     } else {
         return Err(node.no_quorum());
     }
-    let claimed = claim(node, &lost.hostname, Some(lost.uuid)).await?;
+    let Claimed { member: claimed, key } = claim(node, &lost.hostname, Some(lost.uuid)).await?;
     let member = Member { port: claimed.port, peer_port: claimed.peer_port, ..lost };
-    admit(node, member, None).await
+    admit(node, member, key, None).await
 }
 
 pub(super) async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
@@ -217,10 +235,19 @@ pub(super) async fn forget_voter(node: &Node, uuid: Uuid) -> Result<(), Error> {
 }
 
 /// Adds the claimed node to the configuration, or releases it if that fails.
-async fn admit(node: &Arc<Node>, member: Member, own_name: Option<String>) -> Result<Probed, Error> {
+async fn admit(
+    node: &Arc<Node>,
+    member: Member,
+    key: Option<PublicKey>,
+    own_name: Option<String>,
+) -> Result<Probed, Error> {
     let uuid = member.uuid;
     node.peers.set_address(uuid, host_port(&member.hostname, member.peer_port));
-    if let Err(error) = node.write(Command::AddMember { member }).await {
+    let adding = async {
+        node.record_key_of(uuid, key).await?;
+        node.write(Command::AddMember { member }).await
+    };
+    if let Err(error) = adding.await {
         if let Err(failed) = node.channel(uuid).call(&Released {}).await {
             tracing::warn!(%uuid, error = %failed, "the claimed node could not be released");
         }
@@ -289,6 +316,29 @@ async fn detach(node: &Arc<Node>, request: &Detach) -> Result<(), Error> {
         if let Err(error) = channel.call(&Released {}).await {
             tracing::info!(%uuid, %error, "the detached node will learn of it by its heartbeat");
         }
+    }
+    Ok(())
+}
+
+async fn revoke(node: &Node, host: &str) -> Result<(), Error> {
+    let uuid = match resolve::member(&node.view().state, node.uuid(), node.options.listen, host).await {
+        Some(uuid) if uuid == node.uuid() => Err(Error::new(ErrorKind::Invalid, format!("{host} is this node."))),
+        Some(uuid) => Ok(uuid),
+        None => Err(refusal_error(&Refusal::NotAMember(host.to_owned()))),
+    }?;
+    let Ok(_permit) = node.membership.try_acquire() else {
+        return Err(Error::new(ErrorKind::Conflict, "Another member is being taken in or out just now. Try again."));
+    };
+    let command = Command::ChangeAccess(AccessChange::RevokeMember { uuid });
+    check(&node.view().state, &command).map_err(|refusal| refusal_error(&refusal))?;
+    // Of two voters, this one has every committed entry, and could agree to nothing without the other.
+    let voters = node.voters();
+    if voters.len() == 2 && voters.contains(&uuid) && voters.contains(&node.uuid()) {
+        node.recover().await?;
+    }
+    // A recovery has detached a member without bricks.
+    if node.view().state.members.contains_key(&uuid) {
+        node.write(command).await?;
     }
     Ok(())
 }

@@ -8,14 +8,29 @@ use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
+use mortar_api::access::{AcceptProbe, PublicKey};
 use mortar_api::{Error, ErrorKind, Operation};
 use uuid::Uuid;
 
+use crate::audit;
 use crate::members::node::Node;
 use crate::mortard::Mortard;
 
 /// Larger requests are refused: the largest real one is a chunk of a snapshot.
 pub(super) const REQUEST_BYTES_MAX: usize = 64 << 20;
+
+/// The operations that the audit log lists although they leave the configuration as it is.
+const AUDITED: [&str; 5] = [
+    mortar_api::pool::Save::PATH,
+    mortar_api::pool::Renew::PATH,
+    mortar_api::heal::Settle::PATH,
+    mortar_api::volume::ClearLocks::PATH,
+    AcceptProbe::PATH,
+];
+
+/// The person behind a connection to the Unix socket.
+#[derive(Debug, Clone)]
+pub(super) struct LocalUser(pub String);
 
 /// The other end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +38,7 @@ pub(crate) enum Caller {
     /// Root of this machine, on the Unix socket.
     Local,
     /// A node with a certificate of the pool, proved under this generation of the TLS material.
-    Member { uuid: Uuid, generation: u64 },
+    Member { uuid: Uuid, generation: u64, key: Option<PublicKey> },
     /// A caller without a certificate. It may only claim a fresh node, or knock as a host of GlusterFS.
     Stranger { address: std::net::SocketAddr },
 }
@@ -46,7 +61,10 @@ where
     F: Fn(Arc<Mortard>, Caller, O) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Result<O::Answer, Error>> + Send,
 {
-    let serve = move |State(mortard): State<Arc<Mortard>>, Extension(caller): Extension<Caller>, body: Bytes| async move {
+    let serve = move |State(mortard): State<Arc<Mortard>>,
+                      Extension(caller): Extension<Caller>,
+                      user: Option<Extension<LocalUser>>,
+                      body: Bytes| async move {
         if !admit(&mortard.node, caller) {
             return forbidden();
         }
@@ -57,12 +75,31 @@ where
                 return refusal(StatusCode::BAD_REQUEST, &error);
             }
         };
-        match handler(mortard, caller, request).await {
+        let actor = user.map_or_else(|| name_of(&mortard.node, caller), |Extension(LocalUser(name))| name);
+        let performing = async {
+            let answer = handler(Arc::clone(&mortard), caller, request).await;
+            if answer.is_ok() && AUDITED.contains(&O::PATH) {
+                mortard.node.audit.record(format!("{} {}", O::PATH.replace('/', " "), String::from_utf8_lossy(&body)));
+            }
+            answer
+        };
+        match audit::on_behalf_of(actor, performing).await {
             Ok(answer) => json(StatusCode::OK, &answer),
             Err(error) => refusal(status_of(error.kind), &error),
         }
     };
     router.route(&format!("/v1/{}", O::PATH), post(serve))
+}
+
+/// The caller as the audit log names it.
+pub(super) fn name_of(node: &Node, caller: Caller) -> String {
+    match caller {
+        Caller::Local => "root".to_owned(),
+        Caller::Member { uuid, .. } => {
+            node.view().state.members.get(&uuid).map_or_else(|| uuid.to_string(), |member| member.hostname.clone())
+        }
+        Caller::Stranger { address } => address.ip().to_canonical().to_string(),
+    }
 }
 
 pub(super) fn forbidden() -> Response {
@@ -107,13 +144,15 @@ impl Node {
         }
     }
 
-    /// Whether the caller's certificate was checked under the current authority, and it was not detached. That is enough for the
+    /// Whether the caller's certificate was checked under the current authority, it was not detached, and its key counts. That is enough for the
     /// consensus: a node that was away may get the log from a leader that has joined meanwhile.
     pub(super) fn is_certified(&self, caller: Caller) -> bool {
         match caller {
             Caller::Local => true,
-            Caller::Member { uuid, generation } => {
-                generation == self.tls.current().generation && !self.view().state.removed.contains(&uuid)
+            Caller::Member { uuid, generation, key } => {
+                generation == self.tls.current().generation
+                    && !self.view().state.removed.contains(&uuid)
+                    && self.peers.member_keys().is_none_or(|keys| keys.confirm(uuid, key))
             }
             Caller::Stranger { .. } => false,
         }

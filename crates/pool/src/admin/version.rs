@@ -54,6 +54,7 @@ fn local(mortard: &Mortard) -> LocalVersionAnswer {
         program: env!("CARGO_PKG_VERSION").to_owned(),
         knows: NEWEST,
         outdated: mortard.supervisor.outdated(),
+        key: Some(mortard.node.peers.own_key().public()),
     }
 }
 
@@ -76,7 +77,7 @@ async fn version_of(mortard: &Mortard, member: &Member) -> NodeVersion {
     };
     let (uuid, hostname) = (member.uuid, member.hostname.clone());
     match answer {
-        Some(LocalVersionAnswer { program, knows, outdated }) => {
+        Some(LocalVersionAnswer { program, knows, outdated, .. }) => {
             NodeVersion { uuid, hostname, connected, program: Some(program), knows, outdated }
         }
         None => NodeVersion { uuid, hostname, connected, program: None, knows: FIRST, outdated: Vec::new() },

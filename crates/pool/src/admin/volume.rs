@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use axum::Router;
 use mortar_api::volume as api;
@@ -12,10 +12,10 @@ use mortar_logic::pool::{Applied, Command, NewVolume, Volume, VolumeLayout, Volu
 use uuid::Uuid;
 
 use super::brick_placement::{self, BrickSetup, Failed, PREPARE_TIMEOUT};
-use super::hooks;
 use super::messages::{Settle, StartCheck};
 use super::routing::route;
 use super::takeover::Takeover;
+use super::{doors, hooks};
 use crate::bricks::old_marks::Half;
 use crate::clients::getspec;
 use crate::hooks::Operation;
@@ -68,7 +68,6 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
     }
     let view = node.view();
     let bricks = brick_placement::named(node, &view.state, &request.name, &request.bricks).await?;
-    let created = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let new = NewVolume {
         name: request.name,
         id: Uuid::new_v4(),
@@ -77,7 +76,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
         force: request.force,
         username: Uuid::new_v4(),
         password: Uuid::new_v4(),
-        created_ms: u64::try_from(created.as_millis()).unwrap_or(u64::MAX),
+        created_ms: mortar_sys::clock::now_ms(),
     };
     let command = Command::CreateVolume(new.clone());
     check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
@@ -95,6 +94,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
                 tracing::warn!(%error, "marks of an earlier volume stay on a brick");
             }
             let mut created = changed(applied);
+            created.warnings.extend(doors::secure_new(node, &new.name).await);
             created.warnings.extend(never_to_split(node, &new).await);
             created.warnings.extend(speak_ipv6(node, &new).await);
             Ok(created)
@@ -182,6 +182,7 @@ async fn start(node: &Node, request: &api::Start) -> Result<api::Changed, Error>
 
 /// Starts the volume and waits for its bricks.
 async fn started(node: &Node, request: &api::Start, volume: &Volume, command: Command) -> Result<api::Changed, Error> {
+    let door = doors::open_at_first_start(node, volume).await?;
     let mut answer = changed(node.write(command).await?);
     let settled = settle_with(node, volume, request.force).await;
     if let Some((owner, failed)) = settled.failed
@@ -198,6 +199,7 @@ async fn started(node: &Node, request: &api::Start, volume: &Volume, command: Co
     }
     answer.warnings.extend(settled.warnings);
     answer.warnings.extend(served::unserved(volume));
+    answer.warnings.extend(door);
     Ok(answer)
 }
 

@@ -47,6 +47,12 @@ pub(crate) fn mounted<'a>(state: &'a PoolConfig, key: &str) -> Option<&'a Volume
     state.volumes.get(name).or_else(|| state.volumes.get(name.strip_suffix(".tcp")?))
 }
 
+/// The volume that a client's key is about: a mount's, a healer's, a rebalance's or a request to the witness.
+pub(crate) fn concerned<'a>(state: &'a PoolConfig, key: &str) -> Option<&'a Volume> {
+    let mut names = key.strip_prefix('/').unwrap_or(key).split('/');
+    names.nth(1).map_or_else(|| mounted(state, key), |name| state.volumes.get(name))
+}
+
 fn brick_of<'a>(state: &'a PoolConfig, id: &str) -> Option<(&'a Volume, usize)> {
     state.volumes.values().find_map(|volume| {
         let is_it = |brick: &mortar_logic::pool::Brick| brick_volfile_id(&volume.name, &brick.host, &brick.path) == id;

@@ -5,12 +5,15 @@
 //! | `volfile_server` | the RPC server: handshake and portmap |
 //! | `callbacks` | what the daemon sends to clients unasked |
 //! | `getspec` | which volfile a GETSPEC key means |
+//! | `door`, `address_rules` | who gets the volfile of a secured volume; what `auth.allow` says of a host |
 //! | `portmap` | which port each local brick listens on |
 //! | `witness` | requests to fence a brick of a pair, or to lift the fence |
 //! | `gluster_quorum` | fences for GlusterFS's clients, which cannot ask the witness |
 //! | `socket_owner` | which local user is at the other end of a connection |
 
+mod address_rules;
 mod callbacks;
+pub(crate) mod door;
 pub(crate) mod getspec;
 pub(crate) mod gluster_quorum;
 pub(crate) mod portmap;

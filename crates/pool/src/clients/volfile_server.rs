@@ -6,10 +6,12 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use async_trait::async_trait;
 use bytes::BytesMut;
-use mortar_logic::pool::fence;
+use mortar_logic::guard;
+use mortar_logic::pool::{PoolConfig, fence};
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
-use mortar_types::{ClientId, Dict, Errno, Value};
+use mortar_rpc::tls::Acceptor;
+use mortar_types::{ClientId, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{
     CommonReply, EventNotifyReply, EventNotifyRequest, GetVolumeInfoReply, GetVolumeInfoRequest, GetspecReply,
     GetspecRequest,
@@ -25,6 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::clients::callbacks::FETCHSPEC;
+use crate::clients::door::{self, TurnedAway, WaitingRoom};
 use crate::clients::getspec;
 use crate::clients::gluster_quorum::GlusterClients;
 use crate::clients::portmap::{FIRST_HEARD, FIRST_START, Portmap, Registration};
@@ -63,30 +66,34 @@ pub(crate) fn options() -> Options {
 pub(crate) struct VolfileServer {
     node: Arc<Node>,
     portmap: Arc<Portmap>,
+    waiting: Arc<WaitingRoom>,
     view: watch::Receiver<Arc<View>>,
     connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
     unaware: Arc<GlusterClients>,
 }
 
 impl VolfileServer {
-    pub(crate) fn new(node: Arc<Node>, portmap: Arc<Portmap>, unaware: Arc<GlusterClients>) -> Arc<Self> {
-        Arc::new(Self { view: node.watch_view(), node, portmap, connections: Mutex::default(), unaware })
+    pub(crate) fn new(
+        node: Arc<Node>,
+        portmap: Arc<Portmap>,
+        waiting: Arc<WaitingRoom>,
+        unaware: Arc<GlusterClients>,
+    ) -> Arc<Self> {
+        Arc::new(Self { view: node.watch_view(), node, portmap, waiting, connections: Mutex::default(), unaware })
     }
 
-    /// Tells every connection to fetch its volfile again, whenever a volume changes, until dropped.
+    /// Tells every connection to fetch its volfile again, whenever a volume or the keys in volfiles change, until dropped.
     pub(crate) async fn announce_changes(self: Arc<Self>) {
+        let in_volfiles = |view: &View| {
+            let secured: Vec<_> = view.state.access.doors.keys().copied().collect();
+            (view.state.volumes.clone(), secured, view.state.member_keys())
+        };
         let mut view = self.view.clone();
-        let mut volumes = view.borrow_and_update().state.volumes.clone();
+        let mut known = in_volfiles(&view.borrow_and_update());
         while view.changed().await.is_ok() {
-            let changed = {
-                let now = &view.borrow_and_update().state.volumes;
-                let changed = *now != volumes;
-                if changed {
-                    volumes.clone_from(now);
-                }
-                changed
-            };
-            if changed {
+            let now = in_volfiles(&view.borrow_and_update());
+            if now != known {
+                known = now;
                 self.tell_all();
             }
         }
@@ -99,31 +106,62 @@ impl VolfileServer {
         }
     }
 
-    async fn getspec(&self, request: GetspecRequest, trust: Trust, client: &Client) -> GetspecReply {
-        let view = self.view.borrow().clone();
-        let knows_witness = request.xdata.into_dict().get_i64(KNOWS_WITNESS) == Some(1);
-        let spec = match request.key.strip_prefix(witness::SERVICE) {
-            Some(words) => witness::answer(&self.node, words, trust, &client.peer).await,
-            None => match getspec::mounted(&view.state, &request.key) {
-                Some(volume) if !knows_witness && fence::is_used(volume) => {
-                    Ok(self.unaware.volfile(&volgen::client(volume, trust), volume, &client.connection).await)
-                }
-                Some(volume) if !knows_witness => Ok(volgen::client_without_witness(volume, trust)),
-                _ => getspec::volfile(&view.state, &request.key, trust, &self.node.paths.data),
-            },
-        };
-        match spec {
-            Ok(spec) => GetspecReply {
-                op_ret: i32::try_from(spec.len()).unwrap_or(i32::MAX),
-                op_errno: 0,
-                spec,
-                xdata: self.servers(&view, request.flags).into(),
-            },
-            Err(errno) => {
-                tracing::info!(key = %request.key, %errno, "volfile refused");
-                GetspecReply { op_ret: -1, op_errno: errno.0, spec: String::new(), xdata: Dict::new().into() }
+    async fn getspec(&self, request: GetspecRequest, client: &Client) -> GetspecReply {
+        let (view, asked) = (self.view.borrow().clone(), request.xdata.into_dict());
+        let (mut reply, mut xdata) = match self.volfile(&view.state, &request.key, &asked, client).await {
+            Ok(spec) => {
+                let op_ret = i32::try_from(spec.len()).unwrap_or(i32::MAX);
+                (GetspecReply { op_ret, spec, ..GetspecReply::default() }, self.servers(&view, request.flags))
             }
+            Err(TurnedAway { errno, xdata }) => {
+                // A host that waits asks every second, and is in the audit log.
+                if xdata.is_empty() {
+                    tracing::info!(key = %request.key, %errno, "volfile refused");
+                }
+                (GetspecReply { op_ret: -1, op_errno: errno.0, ..GetspecReply::default() }, xdata)
+            }
+        };
+        let is_secured = getspec::mounted(&view.state, &request.key).is_some_and(|it| view.state.access.is_secured(it));
+        if is_secured && asked.contains(keys::HAS_KEY) && !xdata.contains(keys::NEEDS_TLS) {
+            xdata.set(keys::MEMBER_KEYS, Value::str(guard::list(view.state.member_keys().values())));
         }
+        reply.xdata = xdata.into();
+        reply
+    }
+
+    /// The volfile of a key, or the witness's answer. `asked` is the request's xdata.
+    async fn volfile(
+        &self,
+        state: &PoolConfig,
+        key: &str,
+        asked: &Dict,
+        client: &Client,
+    ) -> Result<String, TurnedAway> {
+        let (node, trust, concerned) = (&self.node, client.trust(), getspec::concerned(state, key));
+        let visitor = client.connection.upgrade().ok_or(Errno::ENOTCONN)?.visitor();
+        let guarded = concerned.filter(|volume| trust == Trust::Untrusted && state.access.is_secured(volume));
+        if let Some(volume) = guarded {
+            Box::pin(door::let_in(node, &self.waiting, volume, &visitor, asked)).await?;
+        }
+        if let Some(words) = key.strip_prefix(witness::SERVICE) {
+            let pass = guarded.and_then(|volume| state.guard(volume)?.judge(&visitor));
+            // A client that changes nothing has no reason to fence a brick.
+            if words.contains('/') && pass.is_some_and(|pass| pass.rights().read_only) {
+                return Err(Errno::EPERM.into());
+            }
+            return Ok(Box::pin(witness::answer(node, words, trust, &client.peer)).await?);
+        }
+        let knows_witness = asked.get_i64(KNOWS_WITNESS) == Some(1);
+        let text = match getspec::mounted(state, key) {
+            Some(volume) if !knows_witness && fence::is_used(volume) => {
+                self.unaware.volfile(&volgen::client(volume, trust), volume, &client.connection).await
+            }
+            Some(volume) if !knows_witness => volgen::client_without_witness(volume, trust),
+            _ => getspec::volfile(state, key, trust, &node.paths.data)?,
+        };
+        let Some(volume) = concerned.filter(|_| asked.contains(keys::HAS_KEY)) else { return Ok(text) };
+        let key_file = (trust == Trust::Trusted).then(|| node.paths.host_key());
+        Ok(volgen::keys::for_client(&text, state, volume, key_file.as_deref()).ok_or(Errno::EIO)?)
     }
 
     /// The connected peers, for clients to turn to when this node is gone.
@@ -185,6 +223,10 @@ impl Service for Front {
             has_asked: AtomicBool::new(false),
         })
     }
+
+    fn tls(&self) -> Option<Acceptor> {
+        Some(Acceptor::new(&self.0.node.peers.own_key()))
+    }
 }
 
 /// Whether the caller may get the volume's login: only local processes that run as root or as this daemon's user may.
@@ -220,7 +262,7 @@ impl Client {
     async fn handshake(&self, number: u32, body: bytes::Bytes) -> Option<Response> {
         match number {
             programs::handshake::GETSPEC => Some(match GetspecRequest::decode(body) {
-                Ok(request) => reply(&self.server.getspec(request, self.trust(), self).await),
+                Ok(request) => reply(&self.server.getspec(request, self).await),
                 Err(_) => Response::GarbageArgs,
             }),
             programs::handshake::PING => Some(reply(&CommonReply::default())),
@@ -337,8 +379,12 @@ mod tests {
     async fn connections_that_have_ended_leave_nothing() {
         let (_dir, mortard) = fixture::mortard().await;
         let node = Arc::clone(&mortard.node);
-        let volfiles =
-            VolfileServer::new(Arc::clone(&node), Arc::clone(&mortard.portmap), Arc::new(GlusterClients::new(node)));
+        let volfiles = VolfileServer::new(
+            Arc::clone(&node),
+            Arc::clone(&mortard.portmap),
+            Arc::default(),
+            Arc::new(GlusterClients::new(node)),
+        );
         let listener = Listener::bind_tcp(fixture::ANY_PORT).expect("listens");
         let address = listener.local_address().expect("has one");
         let server = listener.serve(Arc::new(Front(Arc::clone(&volfiles))), options());

@@ -9,11 +9,11 @@
 //! EPERM: not from this machine. EROFS: the other brick of the pair is fenced. ENOTCONN: the pool has no quorum.
 
 use mortar_api::ErrorKind;
-use mortar_brick::auth::{AddressList, Claim, Origin, Resolved, Rules, Verdict};
 use mortar_logic::pool::{Command, Member, fence};
 use mortar_rpc::server::Peer;
 use mortar_types::Errno;
 
+use super::address_rules;
 use crate::members::node::Node;
 use crate::members::resolve;
 use crate::volgen::Trust;
@@ -51,21 +51,9 @@ async fn may_use(node: &Node, words: &str, from: &Peer) -> bool {
     let Peer::Tcp { remote, .. } = from else { return false };
     let view = node.view();
     let Some(volume) = words.split('/').next().and_then(|name| view.state.volumes.get(name)) else { return true };
-    let list = |key: &str| volume.option(key).map(AddressList::parse);
     // It is not known here which subdirectory the caller has mounted.
     let by_directory = volume.option("auth.allow").is_some_and(|value| value.starts_with('/'));
-    let rules = Rules {
-        allow: list("auth.allow").or_else(|| Some(AddressList::parse("*"))),
-        reject: list("auth.reject"),
-        ..Rules::default()
-    };
-    let mut resolved = Resolved::new();
-    for name in rules.host_names() {
-        resolved.insert(name.to_owned(), resolve::addresses(name).await.into_iter().collect());
-    }
-    let origin = Origin::Address(remote.ip(), remote.port());
-    let claim = Claim { origin, username: None, password: None, certificate_name: None, subdir: "/" };
-    if by_directory || rules.judge(&claim, &resolved) != Verdict::Refused {
+    if by_directory || address_rules::admit_to_root(volume, remote.ip()).await {
         return true;
     }
     // Mounts on the pool's own nodes are let in by the volume's login.

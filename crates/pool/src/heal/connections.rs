@@ -36,6 +36,7 @@ impl Connections {
     pub(crate) async fn graph(&self, node: &Node, volume: &Volume) -> Result<Arc<Graph>, Error> {
         let text = volgen::self_heal_daemon(volume)
             .ok_or_else(|| Error::new(ErrorKind::Invalid, format!("Volume {} does not heal", volume.name)))?;
+        let text = connect::with_keys(node, volume, &text)?;
         if let Some(kept) = self.kept(&volume.name, &text) {
             return Ok(kept);
         }

@@ -84,6 +84,7 @@ pub fn restore(data_dir: &Path, file: &Path) -> Result<Restored, RestoreError> {
     database.begin_with(old.pool_id, state)?;
     let identity =
         Identity { pool_id: Uuid::new_v4(), origin: Origin::Formed, recovered_from: Some(old.pool_id), ..old };
+    identity.put_host_key(&paths.host_key())?;
     identity.save(&paths.identity())?;
     Ok(restored)
 }

@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use mortar_rpc::tls::{HostKey, KeyError};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -72,6 +73,8 @@ pub enum IdentityError {
     Newer { path: PathBuf, format: u32 },
     #[error("making a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
+    #[error(transparent)]
+    Key(#[from] KeyError),
 }
 
 /// The name that the node's certificate is for.
@@ -118,13 +121,49 @@ impl Identity {
     /// # Errors
     /// When the authority's key is unusable.
     pub(crate) fn of(uuid: Uuid, pool_id: Uuid, origin: Origin, authority: Authority) -> Result<Self, IdentityError> {
+        Self::issued(uuid, pool_id, origin, authority, &KeyPair::generate()?)
+    }
+
+    /// The same node with a certificate for the host's key at `path`. A missing key file is restored from this identity
+    /// if that has a host's key, and otherwise made.
+    ///
+    /// # Errors
+    /// When the key file is damaged or cannot be written.
+    pub(crate) fn with_host_key(self, path: &Path) -> Result<(Self, HostKey), IdentityError> {
+        if !path.exists() {
+            self.put_host_key(path)?;
+        }
+        let key = HostKey::load_or_create(path)?;
+        if HostKey::from_pem(&self.key).as_ref() == Some(&key) {
+            return Ok((self, key));
+        }
+        let issued =
+            Self::issued(self.uuid, self.pool_id, self.origin, self.authority, &KeyPair::from_pem(key.pem())?)?;
+        Ok((Self { recovered_from: self.recovered_from, ..issued }, key))
+    }
+
+    /// Makes this identity's key that of the host, if it is of that kind.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub(crate) fn put_host_key(&self, path: &Path) -> Result<(), IdentityError> {
+        let Some(key) = HostKey::from_pem(&self.key) else { return Ok(()) };
+        replace_file(path, key.pem().as_bytes()).map_err(|error| IdentityError::File { path: path.to_owned(), error })
+    }
+
+    fn issued(
+        uuid: Uuid,
+        pool_id: Uuid,
+        origin: Origin,
+        authority: Authority,
+        key: &KeyPair,
+    ) -> Result<Self, IdentityError> {
         let issuer = Issuer::new(Authority::params(), KeyPair::from_pem(&authority.key)?);
         let mut params = CertificateParams::new(vec![tls_name(uuid)])?;
         params.distinguished_name.push(DnType::CommonName, uuid.to_string());
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let key = KeyPair::generate()?;
-        let certificate = params.signed_by(&key, &issuer)?;
+        let certificate = params.signed_by(key, &issuer)?;
         Ok(Self {
             format: FORMAT,
             uuid,

@@ -50,6 +50,7 @@ pub(crate) async fn keep_membership(node: Arc<Node>) {
             () = tokio::time::sleep(INTERVAL) => {}
         }
         update_own_record(&node).await;
+        node.record_own_key().await;
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `ask` | a request with a time limit to any member |
 //! | `identity` | the node's uuid, its pool, and the certificate that proves both |
 //! | `tls` | mutual TLS between members |
+//! | `keys` | the members' keys in the log, and which of them count |
 //! | `peers` | the other members: where they are, whether they answer, requests to them |
 //! | `raft` | the pool's log and the state that results from it, on disk |
 //! | `membership` | keeps the consensus's voters and learners as the configuration has them |
@@ -19,6 +20,7 @@ pub(crate) mod ask;
 pub(crate) mod backup;
 mod glusterfs_hosts;
 pub(crate) mod identity;
+pub(crate) mod keys;
 pub(crate) mod membership;
 pub(crate) mod node;
 pub(crate) mod peers;

@@ -7,14 +7,17 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use mortar_api::{Error, ErrorKind, Freshness};
+use mortar_logic::guard::Opening;
 use mortar_logic::pool::version::NEWEST;
 use mortar_logic::pool::{Command, Member, PoolConfig, Refusal, RefusalKind};
+use mortar_rpc::tls::HostKey;
 use openraft::BasicNode;
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use crate::audit::AuditLog;
 use crate::members::glusterfs_hosts::take_out_glusterfs_peers;
 use crate::members::identity::{Authority, Identity, IdentityError, Origin};
 use crate::members::peers::{Channel, Peers};
@@ -67,6 +70,9 @@ pub(crate) struct Node {
     pub instance: Uuid,
     pub options: Options,
     pub paths: Paths,
+    pub audit: AuditLog,
+    /// Who may take this node into a pool while it is fresh; `None`: nobody.
+    pub claims: RwLock<Option<Opening>>,
     pub tls: Arc<Tls>,
     pub peers: Arc<Peers>,
     identity: RwLock<Identity>,
@@ -91,17 +97,23 @@ impl Node {
         paths
             .prepare()
             .map_err(|error| StartError::Io { what: "making the daemon's directories".to_owned(), error })?;
-        let identity = Identity::load_or_create(&paths.identity())?;
+        let stored = Identity::load_or_create(&paths.identity())?;
         let database = open_database(&paths.database()).await?;
+        let (identity, key) = stored.clone().with_host_key(&paths.host_key())?;
+        if identity != stored {
+            identity.save(&paths.identity())?;
+        }
         // The database's pool differs from the identity's only after a crash between the two steps of joining, leaving
         // or recovering a pool.
         database.belong_to(identity.pool_id, identity.recovered_from)?;
         let tls = Arc::new(Tls::new(&identity)?);
-        let peers = Peers::new(identity.uuid, identity.pool_id, Arc::clone(&tls));
         let view = watch::Sender::new(Arc::new(raft::stored_view(&database)?));
+        let peers = Peers::new(identity.uuid, identity.pool_id, key, Arc::clone(&tls), view.subscribe());
         let life = Life::begin(identity.uuid, &database, &peers, &view).await?;
         Ok(Arc::new(Self {
             instance: Uuid::new_v4(),
+            audit: AuditLog::new(options.own_name(), &paths.log),
+            claims: RwLock::new(options.door.opening()),
             options,
             paths,
             tls,
@@ -201,12 +213,13 @@ impl Node {
     /// # Errors
     /// When the new identity cannot be stored; the node stays as it is then.
     pub(crate) async fn enter(&self, identity: Identity) -> Result<(), Error> {
+        let (identity, key) = identity.with_host_key(&self.paths.host_key()).map_err(Error::internal)?;
         // Once the identity is saved, a crash ends in the new pool: the next start adapts the database to the identity.
         identity.save(&self.paths.identity()).map_err(Error::internal)?;
         self.end_life().await;
         self.database.belong_to(identity.pool_id, identity.recovered_from).map_err(Error::internal)?;
         let view = raft::stored_view(&self.database).map_err(Error::internal)?;
-        self.restart(identity, view).await
+        self.restart(identity, key, view).await
     }
 
     /// Becomes the whole pool, keeping the configuration.
@@ -262,9 +275,9 @@ impl Node {
         database.end();
     }
 
-    async fn restart(&self, identity: Identity, view: View) -> Result<(), Error> {
+    async fn restart(&self, identity: Identity, key: HostKey, view: View) -> Result<(), Error> {
         self.tls.replace(&identity).map_err(Error::internal)?;
-        self.peers.enter_pool(identity.pool_id, identity.uuid);
+        self.peers.enter_pool(identity.pool_id, identity.uuid, key);
         self.view.send_replace(Arc::new(view));
         let life =
             Life::begin(identity.uuid, &self.database, &self.peers, &self.view).await.map_err(Error::internal)?;
@@ -279,6 +292,7 @@ impl Node {
     /// As [`Self::enter`].
     pub(crate) async fn become_fresh(&self) -> Result<(), Error> {
         let identity = Identity::fresh(self.uuid()).map_err(Error::internal)?;
+        *self.claims.write() = self.options.door.opening();
         self.enter(identity).await
     }
 

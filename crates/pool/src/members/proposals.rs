@@ -79,7 +79,11 @@ impl Node {
         if let Some(to) = self.version_to_raise(&command).await? {
             self.propose_as_it_is(Command::RaiseVersion { to }).await?;
         }
-        self.propose_as_it_is(command).await
+        let (index, applied) = self.propose_as_it_is(command.clone()).await?;
+        if applied.changed {
+            self.audit.record_command(&command);
+        }
+        Ok((index, applied))
     }
 
     /// Commits a command without checking the pool's version: on this node if it leads, otherwise through the leader.

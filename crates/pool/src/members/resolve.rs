@@ -33,20 +33,6 @@ pub(crate) fn plain_host(host: &str) -> &str {
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
-/// Whether the address can be reached from the internet, as far as the address alone tells.
-pub(crate) const fn is_public(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => {
-            let [first, second, ..] = v4.octets();
-            let is_shared = first == 100 && second & 0xc0 == 64;
-            !(v4.is_private() || v4.is_loopback() || v4.is_link_local() || v4.is_unspecified() || is_shared)
-        }
-        IpAddr::V6(v6) => {
-            !(v6.is_loopback() || v6.is_unspecified() || v6.is_unique_local() || v6.is_unicast_link_local())
-        }
-    }
-}
-
 /// Whether the machine has this address: only then can a socket be bound to it (as `gf_is_local_addr` tries).
 pub(crate) fn is_of_this_machine(address: IpAddr) -> bool {
     !address.is_unspecified() && UdpSocket::bind(SocketAddr::new(address, 0)).is_ok()
@@ -102,7 +88,7 @@ mod tests {
     use mortar_logic::pool::{Member, PoolConfig};
     use uuid::Uuid;
 
-    use super::{is_own, is_public, member, named_in};
+    use super::{is_own, member, named_in};
 
     fn state() -> PoolConfig {
         let mut state = PoolConfig::default();
@@ -131,20 +117,6 @@ mod tests {
         assert!(is_own(here, here));
         assert!(!is_own(IpAddr::V4(Ipv4Addr::LOCALHOST), here));
         assert!(is_own(IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(Ipv4Addr::UNSPECIFIED)));
-    }
-
-    #[test]
-    fn only_addresses_of_the_internet_are_public() {
-        for (address, public) in [
-            ("10.0.0.1", false),
-            ("100.64.0.1", false),
-            ("127.77.0.1", false),
-            ("192.0.2.7", true),
-            ("fd00::1", false),
-            ("2001:db8::1", true),
-        ] {
-            assert_eq!(is_public(address.parse().expect("an address")), public, "{address}");
-        }
     }
 
     #[test]

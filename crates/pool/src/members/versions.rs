@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use mortar_api::access::PublicKey;
 use mortar_api::pool::Outdated;
 use mortar_api::{Error, ErrorKind, Operation};
 use mortar_logic::pool::version::{FIRST, NEWEST, VersionStep, way};
@@ -24,6 +25,9 @@ pub(crate) struct LocalVersionAnswer {
     pub program: String,
     pub knows: u32,
     pub outdated: Vec<Outdated>,
+    /// The host's key; `None` from older programs.
+    #[serde(default)]
+    pub key: Option<PublicKey>,
 }
 
 impl Operation for LocalVersion {

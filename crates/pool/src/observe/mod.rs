@@ -22,10 +22,11 @@ mod waiting;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use mortar_api::history::BrickHistory;
 use mortar_api::status::{NodeReport, PoolStatus};
+use mortar_sys::clock::now_ms;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -117,7 +118,7 @@ async fn follow_names(node: &Node, observer: &Observer) {
             if crate::members::resolve::addresses(&member.hostname)
                 .await
                 .into_iter()
-                .any(crate::members::resolve::is_public)
+                .any(mortar_logic::guard::is_public)
             {
                 public.push(member.uuid);
             }
@@ -152,8 +153,4 @@ impl Observer {
         let (sample, status) = (self.sample.read().clone(), self.status.read().clone());
         metrics_page::of(node, &sample, &status).text()
     }
-}
-
-pub(super) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
 }

@@ -311,7 +311,9 @@ impl Supervisor {
                     data_dir: &self.settings.paths.data,
                     shared_brick_count: shared_brick_count(volume, index),
                 };
-                let Some(text) = volgen::brick(volume, index, around) else { continue };
+                let key_file = self.settings.paths.host_key();
+                let guarded = |text: String| volgen::keys::for_brick(&text, state, volume, node, &key_file);
+                let Some(text) = volgen::brick(volume, index, around).and_then(guarded) else { continue };
                 let key = Key::Brick { volume: volume.name.clone(), path: brick.path.clone() };
                 wanted.insert(key, (self.brick_spec(volume, brick), text));
             }

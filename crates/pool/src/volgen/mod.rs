@@ -9,6 +9,7 @@ mod brick;
 mod check;
 mod client;
 mod graph;
+pub(crate) mod keys;
 
 pub use brick::{Surroundings, brick};
 pub use check::runs_here;

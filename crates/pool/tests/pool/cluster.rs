@@ -54,6 +54,7 @@ impl Node {
             executable: Some(fake::executable(self.dir.path())),
             web: mortar_pool::Web::Off,
             moves_files: true,
+            door: mortar_pool::DoorMode::default(),
         }
     }
 

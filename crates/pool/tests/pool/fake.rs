@@ -71,6 +71,7 @@ impl Handler for Process {
                 Reply::Ok
             }
             Request::Observe => Reply::Observed(Box::default()),
+            Request::ServedHosts => Reply::ServedHosts { hosts: Vec::new() },
             Request::Files { .. } => Reply::Files { files: Vec::new() },
             Request::Reload | Request::Heal { .. } | Request::Trace { .. } => Reply::Ok,
         }

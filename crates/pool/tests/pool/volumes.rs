@@ -38,7 +38,9 @@ async fn a_volume_lives() {
     assert_eq!(newest_first.last(), Some(&"performance.client-io-threads"));
 
     let started = first.must(&start("imap0")).await;
-    assert_eq!(started.warnings, [] as [&str; 0]);
+    let door =
+        "For 60 minutes, hosts in private networks may mount it and stay in. Later ones need: mortar client admit";
+    assert_eq!(started.warnings, [door]);
     // A start waits for the bricks, not for the heal daemons.
     assert!(status(&first).await.processes[..2].iter().all(|process| process.online));
     wait_for("the heal daemons", Duration::from_secs(10), async || {

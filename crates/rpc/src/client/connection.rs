@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures::task::AtomicWaker;
+use mortar_api::access::PublicKey;
 use mortar_types::Context;
 use mortar_wire::auth;
 use mortar_wire::header::{self, Procedure};
@@ -19,7 +20,8 @@ use crate::client::calls::{CallError, Calls};
 use crate::client::driver::{self, Events};
 use crate::dump;
 use crate::outbox::{Flush, Outbox};
-use crate::socket::{Endpoint, Keepalive, Stream, WriteHalf, set_options};
+use crate::socket::{Endpoint, Keepalive, Stream, WriteHalf, is_within_machine, set_options};
+use crate::tls::{self, ClientTls};
 
 /// With more than this many unsent bytes, new calls wait.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
@@ -74,6 +76,8 @@ const LOW_PORTS: std::ops::Range<u16> = 600..1024;
 /// An open connection. Dropping the last handle closes it.
 pub struct ClientConnection {
     shared: Arc<Shared>,
+    server_key: Option<PublicKey>,
+    is_local: bool,
 }
 
 impl std::fmt::Debug for ClientConnection {
@@ -83,16 +87,30 @@ impl std::fmt::Debug for ClientConnection {
 }
 
 impl ClientConnection {
-    /// Connects to the first address of the endpoint that answers.
+    /// Connects to the first address of the endpoint that answers, without encryption.
     pub async fn connect(
         endpoint: &Endpoint,
         options: ConnectOptions,
         events: Arc<dyn Events>,
     ) -> io::Result<Arc<Self>> {
-        let stream = match endpoint {
-            Endpoint::Unix(path) => Stream::Unix(UnixStream::connect(path).await?),
-            Endpoint::Address(address) => Stream::Tcp(connect_tcp(*address, &options).await?),
-            Endpoint::Host { host, port } => Stream::Tcp(connect_host(host, *port, &options).await?),
+        Self::connect_with(endpoint, options, None, events).await
+    }
+
+    /// As [`Self::connect`]. With `tls`, a connection over TCP is encrypted.
+    pub async fn connect_with(
+        endpoint: &Endpoint,
+        options: ConnectOptions,
+        tls: Option<&ClientTls>,
+        events: Arc<dyn Events>,
+    ) -> io::Result<Arc<Self>> {
+        let (stream, server_key) = match endpoint {
+            Endpoint::Unix(path) => (Stream::Unix(UnixStream::connect(path).await?), None),
+            Endpoint::Address(address) => connect_address(*address, &options, tls).await?,
+            Endpoint::Host { host, port } => connect_host(host, *port, &options, tls).await?,
+        };
+        let is_local = match &stream {
+            Stream::Tcp(stream) | Stream::Tls(stream, _) => is_within_machine(stream)?,
+            Stream::Unix(_) => true,
         };
         let (read, write) = stream.into_split();
         let shared = Arc::new(Shared {
@@ -106,7 +124,17 @@ impl ClientConnection {
             gather: options.gather,
         });
         tokio::spawn(driver::run(Arc::clone(&shared), read, options, events));
-        Ok(Arc::new(Self { shared }))
+        Ok(Arc::new(Self { shared, server_key, is_local }))
+    }
+
+    /// The key that the server has proved; `None` if the connection is not encrypted.
+    pub const fn server_key(&self) -> Option<PublicKey> {
+        self.server_key
+    }
+
+    /// Whether the server is on this machine.
+    pub const fn is_local(&self) -> bool {
+        self.is_local
     }
 
     /// Calls a procedure and waits for its reply's body. `head` is the XDR body, `payload` follows it unpadded.
@@ -179,15 +207,33 @@ impl Drop for Forget<'_> {
     }
 }
 
-async fn connect_host(host: &str, port: u16, options: &ConnectOptions) -> io::Result<TcpStream> {
+async fn connect_host(
+    host: &str,
+    port: u16,
+    options: &ConnectOptions,
+    tls: Option<&ClientTls>,
+) -> io::Result<(Stream, Option<PublicKey>)> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name resolves to no address");
     for address in tokio::net::lookup_host((host, port)).await? {
-        match connect_tcp(address, options).await {
-            Ok(stream) => return Ok(stream),
+        match connect_address(address, options, tls).await {
+            Ok(connected) => return Ok(connected),
             Err(error) => last = error,
         }
     }
     Err(last)
+}
+
+async fn connect_address(
+    address: std::net::SocketAddr,
+    options: &ConnectOptions,
+    tls: Option<&ClientTls>,
+) -> io::Result<(Stream, Option<PublicKey>)> {
+    let stream = connect_tcp(address, options).await?;
+    let Some(tls) = tls else { return Ok((Stream::Tcp(stream), None)) };
+    // The server's process answers the handshake, so it may take as long as for a ping.
+    let limit =
+        if options.ping_timeout.is_zero() { ConnectOptions::default().ping_timeout } else { options.ping_timeout };
+    tokio::time::timeout(limit.max(options.connect_timeout), tls::connect(stream, tls)).await?
 }
 
 async fn connect_tcp(address: std::net::SocketAddr, options: &ConnectOptions) -> io::Result<TcpStream> {

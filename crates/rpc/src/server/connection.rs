@@ -1,11 +1,13 @@
 //! One accepted connection: the handle that sessions keep. Its task is in [`super::driver`].
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use futures::task::AtomicWaker;
+use mortar_api::access::PublicKey;
+use mortar_logic::guard::Visitor;
 use mortar_types::ClientId;
 use mortar_wire::header::{self, CallHeader, OpaqueAuth, Procedure};
 use parking_lot::Mutex;
@@ -38,6 +40,7 @@ impl std::fmt::Display for Peer {
 pub struct Connection {
     id: ClientId,
     peer: Peer,
+    key: Option<PublicKey>,
     pub(super) socket: WriteHalf,
     pub(super) outbox: Mutex<Outbox>,
     /// The connection's task, to be woken when data is left in the outbox or the connection is closed.
@@ -54,10 +57,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(id: ClientId, peer: Peer, socket: WriteHalf) -> Self {
+    pub(super) fn new(id: ClientId, peer: Peer, key: Option<PublicKey>, socket: WriteHalf) -> Self {
         Self {
             id,
             peer,
+            key,
             socket,
             outbox: Mutex::new(Outbox::default()),
             driver: AtomicWaker::new(),
@@ -78,6 +82,20 @@ impl Connection {
 
     pub const fn peer(&self) -> &Peer {
         &self.peer
+    }
+
+    /// The key that the client has proved; `None` if the connection is not encrypted.
+    pub const fn key(&self) -> Option<PublicKey> {
+        self.key
+    }
+
+    /// The client as a volume's guard sees it now. A Unix socket counts as the loopback address.
+    pub fn visitor(&self) -> Visitor {
+        let (address, server_address) = match self.peer {
+            Peer::Tcp { remote, local } => (remote.ip().to_canonical(), local.ip().to_canonical()),
+            Peer::Unix { .. } => (Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()),
+        };
+        Visitor { key: self.key, address, server_address, at_ms: mortar_sys::clock::now_ms() }
     }
 
     /// Ends the connection at once; the session's `disconnected` follows.

@@ -22,6 +22,7 @@ use crate::server::options::Options;
 use crate::server::pauses::ForegroundClients;
 use crate::server::pulse::{self, Connections};
 use crate::server::room::Room;
+use crate::server::secure::secure;
 use crate::server::session::Service;
 use crate::socket::{Stream, set_options};
 
@@ -202,6 +203,7 @@ async fn accept(
         pulse::start(&open, tokio::runtime::Handle::current());
     }
     let (mut tasks, hosts) = (JoinSet::new(), Arc::<Hosts>::default());
+    let stop = stopped.clone();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept(&options) => accepted,
@@ -220,15 +222,11 @@ async fn accept(
                     tracing::warn!(%peer, limit, "too many connections from one address, closing the new one");
                     continue;
                 };
-                let (read, write) = stream.into_split();
-                let id = ClientId(NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed));
-                let connection = Arc::new(Connection::new(id, peer, write));
-                open.lock().insert(id, Arc::downgrade(&connection));
-                let (open, service, shared) =
-                    (Arc::clone(&open), Arc::clone(&service), (Arc::clone(&others), room.clone()));
+                let shared = (Arc::clone(&others), room.clone());
+                let serving =
+                    serve(stream, peer, Arc::clone(&service), options, Arc::clone(&open), shared, stop.clone());
                 tasks.spawn(async move {
-                    driver::run(connection, read, service, options, shared).await;
-                    open.lock().remove(&id);
+                    serving.await;
                     drop(counted);
                 });
             }
@@ -246,4 +244,34 @@ async fn accept(
         connection.close();
     }
     while tasks.join_next().await.is_some() {}
+}
+
+/// Serves one accepted connection to its end.
+async fn serve(
+    stream: Stream,
+    peer: Peer,
+    service: Arc<dyn Service>,
+    options: Options,
+    open: Arc<Connections>,
+    shared: (Arc<ForegroundClients>, Room),
+    mut stopped: watch::Receiver<bool>,
+) {
+    let secured = tokio::select! {
+        secured = secure(stream, &*service, options.admission_timeout) => secured,
+        _ = stopped.wait_for(|stop| *stop) => return,
+    };
+    let (stream, key) = match secured {
+        Ok(secured) => secured,
+        Err(error) => return tracing::debug!(%peer, %error, "a connection ended before its first message"),
+    };
+    let (read, write) = stream.into_split();
+    let id = ClientId(NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed));
+    let connection = Arc::new(Connection::new(id, peer, key, write));
+    open.lock().insert(id, Arc::downgrade(&connection));
+    // The accept loop may have closed all open connections just before this one was among them.
+    if *stopped.borrow() || stopped.has_changed().is_err() {
+        connection.close();
+    }
+    driver::run(connection, read, service, options, shared).await;
+    open.lock().remove(&id);
 }

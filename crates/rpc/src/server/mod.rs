@@ -21,6 +21,7 @@ mod pauses;
 mod pulse;
 mod replies;
 mod room;
+mod secure;
 mod session;
 
 pub use connection::{Connection, Peer};

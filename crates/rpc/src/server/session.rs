@@ -9,10 +9,16 @@ use mortar_wire::header::{Procedure, ReplyStatus};
 use mortar_wire::programs::Program;
 
 use crate::server::connection::Connection;
+use crate::tls::Acceptor;
 
 /// Makes the session of each new connection.
 pub trait Service: Send + Sync + 'static {
     fn connected(&self, connection: Arc<Connection>) -> Arc<dyn Session>;
+
+    /// If there is an acceptor, a client on TCP may begin with TLS ([`Connection::key`]).
+    fn tls(&self) -> Option<Acceptor> {
+        None
+    }
 }
 
 /// A call of one of the session's programs. `context.client` is the connection's number.

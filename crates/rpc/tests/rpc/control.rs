@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mortar_api::process::{AskStatus, Reply, Request, StatusReply};
 use mortar_rpc::control::{Client, Error, Handler, LINE_BYTES_MAX, serve};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 struct Brick;
 
@@ -25,6 +25,7 @@ impl Handler for Brick {
             | Request::RebalanceControl { .. }
             | Request::Observe
             | Request::Files { .. }
+            | Request::ServedHosts
             | Request::Trace { .. } => std::future::pending().await,
         }
     }
@@ -71,11 +72,10 @@ async fn nonsense_gets_a_sentence_and_an_endless_line_the_door() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("brick.ctl");
     let _server = serve(&path, Arc::new(Brick)).unwrap();
-    let mut stream = tokio::net::UnixStream::connect(&path).await.unwrap();
+    let mut stream = BufReader::new(tokio::net::UnixStream::connect(&path).await.unwrap());
     stream.write_all(b"{\"request\":\"dance\"}\n").await.unwrap();
-    let mut answer = [0; 256];
-    let bytes = stream.read(&mut answer).await.unwrap();
-    let answer = String::from_utf8_lossy(&answer[..bytes]);
+    let mut answer = String::new();
+    stream.read_line(&mut answer).await.unwrap();
     assert!(
         answer.starts_with("{\"reply\":\"error\",\"message\":\"the request is not understood: unknown variant"),
         "{answer}"

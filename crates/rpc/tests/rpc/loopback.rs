@@ -9,6 +9,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
 use mortar_rpc::client::{self, CallError, CloseReason, Events};
 use mortar_rpc::server::{self, IncomingCall, Listener, Program, Response, Service, Session};
+use mortar_rpc::tls::{Acceptor, ClientTls, HostKey};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, dump};
 use mortar_types::{Context, LkOwner, Pid};
 use mortar_wire::header::ReplyStatus;
@@ -39,6 +40,7 @@ const HANDSHAKE: Procedure = Procedure::new(PROGRAM, 3, 11);
 struct TestService {
     ended: Arc<AtomicUsize>,
     needs_handshake: bool,
+    key: Option<HostKey>,
 }
 
 struct TestSession {
@@ -63,6 +65,10 @@ impl Service for TestService {
             is_admitted: AtomicBool::new(!self.needs_handshake),
             blocked: AtomicUsize::new(0),
         })
+    }
+
+    fn tls(&self) -> Option<Acceptor> {
+        self.key.as_ref().map(Acceptor::new)
     }
 }
 
@@ -162,10 +168,14 @@ struct Client {
 }
 
 async fn client_with(endpoint: &Endpoint, options: client::ConnectOptions) -> Client {
+    client_over(endpoint, options, None).await
+}
+
+async fn client_over(endpoint: &Endpoint, options: client::ConnectOptions, tls: Option<&ClientTls>) -> Client {
     let (callbacks_sender, callbacks) = mpsc::unbounded_channel();
     let (closed_sender, closed) = mpsc::unbounded_channel();
     let events = Arc::new(Recorder { callbacks: callbacks_sender, closed: closed_sender });
-    let connection = client::ClientConnection::connect(endpoint, options, events).await.unwrap();
+    let connection = client::ClientConnection::connect_with(endpoint, options, tls, events).await.unwrap();
     Client { connection, callbacks, closed }
 }
 
@@ -748,4 +758,49 @@ async fn a_client_that_does_not_read_is_cut_off_by_callbacks() {
         tokio::task::yield_now().await;
     }
     assert!(connection.is_closed());
+}
+
+fn start_with_tls(options: server::Options) -> (Running, ClientTls) {
+    let key = HostKey::generate();
+    let tls = ClientTls { key: HostKey::generate(), servers: Some([key.public()].into()), unless_local: false };
+    (start_with(TestService { key: Some(key), ..TestService::default() }, options), tls)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_port_serves_plain_and_encrypted_calls_of_every_size_from_many_threads() {
+    let (running, tls) = start_with_tls(server::Options::default());
+    for tls in [None, Some(&tls)] {
+        let mut client = client_over(&running.endpoint, client::ConnectOptions::default(), tls).await;
+        assert_eq!(client.connection.server_key().is_some(), tls.is_some());
+        // Around the sizes of a TLS record and of an encrypted part, and more than the sockets hold.
+        let sizes = [4, 5, 16_300, 16_384, 16_385, 131_072, 135_168, 135_169, 3_000_001];
+        let calls = sizes.into_iter().cycle().take(90).enumerate().map(|(number, size)| {
+            let connection = Arc::clone(&client.connection);
+            tokio::spawn(async move {
+                let body: Bytes = (0..size).map(|at: usize| (at % 251 + number) as u8).collect();
+                let (head, context) = (BytesMut::from(&body[..4]), Context::default());
+                let echoed = connection.call(ECHO, AuthKind::V3, &context, head, Some(body.slice(4..))).await;
+                assert!(echoed.unwrap() == body, "call {number} of {size} bytes");
+            })
+        });
+        join_all(calls.collect::<Vec<_>>()).await.into_iter().for_each(Result::unwrap);
+        client.call(CALL_BACK, b"news").await.unwrap();
+        assert_eq!(client.callbacks.recv().await.unwrap().1, "news");
+        assert!(client.call(HANG_UP, b"").await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn a_handshake_that_is_garbled_or_unfinished_ends_its_connection_only() {
+    let options = server::Options { admission_timeout: Duration::from_millis(300), ..server::Options::default() };
+    let (running, tls) = start_with_tls(options);
+    let Endpoint::Address(address) = running.endpoint else { unreachable!() };
+    for first in [&b""[..], b"\x16", b"\x16\x03\x01\x40\x00\x01", b"\x16\x03\x01\x00\x04\xff\xff\xff\xff"] {
+        let mut stranger = tokio::net::TcpStream::connect(address).await.unwrap();
+        stranger.write_all(first).await.unwrap();
+        let ended = tokio::time::timeout(Duration::from_secs(30), stranger.read_to_end(&mut Vec::new())).await;
+        assert!(ended.is_ok(), "{first:?}");
+    }
+    let client = client_over(&running.endpoint, client::ConnectOptions::default(), Some(&tls)).await;
+    assert_eq!(client.call(ECHO, b"ping").await.unwrap(), "ping");
 }

@@ -11,6 +11,9 @@ use super::Graph;
 /// A mount does not wait longer than this for bricks whose host says that they do not run.
 const NOT_RUNNING_GRACE: Duration = Duration::from_secs(1);
 
+/// How long a brick may take to learn that a host is let in, after its daemon has given that host the volfile.
+const NOT_LET_IN_GRACE: Duration = Duration::from_secs(4);
+
 /// Why the top of a graph is not up.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WaitError {
@@ -28,7 +31,8 @@ impl Graph {
         let mut states: Vec<_> = self.bricks().iter().map(|brick| brick.state()).collect();
         loop {
             let now: Vec<ConnectionState> = states.iter_mut().map(|state| state.borrow_and_update().clone()).collect();
-            let connecting = now.contains(&ConnectionState::Connecting);
+            let is_early = now.iter().filter_map(error_of).any(|error| error.is_not_let_in());
+            let connecting = is_early || now.contains(&ConnectionState::Connecting);
             if self.top.is_up() && (!connecting || start.elapsed() >= NOT_RUNNING_GRACE) {
                 return Ok(());
             }
@@ -49,7 +53,7 @@ impl Graph {
 }
 
 /// Waits at most `timeout` for all `bricks`. Returns true if all came up.
-pub(super) async fn all_up(bricks: &[Arc<BrickClient>], timeout: Duration) -> bool {
+pub(crate) async fn all_up(bricks: &[Arc<BrickClient>], timeout: Duration) -> bool {
     let each = bricks.iter().map(|brick| {
         let mut state = brick.state();
         async move { state.wait_for(|state| *state == ConnectionState::Up).await.is_ok() }
@@ -74,7 +78,7 @@ fn hopeless(states: &[ConnectionState], waited: Duration) -> Option<ConnectError
     let errors: Vec<ConnectError> = states.iter().filter_map(error_of).collect();
     // One refusal is enough: the others of the volume would refuse as well (GlusterFS's clients exit on the first).
     if let Some(refused) = errors.iter().find(|error| matches!(error, ConnectError::AuthFailed { .. })) {
-        return Some(refused.clone());
+        return (!refused.is_not_let_in() || waited >= NOT_LET_IN_GRACE).then(|| refused.clone());
     }
     let all = errors.len() == states.len() && errors.iter().all(lasting);
     if all { errors.into_iter().next() } else { None }

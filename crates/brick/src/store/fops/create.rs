@@ -156,7 +156,9 @@ impl NewFiles<'_> {
             return Err(Errno::EEXIST.into());
         }
         let stat = if kind == S_IFREG {
-            let reused = if creation.is_internal() { self.old_files.reuse(&creation, mode)? } else { None };
+            // Former contents may be those of any folder, so only the pool's own healers get them.
+            let may_reuse = creation.is_internal() && !ctx.is_stranger;
+            let reused = if may_reuse { self.old_files.reuse(&creation, mode)? } else { None };
             match reused {
                 Some(stat) => stat,
                 None => {

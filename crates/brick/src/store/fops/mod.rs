@@ -4,6 +4,7 @@
 //! names       lookup, readdir    LOOKUP; OPENDIR, READDIR, READDIRP, FSYNCDIR
 //!             create             CREATE, MKNOD, MKDIR, SYMLINK, LINK, PUT (new_entry has their common steps)
 //!             remove, rename     UNLINK, RMDIR; RENAME
+//!             below              whether inodes lie below a directory
 //! contents    data               OPEN, READ, WRITE, FLUSH, FSYNC, RELEASE
 //!             extents, checksum  TRUNCATE, FALLOCATE, SEEK and other requests about ranges; RCHECKSUM
 //!             former_contents    what the brick held before it joined its replica set, and how a heal reuses it
@@ -16,6 +17,7 @@
 //! ```
 
 pub(crate) mod attrs;
+pub(crate) mod below;
 mod checksum;
 pub(crate) mod create;
 pub(crate) mod data;

@@ -142,7 +142,7 @@ for name, port in (("daemon", DAEMON_PORT), ("brick", BRICK_PORT)):
     sends(f"{name}: half a header", port, record(u32(7) + u32(0)))
     sends(f"{name}: a reply that nobody asked for", port, record(u32(7) + u32(1) + u32(0) * 4))
     sends(f"{name}: HTTP", port, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-    sends(f"{name}: TLS", port, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + os.urandom(500))
+    sends(f"{name}: TLS", port, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + os.urandom(506))
     sends(f"{name}: RPC version 3", port, record(call(DUMP, 1, 2, b"", rpc=3)))
     sends(f"{name}: unknown program", port, record(call(99, 1, 1, b"")))
     sends(f"{name}: unknown version", port, record(call(HANDSHAKE, 77, 1, b"")))

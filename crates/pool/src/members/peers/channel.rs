@@ -10,6 +10,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use mortar_api::access::PublicKey;
 use mortar_api::status::Trouble;
 use mortar_api::{Error, ErrorKind};
 use parking_lot::Mutex;
@@ -24,6 +25,7 @@ use uuid::Uuid;
 
 use super::Peers;
 use crate::members::identity::tls_name;
+use crate::members::keys::key_in;
 
 /// Header that names the sender's pool; a message of another pool is refused.
 pub(crate) const POOL_HEADER: &str = "x-mortar-pool";
@@ -40,6 +42,8 @@ pub(crate) enum CallError {
     Connect(#[source] io::Error),
     #[error("the connection broke: {0}")]
     Broken(String),
+    #[error("its key is revoked, or not the one that the pool knows")]
+    OtherKey,
     /// The node refused the request.
     #[error("{0}")]
     Refused(Error),
@@ -85,9 +89,18 @@ pub(super) struct Line {
     sender: SendRequest<Full<Bytes>>,
     /// Turns true when the connection has ended, also between requests.
     ended: watch::Receiver<bool>,
+    /// The key in the other node's certificate.
+    key: Option<PublicKey>,
 }
 
 impl Line {
+    /// Fails if the log has another key for `target`. Asked before each request, so that a revocation counts at once.
+    pub(super) fn check_key(&self, peers: &Peers, target: Uuid) -> Result<(), CallError> {
+        let is_other =
+            target != peers.local() && peers.member_keys().is_some_and(|keys| keys.contradict(target, self.key));
+        if is_other { Err(CallError::OtherKey) } else { Ok(()) }
+    }
+
     /// Resolves when the connection is gone.
     pub(super) async fn ended(&mut self) {
         // An error means that the driving task is gone.
@@ -134,6 +147,7 @@ async fn dial(address: &str, config: Arc<ClientConfig>, name: ServerName<'static
 async fn shake_hands(stream: TcpStream, config: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<Line> {
     stream.set_nodelay(true)?;
     let stream = TlsConnector::from(config).connect(name, stream).await?;
+    let key = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(key_in);
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let (end, ended) = watch::channel(false);
     tokio::spawn(async move {
@@ -141,7 +155,7 @@ async fn shake_hands(stream: TcpStream, config: Arc<ClientConfig>, name: ServerN
         let _ = connection.await;
         end.send_replace(true);
     });
-    Ok(Line { sender, ended })
+    Ok(Line { sender, ended, key })
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> Result<T, CallError> {
@@ -180,6 +194,7 @@ impl Channel {
             Some(line) => line,
             None => self.connect().await?,
         };
+        line.check_key(&self.peers, self.target)?;
         let answer = line.post(self.peers.pool_id(), path, request).await;
         if matches!(answer, Ok(_) | Err(CallError::Refused(_))) {
             *self.idle.lock() = Some(line);

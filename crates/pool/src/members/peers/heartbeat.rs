@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::Peers;
 use super::channel::{CallError, Line};
+use crate::members::keys::MemberKeys;
 use crate::members::raft::View;
 use crate::members::resolve::pool_address;
 
@@ -51,6 +52,9 @@ pub(crate) struct HeartbeatAnswer {
     /// The answering member cannot write the pool's log at present, so it does not count for a majority.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub out_of_log: bool,
+    /// The members' keys, for a member that has applied less of the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<MemberKeys>,
 }
 
 /// Keeps a heartbeat to every other member of the configuration, until dropped. `on_standing` hears of answers that are
@@ -124,6 +128,7 @@ async fn ask(
     view: &watch::Receiver<Arc<View>>,
     on_standing: &Arc<dyn Fn(Uuid, HeartbeatAnswer) + Send + Sync>,
 ) -> Result<(), CallError> {
+    line.check_key(peers, target).inspect_err(|error| peers.troubled(target, error.trouble()))?;
     let applied = view.borrow().applied_index;
     let request = Heartbeat { from: peers.local(), pool_id: peers.pool_id(), applied };
     let answer: HeartbeatAnswer = tokio::time::timeout(ANSWER_TIMEOUT, line.post(request.pool_id, HEARTBEAT, &request))

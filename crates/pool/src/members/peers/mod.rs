@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mortar_api::status::Trouble;
+use mortar_rpc::tls::HostKey;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -18,6 +19,8 @@ use uuid::Uuid;
 pub(crate) use channel::{CallError, Channel, POOL_HEADER, claim_call, stranger_call};
 pub(crate) use heartbeat::{HEARTBEAT, Heartbeat, HeartbeatAnswer, Standing, maintain};
 
+use crate::members::keys::MemberKeys;
+use crate::members::raft::View;
 use crate::members::tls::Tls;
 
 /// A member that has answered within this time counts as connected, unless its connection has broken since.
@@ -28,7 +31,12 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1800);
 pub(crate) struct Peers {
     /// This node's uuid. It changes only when the node enters another pool.
     local: Mutex<Uuid>,
+    own_key: Mutex<HostKey>,
     tls: Arc<Tls>,
+    view: watch::Receiver<Arc<View>>,
+    /// The members' keys as a member has told them that has applied more of the log, with its last entry. A node that
+    /// was away needs them to accept the log from a leader that has joined meanwhile.
+    told_keys: Mutex<(u64, MemberKeys)>,
     known: Mutex<HashMap<Uuid, PeerEntry>>,
     /// Incremented whenever a member connects, disconnects or reports a new state, to wake the tasks that wait for
     /// that.
@@ -50,10 +58,19 @@ struct PeerEntry {
 }
 
 impl Peers {
-    pub(crate) fn new(local: Uuid, pool_id: Uuid, tls: Arc<Tls>) -> Arc<Self> {
+    pub(crate) fn new(
+        local: Uuid,
+        pool_id: Uuid,
+        key: HostKey,
+        tls: Arc<Tls>,
+        view: watch::Receiver<Arc<View>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             local: Mutex::new(local),
+            own_key: Mutex::new(key),
             tls,
+            view,
+            told_keys: Mutex::default(),
             known: Mutex::new(HashMap::new()),
             changes: watch::Sender::new(0),
             pool_id: Mutex::new(pool_id),
@@ -68,8 +85,25 @@ impl Peers {
         *self.pool_id.lock()
     }
 
+    pub(crate) fn own_key(&self) -> HostKey {
+        self.own_key.lock().clone()
+    }
+
+    /// The newest known keys of the members. `None` until the log has this node's own key: the pool has no keys then,
+    /// or this node has just joined and has read only the log's past.
+    pub(crate) fn member_keys(&self) -> Option<MemberKeys> {
+        let view = self.view.borrow().clone();
+        if view.state.access.member_keys.get(&self.local()) != Some(&self.own_key().public()) {
+            return None;
+        }
+        let told = self.told_keys.lock();
+        Some(if told.0 > view.applied_index { told.1.clone() } else { MemberKeys::of(&view.state) })
+    }
+
     /// Records that this node is in another pool now, perhaps under another uuid, and forgets all members.
-    pub(crate) fn enter_pool(&self, pool_id: Uuid, local: Uuid) {
+    pub(crate) fn enter_pool(&self, pool_id: Uuid, local: Uuid, key: HostKey) {
+        *self.own_key.lock() = key;
+        *self.told_keys.lock() = Default::default();
         *self.pool_id.lock() = pool_id;
         *self.local.lock() = local;
         self.known.lock().clear();
@@ -116,6 +150,12 @@ impl Peers {
     }
 
     fn heard_from(&self, peer: Uuid, answer: &HeartbeatAnswer) {
+        if let Some(keys) = &answer.keys {
+            let mut told = self.told_keys.lock();
+            if answer.applied > told.0 {
+                *told = (answer.applied, keys.clone());
+            }
+        }
         let mut table = self.known.lock();
         let known = table.entry(peer).or_default();
         let news = known.heard.is_none() || known.applied != answer.applied || known.out_of_log != answer.out_of_log;

@@ -1,0 +1,61 @@
+//! Which volfile servers a client believes, and when it insists on TLS.
+//!
+//! The first contact with a volume is trusted. If the volume is secured, the keys of the pool's members are kept from
+//! then on, and only a server that proves one of them can change that.
+
+use std::collections::BTreeSet;
+
+use mortar_api::access::PublicKey;
+use mortar_rpc::tls::{ClientTls, HostKey};
+
+use super::{GetspecError, GetspecOptions};
+use crate::host_key::{self, ServersFile};
+
+pub(super) struct ServerTrust {
+    /// The key to show; `None`: the host's own.
+    key: Option<HostKey>,
+    /// `None`: the volume is not known to be secured.
+    members: Option<BTreeSet<PublicKey>>,
+    files: Vec<ServersFile>,
+}
+
+impl ServerTrust {
+    pub(super) fn of(options: &GetspecOptions) -> Self {
+        let files: Vec<ServersFile> =
+            options.servers.iter().filter_map(|server| ServersFile::of(server, &options.key)).collect();
+        match &options.tls {
+            Some(tls) => Self { key: Some(tls.key.clone()), members: tls.servers.clone(), files },
+            None => {
+                let members = files.iter().filter_map(ServersFile::read).reduce(|all, more| &all | &more);
+                Self { key: None, members, files }
+            }
+        }
+    }
+
+    pub(super) const fn insists_on_tls(&self) -> bool {
+        self.members.is_some()
+    }
+
+    pub(super) fn tls(&self) -> Result<ClientTls, GetspecError> {
+        let key = self.key.clone().map_or_else(host_key::own, Ok);
+        let key = key.map_err(|error| GetspecError::OwnKey(error.to_string()))?;
+        Ok(ClientTls { key, servers: self.members.clone(), unless_local: false })
+    }
+
+    /// The files to remove if the pool has really been made anew.
+    pub(super) fn files(&self) -> String {
+        let existing = self.files.iter().map(ServersFile::path).filter(|path| path.exists());
+        existing.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Takes the members' keys from a server that has proved its own. `None`: the volume is not secured. A server on
+    /// this machine leaves no file: pools for trials come and go there under the same names.
+    pub(super) fn learn(&mut self, members: Option<BTreeSet<PublicKey>>, is_local: bool) {
+        for file in self.files.iter().filter(|file| !is_local || file.path().exists()) {
+            if let Err(error) = file.write(members.as_ref()) {
+                tracing::warn!(file = %file.path().display(), %error, "the keys of the pool's servers are not kept");
+            }
+        }
+        self.members = members;
+    }
+}
