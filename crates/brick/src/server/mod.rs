@@ -42,7 +42,7 @@ use mortar_api::status::Observed;
 use mortar_api::volume::BrickClient;
 use mortar_observe::metrics::names;
 use mortar_rpc::server::{Connection, Room, Service, Session};
-use mortar_rpc::tls::Acceptor;
+use mortar_rpc::tls::HostKey;
 use mortar_sys::brick_place::BrickPlace;
 use mortar_types::{ClientId, Context, Fops, Gfid};
 use parking_lot::{Mutex, RwLock};
@@ -262,7 +262,7 @@ impl Service for BrickService {
         session
     }
 
-    fn tls(&self) -> Option<Acceptor> {
-        self.0.options().key.as_ref().map(Acceptor::new)
+    fn host_key(&self) -> Option<HostKey> {
+        self.0.options().key.clone()
     }
 }

@@ -84,11 +84,6 @@ impl Connection {
         &self.peer
     }
 
-    /// The key that the client has proved; `None` if the connection is not encrypted.
-    pub const fn key(&self) -> Option<PublicKey> {
-        self.key
-    }
-
     /// The client as a volume's guard sees it now. A Unix socket counts as the loopback address.
     pub fn visitor(&self) -> Visitor {
         let (address, server_address) = match self.peer {

@@ -15,8 +15,8 @@ pub(super) async fn secure(
     service: &dyn Service,
     limit: Duration,
 ) -> io::Result<(Stream, Option<PublicKey>)> {
-    match (stream, service.tls()) {
-        (Stream::Tcp(stream), Some(acceptor)) => tokio::time::timeout(limit, tls::accept(stream, acceptor)).await?,
+    match (stream, service.host_key()) {
+        (Stream::Tcp(stream), Some(key)) => tokio::time::timeout(limit, tls::accept(stream, &key)).await?,
         (stream, _) => Ok((stream, None)),
     }
 }

@@ -9,14 +9,14 @@ use mortar_wire::header::{Procedure, ReplyStatus};
 use mortar_wire::programs::Program;
 
 use crate::server::connection::Connection;
-use crate::tls::Acceptor;
+use crate::tls::HostKey;
 
 /// Makes the session of each new connection.
 pub trait Service: Send + Sync + 'static {
     fn connected(&self, connection: Arc<Connection>) -> Arc<dyn Session>;
 
-    /// If there is an acceptor, a client on TCP may begin with TLS ([`Connection::key`]).
-    fn tls(&self) -> Option<Acceptor> {
+    /// If the server has a key, a client on TCP may begin with TLS ([`Connection::visitor`]).
+    fn host_key(&self) -> Option<HostKey> {
         None
     }
 }

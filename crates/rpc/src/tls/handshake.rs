@@ -46,30 +46,20 @@ pub struct ClientTls {
 #[error("the server has another key than expected ({0})")]
 pub struct UnknownServer(pub PublicKey);
 
-/// A server's side of handshakes.
-#[derive(Clone, Debug)]
-pub struct Acceptor(Arc<ServerConfig>);
-
-impl Acceptor {
-    pub fn new(key: &HostKey) -> Self {
-        let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("the provider has suites of TLS 1.3")
-            .with_client_cert_verifier(Arc::new(AnyKey))
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&key.signer))));
-        // Connections last for long, and each proves its key anew.
-        config.send_tls13_tickets = 0;
-        Self(Arc::new(config))
-    }
-}
-
 /// Shakes hands if the client begins with TLS. Returns the client's key too.
-pub(crate) async fn accept(stream: TcpStream, acceptor: Acceptor) -> io::Result<(Stream, Option<PublicKey>)> {
+pub(crate) async fn accept(stream: TcpStream, key: &HostKey) -> io::Result<(Stream, Option<PublicKey>)> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 || first[0] != HANDSHAKE_RECORD {
         return Ok((Stream::Tcp(stream), None));
     }
-    let (stream, session) = TlsAcceptor::from(acceptor.0).accept(stream).await?.into_inner();
+    let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .expect("the provider has suites of TLS 1.3")
+        .with_client_cert_verifier(Arc::new(AnyKey))
+        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&key.signer))));
+    // Connections last for long, and each proves its key anew.
+    config.send_tls13_tickets = 0;
+    let (stream, session) = TlsAcceptor::from(Arc::new(config)).accept(stream).await?.into_inner();
     let session = Connection::Server(session);
     let key = peer_key(&session)?;
     Ok((Stream::Tls(stream, Box::new(session)), Some(key)))
@@ -194,7 +184,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let tls = ClientTls { key: client.clone(), servers: Some([expected].into()), unless_local: false };
-        let accepting = accept(listener.accept().await.unwrap().0, Acceptor::new(server));
+        let accepting = accept(listener.accept().await.unwrap().0, server);
         let (accepted, connected) = tokio::join!(accepting, connect(stream, &tls));
         [accepted, connected].map(|side| side.ok().and_then(|(_, key)| key))
     }

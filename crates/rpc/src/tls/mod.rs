@@ -13,6 +13,6 @@ mod handshake;
 mod key;
 
 pub(crate) use halves::{TlsReader, TlsWriter, split};
-pub use handshake::{Acceptor, ClientTls, UnknownServer};
+pub use handshake::{ClientTls, UnknownServer};
 pub(crate) use handshake::{accept, connect};
 pub use key::{HostKey, KeyError, code, public_key_of};

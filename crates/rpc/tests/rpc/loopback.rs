@@ -9,7 +9,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
 use mortar_rpc::client::{self, CallError, CloseReason, Events};
 use mortar_rpc::server::{self, IncomingCall, Listener, Program, Response, Service, Session};
-use mortar_rpc::tls::{Acceptor, ClientTls, HostKey};
+use mortar_rpc::tls::{ClientTls, HostKey};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, dump};
 use mortar_types::{Context, LkOwner, Pid};
 use mortar_wire::header::ReplyStatus;
@@ -67,8 +67,8 @@ impl Service for TestService {
         })
     }
 
-    fn tls(&self) -> Option<Acceptor> {
-        self.key.as_ref().map(Acceptor::new)
+    fn host_key(&self) -> Option<HostKey> {
+        self.key.clone()
     }
 }
 
