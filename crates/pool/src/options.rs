@@ -62,13 +62,10 @@ impl std::str::FromStr for DoorMode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let seconds = |(unit, seconds): (char, u64)| {
-            text.strip_suffix(unit)?.parse::<u32>().ok().map(|count| seconds * u64::from(count))
-        };
-        match (text, [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(seconds)) {
+        match (text, mortar_logic::values::seconds(text)) {
             ("shut", _) => Ok(Self::Shut),
             ("none", _) => Ok(Self::None),
-            (_, Some(seconds)) => Ok(Self::OpenFor(Duration::from_secs(seconds))),
+            (_, Some(seconds)) => Ok(Self::OpenFor(Duration::from_secs(seconds.unsigned_abs()))),
             (_, None) => Err(format!("--door {text}: expected shut, none, or a time such as 90s, 10m or 1h")),
         }
     }

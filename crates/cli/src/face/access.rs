@@ -94,7 +94,7 @@ fn invitation(Invited { server, port, volume, token }: &Invited) -> Output {
 /// The hosts of volumes that are secured now, or that would be after a `check`.
 pub(crate) fn secured(volumes: &BTreeMap<String, Vec<ServedHost>>, check: bool) -> String {
     if volumes.is_empty() {
-        return "No volume has an open door, or none at all.\n".to_owned();
+        return "There is nothing to secure: the door of every volume is shut.\n".to_owned();
     }
     let how = |host: &ServedHost| match (host.is_member, host.key.is_some() || check && host.has_key) {
         (true, _) if host.has_key => "as a member",
