@@ -91,6 +91,14 @@ fn a_witness_a_removal_and_the_files_of_another_node_stop_the_way_back() {
 }
 
 #[test]
+fn a_secured_volume_stops_the_way_back() {
+    let (node, mut state) = (site(SITE).node, configuration(SITE));
+    state.access.doors.insert(state.volumes["pair"].id, None);
+    let stops = lines(&judge::way_back::findings(&files(SITE), &state, node), Verdict::Stop);
+    assert_say(&stops, &["mortar pool open pair"]);
+}
+
+#[test]
 fn a_job_that_was_taken_over_goes_back_until_it_has_begun() {
     let (node, mut state) = (site(UNSERVED).node, configuration(UNSERVED));
     state.volumes.retain(|name, _| name == "leaving");
