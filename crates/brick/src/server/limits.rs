@@ -19,6 +19,9 @@ use crate::store::Whereabouts;
 /// How many inodes a connection remembers at least, for each of two purposes.
 const REMEMBERED: usize = 1 << 16;
 
+/// The most inodes that one request may name. Each costs a walk up to the folder.
+const NAMED_MAX: usize = 4096;
+
 /// What is done with a file's contents, as the mask of ACCESS.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum ContentUse {
@@ -115,6 +118,9 @@ impl Limits {
             return Ok(());
         }
         let (named, new) = (named_inodes(request), request.xdata().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)));
+        if named.len() > NAMED_MAX {
+            return Err(Errno::EINVAL);
+        }
         let asked: Vec<Gfid> = named.iter().copied().chain(new).collect();
         if asked.iter().all(|gfid| *gfid == self.root) {
             return Ok(());

@@ -161,6 +161,10 @@ async fn no_request_reaches_an_inode_outside_the_folder() {
     assert_eq!(client.fop(carrier).await.err(), Some(Errno::ENOENT));
     let claim = Dict::new().with(keys::CLAIM, Value::ptr(site.outside[1].0.to_vec()));
     assert_eq!(client.fop(Ipc { op: keys::IPC_CLAIM, xdata: Some(claim) }).await.err(), Some(Errno::ESTALE));
+    for (count, refusal) in [(4096, None), (4097, Some(Errno::EINVAL))] {
+        let claim = Dict::new().with(keys::CLAIM, Value::ptr(site.inside[1].0.repeat(count)));
+        assert_eq!(client.fop(Ipc { op: keys::IPC_CLAIM, xdata: Some(claim) }).await.err(), refusal, "{count}");
+    }
     // A healer's MKNOD links the inode that has the requested gfid.
     let as_healer =
         Dict::new().with(keys::GFID_REQ, Value::Gfid(site.outside[1])).with(keys::INTERNAL_FOP, Value::str("yes"));
