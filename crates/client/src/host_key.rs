@@ -67,9 +67,11 @@ impl ServersFile {
         &self.0
     }
 
-    /// `None` if there is no file. Lines that are no keys are skipped, so a damaged file trusts no server.
+    /// `None` if there is no file. Lines that are no keys are skipped, so a damaged or unreadable file trusts no
+    /// server.
     pub(crate) fn read(&self) -> Option<BTreeSet<PublicKey>> {
-        let text = String::from_utf8_lossy(&std::fs::read(&self.0).ok()?).into_owned();
+        let bytes = std::fs::read(&self.0).ok().or_else(|| self.0.exists().then(Vec::new))?;
+        let text = String::from_utf8_lossy(&bytes);
         Some(text.lines().filter_map(|line| line.trim().trim_start_matches('\u{feff}').parse().ok()).collect())
     }
 
@@ -80,12 +82,14 @@ impl ServersFile {
             return Ok(());
         }
         let Some(keys) = keys else { return std::fs::remove_file(&self.0) };
-        std::fs::create_dir_all(self.0.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
+        let folder = self.0.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        std::fs::create_dir_all(folder)?;
         let new = self.0.with_file_name(format!(".{}", uuid::Uuid::new_v4()));
         let mut file = std::fs::File::create(&new)?;
         let text: String = keys.iter().map(|key| format!("{key}\n")).collect();
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        written.and_then(|()| std::fs::rename(&new, &self.0)).inspect_err(|_| drop(std::fs::remove_file(&new)))
+        written.and_then(|()| std::fs::rename(&new, &self.0)).inspect_err(|_| drop(std::fs::remove_file(&new)))?;
+        std::fs::File::open(folder)?.sync_all()
     }
 }
 
@@ -120,5 +124,7 @@ mod tests {
         assert_eq!(file.read(), Some(BTreeSet::new()));
         file.write(None).unwrap();
         assert_eq!(file.read(), None);
+        std::fs::create_dir(file.path()).unwrap();
+        assert_eq!(file.read(), Some(BTreeSet::new()), "a file that cannot be read is no first contact");
     }
 }
