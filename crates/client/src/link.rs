@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use crate::connect::Ready;
 use crate::fds::Generation;
 use crate::fences::{Fence, Losses};
+use crate::options::Options;
 use crate::own_brick::OwnBrick;
 use crate::sole::{self, SoleStatus};
 
@@ -83,6 +84,18 @@ impl Link {
             touch,
             own_brick: OnceLock::new(),
         }
+    }
+
+    /// Whether the brick has proved a key that `options` do not expect.
+    pub(super) fn is_distrusted(&self, options: &Options) -> bool {
+        let expected = options.tls.as_ref().and_then(|tls| tls.servers.as_ref());
+        self.connection.server_key().zip(expected).is_some_and(|(key, expected)| !expected.contains(&key))
+    }
+
+    /// Whether the connection is plain although `options` ask for TLS.
+    pub(super) fn awaits_encryption(&self, options: &Options) -> bool {
+        let Some(tls) = &options.tls else { return false };
+        self.connection.server_key().is_none() && !(tls.unless_local && self.connection.is_local())
     }
 
     /// Sends a request as it is (fds are the connection's) and decodes its reply.

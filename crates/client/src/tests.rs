@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mortar_rpc::tls::{ClientTls, HostKey};
 use mortar_types::fop::{Create, Fd, LockType, Open, Opendir, Read, Readdirp, Release, Releasedir, Stat, Write};
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
 use mortar_types::{
@@ -425,6 +426,46 @@ async fn another_brick_is_gone_to_when_the_options_say_so() {
     client.reconfigure(other.options.clone());
     eventually(|| !other.brick.introductions.lock().is_empty()).await;
     wait_for(&client, ConnectionState::Up).await;
+}
+
+/// Gives the brick a key. Returns the options of a secured volume, and those after that key is revoked.
+fn secured_and_revoked(lab: &Lab) -> [Options; 2] {
+    let (key, server) = (HostKey::generate(), lab.brick.key.lock().insert(HostKey::generate()).public());
+    [[server].into(), [].into()].map(|servers| {
+        let tls = ClientTls { key: key.clone(), servers: Some(servers), unless_local: false };
+        Options { tls: Some(tls), ..lab.options.clone() }
+    })
+}
+
+#[tokio::test]
+async fn a_revoked_brick_is_left_also_if_the_volume_was_open_in_between() {
+    let lab = Lab::new();
+    let [secured, revoked] = secured_and_revoked(&lab);
+    let client = BrickClient::new(secured);
+    wait_for(&client, ConnectionState::Up).await;
+    client.reconfigure(lab.options.clone());
+    assert!(client.is_up());
+    client.reconfigure(revoked);
+    assert!(!client.is_up());
+}
+
+#[tokio::test]
+async fn a_connection_that_is_made_while_the_keys_change_is_not_kept() {
+    for is_revoked in [false, true] {
+        let lab = Lab::new();
+        let [secured, revoked] = secured_and_revoked(&lab);
+        let (old, new) = if is_revoked { (secured, revoked) } else { (lab.options.clone(), secured) };
+        let client = BrickClient::new(old);
+        wait_for(&client, ConnectionState::Up).await;
+        open(&client).await;
+        lab.brick.hold_opens.store(true, Ordering::SeqCst);
+        client.reconnect();
+        eventually(|| lab.brick.introductions.lock().len() == 2).await;
+        let connection = lab.brick.connections.lock().last().cloned().unwrap();
+        client.reconfigure(new);
+        lab.brick.hold_opens.store(false, Ordering::SeqCst);
+        eventually(|| connection.is_closed()).await;
+    }
 }
 
 /// A brick may send a recall right after the handshake, and gives up on a client that does not answer.

@@ -78,7 +78,7 @@ impl BrickClient {
     }
 
     /// Takes new options. The ping timeout applies immediately, and the others from the next connection on. If the
-    /// brick's address, path or key has changed, the client reconnects.
+    /// brick's address or path has changed, or its key no longer counts, the client reconnects.
     pub fn reconfigure(&self, options: Options) {
         let old = self.shared.options.swap(Arc::new(options));
         let new = self.shared.options.load();
@@ -86,12 +86,11 @@ impl BrickClient {
             let Options { host, subvolume, port, glusterd_port, .. } = options;
             (host.clone(), subvolume.clone(), *port, *glusterd_port)
         };
-        // A connection stays as it is when its volume is opened or secured; see `awaits_encryption`.
-        let has_other_key = old.tls.is_some() && new.tls.is_some() && new.tls != old.tls;
-        if way(&old) != way(&new) || has_other_key {
+        let link = self.shared.link.load_full();
+        if way(&old) != way(&new) || link.as_ref().is_some_and(|link| link.is_distrusted(&new)) {
             self.reconnect();
         } else if old.ping_timeout != new.ping_timeout
-            && let Some(link) = self.shared.link.load_full()
+            && let Some(link) = link
         {
             link.connection.set_ping_timeout(new.ping_timeout);
         }
@@ -101,9 +100,7 @@ impl BrickClient {
     /// Whether the connection is plain although its volume has been secured since. The caller picks the moment to
     /// [`Self::reconnect`], because running operations fail if all bricks of a set do so at once.
     pub fn awaits_encryption(&self) -> bool {
-        let (options, link) = (self.shared.options.load(), self.shared.link.load());
-        let (Some(tls), Some(link)) = (&options.tls, &*link) else { return false };
-        link.connection.server_key().is_none() && !(tls.unless_local && link.connection.is_local())
+        self.shared.link.load().as_ref().is_some_and(|link| link.awaits_encryption(&self.shared.options.load()))
     }
 
     /// Ends the connection, if there is one, and makes it anew. It is down when this returns.

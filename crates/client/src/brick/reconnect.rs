@@ -85,6 +85,11 @@ async fn use_connection(
     answers.connect(&link);
     shared.reopen(&link).await;
     if shared.publish(Arc::clone(&link), child_up).await {
+        // A change of the options while the connection was being made has not found it.
+        let options = shared.options.load_full();
+        if link.is_distrusted(&options) || link.awaits_encryption(&options) {
+            link.connection.close();
+        }
         shared.close_left(&link).await;
         if let Some(place) = place {
             shared.find_own_brick(&link, place);

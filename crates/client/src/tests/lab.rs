@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use mortar_rpc::server::{self, IncomingCall, Listener, Program, Response, Service, Session};
+use mortar_rpc::tls::HostKey;
 use mortar_types::fop::{
     AckReply, ChangeReply, CreateReply, Dirent, DirentPlus, Fd, Flock, Flush, Lk, LkReply, LockCmd, LockType,
     LookupReply, Open, OpenReply, ReadReply, ReaddirpReply, Release, Releasedir, StatReply, Write, WriteReply,
@@ -38,6 +39,7 @@ pub(super) struct Brick {
     pub(super) introductions: Mutex<Vec<Dict>>,
     pub(super) connections: Mutex<Vec<Arc<server::Connection>>>,
     pub(super) refuse_with: Mutex<Option<(Errno, &'static str)>>,
+    pub(super) key: Mutex<Option<HostKey>>,
     pub(super) child_down: AtomicBool,
     pub(super) refuse_opens: AtomicBool,
     pub(super) slow_opens: AtomicBool,
@@ -87,6 +89,10 @@ impl Service for BrickService {
     fn connected(&self, connection: Arc<server::Connection>) -> Arc<dyn Session> {
         self.0.connections.lock().push(Arc::clone(&connection));
         Arc::new(BrickSession { brick: Arc::clone(&self.0), connection, fds: Mutex::default() })
+    }
+
+    fn host_key(&self) -> Option<HostKey> {
+        self.0.key.lock().clone()
     }
 }
 
