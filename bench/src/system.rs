@@ -27,6 +27,8 @@ pub(crate) enum System {
     /// Another build of Mortar, chosen with `--baseline`.
     #[value(skip)]
     Baseline,
+    /// Mortar with a volume that is not secured, and so not encrypted
+    Open,
     Mortar,
 }
 
@@ -38,13 +40,14 @@ impl System {
             Self::Moosefs => "moosefs",
             Self::Glusterfs => "glusterfs",
             Self::Baseline => "baseline",
+            Self::Open => "open",
             Self::Mortar => "mortar",
         }
     }
 
     /// Whether the system has volumes and bricks, and answers GlusterFS's commands.
     pub(crate) const fn has_bricks(self) -> bool {
-        matches!(self, Self::Glusterfs | Self::Baseline | Self::Mortar)
+        matches!(self, Self::Glusterfs | Self::Baseline | Self::Open | Self::Mortar)
     }
 
     /// Where the work is done on a client.
@@ -53,7 +56,7 @@ impl System {
     }
 
     pub(crate) fn lab_options(self, servers: usize, mortar: &Path) -> Options {
-        Options::howto(servers, matches!(self, Self::Baseline | Self::Mortar).then(|| mortar.to_owned()))
+        Options::howto(servers, matches!(self, Self::Baseline | Self::Open | Self::Mortar).then(|| mortar.to_owned()))
     }
 
     /// Hosts that run this system, nothing started yet.
@@ -75,6 +78,11 @@ impl System {
             Self::Fuse => peers::start_fuse(lab),
             Self::Moosefs => peers::start_moosefs(lab),
             Self::Glusterfs | Self::Baseline | Self::Mortar => cluster(lab),
+            Self::Open => {
+                cluster(lab)?;
+                lab.host("gfs1").ok("mortar pool open imap0")?;
+                self.mount_anew(lab.host("kolab"))
+            }
         }
     }
 
@@ -92,7 +100,9 @@ impl System {
             Self::Local => None,
             Self::Fuse => Some(peers::mount_fuse()),
             Self::Moosefs => Some(peers::MOUNT_MOOSEFS.to_owned()),
-            Self::Glusterfs | Self::Baseline | Self::Mortar => Some(format!("mount -t glusterfs gfs1:/imap0 {SPOOL}")),
+            Self::Glusterfs | Self::Baseline | Self::Open | Self::Mortar => {
+                Some(format!("mount -t glusterfs gfs1:/imap0 {SPOOL}"))
+            }
         }
     }
 }
