@@ -96,7 +96,9 @@ impl Rules {
         if opinions.contains(&Opinion::Reject) || !opinions.contains(&Opinion::Accept) {
             return Verdict::Refused;
         }
-        Verdict::Admitted { trusted: login == Opinion::Accept && claim.certificate_name.is_none() }
+        Verdict::Admitted {
+            trusted: self.judge_login(&Claim { certificate_name: None, ..claim.clone() }) == Opinion::Accept,
+        }
     }
 
     /// Host names whose addresses [`Self::judge`] needs.

@@ -10,7 +10,7 @@ use mortar_logic::guard::{BadGuardOption, Guard, KEY_FILE};
 use mortar_logic::locks;
 use mortar_logic::protection::Protection;
 use mortar_logic::values::{boolean, byte_size};
-use mortar_rpc::tls::HostKey;
+use mortar_rpc::tls::{CertificateFiles, HostKey};
 use mortar_types::Gfid;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
@@ -40,6 +40,8 @@ pub struct ServerOptions {
     pub guard: Option<Guard>,
     /// The key of the brick's host. With it, clients may speak TLS.
     pub key: Option<HostKey>,
+    /// `server.ssl`: every client must speak GlusterFS's TLS, and keys have no part.
+    pub certificates: Option<CertificateFiles>,
     /// `server.dynamic-auth`: when the rules change, clients that are no longer allowed are disconnected.
     pub dynamic_auth: bool,
     /// `features.read-only`, `features.worm`: what ordinary callers may not change.
@@ -66,8 +68,6 @@ pub enum OptionsError {
     Missing { volume: String, option: &'static str },
     #[error("volume \"{volume}\": option {option} is \"{value}\", which is not {expected}")]
     Invalid { volume: String, option: String, value: String, expected: &'static str },
-    #[error("volume \"{volume}\": option {option} is on, but this brick cannot do that; set it to off")]
-    Unsupported { volume: String, option: &'static str },
     #[error(transparent)]
     Guard(#[from] BadGuardOption),
     #[error("{0}")]
@@ -144,9 +144,7 @@ fn upcall_options(volfile: &Volfile) -> Result<upcall::UpcallOptions, OptionsErr
 }
 
 fn server_options(volfile: &Volfile, layer: &Layer<'_>, brick: &str) -> Result<ServerOptions, OptionsError> {
-    if layer.switch("transport.socket.ssl-enabled", false)? {
-        return Err(OptionsError::Unsupported { volume: layer.0.name.clone(), option: "transport.socket.ssl-enabled" });
-    }
+    let wants_certificates = layer.switch("transport.socket.ssl-enabled", false)?;
     let is_on = |kind, option| Layer::find(volfile, kind).map_or(Ok(false), |layer| layer.switch(option, false));
     let protection = match (is_on("features/read-only", "read-only")?, is_on("features/worm", "worm")?) {
         (true, _) => Protection::ReadOnly,
@@ -160,6 +158,7 @@ fn server_options(volfile: &Volfile, layer: &Layer<'_>, brick: &str) -> Result<S
         auth: auth_rules(layer, brick)?,
         guard: Guard::of_options(&layer.0.options)?,
         key: key.transpose().map_err(|error| OptionsError::Key(error.to_string()))?,
+        certificates: wants_certificates.then(|| CertificateFiles::of_options(|key| layer.0.option(key))),
         dynamic_auth: layer.switch("dynamic-auth", true)?,
         protection,
         squash: squash(layer)?,
@@ -340,7 +339,7 @@ mod tests {
         let text = "volume \"imap0-posix\": option max-hardlinks is \"many\", which is not a number";
         assert_eq!(error.to_string(), text);
         assert!(options("", "option root-squash maybe").is_err());
-        assert!(options("", "option transport.socket.ssl-enabled on").is_err());
+        assert!(options("", "option transport.socket.ssl-enabled perhaps").is_err());
     }
 
     #[test]

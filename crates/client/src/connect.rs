@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mortar_rpc::client::{CallError, ClientConnection, Events};
-use mortar_rpc::tls::ClientTls;
+use mortar_rpc::tls::Encryption;
 use mortar_rpc::{AuthKind, Endpoint, Procedure, client as rpc};
 use mortar_types::{Context, Dict, Errno, Gfid, Value, keys};
 use mortar_wire::handshake::{DUMP_ID, DumpReply, DumpRequest, SetvolumeReply, SetvolumeRequest};
@@ -242,7 +242,7 @@ impl Step {
     async fn connect(
         options: &Options,
         port: u16,
-        tls: Option<&ClientTls>,
+        tls: Option<&Encryption>,
         events: Arc<dyn Events>,
     ) -> Result<Self, ConnectError> {
         let endpoint = Endpoint::Host { host: options.host.clone(), port };

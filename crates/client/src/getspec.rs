@@ -14,7 +14,7 @@ use bytes::Bytes;
 use mortar_logic::guard::of_list;
 use mortar_logic::pool::access::plain_name;
 use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
-use mortar_rpc::tls::{self, ClientTls, UnknownServer};
+use mortar_rpc::tls::{self, ClientTls, Encryption, UnknownServer};
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
 use mortar_types::{Context, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{GetspecReply, GetspecRequest};
@@ -286,7 +286,7 @@ impl Follower {
     }
 
     async fn fetch_over(&mut self, is_encrypted: bool) -> Result<(Session, Arc<str>), GetspecError> {
-        let tls = is_encrypted.then(|| self.trust.tls()).transpose()?;
+        let tls = is_encrypted.then(|| self.trust.tls()).transpose()?.map(Encryption::Keys);
         let endpoint = self.servers.get(self.at).ok_or(GetspecError::NoServer)?;
         let news = Arc::new(News::default());
         let options = ConnectOptions {

@@ -88,13 +88,13 @@ impl Link {
 
     /// Whether the brick has proved a key that `options` do not expect.
     pub(super) fn is_distrusted(&self, options: &Options) -> bool {
-        let expected = options.tls.as_ref().and_then(|tls| tls.servers.as_ref());
+        let expected = options.keys().and_then(|tls| tls.servers.as_ref());
         self.connection.server_key().zip(expected).is_some_and(|(key, expected)| !expected.contains(&key))
     }
 
-    /// Whether the connection is plain although `options` ask for TLS.
+    /// Whether the connection has no keys although `options` have them.
     pub(super) fn awaits_encryption(&self, options: &Options) -> bool {
-        let Some(tls) = &options.tls else { return false };
+        let Some(tls) = options.keys() else { return false };
         self.connection.server_key().is_none() && !(tls.unless_local && self.connection.is_local())
     }
 

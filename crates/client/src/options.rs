@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mortar_logic::guard::{KEY_FILE, SERVER_KEYS, of_list};
 use mortar_logic::values::{boolean, is_on};
-use mortar_rpc::tls::{ClientTls, HostKey};
+use mortar_rpc::tls::{CertificateFiles, ClientTls, Encryption, HostKey};
 use mortar_wire::volfile::VolfileVolume;
 use uuid::Uuid;
 
@@ -72,8 +72,8 @@ pub struct Options {
     /// Only trusted volfiles have a username and a password.
     pub username: Option<String>,
     pub password: Option<String>,
-    /// How the connection is encrypted, if the volume is secured.
-    pub tls: Option<ClientTls>,
+    /// How the connection is encrypted, if the volume is secured or has `client.ssl`.
+    pub tls: Option<Encryption>,
     /// A brick that sends nothing for this long is disconnected; zero means never.
     pub ping_timeout: Duration,
     /// The timeout for connecting to one address of the host.
@@ -111,8 +111,6 @@ pub enum OptionsError {
     Missing { volume: String, key: &'static str },
     #[error("volume {volume}: option {key} has the value {value:?}, expected a number")]
     BadNumber { volume: String, key: &'static str, value: String },
-    #[error("volume {volume}: GlusterFS's TLS with certificates is not served; set client.ssl and server.ssl off")]
-    Tls { volume: String },
     #[error("volume {volume}: {reason}")]
     Keys { volume: String, reason: String },
 }
@@ -149,9 +147,6 @@ impl Options {
     pub fn from_volfile(section: &VolfileVolume, identity: &Identity) -> Result<Self, OptionsError> {
         let required =
             |key| section.option(key).ok_or_else(|| OptionsError::Missing { volume: section.name.clone(), key });
-        if section.option("transport.socket.ssl-enabled").is_some_and(is_on) {
-            return Err(OptionsError::Tls { volume: section.name.clone() });
-        }
         let mut options = Self::new(section.name.clone(), required("remote-host")?, required("remote-subvolume")?);
         options.identity = identity.clone();
         options.port = number(section, "remote-port")?;
@@ -171,6 +166,11 @@ impl Options {
         Ok(options)
     }
 
+    /// The keys of both ends, if the connection is to be encrypted with them.
+    pub const fn keys(&self) -> Option<&ClientTls> {
+        if let Some(Encryption::Keys(keys)) = &self.tls { Some(keys) } else { None }
+    }
+
     /// For a sharded volume. The group `virt` lowers the ping timeout so that guests wait less than with GlusterFS's
     /// default, and must not make them wait longer than with Mortar's.
     pub fn discount_ping_timeout_of_virt(&mut self) {
@@ -180,7 +180,10 @@ impl Options {
     }
 }
 
-fn tls(section: &VolfileVolume, has_password: bool) -> Result<Option<ClientTls>, OptionsError> {
+fn tls(section: &VolfileVolume, has_password: bool) -> Result<Option<Encryption>, OptionsError> {
+    if section.option("transport.socket.ssl-enabled").is_some_and(is_on) {
+        return Ok(Some(Encryption::Certificates(CertificateFiles::of_options(|key| section.option(key)))));
+    }
     let Some(servers) = section.option(SERVER_KEYS) else { return Ok(None) };
     let failed = |reason: String| OptionsError::Keys { volume: section.name.clone(), reason };
     let servers: BTreeSet<_> = of_list(servers).ok_or_else(|| failed(format!("option {SERVER_KEYS} holds no keys")))?;
@@ -189,7 +192,7 @@ fn tls(section: &VolfileVolume, has_password: bool) -> Result<Option<ClientTls>,
     let key = of_member.map_or_else(host_key::own, Ok).map_err(|error| failed(error.to_string()))?;
     // Within the brick's own machine nobody listens, and the password is enough.
     let unless_local = has_password && servers.contains(&key.public());
-    Ok(Some(ClientTls { key, servers: Some(servers), unless_local }))
+    Ok(Some(Encryption::Keys(ClientTls { key, servers: Some(servers), unless_local })))
 }
 
 fn number<N: std::str::FromStr>(section: &VolfileVolume, key: &'static str) -> Result<Option<N>, OptionsError> {
@@ -216,13 +219,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_or_not_served_is_said() {
+    fn what_is_missing_is_said_and_tls_is_read() {
         let identity = Identity::of_process("h");
         let section = VolfileVolume::new("c", "protocol/client").with_option("remote-host", "h");
         let error = Options::from_volfile(&section, &identity).unwrap_err();
         assert_eq!(error.to_string(), "volume c: option remote-subvolume is missing");
         let section = section.with_option("remote-subvolume", "/b").with_option("transport.socket.ssl-enabled", "on");
-        assert!(matches!(Options::from_volfile(&section, &identity), Err(OptionsError::Tls { .. })));
+        assert!(matches!(Options::from_volfile(&section, &identity).unwrap().tls, Some(Encryption::Certificates(_))));
     }
 
     #[test]

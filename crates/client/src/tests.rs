@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_rpc::tls::{ClientTls, HostKey};
+use mortar_rpc::tls::{ClientTls, Encryption, HostKey};
 use mortar_types::fop::{Create, Fd, LockType, Open, Opendir, Read, Readdirp, Release, Releasedir, Stat, Write};
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
 use mortar_types::{
@@ -433,7 +433,7 @@ fn secured_and_revoked(lab: &Lab) -> [Options; 2] {
     let (key, server) = (HostKey::generate(), lab.brick.key.lock().insert(HostKey::generate()).public());
     [[server].into(), [].into()].map(|servers| {
         let tls = ClientTls { key: key.clone(), servers: Some(servers), unless_local: false };
-        Options { tls: Some(tls), ..lab.options.clone() }
+        Options { tls: Some(Encryption::Keys(tls)), ..lab.options.clone() }
     })
 }
 

@@ -32,7 +32,7 @@ pub struct Guard {
     pub member_hosts: Vec<String>,
     pub grants: BTreeMap<Credential, Rights>,
     pub opening: Option<Opening>,
-    /// `auth.allow` names hosts, which counts as the admin's yes to them.
+    /// `auth.allow` names hosts, or `server.ssl` asks for certificates. Either counts as the admin's yes to those that fit.
     pub admits_by_list: bool,
 }
 

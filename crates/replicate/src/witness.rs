@@ -30,7 +30,7 @@ impl Pool {
         let volume = set.name.rsplit_once("-replicate-").map_or(&set.name[..], |(volume, _)| volume).to_owned();
         let ids = set.keys.pending.iter().map(|(_, key)| key.trim_start_matches(keys::XATTR_AFR_PREFIX).to_owned());
         let daemons = bricks.iter().map(|brick| Endpoint::Host { host: brick.host.clone(), port: brick.glusterd_port });
-        let mut keys = bricks.iter().filter_map(|brick| brick.tls.as_ref());
+        let mut keys = bricks.iter().filter_map(|brick| brick.keys());
         let servers = Some(keys.clone().flat_map(|tls| tls.servers.iter().flatten().copied()).collect());
         let tls = keys.next().map(|first| ClientTls { key: first.key.clone(), servers, unless_local: false });
         Self { volume, bricks: ids.zip(daemons).collect(), tls }

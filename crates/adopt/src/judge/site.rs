@@ -54,9 +54,10 @@ fn host(site: &Site) -> Vec<Finding> {
     }
     if site.has_secure_access {
         let advice =
-            format!("Remove {DIR}/secure-access on all hosts and clients; use a VPN where the network is not trusted.");
+            format!("Remove {DIR}/secure-access on all hosts and clients. client.ssl and server.ssl may stay on.");
         found.push(
-            about(Verdict::Stop, "Its daemon talks TLS to clients, which Mortar's does not.".to_owned()).advise(advice),
+            about(Verdict::Stop, "Its daemon talks TLS with certificates, which Mortar's does not.".to_owned())
+                .advise(advice),
         );
     }
     found

@@ -22,6 +22,7 @@ use std::time::Duration;
 use mortar_rpc::Keepalive;
 use mortar_rpc::control::serve as serve_control;
 use mortar_rpc::server::{Listener, Options as RpcOptions};
+use mortar_rpc::tls::CertificateFiles;
 use mortar_sys::brick_place::BrickPlace;
 use mortar_types::{Fops, Gfid};
 use mortar_wire::record::RECORD_BYTES_MAX;
@@ -166,7 +167,12 @@ fn read_options(options: &Options) -> Result<BrickOptions, RunError> {
         std::fs::read_to_string(&options.volfile).map_err(|source| RunError::ReadVolfile { path: path(), source })?;
     let volfile = Volfile::parse(&text).map_err(|source| RunError::ParseVolfile { path: path(), source })?;
     let node_uuid = options.node_uuid.map(|uuid| Gfid(uuid.into_bytes()));
-    BrickOptions::from_volfile(&volfile, node_uuid).map_err(|source| RunError::Options { path: path(), source })
+    let read =
+        BrickOptions::from_volfile(&volfile, node_uuid).map_err(|source| RunError::Options { path: path(), source })?;
+    if let Some(Err(error)) = read.server.certificates.as_ref().map(CertificateFiles::check) {
+        tracing::error!(%error, "no client can connect until the files of server.ssl are in place");
+    }
+    Ok(read)
 }
 
 /// `control` is the runtime that serves the control socket.

@@ -17,6 +17,7 @@ use super::Brick;
 use super::limits::Limits;
 use super::subdir::Root;
 use crate::auth::{Claim, Origin, Resolved, Rules, Verdict};
+use crate::options::ServerOptions;
 
 /// The most time for resolving addresses, because the client waits.
 const RESOLVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -50,6 +51,7 @@ struct Identity {
     origin: Origin,
     username: Option<String>,
     password: Option<String>,
+    certificate_name: Option<String>,
     subdir: String,
 }
 
@@ -59,7 +61,7 @@ impl Identity {
             origin: self.origin,
             username: self.username.as_deref(),
             password: self.password.as_deref(),
-            certificate_name: None,
+            certificate_name: self.certificate_name.as_deref(),
             subdir: &self.subdir,
         }
     }
@@ -71,9 +73,12 @@ impl AdmittedClient {
         rules.judge(&self.identity.claim(), resolved) != Verdict::Refused
     }
 
-    /// Whether this guard would admit the client as it is admitted now. A client that it would trust more stays as it is.
-    pub(super) async fn is_let_in(&self, guard: Option<&Guard>, members: &mut Option<Resolved>) -> bool {
-        let judged = pass(guard, &self.visitor, self.knows_password, members).await;
+    /// Whether the guard of these options would admit the client as it is admitted now. A client that it would trust more stays as it is.
+    pub(super) async fn is_let_in(&self, options: &ServerOptions, members: &mut Option<Resolved>) -> bool {
+        if options.certificates.is_some() != self.identity.certificate_name.is_some() {
+            return false;
+        }
+        let judged = pass(options.guard.as_ref(), &self.visitor, self.knows_password, members).await;
         judged.is_some_and(|(trusted, rights)| (trusted || !self.trusted) && rights == self.rights)
     }
 }
@@ -162,9 +167,14 @@ async fn admit(
         origin: origin(peer),
         username: text("username"),
         password: text("password"),
+        certificate_name: connection.certificate_name().map(str::to_owned),
         subdir: subdir.clone().unwrap_or_else(|| "/".to_owned()),
     };
     let rules = brick.options();
+    if rules.certificates.is_some() && identity.certificate_name.is_none() {
+        brick.refusals.note(peer);
+        return Err(Refusal::new(Errno::EACCES, "The volume has server.ssl, so its clients need client.ssl"));
+    }
     let resolved = resolve(rules.auth.host_names()).await;
     let Verdict::Admitted { trusted: knows_password } = rules.auth.judge(&identity.claim(), &resolved) else {
         tracing::error!(%peer, process_uuid, "refused a client: authentication failed");

@@ -42,7 +42,7 @@ use mortar_api::status::Observed;
 use mortar_api::volume::BrickClient;
 use mortar_observe::metrics::names;
 use mortar_rpc::server::{Connection, Room, Service, Session};
-use mortar_rpc::tls::HostKey;
+use mortar_rpc::tls::Acceptor;
 use mortar_sys::brick_place::BrickPlace;
 use mortar_types::{ClientId, Context, Fops, Gfid};
 use parking_lot::{Mutex, RwLock};
@@ -146,14 +146,14 @@ impl Brick {
     }
 
     /// Takes changed options. Clients that the new rules refuse, or give other rights, are disconnected. With
-    /// `server.dynamic-auth off`, that holds for the guard only.
+    /// `server.dynamic-auth off`, that holds for the guard and for `server.ssl` only.
     pub async fn reconfigure(&self, options: ServerOptions) {
         *self.options.write() = Arc::new(options);
         let options = self.options();
         // The guard comes first, because it seldom waits for a name server.
         let mut members = None;
         for session in self.sessions() {
-            session.guard_again(options.guard.as_ref(), &mut members).await;
+            session.guard_again(&options, &mut members).await;
         }
         if options.dynamic_auth {
             let resolved = handshake::resolve(options.auth.host_names()).await;
@@ -262,7 +262,8 @@ impl Service for BrickService {
         session
     }
 
-    fn host_key(&self) -> Option<HostKey> {
-        self.0.options().key.clone()
+    fn acceptor(&self) -> Option<Acceptor> {
+        let options = self.0.options();
+        options.certificates.clone().map(Acceptor::Certificates).or_else(|| options.key.clone().map(Acceptor::Key))
     }
 }

@@ -35,6 +35,7 @@ use super::handshake::{AdmittedClient, setvolume};
 use super::sequence::perform_all;
 use super::sink::ClientSink;
 use crate::auth::{Resolved, Rules};
+use crate::options::ServerOptions;
 use crate::upcall::Newcomer;
 
 /// A number that real clients sent in the past; a real brick answers that it does not understand the call.
@@ -153,9 +154,9 @@ impl ClientSession {
     }
 
     /// Disconnects the client when the guard no longer lets it in with the rights that it has.
-    pub(super) async fn guard_again(&self, guard: Option<&Guard>, members: &mut Option<Resolved>) {
+    pub(super) async fn guard_again(&self, options: &ServerOptions, members: &mut Option<Resolved>) {
         if let Some(bound) = self.bound()
-            && !bound.is_let_in(guard, members).await
+            && !bound.is_let_in(options, members).await
         {
             tracing::info!(peer = %self.connection.peer(), "disconnecting a client whose rights have changed");
             self.connection.close();
@@ -254,7 +255,7 @@ impl ClientSession {
             // A change of the options during the handshake has not found this client among the admitted.
             let newest = self.brick.options();
             if !Arc::ptr_eq(&options, &newest) {
-                self.guard_again(newest.guard.as_ref(), &mut None).await;
+                self.guard_again(&newest, &mut None).await;
             }
         }
         answer(&reply)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
-use mortar_rpc::tls::ClientTls;
+use mortar_rpc::tls::Encryption;
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
 use mortar_types::fop::{Create, CreateReply, Lookup, LookupReply};
 use mortar_types::keys::{self, GFID_REQ};
@@ -45,7 +45,7 @@ impl Client {
         Self::connect_with(address, None).await
     }
 
-    pub(crate) async fn connect_with(address: SocketAddr, tls: Option<&ClientTls>) -> Self {
+    pub(crate) async fn connect_with(address: SocketAddr, tls: Option<&Encryption>) -> Self {
         let (sender, upcalls) = mpsc::unbounded_channel();
         let endpoint = Endpoint::Address(address);
         let options = ConnectOptions { record_bytes_max: RECORD_BYTES_MAX, ..ConnectOptions::default() };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mortar_api::access::{Credential, PublicKey};
 use mortar_brick::options::BrickOptions;
 use mortar_logic::guard::{Guard, KEY_FILE, NOT_LET_IN};
-use mortar_rpc::tls::{ClientTls, HostKey};
+use mortar_rpc::tls::{ClientTls, Encryption, HostKey};
 use mortar_types::fop::{
     Getxattr, Ipc, Link, Lookup, Mkdir, Mknod, Open, Read, Release, Rename, Setattr, Stat, Unlink, Write, Xattrop,
     XattropOp, setattr_valid,
@@ -91,7 +91,11 @@ fn volfile(directory: &Directory, member: PublicKey, client: Option<(PublicKey, 
 }
 
 async fn connect(address: SocketAddr, key: &HostKey) -> Client {
-    Client::connect_with(address, Some(&ClientTls { key: key.clone(), servers: None, unless_local: false })).await
+    Client::connect_with(
+        address,
+        Some(&Encryption::Keys(ClientTls { key: key.clone(), servers: None, unless_local: false })),
+    )
+    .await
 }
 
 fn write(gfid: Gfid) -> Write {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use mortar_rpc::server::{self, IncomingCall, Listener, Program, Response, Service, Session};
-use mortar_rpc::tls::HostKey;
+use mortar_rpc::tls::{Acceptor, HostKey};
 use mortar_types::fop::{
     AckReply, ChangeReply, CreateReply, Dirent, DirentPlus, Fd, Flock, Flush, Lk, LkReply, LockCmd, LockType,
     LookupReply, Open, OpenReply, ReadReply, ReaddirpReply, Release, Releasedir, StatReply, Write, WriteReply,
@@ -91,8 +91,8 @@ impl Service for BrickService {
         Arc::new(BrickSession { brick: Arc::clone(&self.0), connection, fds: Mutex::default() })
     }
 
-    fn host_key(&self) -> Option<HostKey> {
-        self.0.key.lock().clone()
+    fn acceptor(&self) -> Option<Acceptor> {
+        self.0.key.lock().clone().map(Acceptor::Key)
     }
 }
 

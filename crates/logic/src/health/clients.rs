@@ -105,7 +105,10 @@ fn cut_off(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
 }
 
 fn open(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
-    if volume.option("auth.allow").is_some_and(|allowed| allowed != "*") || snapshot.state.access.is_secured(volume) {
+    if volume.option("auth.allow").is_some_and(|allowed| allowed != "*")
+        || snapshot.state.access.is_secured(volume)
+        || volume.wants_certificates()
+    {
         return None;
     }
     let name = &*volume.name;

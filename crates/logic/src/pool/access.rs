@@ -213,6 +213,13 @@ pub fn plain_name(wish: &str) -> String {
     if name.is_empty() { "client".to_owned() } else { name }
 }
 
+impl Volume {
+    /// Whether the bricks admit only clients with a certificate (`server.ssl`).
+    pub fn wants_certificates(&self) -> bool {
+        self.option("server.ssl").is_some_and(is_on)
+    }
+}
+
 impl PoolConfig {
     /// The keys of the members that count.
     pub fn member_keys(&self) -> BTreeMap<Uuid, PublicKey> {
@@ -229,7 +236,8 @@ impl PoolConfig {
             member_hosts: members.flat_map(Member::names).map(str::to_owned).collect(),
             grants: self.access.clients.values().filter_map(granted).collect(),
             opening,
-            admits_by_list: volume.option("auth.allow").is_some_and(|allowed| allowed.trim() != "*"),
+            admits_by_list: volume.option("auth.allow").is_some_and(|allowed| allowed.trim() != "*")
+                || volume.wants_certificates(),
         })
     }
 

@@ -170,8 +170,7 @@ mod tests {
         }
         for key in [
             "features.trash",
-            "client.ssl",
-            "server.ssl",
+            "ssl.crl-path",
             "features.worm-file-level",
             "locks.mandatory-locking",
             "features.enforce-mandatory-lock",

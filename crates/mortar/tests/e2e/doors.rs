@@ -30,13 +30,13 @@ fn lab(servers: usize, door: &str) -> Result<Lab> {
 }
 
 /// What a line that must fail says.
-fn refusal(host: &Host, line: &str) -> Result<String> {
+pub(crate) fn refusal(host: &Host, line: &str) -> Result<String> {
     let output = host.run(line)?;
     ensure!(!output.status.success(), "{}# {line}\nhas succeeded", host.name());
     Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-fn says(text: &str, words: &str) -> Result<()> {
+pub(crate) fn says(text: &str, words: &str) -> Result<()> {
     ensure!(text.contains(words), "{words:?} is not in:\n{text}");
     Ok(())
 }
@@ -53,7 +53,7 @@ fn yes_for(host: &Host) -> Result<String> {
 }
 
 /// How many packets at `gfs2` hold [`MARK`] during `work`, which must cause at least 1 MB of traffic there.
-fn overheard(lab: &Lab, name: &str, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+pub(crate) fn overheard(lab: &Lab, name: &str, work: impl FnOnce() -> Result<()>) -> Result<u64> {
     let stop = lab.dir().join(format!("{name}.stop"));
     let listener =
         Script::start(lab, "gfs2", name, include_str!("listener.py"), &format!("{MARK} {}", stop.display()))?;
@@ -67,7 +67,7 @@ fn overheard(lab: &Lab, name: &str, work: impl FnOnce() -> Result<()>) -> Result
 }
 
 /// Writes a file with [`MARK`] in its name and all over its contents.
-fn write_marked(host: &Host, folder: &str, number: u32) -> Result<()> {
+pub(crate) fn write_marked(host: &Host, folder: &str, number: u32) -> Result<()> {
     host.ok(&format!("yes {MARK} | head -c 2000000 > {folder}/{MARK}.{number} && sync {folder}/{MARK}.{number}"))
         .map(drop)
 }

@@ -8,6 +8,7 @@
 mod bad_input;
 mod brick_fields;
 mod brick_prepare;
+mod certificates;
 mod cluster;
 mod csi;
 mod doors;

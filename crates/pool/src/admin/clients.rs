@@ -182,6 +182,11 @@ fn way_around(state: &PoolConfig, volume: &Volume) -> Option<String> {
     let Some(guard) = state.guard(volume) else {
         return Some(format!("Volume {name} is open to everybody. To change that: mortar pool secure {name}"));
     };
+    if volume.wants_certificates() {
+        return Some(format!(
+            "Volume {name} has server.ssl: certificates and auth.ssl-allow decide who gets in, not keys."
+        ));
+    }
     if guard.admits_by_list {
         return Some(format!(
             "auth.allow of volume {name} lets the hosts that it names in, with any key and all rights."

@@ -93,8 +93,8 @@ pub(crate) async fn let_in(
     match state.guard(volume).map(|guard| guard.judge(visitor)) {
         None | Some(Some(Pass::Member | Pass::Granted(_))) => Ok(()),
         Some(Some(Pass::Newcomer)) => {
-            // The bricks refuse the others, and `mortar status` then names them.
-            if address_rules::admit_to_root(volume, address).await {
+            // Only the bricks see a certificate. They also refuse the other hosts, which `mortar status` then names.
+            if !volume.wants_certificates() && address_rules::admit_to_root(volume, address).await {
                 welcome(node, volume, name(), credential, visitor).await;
             }
             Ok(())

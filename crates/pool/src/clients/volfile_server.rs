@@ -10,7 +10,7 @@ use mortar_logic::guard;
 use mortar_logic::pool::{PoolConfig, fence};
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
-use mortar_rpc::tls::HostKey;
+use mortar_rpc::tls::Acceptor;
 use mortar_types::{ClientId, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{
     CommonReply, EventNotifyReply, EventNotifyRequest, GetVolumeInfoReply, GetVolumeInfoRequest, GetspecReply,
@@ -224,8 +224,8 @@ impl Service for Front {
         })
     }
 
-    fn host_key(&self) -> Option<HostKey> {
-        Some(self.0.node.peers.own_key())
+    fn acceptor(&self) -> Option<Acceptor> {
+        Some(Acceptor::Key(self.0.node.peers.own_key()))
     }
 }
 

@@ -95,6 +95,7 @@ fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {
     if let Some(family) = values.get("transport.address-family") {
         server.set("transport.address-family", family);
     }
+    server.set_tls_options(volume);
     server.set(format!("auth.login.{path}.allow"), volume.username.to_string());
     server.set(format!("auth.login.{}.password", volume.username), volume.password.to_string());
     server.set("auth-path", path);

@@ -189,6 +189,7 @@ fn brick_client(volume: &Volume, brick: &Brick, trust: Trust) -> Translator {
         client.set("username", volume.username.to_string());
         client.set("password", volume.password.to_string());
     }
+    client.set_tls_options(volume);
     client
 }
 

@@ -107,6 +107,24 @@ impl Graph {
 }
 
 impl Translator {
+    /// Sets the volume's `ssl.*` options, on a client or a server.
+    pub(super) fn set_tls_options(&mut self, volume: &Volume) {
+        for name in [
+            "own-cert",
+            "private-key",
+            "ca-list",
+            "crl-path",
+            "certificate-depth",
+            "cipher-list",
+            "dh-param",
+            "ec-curve",
+        ] {
+            if let Some(value) = volume.option(&format!("ssl.{name}")) {
+                self.set(format!("transport.socket.ssl-{}", name.replace("certificate", "cert")), value);
+            }
+        }
+    }
+
     fn print(&self, out: &mut String) {
         // Writing to a String cannot fail.
         let _ = writeln!(out, "volume {}\n    type {}", self.name, self.kind);

@@ -10,7 +10,7 @@ use uuid::Uuid;
 /// A client's volfile of a secured volume, with the key that each brick must prove. `key_file`: the key that the client
 /// is to show, if it is a process on this member. `None` if the volfile cannot hold that path.
 pub(crate) fn for_client(text: &str, state: &PoolConfig, volume: &Volume, key_file: Option<&Path>) -> Option<String> {
-    if !state.access.is_secured(volume) {
+    if !state.access.is_secured(volume) || volume.wants_certificates() {
         return Some(text.to_owned());
     }
     changed(text, |section| {

@@ -21,7 +21,7 @@ use crate::client::driver::{self, Events};
 use crate::dump;
 use crate::outbox::{Flush, Outbox};
 use crate::socket::{Endpoint, Keepalive, Stream, WriteHalf, is_within_machine, set_options};
-use crate::tls::{self, ClientTls};
+use crate::tls::{self, Encryption, Proof};
 
 /// With more than this many unsent bytes, new calls wait.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
@@ -100,11 +100,11 @@ impl ClientConnection {
     pub async fn connect_with(
         endpoint: &Endpoint,
         options: ConnectOptions,
-        tls: Option<&ClientTls>,
+        tls: Option<&Encryption>,
         events: Arc<dyn Events>,
     ) -> io::Result<Arc<Self>> {
-        let (stream, server_key) = match endpoint {
-            Endpoint::Unix(path) => (Stream::Unix(UnixStream::connect(path).await?), None),
+        let (stream, proof) = match endpoint {
+            Endpoint::Unix(path) => (Stream::Unix(UnixStream::connect(path).await?), Proof::Nothing),
             Endpoint::Address(address) => connect_address(*address, &options, tls).await?,
             Endpoint::Host { host, port } => connect_host(host, *port, &options, tls).await?,
         };
@@ -124,10 +124,10 @@ impl ClientConnection {
             gather: options.gather,
         });
         tokio::spawn(driver::run(Arc::clone(&shared), read, options, events));
-        Ok(Arc::new(Self { shared, server_key, is_local }))
+        Ok(Arc::new(Self { shared, server_key: proof.key(), is_local }))
     }
 
-    /// The key that the server has proved; `None` if the connection is not encrypted.
+    /// The key that the server has proved, if the connection has TLS with keys.
     pub const fn server_key(&self) -> Option<PublicKey> {
         self.server_key
     }
@@ -211,8 +211,8 @@ async fn connect_host(
     host: &str,
     port: u16,
     options: &ConnectOptions,
-    tls: Option<&ClientTls>,
-) -> io::Result<(Stream, Option<PublicKey>)> {
+    tls: Option<&Encryption>,
+) -> io::Result<(Stream, Proof)> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name resolves to no address");
     for address in tokio::net::lookup_host((host, port)).await? {
         match connect_address(address, options, tls).await {
@@ -226,10 +226,10 @@ async fn connect_host(
 async fn connect_address(
     address: std::net::SocketAddr,
     options: &ConnectOptions,
-    tls: Option<&ClientTls>,
-) -> io::Result<(Stream, Option<PublicKey>)> {
+    tls: Option<&Encryption>,
+) -> io::Result<(Stream, Proof)> {
     let stream = connect_tcp(address, options).await?;
-    let Some(tls) = tls else { return Ok((Stream::Tcp(stream), None)) };
+    let Some(tls) = tls else { return Ok((Stream::Tcp(stream), Proof::Nothing)) };
     // The server's process answers the handshake, so it may take as long as for a ping.
     let limit =
         if options.ping_timeout.is_zero() { ConnectOptions::default().ping_timeout } else { options.ping_timeout };

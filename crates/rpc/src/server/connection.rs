@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use futures::task::AtomicWaker;
-use mortar_api::access::PublicKey;
 use mortar_logic::guard::Visitor;
 use mortar_types::ClientId;
 use mortar_wire::header::{self, CallHeader, OpaqueAuth, Procedure};
@@ -14,6 +13,7 @@ use parking_lot::Mutex;
 
 use crate::outbox::{Flush, Outbox, TooLong};
 use crate::socket::WriteHalf;
+use crate::tls::Proof;
 
 /// With more than this many unsent bytes, a callback closes the connection: the peer has stopped reading.
 const CALLBACK_BACKLOG_BYTES_MAX: usize = 16 << 20;
@@ -40,7 +40,7 @@ impl std::fmt::Display for Peer {
 pub struct Connection {
     id: ClientId,
     peer: Peer,
-    key: Option<PublicKey>,
+    proof: Proof,
     pub(super) socket: WriteHalf,
     pub(super) outbox: Mutex<Outbox>,
     /// The connection's task, to be woken when data is left in the outbox or the connection is closed.
@@ -57,11 +57,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(id: ClientId, peer: Peer, key: Option<PublicKey>, socket: WriteHalf) -> Self {
+    pub(super) fn new(id: ClientId, peer: Peer, proof: Proof, socket: WriteHalf) -> Self {
         Self {
             id,
             peer,
-            key,
+            proof,
             socket,
             outbox: Mutex::new(Outbox::default()),
             driver: AtomicWaker::new(),
@@ -84,13 +84,18 @@ impl Connection {
         &self.peer
     }
 
+    /// The common name of the certificate that the client has proved, if it has spoken GlusterFS's TLS.
+    pub fn certificate_name(&self) -> Option<&str> {
+        if let Proof::Name(name) = &self.proof { Some(name) } else { None }
+    }
+
     /// The client as a volume's guard sees it now. A Unix socket counts as the loopback address.
     pub fn visitor(&self) -> Visitor {
         let (address, server_address) = match self.peer {
             Peer::Tcp { remote, local } => (remote.ip().to_canonical(), local.ip().to_canonical()),
             Peer::Unix { .. } => (Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()),
         };
-        Visitor { key: self.key, address, server_address, at_ms: mortar_sys::clock::now_ms() }
+        Visitor { key: self.proof.key(), address, server_address, at_ms: mortar_sys::clock::now_ms() }
     }
 
     /// Ends the connection at once; the session's `disconnected` follows.

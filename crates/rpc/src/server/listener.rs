@@ -260,13 +260,15 @@ async fn serve(
         secured = secure(stream, &*service, options.admission_timeout) => secured,
         _ = stopped.wait_for(|stop| *stop) => return,
     };
-    let (stream, key) = match secured {
+    let (stream, proof) = match secured {
         Ok(secured) => secured,
+        // An admin needs to know why a certificate was refused.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => return tracing::info!(%peer, %error, "TLS failed"),
         Err(error) => return tracing::debug!(%peer, %error, "a connection ended before its first message"),
     };
     let (read, write) = stream.into_split();
     let id = ClientId(NEXT_CONNECTION.fetch_add(1, Ordering::Relaxed));
-    let connection = Arc::new(Connection::new(id, peer, key, write));
+    let connection = Arc::new(Connection::new(id, peer, proof, write));
     open.lock().insert(id, Arc::downgrade(&connection));
     // The accept loop may have closed all open connections just before this one was among them.
     if *stopped.borrow() || stopped.has_changed().is_err() {

@@ -9,14 +9,14 @@ use mortar_wire::header::{Procedure, ReplyStatus};
 use mortar_wire::programs::Program;
 
 use crate::server::connection::Connection;
-use crate::tls::HostKey;
+use crate::tls::Acceptor;
 
 /// Makes the session of each new connection.
 pub trait Service: Send + Sync + 'static {
     fn connected(&self, connection: Arc<Connection>) -> Arc<dyn Session>;
 
-    /// If the server has a key, a client on TCP may begin with TLS ([`Connection::visitor`]).
-    fn host_key(&self) -> Option<HostKey> {
+    /// If the server has one, a client on TCP may begin with TLS ([`Connection::visitor`]).
+    fn acceptor(&self) -> Option<Acceptor> {
         None
     }
 }

@@ -18,6 +18,7 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::certificates::{CertificateFiles, common_name};
 use super::key::{HostKey, public_key_of};
 use crate::socket::{Stream, is_within_machine};
 
@@ -31,7 +32,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() })
 });
 
-/// How a client encrypts a connection.
+/// The keys of a client's connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientTls {
     pub key: HostKey,
@@ -46,12 +47,81 @@ pub struct ClientTls {
 #[error("the server has another key than expected ({0})")]
 pub struct UnknownServer(pub PublicKey);
 
-/// Shakes hands if the client begins with TLS. Returns the client's key too.
-pub(crate) async fn accept(stream: TcpStream, key: &HostKey) -> io::Result<(Stream, Option<PublicKey>)> {
+/// How a client encrypts a connection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Encryption {
+    Keys(ClientTls),
+    Certificates(CertificateFiles),
+}
+
+/// A server's side of handshakes.
+#[derive(Clone, Debug)]
+pub enum Acceptor {
+    Key(HostKey),
+    Certificates(CertificateFiles),
+}
+
+/// What the other end of a connection has proved.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Proof {
+    /// The connection is not encrypted.
+    Nothing,
+    Key(PublicKey),
+    /// The common name of its certificate.
+    Name(String),
+}
+
+impl Proof {
+    pub(crate) const fn key(&self) -> Option<PublicKey> {
+        if let Self::Key(key) = self { Some(*key) } else { None }
+    }
+}
+
+/// Shakes hands if the client begins with TLS.
+pub(crate) async fn accept(stream: TcpStream, acceptor: Acceptor) -> io::Result<(Stream, Proof)> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 || first[0] != HANDSHAKE_RECORD {
-        return Ok((Stream::Tcp(stream), None));
+        return Ok((Stream::Tcp(stream), Proof::Nothing));
     }
+    let config = match &acceptor {
+        Acceptor::Key(key) => server_config(key),
+        Acceptor::Certificates(files) => files.server_config()?,
+    };
+    let (stream, session) = TlsAcceptor::from(Arc::new(config)).accept(stream).await?.into_inner();
+    established(stream, session.into(), matches!(acceptor, Acceptor::Key(_)))
+}
+
+/// Shakes hands with a server.
+pub(crate) async fn connect(stream: TcpStream, encryption: &Encryption) -> io::Result<(Stream, Proof)> {
+    let (mut config, keys) = match encryption {
+        Encryption::Keys(tls) if tls.unless_local && is_within_machine(&stream)? => {
+            return Ok((Stream::Tcp(stream), Proof::Nothing));
+        }
+        Encryption::Keys(tls) => (client_config(&tls.key), Some(tls)),
+        Encryption::Certificates(files) => (files.client_config()?, None),
+    };
+    config.resumption = Resumption::disabled();
+    let name = ServerName::IpAddress(stream.peer_addr()?.ip().into());
+    let (stream, session) = TlsConnector::from(Arc::new(config)).connect(name, stream).await?.into_inner();
+    let (stream, proof) = established(stream, session.into(), keys.is_some())?;
+    match (proof.key(), keys.and_then(|tls| tls.servers.as_ref())) {
+        (Some(key), Some(servers)) if !servers.contains(&key) => {
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, UnknownServer(key)))
+        }
+        _ => Ok((stream, proof)),
+    }
+}
+
+fn established(stream: TcpStream, session: Connection, is_by_keys: bool) -> io::Result<(Stream, Proof)> {
+    let proof = session.peer_certificates().and_then(<[_]>::first).and_then(|shown| match is_by_keys {
+        true => public_key_of(shown).map(Proof::Key),
+        false => Some(Proof::Name(common_name(shown))),
+    });
+    let proof = proof.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the peer has shown no key"))?;
+    Ok((Stream::Tls(stream, Box::new(session)), proof))
+}
+
+fn server_config(key: &HostKey) -> ServerConfig {
     let mut config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites of TLS 1.3")
@@ -59,38 +129,16 @@ pub(crate) async fn accept(stream: TcpStream, key: &HostKey) -> io::Result<(Stre
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&key.signer))));
     // Connections last for long, and each proves its key anew.
     config.send_tls13_tickets = 0;
-    let (stream, session) = TlsAcceptor::from(Arc::new(config)).accept(stream).await?.into_inner();
-    let session = Connection::Server(session);
-    let key = peer_key(&session)?;
-    Ok((Stream::Tls(stream, Box::new(session)), Some(key)))
+    config
 }
 
-/// Shakes hands with a server. Returns the server's key too.
-pub(crate) async fn connect(stream: TcpStream, tls: &ClientTls) -> io::Result<(Stream, Option<PublicKey>)> {
-    let server = stream.peer_addr()?.ip();
-    if tls.unless_local && is_within_machine(&stream)? {
-        return Ok((Stream::Tcp(stream), None));
-    }
-    let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+fn client_config(key: &HostKey) -> ClientConfig {
+    ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites of TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyKey))
-        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&tls.key.signer))));
-    config.resumption = Resumption::disabled();
-    let connecting = TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress(server.into()), stream);
-    let (stream, session) = connecting.await?.into_inner();
-    let session = Connection::Client(session);
-    let key = peer_key(&session)?;
-    if tls.servers.as_ref().is_some_and(|servers| !servers.contains(&key)) {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, UnknownServer(key)));
-    }
-    Ok((Stream::Tls(stream, Box::new(session)), Some(key)))
-}
-
-fn peer_key(session: &Connection) -> io::Result<PublicKey> {
-    let key = session.peer_certificates().and_then(<[_]>::first).and_then(|spki| public_key_of(spki));
-    key.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the peer has shown no Ed25519 key"))
+        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&key.signer))))
 }
 
 /// Accepts any Ed25519 key that the peer proves to hold.
@@ -184,9 +232,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let tls = ClientTls { key: client.clone(), servers: Some([expected].into()), unless_local: false };
-        let accepting = accept(listener.accept().await.unwrap().0, server);
-        let (accepted, connected) = tokio::join!(accepting, connect(stream, &tls));
-        [accepted, connected].map(|side| side.ok().and_then(|(_, key)| key))
+        let accepting = accept(listener.accept().await.unwrap().0, Acceptor::Key(server.clone()));
+        let encryption = Encryption::Keys(tls);
+        let (accepted, connected) = tokio::join!(accepting, connect(stream, &encryption));
+        [accepted, connected].map(|side| side.ok().and_then(|(_, proof)| proof.key()))
     }
 
     #[tokio::test]

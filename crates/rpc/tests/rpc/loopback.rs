@@ -9,7 +9,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
 use mortar_rpc::client::{self, CallError, CloseReason, Events};
 use mortar_rpc::server::{self, IncomingCall, Listener, Program, Response, Service, Session};
-use mortar_rpc::tls::{ClientTls, HostKey};
+use mortar_rpc::tls::{Acceptor, ClientTls, Encryption, HostKey};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, dump};
 use mortar_types::{Context, LkOwner, Pid};
 use mortar_wire::header::ReplyStatus;
@@ -67,8 +67,8 @@ impl Service for TestService {
         })
     }
 
-    fn host_key(&self) -> Option<HostKey> {
-        self.key.clone()
+    fn acceptor(&self) -> Option<Acceptor> {
+        self.key.clone().map(Acceptor::Key)
     }
 }
 
@@ -171,7 +171,7 @@ async fn client_with(endpoint: &Endpoint, options: client::ConnectOptions) -> Cl
     client_over(endpoint, options, None).await
 }
 
-async fn client_over(endpoint: &Endpoint, options: client::ConnectOptions, tls: Option<&ClientTls>) -> Client {
+async fn client_over(endpoint: &Endpoint, options: client::ConnectOptions, tls: Option<&Encryption>) -> Client {
     let (callbacks_sender, callbacks) = mpsc::unbounded_channel();
     let (closed_sender, closed) = mpsc::unbounded_channel();
     let events = Arc::new(Recorder { callbacks: callbacks_sender, closed: closed_sender });
@@ -760,10 +760,10 @@ async fn a_client_that_does_not_read_is_cut_off_by_callbacks() {
     assert!(connection.is_closed());
 }
 
-fn start_with_tls(options: server::Options) -> (Running, ClientTls) {
+fn start_with_tls(options: server::Options) -> (Running, Encryption) {
     let key = HostKey::generate();
     let tls = ClientTls { key: HostKey::generate(), servers: Some([key.public()].into()), unless_local: false };
-    (start_with(TestService { key: Some(key), ..TestService::default() }, options), tls)
+    (start_with(TestService { key: Some(key), ..TestService::default() }, options), Encryption::Keys(tls))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,307 @@
+//! GlusterFS's TLS (`client.ssl`, `server.ssl`): certificates in files, judged as its OpenSSL judges them.
+//!
+//! A peer counts if its certificate is in the list of authorities, or was issued by one there. Its host name is not
+//! checked, and it is known by the certificate's common name. rustls's own verifier cannot serve: GlusterFS's guides
+//! make certificates of version 1, and self-signed ones that are marked as authorities.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+};
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
+use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate, X509Version};
+
+/// Where GlusterFS looks for its files: as its manual says, on Debian, and on Red Hat's systems.
+const FOLDERS: [&str; 3] = ["/etc/ssl", "/usr/lib/ssl", "/etc/pki/tls"];
+/// The most certificates that a peer may send beside its own.
+const INTERMEDIATES_MAX: usize = 8;
+
+/// The files of one end. They are read for each connection, so a renewed certificate needs no restart.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CertificateFiles {
+    /// `None`, here and below: `glusterfs.pem`, `.key` or `.ca` in the first of the usual folders that has it.
+    own: Option<PathBuf>,
+    key: Option<PathBuf>,
+    authorities: Option<PathBuf>,
+    /// How many certificates may lie between a peer's and an authority.
+    depth: usize,
+}
+
+impl CertificateFiles {
+    /// From the options of a volfile's `protocol/client` or `protocol/server`.
+    pub fn of_options<'a>(option: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let option = |name: &str| option(&format!("transport.socket.ssl-{name}"));
+        let [own, key, authorities] =
+            ["own-cert", "private-key", "ca-list"].map(|name| option(name).map(PathBuf::from));
+        Self { own, key, authorities, depth: option("cert-depth").and_then(|depth| depth.parse().ok()).unwrap_or(1) }
+    }
+
+    /// Fails with a sentence that names a file that cannot be used.
+    pub fn check(&self) -> io::Result<()> {
+        self.load().map(drop)
+    }
+
+    pub(super) fn server_config(&self) -> io::Result<ServerConfig> {
+        let (own, authorities) = self.load()?;
+        let mut config = ServerConfig::builder_with_provider(Arc::clone(&authorities.provider))
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_client_cert_verifier(authorities)
+            .with_cert_resolver(own);
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    }
+
+    pub(super) fn client_config(&self) -> io::Result<ClientConfig> {
+        let (own, authorities) = self.load()?;
+        Ok(ClientConfig::builder_with_provider(Arc::clone(&authorities.provider))
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(authorities)
+            .with_client_cert_resolver(own))
+    }
+
+    fn load(&self) -> io::Result<(Arc<SingleCertAndKey>, Arc<Authorities>)> {
+        let provider = Arc::new(ring::default_provider());
+        let chain = certificates_in(&path_of(self.own.as_deref(), "pem"))?;
+        let listed = certificates_in(&path_of(self.authorities.as_deref(), "ca"))?;
+        let path = path_of(self.key.as_deref(), "key");
+        let key = PrivateKeyDer::from_pem_slice(&read(&path)?);
+        let key = key.map_err(|_| unusable(&path, "it holds no private key in PEM without a passphrase"))?;
+        let key = provider.key_provider.load_private_key(key);
+        let key =
+            key.map_err(|_| unusable(&path, "its key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"))?;
+        Ok((
+            Arc::new(CertifiedKey::new(chain, key).into()),
+            Arc::new(Authorities { listed, depth: self.depth, provider }),
+        ))
+    }
+}
+
+fn path_of(given: Option<&Path>, extension: &str) -> PathBuf {
+    let usual = FOLDERS.map(|folder| Path::new(folder).join("glusterfs").with_extension(extension));
+    given.unwrap_or_else(|| usual.iter().find(|path| path.exists()).unwrap_or(&usual[0])).to_owned()
+}
+
+fn unusable(path: &Path, why: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, format!("{} cannot be used for TLS: {why}", path.display()))
+}
+
+/// A file's bytes, without the marks that an editor may have put before each of the files that it was joined from.
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let bytes = std::fs::read(path).map_err(|error| unusable(path, error))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").replace("----------", "-----\n-----").into_bytes())
+}
+
+fn certificates_in(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| unusable(path, "it holds no certificates in PEM"))
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertificateError> {
+    X509Certificate::from_der(der).map(|(_, certificate)| certificate).map_err(|_| CertificateError::BadEncoding)
+}
+
+/// The common name of a certificate; empty if it has none.
+pub(super) fn common_name(der: &CertificateDer<'_>) -> String {
+    let name = |certificate: X509Certificate<'_>| {
+        Some(certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
+    };
+    parse(der).ok().and_then(name).unwrap_or_default()
+}
+
+#[derive(Debug)]
+struct Authorities {
+    listed: Vec<CertificateDer<'static>>,
+    depth: usize,
+    provider: Arc<CryptoProvider>,
+}
+
+impl Authorities {
+    fn verify(
+        &self,
+        own: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
+        let is_current =
+            |certificate: &X509Certificate<'_>| now.is_some_and(|now| certificate.validity().is_valid_at(now));
+        let mut certificate = parse(own)?;
+        if !is_current(&certificate) {
+            return Err(CertificateError::Expired);
+        }
+        if self.listed.contains(own) {
+            return Ok(());
+        }
+        let listed: Vec<_> = self.listed.iter().filter_map(|der| parse(der).ok()).filter(is_current).collect();
+        let sent: Vec<_> =
+            sent.iter().take(INTERMEDIATES_MAX).filter_map(|der| parse(der).ok()).filter(is_current).collect();
+        for between in 0..=self.depth.min(INTERMEDIATES_MAX) {
+            // A certificate of version 1 cannot say that it is an authority, so only the list can.
+            let may_issue = |issuer: &&X509Certificate<'_>| issuer.is_ca() || issuer.version() == X509Version::V1;
+            if listed.iter().filter(may_issue).any(|issuer| has_issued(issuer, &certificate, between)) {
+                return Ok(());
+            }
+            let issuer = sent.iter().find(|issuer| issuer.is_ca() && has_issued(issuer, &certificate, between));
+            certificate = issuer.ok_or(CertificateError::UnknownIssuer)?.clone();
+        }
+        Err(CertificateError::UnknownIssuer)
+    }
+}
+
+/// Whether `issuer` has signed `certificate` and may do so, with `between` certificates between it and the peer's.
+/// An issuer with constraints on names never may, because these are not checked.
+fn has_issued(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>, between: usize) -> bool {
+    let is_short_enough = |limit: u32| between <= limit as usize;
+    issuer.subject().as_raw() == certificate.issuer().as_raw()
+        && issuer
+            .basic_constraints()
+            .is_ok_and(|it| it.and_then(|it| it.value.path_len_constraint).is_none_or(is_short_enough))
+        && issuer.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
+        && matches!(issuer.name_constraints(), Ok(None))
+        && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&certificate.signature_algorithm.algorithm)
+        && certificate.verify_signature(Some(issuer.public_key())).is_ok()
+}
+
+/// The methods that the verifiers of both sides have in common.
+macro_rules! verify_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let key = SubjectPublicKeyInfoDer::from(parse(certificate)?.public_key().raw.to_vec());
+            verify_tls13_signature_with_raw_key(
+                message,
+                &key,
+                signature,
+                &self.provider.signature_verification_algorithms,
+            )
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.provider.signature_verification_algorithms.supported_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for Authorities {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(self.verify(own, sent, now).map(|()| ServerCertVerified::assertion())?)
+    }
+
+    verify_signatures!();
+}
+
+impl ClientCertVerifier for Authorities {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(self.verify(own, sent, now).map(|()| ClientCertVerified::assertion())?)
+    }
+
+    verify_signatures!();
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+    use super::*;
+
+    struct Holder {
+        certificate: CertificateDer<'static>,
+        pem: String,
+        issuer: Issuer<'static, KeyPair>,
+    }
+
+    const AUTHORITY: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
+
+    /// A certificate that is valid during 2020 to 2039; self-signed without `by`.
+    fn holder(name: &str, is_ca: IsCa, by: Option<&Holder>) -> Holder {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.not_before, params.not_after) = (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2040, 1, 1));
+        params.is_ca = is_ca;
+        let made = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, &by.issuer)).unwrap();
+        Holder { certificate: made.der().clone(), pem: made.pem(), issuer: Issuer::new(params, key) }
+    }
+
+    fn counts(listed: &Holder, chain: &[&Holder], year: u64) -> bool {
+        let (listed, provider) = (vec![listed.certificate.clone()], Arc::new(ring::default_provider()));
+        let sent: Vec<_> = chain[1..].iter().map(|holder| holder.certificate.clone()).collect();
+        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs((year - 1970) * 31_557_600 + 86_400 * 9));
+        Authorities { listed, depth: 1, provider }.verify(&chain[0].certificate, &sent, now).is_ok()
+    }
+
+    #[test]
+    fn a_certificate_counts_if_it_is_listed_or_issued_by_a_listed_authority() {
+        let root = holder("root", AUTHORITY, None);
+        let (host, stranger) = (holder("host", IsCa::NoCa, Some(&root)), holder("host", AUTHORITY, None));
+        assert_eq!(common_name(&host.certificate), "host");
+        assert!(counts(&root, &[&host], 2030) && counts(&stranger, &[&stranger], 2030));
+        assert!(!counts(&root, &[&host], 2040) && !counts(&root, &[&host], 2019));
+        assert!(!counts(&root, &[&stranger], 2030) && !counts(&root, &[&stranger, &root], 2030));
+        let namesake = holder("root", AUTHORITY, None);
+        assert!(!counts(&root, &[&holder("host", IsCa::NoCa, Some(&namesake)), &namesake], 2030));
+        let by_host = holder("other", IsCa::NoCa, Some(&host));
+        assert!(!counts(&root, &[&by_host, &host], 2030) && !counts(&host, &[&by_host], 2030));
+    }
+
+    #[test]
+    fn a_chain_is_as_long_as_the_option_and_the_authority_allow() {
+        let chain_of = |root: &Holder| {
+            let first = holder("first", AUTHORITY, Some(root));
+            let second = holder("second", AUTHORITY, Some(&first));
+            let far = holder("far", IsCa::NoCa, Some(&second));
+            [counts(root, &[&second, &first], 2030), counts(root, &[&far, &second, &first], 2030)]
+        };
+        assert_eq!(chain_of(&holder("root", AUTHORITY, None)), [true, false]);
+        assert_eq!(chain_of(&holder("root", IsCa::Ca(BasicConstraints::Constrained(0)), None)), [false, false]);
+    }
+
+    #[test]
+    fn a_list_is_read_however_its_files_were_joined_and_a_missing_one_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, pem) = (dir.path().join("glusterfs.ca"), holder("a", AUTHORITY, None).pem);
+        assert!(certificates_in(&path).unwrap_err().to_string().contains("glusterfs.ca cannot be used"));
+        std::fs::write(&path, format!("\u{feff}{}{}# b\n{pem}", pem.trim_end(), pem.replace('\n', "\r\n"))).unwrap();
+        assert_eq!(certificates_in(&path).unwrap().len(), 3);
+    }
+}
