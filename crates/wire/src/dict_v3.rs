@@ -5,7 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use mortar_types::{Dict, Value};
+use mortar_types::{Dict, Value, key};
 
 use crate::dict::key_from;
 use crate::field::Field;
@@ -73,9 +73,10 @@ fn put_pair(key: &str, value: &Value, out: &mut BytesMut) -> bool {
 
 fn put_bytes(key: &str, front: &[u8], back: &[u8], out: &mut BytesMut) {
     let length = |bytes: usize| u32::try_from(bytes).expect("a dict in a record below 1 GiB");
+    let key = key::to_bytes(key);
     out.put_u32(length(key.len()));
     out.put_u32(length(front.len() + back.len()));
-    out.put_slice(key.as_bytes());
+    out.put_slice(&key);
     out.put_u8(0);
     out.put_slice(front);
     out.put_slice(back);
@@ -120,6 +121,12 @@ mod tests {
     fn the_layout_is_packed() {
         let dict = Dict::new().with("ab", Value::ptr(vec![7, 8, 9]));
         assert_eq!(&encode(Some(&dict))[..], [0, 0, 0, 1, 0, 0, 0, 2, 0, 0, 0, 3, b'a', b'b', 0, 7, 8, 9]);
+    }
+
+    #[test]
+    fn a_key_that_is_no_utf8_keeps_its_bytes() {
+        let bytes = Bytes::from_static(&[0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0xe9, 0]);
+        assert_eq!(encode(decode(bytes.clone()).unwrap().as_ref()), bytes);
     }
 
     #[test]
