@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use mortar_api::metrics::{Counted, OperationCounts, percentile_us};
-use mortar_api::status::{BrickProcess, BrickReport, HealReport, MOUNTS_DIR, NodeReport, Observe, Observed, Rates};
+use mortar_api::status::{
+    BrickProcess, BrickReport, HealReport, MOUNTS_DIR, NodeReport, Observe, Observed, Rates, RefusedClient,
+};
 use mortar_logic::pool::{Brick, Volume, VolumeState};
 use mortar_observe::metrics::names;
 use mortar_rpc::control::{Client, Error};
@@ -66,6 +68,8 @@ pub(super) struct Sampler {
 /// What is kept of a brick's earlier samples.
 #[derive(Default)]
 struct BrickSampler {
+    /// By refused address: the attempts that the audit log has.
+    audited: HashMap<String, u64>,
     /// When the brick was first sampled.
     first: Option<Instant>,
     /// The pid of the brick's process, and when that process was first seen.
@@ -194,6 +198,7 @@ impl BrickSampler {
             self.running = None;
             self.counted.clear();
         }
+        self.audit_refusals(node, volume, brick, &observed);
         let rates = self.rates(&observed.counted);
         let report = BrickReport {
             volume: volume.name.clone(),
@@ -208,6 +213,20 @@ impl BrickSampler {
         let name = format!("{}:{}", brick.host, brick.path);
         let pid = self.running.map(|(pid, _)| pid);
         (report, Process { name, volume: volume.name.clone(), kind: Kind::Brick, pid, observed })
+    }
+
+    /// Writes the addresses that the brick has refused into the audit log: each when its attempts have doubled, because
+    /// a mount tries again and again.
+    fn audit_refusals(&mut self, node: &Node, volume: &Volume, brick: &Brick, observed: &Observed) {
+        let audited = std::mem::take(&mut self.audited);
+        for RefusedClient { address, attempts, .. } in &observed.refused {
+            let known = audited.get(address).copied().filter(|known| (*known..2 * known).contains(attempts));
+            if known.is_none() {
+                let what = format!("refuse at the brick {} of {} (attempt {attempts})", brick.path, volume.name);
+                node.audit.record_refusal(address.clone(), what);
+            }
+            self.audited.insert(address.clone(), known.unwrap_or(*attempts));
+        }
     }
 
     fn rates(&mut self, counted: &Counted) -> Rates {
