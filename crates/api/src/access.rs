@@ -73,6 +73,12 @@ pub enum Credential {
 }
 as_text!(Credential);
 
+impl Credential {
+    pub const fn key(self) -> Option<PublicKey> {
+        if let Self::Key(key) = self { Some(key) } else { None }
+    }
+}
+
 impl fmt::Display for Credential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -182,6 +188,15 @@ pub struct ClientList {
     pub clients: Vec<AdmittedHost>,
     pub waiting: Vec<WaitingHost>,
     pub invitations: Vec<OpenInvitation>,
+    #[serde(default)]
+    pub due_keys: DueKeys,
+}
+
+/// The hosts that have not replaced their keys since that became due, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DueKeys {
+    pub members: Vec<String>,
+    pub clients: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -291,7 +306,7 @@ pub struct ServedHost {
     pub address: IpAddr,
     /// The name that the host gives itself. It proves nothing.
     pub name: String,
-    /// The key that the connection is encrypted with.
+    /// The key that the connection is encrypted with, or the one of the same host that the pool lists.
     pub key: Option<PublicKey>,
     /// The client's program has a key, and uses it once the volume is secured.
     pub has_key: bool,
@@ -323,6 +338,11 @@ pub struct RevokeMember {
     pub host: String,
 }
 operation!(RevokeMember, "peer/revoke" -> ());
+
+/// Has all members and clients replace their keys, of which somebody may have copies, and cancels the invitations.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rotate {}
+operation!(Rotate, "pool/rotate" -> DueKeys);
 
 /// The last entries of all members' audit logs, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mortar_api::access::{AuditTrail, ClientList, Invited, ServedHost};
+use mortar_api::access::{AuditTrail, ClientList, DueKeys, Invited, ServedHost};
 use mortar_api::brick::Removal;
 use mortar_api::heal::{
     BrickCrawls, BrickPending, GetHealInfo, GetHealProgress, Heal, NodeProgress, Settle, Settled, Statistics, Verified,
@@ -54,6 +54,7 @@ pub enum Answer {
     Invited(Invited),
     /// By volume.
     Hosts(BTreeMap<String, Vec<ServedHost>>),
+    DueKeys(DueKeys),
     Audit(AuditTrail),
     Text(String),
 }

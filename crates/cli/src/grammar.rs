@@ -171,6 +171,9 @@ pub enum Pool {
     /// Let every host into a volume again, without encryption
     #[command(override_usage = "pool open <VOLNAME>")]
     Open { volume: String },
+    /// Have all members and clients replace their keys now, so that copies of them open nothing
+    #[command(override_usage = "pool rotate")]
+    Rotate,
     /// Show who has changed what, and who was let in or refused
     #[command(override_usage = "pool audit [<COUNT>]")]
     Audit {
@@ -413,6 +416,9 @@ pub struct Daemon {
     /// How long private hosts need no yes to mount a new volume or to probe this node: a time, shut, or none for no door at all
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub door: String,
+    /// How often the pool's hosts replace their keys, while this node leads it; or "never"
+    #[arg(long, value_name = "TIME", default_value = "365d")]
+    pub rotate: String,
     /// Stay in the foreground
     #[arg(long, short = 'N')]
     pub no_daemon: bool,

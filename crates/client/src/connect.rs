@@ -77,6 +77,8 @@ pub(super) struct Ready {
     pub(super) many_groups: bool,
     /// The brick reports how long it worked on a traced call.
     pub(super) traces: bool,
+    /// [`Options::reconnects`] of the options that the connection was made with.
+    pub(super) reconnects: u64,
     /// The brick can act as a lead.
     pub(super) leads: bool,
     /// How many changes the brick had done when it was last in touch with this client.
@@ -189,6 +191,7 @@ async fn set_volume(
         promises,
         many_groups,
         traces,
+        reconnects: options.reconnects,
         leads,
         since,
         disk_session,

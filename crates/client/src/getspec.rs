@@ -14,7 +14,7 @@ use bytes::Bytes;
 use mortar_logic::guard::of_list;
 use mortar_logic::pool::access::plain_name;
 use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
-use mortar_rpc::tls::{self, ClientTls, Encryption, UnknownServer};
+use mortar_rpc::tls::{self, ClientTls, Encryption, HostKey, UnknownServer};
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
 use mortar_types::{Context, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{GetspecReply, GetspecRequest};
@@ -194,6 +194,15 @@ struct Session {
     connection: Arc<ClientConnection>,
     server: String,
     news: Arc<News>,
+    /// The key that this end has shown.
+    key: Option<HostKey>,
+}
+
+impl Session {
+    /// Whether this host has rotated its key since. The pool learns of the new one by a new connection.
+    fn has_old_key(&self) -> bool {
+        self.key.as_ref().is_some_and(|key| key.newest() != *key)
+    }
 }
 
 #[derive(Default)]
@@ -236,11 +245,15 @@ impl Follower {
                 () = session.news.something.notified() => None,
                 asked = refreshes.recv() => asked,
             };
-            let fetched = if session.connection.is_closed() { None } else { self.fetch(&session).await.ok() };
+            let fetched = if session.connection.is_closed() || session.has_old_key() {
+                None
+            } else {
+                self.fetch(&session).await.ok()
+            };
             let text = match fetched {
                 Some(text) => text,
                 None => {
-                    tracing::info!(server = %session.server, "the volfile server is gone, trying the next");
+                    tracing::info!(server = %session.server, "the connection to the volfile server is over, trying the next");
                     drop(session);
                     let (next, text) = self.reconnect().await;
                     tracing::info!(server = %next.server, "connected to a volfile server");
@@ -286,7 +299,8 @@ impl Follower {
     }
 
     async fn fetch_over(&mut self, is_encrypted: bool) -> Result<(Session, Arc<str>), GetspecError> {
-        let tls = is_encrypted.then(|| self.trust.tls()).transpose()?.map(Encryption::Keys);
+        let tls = is_encrypted.then(|| self.trust.tls()).transpose()?;
+        let (key, tls) = (tls.as_ref().map(|tls| tls.key.clone()), tls.map(Encryption::Keys));
         let endpoint = self.servers.get(self.at).ok_or(GetspecError::NoServer)?;
         let news = Arc::new(News::default());
         let options = ConnectOptions {
@@ -298,7 +312,8 @@ impl Follower {
         let events = Arc::clone(&news) as Arc<dyn Events>;
         let connecting = ClientConnection::connect_with(endpoint, options, tls.as_ref(), events);
         let connection = connecting.await.map_err(|error| self.not_connected(server.clone(), &error))?;
-        let session = Session { connection, server, news };
+        let key = key.filter(|_| connection.server_key().is_some());
+        let session = Session { connection, server, news, key };
         let text = self.fetch(&session).await?;
         Ok((session, text))
     }
@@ -323,7 +338,7 @@ impl Follower {
         let procedure =
             Procedure::new(programs::HANDSHAKE.number, programs::HANDSHAKE.version, programs::handshake::GETSPEC);
         let mut head = Writer::new();
-        self.request(session.connection.server_key().is_some()).encode(&mut head);
+        self.request(session.key.as_ref()).encode(&mut head);
         let context = Context::default();
         let call = session.connection.call(procedure, AuthKind::V2, &context, head.into_inner(), None);
         let answer = match tokio::time::timeout(self.options.timeout, call).await {
@@ -358,13 +373,23 @@ impl Follower {
                 errno => GetspecError::Refused { server: server(), key: key(), errno },
             });
         }
+        // The key is replaced before the volfile is passed on, which may ask for new connections to the bricks.
+        if let Some(due) =
+            xdata.get_str(keys::DUE_KEY).and_then(|key| key.parse().ok()).filter(|_| session.key.is_some())
+        {
+            self.trust.rotate(due).await;
+            if session.has_old_key() {
+                session.news.something.notify_one();
+            }
+        }
         if let Some(others) = xdata.get_str("cluster.brick-vol-servers").or_else(|| xdata.get_str("servers-list")) {
             self.learn(others);
         }
         Ok(reply.spec.into())
     }
 
-    fn request(&self, is_encrypted: bool) -> GetspecRequest {
+    fn request(&self, shown: Option<&HostKey>) -> GetspecRequest {
+        let is_encrypted = shown.is_some();
         let mut xdata = Dict::new()
             .with("min-op-version", Value::Int(1))
             .with("max-op-version", Value::Int(self.options.op_version.into()))
@@ -372,6 +397,9 @@ impl Follower {
             .with(keys::HAS_KEY, Value::Int(1));
         if is_encrypted {
             xdata.set(keys::HOST_NAME, Value::str(rustix::system::uname().nodename().to_string_lossy()));
+        }
+        if shown.is_some_and(HostKey::is_new) {
+            xdata.set(keys::KEY_IS_NEW, Value::Int(1));
         }
         if let Some(secret) = self.options.invitation.clone().filter(|_| is_encrypted) {
             xdata.set(keys::INVITATION, Value::str(secret));

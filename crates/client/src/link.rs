@@ -58,6 +58,8 @@ pub(super) struct Link {
     traces: bool,
     /// `HOST:PATH`, for traces.
     brick: String,
+    /// [`Options::reconnects`] when the connection was begun.
+    reconnects: u64,
     slots: Semaphore,
     pub(super) standing: SoleStatus,
     touch: FenceState,
@@ -67,7 +69,7 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(ready: Ready, generation: Generation, brick: String, touch: FenceState) -> Self {
-        let Ready { connection, endpoint, compounds, promises, leads, many_groups, traces, .. } = ready;
+        let Ready { connection, endpoint, compounds, promises, leads, many_groups, traces, reconnects, .. } = ready;
         let slots = Semaphore::new(CALLS_MAX);
         Self {
             connection,
@@ -79,6 +81,7 @@ impl Link {
             many_groups,
             traces,
             brick,
+            reconnects,
             slots,
             standing: SoleStatus::default(),
             touch,
@@ -88,14 +91,19 @@ impl Link {
 
     /// Whether the brick has proved a key that `options` do not expect.
     pub(super) fn is_distrusted(&self, options: &Options) -> bool {
-        let expected = options.keys().and_then(|tls| tls.servers.as_ref());
-        self.connection.server_key().zip(expected).is_some_and(|(key, expected)| !expected.contains(&key))
+        let Some(expected) = options.keys().and_then(|tls| tls.servers.as_ref()) else { return false };
+        let proved = self.connection.server_keys();
+        !proved.is_empty()
+            && !proved.iter().any(|key| expected.contains(key) || options.former_server_keys.contains(key))
     }
 
-    /// Whether the connection has no keys although `options` have them.
-    pub(super) fn awaits_encryption(&self, options: &Options) -> bool {
+    /// Whether the connection lacks the keys that `options` have, or was made with keys that are about to end.
+    pub(super) fn awaits_keys(&self, options: &Options) -> bool {
         let Some(tls) = options.keys() else { return false };
-        self.connection.server_key().is_none() && !(tls.unless_local && self.connection.is_local())
+        match self.connection.server_key() {
+            Some(_) => self.reconnects != options.reconnects,
+            None => !(tls.unless_local && self.connection.is_local()),
+        }
     }
 
     /// Sends a request as it is (fds are the connection's) and decodes its reply.

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use mortar_logic::guard::{KEY_FILE, SERVER_KEYS, of_list};
+use mortar_api::access::PublicKey;
+use mortar_logic::guard::{FORMER_KEYS, KEY_FILE, RECONNECTS, SERVER_KEYS, of_list};
 use mortar_logic::values::{boolean, is_on};
 use mortar_rpc::tls::{CertificateFiles, ClientTls, Encryption, HostKey};
 use mortar_wire::volfile::VolfileVolume;
@@ -74,6 +75,10 @@ pub struct Options {
     pub password: Option<String>,
     /// How the connection is encrypted, if the volume is secured or has `client.ssl`.
     pub tls: Option<Encryption>,
+    /// Keys that the brick's host has replaced. A connection that was made with one may stay.
+    pub former_server_keys: BTreeSet<PublicKey>,
+    /// A connection with keys that was made under another number is to be replaced.
+    pub reconnects: u64,
     /// A brick that sends nothing for this long is disconnected; zero means never.
     pub ping_timeout: Duration,
     /// The timeout for connecting to one address of the host.
@@ -126,6 +131,8 @@ impl Options {
             username: None,
             password: None,
             tls: None,
+            former_server_keys: BTreeSet::new(),
+            reconnects: 0,
             ping_timeout: SILENCE,
             connect_timeout: CONNECT,
             step_timeout: Duration::from_secs(10),
@@ -153,6 +160,8 @@ impl Options {
         options.username = section.option("username").map(str::to_owned);
         options.password = section.option("password").map(str::to_owned);
         options.tls = tls(section, options.password.is_some())?;
+        options.former_server_keys = section.option(FORMER_KEYS).and_then(of_list).unwrap_or_default();
+        options.reconnects = number(section, RECONNECTS)?.unwrap_or(0);
         match number::<u32>(section, "ping-timeout")? {
             // Generated volfiles always contain the default, so it is not an admin's choice.
             None | Some(GLUSTERFS_PING_TIMEOUT_SECS) => {}
@@ -191,7 +200,7 @@ fn tls(section: &VolfileVolume, has_password: bool) -> Result<Option<Encryption>
     let of_member = section.option(KEY_FILE).and_then(|path| HostKey::load(path.as_ref()).ok());
     let key = of_member.map_or_else(host_key::own, Ok).map_err(|error| failed(error.to_string()))?;
     // Within the brick's own machine nobody listens, and the password is enough.
-    let unless_local = has_password && servers.contains(&key.public());
+    let unless_local = has_password && key.keys().iter().any(|key| servers.contains(key));
     Ok(Some(Encryption::Keys(ClientTls { key, servers: Some(servers), unless_local })))
 }
 

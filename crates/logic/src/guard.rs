@@ -15,6 +15,7 @@ const OPEN_UNTIL: &str = "guard.open-until";
 const OPEN_TO: &str = "guard.open-to";
 const BY_LIST: &str = "guard.by-list";
 const CLIENT: &str = "guard.client.";
+const SUCCESSOR: &str = "guard.successor.";
 
 /// A brick's answer to a client that its guard does not know.
 pub const NOT_LET_IN: &str = "This host is not let in; 'mortar client list' on a server shows who is";
@@ -23,6 +24,10 @@ pub const NOT_LET_IN: &str = "This host is not let in; 'mortar client list' on a
 /// member's own processes: the file with the member's key.
 pub const SERVER_KEYS: &str = "server-keys";
 pub const KEY_FILE: &str = "key-file";
+/// In a client's volfile: the server's former keys, whose connections may stay; and a number whose change has the
+/// client connect anew.
+pub const FORMER_KEYS: &str = "former-server-keys";
+pub const RECONNECTS: &str = "reconnects";
 
 /// What a volume's servers need in order to judge a client.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -31,6 +36,8 @@ pub struct Guard {
     /// The members' names and addresses.
     pub member_hosts: Vec<String>,
     pub grants: BTreeMap<Credential, Rights>,
+    /// Former keys, each with the key that its host has now.
+    pub successors: BTreeMap<PublicKey, PublicKey>,
     pub opening: Option<Opening>,
     /// `auth.allow` names hosts, or `server.ssl` asks for certificates. Either counts as the admin's yes to those that fit.
     pub admits_by_list: bool,
@@ -58,10 +65,10 @@ impl Opening {
 }
 
 /// The other end of a connection.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Visitor {
-    /// The key that it has proved by TLS.
-    pub key: Option<PublicKey>,
+    /// The key that it has proved by TLS, and then those that this has replaced. Each counts for it.
+    pub keys: Vec<PublicKey>,
     pub address: IpAddr,
     /// The address that it has connected to.
     pub server_address: IpAddr,
@@ -70,8 +77,12 @@ pub struct Visitor {
 }
 
 impl Visitor {
+    pub fn key(&self) -> Option<PublicKey> {
+        self.keys.first().copied()
+    }
+
     pub fn credential(&self) -> Credential {
-        self.key.map_or(Credential::Address(self.address), Credential::Key)
+        self.key().map_or(Credential::Address(self.address), Credential::Key)
     }
 
     /// Whether the connection comes from the server's own machine.
@@ -107,15 +118,33 @@ impl Guard {
     /// Judges a visitor; `None`: it is refused. An admitted address counts for a visitor with an unknown key too,
     /// because that host could as well come without a key.
     pub fn judge(&self, visitor: &Visitor) -> Option<Pass> {
-        if visitor.key.is_some_and(|key| self.member_keys.contains(&key)) {
+        if self.is_member(visitor) {
             return Some(Pass::Member);
         }
-        let granted = |credential| self.grants.get(&credential);
-        if let Some(rights) = granted(visitor.credential()).or_else(|| granted(Credential::Address(visitor.address))) {
+        let mut credentials =
+            visitor.keys.iter().copied().map(Credential::Key).chain([Credential::Address(visitor.address)]);
+        if let Some(rights) = credentials.find_map(|credential| self.grants.get(&credential)) {
             return Some(Pass::Granted(rights.clone()));
         }
         let is_open = |opening: &Opening| opening.lets_in(visitor.address, visitor.server_address, visitor.at_ms);
         (self.admits_by_list || self.opening.as_ref().is_some_and(is_open)).then_some(Pass::Newcomer)
+    }
+
+    pub fn is_member(&self, visitor: &Visitor) -> bool {
+        visitor.keys.iter().any(|key| self.member_keys.contains(key))
+    }
+
+    /// A visitor that is in already. Its connection outlasts the rotation of its key, so the host's present key counts.
+    pub fn carried_over(&self, visitor: &Visitor) -> Visitor {
+        let present = visitor.keys.iter().find_map(|key| self.successors.get(key));
+        Visitor { keys: present.into_iter().chain(&visitor.keys).copied().collect(), ..*visitor }
+    }
+
+    /// The visitor's key as the guard lists it, or else the one that it has shown.
+    pub fn key_of(&self, visitor: &Visitor) -> Option<PublicKey> {
+        let is_listed =
+            |key: &PublicKey| self.member_keys.contains(key) || self.grants.contains_key(&Credential::Key(*key));
+        visitor.keys.iter().copied().find(is_listed).or_else(|| visitor.key())
     }
 
     /// The guard as options of a volfile.
@@ -130,6 +159,9 @@ impl Guard {
             options.extend(opening.to.as_ref().map(|hosts| (OPEN_TO.to_owned(), list(hosts))));
         }
         options.extend(self.grants.iter().map(|(client, rights)| (format!("{CLIENT}{client}"), rights.to_string())));
+        options.extend(
+            self.successors.iter().map(|(key, successor)| (format!("{SUCCESSOR}{key}"), successor.to_string())),
+        );
         options
     }
 
@@ -144,6 +176,10 @@ impl Guard {
                 BY_LIST => guard.admits_by_list = value.parse().map_err(|_| bad())?,
                 OPEN_UNTIL => until_ms = Some(value.parse().map_err(|_| bad())?),
                 OPEN_TO => to = Some(of_list(value).ok_or_else(bad)?),
+                _ if key.starts_with(SUCCESSOR) => {
+                    let former = key[SUCCESSOR.len()..].parse().map_err(|_| bad())?;
+                    guard.successors.insert(former, value.parse().map_err(|_| bad())?);
+                }
                 _ => {
                     let client = key.strip_prefix(CLIENT).and_then(|client| client.parse().ok()).ok_or_else(bad)?;
                     guard.grants.insert(client, value.parse().map_err(|_| bad())?);
@@ -185,6 +221,7 @@ mod tests {
     const MEMBER: PublicKey = PublicKey([1; 32]);
     const READER: PublicKey = PublicKey([2; 32]);
     const UNKNOWN: PublicKey = PublicKey([3; 32]);
+    const FORMER: PublicKey = PublicKey([4; 32]);
 
     fn address(text: &str) -> IpAddr {
         text.parse().unwrap()
@@ -196,11 +233,22 @@ mod tests {
             (Credential::Address(address("10.0.0.7")), Rights::default()),
         ];
         let member_hosts = vec!["gfs1".to_owned()];
-        Guard { member_keys: [MEMBER].into(), member_hosts, grants: grants.into(), ..Guard::default() }
+        Guard {
+            member_keys: [MEMBER].into(),
+            member_hosts,
+            grants: grants.into(),
+            successors: [(FORMER, READER)].into(),
+            ..Guard::default()
+        }
     }
 
     fn visitor(key: Option<PublicKey>, from: &str) -> Visitor {
-        Visitor { key, address: address(from), server_address: address("10.0.0.1"), at_ms: 1000 }
+        Visitor {
+            keys: key.into_iter().collect(),
+            address: address(from),
+            server_address: address("10.0.0.1"),
+            at_ms: 1000,
+        }
     }
 
     #[test]
@@ -212,6 +260,15 @@ mod tests {
             assert_eq!(judge(key, "10.0.0.7"), Some(Pass::Granted(Rights::default())));
             assert_eq!(judge(key, "10.0.0.8"), None);
         }
+    }
+
+    #[test]
+    fn a_successor_gets_in_and_a_former_key_only_stays_in() {
+        let (guard, reader) = (guard(), Some(Pass::Granted("ro /a b".parse().unwrap())));
+        let successor = Visitor { keys: vec![UNKNOWN, READER, FORMER], ..visitor(None, "10.0.0.8") };
+        assert_eq!((guard.judge(&successor), guard.key_of(&successor)), (reader.clone(), Some(READER)));
+        let former = visitor(Some(FORMER), "10.0.0.8");
+        assert_eq!([guard.judge(&former), guard.judge(&guard.carried_over(&former))], [None, reader]);
     }
 
     #[test]

@@ -113,6 +113,7 @@ fn foreground(options: &Daemon) -> Result<ExitCode> {
         web: web(options.web.as_deref())?,
         moves_files: true,
         door: options.door.parse().map_err(anyhow::Error::msg)?,
+        rotate_every: options.rotate.parse().map_err(anyhow::Error::msg)?,
         ..mortar_pool::Options::default()
     };
     runtime::run(

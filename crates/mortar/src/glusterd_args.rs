@@ -57,6 +57,7 @@ pub(crate) fn parse(words: &[String], defaults: Daemon) -> Result<GlusterdAction
             "-p" | "--pid-file" => daemon.pid_file = Some(value()?.into()),
             "-l" | "--log-file" => daemon.log_file = Some(value()?.into()),
             "--door" => daemon.door = value()?,
+            "--rotate" => daemon.rotate = value()?,
             "-V" | "--version" => return Ok(GlusterdAction::Version),
             "--xlator-option" => {
                 let option = value()?;

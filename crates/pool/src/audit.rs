@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use mortar_api::access::AuditEntry;
 use mortar_logic::pool::Command;
 use mortar_logic::pool::access::AccessChange;
+use mortar_logic::pool::rotation::RotationChange;
 use mortar_sys::clock::now_ms;
 use parking_lot::Mutex;
 
@@ -126,6 +127,13 @@ fn tail(path: &Path) -> io::Result<Vec<AuditEntry>> {
 fn described(command: &Command) -> Option<String> {
     let change = match command {
         Command::ReportTask(_) | Command::Fence { .. } | Command::LiftFence { .. } => return None,
+        Command::RotateKeys(RotationChange::Tick { .. }) => return None,
+        Command::RotateKeys(RotationChange::Begin { .. }) => {
+            return Some("have all hosts replace their keys".to_owned());
+        }
+        Command::RotateKeys(RotationChange::Replace { key, successor, .. }) => {
+            return Some(format!("replace the key {key} by {successor}"));
+        }
         Command::ChangeAccess(change) => change,
         other => {
             let mut fields = serde_json::to_value(other).ok()?;

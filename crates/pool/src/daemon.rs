@@ -72,6 +72,7 @@ impl Daemon {
             tasks.spawn(web::serve(address, Arc::clone(&mortard)));
         }
         tasks.spawn(admin::keep_doors(Arc::clone(&node)));
+        tasks.spawn(admin::keep_keys(Arc::clone(&node)));
         let (portmap, waiting) = (Arc::clone(&mortard.portmap), Arc::clone(&mortard.waiting));
         let volfile_server = VolfileServer::new(Arc::clone(&node), portmap, waiting, unaware);
         let serve = |listener: Listener| {

@@ -55,5 +55,5 @@ pub use members::identity::IdentityError;
 pub use members::node::StartError;
 pub use members::raft::DatabaseError;
 pub use members::tls::TlsError;
-pub use options::{DoorMode, Options, PEER_PORT, PORT, WEB_PORT, Web, everywhere};
+pub use options::{DoorMode, Options, PEER_PORT, PORT, RotationPeriod, WEB_PORT, Web, everywhere};
 pub use supervisor::BRICK_PORTS;

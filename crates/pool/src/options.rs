@@ -71,6 +71,28 @@ impl std::str::FromStr for DoorMode {
     }
 }
 
+/// How often all hosts of the pool replace their keys; `None`: never.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RotationPeriod(pub Option<Duration>);
+
+impl Default for RotationPeriod {
+    fn default() -> Self {
+        Self(Some(Duration::from_secs(365 * 86_400)))
+    }
+}
+
+impl std::str::FromStr for RotationPeriod {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text, mortar_logic::values::seconds(text)) {
+            ("never", _) => Ok(Self(None)),
+            (_, Some(seconds @ 5..)) => Ok(Self(Some(Duration::from_secs(seconds.unsigned_abs())))),
+            _ => Err(format!("--rotate {text}: expected never, or a time of at least 5 s such as 90d")),
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct Options {
     pub data_dir: PathBuf,
@@ -91,6 +113,7 @@ pub struct Options {
     /// change.
     pub moves_files: bool,
     pub door: DoorMode,
+    pub rotate_every: RotationPeriod,
 }
 
 impl Default for Options {
@@ -107,6 +130,7 @@ impl Default for Options {
             web: Web::default(),
             moves_files: false,
             door: DoorMode::default(),
+            rotate_every: RotationPeriod::default(),
         }
     }
 }

@@ -111,6 +111,10 @@ pub const HOST_NAME: &str = "mortar.host-name";
 pub const INVITATION: &str = "mortar.invitation";
 /// In the reply to GETSPEC for a secured volume: the keys of the pool's members, separated by commas.
 pub const MEMBER_KEYS: &str = "mortar.member-keys";
+/// In the reply to GETSPEC over TLS: the client's key, if that is due to be replaced.
+pub const DUE_KEY: &str = "mortar.due-key";
+/// In GETSPEC over TLS: 1, the client has replaced its key just now.
+pub const KEY_IS_NEW: &str = "mortar.key-is-new";
 /// In a refusal of GETSPEC: 1, the volume is secured and the client must ask again over TLS.
 pub const NEEDS_TLS: &str = "mortar.needs-tls";
 /// In a refusal of GETSPEC over TLS: the client waits for an admin's yes, under this name.

@@ -73,12 +73,18 @@ impl AdmittedClient {
         rules.judge(&self.identity.claim(), resolved) != Verdict::Refused
     }
 
+    /// The client as this guard is to see it.
+    pub(super) fn visitor_for(&self, guard: Option<&Guard>) -> Visitor {
+        guard.map_or_else(|| self.visitor.clone(), |guard| guard.carried_over(&self.visitor))
+    }
+
     /// Whether the guard of these options would admit the client as it is admitted now. A client that it would trust more stays as it is.
     pub(super) async fn is_let_in(&self, options: &ServerOptions, members: &mut Option<Resolved>) -> bool {
         if options.certificates.is_some() != self.identity.certificate_name.is_some() {
             return false;
         }
-        let judged = pass(options.guard.as_ref(), &self.visitor, self.knows_password, members).await;
+        let judged =
+            pass(options.guard.as_ref(), &self.visitor_for(options.guard.as_ref()), self.knows_password, members).await;
         judged.is_some_and(|(trusted, rights)| (trusted || !self.trusted) && rights == self.rights)
     }
 }
@@ -94,7 +100,7 @@ async fn pass(
     members: &mut Option<Resolved>,
 ) -> Option<(bool, Rights)> {
     let Some(guard) = guard else { return Some((knows_password, Rights::default())) };
-    let has_member_key = visitor.key.is_some_and(|key| guard.member_keys.contains(&key));
+    let has_member_key = guard.is_member(visitor);
     if knows_password && !has_member_key && !visitor.is_local() && members.is_none() {
         *members = Some(resolve(guard.member_hosts.iter().map(String::as_str)).await);
     }

@@ -166,13 +166,13 @@ impl ClientSession {
     /// The client's host; `None` before SETVOLUME.
     pub(super) fn host(&self, guard: Option<&Guard>) -> Option<ServedHost> {
         let bound = self.bound()?;
-        let (process, key) = (connection_name::process(&bound.process_uuid), bound.visitor.key);
+        let (process, visitor) = (connection_name::process(&bound.process_uuid), bound.visitor_for(guard));
         Some(ServedHost {
             address: bound.visitor.address,
             name: process.rsplit_once(':').map_or(&*process, |(host, _pid)| host).to_owned(),
-            key,
+            key: guard.map_or_else(|| visitor.key(), |guard| guard.key_of(&visitor)),
             has_key: bound.has_key,
-            is_member: bound.trusted || key.zip(guard).is_some_and(|(key, guard)| guard.member_keys.contains(&key)),
+            is_member: bound.trusted || guard.is_some_and(|guard| guard.is_member(&visitor)),
         })
     }
 
@@ -182,10 +182,8 @@ impl ClientSession {
         if let Some(bound) = self.bound()
             && connection_name::replaces(&new.process_uuid, &bound.process_uuid)
             && (new.trusted || !bound.trusted)
-            && bound
-                .visitor
-                .key
-                .is_none_or(|key| new.visitor.key == Some(key) || new.visitor.address == bound.visitor.address)
+            && (new.visitor.address == bound.visitor.address
+                || bound.visitor.key().is_none_or(|key| new.visitor.keys.contains(&key)))
         {
             tracing::info!(peer = %self.connection.peer(), "the client has connected anew");
             self.connection.close();

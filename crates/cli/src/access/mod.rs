@@ -1,5 +1,5 @@
-//! The commands about who gets in: `mortar client`, `pool secure`, `pool open`, `pool audit`, `peer accept` and
-//! `peer revoke`. `words` parses those of `mortar client`, and `face::access` words the answers.
+//! The commands about who gets in: `mortar client`, `pool secure`, `pool open`, `pool rotate`, `pool audit`,
+//! `peer accept` and `peer revoke`. `words` parses those of `mortar client`, and `face::access` words the answers.
 
 pub mod words;
 
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{stdin, stdout};
 
 use mortar_api::access::{
-    AcceptProbe, Admit, Allow, DoorState, GetAudit, Invite, ListClients, Revoke, RevokeMember, Secure, Unsecure,
+    AcceptProbe, Admit, Allow, DoorState, GetAudit, Invite, ListClients, Revoke, RevokeMember, Rotate, Secure, Unsecure,
 };
 
 use crate::client::{CallError, Client};
@@ -28,6 +28,7 @@ pub enum AccessCommand {
         check: bool,
     },
     Open(Unsecure),
+    Rotate,
     Audit(GetAudit),
     AcceptProbe(AcceptProbe),
     RevokeMember(RevokeMember),
@@ -47,6 +48,7 @@ pub(crate) async fn execute(client: &Client, command: &AccessCommand) -> Result<
             }
             Answer::Hosts(hosts)
         }
+        AccessCommand::Rotate => Answer::DueKeys(client.call(&Rotate {}).await?),
         AccessCommand::Audit(audit) => Answer::Audit(client.call(audit).await?),
         AccessCommand::Open(open) => client.call(open).await.map(|()| Answer::Done)?,
         AccessCommand::AcceptProbe(accept) => client.call(accept).await.map(|()| Answer::Done)?,

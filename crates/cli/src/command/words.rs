@@ -27,6 +27,7 @@ pub(super) fn command_of(top: Top) -> Result<Invocation, String> {
         },
         Top::Pool(Pool::Secure { words }) => Command::Access(secure(&words)?),
         Top::Pool(Pool::Open { volume }) => Command::Access(AccessCommand::Open(Unsecure { volume })),
+        Top::Pool(Pool::Rotate) => Command::Access(AccessCommand::Rotate),
         Top::Pool(Pool::Audit { count }) => Command::Access(AccessCommand::Audit(GetAudit { limit: count })),
         Top::Pool(Pool::List) => Command::PoolList,
         Top::Pool(Pool::Recover) => Command::PoolRecover,

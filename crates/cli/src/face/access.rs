@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortar_api::access::{AuditTrail, ClientList, Credential, DoorState, Invited, ServedHost};
+use mortar_api::access::{AuditTrail, ClientList, Credential, DoorState, DueKeys, Invited, ServedHost};
 use mortar_logic::calendar::CivilTime;
+use mortar_logic::pool::rotation::URGENT_GRACE_MS;
 use mortar_logic::terminal_text::shell_word;
 
 use super::table::{row, table};
@@ -20,6 +21,7 @@ pub(super) fn render(command: &AccessCommand, answer: &Answer) -> Output {
     match (command, answer) {
         (_, Answer::Clients(list)) => Output::out(clients(list)),
         (_, Answer::Invited(invited)) => invitation(invited),
+        (_, Answer::DueKeys(due)) => rotated(due),
         (_, Answer::Audit(trail)) => audit(trail),
         (C::Secure { check, .. }, Answer::Hosts(hosts)) => Output::out(secured(hosts, *check)),
         (C::Admit(admit), _) => done(format!("{} is let in.", admit.name)),
@@ -33,7 +35,7 @@ pub(super) fn render(command: &AccessCommand, answer: &Answer) -> Output {
             "{0} is shut out, and its bricks count as down. To give them to a new machine: mortar pool replace-node {0}",
             revoke.host
         )),
-        (C::List | C::Invite(_) | C::Secure { .. } | C::Audit(_), _) => Output::default(),
+        (C::List | C::Invite(_) | C::Secure { .. } | C::Rotate | C::Audit(_), _) => Output::default(),
     }
 }
 
@@ -81,7 +83,26 @@ fn clients(list: &ClientList) -> String {
     let tables =
         parts.into_iter().filter(|(_, rows)| !rows.is_empty()).map(|(head, rows)| table(&[vec![head], rows].concat()));
     let text = tables.collect::<Vec<_>>().join("\n");
-    if text.is_empty() { "The pool has no volume.\n".to_owned() } else { text }
+    if text.is_empty() { "The pool has no volume.\n".to_owned() } else { text + &due_keys(&list.due_keys) }
+}
+
+fn due_keys(due: &DueKeys) -> String {
+    let line = |hosts: &[String], when: &str, revoke: &str| match hosts {
+        [] => String::new(),
+        _ => format!("The old key of {} counts until {when}. To end it now: mortar {revoke} NAME\n", hosts.join(", ")),
+    };
+    line(&due.members, "the member's daemon replaces it", "peer revoke")
+        + &line(&due.clients, "a mount of the host replaces it", "client revoke")
+}
+
+fn rotated(due: &DueKeys) -> Output {
+    let stdout = format!(
+        "{} Connections with replaced keys end within {} s, and invitations are cancelled.\n\
+         Check who is let in (mortar client list), and save the pool anew (mortar pool save).\n",
+        if *due == DueKeys::default() { "All hosts have new keys." } else { "Not all hosts have new keys yet." },
+        URGENT_GRACE_MS / 1000,
+    );
+    Output { stdout, stderr: due_keys(due), code: u8::from(*due != DueKeys::default()) }
 }
 
 /// Only the command is on standard output, for scripts.

@@ -97,10 +97,11 @@ impl BrickClient {
         self.shared.hurry.notify_one();
     }
 
-    /// Whether the connection is plain although its volume has been secured since. The caller picks the moment to
+    /// Whether the connection is plain although its volume has been secured since, or has keys that are about to end.
+    /// The caller picks the moment to
     /// [`Self::reconnect`], because running operations fail if all bricks of a set do so at once.
-    pub fn awaits_encryption(&self) -> bool {
-        self.shared.link.load().as_ref().is_some_and(|link| link.awaits_encryption(&self.shared.options.load()))
+    pub fn awaits_keys(&self) -> bool {
+        self.shared.link.load().as_ref().is_some_and(|link| link.awaits_keys(&self.shared.options.load()))
     }
 
     /// Ends the connection, if there is one, and makes it anew. It is down when this returns.

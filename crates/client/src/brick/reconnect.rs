@@ -87,7 +87,7 @@ async fn use_connection(
     if shared.publish(Arc::clone(&link), child_up).await {
         // A change of the options while the connection was being made has not found it.
         let options = shared.options.load_full();
-        if link.is_distrusted(&options) || link.awaits_encryption(&options) {
+        if link.is_distrusted(&options) || link.awaits_keys(&options) {
             link.connection.close();
         }
         shared.close_left(&link).await;

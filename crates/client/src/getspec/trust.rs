@@ -39,7 +39,15 @@ impl ServerTrust {
     pub(super) fn tls(&self) -> Result<ClientTls, GetspecError> {
         let key = self.key.clone().map_or_else(host_key::own, Ok);
         let key = key.map_err(|error| GetspecError::OwnKey(error.to_string()))?;
-        Ok(ClientTls { key, servers: self.members.clone(), unless_local: false })
+        Ok(ClientTls { key: key.newest(), servers: self.members.clone(), unless_local: false })
+    }
+
+    /// Replaces this host's key if that is still `due`. A failure is only reported: the key goes on counting.
+    pub(super) async fn rotate(&self, due: PublicKey) {
+        let Ok(ClientTls { key, .. }) = self.tls() else { return };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || key.rotate(due)).await {
+            tracing::warn!(%error, "this host's key is due to be replaced, but stays");
+        }
     }
 
     /// The files to remove if the pool has really been made anew.

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use super::command::Applied;
 use super::refusal::Refusal;
+use super::rotation::Rotation;
 use super::v1::{Member, PoolConfig, Volume};
 use crate::guard::{Guard, Opening};
 use crate::values::is_on;
@@ -36,6 +37,8 @@ pub struct Access {
     pub clients: BTreeMap<String, ClientRecord>,
     /// By the hash of their secret.
     pub invitations: BTreeMap<String, InvitationRecord>,
+    #[serde(skip_serializing_if = "Rotation::is_empty")]
+    pub rotation: Rotation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +133,8 @@ pub enum AccessRefusal {
     FolderOfSharded(String),
     #[error("{0} is no list of rights that a brick could read")]
     BadRights(String),
+    #[error("The key is replaced or revoked already, or its successor cannot be taken")]
+    NoSuccession,
 }
 
 impl Access {
@@ -235,6 +240,7 @@ impl PoolConfig {
             member_keys: self.member_keys().into_values().collect(),
             member_hosts: members.flat_map(Member::names).map(str::to_owned).collect(),
             grants: self.access.clients.values().filter_map(granted).collect(),
+            successors: self.access.rotation.former.iter().map(|(key, former)| (*key, former.successor)).collect(),
             opening,
             admits_by_list: volume.option("auth.allow").is_some_and(|allowed| allowed.trim() != "*")
                 || volume.wants_certificates(),

@@ -68,6 +68,7 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
         Command::LiftFence { volume, brick, number, done } => fence::lift(state, &volume, &brick, number, done),
         Command::Recover { survivor, pool_id, state: kept } => recover(state, survivor, pool_id, *kept),
         Command::ChangeAccess(change) => access::apply(state, change),
+        Command::RotateKeys(change) => super::rotation::apply(&mut state.access, &change),
     }
 }
 

@@ -5,6 +5,7 @@ use uuid::Uuid;
 
 use super::access::AccessChange;
 use super::change::{AddBricks, Removal, ReplaceBrick, Reset, StartRemoval, StartTask, Steer, TaskReport};
+use super::rotation::RotationChange;
 use super::v1::{Member, NewBrick, NewVolume, PoolConfig, VolumeState};
 
 /// An entry of the pool's log. Part of the stored format: variants and fields are only ever added.
@@ -106,6 +107,8 @@ pub enum Command {
         state: Box<PoolConfig>,
     },
     ChangeAccess(AccessChange),
+    /// Needs pool version 4.
+    RotateKeys(RotationChange),
 }
 
 impl Command {

@@ -29,6 +29,7 @@ pub mod hint;
 pub mod old_marks;
 pub mod options;
 mod refusal;
+pub mod rotation;
 pub mod served;
 pub mod v1;
 mod validate;

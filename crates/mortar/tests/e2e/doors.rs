@@ -14,17 +14,17 @@ use crate::script::Script;
 const PATIENCE: Duration = Duration::from_secs(60);
 const MARK: &str = "for-your-eyes-only";
 
-fn can_run(test: &str) -> bool {
+pub(crate) fn can_run(test: &str) -> bool {
     needs::met(test, &cluster::with_glusterfs(&[&needs::LAB[..], &[Need::Program("python3", "python3")]].concat()))
 }
 
-/// Servers whose daemons have this `--door`, `kolab`, `laptop`, and `old` with GlusterFS's client.
-fn lab(servers: usize, door: &str) -> Result<Lab> {
+/// Servers whose daemons have these flags, `kolab`, `laptop`, and `old` with GlusterFS's client.
+pub(crate) fn lab(servers: usize, flags: &str) -> Result<Lab> {
     let mut options = Options::howto(servers, Some(cluster::binary()));
     options.hosts.extend(["laptop", "old"].map(str::to_owned));
     let lab = Lab::start(&options.without_binary_on(|host| host == "old"))?;
     for host in lab.hosts().filter(|host| host.name().starts_with("gfs")) {
-        host.ok(&format!("glusterd --door {door}"))?;
+        host.ok(&format!("glusterd {flags}"))?;
     }
     Ok(lab)
 }
@@ -78,7 +78,7 @@ fn the_howto_is_encrypted_and_a_later_host_needs_a_yes() {
         return;
     }
     must((|| {
-        let lab = lab(2, "1h")?;
+        let lab = lab(2, "--door 1h")?;
         let [gfs1, gfs2, kolab, laptop, old] = ["gfs1", "gfs2", "kolab", "laptop", "old"].map(|name| lab.host(name));
         cluster::create_imap0(&lab, cluster::System::Mortar)?;
         cluster::mount_spool(&lab)?;
@@ -123,7 +123,7 @@ fn doors_shut_by_themselves_and_keep_who_has_come() {
         return;
     }
     must((|| {
-        let lab = lab(2, "20s")?;
+        let lab = lab(2, "--door 20s")?;
         let [gfs1, gfs2, kolab, laptop] = ["gfs1", "gfs2", "kolab", "laptop"].map(|name| lab.host(name));
         gfs2.ok("mortar peer accept gfs1")?;
         cluster::create_imap0(&lab, cluster::System::Mortar)?;
@@ -153,7 +153,7 @@ fn a_strict_site_invites_hosts_with_rights() {
         return;
     }
     must((|| {
-        let lab = lab(2, "shut")?;
+        let lab = lab(2, "--door shut")?;
         let [gfs1, gfs2, kolab, laptop] = ["gfs1", "gfs2", "kolab", "laptop"].map(|name| lab.host(name));
         says(&refusal(gfs1, "gluster peer probe gfs2")?, "mortar peer accept 10.77.0.11")?;
         gfs2.ok("mortar peer accept gfs1")?;
@@ -202,7 +202,7 @@ fn an_open_volume_is_secured_and_opened_while_mail_arrives() {
         return;
     }
     must((|| {
-        let lab = lab(2, "none")?;
+        let lab = lab(2, "--door none")?;
         let [gfs1, kolab, laptop, old] = ["gfs1", "kolab", "laptop", "old"].map(|name| lab.host(name));
         cluster::create_imap0(&lab, cluster::System::Mortar)?;
         cluster::mount_spool(&lab)?;
@@ -245,7 +245,7 @@ fn a_stolen_node_is_shut_out_and_replaced() {
         return;
     }
     must((|| {
-        let lab = lab(2, "1h")?;
+        let lab = lab(2, "--door 1h")?;
         let [gfs1, gfs2, kolab] = ["gfs1", "gfs2", "kolab"].map(|name| lab.host(name));
         cluster::create_imap0(&lab, cluster::System::Mortar)?;
         kolab.ok(&format!("mount -t glusterfs gfs1:/imap0 {SPOOL}"))?;

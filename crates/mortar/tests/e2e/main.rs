@@ -28,6 +28,7 @@ mod lost_lock;
 mod mail;
 mod old_contents;
 mod outage;
+mod rotation;
 mod script;
 mod service;
 mod sharding;

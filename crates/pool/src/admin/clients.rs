@@ -86,6 +86,7 @@ async fn list(node: &Node) -> ClientList {
         clients: clients.collect(),
         waiting: waiting.filter(|host| listed.insert((host.credential, host.volume.clone()))).collect(),
         invitations: invitations.collect(),
+        due_keys: super::rotation::due_keys(state),
     }
 }
 

@@ -11,6 +11,8 @@ use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use mortar_api::access::PublicKey;
+use mortar_rpc::tls::keys_in_certificate;
 use rustix::net::RecvFlags;
 use rustls::pki_types::CertificateDer;
 use tokio::io::Interest;
@@ -24,7 +26,6 @@ use uuid::Uuid;
 use super::routing::{Caller, LocalUser};
 use super::strangers::STRANGER_TIMEOUT;
 use crate::connection_limit::BoundedTasks;
-use crate::members::keys::key_in;
 use crate::members::node::Node;
 use crate::members::tls::Material;
 
@@ -71,12 +72,12 @@ pub(crate) async fn serve_peers(listener: PeerListener, node: Arc<Node>, router:
                 Err(error) => pause(&error).await,
             },
             Some(shaken) = handshakes.next() => {
-                let Some((stream, caller)) = shaken else { continue };
-                let is_member = node.is_certified(caller);
+                let Some((stream, caller, keys)) = shaken else { continue };
+                let is_member = node.is_certified(with_listed_key(&node, caller, &keys));
                 let (places, most) = if is_member { (&mut members, MEMBERS_MAX) } else { (&mut strangers, STRANGERS_MAX) };
                 while places.try_join_next().is_some() {}
                 if places.len() < most {
-                    places.spawn(serve_peer(stream, caller, is_member, router.clone()));
+                    places.spawn(serve_peer(stream, caller, is_member, identified(router.clone(), &node, caller, keys)));
                 } else {
                     tracing::warn!(is_member, limit = most, "too many connections to the pool's port, closing the new one");
                 }
@@ -90,12 +91,12 @@ async fn pause(error: &io::Error) {
     tokio::time::sleep(ACCEPT_PAUSE).await;
 }
 
-/// Does the TLS handshake and identifies the caller; `None` if the handshake fails.
+/// Does the TLS handshake and identifies the caller, with the keys that it has proved; `None` if the handshake fails.
 async fn handshake(
     stream: TcpStream,
     address: SocketAddr,
     material: Arc<Material>,
-) -> Option<(TlsStream<TcpStream>, Caller)> {
+) -> Option<(TlsStream<TcpStream>, Caller, Vec<PublicKey>)> {
     let shaking = async {
         stream.set_nodelay(true)?;
         tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::clone(&material.server)).accept(stream)).await?
@@ -103,11 +104,31 @@ async fn handshake(
     let stream =
         shaking.await.inspect_err(|error| tracing::debug!(%address, %error, "a peer's handshake failed")).ok()?;
     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let keys = shown.map(|certificate| keys_in_certificate(certificate)).unwrap_or_default();
     let caller = match shown.and_then(node_of) {
-        Some(uuid) => Caller::Member { uuid, generation: material.generation, key: shown.and_then(key_in) },
+        Some(uuid) => Caller::Member { uuid, generation: material.generation, key: keys.first().copied() },
         None => Caller::Stranger { address },
     };
-    Some((stream, caller))
+    Some((stream, caller, keys))
+}
+
+/// A member with the one of its keys that the log has now, which may change while its connection lasts.
+fn with_listed_key(node: &Node, caller: Caller, keys: &[PublicKey]) -> Caller {
+    match (caller, node.peers.member_keys()) {
+        (Caller::Member { uuid, generation, .. }, Some(listed)) => {
+            Caller::Member { uuid, generation, key: listed.choose(uuid, keys) }
+        }
+        _ => caller,
+    }
+}
+
+/// Gives each request of one connection its [`Caller`].
+fn identified(router: Router, node: &Arc<Node>, caller: Caller, keys: Vec<PublicKey>) -> Router {
+    let node = Arc::clone(node);
+    router.layer(axum::middleware::map_request(move |mut request: axum::extract::Request| {
+        request.extensions_mut().insert(with_listed_key(&node, caller, &keys));
+        std::future::ready(request)
+    }))
 }
 
 /// Serves one connection. A stranger may send only one request on it.
@@ -117,7 +138,7 @@ async fn serve_peer(stream: TlsStream<TcpStream>, caller: Caller, is_member: boo
     if !is_member {
         http.header_read_timeout(STRANGER_TIMEOUT).keep_alive(false);
     }
-    let service = TowerToHyperService::new(router.layer(Extension(caller)));
+    let service = TowerToHyperService::new(router);
     if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
         tracing::debug!(?caller, %error, "a peer's connection ended");
     }
@@ -208,6 +229,8 @@ fn person(stream: &UnixStream) -> LocalUser {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use mortar_api::Operation;
     use mortar_api::peer::List;
     use mortar_logic::pool::Command;
@@ -259,6 +282,14 @@ mod tests {
             Arc::clone(&Tls::new(&identity).expect("is usable").current().client)
         }
 
+        /// As [`Self::certified`], for a host's key.
+        fn certified_with_key(&self, number: u128) -> (Arc<ClientConfig>, PublicKey) {
+            let Identity { pool_id, authority, .. } = self.node.identity();
+            let identity = Identity::of(Uuid::from_u128(number), pool_id, Origin::Joined, authority).expect("issues");
+            let (identity, key) = identity.with_host_key(&self._dir.path().join("other.key")).expect("makes a key");
+            (Arc::clone(&Tls::new(&identity).expect("is usable").current().client), key.public())
+        }
+
         /// Sends a request that announces `length` bytes and has `body`.
         async fn send(
             &self,
@@ -296,6 +327,32 @@ mod tests {
         assert_eq!(port.ask(port.stranger(), Hello::PATH, padded.len(), &padded).await, "403");
     }
 
+    /// The routes come from the router itself, so a new one is tried too.
+    #[tokio::test]
+    async fn every_route_but_four_refuses_strangers_and_revoked_members() {
+        let (dir, mortard) = fixture::mortard().await;
+        let listed = format!("{:?}", super::super::peer_router(Arc::clone(&mortard)));
+        let paths: BTreeSet<&str> = listed.split('"').filter_map(|text| text.strip_prefix("/v1/")).collect();
+        assert!(paths.len() > 60 && paths.contains(VOTE), "{paths:?}");
+        mortard.node.record_missing_keys().await.expect("raises the version");
+        let port = Port::of(dir, mortard).await;
+        let (revoked, key) = port.certified_with_key(1);
+        port.node.record_key_of(Uuid::from_u128(1), Some(key)).await.expect("is agreed");
+        port.node.change_access(AccessChange::RevokeMember { uuid: Uuid::from_u128(1) }).await.expect("is agreed");
+        for path in paths {
+            // 400: the request is read, and `{}` is none.
+            let expected = match path {
+                "claim/hello" => ["200", "200"],
+                "claim/claim" | "claim/knock" => ["400", "400"],
+                "internal/heartbeat" => ["403", "400"],
+                _ => ["403", "403"],
+            };
+            for (who, status) in [port.stranger(), Arc::clone(&revoked)].into_iter().zip(expected) {
+                assert_eq!(port.ask(who, path, 2, "{}").await, status, "{path}");
+            }
+        }
+    }
+
     #[tokio::test]
     async fn unfinished_requests_of_strangers_keep_no_member_out() {
         let port = Port::open().await;
@@ -320,11 +377,8 @@ mod tests {
         let node = Arc::clone(&mortard.node);
         node.record_missing_keys().await.expect("raises the version");
         let port = Port::of(_dir, mortard).await;
-        let Identity { pool_id, authority, .. } = node.identity();
-        let member = Identity::of(Uuid::from_u128(1), pool_id, Origin::Joined, authority).expect("issues");
-        let (member, key) = member.with_host_key(&port._dir.path().join("other.key")).expect("makes a key");
-        let (uuid, member) = (member.uuid, Arc::clone(&Tls::new(&member).expect("is usable").current().client));
-        node.record_key_of(uuid, Some(key.public())).await.expect("is agreed");
+        let (uuid, (member, key)) = (Uuid::from_u128(1), port.certified_with_key(1));
+        node.record_key_of(uuid, Some(key)).await.expect("is agreed");
 
         assert_eq!(port.ask(Arc::clone(&member), List::PATH, 2, "{}").await, "200");
         for forged in [1, 2] {

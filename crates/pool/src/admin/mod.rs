@@ -8,6 +8,7 @@
 //! | `messages`, `internal` | what members ask each other, and the answers |
 //! | `peer`, `join`, `replace_node` | probe, detach, recover; how a fresh node is taken in; a new machine for a lost one |
 //! | `clients`, `doors`, `trail` | hosts and their rights; the doors of volumes; the audit logs of all members |
+//! | `rotation` | new keys for members and clients |
 //! | `switch` | a host of GlusterFS asks to come in; this node is given back |
 //! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
 //! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
@@ -35,6 +36,7 @@ mod peer;
 mod profile;
 mod rebalance;
 mod replace_node;
+mod rotation;
 mod routing;
 mod status;
 mod strangers;
@@ -50,6 +52,7 @@ use axum::Router;
 
 pub(crate) use doors::keep_doors;
 pub(crate) use listener::{PeerListener, serve_peers, serve_unix};
+pub(crate) use rotation::keep_keys;
 use routing::REQUEST_BYTES_MAX;
 
 use crate::mortard::Mortard;
@@ -72,7 +75,8 @@ pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
 }
 
 fn api_routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    let router = trail::routes(doors::routes(clients::routes(bricks::routes(rebalance::routes(router)))));
+    let router =
+        trail::routes(doors::routes(clients::routes(rotation::routes(bricks::routes(rebalance::routes(router))))));
     let router = heal::routes(options::routes(volume::routes(status::routes(peer::routes(router)))));
     profile::routes(observe::routes(brick_maintenance::routes(replace_node::routes(version::routes(router)))))
 }

@@ -118,7 +118,7 @@ async fn take_fresh(node: &Arc<Node>, host: &str, hello: HelloAnswer) -> Result<
     can_join(node, host, &hello)?;
     // A node whose disk is a copy gets a new uuid and a new key. A version that sends no `instance` is too old to accept one.
     let shares_key = hello.key.is_some_and(|key| {
-        key == node.peers.own_key().public() || view.state.access.member_keys.values().any(|known| *known == key)
+        node.peers.own_key().keys().contains(&key) || view.state.access.member_keys.values().any(|known| *known == key)
     });
     let uuid = (is_copy || shares_key && !view.state.access.member_keys.contains_key(&found)).then(Uuid::new_v4);
     if is_copy && hello.instance.is_nil() {

@@ -4,10 +4,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use mortar_api::access::{Credential, WaitingHost};
+use mortar_api::access::{Credential, PublicKey, WaitingHost};
 use mortar_logic::guard::{Pass, Visitor};
 use mortar_logic::pool::access::{AccessChange, plain_name};
-use mortar_logic::pool::{Command, Volume};
+use mortar_logic::pool::rotation::{self, RotationChange};
+use mortar_logic::pool::{Command, PoolConfig, Volume};
 use mortar_types::{Dict, Errno, Value, keys};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -80,11 +81,12 @@ pub(crate) async fn let_in(
     xdata: &Dict,
 ) -> Result<(), TurnedAway> {
     let refused = |key, value| Err(TurnedAway { errno: Errno::EACCES, xdata: Dict::new().with(key, value) });
-    if visitor.key.is_none() && xdata.contains(keys::HAS_KEY) {
+    if visitor.keys.is_empty() && xdata.contains(keys::HAS_KEY) {
         return refused(keys::NEEDS_TLS, Value::Int(1));
     }
-    let (address, credential) = (visitor.address, visitor.credential());
-    if let (Some(secret), Some(key)) = (xdata.get_str(keys::INVITATION), visitor.key) {
+    let listed = follow_rotation(node, visitor, xdata.contains(keys::KEY_IS_NEW)).await;
+    let (address, credential) = (visitor.address, listed.map_or_else(|| visitor.credential(), Credential::Key));
+    if let (Some(secret), Some(key)) = (xdata.get_str(keys::INVITATION), credential.key()) {
         let hash = hash_of(secret);
         return redeem(node, volume, visitor, AccessChange::Redeem { hash, key, now_ms: visitor.at_ms }).await;
     }
@@ -95,7 +97,8 @@ pub(crate) async fn let_in(
         Some(Some(Pass::Newcomer)) => {
             // Only the bricks see a certificate. They also refuse the other hosts, which `mortar status` then names.
             if !volume.wants_certificates() && address_rules::admit_to_root(volume, address).await {
-                welcome(node, volume, name(), credential, visitor).await;
+                let welcome = AccessChange::Welcome { wish: name(), credential, volume: volume.name.clone() };
+                record(node, visitor, Command::ChangeAccess(welcome)).await;
             }
             Ok(())
         }
@@ -110,13 +113,30 @@ pub(crate) async fn let_in(
     }
 }
 
-async fn welcome(node: &Node, volume: &Volume, wish: String, credential: Credential, visitor: &Visitor) {
-    let command = Command::ChangeAccess(AccessChange::Welcome { wish, credential, volume: volume.name.clone() });
-    // A command that is refused would be in the log all the same, and any newcomer could fill that.
+/// Whether a client is to replace this key. A member's daemon replaces its key itself.
+pub(crate) fn is_due(state: &PoolConfig, key: PublicKey) -> bool {
+    state.access.rotation.due.contains_key(&key) && !state.access.member_keys.values().any(|member| *member == key)
+}
+
+/// Records the visitor's key if it follows that of a client. Returns the visitor's key as the log has it then.
+async fn follow_rotation(node: &Node, visitor: &Visitor, is_new: bool) -> Option<PublicKey> {
+    let state = &node.view().state;
+    let (key, successor) = state.access.listed_key(&visitor.keys).zip(visitor.key())?;
+    let is_client = state.access.name_of(Credential::Key(key)).is_some();
+    if key != successor && is_client && state.version() >= rotation::VERSION {
+        let change = RotationChange::Replace { key, successor, is_new, now_ms: visitor.at_ms };
+        record(node, visitor, Command::RotateKeys(change)).await;
+    }
+    node.view().state.access.listed_key(&visitor.keys)
+}
+
+/// Writes what a visitor's coming changes, if the pool can do so quickly. The visitor gets in either way.
+async fn record(node: &Node, visitor: &Visitor, command: Command) {
+    // A command that is refused would be in the log all the same, and any visitor could fill that.
     if node.freshness().quorum && mortar_logic::pool::check(&node.view().state, &command).is_ok() {
         let recording = audit::on_behalf_of(visitor.address.to_string(), node.write(command));
         if !matches!(tokio::time::timeout(RECORD_TIMEOUT, recording).await, Ok(Ok(_))) {
-            tracing::info!(%credential, "a newcomer may not be recorded until the door shuts");
+            tracing::info!(credential = %visitor.credential(), "a host may not be recorded yet");
         }
     }
 }
@@ -139,8 +159,6 @@ async fn redeem(node: &Node, volume: &Volume, visitor: &Visitor, change: AccessC
 
 #[cfg(test)]
 mod tests {
-    use mortar_api::access::PublicKey;
-
     use super::*;
 
     fn host(address: usize, key: usize) -> WaitingHost {

@@ -86,7 +86,9 @@ impl VolfileServer {
     pub(crate) async fn announce_changes(self: Arc<Self>) {
         let in_volfiles = |view: &View| {
             let secured: Vec<_> = view.state.access.doors.keys().copied().collect();
-            (view.state.volumes.clone(), secured, view.state.member_keys())
+            let (members, rotation) = (view.state.member_keys(), &view.state.access.rotation);
+            let former: Vec<_> = members.values().flat_map(|key| rotation.former_of(*key)).collect();
+            (view.state.volumes.clone(), secured, members, former, rotation.began_ms, rotation.reconnects)
         };
         let mut view = self.view.clone();
         let mut known = in_volfiles(&view.borrow_and_update());
@@ -124,6 +126,10 @@ impl VolfileServer {
         let is_secured = getspec::mounted(&view.state, &request.key).is_some_and(|it| view.state.access.is_secured(it));
         if is_secured && asked.contains(keys::HAS_KEY) && !xdata.contains(keys::NEEDS_TLS) {
             xdata.set(keys::MEMBER_KEYS, Value::str(guard::list(view.state.member_keys().values())));
+            let shown = client.connection.upgrade().and_then(|connection| connection.visitor().key());
+            if let Some(due) = shown.filter(|key| door::is_due(&self.node.view().state, *key)) {
+                xdata.set(keys::DUE_KEY, Value::str(due.to_string()));
+            }
         }
         reply.xdata = xdata.into();
         reply

@@ -121,7 +121,7 @@ impl Identity {
     /// # Errors
     /// When the authority's key is unusable.
     pub(crate) fn of(uuid: Uuid, pool_id: Uuid, origin: Origin, authority: Authority) -> Result<Self, IdentityError> {
-        Self::issued(uuid, pool_id, origin, authority, &KeyPair::generate()?)
+        Self::issued(uuid, pool_id, origin, authority, &KeyPair::generate()?.serialize_pem())
     }
 
     /// The same node with a certificate for the host's key at `path`. A missing key file is restored from this identity
@@ -137,8 +137,7 @@ impl Identity {
         if HostKey::from_pem(&self.key).as_ref() == Some(&key) {
             return Ok((self, key));
         }
-        let issued =
-            Self::issued(self.uuid, self.pool_id, self.origin, self.authority, &KeyPair::from_pem(key.pem())?)?;
+        let issued = Self::issued(self.uuid, self.pool_id, self.origin, self.authority, key.pem())?;
         Ok((Self { recovered_from: self.recovered_from, ..issued }, key))
     }
 
@@ -156,14 +155,15 @@ impl Identity {
         pool_id: Uuid,
         origin: Origin,
         authority: Authority,
-        key: &KeyPair,
+        key: &str,
     ) -> Result<Self, IdentityError> {
         let issuer = Issuer::new(Authority::params(), KeyPair::from_pem(&authority.key)?);
         let mut params = CertificateParams::new(vec![tls_name(uuid)])?;
         params.distinguished_name.push(DnType::CommonName, uuid.to_string());
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let certificate = params.signed_by(key, &issuer)?;
+        params.custom_extensions.extend(HostKey::from_pem(key).and_then(|key| key.lineage_extension()));
+        let certificate = params.signed_by(&KeyPair::from_pem(key)?, &issuer)?;
         Ok(Self {
             format: FORMAT,
             uuid,
@@ -172,7 +172,7 @@ impl Identity {
             authority,
             recovered_from: None,
             certificate: certificate.pem(),
-            key: key.serialize_pem(),
+            key: key.to_owned(),
         })
     }
 

@@ -8,18 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortar_api::Error;
 use mortar_api::access::PublicKey;
 use mortar_logic::pool::access::{self, AccessChange};
+use mortar_logic::pool::rotation::{self, RotationChange};
 use mortar_logic::pool::{Command, PoolConfig};
-use rustls::pki_types::CertificateDer;
-use rustls::server::ParsedCertificate;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::node::Node;
-
-/// The key in a certificate; `None` for that of an older program, which is not the host's key.
-pub(crate) fn key_in(certificate: &CertificateDer<'_>) -> Option<PublicKey> {
-    mortar_rpc::tls::public_key_of(&ParsedCertificate::try_from(certificate).ok()?.subject_public_key_info())
-}
 
 /// What one state of the configuration says about the members' keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +31,12 @@ impl MemberKeys {
             recorded: access.member_keys.keys().map(|uuid| (*uuid, access.valid_key(*uuid))).collect(),
             keyless: state.members.keys().filter(|uuid| !access.member_keys.contains_key(uuid)).copied().collect(),
         }
+    }
+
+    /// The one of a node's keys that the log has, or else the first.
+    pub(crate) fn choose(&self, node: Uuid, keys: &[PublicKey]) -> Option<PublicKey> {
+        let recorded = self.recorded.get(&node).copied().flatten();
+        recorded.filter(|key| keys.contains(key)).or_else(|| keys.first().copied())
     }
 
     /// Whether the log has another key for this node, or has revoked it.
@@ -73,6 +73,29 @@ impl Node {
             if let Some(key) = key {
                 self.change_access(AccessChange::KeyMember { uuid, key }).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Replaces this node's key when that is due, and has the log follow. A mount of another pool's volume on this host
+    /// may replace the key too.
+    pub(crate) async fn keep_own_key(&self) -> Result<(), Error> {
+        let (view, own) = (self.view(), self.peers.own_key());
+        let listed = view.state.access.valid_key(self.uuid()).filter(|key| own.keys().contains(key));
+        let due = listed.filter(|key| view.state.access.rotation.due.contains_key(key));
+        let rotating = tokio::task::spawn_blocking(move || due.map_or_else(|| Ok(own.newest()), |due| own.rotate(due)));
+        let newest = rotating.await.map_err(Error::internal)?.map_err(Error::internal)?;
+        if newest != self.peers.own_key() {
+            // The node may be on its way into another pool, with an identity that has the newest key anyway.
+            let Ok(_permit) = self.membership.try_acquire() else { return Ok(()) };
+            self.take_up_key()?;
+        }
+        let Some(key) = listed.filter(|key| *key != newest.public()) else { return Ok(()) };
+        let (successor, is_new, now_ms) = (newest.public(), newest.is_new(), mortar_sys::clock::now_ms());
+        let command = Command::RotateKeys(RotationChange::Replace { key, successor, is_new, now_ms });
+        let can_be_written = view.state.version() >= rotation::VERSION && self.freshness().quorum;
+        if can_be_written && mortar_logic::pool::check(&view.state, &command).is_ok() {
+            self.write(command).await?;
         }
         Ok(())
     }

@@ -222,6 +222,19 @@ impl Node {
         self.restart(identity, key, view).await
     }
 
+    /// Shows the key that its file has now, on all new connections.
+    ///
+    /// # Errors
+    /// When the identity with that key cannot be stored; the node stays as it is then.
+    pub(super) fn take_up_key(&self) -> Result<(), Error> {
+        let (identity, key) = self.identity().with_host_key(&self.paths.host_key()).map_err(Error::internal)?;
+        identity.save(&self.paths.identity()).map_err(Error::internal)?;
+        self.tls.renew(&identity).map_err(Error::internal)?;
+        self.peers.set_own_key(key);
+        *self.identity.write() = identity;
+        Ok(())
+    }
+
     /// Becomes the whole pool, keeping the configuration.
     ///
     /// # Errors

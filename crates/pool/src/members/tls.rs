@@ -28,7 +28,7 @@ pub enum TlsError {
 /// What both directions of a connection need.
 #[derive(Debug, Clone)]
 pub(crate) struct Material {
-    /// Incremented each time the material is replaced.
+    /// Incremented each time the node enters another pool.
     pub generation: u64,
     /// Accepts members, and callers without a certificate (which may only claim a fresh node).
     pub server: Arc<ServerConfig>,
@@ -57,6 +57,16 @@ impl Tls {
     pub(crate) fn replace(&self, identity: &Identity) -> Result<(), TlsError> {
         let generation = self.current().generation + 1;
         let material = material(identity, generation)?;
+        *self.material.write() = Arc::new(material);
+        Ok(())
+    }
+
+    /// As [`Self::replace`], for a new certificate of the same authority: what was checked before stays accepted.
+    ///
+    /// # Errors
+    /// As [`Self::replace`].
+    pub(crate) fn renew(&self, identity: &Identity) -> Result<(), TlsError> {
+        let material = material(identity, self.current().generation)?;
         *self.material.write() = Arc::new(material);
         Ok(())
     }

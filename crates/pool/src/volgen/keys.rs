@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortar_logic::guard::{Guard, KEY_FILE, SERVER_KEYS, list};
+use mortar_logic::guard::{FORMER_KEYS, Guard, KEY_FILE, RECONNECTS, SERVER_KEYS, list};
 use mortar_logic::pool::{PoolConfig, Volume, fence};
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 use uuid::Uuid;
@@ -16,7 +16,12 @@ pub(crate) fn for_client(text: &str, state: &PoolConfig, volume: &Volume, key_fi
     changed(text, |section| {
         if let Some(brick) = volume.bricks.iter().find(|brick| brick.brick_id == section.name) {
             // The list is empty for a revoked member.
-            section.options.push((SERVER_KEYS.to_owned(), list(state.access.valid_key(brick.node))));
+            let (key, rotation) = (state.access.valid_key(brick.node), &state.access.rotation);
+            section.options.push((SERVER_KEYS.to_owned(), list(key)));
+            section
+                .options
+                .push((FORMER_KEYS.to_owned(), list(key.into_iter().flat_map(|key| rotation.former_of(key)))));
+            section.options.push((RECONNECTS.to_owned(), rotation.reconnects.to_string()));
             section.options.extend(key_file.map(key_option));
         } else if section.kind == "cluster/replicate" && fence::is_used(volume) {
             // A client builds the layer anew when its options change, and so learns the keys of its witness.

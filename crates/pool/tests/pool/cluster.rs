@@ -55,6 +55,7 @@ impl Node {
             web: mortar_pool::Web::Off,
             moves_files: true,
             door: mortar_pool::DoorMode::default(),
+            rotate_every: mortar_pool::RotationPeriod::default(),
         }
     }
 

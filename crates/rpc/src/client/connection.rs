@@ -76,7 +76,7 @@ const LOW_PORTS: std::ops::Range<u16> = 600..1024;
 /// An open connection. Dropping the last handle closes it.
 pub struct ClientConnection {
     shared: Arc<Shared>,
-    server_key: Option<PublicKey>,
+    proof: Proof,
     is_local: bool,
 }
 
@@ -124,12 +124,17 @@ impl ClientConnection {
             gather: options.gather,
         });
         tokio::spawn(driver::run(Arc::clone(&shared), read, options, events));
-        Ok(Arc::new(Self { shared, server_key: proof.key(), is_local }))
+        Ok(Arc::new(Self { shared, proof, is_local }))
     }
 
     /// The key that the server has proved, if the connection has TLS with keys.
-    pub const fn server_key(&self) -> Option<PublicKey> {
-        self.server_key
+    pub fn server_key(&self) -> Option<PublicKey> {
+        self.server_keys().first().copied()
+    }
+
+    /// [`Self::server_key`], and then the keys that it has replaced.
+    pub fn server_keys(&self) -> &[PublicKey] {
+        self.proof.keys()
     }
 
     /// Whether the server is on this machine.

@@ -95,7 +95,7 @@ impl Connection {
             Peer::Tcp { remote, local } => (remote.ip().to_canonical(), local.ip().to_canonical()),
             Peer::Unix { .. } => (Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()),
         };
-        Visitor { key: self.proof.key(), address, server_address, at_ms: mortar_sys::clock::now_ms() }
+        Visitor { keys: self.proof.keys().to_vec(), address, server_address, at_ms: mortar_sys::clock::now_ms() }
     }
 
     /// Ends the connection at once; the session's `disconnected` follows.

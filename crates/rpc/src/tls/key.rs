@@ -1,8 +1,6 @@
-//! A host's key, its file, and the code by which people compare keys.
+//! A host's key, and the code by which people compare keys.
 
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use mortar_api::access::PublicKey;
@@ -12,29 +10,26 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256};
 
+use super::lineage;
+
 /// What precedes an Ed25519 key in its SubjectPublicKeyInfo (RFC 8410).
 const SPKI_START: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+/// Begins the line after a key's PEM that has its lineage, in hexadecimal.
+const LINEAGE_LINE: &str = "lineage ";
 
 /// The key by which a host is known.
 #[derive(Clone)]
 pub struct HostKey {
     pem: Arc<str>,
-    public: PublicKey,
+    /// The public half, and then the keys that this one has replaced.
+    keys: Arc<[PublicKey]>,
+    lineage: Arc<[u8]>,
     pub(super) signer: Arc<CertifiedKey>,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum KeyError {
-    #[error("the key file {} cannot be used: {error}", path.display())]
-    File { path: PathBuf, error: io::Error },
-    #[error("{} holds no Ed25519 key in PEM; restore the file, or remove it and let this host in again", .0.display())]
-    Damaged(PathBuf),
+    /// The file that the key was read from.
+    pub(super) path: Option<Arc<Path>>,
 }
 
 impl HostKey {
-    /// The name of the key's file in Mortar's data directory.
-    pub const FILE: &str = "host.key";
-
     /// # Panics
     /// When the system has no random numbers.
     pub fn generate() -> Self {
@@ -42,54 +37,54 @@ impl HostKey {
         Self::from_pem(&pair.serialize_pem()).expect("a new key can be read")
     }
 
-    /// `None` if the text holds no Ed25519 key.
+    /// A new key that can prove to follow this one.
+    ///
+    /// # Panics
+    /// As [`Self::generate`].
+    pub fn successor(&self) -> Self {
+        let new = Self::generate();
+        let lineage = lineage::extended(self.public(), &*self.signer.key, &self.lineage, new.public());
+        let digits: String = lineage.iter().map(|byte| format!("{byte:02x}")).collect();
+        Self::from_pem(&format!("{}{LINEAGE_LINE}{digits}\n", new.pem)).expect("a new key can be read")
+    }
+
+    /// `None` if the text holds no Ed25519 key, or a lineage that is not the key's.
     pub fn from_pem(pem: &str) -> Option<Self> {
         let key = any_eddsa_type(&PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok()?).ok()?;
         let spki = key.public_key()?.to_vec();
-        let public = public_key_of(&spki)?;
+        let digits = pem.lines().find_map(|line| line.strip_prefix(LINEAGE_LINE)).unwrap_or_default().trim();
+        let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+        let lineage: Arc<[u8]> = (0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?;
         Some(Self {
             pem: pem.into(),
-            public,
+            keys: lineage::proved_keys(public_key_of(&spki)?, &lineage)?.into(),
+            lineage,
             signer: Arc::new(CertifiedKey::new(vec![CertificateDer::from(spki)], key)),
+            path: None,
         })
     }
 
-    pub fn load(path: &Path) -> Result<Self, KeyError> {
-        let bytes = std::fs::read(path).map_err(|error| KeyError::File { path: path.to_owned(), error })?;
-        Self::from_pem(&String::from_utf8_lossy(&bytes)).ok_or_else(|| KeyError::Damaged(path.to_owned()))
+    pub fn public(&self) -> PublicKey {
+        self.keys[0]
     }
 
-    /// Reads the file, or makes it. Processes that do so at the same moment get the same key.
-    pub fn load_or_create(path: &Path) -> Result<Self, KeyError> {
-        match Self::load(path) {
-            Err(KeyError::File { error, .. }) if error.kind() == io::ErrorKind::NotFound => {}
-            loaded => return loaded,
-        }
-        match Self::generate().create_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                Err(KeyError::File { path: path.to_owned(), error })
-            }
-            _ => Self::load(path),
-        }
+    /// [`Self::public`], and then the keys that this one has replaced, the newest first.
+    pub fn keys(&self) -> &[PublicKey] {
+        &self.keys
     }
 
-    /// Makes the file, whole or not at all, readable by its owner only. Fails if it exists.
-    fn create_file(&self, path: &Path) -> io::Result<()> {
-        let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        std::fs::create_dir_all(folder)?;
-        let new = path.with_extension(uuid::Uuid::new_v4().to_string());
-        let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
-        let written = file.write_all(self.pem.as_bytes()).and_then(|()| file.sync_all());
-        let linked = written.and_then(|()| std::fs::hard_link(&new, path));
-        std::fs::remove_file(&new)?;
-        linked.and_then(|()| std::fs::File::open(folder)?.sync_all())
+    /// The proof of [`Self::keys`].
+    pub fn lineage(&self) -> &[u8] {
+        &self.lineage
     }
 
-    pub const fn public(&self) -> PublicKey {
-        self.public
+    /// The lineage as an extension of a certificate for this key; `None` if the key is the host's first.
+    pub fn lineage_extension(&self) -> Option<rcgen::CustomExtension> {
+        let extension = || rcgen::CustomExtension::from_oid_content(&lineage::EXTENSION, self.lineage.to_vec());
+        (!self.lineage.is_empty()).then(extension)
     }
 
-    /// The private key, as its file has it.
+    /// The private key and its lineage, as the key's file has them.
     pub fn pem(&self) -> &str {
         &self.pem
     }
@@ -97,7 +92,7 @@ impl HostKey {
 
 impl PartialEq for HostKey {
     fn eq(&self, other: &Self) -> bool {
-        self.public == other.public
+        self.public() == other.public()
     }
 }
 
@@ -105,12 +100,12 @@ impl Eq for HostKey {}
 
 impl std::fmt::Debug for HostKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "HostKey({})", self.public)
+        write!(f, "HostKey({})", self.public())
     }
 }
 
 /// The key in a SubjectPublicKeyInfo; `None` if that is of another kind than Ed25519.
-pub fn public_key_of(spki: &[u8]) -> Option<PublicKey> {
+pub(super) fn public_key_of(spki: &[u8]) -> Option<PublicKey> {
     Some(PublicKey(spki.strip_prefix(&SPKI_START)?.try_into().ok()?))
 }
 
@@ -128,32 +123,7 @@ pub fn code(client: PublicKey, server: PublicKey) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
-
-    #[test]
-    fn processes_that_start_together_get_one_private_key() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("state/host.key");
-        let keys: Vec<HostKey> = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..8).map(|_| scope.spawn(|| HostKey::load_or_create(&path).unwrap())).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-        });
-        assert!(keys.iter().all(|key| *key == keys[0]));
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(std::fs::read_dir(dir.path().join("state")).unwrap().count(), 1);
-    }
-
-    #[test]
-    fn a_key_with_other_line_ends_is_read_and_a_damaged_one_is_not_replaced() {
-        let (dir, key) = (tempfile::tempdir().unwrap(), HostKey::generate());
-        let path = dir.path().join("host.key");
-        std::fs::write(&path, key.pem().replace('\n', "\r\n")).unwrap();
-        assert_eq!(HostKey::load_or_create(&path).unwrap(), key);
-        std::fs::write(&path, &key.pem()[..50]).unwrap();
-        assert!(matches!(HostKey::load_or_create(&path), Err(KeyError::Damaged(_))));
-    }
 
     #[test]
     fn a_code_depends_on_both_keys_and_their_sides() {

@@ -4,7 +4,9 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `key` | a host's key and its file; the code by which people compare two keys |
+//! | `key` | a host's key; the code by which people compare two keys |
+//! | `key_file` | its file, and how a new key gets there |
+//! | `lineage` | the proof that a key has replaced earlier ones |
 //! | `certificates` | GlusterFS's TLS, for volumes that ask for it |
 //! | `handshake` | both sides of the handshake |
 //! | `halves` | an encrypted connection that one task reads while others write |
@@ -13,9 +15,13 @@ mod certificates;
 mod halves;
 mod handshake;
 mod key;
+mod key_file;
+mod lineage;
 
 pub use certificates::CertificateFiles;
 pub(crate) use halves::{TlsReader, TlsWriter, split};
 pub use handshake::{Acceptor, ClientTls, Encryption, UnknownServer};
 pub(crate) use handshake::{Proof, accept, connect};
-pub use key::{HostKey, KeyError, code, public_key_of};
+pub use key::{HostKey, code};
+pub use key_file::KeyError;
+pub use lineage::{keys_in_certificate, proved_keys};

@@ -69,7 +69,7 @@ impl Switch {
         if !closed.drained(self.limits.drain).await {
             return Err(TakeError::Busy(self.limits.drain));
         }
-        encrypt_connections(&before, self.limits).await;
+        renew_connections(&before, self.limits).await;
         let after = core.change(&before, plan, self.limits.migrate).await?;
         let is_new = |set: &&ReplicaSet| !before.replica_sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
         (self.heal)(&after.replica_sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
@@ -136,15 +136,15 @@ impl SwitchCore {
     }
 }
 
-/// Replaces the plain connections of a volume that has been secured. The gate must be closed and empty. Bricks take
+/// Replaces the connections of a volume that has been secured, or whose keys are rotated urgently. The gate must be closed and empty. Bricks take
 /// turns, so that the other copies hold the applications' locks while one takes them again.
-async fn encrypt_connections(graph: &Graph, limits: Limits) {
-    let plain: Vec<_> = graph.bricks().iter().filter(|brick| brick.awaits_encryption()).collect();
-    if plain.is_empty() {
+async fn renew_connections(graph: &Graph, limits: Limits) {
+    let outdated: Vec<_> = graph.bricks().iter().filter(|brick| brick.awaits_keys()).collect();
+    if outdated.is_empty() {
         return;
     }
     join_all(graph.replica_sets().iter().map(|set| quiesce(set, limits.migrate))).await;
-    for brick in plain {
+    for brick in outdated {
         brick.reconnect();
         if !all_up(std::slice::from_ref(brick), limits.drain).await {
             tracing::warn!(brick = brick.name(), "the brick is slow to accept an encrypted connection");

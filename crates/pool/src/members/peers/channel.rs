@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use mortar_api::access::PublicKey;
 use mortar_api::status::Trouble;
 use mortar_api::{Error, ErrorKind};
+use mortar_rpc::tls::keys_in_certificate;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -25,7 +26,6 @@ use uuid::Uuid;
 
 use super::Peers;
 use crate::members::identity::tls_name;
-use crate::members::keys::key_in;
 
 /// Header that names the sender's pool; a message of another pool is refused.
 pub(crate) const POOL_HEADER: &str = "x-mortar-pool";
@@ -89,16 +89,23 @@ pub(super) struct Line {
     sender: SendRequest<Full<Bytes>>,
     /// Turns true when the connection has ended, also between requests.
     ended: watch::Receiver<bool>,
-    /// The key in the other node's certificate.
-    key: Option<PublicKey>,
+    /// The keys in the other node's certificate.
+    keys: Vec<PublicKey>,
+    /// The configuration with this node's certificate.
+    config: Arc<ClientConfig>,
 }
 
 impl Line {
     /// Fails if the log has another key for `target`. Asked before each request, so that a revocation counts at once.
     pub(super) fn check_key(&self, peers: &Peers, target: Uuid) -> Result<(), CallError> {
-        let is_other =
-            target != peers.local() && peers.member_keys().is_some_and(|keys| keys.contradict(target, self.key));
+        let is_other = target != peers.local()
+            && peers.member_keys().is_some_and(|keys| keys.contradict(target, keys.choose(target, &self.keys)));
         if is_other { Err(CallError::OtherKey) } else { Ok(()) }
+    }
+
+    /// Whether a key of either end may have been rotated since the connection was made.
+    pub(super) fn is_outdated(&self, peers: &Peers, target: Uuid) -> bool {
+        !Arc::ptr_eq(&self.config, &peers.tls.current().client) || self.check_key(peers, target).is_err()
     }
 
     /// Resolves when the connection is gone.
@@ -146,8 +153,9 @@ async fn dial(address: &str, config: Arc<ClientConfig>, name: ServerName<'static
 
 async fn shake_hands(stream: TcpStream, config: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<Line> {
     stream.set_nodelay(true)?;
-    let stream = TlsConnector::from(config).connect(name, stream).await?;
-    let key = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(key_in);
+    let stream = TlsConnector::from(Arc::clone(&config)).connect(name, stream).await?;
+    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let keys = shown.map(|certificate| keys_in_certificate(certificate)).unwrap_or_default();
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let (end, ended) = watch::channel(false);
     tokio::spawn(async move {
@@ -155,7 +163,7 @@ async fn shake_hands(stream: TcpStream, config: Arc<ClientConfig>, name: ServerN
         let _ = connection.await;
         end.send_replace(true);
     });
-    Ok(Line { sender, ended, key })
+    Ok(Line { sender, ended, keys, config })
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> Result<T, CallError> {
@@ -189,7 +197,11 @@ impl Channel {
         path: &str,
         request: &Q,
     ) -> Result<A, CallError> {
-        let kept = self.idle.lock().take().filter(|line| !line.sender.is_closed());
+        let kept = self
+            .idle
+            .lock()
+            .take()
+            .filter(|line| !line.sender.is_closed() && !line.is_outdated(&self.peers, self.target));
         let mut line = match kept {
             Some(line) => line,
             None => self.connect().await?,

@@ -114,6 +114,10 @@ async fn beat(
                     // A killed process's sockets close immediately, so the loss is seen before the next heartbeat.
                     () = line.ended() => break,
                 }
+                if line.is_outdated(&peers, target) {
+                    let Ok(new) = channel.connect().await else { break };
+                    line = new;
+                }
             }
         }
         peers.lost(target);

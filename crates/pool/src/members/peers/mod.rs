@@ -89,11 +89,15 @@ impl Peers {
         self.own_key.lock().clone()
     }
 
+    pub(crate) fn set_own_key(&self, key: HostKey) {
+        *self.own_key.lock() = key;
+    }
+
     /// The newest known keys of the members. `None` until the log has this node's own key: the pool has no keys then,
     /// or this node has just joined and has read only the log's past.
     pub(crate) fn member_keys(&self) -> Option<MemberKeys> {
         let view = self.view.borrow().clone();
-        if view.state.access.member_keys.get(&self.local()) != Some(&self.own_key().public()) {
+        if view.state.access.member_keys.get(&self.local()).is_none_or(|key| !self.own_key().keys().contains(key)) {
             return None;
         }
         let told = self.told_keys.lock();

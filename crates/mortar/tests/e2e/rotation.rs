@@ -1,0 +1,119 @@
+//! Hosts replace their keys while they work: on command, and by themselves.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use mortar_testkit::lab::Host;
+use mortar_testkit::wait;
+
+use crate::cluster::{self, SPOOL, must};
+use crate::doors::{can_run, lab, refusal, says};
+use crate::ledger::Ledger;
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const KEY: &str = "/var/lib/mortar/host.key";
+
+/// Mounts at `/run/NAME/m` as a host of its own, whose key is in `/run/NAME`.
+fn mount_as(name: &str) -> String {
+    format!(
+        "mkdir -p /run/{name}/m && MORTAR_KEY_DIR=/run/{name} mount -t glusterfs -o mount-timeout=8 gfs1:/imap0 /run/{name}/m"
+    )
+}
+
+/// How often the host has replaced its key: each time adds 96 bytes to its lineage.
+fn rotations(host: &Host) -> usize {
+    host.ok(&format!("sed -n 's/^lineage //p' {KEY}")).map_or(0, |digits| digits.len() / 192)
+}
+
+#[test]
+fn copies_of_keys_end_and_hosts_that_were_away_come_back() {
+    if !can_run("copies_of_keys_end_and_hosts_that_were_away_come_back") {
+        return;
+    }
+    must((|| {
+        let lab = lab(3, "--door 1h")?;
+        let [gfs1, gfs2, gfs3, kolab, laptop] = ["gfs1", "gfs2", "gfs3", "kolab", "laptop"].map(|name| lab.host(name));
+        cluster::create_imap0(&lab, cluster::System::Mortar)?;
+        gfs1.ok("gluster peer probe gfs3")?;
+        cluster::mount_spool(&lab)?;
+        cluster::both_bricks_written(&lab)?;
+        laptop.ok(&format!("{} && umount /run/away/m", mount_as("away")))?;
+        gfs1.ok(&format!("mortar pool secure --yes && {}", mount_as("member")))?;
+        // The copies are read-only, so that they do not race the true hosts for the new keys.
+        let copies = [("of-client", kolab), ("of-member", gfs2)];
+        for (name, host) in copies {
+            let key = host.ok(&format!("cat {KEY}"))?;
+            laptop.ok(&format!(
+                "mkdir /run/{name} && echo '{key}' > /run/{name}/host.key && chmod 400 /run/{name}/host.key"
+            ))?;
+            laptop.ok(&format!("{} && touch /run/{name}/m/{name}", mount_as(name)))?;
+        }
+        let invitation = gfs1.ok("mortar client invite back-door imap0")?;
+        let ledger = Ledger::start_gently(&lab)?;
+        let mut holder = kolab.spawn(&format!("exec 9> {SPOOL}/lock && flock -w 60 9 && exec sleep 600"))?;
+        let is_locked = || gfs1.ok("test -e /run/member/m/lock && ! flock -n /run/member/m/lock true").is_ok();
+        ensure!(wait::until(PATIENCE, is_locked), "the lock is not taken");
+        gfs3.kill_all();
+
+        for round in 1..=2 {
+            let said = refusal(gfs1, "mortar pool rotate")?;
+            says(&said, "gfs3 counts until").and_then(|()| says(&said, "laptop counts until"))?;
+            let have_rotated = || [gfs1, gfs2, kolab].map(rotations) == [round; 3];
+            ensure!(wait::until(PATIENCE, have_rotated), "{}", gfs1.ok("mortar pool audit")?);
+        }
+        for (name, _) in copies {
+            let is_out = || {
+                laptop
+                    .ok(&format!("timeout 20 touch /run/{name}/m/{name} && timeout 20 sync /run/{name}/m/{name}"))
+                    .is_err()
+            };
+            ensure!(wait::until(PATIENCE, is_out), "the copy {name} goes on");
+            says(&refusal(laptop, &format!("umount -l /run/{name}/m; {}", mount_as(name)))?, "is not let into")?;
+        }
+        refusal(laptop, &invitation)?;
+        ledger.grows(5, PATIENCE)?;
+        ensure!(is_locked() && holder.try_wait()?.is_none(), "the lock was lost with the old keys");
+
+        cluster::start_daemon(gfs3)?;
+        laptop.ok(&mount_as("away"))?;
+        let are_all_new =
+            || gfs3.ok("mortar client list").is_ok_and(|list| !list.contains("old key")) && rotations(gfs3) == 1;
+        ensure!(wait::until(PATIENCE, are_all_new), "{}{}", gfs1.ok("mortar client list")?, cluster::logs(gfs3));
+        let audit = gfs3.ok("mortar pool audit")?;
+        says(&audit, "replace the key").and_then(|()| says(&audit, "refuse at the brick"))?;
+        ledger.stopped(PATIENCE)?.kept()?;
+        cluster::healed(&lab, PATIENCE)
+    })());
+}
+
+#[test]
+fn keys_rotate_by_themselves_and_no_connection_ends() {
+    if !can_run("keys_rotate_by_themselves_and_no_connection_ends") {
+        return;
+    }
+    must((|| {
+        let lab = lab(2, "--rotate 8s")?;
+        let [gfs1, gfs2, kolab] = ["gfs1", "gfs2", "kolab"].map(|name| lab.host(name));
+        cluster::create_imap0(&lab, cluster::System::Mortar)?;
+        cluster::mount_spool(&lab)?;
+        cluster::both_bricks_written(&lab)?;
+        gfs1.ok("mortar pool secure --yes")?;
+        let ledger = Ledger::start_gently(&lab)?;
+        let connections = || kolab.ok("ss -Htn state established 'dport >= :49152' | awk '{print $3, $4}' | sort");
+        let before = connections()?;
+        let first = [gfs1, gfs2, kolab].map(|host| (host, rotations(host)));
+        let have_rotated = || first.iter().all(|(host, first)| rotations(host) >= first + 2);
+        ensure!(wait::until(PATIENCE, have_rotated), "{}", gfs1.ok("mortar pool audit")?);
+        ledger.grows(5, PATIENCE)?;
+        ensure!(connections()? == before && before.lines().count() == 2, "{before}{}", connections()?);
+
+        // A node that starts again, and a new mount, have the newest keys.
+        gfs2.kill_all();
+        ledger.grows(5, PATIENCE)?;
+        cluster::start_daemon(gfs2)?;
+        ledger.stopped(PATIENCE)?.kept()?;
+        kolab.ok(&format!("umount {SPOOL} && mount -a"))?;
+        cluster::both_bricks_written(&lab)?;
+        cluster::healed(&lab, PATIENCE)
+    })());
+}
