@@ -253,7 +253,7 @@ impl Follower {
             let text = match fetched {
                 Some(text) => text,
                 None => {
-                    tracing::info!(server = %session.server, "the connection to the volfile server is over, trying the next");
+                    tracing::info!(server = %session.server, "leaving this volfile server for the next");
                     drop(session);
                     let (next, text) = self.reconnect().await;
                     tracing::info!(server = %next.server, "connected to a volfile server");

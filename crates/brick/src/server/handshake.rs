@@ -78,7 +78,8 @@ impl AdmittedClient {
         guard.map_or_else(|| self.visitor.clone(), |guard| guard.carried_over(&self.visitor))
     }
 
-    /// Whether the guard of these options would admit the client as it is admitted now. A client that it would trust more stays as it is.
+    /// Whether the guard of these options would admit the client as it is admitted now. A client that it would
+    /// trust more stays as it is.
     pub(super) async fn is_let_in(&self, options: &ServerOptions, members: &mut Option<Resolved>) -> bool {
         if options.certificates.is_some() != self.identity.certificate_name.is_some() {
             return false;

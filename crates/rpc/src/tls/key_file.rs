@@ -8,6 +8,7 @@ use std::time::Duration;
 use mortar_api::access::PublicKey;
 
 use super::key::HostKey;
+use super::lineage::LINKS_MAX;
 
 /// For so long after its rotation, a key is taken to be the answer to a pool's demand for a new one.
 const NEW_FOR: Duration = Duration::from_secs(60);
@@ -50,7 +51,9 @@ impl HostKey {
     pub fn newest(&self) -> Self {
         let changed = |path| std::fs::read_to_string(path).is_ok_and(|text| text != self.pem());
         let stored = self.path.as_deref().filter(|path| changed(*path)).and_then(|path| Self::load(path).ok());
-        stored.filter(|stored| stored.keys().contains(&self.public())).unwrap_or_else(|| self.clone())
+        // A full lineage may have lost this key, in a process that has run for long.
+        let follows = |stored: &Self| stored.keys().contains(&self.public()) || stored.keys().len() > LINKS_MAX;
+        stored.filter(follows).unwrap_or_else(|| self.clone())
     }
 
     /// Whether the key's file was rotated just now.
@@ -120,6 +123,15 @@ mod tests {
         let second = by_eight_threads(|| first.rotate(first.public()).unwrap());
         assert!(is_alone_and_private() && second.is_new());
         assert_eq!(first.newest().keys(), [second.public(), first.public()]);
+    }
+
+    #[test]
+    fn a_process_follows_more_rotations_than_a_lineage_holds() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = HostKey::load_or_create(&dir.path().join("host.key")).unwrap();
+        let last = (0..=LINKS_MAX).fold(first.clone(), |key, _| key.rotate(key.public()).unwrap());
+        assert!(!last.keys().contains(&first.public()));
+        assert_eq!(first.newest(), last);
     }
 
     #[test]

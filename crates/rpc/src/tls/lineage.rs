@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use super::key::public_key_of;
 
 /// The most links. A peer that has missed more rotations than these no longer knows the host.
-const LINKS_MAX: usize = 32;
+pub(super) const LINKS_MAX: usize = 32;
 pub(super) const LINK_BYTES: usize = 32 + 64;
 /// Names the extension of a member's certificate that holds the lineage; an identifier made from a UUID (X.667).
 pub(super) const EXTENSION: [u64; 3] = [2, 25, 0x6d6f_7274_6172_0001];
