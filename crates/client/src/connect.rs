@@ -216,6 +216,9 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
         .with("ping-timeout", Value::Uint(options.ping_timeout.as_secs()))
         .with(keys::HAS_KEY, Value::Int(1))
         .with(keys::PULSE, Value::Int(1));
+    if options.takes_locks_over {
+        dict.set(keys::TAKES_LOCKS_OVER, Value::Int(1));
+    }
     let optional =
         [("username", &options.username), ("password", &options.password), ("subdir-mount", &options.subdir)];
     for (key, value) in optional {

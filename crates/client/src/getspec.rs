@@ -253,7 +253,11 @@ impl Follower {
             let text = match fetched {
                 Some(text) => text,
                 None => {
-                    tracing::info!(server = %session.server, "leaving this volfile server for the next");
+                    tracing::info!(server = %session.server, "the connection to the volfile server has ended");
+                    if !session.connection.is_closed() && session.has_old_key() {
+                        // The server is not at fault, so it is asked first.
+                        self.at += self.servers.len() - 1;
+                    }
                     drop(session);
                     let (next, text) = self.reconnect().await;
                     tracing::info!(server = %next.server, "connected to a volfile server");

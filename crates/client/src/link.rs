@@ -13,7 +13,7 @@ use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
 use mortar_wire::xdr::Writer;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::connect::Ready;
 use crate::fds::Generation;
@@ -60,6 +60,8 @@ pub(super) struct Link {
     brick: String,
     /// [`Options::reconnects`] when the connection was begun.
     reconnects: u64,
+    /// Notified when another connection is to take the place of this one.
+    pub(super) renewal: Notify,
     slots: Semaphore,
     pub(super) standing: SoleStatus,
     touch: FenceState,
@@ -82,6 +84,7 @@ impl Link {
             traces,
             brick,
             reconnects,
+            renewal: Notify::new(),
             slots,
             standing: SoleStatus::default(),
             touch,

@@ -79,6 +79,8 @@ pub struct Options {
     pub former_server_keys: BTreeSet<PublicKey>,
     /// A connection with keys that was made under another number is to be replaced.
     pub reconnects: u64,
+    /// The connection replaces one that is still open, and takes its POSIX locks over.
+    pub takes_locks_over: bool,
     /// A brick that sends nothing for this long is disconnected; zero means never.
     pub ping_timeout: Duration,
     /// The timeout for connecting to one address of the host.
@@ -133,6 +135,7 @@ impl Options {
             tls: None,
             former_server_keys: BTreeSet::new(),
             reconnects: 0,
+            takes_locks_over: false,
             ping_timeout: SILENCE,
             connect_timeout: CONNECT,
             step_timeout: Duration::from_secs(10),

@@ -163,6 +163,11 @@ impl Replicate {
         }
     }
 
+    /// Whether requests go to this subvolume. One that has come up is used only when it has its POSIX locks again.
+    pub fn uses(&self, subvolume: mortar_types::SubvolId) -> bool {
+        self.children.is_up(subvolume)
+    }
+
     /// The options that the layer runs with.
     pub fn options(&self) -> &Options {
         &self.options

@@ -105,6 +105,9 @@ pub const IPC_BELOW: i32 = 0x6d6f_0008;
 pub const BELOW: &str = "mortar.below";
 /// In GETSPEC and SETVOLUME by our own clients: 1, they have a key and can speak TLS.
 pub const HAS_KEY: &str = "mortar.has-key";
+/// In SETVOLUME by our own clients: 1, the client's earlier connection is still open, and this one takes its POSIX locks
+/// over.
+pub const TAKES_LOCKS_OVER: &str = "mortar.takes-locks-over";
 /// In GETSPEC by our own clients: the name of their host, to be shown to the admin.
 pub const HOST_NAME: &str = "mortar.host-name";
 /// In GETSPEC over TLS: the secret of an invitation.

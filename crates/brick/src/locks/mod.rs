@@ -44,6 +44,11 @@ const SHARDS: usize = 16;
 /// A request that waits longer for other clients is logged, and again each time that it has waited four times as long.
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
+/// The fd of POSIX locks that a connection has inherited, until it takes them again through an open file.
+const INHERITED: Fd = Fd(-3);
+/// Inherited locks that are not taken again within this time are released: their owners no longer know of them.
+const INHERITED_FOR: Duration = Duration::from_secs(10);
+
 type LockAnswer = Result<(), Errno>;
 
 /// One table and the requests that wait in it.
@@ -114,6 +119,20 @@ impl Locks {
             self.run(shard, None, |table, now| table.client_gone(client, now));
         }
         self.gate.leave(client);
+    }
+
+    /// Gives the POSIX locks of a client that is about to [`Self::disconnect`] to its next connection.
+    pub fn hand_over(self: &Arc<Self>, client: ClientId, heir: ClientId) {
+        for shard in &self.shards {
+            self.run(shard, None, |table, now| table.client_replaced(client, heir, INHERITED, now));
+        }
+        let locks = Arc::clone(self);
+        tokio::spawn(async move {
+            tokio::time::sleep(INHERITED_FOR).await;
+            for shard in &locks.shards {
+                locks.run(shard, None, |table, now| table.release_everywhere(heir, INHERITED, now));
+            }
+        });
     }
 
     /// Releases the locks that a fenced client has taken for its own use. The client does not know that yet, and asks

@@ -31,6 +31,8 @@ pub(super) struct AdmittedClient {
     pub(super) root: Root,
     /// The client has given the volume's password, and on a secured volume it is a member too.
     pub(super) trusted: bool,
+    /// The client is trusted, or has a member's key. A mount on a member has the password only from its own daemon.
+    pub(super) is_member: bool,
     /// `None`: the client may do everything.
     pub(super) limits: Option<Arc<Limits>>,
     pub(super) visitor: Visitor,
@@ -207,6 +209,7 @@ async fn admit(
     Ok(AdmittedClient {
         root,
         trusted,
+        is_member: trusted || rules.guard.as_ref().is_some_and(|guard| guard.is_member(&visitor)),
         limits: Limits::of(&rights, root.gfid()).map(Arc::new),
         visitor,
         has_key: params.contains(HAS_KEY),

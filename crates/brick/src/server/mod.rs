@@ -231,9 +231,9 @@ impl Brick {
         }
     }
 
-    /// Closes the earlier connections of a client that has reconnected.
-    fn end_connections_before(&self, new: &handshake::AdmittedClient) {
-        self.sessions().iter().for_each(|session| session.end_before(new));
+    /// Closes the earlier connections of a client that has reconnected. `heir`: the new one, if it gets their POSIX locks.
+    fn end_connections_before(&self, new: &handshake::AdmittedClient, heir: Option<ClientId>) {
+        self.sessions().iter().for_each(|session| session.end_before(new, heir));
     }
 
     /// Tells every client that the brick no longer serves.

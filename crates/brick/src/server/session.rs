@@ -1,7 +1,7 @@
 //! One client connection: decodes calls, keeps fd numbers, passes fops down, encodes answers.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -63,6 +63,8 @@ pub(super) struct ClientSession {
     connection: Arc<Connection>,
     /// Set by SETVOLUME.
     bound: RwLock<Option<Arc<AdmittedClient>>>,
+    /// The connection that has replaced this one, if it takes the POSIX locks over.
+    heir: OnceLock<ClientId>,
     fds: Mutex<ClientFds>,
     bytes_received: AtomicU64,
     /// The time of the last request of an application: milliseconds since the brick's start, plus one; 0: never.
@@ -80,6 +82,7 @@ impl ClientSession {
             bound: RwLock::new(None),
             fds: Mutex::new(ClientFds::default()),
             bytes_received: AtomicU64::new(0),
+            heir: OnceLock::new(),
             application_asked: AtomicU64::new(0),
             bytes_sent: AtomicU64::new(0),
             calls: AtomicU64::new(0),
@@ -178,14 +181,17 @@ impl ClientSession {
 
     /// Ends the connection when the client has a new one: it does not use this one any more, but its locks would stay until the
     /// network has given up.
-    pub(super) fn end_before(&self, new: &AdmittedClient) {
+    pub(super) fn end_before(&self, new: &AdmittedClient, heir: Option<ClientId>) {
         if let Some(bound) = self.bound()
             && connection_name::replaces(&new.process_uuid, &bound.process_uuid)
-            && (new.trusted || !bound.trusted)
+            && (new.is_member || !bound.trusted)
             && (new.visitor.address == bound.visitor.address
                 || bound.visitor.key().is_none_or(|key| new.visitor.keys.contains(&key)))
         {
             tracing::info!(peer = %self.connection.peer(), "the client has connected anew");
+            if let Some(heir) = heir {
+                self.heir.get_or_init(|| heir);
+            }
             self.connection.close();
             // Clean up now instead of leaving it to the connection's task: the client is about to take its locks again.
             self.disconnected();
@@ -235,7 +241,7 @@ impl ClientSession {
                 self.connection.end_when_silent_for(SILENT_AT_MOST);
             }
             tracing::info!(peer = %self.connection.peer(), client = bound.process_uuid, "client connected");
-            self.brick.end_connections_before(&bound);
+            self.brick.end_connections_before(&bound, params.contains(keys::TAKES_LOCKS_OVER).then(|| self.id()));
             let sink: Arc<dyn UpcallSink> =
                 Arc::new(ClientSink { connection: Arc::clone(&self.connection), root: bound.root });
             self.brick.stack.locks.connect(self.id(), bound.op_version, Arc::clone(&sink));
@@ -527,7 +533,9 @@ impl Session for ClientSession {
 
     fn disconnected(&self) {
         self.brick.sessions.lock().remove(&self.id());
-        if !self.connection.was_left() {
+        if let Some(heir) = self.heir.get() {
+            self.brick.stack.locks.hand_over(self.id(), *heir);
+        } else if !self.connection.was_left() {
             self.brick.stack.upcall.lose(self.id());
         }
         self.brick.stack.upcall.disconnect(self.id());

@@ -267,3 +267,23 @@ async fn a_connection_ends_when_its_rights_change_and_only_then() {
     }
     assert!(site.mount(Some(&site.client_key), "/").await.is_err());
 }
+
+/// A mount on a member has the password or not, as its volfile is from the member's own daemon or from another.
+#[tokio::test]
+async fn a_members_key_replaces_a_trusted_connection_and_a_clients_does_not() {
+    let Some(site) = Site::with_rights("rw /").await else { return };
+    let client = Some((site.client_key.public(), "rw /"));
+    let mut volfile = volfile(&site.directory, site.member_key.public(), client);
+    let login =
+        [(format!("auth.login.{}.allow", site.directory.name()), "u"), ("auth.login.u.password".to_owned(), "p")];
+    volfile.volumes.last_mut().unwrap().options.extend(login.map(|(key, value)| (key, value.to_owned())));
+    site.brick.brick.reconfigure(BrickOptions::from_volfile(&volfile, None).unwrap().server).await;
+    let named =
+        |number: u32| params(&site.directory).with("process-uuid", Value::str(format!("CTX_ID:a-RECON_NO:-{number}")));
+    let login = named(0).with("username", Value::str("u")).with("password", Value::str("p"));
+    let trusted = Client::mount_with(site.brick.address, &login).await;
+    for (number, key, stays) in [(1, &site.client_key, true), (2, &site.member_key, false)] {
+        assert_eq!(connect(site.brick.address, key).await.setvolume(&named(number)).await.op_ret, 0);
+        assert_eq!(trusted.try_fop(stat(Gfid::ROOT)).await.is_ok(), stays);
+    }
+}

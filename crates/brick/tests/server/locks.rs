@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_types::fop::{Flock, Inodelk, LockCmd, LockType, Unlink};
-use mortar_types::{Errno, Gfid, LkOwner, Upcall, Value};
+use mortar_types::fop::{Flock, Inodelk, Lk, LockCmd, LockType, Open, Unlink};
+use mortar_types::open_flags::O_RDWR;
+use mortar_types::{Errno, Gfid, LkOwner, Upcall, Value, keys};
 
 use crate::brick::{Directory, Local};
 use crate::client::{Client, name_of, params};
@@ -45,6 +46,30 @@ async fn a_client_that_connects_anew_leaves_no_locks_behind() {
     before.fop(inodelk(Gfid::ROOT, LockCmd::Set, LockType::Write)).await.unwrap();
     let _now = connect(1).await;
     other.fop(inodelk(Gfid::ROOT, LockCmd::Set, LockType::Write)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_connection_inherits_posix_locks_and_keeps_those_that_it_takes_again() {
+    let Some(directory) = Directory::new("heir") else { return };
+    let local = Local::start(&directory.volfile(&[]));
+    let connect = async |number: u32| {
+        let name = Value::str(format!("CTX_ID:a-PID:1-HOST:h-PC_NAME:c-RECON_NO:-{number}"));
+        let params = params(&directory).with("process-uuid", name).with(keys::TAKES_LOCKS_OVER, Value::Int(1));
+        Client::mount_with(local.address, &params).await
+    };
+    let (before, other) = (connect(0).await, Client::mount(local.address, &directory).await);
+    let gfid = before.create(Gfid::ROOT, "f").await.unwrap().stat.gfid;
+    let lock = async |client: &Client, cmd, start| {
+        let fd = client.fop(Open { gfid, flags: O_RDWR, xdata: None }).await?.fd;
+        let flock = Flock { kind: LockType::Write, whence: 0, start, len: 1, pid: 0, owner: LkOwner::from_u64(1) };
+        client.fop(Lk { gfid, fd, cmd, kind: LockType::Write, flock, xdata: None }).await.map(drop)
+    };
+    assert_eq!([lock(&before, LockCmd::Set, 0).await, lock(&before, LockCmd::Set, 5).await], [Ok(()); 2]);
+    let now = connect(1).await;
+    assert_eq!([lock(&other, LockCmd::Set, 0).await, lock(&other, LockCmd::Set, 5).await], [Err(Errno::EAGAIN); 2]);
+    assert_eq!(lock(&now, LockCmd::Set, 0).await, Ok(()));
+    assert_eq!(lock(&other, LockCmd::SetWait, 5).await, Ok(()));
+    assert_eq!(lock(&other, LockCmd::Set, 0).await, Err(Errno::EAGAIN));
 }
 
 #[tokio::test]

@@ -79,7 +79,9 @@ impl BrickClient {
 
     /// Takes new options. The ping timeout applies immediately, and the others from the next connection on. If the
     /// brick's address or path has changed, or its key no longer counts, the client reconnects.
-    pub fn reconfigure(&self, options: Options) {
+    pub fn reconfigure(&self, mut options: Options) {
+        // By the identity, a brick knows which connection a new one replaces.
+        options.identity.clone_from(&self.shared.options.load().identity);
         let old = self.shared.options.swap(Arc::new(options));
         let new = self.shared.options.load();
         let way = |options: &Options| {
@@ -98,8 +100,7 @@ impl BrickClient {
     }
 
     /// Whether the connection is plain although its volume has been secured since, or has keys that are about to end.
-    /// The caller picks the moment to
-    /// [`Self::reconnect`], because running operations fail if all bricks of a set do so at once.
+    /// The caller picks the moment to [`Self::renew`], because running operations fail.
     pub fn awaits_keys(&self) -> bool {
         self.shared.link.load().as_ref().is_some_and(|link| link.awaits_keys(&self.shared.options.load()))
     }
@@ -107,8 +108,19 @@ impl BrickClient {
     /// Ends the connection, if there is one, and makes it anew. It is down when this returns.
     pub fn reconnect(&self) {
         if let Some(link) = self.shared.link.load_full() {
-            link.connection.close();
-            self.shared.link_closed(link.generation, "closed here");
+            self.shared.close(&link);
+        }
+    }
+
+    /// Replaces the connection by a new one that inherits its POSIX locks. Running operations fail as at
+    /// [`Self::reconnect`]. Returns when the brick is up again.
+    pub async fn renew(&self) {
+        let Some(link) = self.shared.link.load_full() else { return };
+        let mut state = self.state();
+        link.renewal.notify_one();
+        while self.shared.is_current(link.generation) || !self.is_up() {
+            // The sender lives as long as `self`.
+            let _ = state.changed().await;
         }
     }
 

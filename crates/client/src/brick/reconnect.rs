@@ -22,6 +22,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 pub(super) async fn keep_connected(shared: Arc<Shared>) {
     let mut backoff = Backoff::default();
     let mut from_low_port = false;
+    // The connection that is being renewed. It stays open until the brick has given its locks to the next one.
+    let mut replaced: Option<Arc<Link>> = None;
     loop {
         let generation = Generation(shared.generations.fetch_add(1, Ordering::Relaxed) + 1);
         let (ended_sender, mut ended) = watch::channel(None);
@@ -39,11 +41,21 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         if from_low_port && !options.low_port {
             Arc::make_mut(&mut options).low_port = true;
         }
+        if replaced.is_some() {
+            Arc::make_mut(&mut options).takes_locks_over = true;
+        }
         let volume_id = *shared.volume_id.lock();
-        let wait = match connect::connect(&options, generation.0 - 1, volume_id, Arc::new(events)).await {
+        let connected = connect::connect(&options, generation.0 - 1, volume_id, Arc::new(events)).await;
+        if let Some(link) = replaced.take() {
+            shared.close(&link);
+        }
+        let wait = match connected {
             Ok(ready) => {
                 let since = Instant::now();
-                use_connection(&shared, ready, generation, touch, &answers, &mut ended).await;
+                replaced = use_connection(&shared, ready, generation, touch, &answers, &mut ended).await;
+                if replaced.is_some() {
+                    continue;
+                }
                 if since.elapsed() >= STABLE_AFTER {
                     backoff.succeeded();
                 }
@@ -64,6 +76,7 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
     }
 }
 
+/// Returns the connection if it is still open and is to be renewed.
 async fn use_connection(
     shared: &Arc<Shared>,
     ready: Ready,
@@ -71,7 +84,7 @@ async fn use_connection(
     touch: FenceState,
     answers: &Answers,
     ended: &mut watch::Receiver<Option<String>>,
-) {
+) -> Option<Arc<Link>> {
     if let Some(id) = ready.volume_id {
         shared.volume_id.lock().get_or_insert(id);
     }
@@ -87,22 +100,34 @@ async fn use_connection(
     if shared.publish(Arc::clone(&link), child_up).await {
         // A change of the options while the connection was being made has not found it.
         let options = shared.options.load_full();
-        if link.is_distrusted(&options) || link.awaits_keys(&options) {
+        if link.is_distrusted(&options) {
             link.connection.close();
+        } else if link.awaits_keys(&options) {
+            link.renewal.notify_one();
         }
         shared.close_left(&link).await;
         if let Some(place) = place {
             shared.find_own_brick(&link, place);
         }
-        // The connection's task holds the sender, and sends the reason before it ends.
-        let _ = ended.wait_for(Option::is_some).await;
+        tokio::select! {
+            // The connection's task holds the sender, and sends the reason before it ends.
+            _ = ended.wait_for(Option::is_some) => None,
+            () = link.renewal.notified() => Some(Arc::clone(&link)),
+        }
     } else {
         let reason = ended.borrow().clone().unwrap_or_default();
         shared.attempt_failed(ConnectError::Broken { endpoint: link.endpoint.clone(), reason });
+        None
     }
 }
 
 impl Shared {
+    /// Ends a connection. If it was in use, the layer above knows that the brick is down when this returns.
+    pub(super) fn close(&self, link: &Link) {
+        link.connection.close();
+        self.link_closed(link.generation, "closed here");
+    }
+
     /// Puts the connection into use, and tells the layer above whether the brick is up. Returns false if the connection
     /// has already ended.
     async fn publish(&self, link: Arc<Link>, child_up: bool) -> bool {

@@ -127,6 +127,13 @@ impl PosixLocks {
         self.granted.retain(|lock| lock.caller.holder.client != client || lock.fd != fd);
     }
 
+    pub(super) fn hand_over(&mut self, from: ClientId, to: ClientId, fd: Fd) {
+        for lock in self.granted.extract_if(.., |lock| lock.caller.holder.client == from).collect::<Vec<_>>() {
+            let caller = Caller { holder: Holder { client: to, ..lock.caller.holder }, ..lock.caller };
+            self.set(PosixLock { caller, fd, ..lock });
+        }
+    }
+
     pub(super) fn forget_client(&mut self, client: ClientId) -> Vec<Ticket> {
         self.granted.retain(|lock| lock.caller.holder.client != client);
         take_waiters(&mut self.waiting, |waiter| waiter.lock.caller.holder.client == client)

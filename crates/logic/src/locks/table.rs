@@ -52,6 +52,24 @@ impl LockTable {
         self.for_each_of(client, now, |inode, scope| inode.forget_client(scope, client, Errno::EAGAIN))
     }
 
+    /// As [`Self::client_gone`], but its POSIX locks become those of `heir`, as if taken through `fd`. No waiter gets in
+    /// between.
+    pub fn client_replaced(&mut self, client: ClientId, heir: ClientId, fd: Fd, now: Duration) -> Vec<Action> {
+        self.clients.remove(&client);
+        self.for_each_of(client, now, |inode, scope| {
+            inode.posix.hand_over(client, heir, fd);
+            inode.forget_client(scope, client, Errno::EAGAIN);
+        })
+    }
+
+    /// As [`Self::handle_release`], on every inode.
+    pub fn release_everywhere(&mut self, client: ClientId, fd: Fd, now: Duration) -> Vec<Action> {
+        self.for_each_of(client, now, |inode, scope| {
+            inode.posix.release_fd(client, fd);
+            inode.regrant_posix(scope);
+        })
+    }
+
     /// Drops the client's inodelks and entrylks, and denies its waiting requests for such locks with `errno`. The POSIX
     /// locks of its applications stay.
     pub fn revoke(&mut self, client: ClientId, errno: Errno, now: Duration) -> Vec<Action> {

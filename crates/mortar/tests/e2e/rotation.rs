@@ -53,6 +53,7 @@ fn copies_of_keys_end_and_hosts_that_were_away_come_back() {
         let mut holder = kolab.spawn(&format!("exec 9> {SPOOL}/lock && flock -w 60 9 && exec sleep 600"))?;
         let is_locked = || gfs1.ok("test -e /run/member/m/lock && ! flock -n /run/member/m/lock true").is_ok();
         ensure!(wait::until(PATIENCE, is_locked), "the lock is not taken");
+        let mut waiter = gfs1.spawn("flock /run/member/m/lock true")?;
         gfs3.kill_all();
 
         for round in 1..=2 {
@@ -72,7 +73,11 @@ fn copies_of_keys_end_and_hosts_that_were_away_come_back() {
         }
         refusal(laptop, &invitation)?;
         ledger.grows(5, PATIENCE)?;
-        ensure!(is_locked() && holder.try_wait()?.is_none(), "the lock was lost with the old keys");
+        ensure!(is_locked() && waiter.try_wait()?.is_none(), "the lock was lost with the old keys");
+        ensure!(
+            kolab.kill("sleep 600") == 1 && !holder.wait()?.success() && waiter.wait()?.success(),
+            "the waiter has failed"
+        );
 
         cluster::start_daemon(gfs3)?;
         laptop.ok(&mount_as("away"))?;

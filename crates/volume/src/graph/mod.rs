@@ -24,7 +24,6 @@ pub use build::Plan;
 pub(crate) use build::is_same;
 pub use overrides::{BadLayerOption, LayerOption};
 pub use wait::WaitError;
-pub(crate) use wait::all_up;
 
 /// Options of a graph that come from the process instead of the volfile.
 #[derive(Clone, PartialEq, Eq, Debug)]

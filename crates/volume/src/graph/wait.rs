@@ -53,7 +53,7 @@ impl Graph {
 }
 
 /// Waits at most `timeout` for all `bricks`. Returns true if all came up.
-pub(crate) async fn all_up(bricks: &[Arc<BrickClient>], timeout: Duration) -> bool {
+pub(super) async fn all_up(bricks: &[Arc<BrickClient>], timeout: Duration) -> bool {
     let each = bricks.iter().map(|brick| {
         let mut state = brick.state();
         async move { state.wait_for(|state| *state == ConnectionState::Up).await.is_ok() }

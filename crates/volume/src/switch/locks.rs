@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use mortar_types::fop::{Lk, LockCmd};
+use mortar_types::fop::{Flock, Lk, LockCmd, LockType};
 use mortar_types::{Context, Errno, Fd, Fops, Outcome, Reply, Value, keys};
 
 use super::SwitchCore;
@@ -24,7 +24,8 @@ impl SwitchCore {
 
     /// Waits for a lock in the graph that was current at the start. If the graph changes meanwhile, the lock is also
     /// taken in the new one before the caller gets the reply. Bricks that both graphs share have granted it to the same
-    /// owner already.
+    /// owner already. But the wait may have skipped a brick whose connection was being renewed, where another client
+    /// holds the lock. So every brick must grant it now, or the wait begins again.
     pub(super) async fn wait_for_lock(self: &Arc<Self>, ctx: &Context, lk: Lk) -> Outcome<Reply> {
         loop {
             let (graph, binding) = {
@@ -48,10 +49,14 @@ impl SwitchCore {
                 return outcome;
             }
             match outcome {
-                Ok(_) => match self.lock(&now.top, ctx, again(lk.clone())).await {
+                Ok(_) => match self.lock(&now.top, ctx, Lk { cmd: LockCmd::Set, ..lk.clone() }).await {
                     Ok(reply) => return Ok(reply),
                     Err(failure) => {
                         tracing::debug!(gfid = %lk.gfid, errno = %failure.errno, "waiting again for a granted lock");
+                        // Two clients that each kept their bricks' grants would wait for each other.
+                        let flock = Flock { kind: LockType::Unlock, ..lk.flock.clone() };
+                        let unlock = Lk { cmd: LockCmd::Set, kind: LockType::Unlock, flock, ..lk.clone() };
+                        let _ = self.lock(&now.top, ctx, unlock).await;
                     }
                 },
                 Err(failure) if is_lost(failure.errno) => {}
@@ -66,7 +71,7 @@ impl SwitchCore {
             "locks are recorded inside the gate, so that a change of the graph misses none"
         );
         if matches!(lk.cmd, LockCmd::Set | LockCmd::SetWait) {
-            let flock = mortar_types::fop::Flock { kind: lk.kind, ..lk.flock.clone() };
+            let flock = Flock { kind: lk.kind, ..lk.flock.clone() };
             self.locks.lock().set(lk.gfid, lk.fd, &flock);
         }
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use mortar_types::fop::{Lk, LockCmd};
-use mortar_types::{Context, Fd, Fops, Outcome, Upcall};
+use mortar_types::{Context, Fd, Fops, Outcome, SubvolId, Upcall};
 use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
 use super::{Switch, SwitchCore, listing, locks};
-use crate::graph::{Graph, GraphError, Plan, ReplicaSet, all_up, is_same};
+use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
 
 /// Files opened in the new graph at a time.
 const OPENS_AT_A_TIME: usize = 64;
@@ -136,8 +136,8 @@ impl SwitchCore {
     }
 }
 
-/// Replaces the connections of a volume that has been secured, or whose keys are rotated urgently. The gate must be closed and empty. Bricks take
-/// turns, so that the other copies hold the applications' locks while one takes them again.
+/// Replaces the connections of a volume that has been secured, or whose keys are rotated urgently. The gate must be
+/// closed and empty. Bricks take turns, so that the volume is never down.
 async fn renew_connections(graph: &Graph, limits: Limits) {
     let outdated: Vec<_> = graph.bricks().iter().filter(|brick| brick.awaits_keys()).collect();
     if outdated.is_empty() {
@@ -145,8 +145,17 @@ async fn renew_connections(graph: &Graph, limits: Limits) {
     }
     join_all(graph.replica_sets().iter().map(|set| quiesce(set, limits.migrate))).await;
     for brick in outdated {
-        brick.reconnect();
-        if !all_up(std::slice::from_ref(brick), limits.drain).await {
+        let is_unused = |set: &ReplicaSet| {
+            set.bricks.iter().position(|own| Arc::ptr_eq(own, brick)).is_some_and(|at| !set.layer.uses(SubvolId(at)))
+        };
+        let renewed = async {
+            brick.renew().await;
+            // A request that went on now would skip the brick, and with it another client's lock.
+            while graph.replica_sets().iter().any(is_unused) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        if tokio::time::timeout(limits.drain, renewed).await.is_err() {
             tracing::warn!(brick = brick.name(), "the brick is slow to accept an encrypted connection");
         }
     }
