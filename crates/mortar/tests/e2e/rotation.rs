@@ -122,3 +122,31 @@ fn keys_rotate_by_themselves_and_no_connection_ends() {
         cluster::healed(&lab, PATIENCE)
     })());
 }
+
+#[test]
+fn a_mount_goes_on_if_keys_rotate_just_after_a_copy_is_lost() {
+    if !can_run("a_mount_goes_on_if_keys_rotate_just_after_a_copy_is_lost") {
+        return;
+    }
+    must((|| {
+        let lab = lab(3, "--door 1h")?;
+        let [gfs1, gfs2, kolab] = ["gfs1", "gfs2", "kolab"].map(|name| lab.host(name));
+        cluster::create_imap0(&lab, cluster::System::Mortar)?;
+        gfs1.ok("gluster peer probe gfs3")?;
+        kolab.ok(&format!("mount -t glusterfs gfs1:/imap0 {SPOOL}"))?;
+        cluster::both_bricks_written(&lab)?;
+        let ledger = Ledger::start_gently(&lab)?;
+        let connection = || {
+            kolab
+                .ok(&format!("ss -Htn state established 'dst {} dport >= :49152' | awk '{{print $3}}'", gfs1.address()))
+        };
+        let before = connection()?;
+        ledger.grows(20, PATIENCE)?;
+        gfs2.kill_all();
+        says(&refusal(gfs1, "mortar pool rotate")?, "gfs2 counts until")?;
+        let is_renewed = || connection().is_ok_and(|now| now.lines().count() == 1 && now != before);
+        ensure!(wait::until(PATIENCE, is_renewed), "{}", cluster::logs(kolab));
+        ledger.grows(20, Duration::from_secs(30))?;
+        ledger.stopped(PATIENCE)?.kept()
+    })());
+}

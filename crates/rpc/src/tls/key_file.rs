@@ -67,7 +67,8 @@ impl HostKey {
     /// # Errors
     /// When there is no file or it cannot be replaced, or its mode lets nobody write: so an admin keeps a key.
     pub fn rotate(&self, due: PublicKey) -> Result<Self, KeyError> {
-        let failed = |error| KeyError::File { path: self.path.as_deref().unwrap_or(Self::FILE.as_ref()).into(), error };
+        let failed =
+            |error| KeyError::File { path: self.path.as_deref().map_or_else(|| Self::FILE.into(), Into::into), error };
         let path = self.path.as_deref().ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
         let folder = std::fs::File::open(path.parent().unwrap_or(path)).map_err(failed)?;
         folder.lock().map_err(failed)?;

@@ -12,6 +12,7 @@ mod follow;
 mod gate;
 mod listing;
 mod locks;
+mod renewal;
 mod takeover;
 
 use std::sync::atomic::{AtomicU64, Ordering};

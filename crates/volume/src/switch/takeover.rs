@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use mortar_types::fop::{Lk, LockCmd};
-use mortar_types::{Context, Fd, Fops, Outcome, SubvolId, Upcall};
+use mortar_types::{Context, Fd, Fops, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
-use super::{Switch, SwitchCore, listing, locks};
+use super::{Switch, SwitchCore, listing, locks, renewal};
 use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
 
 /// Files opened in the new graph at a time.
@@ -42,13 +42,13 @@ pub enum Taken {
     Changed,
 }
 
-/// Why the graph stays the old one.
+/// Why the volfile is not in full use.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
     #[error(transparent)]
     Graph(#[from] GraphError),
     /// The caller should retry later.
-    #[error("operations under way did not end within {0:?}")]
+    #[error("operations under way, or the handshake with a brick, did not end within {0:?}")]
     Busy(Duration),
 }
 
@@ -57,19 +57,20 @@ impl Switch {
     pub async fn take(&self, volfile: &Volfile) -> Result<Taken, TakeError> {
         let _one = self.taking.lock().await;
         let before = self.graph();
-        if before.volfile() == volfile {
+        if before.volfile() == volfile && !renewal::is_needed(&before) {
             return Ok(Taken::Unchanged);
         }
         let plan = before.plan(volfile)?;
         if !plan.wait_new_up(self.limits.connect).await {
             tracing::warn!("not all new bricks can be reached; the changed volume is used without them until they can");
         }
+        renewal::wait_until_safe(&before).await;
         let core = &self.core;
         let closed = core.gate.close();
         if !closed.drained(self.limits.drain).await {
             return Err(TakeError::Busy(self.limits.drain));
         }
-        renew_connections(&before, self.limits).await;
+        let is_renewed = renewal::renew(&before, self.limits).await;
         let after = core.change(&before, plan, self.limits.migrate).await?;
         let is_new = |set: &&ReplicaSet| !before.replica_sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
         (self.heal)(&after.replica_sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
@@ -80,7 +81,7 @@ impl Switch {
             (true, false) => core.tell(Upcall::Down),
             _ => {}
         }
-        Ok(Taken::Changed)
+        if is_renewed { Ok(Taken::Changed) } else { Err(TakeError::Busy(self.limits.drain)) }
     }
 }
 
@@ -136,34 +137,9 @@ impl SwitchCore {
     }
 }
 
-/// Replaces the connections of a volume that has been secured, or whose keys are rotated urgently. The gate must be
-/// closed and empty. Bricks take turns, so that the volume is never down.
-async fn renew_connections(graph: &Graph, limits: Limits) {
-    let outdated: Vec<_> = graph.bricks().iter().filter(|brick| brick.awaits_keys()).collect();
-    if outdated.is_empty() {
-        return;
-    }
-    join_all(graph.replica_sets().iter().map(|set| quiesce(set, limits.migrate))).await;
-    for brick in outdated {
-        let is_unused = |set: &ReplicaSet| {
-            set.bricks.iter().position(|own| Arc::ptr_eq(own, brick)).is_some_and(|at| !set.layer.uses(SubvolId(at)))
-        };
-        let renewed = async {
-            brick.renew().await;
-            // A request that went on now would skip the brick, and with it another client's lock.
-            while graph.replica_sets().iter().any(is_unused) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        if tokio::time::timeout(limits.drain, renewed).await.is_err() {
-            tracing::warn!(brick = brick.name(), "the brick is slow to accept an encrypted connection");
-        }
-    }
-}
-
 /// Releases the kept locks of a replica set. A brick that does not reply holds them until the connection ends, as it
 /// does for a dead client.
-async fn quiesce(set: &ReplicaSet, limit: Duration) {
+pub(super) async fn quiesce(set: &ReplicaSet, limit: Duration) {
     if tokio::time::timeout(limit, set.layer.quiesce()).await.is_err() {
         tracing::warn!(set = %set.section.name, "a brick does not take kept locks back");
     }
