@@ -365,6 +365,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn members_have_their_number_of_connections() {
+        let port = Port::open().await;
+        let (member, mut held) = (port.certified(1), Vec::new());
+        while held.len() <= MEMBERS_MAX {
+            let mut stream = port.send(Arc::clone(&member), Hello::PATH, 2, "{}").await;
+            if stream.read_exact(&mut [0]).await.is_err() {
+                break;
+            }
+            held.push(stream);
+        }
+        assert_eq!(held.len(), MEMBERS_MAX);
+    }
+
+    #[tokio::test]
     async fn a_certificate_for_an_unknown_id_reaches_the_consensus_only() {
         let port = Port::open().await;
         assert_eq!(port.ask(port.certified(2), List::PATH, 2, "{}").await, "403");

@@ -640,6 +640,14 @@ async fn only_clients_that_are_admitted_may_stay_idle() {
 }
 
 #[tokio::test]
+async fn a_server_has_its_number_of_connections() {
+    let running = start(server::Options { connections_max: 2, ..server::Options::default() });
+    let (_first, second) = (client(&running.endpoint).await, client(&running.endpoint).await);
+    assert_eq!(client(&running.endpoint).await.call(ECHO, b"body").await, Err(CallError::Disconnected));
+    second.call(ECHO, b"body").await.unwrap();
+}
+
+#[tokio::test]
 async fn one_address_has_a_share_of_the_connections() {
     let running = start(server::Options { connections_per_address_max: 2, ..server::Options::default() });
     let (first, second) = (client(&running.endpoint).await, client(&running.endpoint).await);

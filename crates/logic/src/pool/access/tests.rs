@@ -125,6 +125,21 @@ fn an_invitation_is_good_once_and_for_its_time() {
 }
 
 #[test]
+fn open_invitations_are_limited() {
+    let mut state = secured_pool();
+    let (name, volume) = ("web".to_owned(), state.volumes["v"].id);
+    let record = InvitationRecord { name, volume, rights: Rights::default(), until_ms: 10 };
+    state.access.invitations = (1..CLIENTS_MAX).map(|number| (number.to_string(), record.clone())).collect();
+    let invite = |hash: &str, now_ms| {
+        let (hash, name, volume) = (hash.to_owned(), "web".to_owned(), "v".to_owned());
+        AccessChange::Invite { hash, name, volume, rights: Rights::default(), now_ms, until_ms: 20 }
+    };
+    assert_eq!(change(&mut state, invite("last", 9)), Ok(true));
+    assert_eq!(change(&mut state, invite("past", 9)), Err(AccessRefusal::TooMany(CLIENTS_MAX)));
+    assert_eq!(change(&mut state, invite("past", 10)), Ok(true));
+}
+
+#[test]
 fn a_revoked_or_detached_member_counts_neither_by_key_nor_by_address() {
     let (mut revoked, mut detached) = (secured_pool(), secured_pool());
     change(&mut revoked, AccessChange::RevokeMember { uuid: GFS2 }).unwrap();
