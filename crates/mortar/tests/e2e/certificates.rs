@@ -13,6 +13,7 @@ use crate::doors::{overheard, refusal, says, write_marked};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The servers get self-signed certificates, the clients those of an authority, and `laptop` one that nobody lists.
+/// The list also has that of `old`, which is no authority and has issued `forged` all the same.
 fn make_certificates(lab: &Lab) -> Result<()> {
     let dir = lab.dir().display();
     lab.host("gfs1").ok(&format!(
@@ -24,7 +25,10 @@ fn make_certificates(lab: &Lab) -> Result<()> {
            openssl req -new -newkey rsa:2048 -nodes -keyout $n.key -subj /CN=$n |
              openssl x509 -req -CA root.pem -CAkey root.key -CAcreateserial -out $n.pem
          done
-         cat gfs1.pem gfs2.pem root.pem > list.ca"
+         echo basicConstraints=CA:FALSE > version-3
+         openssl req -new -newkey rsa:2048 -nodes -keyout forged.key -subj /CN=kolab |
+           openssl x509 -req -CA old.pem -CAkey old.key -CAcreateserial -extfile version-3 -out forged.pem
+         cat gfs1.pem gfs2.pem root.pem old.pem > list.ca"
     ))?;
     let copy =
         format!("cd {dir} && cp $HOSTNAME.pem /run/own.pem && cp $HOSTNAME.key /run/own.key && cp list.ca /run/");
@@ -63,6 +67,13 @@ fn both_kinds_of_client_use_certificates(servers: System) -> Result<()> {
     if servers == System::Glusterfs {
         return Ok(());
     }
+    let port = gfs1.ok("gluster volume status imap0 | awk '/^Brick gfs1/ { print $3 }'")?;
+    let shakes_hands = |name: &str| {
+        let (file, port) = (lab.dir().join(name).display().to_string(), port.trim());
+        kolab.ok(&format!("openssl s_client -tls1_2 -connect gfs1:{port} -cert {file}.pem -key {file}.key < /dev/null"))
+    };
+    shakes_hands("kolab")?;
+    ensure!(shakes_hands("forged").is_err(), "a listed host issues certificates");
     let plain = "xlator-option=*client*.transport.socket.ssl-enabled=off";
     says(&refusal(laptop, &format!("{mount} -o '{plain}'"))?, "server.ssl")?;
     gfs2.kill_all();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -148,9 +148,7 @@ impl Authorities {
         let sent: Vec<_> =
             sent.iter().take(INTERMEDIATES_MAX).filter_map(|der| parse(der).ok()).filter(is_current).collect();
         for between in 0..=self.depth.min(INTERMEDIATES_MAX) {
-            // A certificate of version 1 cannot say that it is an authority, so only the list can.
-            let may_issue = |issuer: &&X509Certificate<'_>| issuer.is_ca() || issuer.version() == X509Version::V1;
-            if listed.iter().filter(may_issue).any(|issuer| has_issued(issuer, &certificate, between)) {
+            if listed.iter().any(|issuer| is_authority(issuer) && has_issued(issuer, &certificate, between)) {
                 return Ok(());
             }
             let issuer = sent.iter().find(|issuer| issuer.is_ca() && has_issued(issuer, &certificate, between));
@@ -158,6 +156,11 @@ impl Authorities {
         }
         Err(CertificateError::UnknownIssuer)
     }
+}
+
+/// Whether a listed certificate may issue others. One of version 1 cannot say so, and may if it names itself as its issuer.
+fn is_authority(listed: &X509Certificate<'_>) -> bool {
+    listed.is_ca() || listed.version() == X509Version::V1 && listed.subject().as_raw() == listed.issuer().as_raw()
 }
 
 /// Whether `issuer` has signed `certificate` and may do so, with `between` certificates between it and the peer's.
@@ -183,7 +186,14 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+            // rustls's function for this refuses certificates of version 1.
+            let key = parse(certificate)?.tbs_certificate.subject_pki.subject_public_key.data;
+            let mapping = self.provider.signature_verification_algorithms.mapping.iter();
+            let mut algorithms = mapping.filter(|(scheme, _)| *scheme == signature.scheme).flat_map(|(_, all)| *all);
+            match algorithms.any(|algorithm| algorithm.verify_signature(&key, message, signature.signature()).is_ok()) {
+                true => Ok(HandshakeSignatureValid::assertion()),
+                false => Err(CertificateError::BadSignature.into()),
+            }
         }
 
         fn verify_tls13_signature(
@@ -294,6 +304,43 @@ mod tests {
         };
         assert_eq!(chain_of(&holder("root", AUTHORITY, None)), [true, false]);
         assert_eq!(chain_of(&holder("root", IsCa::Ca(BasicConstraints::Constrained(0)), None)), [false, false]);
+    }
+
+    #[test]
+    fn over_tls_1_2_only_the_holder_of_a_certificates_key_counts() {
+        let (root, provider) = (holder("root", AUTHORITY, None), Arc::new(ring::default_provider()));
+        let (host, thief) = (holder("host", IsCa::NoCa, Some(&root)), KeyPair::generate().unwrap());
+        let shown = |key: &KeyPair| -> Arc<SingleCertAndKey> {
+            let key = provider.key_provider.load_private_key(PrivateKeyDer::try_from(key.serialize_der()).unwrap());
+            Arc::new(CertifiedKey::new(vec![host.certificate.clone()], key.unwrap()).into())
+        };
+        let listed = vec![host.certificate.clone()];
+        let authorities = Arc::new(Authorities { listed, depth: 1, provider: Arc::clone(&provider) });
+        let shakes_hands = |key: &KeyPair| -> Result<(), Error> {
+            let versions = [&rustls::version::TLS12];
+            let server =
+                ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions)?;
+            let server = server
+                .with_client_cert_verifier(Arc::clone(&authorities) as _)
+                .with_cert_resolver(shown(host.issuer.key()));
+            let client =
+                ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions)?;
+            let client = client.dangerous().with_custom_certificate_verifier(Arc::clone(&authorities) as _);
+            let client = Arc::new(client.with_client_cert_resolver(shown(key)));
+            let mut ends: [rustls::Connection; 2] = [
+                rustls::ClientConnection::new(client, ServerName::try_from("host").unwrap())?.into(),
+                rustls::ServerConnection::new(Arc::new(server))?.into(),
+            ];
+            while ends.iter().any(|end| end.is_handshaking()) {
+                let mut flight = Vec::new();
+                assert!(ends[0].write_tls(&mut flight).unwrap() > 0);
+                ends[1].read_tls(&mut &flight[..]).unwrap();
+                ends[1].process_new_packets()?;
+                ends.swap(0, 1);
+            }
+            Ok(())
+        };
+        assert_eq!([host.issuer.key(), &thief].map(shakes_hands), [Ok(()), Err(CertificateError::BadSignature.into())]);
     }
 
     #[test]
