@@ -49,8 +49,11 @@ impl HostKey {
 
     /// The key that has replaced this one in its file, or else this one.
     pub fn newest(&self) -> Self {
-        let changed = |path| std::fs::read_to_string(path).is_ok_and(|text| text != self.pem());
-        let stored = self.path.as_deref().filter(|path| changed(*path)).and_then(|path| Self::load(path).ok());
+        let text = self.path.as_deref().and_then(|path| std::fs::read_to_string(path).ok());
+        let mut stored = text.filter(|text| text != self.pem()).and_then(|text| Self::from_pem(&text));
+        if let Some(stored) = &mut stored {
+            stored.path.clone_from(&self.path);
+        }
         // A full lineage may have lost this key, in a process that has run for long.
         let follows = |stored: &Self| stored.keys().contains(&self.public()) || stored.keys().len() > LINKS_MAX;
         stored.filter(follows).unwrap_or_else(|| self.clone())
