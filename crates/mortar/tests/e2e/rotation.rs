@@ -150,3 +150,38 @@ fn a_mount_goes_on_if_keys_rotate_just_after_a_copy_is_lost() {
         ledger.stopped(PATIENCE)?.kept()
     })());
 }
+
+#[test]
+fn hosts_that_wait_for_one_lock_never_hold_it_together_while_keys_rotate() {
+    if !can_run("hosts_that_wait_for_one_lock_never_hold_it_together_while_keys_rotate") {
+        return;
+    }
+    must((|| {
+        let lab = lab(2, "--door 1h")?;
+        let [gfs1, gfs2, kolab] = ["gfs1", "gfs2", "kolab"].map(|name| lab.host(name));
+        cluster::create_imap0(&lab, cluster::System::Mortar)?;
+        gfs1.ok("gluster volume create single gfs2:/srv/gfs/single && gluster volume start single")?;
+        let (dir, mut workers) = (lab.dir().display(), Vec::new());
+        for (volume, host) in
+            ["imap0", "single"].into_iter().flat_map(|volume| [gfs1, gfs2, kolab].map(|host| (volume, host)))
+        {
+            host.ok(&format!("mkdir /run/{volume} && mount -t glusterfs gfs1:/{volume} /run/{volume}"))?;
+            // The directory is outside the volume, so a second holder finds it whatever the mounts have cached.
+            let turn = format!("mkdir {dir}/{volume}.held && sleep 0.02 && rmdir {dir}/{volume}.held");
+            let work =
+                format!("while flock /run/{volume}/lock sh -c '{turn}' || exit 1; [ ! -e {dir}/stop ]; do :; done");
+            workers.push((volume, host.name(), host.spawn(&work)?));
+        }
+        for _ in 0..10 {
+            // Under load a host may answer only after the command has ended.
+            gfs2.run("mortar pool rotate")?;
+        }
+        ensure!(rotations(kolab) >= 5, "{}", gfs1.ok("mortar pool audit")?);
+        std::fs::write(lab.dir().join("stop"), "")?;
+        for (volume, host, worker) in &mut workers {
+            let has_ended = wait::until(PATIENCE, || worker.try_wait().is_ok_and(|status| status.is_some()));
+            ensure!(has_ended && worker.wait()?.success(), "{host} has not had the lock of {volume} alone");
+        }
+        Ok(())
+    })());
+}
