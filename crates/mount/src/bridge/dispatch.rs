@@ -1,5 +1,6 @@
 //! Hands each operation to the function that performs it, with only the parts of the bridge that it needs.
 
+use mortar_types::open_flags::O_DIRECT;
 use mortar_types::{Errno, Pid, TraceId};
 
 use super::entries::NameOperations;
@@ -9,7 +10,6 @@ use super::opening::Opening;
 use super::response::{Response, Result};
 use super::xattrs::{Served, Xattrs};
 use super::{Bridge, attributes, by_gfid, directory, entries, exported, files, lookup, opening, set_id, settling};
-use crate::kernel::abi::O_DIRECT;
 use crate::kernel::reply::Answer;
 use crate::kernel::request::{Header, Operation};
 use crate::nodes::{NameInDirectory, NodeId};

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use mortar_types::fop::{CopyFileRange, Discard, Fallocate, Fsync, Read, Seek, SeekWhat, Write, Zerofill};
-use mortar_types::open_flags::{O_APPEND, O_SYNC};
+use mortar_types::open_flags::{O_APPEND, O_DIRECT, O_SYNC};
 use mortar_types::{Errno, Fd};
 
 use super::config::DirectIo;
@@ -12,7 +12,7 @@ use super::pages::Pages;
 use super::response::{Response, Result};
 use super::set_id;
 use super::volume::Call;
-use crate::kernel::abi::{self, O_DIRECT};
+use crate::kernel::abi;
 use crate::kernel::reply::{Answer, Body};
 use crate::nodes::{FileHandle, NodeTable};
 

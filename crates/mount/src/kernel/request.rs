@@ -4,7 +4,7 @@
 //! error, never a panic.
 
 use bytes::Bytes;
-use mortar_types::LkOwner;
+use mortar_types::{LkOwner, open_flags};
 
 use crate::kernel::abi::{self, opcode};
 
@@ -298,6 +298,11 @@ impl Cursor<'_> {
         self.array().map(u64::from_ne_bytes)
     }
 
+    /// The flags of open(2), with the wire's numbers.
+    fn open_flags(&mut self) -> Option<u32> {
+        self.u32().map(|flags| open_flags::from_kernel(flags, abi::O_DIRECT))
+    }
+
     fn skip(&mut self, bytes: usize) -> Option<()> {
         self.at = self.at.checked_add(bytes).filter(|end| *end <= self.message.len())?;
         Some(())
@@ -365,9 +370,9 @@ fn operation(code: u32, cursor: &mut Cursor<'_>) -> Option<Operation> {
             Operation::Rename { new_parent, flags, name: cursor.name()?, new_name: cursor.name()? }
         }
         opcode::LINK => Operation::Link { old_node: cursor.u64()?, name: cursor.name()? },
-        opcode::OPEN => Operation::Open { flags: cursor.u32()?, open_flags: cursor.u32()? },
+        opcode::OPEN => Operation::Open { flags: cursor.open_flags()?, open_flags: cursor.u32()? },
         opcode::CREATE => Operation::Create {
-            flags: cursor.u32()?,
+            flags: cursor.open_flags()?,
             mode: cursor.u32()?,
             umask: cursor.u32()?,
             open_flags: cursor.u32()?,
@@ -482,14 +487,14 @@ fn setattr(cursor: &mut Cursor<'_>) -> Option<Setattr> {
 
 fn read(cursor: &mut Cursor<'_>) -> Option<Operation> {
     let (fh, offset, size, read_flags) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u32()?, cursor.u32()?);
-    let (owner, flags) = (OwnerId(cursor.u64()?), cursor.u32()?);
+    let (owner, flags) = (OwnerId(cursor.u64()?), cursor.open_flags()?);
     let lock_owner = (read_flags & abi::READ_LOCKOWNER != 0).then_some(owner);
     Some(Operation::Read { fh, offset, size, lock_owner, flags })
 }
 
 fn write(cursor: &mut Cursor<'_>) -> Option<Operation> {
     let (fh, offset, size, write_flags) = (HandleId(cursor.u64()?), cursor.u64()?, cursor.u32()?, cursor.u32()?);
-    let (owner, flags) = (OwnerId(cursor.u64()?), cursor.u32()?);
+    let (owner, flags) = (OwnerId(cursor.u64()?), cursor.open_flags()?);
     cursor.skip(4)?;
     let data = cursor.bytes(size as usize)?;
     let lock_owner = (write_flags & abi::WRITE_LOCKOWNER != 0).then_some(owner);

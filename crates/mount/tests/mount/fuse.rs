@@ -159,7 +159,8 @@ fn appends_of_two_writers_do_not_overwrite_each_other() {
 #[test]
 fn direct_io_reads_what_was_written() {
     let Some(mount) = TestMount::new() else { return };
-    let options = |options: &mut OpenOptions| options.custom_flags(0o40000).clone();
+    let options =
+        |options: &mut OpenOptions| options.custom_flags(rustix::fs::OFlags::DIRECT.bits().cast_signed()).clone();
     let file = options(OpenOptions::new().read(true).write(true).create(true).truncate(true))
         .open(mount.path("file"))
         .unwrap();
