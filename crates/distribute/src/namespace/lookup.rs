@@ -21,6 +21,13 @@ use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, internal_xdata, strip_own_keys};
 use crate::steps::{former_names, links};
 
+/// Whether an old client of GlusterFS on ARM has made the name at another subvolume than its hashed one. A subvolume
+/// that is away counts as without the name, so that the others can still make it.
+async fn is_at_unsigned_hash(ctx: &Context, request: &Lookup, dir: &Dir) -> bool {
+    let Some(at) = dir.hashed_unsigned(&request.name) else { return false };
+    dir.set.get(at).fop(ctx, Lookup { xdata: None, ..request.clone() }).await.is_ok()
+}
+
 /// Finds names and inodes.
 pub(crate) struct Lookups {
     pub(crate) members: Arc<Members>,
@@ -104,7 +111,7 @@ impl Lookups {
                 if now.hashed(&request.name) != hashed || now.set.len() != set.len() {
                     return Box::pin(self.find_everywhere(ctx, request, &now, None)).await;
                 }
-                if elsewhere {
+                if elsewhere || is_at_unsigned_hash(ctx, request, &now).await {
                     return self.find_everywhere(ctx, request, &now, Some((at, Err(failure)))).await;
                 }
                 Err(failure)

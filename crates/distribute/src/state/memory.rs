@@ -76,6 +76,12 @@ impl Dir {
     pub(crate) fn hashed(&self, name: &[u8]) -> Option<SubvolId> {
         self.layout.search(self.set.options.names.of(name))
     }
+
+    /// The subvolume on which an old client of GlusterFS on ARM makes the name, if that is not the hashed one.
+    pub(crate) fn hashed_unsigned(&self, name: &[u8]) -> Option<SubvolId> {
+        let unsigned = self.layout.search(self.set.options.names.of_unsigned(name)?);
+        unsigned.filter(|_| unsigned != self.hashed(name))
+    }
 }
 
 /// The subvolume to ask about a directory: its mds, else the first one that is up and has the directory.

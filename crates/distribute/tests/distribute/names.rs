@@ -57,6 +57,26 @@ async fn a_missing_name_in_a_settled_directory_costs_one_lookup_too() {
 }
 
 #[tokio::test]
+async fn a_file_that_glusterfs_has_placed_on_arm_is_found() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let dir = client.mkdir(ROOT, "d").await.unwrap();
+    // Its hash is in the lower half of the ring with signed bytes, and in the upper half with unsigned ones.
+    let (name, path) = ("Grüße", "d/Grüße");
+    client.put(dir, name).await;
+    let hashed = volume.where_is(path).0[0];
+    move_by_hand(&volume, hashed, 1 - hashed, path, &volume.bricks[hashed].xattr(path, "trusted.gfid").unwrap());
+
+    let fresh = volume.client();
+    fresh.lookup(ROOT, "d").await.unwrap();
+    assert_eq!(fresh.content(dir, name).await.unwrap(), name);
+    assert_eq!(volume.where_is(path), (vec![1 - hashed], vec![hashed]));
+}
+
+#[tokio::test]
 async fn a_misplaced_file_is_found_and_gets_a_link_file() {
     if !can_run() {
         return;

@@ -32,18 +32,23 @@ impl HashState {
 /// The hash of bytes as an x86-64 GlusterFS computes it: bytes that do not fill a word are signed there, and clients of
 /// one volume must agree.
 pub fn davies_meyer(bytes: &[u8]) -> u32 {
+    hash(bytes, |byte| i32::from(byte.cast_signed()).cast_unsigned())
+}
+
+/// `widen` converts the bytes that do not fill a word.
+fn hash(bytes: &[u8], widen: fn(u8) -> u32) -> u32 {
     let mut state = HashState { h0: 0x9464_a485, h1: 0x542e_1a94 };
     let (blocks, rest) = bytes.as_chunks::<16>();
     for block in blocks {
         let (words, _) = block.as_chunks::<4>();
         state.mix(FULL_BLOCK_ROUNDS, std::array::from_fn(|at| u32::from_le_bytes(words[at])));
     }
-    state.mix(LAST_BLOCK_ROUNDS, last_block(rest, bytes.len() as u32));
+    state.mix(LAST_BLOCK_ROUNDS, last_block(rest, bytes.len() as u32, widen));
     state.h0 ^ state.h1
 }
 
 /// Whole words first, then the left-over bytes shifted into the padding, then padding made of the length.
-fn last_block(rest: &[u8], len: u32) -> [u32; 4] {
+fn last_block(rest: &[u8], len: u32, widen: fn(u8) -> u32) -> [u32; 4] {
     let pad = len | len.wrapping_shl(8);
     let pad = pad | pad.wrapping_shl(16);
     let (words, tail) = rest.as_chunks::<4>();
@@ -53,8 +58,7 @@ fn last_block(rest: &[u8], len: u32) -> [u32; 4] {
     }
     if let Some(slot) = key.get_mut(words.len()) {
         for byte in tail {
-            let signed = i32::from(byte.cast_signed()).cast_unsigned();
-            *slot = (*slot << 8) | signed;
+            *slot = (*slot << 8) | widen(*byte);
         }
     }
     key
@@ -104,6 +108,14 @@ impl NameHash {
     /// The place of a name on the ring.
     pub fn of(&self, name: &[u8]) -> u32 {
         davies_meyer(self.hashed_part(name))
+    }
+
+    /// Where GlusterFS up to 10.3, and 11.0, place the name on ARM, whose C compilers take bytes as unsigned. `None` if
+    /// that makes no difference for this name.
+    pub fn of_unsigned(&self, name: &[u8]) -> Option<u32> {
+        let part = self.hashed_part(name);
+        let (_, tail) = part.as_chunks::<4>();
+        (!tail.is_ascii()).then(|| hash(part, u32::from))
     }
 
     /// The first group of the first pattern that matches, when it is shorter than the name; otherwise the name.
@@ -172,6 +184,15 @@ mod tests {
     #[test]
     fn left_over_bytes_are_signed() {
         assert_eq!(davies_meyer("é".as_bytes()), 0x65cf_caa1);
+    }
+
+    #[test]
+    fn names_hash_as_in_glusterfs_with_unsigned_bytes() {
+        let unsigned = |name: &str| NameHash::default().of_unsigned(name.as_bytes());
+        assert_eq!(unsigned("é"), Some(0xbff2_6769));
+        assert_eq!(unsigned("Grüße"), Some(0xab90_5b04));
+        assert_eq!(unsigned("文件"), Some(0x69e2_5764));
+        assert_eq!(unsigned("Entwürfe"), None);
     }
 
     #[test]
