@@ -200,7 +200,7 @@ fn distribute(graph: &mut Graph, volume: &Volume, subvolumes: Vec<String>) {
         .filter(|(bricks, _)| bricks.iter().any(|brick| brick.decommissioned))
         .map(|(_, name)| name.as_str())
         .collect();
-    let leaving = leaving.join(" ");
+    let leaving = leaving.join(",");
     let mut distribute = Translator::new(format!("{}-dht", volume.name), "cluster/distribute", subvolumes);
     if !leaving.is_empty() {
         distribute.set("decommissioned-bricks", leaving);

@@ -129,6 +129,7 @@ impl Translator {
         // Writing to a String cannot fail.
         let _ = writeln!(out, "volume {}\n    type {}", self.name, self.kind);
         for (key, value) in self.options.iter().rev() {
+            debug_assert!(!value.contains(char::is_whitespace), "the value of {key} is one word");
             let _ = writeln!(out, "    option {key} {value}");
         }
         if !self.subvolumes.is_empty() {

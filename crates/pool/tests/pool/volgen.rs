@@ -212,6 +212,11 @@ fn sets_that_leave_are_named_by_their_subvolume() {
     }
     let text = volgen::client(&volume, Trust::Untrusted);
     assert!(text.contains("    option decommissioned-bricks dr-replicate-1\n"), "{text}");
+
+    volume.bricks.iter_mut().for_each(|brick| brick.decommissioned = true);
+    let volfile = mortar_wire::volfile::Volfile::parse(&volgen::client(&volume, Trust::Untrusted)).unwrap();
+    let leaving = volfile.volume("dr-dht").unwrap().option("decommissioned-bricks");
+    assert_eq!(leaving, Some("dr-replicate-0,dr-replicate-1"));
 }
 
 #[test]
