@@ -336,6 +336,8 @@ fn keeper_of_changes(dir: &Dir) -> Outcome<SubvolId> {
         // The root has no mds, so nothing would show later which subvolume missed the change.
         _ if dir.gfid.is_root() && !dir.set.all_up() => Err(Errno::ENOTCONN.into()),
         Some(mds) if !dir.gfid.is_root() => Ok(mds),
+        // The subvolume that has not answered may be the mds.
+        None if !dir.set.all_up() || !dir.layout.anomalies().is_certain() => Err(Errno::ENOTCONN.into()),
         _ => keeper(dir),
     }
 }

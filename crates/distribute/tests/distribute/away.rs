@@ -221,3 +221,17 @@ async fn a_new_directory_that_a_failed_attempt_has_made_is_no_other_one() {
     assert!(bricks.iter().all(|brick| brick.mode("d").is_some()));
     assert_eq!(top.fop(&Context::default(), mkdir(Gfid::random())).await.unwrap_err().errno, Errno::EEXIST);
 }
+
+#[tokio::test]
+async fn a_directory_s_attributes_do_not_change_without_its_mds() {
+    let Some((volume, client, dir)) = filled().await else { return };
+    let mds = (0..2).find(|at| volume.bricks[*at].xattr("d", keys::XATTR_DHT_MDS).is_some()).unwrap();
+    // The second client first sees the directory while the mds is away.
+    let late = volume.client();
+    for client in [&client, &late] {
+        client.connections[mds].cut();
+        let _ = client.lookup(ROOT, "d").await;
+        assert_eq!(client.chmod(dir, 0o700).await.unwrap_err().errno, Errno::ENOTCONN);
+        assert_eq!(client.setxattr(dir, "user.note", "new").await.unwrap_err().errno, Errno::ENOTCONN);
+    }
+}
