@@ -28,6 +28,8 @@ use crate::steps::own_requests::{internal, internal_xdata};
 
 /// The virtual xattr by which Samba finds a name in another case; the name follows.
 const REAL_FILENAME: &[u8] = b"glusterfs.get_real_filename:";
+/// With a name behind it, asks a directory for the subvolume on which that name belongs.
+const HASHED_SUBVOLUME: &str = "dht.file.hashed-subvol.";
 
 /// Reads and changes attributes and xattrs.
 pub(crate) struct Attributes {
@@ -190,6 +192,12 @@ impl Attributes {
             return self.files.call(ctx, request.into()).await;
         };
         let set = &dir.set;
+        let key = request.name.as_deref().and_then(|key| std::str::from_utf8(key).ok()).unwrap_or_default();
+        if let Some(name) = key.strip_prefix(HASHED_SUBVOLUME) {
+            let hashed = &set.get(dir.hashed(name.as_bytes()).ok_or(Errno::ENODATA)?).name;
+            let dict = Dict::new().with(key.to_owned(), Value::str(hashed.to_string()));
+            return Ok(DictReply { len: 0, dict: Some(dict), xdata: None }.into());
+        }
         let is_anywhere =
             |name: &Bytes| name.starts_with(REAL_FILENAME) || name.starts_with(keys::INODE_OF_NUMBER.as_bytes());
         if request.name.as_ref().is_some_and(is_anywhere) {

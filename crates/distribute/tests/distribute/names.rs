@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use mortar_distribute::{Distribute, Options};
 use mortar_fakes::local::DirectConnection;
-use mortar_types::fop::Rmdir;
+use mortar_types::fop::{Getxattr, Rmdir};
 use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request};
 
 use crate::bricks::{Volume, many};
@@ -373,4 +373,20 @@ async fn a_create_that_finds_a_link_file_opens_the_file() {
         assert_eq!(client.create_with(dir, name, 0o302).await.unwrap_err().errno, Errno::EEXIST);
     }
     assert!(pointed > 0);
+}
+
+#[tokio::test]
+async fn a_directory_says_where_a_name_belongs() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(3);
+    let client = volume.client();
+    for name in many(8) {
+        let key = format!("dht.file.hashed-subvol.{name}");
+        let request = Getxattr { gfid: ROOT, name: Some(key.clone().into()), xdata: None };
+        let said = client.fop(request).await.unwrap().dict.unwrap();
+        client.put(ROOT, &name).await;
+        assert_eq!(said.get_str(&key), Some(format!("v-client-{}", volume.where_is(&name).0[0]).as_str()));
+    }
 }
