@@ -52,6 +52,10 @@ pub fn decide(direction: &Direction, locked: ChildSet) -> EntryDecision {
         };
     }
     let sinks = locked.minus(sources);
+    if accused.is_empty() && sinks.len() > 1 {
+        // Only the others accuse each other. Each may have names that the source has never seen.
+        return EntryDecision::Merge { children: locked, right: sources };
+    }
     match sources.first() {
         Some(source) if !sinks.is_empty() => EntryDecision::Follow { source, sources, sinks },
         _ => EntryDecision::Clean,
@@ -100,6 +104,13 @@ mod tests {
         let direction = find_direction(Slot::Entry, &matrix, matrix.children(), Some(2));
         let right = ChildSet::only(SubvolId(0));
         assert_eq!(decide(&direction, matrix.children()), EntryDecision::Merge { children: matrix.children(), right });
+    }
+
+    #[test]
+    fn a_copy_that_accuses_nobody_removes_no_names_from_two_that_accuse_each_other() {
+        let matrix = Matrix::from_rows(&[&[0, 0, 1], &[0, 0, 0], &[1, 0, 0]], &[0, 0, 0]);
+        let right = ChildSet::only(SubvolId(1));
+        assert_eq!(check(&matrix), EntryDecision::Merge { children: matrix.children(), right });
     }
 
     #[test]
