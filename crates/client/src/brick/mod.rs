@@ -38,7 +38,13 @@ impl std::fmt::Debug for BrickClient {
 impl BrickClient {
     /// Must be called within a tokio runtime.
     pub fn new(options: Options) -> Arc<Self> {
+        Self::of_volume(options, None)
+    }
+
+    /// A client that refuses a brick of another volume than `volume_id`. Without an id, the brick's first answer counts.
+    pub fn of_volume(options: Options, volume_id: Option<Uuid>) -> Arc<Self> {
         let shared = Arc::new(Shared::new(options));
+        *shared.volume_id.lock() = volume_id;
         let task = tokio::spawn(keep_connected(Arc::clone(&shared)));
         Arc::new(Self { shared, task })
     }

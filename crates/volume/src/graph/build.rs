@@ -42,6 +42,8 @@ impl Plan {
         let identity = Identity::of_process(hostname());
         check_all(volfile, &options, &identity)?;
         let mut known = before.map(Graph::bricks).unwrap_or_default().to_vec();
+        // A volume that is deleted and created again keeps its name, but has other files.
+        let volume_id = known.iter().find_map(|brick| brick.volume_id());
         let mut plan = Self { volfile: volfile.clone(), options, identity, bricks: HashMap::new(), fresh: Vec::new() };
         for section in volfile.volumes.iter().filter(|section| Kind::of(section) == Kind::Client) {
             let mut options = client_options(section, &plan.options, &plan.identity)?;
@@ -58,7 +60,7 @@ impl Plan {
                     brick
                 }
                 None => {
-                    let brick = BrickClient::new(options);
+                    let brick = BrickClient::of_volume(options, volume_id);
                     plan.fresh.push(Arc::clone(&brick));
                     brick
                 }
