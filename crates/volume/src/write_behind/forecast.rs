@@ -5,6 +5,7 @@
 //! answer ([`rights`]).
 
 mod learning;
+mod modes;
 mod own_files;
 mod rights;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use super::names::{NameTarget, Names};
 use super::numbers::Epoch;
 use crate::utime;
 pub(super) use learning::Lesson;
+use modes::StoredModes;
 use own_files::Made;
 use rights::Rights;
 
@@ -53,6 +55,7 @@ pub(super) struct Forecast {
     /// No other client has learned of any inode that this client made after this moment.
     begun: Instant,
     rights: Rights,
+    modes: StoredModes,
     /// The inodes that this client made where it is the sole client. Another client can reach them only through a
     /// directory that the bricks recall from this client first.
     made: Made,
@@ -87,6 +90,7 @@ impl Default for Forecast {
             claims: Claims::default(),
             begun: Instant::now(),
             rights: Rights::default(),
+            modes: StoredModes::default(),
             made: Made::default(),
             names: Names::default(),
             written: None,
@@ -399,7 +403,8 @@ impl Forecast {
         let is_owner = ctx.uid == stat.uid && valid & (UID | GID) == 0;
         let is_plain = valid & !(MODE | UID | GID | ATIME | MTIME | ATIME_NOW | MTIME_NOW) == 0
             && (stat.mode | if valid & MODE != 0 { wanted.mode } else { 0 }) & SET_ID_BITS == 0;
-        if !is_plain || !is_root && !is_owner {
+        let is_certain = valid & MODE == 0 || self.modes.is_kept(stat, wanted.mode);
+        if !is_plain || !is_certain || !is_root && !is_owner {
             return None;
         }
         let (pre, ctime) = (*stat, utime::stored(stat.ctime, time)?);

@@ -138,6 +138,12 @@ impl Setting {
             assert_eq!(self.lookup(name).await, Err(Errno::ENOENT.into()));
         }
     }
+
+    /// Lets the layer see that the brick stores the mode 0600 as it is.
+    async fn warm_up_mode(&self) {
+        let (gfid, stat) = (self.create("private").await.unwrap().0, Iatt { mode: 0o600, ..Iatt::default() });
+        self.layer.fop(&ctx(), Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None }).await.unwrap();
+    }
 }
 
 fn ctx() -> Context {
@@ -271,6 +277,7 @@ async fn the_contents_that_a_new_file_brings_overtake_nothing() {
 async fn changes_of_a_file_that_wait_become_one() {
     let setting = Setting::new();
     setting.warm_up().await;
+    setting.warm_up_mode().await;
     let held_up = setting.hold_up().await;
     let (gfid, fd) = setting.create("a").await.unwrap();
     for (offset, data) in [(0, "one "), (4, "two "), (8, "three")] {

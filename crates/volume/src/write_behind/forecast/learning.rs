@@ -1,6 +1,7 @@
 //! Updates the forecast from the replies to requests that were waited for.
 
 use bytes::Bytes;
+use mortar_types::fop::setattr_valid;
 use mortar_types::open_flags::O_ACCMODE;
 use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, Request, keys};
 use tokio::time::Instant;
@@ -41,6 +42,8 @@ pub(in crate::write_behind) enum Lesson {
     },
     /// An OPEN for writing.
     Opened,
+    /// A change of the mode.
+    Mode,
 }
 
 impl Lesson {
@@ -69,6 +72,8 @@ impl Lesson {
             Request::Readdirp(r) => Self::Listed { directory: r.gfid },
             Request::Write(r) => Self::Written { gfid: r.gfid },
             Request::Open(r) if r.flags & O_ACCMODE != 0 => Self::Opened,
+            Request::Setattr(r) if r.valid & setattr_valid::MODE != 0 => Self::Mode,
+            Request::Fsetattr(r) if r.valid & setattr_valid::MODE != 0 => Self::Mode,
             _ => return None,
         })
     }
@@ -93,6 +98,7 @@ impl Forecast {
                     return;
                 }
                 self.rights.own(&caller, stat.uid, now);
+                self.modes.learn(stat);
                 self.names.learn(parent, &name, leads(stat), now);
                 if self.alone_since(parent).is_some() {
                     if stat.is_dir() {
@@ -132,6 +138,7 @@ impl Forecast {
                 self.take_writes(gfid, now);
             }
             (Lesson::Written { .. }, Err(_)) => self.written = None,
+            (Lesson::Mode, Ok(Reply::ChangeReply(reply))) if !reply.post.is_empty() => self.modes.learn(&reply.post),
             (Lesson::Opened, Ok(_)) => self.rights.change_old(now),
             _ => {}
         }

@@ -34,6 +34,7 @@ async fn a_lost_connection_is_no_failure() {
     for lost in [K::Create, K::Mkdir, K::Write, K::Rename, K::Unlink, K::Setattr] {
         let setting = Setting::new();
         setting.warm_up_renames().await;
+        setting.warm_up_mode().await;
         let request = Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0o22, name: "c".into(), xdata: fresh() };
         setting.layer.fop(&ctx(), request).await.unwrap();
         setting.lookup("d").await.unwrap_err();
