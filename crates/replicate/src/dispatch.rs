@@ -95,6 +95,7 @@ impl Dispatch {
                 locks: Arc::clone(locks),
                 known_names: KnownNames { reader: Arc::clone(reader), locks: Arc::clone(locks) },
                 hints: Arc::clone(&hints),
+                awaits_name_heals: options.awaits_name_heals,
             },
             listings: Listings { children: children(), fds: fds(), copies: copies(), reader: Arc::clone(reader) },
             opens: Opens {

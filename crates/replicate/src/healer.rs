@@ -16,7 +16,7 @@ pub trait HealHook: Send + Sync {
     /// known. Must not block: an application waits for the calling operation.
     fn suspect(&self, gfid: Gfid, parent: Gfid, name: &Bytes);
 
-    /// Heals a name whose inode lacks its gfid on some copy, and returns when that is done or takes too long. Fails
+    /// Heals a name on which the copies differ, and returns when that is done or takes too long. Fails
     /// with EIO if the name has two types and no copy is known to be right.
     async fn heal_name(&self, parent: Gfid, name: &Bytes) -> Result<(), Errno> {
         self.suspect(Gfid::NULL, parent, name);

@@ -27,6 +27,9 @@ pub struct Options {
     pub optimistic_change_log: bool,
     /// Name the entries that a child missed in its index (`granular-entry-heal`).
     pub granular_entry_heal: bool,
+    /// A lookup waits for the heal of a name on which the copies differ, because no healer would come later
+    /// (`self-heal-daemon off`).
+    pub awaits_name_heals: bool,
     /// This many children, the last ones, store names and attributes only (`arbiter-count`).
     pub arbiter_count: usize,
     pub read_subvolume: Option<SubvolId>,
@@ -70,6 +73,7 @@ impl Options {
             ensure_durability: true,
             optimistic_change_log: true,
             granular_entry_heal: true,
+            awaits_name_heals: false,
             arbiter_count: 0,
             read_subvolume: None,
             choose_local: true,
@@ -121,6 +125,7 @@ impl Options {
         options.ensure_durability = read.flag("ensure-durability", options.ensure_durability)?;
         options.optimistic_change_log = read.flag("optimistic-change-log", options.optimistic_change_log)?;
         options.granular_entry_heal = read.flag("granular-entry-heal", false)?;
+        options.awaits_name_heals = !read.flag("self-heal-daemon", true)?;
         options.choose_local = read.flag("choose-local", options.choose_local)?;
         options.arbiter_count = read.number("arbiter-count")?.unwrap_or(0) as usize;
         options.read_hash_mode = match read.number("read-hash-mode")? {

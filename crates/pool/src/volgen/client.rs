@@ -50,6 +50,10 @@ fn client_graph(volume: &Volume, trust: Trust) -> Graph {
     performance_layers(&mut graph, volume, &values);
     io_stats(&mut graph, volume, &values);
     graph.set_plain_options(&values);
+    if values.get("cluster.self-heal-daemon").is_some_and(|value| !is_true(value)) {
+        // Mortar's mounts then heal names while the application waits. GlusterFS's ignore the option.
+        graph.set_all("cluster/replicate", "self-heal-daemon", "off");
+    }
     if volume.task_in_progress().is_some_and(|task| !task.dry_run) {
         // GlusterFS's clients cache a directory's layout for as long as their kernel caches the directory. A file that
         // has moved since is not where the cached layout says, and with `lookup-optimize` they would not look

@@ -45,6 +45,8 @@ struct Survey {
 struct Flaws {
     /// Some copy has the name, but no gfid for its inode.
     lacks_gfid: bool,
+    /// The copies differ about the name, and no change of it is under way.
+    differs: bool,
     /// The inode, if it has no good copy.
     split: Option<Gfid>,
 }
@@ -56,6 +58,8 @@ pub(crate) struct Lookups {
     pub(crate) locks: Arc<KeptLocks>,
     pub(crate) known_names: KnownNames,
     pub(crate) hints: Arc<Hints>,
+    /// See [`crate::Options::awaits_name_heals`].
+    pub(crate) awaits_name_heals: bool,
 }
 
 impl Lookups {
@@ -71,7 +75,7 @@ impl Lookups {
                 _ => self.copies.healer.suspect(request.gfid, request.parent, &request.name),
             }
         }
-        if found.is_ok() && !ctx.pid.is_internal() && self.mend(&request, &flaws).await? {
+        if !ctx.pid.is_internal() && self.mend(&request, &flaws, found.is_ok()).await? {
             return self.look(ctx, &mut request, &mut flaws).await;
         }
         found
@@ -79,12 +83,12 @@ impl Lookups {
 
     /// Waits for the heal of what a lookup has met. A copy without the gfid would fail every operation on the inode, and
     /// so would an inode without a good copy. Returns whether the copies may have changed.
-    async fn mend(&self, request: &Lookup, flaws: &Flaws) -> Outcome<bool> {
-        if flaws.lacks_gfid && !request.name.is_empty() {
+    async fn mend(&self, request: &Lookup, flaws: &Flaws, is_found: bool) -> Outcome<bool> {
+        if (is_found && flaws.lacks_gfid || self.awaits_name_heals && flaws.differs) && !request.name.is_empty() {
             self.copies.healer.heal_name(request.parent, &request.name).await?;
             return Ok(true);
         }
-        let Some(gfid) = flaws.split else { return Ok(false) };
+        let Some(gfid) = flaws.split.filter(|_| is_found) else { return Ok(false) };
         Ok(self.copies.healer.apply_policy(gfid).await)
     }
 
@@ -141,6 +145,7 @@ impl Lookups {
         // Do not report an inode without a gfid (ENODATA): it cannot be healed until it gets one.
         if judged.suspect && judged.decision != LookupDecision::Fail(Errno::ENODATA) {
             self.copies.healer.suspect(request.gfid, request.parent, &request.name);
+            flaws.differs = !entry_locked;
         }
         match judged.decision {
             LookupDecision::Found { among } => {
