@@ -254,6 +254,7 @@ fn bad_options() {
     }
     assert!(bad("features.quota", "on").contains("volume quota <VOLNAME> enable"));
     assert_eq!(bad("cluster.server-quorum-ratio", "60"), "Not a valid option for single volume");
+    assert!(bad("auth.allow", "example..org").ends_with("is not a valid internet-address-list"));
     assert_eq!(bad("auth.allow", "a b"), "option allow a b: 'a b' is not a valid internet-address-list");
     for injected in ["x\n    option password y", "`reboot`", "\"", ""] {
         assert!(bad("cluster.extra-hash-regex", injected).contains("contains white space"));

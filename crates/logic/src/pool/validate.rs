@@ -375,6 +375,7 @@ fn address_list(name: &str, value: &str) -> Result<(), String> {
 fn is_address(address: &str) -> bool {
     let address = address.strip_prefix('!').unwrap_or(address);
     !address.is_empty()
+        && !address.contains("..")
         && address.bytes().all(|byte| {
             byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':' | b'*' | b'?' | b'[' | b']' | b'/')
         })
