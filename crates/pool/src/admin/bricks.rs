@@ -13,7 +13,7 @@ use mortar_logic::pool::{Command, NewBrick, PoolConfig, TaskMode, Volume, Volume
 use uuid::Uuid;
 
 use super::brick_placement::{self, BrickSetup, Failed, change_error};
-use super::rebalance::{absent, can_move_files, gathered};
+use super::rebalance::{absent, can_move_files, gathered, let_short_job_end};
 use super::routing::route;
 use super::volume::{changed, settle};
 use super::{heal, hooks, status};
@@ -191,6 +191,7 @@ async fn fill(node: &Arc<Node>, volume: Volume, witnesses: Vec<Accuser>) {
 
 async fn remove_start(mortard: &Mortard, request: api::RemoveStart) -> Result<api::Removal, Error> {
     let node = &mortard.node;
+    let_short_job_end(node, &request.volume).await;
     let view = node.view();
     let bricks = resolved(node, &request.bricks).await?;
     let task = Uuid::new_v4();

@@ -23,6 +23,8 @@ use crate::supervisor::rebalance_reports::{api_mode, api_state};
 
 /// A member that has not answered by then is shown with its last known progress.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a job takes that has nothing to move. Most of that is its wait for the clients.
+const SHORT_JOB: Duration = Duration::from_secs(4);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: StartRebalance| async move { start(&mortard.node, request).await });
@@ -40,6 +42,15 @@ pub(super) fn can_move_files(node: &Node) -> Result<(), Error> {
     Err(Error::new(ErrorKind::Invalid, message).with_hint(
         "New directories use new bricks already. Bricks of a replica set can be replaced (replace-brick) or removed (remove-brick … force).",
     ))
+}
+
+/// Gives a running job the time that a short one needs, before a command is refused because of it. Scripts for
+/// GlusterFS count on such a job being over at once.
+pub(super) async fn let_short_job_end(node: &Node, volume: &str) {
+    let mut view = node.watch_view();
+    let is_over = view.wait_for(|view| view.state.volumes.get(volume).is_none_or(|it| it.task_in_progress().is_none()));
+    // If the job goes on, the command's own check says so.
+    let _ = tokio::time::timeout(SHORT_JOB, is_over).await;
 }
 
 fn task_mode(mode: Mode) -> Result<TaskMode, Error> {

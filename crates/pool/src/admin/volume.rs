@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::brick_placement::{self, BrickSetup, Failed, PREPARE_TIMEOUT};
 use super::messages::{Settle, StartCheck};
+use super::rebalance::let_short_job_end;
 use super::routing::route;
 use super::takeover::Takeover;
 use super::{doors, hooks};
@@ -253,6 +254,9 @@ async fn settle_with(node: &Node, volume: &Volume, revive: bool) -> Settled {
 }
 
 async fn stop(node: &Node, request: &api::Stop) -> Result<api::Changed, Error> {
+    if !request.force {
+        let_short_job_end(node, &request.name).await;
+    }
     let view = node.view();
     let command = Command::StopVolume { name: request.name.clone(), force: request.force };
     check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
