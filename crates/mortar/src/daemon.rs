@@ -13,6 +13,7 @@ use anyhow::{Context, Result};
 
 use mortar_cli::grammar::Daemon;
 
+use crate::glusterd_folder::Folders;
 use crate::{ending, runtime, systemd};
 
 /// Set for the background process: it detaches from the terminal and reports on standard output.
@@ -20,6 +21,9 @@ const DETACHED: &str = "MORTAR_DAEMON_DETACHED";
 const READY: &str = "ready";
 /// The run folder of the machine's main daemon. Additional daemons on the same machine use other folders.
 const RUN_DIR: &str = "/run/mortar";
+/// The data folders of the machine's main daemon, and of GlusterFS's.
+const DATA_DIR: &str = "/var/lib/mortar";
+const GLUSTERD_DIR: &str = "/var/lib/glusterd";
 /// Where libgfapi, qemu and `gluster --glusterd-sock` look for the machine's own daemon.
 const GLUSTERD_SOCKET: &str = "/var/run/glusterd.socket";
 /// Where scripts look for the pid files of bricks.
@@ -46,6 +50,28 @@ pub(crate) fn run(options: &Daemon) -> ExitCode {
         eprintln!("mortard: {error:#}");
         ExitCode::FAILURE
     })
+}
+
+/// Before the machine's main daemon starts as `glusterd`: makes the node new if GlusterFS's folder was emptied.
+pub(crate) fn follow_glusterd_folder(options: &Daemon) -> Result<()> {
+    if options.data_dir != Path::new(DATA_DIR) {
+        return Ok(());
+    }
+    let folders = Folders { glusterd: Path::new(GLUSTERD_DIR), data: &options.data_dir };
+    if folders.is_emptied() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let failed = || format!("{GLUSTERD_DIR} was emptied, but the node cannot begin anew");
+        runtime.block_on(ending::end_processes(&options.run_dir)).with_context(failed)?;
+        let aside = folders.set_aside().with_context(failed)?;
+        eprintln!(
+            "glusterd: {GLUSTERD_DIR} was emptied, so the node begins anew. Its configuration is kept in {}",
+            aside.display()
+        );
+    }
+    if let Err(error) = folders.sign_if_new() {
+        eprintln!("glusterd: emptying {GLUSTERD_DIR} will not make this node new: {error}");
+    }
+    Ok(())
 }
 
 fn restore(options: &Daemon, file: &Path) -> Result<ExitCode> {

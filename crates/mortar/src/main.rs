@@ -6,6 +6,7 @@ mod daemon;
 mod doctor;
 mod ending;
 mod glusterd_args;
+mod glusterd_folder;
 mod invitation;
 mod mounts;
 mod prepare;

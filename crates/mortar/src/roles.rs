@@ -65,6 +65,9 @@ pub(crate) fn glusterd(words: &[String]) -> ExitCode {
                 for option in ignored {
                     eprintln!("glusterd: {option} has no effect in Mortar");
                 }
+                if let Err(error) = daemon::follow_glusterd_folder(&options) {
+                    return fail("glusterd", &format!("{error:#}"));
+                }
             }
             daemon::run(&options)
         }

@@ -222,3 +222,67 @@ fn thin_image() -> Result<()> {
     ensure!(is_committed, "{}", gluster("remove-brick imap0 gfs1:/srv/gfs/a status")?);
     says(gfs1, "tail -c 4 /srv/gfs/b/image", "end")
 }
+
+#[test]
+fn an_emptied_folder_of_glusterd_makes_the_node_new() {
+    if needs::met("an_emptied_folder_of_glusterd_makes_the_node_new", &needs::LAB) {
+        must(emptied_folder());
+    }
+}
+
+fn emptied_folder() -> Result<()> {
+    let lab = Lab::start(&Options::howto(1, Some(cluster::binary())))?;
+    let gfs1 = lab.host("gfs1");
+    gfs1.ok("mkdir -p /var/lib/glusterd && rm -rf /var/lib/glusterd/* && glusterd")?;
+    gfs1.ok("gluster volume create one gfs1:/srv/gfs/one && gluster volume start one")?;
+    gfs1.ok("kill $(cat /run/mortar/mortard.pid) && rm -r /var/lib/glusterd/*")?;
+    ensure!(wait::until(Duration::from_secs(20), || gfs1.ok("test ! -e /run/mortar/mortard.pid").is_ok()));
+    says(gfs1, "glusterd", "Its configuration is kept in /var/lib/mortar/former-1")?;
+    says(gfs1, "gluster volume list", "No volumes present")?;
+    gfs1.ok("test -s /var/lib/mortar/former-1/pool.redb").map(drop)
+}
+
+#[test]
+fn a_mount_follows_its_volume_through_options_shrinking_and_removal() {
+    if needs::met("a_mount_follows_its_volume_through_options_shrinking_and_removal", &needs::LAB) {
+        must(life_of_a_volume());
+    }
+}
+
+fn life_of_a_volume() -> Result<()> {
+    let lab = cluster::lab(1)?;
+    let gfs1 = lab.host("gfs1");
+    let volume = |line: &str| gfs1.ok(&format!("gluster --mode=script volume {line}"));
+    let bricks = |names: &[&str]| names.iter().map(|name| format!("gfs1:/srv/gfs/{name} ")).collect::<String>();
+    volume(&format!("create v replica 2 {} force", bricks(&["a", "b", "c", "d", "e", "f"])))?;
+    volume("set v storage.create-mask 0644 cluster.self-heal-daemon off")?;
+    volume("start v")?;
+    gfs1.ok("mkdir -p /mnt/v && mount -t glusterfs gfs1:/v /mnt/v")?;
+
+    // The later of these changes would be answered before the bricks have them.
+    let modes = gfs1.ok("cd /mnt/v && for n in $(seq 20); do touch $n; chmod 777 $n; stat -c %a $n; done | sort -u")?;
+    ensure!(modes.trim() == "644", "the mount shows modes that the mask forbids: {modes}");
+
+    let leaving = bricks(&["c", "d", "e", "f"]);
+    volume(&format!("remove-brick v {leaving} start"))?;
+    let is_done = || volume(&format!("remove-brick v {leaving} status")).is_ok_and(|text| text.contains("completed"));
+    ensure!(wait::until(Duration::from_secs(60), is_done), "two replica sets do not leave at once");
+    volume(&format!("remove-brick v {leaving} commit"))?;
+    says(gfs1, "ls /srv/gfs/a | wc -l", "20")?;
+
+    // Without a healer, a lookup heals its name before it returns.
+    gfs1.ok("kill $(cat /run/mortar/vols/v/gfs1-srv-gfs-b.pid)")?;
+    let is_offline = || volume("status v gfs1:/srv/gfs/b --xml").is_ok_and(|text| text.contains("<status>0"));
+    ensure!(wait::until(Duration::from_secs(20), is_offline), "the brick does not end");
+    gfs1.ok("ln -s 1 /mnt/v/link && umount /mnt/v")?;
+    volume("start v force")?;
+    gfs1.ok("mount -t glusterfs gfs1:/v /mnt/v && stat /mnt/v/link && stat /srv/gfs/b/link")?;
+
+    volume("stop v")?;
+    volume("delete v")?;
+    volume(&format!("create v {}", bricks(&["new"])))?;
+    volume("start v")?;
+    let is_written = || gfs1.ok("touch /mnt/v/late").is_ok();
+    ensure!(!wait::until(Duration::from_secs(5), is_written), "the mount writes to another volume of the same name");
+    Ok(())
+}
