@@ -23,7 +23,7 @@ use crate::supervisor::rebalance_reports::{api_mode, api_state};
 
 /// A member that has not answered by then is shown with its last known progress.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a job takes that has nothing to move. Most of that is its wait for the clients.
+/// The most that a job with nothing to move should take. Most of its time is its wait for the clients.
 const SHORT_JOB: Duration = Duration::from_secs(4);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {

@@ -65,6 +65,16 @@ async fn two(net: u8, port: u16) -> (Node, Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_volume_is_stopped_right_after_a_short_job() {
+    let (first, second) = two(141, 34710).await;
+    let task = first.must(&rebalance()).await.task;
+    for node in [&first, &second] {
+        finish(node, task);
+    }
+    first.must(&Stop { name: "dist".to_owned(), force: false }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_brick_is_added_and_the_files_spread() {
     let (first, second) = two(41, 34610).await;
     let text = first.refused(&GetRebalanceStatus { volume: "dist".to_owned() }).await.message;
