@@ -31,6 +31,12 @@ pub(crate) const fn is_dir(stat: &Stat) -> bool {
     stat.st_mode & S_IFMT == S_IFDIR
 }
 
+/// The number of hard links, the handle included.
+#[allow(clippy::useless_conversion, reason = "the field has 32 bits on arm64")]
+pub(crate) fn link_count(stat: &Stat) -> u64 {
+    stat.st_nlink.into()
+}
+
 pub(crate) const fn is_regular(stat: &Stat) -> bool {
     stat.st_mode & S_IFMT == S_IFREG
 }

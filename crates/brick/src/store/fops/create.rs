@@ -308,7 +308,7 @@ impl NewFiles<'_> {
             self.remove_linkto(&parent, &name)?;
         }
         let _serial = node.inode.serialise();
-        let links = node.loc().stat()?.st_nlink;
+        let links = resolve::link_count(&node.loc().stat()?);
         let links_max = self.tree.settings.get().max_hardlinks;
         let is_internal = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(INTERNAL_FOP));
         if links_max != 0 && !is_internal && links > u64::from(links_max) {

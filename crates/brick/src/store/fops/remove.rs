@@ -19,7 +19,7 @@ use crate::tree::attributes::backend_iatt;
 use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::{HandlePath, gfid_text, hidden_path};
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, gfid_of, is_dir, is_regular};
+use crate::tree::resolve::{Parent, gfid_of, is_dir, is_regular, link_count};
 use crate::tree::{permission, resolve};
 
 /// Distribute's guards of an unlink (`dht-common.h`).
@@ -205,7 +205,7 @@ pub(crate) fn is_linkto(stat: &Stat, loc: Loc<'_>) -> Result<bool> {
 
 fn unlink_answers(gfid: Option<Gfid>, victim: &Stat, request: Option<&Dict>) -> Dict {
     let asked = |key: &str| request.is_some_and(|request| request.contains(key));
-    let links = victim.st_nlink.saturating_sub(1);
+    let links = link_count(victim).saturating_sub(1);
     // Real bricks always answer this one, 0 when it was not asked.
     let mut reply = Dict::new().with(GET_LINK_COUNT, Value::Uint(if asked(GET_LINK_COUNT) { links } else { 0 }));
     if asked(REQUEST_LINK_COUNT) {

@@ -17,7 +17,7 @@ use crate::tree::Tree;
 use crate::tree::handle_path::HandlePath;
 use crate::tree::inode::{Inode, lock_pair};
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, gfid_of, is_dir};
+use crate::tree::resolve::{Parent, gfid_of, is_dir, link_count};
 use crate::tree::{permission, resolve};
 
 /// One end of a rename.
@@ -166,7 +166,7 @@ fn permit_rename(
 
 fn rename_answers(request: Option<&Dict>, replaced: Option<&Replaced>) -> Dict {
     let mut reply = Dict::new();
-    let links = replaced.filter(|replaced| !is_dir(&replaced.stat)).map(|replaced| replaced.stat.st_nlink - 1);
+    let links = replaced.filter(|replaced| !is_dir(&replaced.stat)).map(|replaced| link_count(&replaced.stat) - 1);
     if let Some(links) = links {
         let asked = |key: &str| request.is_some_and(|request| request.contains(key));
         if asked(GET_LINK_COUNT) {
