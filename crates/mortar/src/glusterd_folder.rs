@@ -32,18 +32,20 @@ impl Folders<'_> {
     }
 
     /// Moves the node's configuration to a new folder, and returns that. If this is interrupted, the next start moves
-    /// the rest.
+    /// the rest to the same folder.
     pub(crate) fn set_aside(&self) -> io::Result<PathBuf> {
+        let unfinished = self.data.join(format!("{FORMER}unfinished"));
+        std::fs::create_dir_all(&unfinished)?;
         let names: Vec<_> =
             std::fs::read_dir(self.data)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
-        let mut candidates = (1..=names.len() + 1).map(|number| self.data.join(format!("{FORMER}{number}")));
-        let aside = candidates.find(|folder| !folder.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
-        std::fs::create_dir(&aside)?;
-        for name in names {
+        for name in &names {
             if !name.to_str().is_some_and(|name| KEPT.contains(&name) || name.starts_with(FORMER)) {
-                std::fs::rename(self.data.join(&name), aside.join(&name))?;
+                std::fs::rename(self.data.join(name), unfinished.join(name))?;
             }
         }
+        let mut candidates = (1..=names.len()).map(|number| self.data.join(format!("{FORMER}{number}")));
+        let aside = candidates.find(|folder| !folder.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+        std::fs::rename(unfinished, &aside)?;
         std::fs::remove_file(self.data.join(RECORD))?;
         Ok(aside)
     }
@@ -113,6 +115,22 @@ mod tests {
                     folders.sign_if_new().unwrap();
                     fs::write(folders.data.join("node.json"), "second").unwrap();
                 }
+            },
+        );
+    }
+
+    #[test]
+    fn an_interrupted_move_ends_with_the_whole_configuration_in_one_folder() {
+        on_a_node(
+            |_| {},
+            |folders| {
+                empty(folders.glusterd);
+                let unfinished = folders.data.join("former-unfinished");
+                fs::create_dir(&unfinished).unwrap();
+                fs::write(unfinished.join("pool.redb"), "moved").unwrap();
+                assert!(folders.is_emptied());
+                let aside = folders.set_aside().unwrap();
+                assert!(aside.join("pool.redb").exists() && aside.join("node.json").exists() && !unfinished.exists());
             },
         );
     }
