@@ -11,6 +11,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result};
 
+use mortar_adopt::store::DIR as GLUSTERD_DIR;
 use mortar_cli::grammar::Daemon;
 
 use crate::glusterd_folder::Folders;
@@ -21,9 +22,8 @@ const DETACHED: &str = "MORTAR_DAEMON_DETACHED";
 const READY: &str = "ready";
 /// The run folder of the machine's main daemon. Additional daemons on the same machine use other folders.
 const RUN_DIR: &str = "/run/mortar";
-/// The data folders of the machine's main daemon, and of GlusterFS's.
+/// The data folder of the machine's main daemon.
 const DATA_DIR: &str = "/var/lib/mortar";
-const GLUSTERD_DIR: &str = "/var/lib/glusterd";
 /// Where libgfapi, qemu and `gluster --glusterd-sock` look for the machine's own daemon.
 const GLUSTERD_SOCKET: &str = "/var/run/glusterd.socket";
 /// Where scripts look for the pid files of bricks.

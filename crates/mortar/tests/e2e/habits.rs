@@ -235,11 +235,20 @@ fn emptied_folder() -> Result<()> {
     let gfs1 = lab.host("gfs1");
     gfs1.ok("mkdir -p /var/lib/glusterd && rm -rf /var/lib/glusterd/* && glusterd")?;
     gfs1.ok("gluster volume create one gfs1:/srv/gfs/one && gluster volume start one")?;
-    gfs1.ok("kill $(cat /run/mortar/mortard.pid) && rm -r /var/lib/glusterd/*")?;
-    ensure!(wait::until(Duration::from_secs(20), || gfs1.ok("test ! -e /run/mortar/mortard.pid").is_ok()));
+    let stop = || {
+        gfs1.ok("kill $(cat /run/mortar/mortard.pid)")?;
+        ensure!(wait::until(Duration::from_secs(20), || gfs1.ok("test ! -e /run/mortar/mortard.pid").is_ok()));
+        Ok(())
+    };
+    stop()?;
+    gfs1.ok("rm -r /var/lib/glusterd/*")?;
     says(gfs1, "glusterd", "Its configuration is kept in /var/lib/mortar/former-1")?;
     says(gfs1, "gluster volume list", "No volumes present")?;
-    gfs1.ok("test -s /var/lib/mortar/former-1/pool.redb").map(drop)
+
+    // The way back, as `docs/stored.md` tells it.
+    stop()?;
+    gfs1.ok("cp -a /var/lib/mortar/former-1/. /var/lib/mortar && glusterd")?;
+    says(gfs1, "gluster volume list", "one")
 }
 
 #[test]
@@ -268,7 +277,7 @@ fn life_of_a_volume() -> Result<()> {
     let is_done = || volume(&format!("remove-brick v {leaving} status")).is_ok_and(|text| text.contains("completed"));
     ensure!(wait::until(Duration::from_secs(60), is_done), "two replica sets do not leave at once");
     volume(&format!("remove-brick v {leaving} commit"))?;
-    says(gfs1, "ls /srv/gfs/a | wc -l", "20")?;
+    gfs1.ok("test $(ls /srv/gfs/a | wc -l) = 20")?;
 
     // Without a healer, a lookup heals its name before it returns.
     gfs1.ok("kill $(cat /run/mortar/vols/v/gfs1-srv-gfs-b.pid)")?;
@@ -284,5 +293,5 @@ fn life_of_a_volume() -> Result<()> {
     volume("start v")?;
     let is_written = || gfs1.ok("touch /mnt/v/late").is_ok();
     ensure!(!wait::until(Duration::from_secs(5), is_written), "the mount writes to another volume of the same name");
-    Ok(())
+    says(gfs1, "! touch /mnt/v/late 2>&1", "Transport endpoint is not connected")
 }
