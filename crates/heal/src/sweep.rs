@@ -114,7 +114,7 @@ async fn named(set: &ReplicaSet, children: ChildSet, under_way: Option<&UnderWay
         }
     }
     if let Some(under_way) = under_way {
-        for gfid in under_way.note(dirty) {
+        for gfid in under_way.among(&session, dirty).await {
             named.inodes.remove(&gfid);
         }
     }

@@ -1,10 +1,12 @@
 //! Clients work while heals run: nothing acknowledged is lost, and at the end both bricks are the same.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mortar_heal::set::Session;
 use mortar_heal::sweep::{Progress, index_sweep, index_sweep_sparing};
 use mortar_heal::under_way::UnderWay;
-use mortar_types::{ChildSet, SubvolId};
+use mortar_types::{ChildSet, Gfid, SubvolId};
 
 use mortar_fakes::local::DirectoryBrick;
 
@@ -154,6 +156,46 @@ async fn a_file_that_its_client_works_on_is_left_alone_and_one_of_a_dead_client_
     index_sweep_sparing(&set, all, Some(&under_way), &Progress::default()).await.unwrap();
     assert!(!is_dirty("orphan") && !is_dirty("busy"));
     assert_healed(&cluster);
+}
+
+#[tokio::test]
+async fn a_file_that_is_written_without_a_pause_is_left_alone_unless_it_has_a_dead_clients_mark() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let (dead, files) = (cluster.another_client(), Files(&cluster.client.top));
+    Files(&dead.top).create("taken-over", b"image").await.unwrap();
+    dead.connections.iter().for_each(|connection| connection.cut());
+    files.create("busy", b"image").await.unwrap();
+    let (set, under_way) = (cluster.set(), UnderWay::default());
+    let write = async {
+        loop {
+            for name in ["busy", "taken-over"] {
+                files.write_at(name, 0, b"I").await.unwrap();
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let look_twice = async {
+        let session = Session::new(&set);
+        let gfid =
+            |name| Gfid::from_slice(&xattr(&cluster.bricks[0].root.join(name), "trusted.gfid").unwrap()).unwrap();
+        let dirty = BTreeSet::from([gfid("busy"), gfid("taken-over")]);
+        assert_eq!(under_way.among(&session, dirty.clone()).await, dirty);
+        tokio::time::sleep(Duration::from_millis(2100)).await;
+        // A look may fall between two locks of the client.
+        let mut spared = BTreeSet::new();
+        for _ in 0..3 {
+            spared.extend(under_way.among(&session, dirty.clone()).await);
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(spared, BTreeSet::from([gfid("busy")]));
+    };
+    tokio::select! {
+        () = write => {}
+        () = look_twice => {}
+    }
 }
 
 /// Only the marks on the root show that a new brick lacks everything.
