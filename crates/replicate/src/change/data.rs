@@ -74,7 +74,7 @@ impl DataChanges {
         let inode = self.inodes.get(request.gfid().ok_or(Errno::EINVAL)?);
         if self.leads.may_lead(ctx, [&inode.data].into_iter()) {
             let sessions = self.children.disk_sessions();
-            let led = self.leads.change_contents(ctx, &mut request, fd.as_deref()).await;
+            let led = self.leads.change_contents(ctx, &inode.data, &mut request, fd.as_deref()).await;
             // The lead loses power together with its brick, so this client must remember the unsynced append.
             if let Some(from) = size_before_led(&request, fd.as_deref(), led.as_ref()) {
                 self.unsynced.note_grown(inode.gfid, from, self.children.everybody(), &sessions);
@@ -321,7 +321,8 @@ impl DataChanges {
         let fd = self.fds.get(request.fd)?;
         let inode = self.inodes.get(request.gfid);
         if self.leads.may_lead(ctx, [&inode.data].into_iter())
-            && let Some(outcome) = self.leads.change_contents(ctx, &mut request.clone().into(), fd.as_deref()).await
+            && let Some(outcome) =
+                self.leads.change_contents(ctx, &inode.data, &mut request.clone().into(), fd.as_deref()).await
         {
             if outcome.is_ok() {
                 self.unsynced.note_synced(inode.gfid, self.children.everybody()).await;

@@ -80,10 +80,12 @@ impl Leads {
     pub(crate) async fn change_contents(
         &self,
         ctx: &Context,
+        lock: &KeptLock,
         request: &mut Request,
         fd: Option<&OpenFd>,
     ) -> Option<Outcome<Reply>> {
         let led = by_gfid(request, fd)?;
+        let _at_lead = lock.at_lead();
         if matches!(led, Request::Write(Write { offset: 0, .. })) {
             self.writes_new_files.store(true, Ordering::Relaxed);
         }
@@ -132,9 +134,9 @@ impl Leads {
 /// Keeps `locks` contended if the lead's reply says that other clients are at work too. Trying the lock in between would
 /// take it from the lead, which would have to sync the file first.
 pub(crate) fn stay_if_shared<'a>(led: &Outcome<Reply>, locks: impl IntoIterator<Item = &'a KeptLock>) {
-    if led.as_ref().is_ok_and(|reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::SHARED))) {
-        locks.into_iter().for_each(KeptLock::stays_contended);
-    }
+    let Ok(reply) = led else { return };
+    let is_shared = reply.xdata().is_some_and(|xdata| xdata.contains(keys::SHARED));
+    locks.into_iter().for_each(|lock| lock.hear_lead(is_shared));
 }
 
 /// Whether this layer is a lead that has got the request from a client.

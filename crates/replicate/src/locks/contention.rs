@@ -12,6 +12,8 @@ const FIRST: Duration = Duration::from_millis(500);
 pub(crate) struct Contention {
     until: Option<Instant>,
     lasts: Duration,
+    /// The lead's last reply has said that it changes the inode for no other client.
+    is_led_alone: bool,
 }
 
 impl Contention {
@@ -22,6 +24,7 @@ impl Contention {
     /// Records that another client wants the lock. The period never exceeds `most`.
     pub(crate) fn begin(&mut self, most: Duration) {
         let now = Instant::now();
+        self.is_led_alone = false;
         self.lasts = match self.until {
             Some(until) if now < until => self.lasts,
             Some(until) if now < until + 2 * self.lasts => (2 * self.lasts).min(most),
@@ -30,11 +33,18 @@ impl Contention {
         self.until = Some(now + self.lasts);
     }
 
-    /// Records that the other clients are still at work. A period that has ended does not begin again.
-    pub(crate) fn prolong(&mut self) {
-        if self.is_on() {
+    /// Records whether the lead works for other clients too. That prolongs the period, but one that has ended does not
+    /// begin again.
+    pub(crate) fn hear_lead(&mut self, is_shared: bool) {
+        self.is_led_alone = !is_shared;
+        if is_shared && self.is_on() {
             self.until = self.until.max(Some(Instant::now() + FIRST));
         }
+    }
+
+    /// Whether the lead holds the lock only for this client's last changes. True once after each reply that says so.
+    pub(crate) fn take_led_alone(&mut self) -> bool {
+        std::mem::take(&mut self.is_led_alone)
     }
 }
 

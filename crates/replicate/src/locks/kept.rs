@@ -145,6 +145,18 @@ struct LockState {
     watched: bool,
     /// While the lock is contended, names are locked one by one, and changes may go to the lead.
     contention: Contention,
+    /// Changes of contents that the lead has not answered yet.
+    at_lead: u32,
+}
+
+/// A change that is on its way through the lead.
+pub(crate) struct AtLead<'a>(&'a KeptLock);
+
+impl Drop for AtLead<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().at_lead -= 1;
+        self.0.changed.notify_waiters();
+    }
 }
 
 /// One operation's use of a kept lock.
@@ -171,6 +183,7 @@ impl KeptLock {
             last_used: Instant::now(),
             watched: false,
             contention: Contention::default(),
+            at_lead: 0,
         };
         Self { state: Mutex::new(state), changed: Notify::new() }
     }
@@ -180,9 +193,30 @@ impl KeptLock {
         self.state.lock().contention.begin(most);
     }
 
-    /// Records that the lead still makes other clients' changes of the inode.
-    pub(crate) fn stays_contended(&self) {
-        self.state.lock().contention.prolong();
+    /// Records whether the lead still makes other clients' changes of the inode.
+    pub(crate) fn hear_lead(&self, is_shared: bool) {
+        self.state.lock().contention.hear_lead(is_shared);
+    }
+
+    /// Counts a change as sent to the lead, until the guard is dropped.
+    pub(crate) fn at_lead(&self) -> AtLead<'_> {
+        self.state.lock().at_lead += 1;
+        AtLead(self)
+    }
+
+    /// Whether the lead holds the lock for this client alone. If so, waits until it has made this client's changes:
+    /// it would ask for the lock again for each one that is left.
+    async fn leaves_lead(&self) -> bool {
+        if !self.state.lock().contention.take_led_alone() {
+            return false;
+        }
+        loop {
+            let changed = self.changed.notified();
+            if self.state.lock().at_lead == 0 {
+                return true;
+            }
+            changed.await;
+        }
     }
 
     /// Whether other clients have wanted the lock a moment ago.

@@ -81,6 +81,27 @@ async fn clients_stay_with_the_lead_for_as_long_as_both_are_at_work() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_that_goes_on_writing_alone_leaves_the_lead() {
+    let volume = Volume::new(2);
+    let clients = pair(&volume);
+    let (gfid, _) = log(&clients).await[0];
+    let file = (gfid, clients[0].open(gfid, O_RDWR).await.unwrap());
+    volume.bricks.iter().for_each(|brick| brick.set_delay(|| Duration::from_millis(1)));
+    let write_for = async |time: Duration| {
+        let (client, until) = (&clients[0], tokio::time::Instant::now() + time);
+        let writer = async |offset| {
+            while tokio::time::Instant::now() < until {
+                client.write(file, offset, "x").await.unwrap();
+            }
+        };
+        futures::future::join_all((0..32).map(writer)).await;
+        asks(&volume)
+    };
+    assert!(write_for(Duration::from_secs(2)).await > 0);
+    assert_eq!(write_for(Duration::from_secs(1)).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_whose_lead_is_lost_is_made_once() {
     let volume = Volume::new(2);
     let clients = pair(&volume);

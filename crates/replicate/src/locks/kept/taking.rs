@@ -54,6 +54,7 @@ impl KeptLocks {
     ) -> Outcome<Option<Grant>> {
         let call =
             LockCall { gfid: inode.gfid, target: kind.target(), owner: self.locker.new_owner(), fd: fd.cloned() };
+        let leaves_lead = kind == LockKind::Data && inode.data.leaves_lead().await;
         let targets = self.children.up();
         let asked = self.children.epochs(targets);
         if kind == LockKind::Data
@@ -64,7 +65,7 @@ impl KeptLocks {
             let burst = Burst::raised(granted, informed);
             return Ok(Some(Grant::new(call, asked, granted, refused, burst)));
         }
-        if kind == LockKind::Data && self.children.takes_compounds(targets) {
+        if kind == LockKind::Data && !leaves_lead && self.children.takes_compounds(targets) {
             // `lock_and_mark` failed although the bricks take compounds, so another client has the lock.
             inode.data.contend(self.times.contended_max);
         }
