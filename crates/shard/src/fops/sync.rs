@@ -1,4 +1,5 @@
-//! FSYNC: of the base and of every piece that this client has changed since its last sync, all at the same time.
+//! FSYNC: of every piece that this client has changed since its last sync, all at the same time. The base is synced too,
+//! except by an fdatasync that follows changes of other pieces only.
 
 use futures::{StreamExt as _, stream};
 use mortar_types::fop::{ChangeReply, Fsync};
@@ -16,7 +17,11 @@ pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Rep
     if datasync == 0 {
         target.pay().await;
     }
-    let plan = target.file.memory.lock().sync_plan();
+    let (plan, is_base_unsynced) = {
+        let memory = target.file.memory.lock();
+        (memory.sync_plan(), memory.is_base_unsynced(target.fd))
+    };
+    let syncs_base = datasync == 0 || is_base_unsynced || plan.pieces.is_empty();
     if plan.size.is_some() {
         // The size is an xattr, which an fdatasync leaves in memory.
         request.datasync = 0;
@@ -24,9 +29,17 @@ pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Rep
     let pieces = stream::iter(plan.pieces).map(|(gfid, piece)| sync_piece(target, root, gfid, piece, datasync));
     // All pieces are synced even if one fails.
     let pieces = pieces.buffer_unordered(SYNCED_AT_ONCE).fold(Ok(()), |all, one| async { all.and(one) });
-    let (pieces, base) = tokio::join!(pieces, target.layer.child.fop(target.ctx, request));
+    let base = async {
+        if syncs_base {
+            target.layer.child.fop(target.ctx, request).await?;
+            let mut memory = target.file.memory.lock();
+            memory.size_synced(plan.size);
+            memory.base_synced(target.fd, plan.base_change);
+        }
+        Outcome::Ok(())
+    };
+    let (pieces, base) = tokio::join!(pieces, base);
     base?;
-    target.file.memory.lock().size_synced(plan.size);
     pieces?;
     let stat = target.remembered_base().map(|base| target.whole(&base)).unwrap_or_default();
     Ok(ChangeReply { pre: stat, post: stat, xdata: None }.into())

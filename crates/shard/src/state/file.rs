@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_types::{Gfid, Iatt, Timespec};
+use mortar_types::{Fd, Gfid, Iatt, Timespec};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -93,6 +93,10 @@ pub(crate) struct FileMemory {
     unsynced_pieces: HashMap<Gfid, UnsyncedPiece>,
     /// The number of the last change of the size, if no sync has followed.
     unsynced_size: Option<u64>,
+    /// The number of the last change of the base's contents.
+    base_change: u64,
+    /// The fd of the base's last sync, and the change that the sync has covered.
+    base_synced: Option<(Fd, u64)>,
     changes: u64,
     last_change: Option<Instant>,
 }
@@ -101,6 +105,7 @@ pub(crate) struct FileMemory {
 pub(crate) struct SyncPlan {
     pub(crate) pieces: Vec<(Gfid, UnsyncedPiece)>,
     pub(crate) size: Option<u64>,
+    pub(crate) base_change: u64,
 }
 
 impl FileMemory {
@@ -111,8 +116,10 @@ impl FileMemory {
         if index > 0 || self.owed.mtime.is_some() {
             self.touched(time);
         }
-        if index > 0 {
-            let change = self.next_change();
+        let change = self.next_change();
+        if index == 0 {
+            self.base_change = change;
+        } else {
             self.unsynced_pieces
                 .entry(piece)
                 .or_insert(UnsyncedPiece { index, change, is_new: false, has_lost_name: false })
@@ -150,7 +157,17 @@ impl FileMemory {
 
     pub(crate) fn sync_plan(&self) -> SyncPlan {
         let pieces = self.unsynced_pieces.iter().map(|(gfid, piece)| (*gfid, *piece)).collect();
-        SyncPlan { pieces, size: self.unsynced_size }
+        SyncPlan { pieces, size: self.unsynced_size, base_change: self.base_change }
+    }
+
+    /// Whether an fdatasync has anything to do for the base. Each fd syncs it once after a change, because each must
+    /// learn if the bricks have lost that change.
+    pub(crate) fn is_base_unsynced(&self, fd: Fd) -> bool {
+        self.unsynced_size.is_some() || self.base_synced != Some((fd, self.base_change))
+    }
+
+    pub(crate) const fn base_synced(&mut self, fd: Fd, planned: u64) {
+        self.base_synced = Some((fd, planned));
     }
 
     /// Records the sync of a piece. A change that came after the plan was made stays unsynced.

@@ -51,10 +51,26 @@ async fn an_fsync_covers_the_pieces_that_were_written_also_through_another_fd_or
     client.write(file, 2 * PIECE, b"x").await.unwrap();
     let written = client.take_log().iter().rev().find(|request| request.kind() == FopKind::Write).unwrap().gfid();
     client.fsync(file).await.unwrap();
-    let again = synced(&client);
-    assert!(again.len() == 2 && again.contains(&(gfid, true)) && again.contains(&(written.unwrap(), true)));
+    assert_eq!(synced(&client), [(written.unwrap(), true)]);
     client.fsync(file).await.unwrap();
     assert_eq!(synced(&client), [(gfid, true)]);
+}
+
+#[tokio::test]
+async fn each_fd_syncs_the_base_once_after_a_change_of_it() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let gfid = client.put("f", 2).await;
+    let (one, other) = (client.open(gfid, O_RDWR).await, client.open(gfid, O_RDWR).await);
+    let syncs_base = async |file| {
+        client.write(file, PIECE, b"x").await.unwrap();
+        client.take_log();
+        client.fsync(file).await.unwrap();
+        synced(&client).iter().any(|(synced, _)| *synced == gfid)
+    };
+    assert_eq!([syncs_base(one).await, syncs_base(one).await], [true, false]);
+    client.write(other, 0, b"x").await.unwrap();
+    assert_eq!([syncs_base(one).await, syncs_base(other).await, syncs_base(other).await], [true, true, false]);
 }
 
 #[tokio::test]
