@@ -12,6 +12,7 @@ use uuid::Uuid;
 use crate::admin::{self, PeerListener};
 use crate::bricks::ages;
 use crate::clients::gluster_quorum::GlusterClients;
+use crate::clients::thin_arbiter::ThinArbiter;
 use crate::clients::volfile_server::{self, Front, VolfileServer};
 use crate::members::node::StartError;
 use crate::members::{membership, peers};
@@ -74,7 +75,8 @@ impl Daemon {
         tasks.spawn(admin::keep_doors(Arc::clone(&node)));
         tasks.spawn(admin::keep_keys(Arc::clone(&node)));
         let (portmap, waiting) = (Arc::clone(&mortard.portmap), Arc::clone(&mortard.waiting));
-        let volfile_server = VolfileServer::new(Arc::clone(&node), portmap, waiting, unaware);
+        let arbiter = ThinArbiter::new(Arc::clone(&node), mortard.supervisor.ports());
+        let volfile_server = VolfileServer::new(Arc::clone(&node), portmap, waiting, unaware, arbiter);
         let serve = |listener: Listener| {
             listener.serve(Arc::new(Front(Arc::clone(&volfile_server))), volfile_server::options())
         };

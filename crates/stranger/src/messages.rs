@@ -93,10 +93,34 @@ pub(crate) fn zeros(is_message: impl Fn(Bytes) -> bool) -> Option<Bytes> {
     (0..1024).map(|length| Bytes::from(vec![0; length])).find(|body| is_message(body.clone()))
 }
 
+/// The question for the port of the volume's thin arbiter.
+pub fn thin_arbiter_port() -> Row {
+    row(PORTMAP, portmap::PORT_BY_BRICK, &PortByBrickRequest { brick: thin_arbiter_name() }, Gets::Reply)
+}
+
+fn thin_arbiter_name() -> String {
+    format!("thin-arbiter/{VOLUME}")
+}
+
+/// The rows of a thin arbiter.
+pub fn of_thin_arbiter() -> Vec<Row> {
+    let name = thin_arbiter_name();
+    let handshakes = [
+        setvolume(&[], Errno::ENOENT),
+        setvolume(&[("remote-subvolume", &name)], Errno::EPERM),
+        setvolume(&[("remote-subvolume", &name), ("username", "u"), ("password", "p")], Errno::EPERM),
+    ];
+    let fops = [FopKind::Lookup, FopKind::Inodelk, FopKind::Xattrop].map(|kind| fop(kind, Gets::GarbageArguments));
+    of_every_port().into_iter().chain(handshakes).chain(fops).collect()
+}
+
+/// A request that is well-formed, because the refusal of another would prove nothing.
+fn fop(kind: FopKind, gets: Gets) -> Row {
+    let body = zeros(|body| decode_request(kind, body).is_ok()).expect("zeros are a request of every kind");
+    Row { body, ..bare(FOP, kind.number(), gets) }
+}
+
 /// The rows of a brick.
-///
-/// # Panics
-/// When no well-formed request of some kind is found, whose refusal would prove nothing.
 pub fn of_brick() -> Vec<Row> {
     /// The number of GlusterFS's COMPOUND, which it has given up.
     const COMPOUND: u32 = 49;
@@ -114,8 +138,7 @@ pub fn of_brick() -> Vec<Row> {
     let fops = FopKind::ALL.iter().map(|kind| {
         let gets =
             if matches!(kind, FopKind::Release | FopKind::Releasedir) { Gets::Silence } else { Gets::GarbageArguments };
-        let body = zeros(|body| decode_request(*kind, body).is_ok()).expect("zeros are a request of every kind");
-        Row { body, ..bare(FOP, kind.number(), gets) }
+        fop(*kind, gets)
     });
     of_every_port().into_iter().chain(handshakes).chain(fops).collect()
 }

@@ -443,3 +443,47 @@ fn glusterfs_clients_go_on_with_one_of_two_replicas() {
         cluster::must(a_witness_decides_for_glusterfs());
     }
 }
+
+/// On a sharded volume the pool is the thin arbiter of GlusterFS's clients. No write is tried twice here, as a guest
+/// would not.
+fn a_thin_arbiter_decides_for_glusterfs() -> Result<()> {
+    let recipe = Recipe::new(Systems::THEIR_CLIENT, 3, "replica 2")?;
+    let kolab = recipe.kolab();
+    recipe.gfs1().ok("gluster volume set imap0 features.shard on")?;
+    kolab.ok(&format!("umount {SPOOL}"))?;
+    recipe.mount()?;
+    let write = |text: &str| kolab.ok(&format!("printf {text} | dd of={SPOOL}/f conv=notrunc,fsync"));
+    let read = |name: &str| kolab.ok(&format!("dd if={SPOOL}/{name} bs=4k iflag=direct status=none"));
+    kolab.ok(&format!("printf quiet > {SPOOL}/g"))?;
+
+    // gfs1 leads the pool and has given the client its volfile. The second round needs the first fence to be recalled.
+    for (away, text) in [("gfs1", "one"), ("gfs2", "two")] {
+        recipe.down(away)?;
+        write(text).with_context(|| format!("without {away}\n{}", cluster::logs(kolab)))?;
+        ensure!([read("f")?, read("g")?] == [text, "quiet"], "without {away}, the client reads something else");
+        recipe.up(away)?;
+        recipe.heals_to_nothing()?;
+        recipe.settled_to("f", text)?;
+    }
+
+    recipe.down("gfs1")?;
+    write("new")?;
+    recipe.down("gfs2")?;
+    recipe.up("gfs1")?;
+    ensure!(wait::until(PATIENCE, || kolab.ok(&format!("stat {SPOOL}/f")).is_ok()), "the client does not reach gfs1");
+    ensure!(read("f").is_err(), "the replica that missed a write is read alone");
+    ensure!(write("bad").is_err(), "the replica that missed a write is written alone");
+    // The client's kernel keeps the page of a write whose fsync has failed.
+    kolab.ok(&format!("dd if={SPOOL}/f iflag=nocache count=0"))?;
+    recipe.up("gfs2")?;
+    recipe.heals_to_nothing()?;
+    recipe.settled_to("f", "new")
+}
+
+#[test]
+fn glusterfs_clients_of_a_sharded_volume_see_no_error_when_a_replica_ends() {
+    let needs = cluster::with_glusterfs(&needs::LAB);
+    if needs::met("glusterfs_clients_of_a_sharded_volume_see_no_error_when_a_replica_ends", &needs) {
+        cluster::must(a_thin_arbiter_decides_for_glusterfs());
+    }
+}

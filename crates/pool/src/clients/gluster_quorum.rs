@@ -1,4 +1,4 @@
-//! GlusterFS's clients on volumes of two replicas whose witness is the pool.
+//! GlusterFS's clients without a thin arbiter, on volumes of two replicas whose witness is the pool.
 //!
 //! These clients cannot ask the witness before they work without a brick, so the pool decides for them in advance.
 //! While they are connected, this daemon watches the bricks and fences one that is down. The quorum in their volfile
@@ -107,6 +107,11 @@ impl GlusterClients {
         let quorums = self.quorums(&self.node.view().state, name);
         self.remember(Mounted { volume: name.clone(), client: Weak::clone(client), told: Some(quorums.clone()) });
         with_quorums(spec, name, &quorums)
+    }
+
+    /// The client has a thin arbiter now, and asks the pool itself.
+    pub(crate) fn forget(&self, volume: &str, client: &Weak<Connection>) {
+        self.mounted.lock().retain(|known| !known.is(volume, client));
     }
 
     fn remember(&self, new: Mounted) {

@@ -8,7 +8,8 @@
 //! | `door`, `address_rules` | who gets the volfile of a secured volume; what `auth.allow` says of a host |
 //! | `portmap` | which port each local brick listens on |
 //! | `witness` | requests to fence a brick of a pair, or to lift the fence |
-//! | `gluster_quorum` | fences for GlusterFS's clients, which cannot ask the witness |
+//! | `gluster_quorum` | fences for GlusterFS's clients that cannot ask the witness |
+//! | `thin_arbiter` | the witness as GlusterFS's clients of sharded volumes ask it |
 //! | `socket_owner` | which local user is at the other end of a connection |
 
 mod address_rules;
@@ -18,5 +19,6 @@ pub(crate) mod getspec;
 pub(crate) mod gluster_quorum;
 pub(crate) mod portmap;
 mod socket_owner;
+pub(crate) mod thin_arbiter;
 pub(crate) mod volfile_server;
 mod witness;

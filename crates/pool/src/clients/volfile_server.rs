@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use async_trait::async_trait;
 use bytes::BytesMut;
 use mortar_logic::guard;
-use mortar_logic::pool::{PoolConfig, fence};
+use mortar_logic::pool::{PoolConfig, Volume, fence};
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
 use mortar_rpc::tls::Acceptor;
@@ -32,6 +32,7 @@ use crate::clients::getspec;
 use crate::clients::gluster_quorum::GlusterClients;
 use crate::clients::portmap::{FIRST_HEARD, FIRST_START, Portmap, Registration};
 use crate::clients::socket_owner;
+use crate::clients::thin_arbiter::{self, Answered, ThinArbiter};
 use crate::clients::witness;
 use crate::members::node::Node;
 use crate::members::raft::View;
@@ -70,6 +71,7 @@ pub(crate) struct VolfileServer {
     view: watch::Receiver<Arc<View>>,
     connections: Mutex<HashMap<ClientId, Weak<Connection>>>,
     unaware: Arc<GlusterClients>,
+    arbiter: ThinArbiter,
 }
 
 impl VolfileServer {
@@ -78,8 +80,10 @@ impl VolfileServer {
         portmap: Arc<Portmap>,
         waiting: Arc<WaitingRoom>,
         unaware: Arc<GlusterClients>,
+        arbiter: ThinArbiter,
     ) -> Arc<Self> {
-        Arc::new(Self { view: node.watch_view(), node, portmap, waiting, connections: Mutex::default(), unaware })
+        let (view, connections) = (node.watch_view(), Mutex::default());
+        Arc::new(Self { node, portmap, waiting, view, connections, unaware, arbiter })
     }
 
     /// Tells every connection to fetch its volfile again, whenever a volume or the keys in volfiles change, until dropped.
@@ -149,10 +153,12 @@ impl VolfileServer {
         if let Some(volume) = guarded {
             Box::pin(door::let_in(node, &self.waiting, volume, &visitor, asked)).await?;
         }
+        let only_reads = || {
+            guarded.and_then(|volume| state.guard(volume)?.judge(&visitor)).is_some_and(|pass| pass.rights().read_only)
+        };
         if let Some(words) = key.strip_prefix(witness::SERVICE) {
-            let pass = guarded.and_then(|volume| state.guard(volume)?.judge(&visitor));
             // A client that changes nothing has no reason to fence a brick.
-            if words.contains('/') && pass.is_some_and(|pass| pass.rights().read_only) {
+            if words.contains('/') && only_reads() {
                 return Err(Errno::EPERM.into());
             }
             return Ok(Box::pin(witness::answer(node, words, trust, &client.peer)).await?);
@@ -160,7 +166,8 @@ impl VolfileServer {
         let knows_witness = asked.get_i64(KNOWS_WITNESS) == Some(1);
         let text = match getspec::mounted(state, key) {
             Some(volume) if !knows_witness && fence::is_used(volume) => {
-                self.unaware.volfile(&volgen::client(volume, trust), volume, &client.connection).await
+                let can_ask = thin_arbiter::suits(volume, asked) && !only_reads();
+                Box::pin(self.for_glusterfs(state, volume, client, can_ask)).await
             }
             Some(volume) if !knows_witness => volgen::client_without_witness(volume, trust),
             _ => getspec::volfile(state, key, trust, &node.paths.data)?,
@@ -168,6 +175,20 @@ impl VolfileServer {
         let Some(volume) = concerned.filter(|_| asked.contains(keys::HAS_KEY)) else { return Ok(text) };
         let key_file = (trust == Trust::Trusted).then(|| node.paths.host_key());
         Ok(volgen::keys::for_client(&text, state, volume, key_file.as_deref()).ok_or(Errno::EIO)?)
+    }
+
+    /// The volfile of a volume with a witness for a client that does not know the witness. `can_ask`: the client may
+    /// get a thin arbiter instead.
+    async fn for_glusterfs(&self, state: &PoolConfig, volume: &Volume, client: &Client, can_ask: bool) -> String {
+        if can_ask {
+            if let Some(members) = client.arbiters.choose(state, volume).await {
+                self.unaware.forget(&volume.name, &client.connection);
+                return volgen::client_with_thin_arbiters(volume, client.trust(), &members);
+            }
+            let (node, connection) = (Arc::clone(&self.node), Weak::clone(&client.connection));
+            Arc::clone(&client.arbiters).await_members(node, volume.name.clone(), connection);
+        }
+        self.unaware.volfile(&volgen::client(volume, client.trust()), volume, &client.connection).await
     }
 
     /// The connected peers, for clients to turn to when this node is gone.
@@ -186,6 +207,9 @@ impl VolfileServer {
     }
 
     async fn port_of(&self, path: &str) -> Option<u16> {
+        if let Some(volume) = path.strip_prefix(volgen::THIN_ARBITER_PREFIX) {
+            return self.arbiter.port_for(volume);
+        }
         let local = self.node.peers.local();
         let expected = {
             let view = self.view.borrow();
@@ -227,6 +251,7 @@ impl Service for Front {
             connection: Arc::downgrade(&connection),
             trust: OnceLock::new(),
             has_asked: AtomicBool::new(false),
+            arbiters: Arc::default(),
         })
     }
 
@@ -237,7 +262,7 @@ impl Service for Front {
 
 /// Whether the caller may get the volume's login: only local processes that run as root or as this daemon's user may.
 /// Other local users are treated like remote hosts, which the bricks admit by address.
-fn trust(peer: &Peer) -> Trust {
+pub(super) fn trust(peer: &Peer) -> Trust {
     let user = match peer {
         Peer::Unix { uid, .. } => Some(*uid),
         Peer::Tcp { remote, local } if resolve::is_of_this_machine(remote.ip().to_canonical()) => {
@@ -258,6 +283,7 @@ struct Client {
     /// Determined on first use: most connections only ask for a port.
     trust: OnceLock<Trust>,
     has_asked: AtomicBool,
+    arbiters: Arc<Answered>,
 }
 
 impl Client {
@@ -337,7 +363,7 @@ fn answer<Q: Message, A: Message>(body: bytes::Bytes, work: impl FnOnce(Q) -> A)
     }
 }
 
-fn reply(message: &impl Message) -> Response {
+pub(super) fn reply(message: &impl Message) -> Response {
     let mut out = Writer::new();
     message.encode(&mut out);
     Response::success(out.into_inner())
@@ -389,7 +415,8 @@ mod tests {
             Arc::clone(&node),
             Arc::clone(&mortard.portmap),
             Arc::default(),
-            Arc::new(GlusterClients::new(node)),
+            Arc::new(GlusterClients::new(Arc::clone(&node))),
+            ThinArbiter::new(node, mortard.supervisor.ports()),
         );
         let listener = Listener::bind_tcp(fixture::ANY_PORT).expect("listens");
         let address = listener.local_address().expect("has one");

@@ -47,7 +47,7 @@ pub(crate) async fn answer(node: &Node, words: &str, trust: Trust, from: &Peer) 
 }
 
 /// Whether the bricks would admit the caller. A fence from any other host could only do harm.
-async fn may_use(node: &Node, words: &str, from: &Peer) -> bool {
+pub(super) async fn may_use(node: &Node, words: &str, from: &Peer) -> bool {
     let Peer::Tcp { remote, .. } = from else { return false };
     let view = node.view();
     let Some(volume) = words.split('/').next().and_then(|name| view.state.volumes.get(name)) else { return true };
@@ -57,6 +57,13 @@ async fn may_use(node: &Node, words: &str, from: &Peer) -> bool {
         return true;
     }
     // Mounts on the pool's own nodes are let in by the volume's login.
+    is_member(node, from).await
+}
+
+/// Whether the caller has the address of a member.
+pub(super) async fn is_member(node: &Node, from: &Peer) -> bool {
+    let Peer::Tcp { remote, .. } = from else { return false };
+    let view = node.view();
     for name in view.state.members.values().flat_map(Member::names) {
         if resolve::addresses(name).await.contains(&remote.ip().to_canonical()) {
             return true;

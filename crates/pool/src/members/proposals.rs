@@ -49,6 +49,16 @@ impl Node {
         self.propose(command).await.map(|(_, applied)| applied)
     }
 
+    /// As [`Self::agree`], and waits until this node has applied the command.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub(crate) async fn agree_and_reach(&self, command: Command) -> Result<Applied, Error> {
+        let (index, applied) = self.propose(command).await?;
+        self.reach(index).await;
+        Ok(applied)
+    }
+
     /// Commits a change that GlusterFS's daemons have made themselves, so that they need not learn of it.
     ///
     /// # Errors

@@ -393,6 +393,11 @@ impl Supervisor {
         self.entries.lock().get(key).and_then(|entry| entry.report.borrow().running().cloned())
     }
 
+    /// The ports that this node gives to its bricks.
+    pub(crate) fn ports(&self) -> Arc<Ports> {
+        Arc::clone(&self.ports)
+    }
+
     /// The state of a process, for status reports.
     pub(crate) fn state(&self, key: &Key) -> ProcessState {
         match self.entries.lock().get(key).map(|entry| entry.report.borrow().clone()) {

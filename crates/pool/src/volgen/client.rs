@@ -1,8 +1,11 @@
 //! Graphs of the client side: mounts, the self-heal daemon, rebalance.
 
-use mortar_logic::pool::{Brick, Volume, VolumeLayout, fence, options};
+use mortar_logic::pool::{Brick, Member, Volume, VolumeLayout, fence, options};
 
 use super::graph::{Graph, Translator, Values, is_true};
+
+/// The brick name of a volume's thin arbiter is this and the volume's name.
+pub(crate) const THIN_ARBITER_PREFIX: &str = "thin-arbiter/";
 
 /// Whether the receiver of a client volfile may have the volume's login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +30,26 @@ pub fn client_without_witness(volume: &Volume, trust: Trust) -> String {
         graph.set_all("cluster/replicate", "quorum-count", "2");
     } else if volume.option(fence::OPTION) == Some(fence::WITNESS) {
         graph.set_all("cluster/replicate", "quorum-type", "auto");
+    }
+    graph.text()
+}
+
+/// The volfile of a GlusterFS client that asks a member about each pair of bricks, as its thin arbiter.
+pub(crate) fn client_with_thin_arbiters(volume: &Volume, trust: Trust, members: &[&Member]) -> String {
+    assert_eq!(members.len() * 2, volume.bricks.len(), "each pair has a thin arbiter");
+    let mut graph = client_graph(volume, trust);
+    // Contents that come with a lookup could be those of a fenced brick: the thin arbiter is asked only about reads.
+    graph.leave_out("performance/quick-read");
+    let path = format!("{THIN_ARBITER_PREFIX}{}", volume.name);
+    for (index, (member, pair)) in members.iter().zip(volume.bricks.chunks(2)).enumerate() {
+        // The name changes with the member, so that the client builds a new graph for another member.
+        let name = format!("{}-thin-arbiter-{index}-{}", volume.name, member.uuid.as_fields().0);
+        let arbiter = connection(volume, name.clone(), &member.hostname, &path, trust)
+            .with("remote-port", member.port.to_string());
+        let cluster = graph.add_below(&replicate_name(volume, index), arbiter);
+        cluster.set("afr-pending-xattr", format!("{},{},{name}", pair[0].brick_id, pair[1].brick_id));
+        cluster.set("thin-arbiter", format!("{}:{path}", member.hostname));
+        cluster.set("quorum-type", "none");
     }
     graph.text()
 }
@@ -170,21 +193,30 @@ fn clients_and_clusters(graph: &mut Graph, volume: &Volume, trust: Trust) -> Vec
 
 fn replicate(volume: &Volume, index: usize, names: &[String], bricks: &[Brick], arbiter: u32) -> Translator {
     let pending: Vec<&str> = bricks.iter().map(|brick| brick.brick_id.as_str()).collect();
-    let mut cluster =
-        Translator::new(format!("{}-replicate-{index}", volume.name), "cluster/replicate", names.to_vec())
-            .with("afr-pending-xattr", pending.join(","))
-            .with("volume-id", volume.id.to_string());
+    let mut cluster = Translator::new(replicate_name(volume, index), "cluster/replicate", names.to_vec())
+        .with("afr-pending-xattr", pending.join(","))
+        .with("volume-id", volume.id.to_string());
     if arbiter > 0 {
         cluster.set("arbiter-count", arbiter.to_string());
     }
     cluster
 }
 
+fn replicate_name(volume: &Volume, index: usize) -> String {
+    format!("{}-replicate-{index}", volume.name)
+}
+
 fn brick_client(volume: &Volume, brick: &Brick, trust: Trust) -> Translator {
-    let mut client = Translator::new(brick.brick_id.clone(), "protocol/client", Vec::new())
+    let mut client = connection(volume, brick.brick_id.clone(), &brick.host, &brick.path, trust);
+    client.set_tls_options(volume);
+    client
+}
+
+fn connection(volume: &Volume, name: String, host: &str, path: &str, trust: Trust) -> Translator {
+    let mut client = Translator::new(name, "protocol/client", Vec::new())
         .with("ping-timeout", "42")
-        .with("remote-host", &brick.host)
-        .with("remote-subvolume", &brick.path)
+        .with("remote-host", host)
+        .with("remote-subvolume", path)
         .with("transport-type", "tcp");
     if let Some(family) = volume.option("transport.address-family") {
         client.set("transport.address-family", family);
@@ -193,7 +225,6 @@ fn brick_client(volume: &Volume, brick: &Brick, trust: Trust) -> Translator {
         client.set("username", volume.username.to_string());
         client.set("password", volume.password.to_string());
     }
-    client.set_tls_options(volume);
     client
 }
 

@@ -65,6 +65,21 @@ impl Graph {
         self.stack(format!("{}-{short}", volume.name), kind)
     }
 
+    /// Makes a translator the last subvolume of `parent`, and returns the parent.
+    pub(super) fn add_below(&mut self, parent: &str, child: Translator) -> &mut Translator {
+        let at = self.translators.iter().position(|known| known.name == parent).expect("the parent is in the graph");
+        self.translators[at].subvolumes.push(child.name.clone());
+        self.translators.insert(at, child);
+        &mut self.translators[at + 1]
+    }
+
+    /// Takes the layer of this type out of the stack, if it is there.
+    pub(super) fn leave_out(&mut self, kind: &str) {
+        let Some(at) = self.translators.iter().position(|known| known.kind == kind) else { return };
+        let layer = self.translators.remove(at);
+        self.translators.get_mut(at).expect("io-stats lies above every layer").subvolumes = layer.subvolumes;
+    }
+
     /// Sets an option on every translator of a type.
     pub(super) fn set_all(&mut self, kind: &str, key: &str, value: &str) {
         for translator in self.translators.iter_mut().filter(|translator| translator.kind == kind) {

@@ -11,6 +11,7 @@ use mortar_types::Errno;
 use mortar_wire::handshake::DumpReply;
 use mortar_wire::header::{Procedure, ReplyStatus};
 use mortar_wire::message::Message as _;
+use mortar_wire::portmap::PortByBrickReply;
 use mortar_wire::programs::{DUMP, dump};
 
 /// Above every number of GlusterFS. Mortar's own calls travel inside IPC.
@@ -34,19 +35,22 @@ fn gets(line: &mut Line, row: &Row) -> Gets {
 }
 
 fn holds(address: SocketAddr, rows: &[Row]) {
-    for mut line in [Line::plain(address), Line::tls(address, Showing::Key { lineage: false })] {
-        for row in rows {
-            assert_eq!(gets(&mut line, row), row.gets, "{row:?}");
-        }
-        let listed = line.call(Procedure::new(DUMP.number, DUMP.version, dump::DUMP), &[0; 8]).unwrap().1;
-        let programs = DumpReply::decode(listed).unwrap().programs;
-        assert_eq!(programs.len(), 3);
-        for program in programs {
-            let procedure = |number| Procedure::new(program.number as u32, program.version as u32, number);
-            for procedure in (0..PROCEDURES).map(procedure).filter(|it| rows.iter().all(|row| row.procedure != *it)) {
-                let status = line.call(procedure, &[0; 256]).unwrap().0;
-                assert_eq!(status, ReplyStatus::ProcUnavail, "{procedure:?} is served, and has no row");
-            }
+    holds_on(Line::plain(address), rows);
+    holds_on(Line::tls(address, Showing::Key { lineage: false }), rows);
+}
+
+fn holds_on(mut line: Line, rows: &[Row]) {
+    for row in rows {
+        assert_eq!(gets(&mut line, row), row.gets, "{row:?}");
+    }
+    let listed = line.call(Procedure::new(DUMP.number, DUMP.version, dump::DUMP), &[0; 8]).unwrap().1;
+    let programs = DumpReply::decode(listed).unwrap().programs;
+    assert_eq!(programs.len(), 3);
+    for program in programs {
+        let procedure = |number| Procedure::new(program.number as u32, program.version as u32, number);
+        for procedure in (0..PROCEDURES).map(procedure).filter(|it| rows.iter().all(|row| row.procedure != *it)) {
+            let status = line.call(procedure, &[0; 256]).unwrap().0;
+            assert_eq!(status, ReplyStatus::ProcUnavail, "{procedure:?} is served, and has no row");
         }
     }
 }
@@ -67,6 +71,15 @@ fn a_brick_performs_nothing_for_a_stranger() {
     holds(site.brick, &messages::of_brick());
     let setvolume = messages::setvolume(&[], Errno::EACCES);
     assert_eq!(gets(&mut Line::plain(site.ssl_brick), &setvolume), setvolume.gets);
+}
+
+#[test]
+fn the_thin_arbiter_decides_nothing_for_a_stranger() {
+    let Some(site) = crate::site() else { return };
+    let question = messages::thin_arbiter_port();
+    let reply = Line::plain(site.volfiles).call(question.procedure, &question.body).unwrap().1;
+    let port = PortByBrickReply::decode(reply).unwrap().port.try_into().unwrap();
+    holds_on(Line::plain(SocketAddr::new(site.volfiles.ip(), port)), &messages::of_thin_arbiter());
 }
 
 #[test]
