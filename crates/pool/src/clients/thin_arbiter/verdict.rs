@@ -132,7 +132,7 @@ impl Belief {
     async fn recall_when_wrong(self, mut forgotten: watch::Receiver<()>) {
         // The first wait also lets the answer arrive before its recall.
         sleep(LOOK_EVERY).await;
-        while self.node.freshness().quorum && self.standing() == Standing::Fenced {
+        while self.node.freshness().quorum && self.fence_stage() == FenceStage::Fenced {
             sleep(LOOK_EVERY).await;
         }
         forgotten.mark_unchanged();
@@ -141,7 +141,7 @@ impl Belief {
             if timeout(RENEW_EVERY, forgotten.changed()).await.is_ok() {
                 return;
             }
-            if self.standing() == Standing::Lifting {
+            if self.fence_stage() == FenceStage::Lifting {
                 let renewal = Command::Fence { volume: self.volume.clone(), brick: self.outdated.clone() };
                 // Without a majority nobody lifts the fence either.
                 let _ = self.node.agree(renewal).await;
@@ -151,15 +151,15 @@ impl Belief {
         self.connection.close();
     }
 
-    fn standing(&self) -> Standing {
+    fn fence_stage(&self) -> FenceStage {
         let view = self.node.view();
-        let Some(volume) = view.state.volumes.get(&self.volume) else { return Standing::Free };
+        let Some(volume) = view.state.volumes.get(&self.volume) else { return FenceStage::Free };
         if fence::fenced_for_good(&view.state, volume).any(|brick| brick == self.outdated) {
-            Standing::Fenced
+            FenceStage::Fenced
         } else if fence::fenced(&view.state, volume).any(|brick| brick == self.outdated) {
-            Standing::Lifting
+            FenceStage::Lifting
         } else {
-            Standing::Free
+            FenceStage::Free
         }
     }
 
@@ -176,7 +176,7 @@ impl Belief {
 
 /// What the pool says of a brick.
 #[derive(PartialEq, Eq)]
-enum Standing {
+enum FenceStage {
     Fenced,
     Lifting,
     Free,
