@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use mortar_types::fop::Fd;
 use mortar_types::open_flags::O_APPEND;
-use mortar_types::{FopKind, Gfid};
+use mortar_types::{Errno, FopKind, Gfid};
 
 /// Linux open flags that create or truncate: not repeated when a file is opened again.
 const CREATING_FLAGS: u32 = 0o100 | 0o200 | 0o1000;
@@ -42,6 +42,8 @@ pub(super) struct Slot {
     generation: Generation,
     /// Its number on the connection `generation`; `None` when it could not be opened again there.
     wire: Option<Fd>,
+    /// The brick did not have the file when the connection began. A heal may bring it.
+    was_missing: bool,
     /// Another client got a lock of this fd while there was no connection. Requests through the fd must fail, because
     /// the application believes that it still holds the lock.
     lost_lock: bool,
@@ -83,7 +85,7 @@ impl Fds {
         debug_assert_eq!(generation, self.generation, "a connection opens files only after it has begun");
         self.last += 1;
         let fd = Fd(self.last);
-        self.slots.insert(fd, Slot { file, generation, wire: wire.into(), lost_lock: false });
+        self.slots.insert(fd, Slot { file, generation, wire: wire.into(), was_missing: false, lost_lock: false });
         Ok(fd)
     }
 
@@ -129,6 +131,11 @@ impl Fds {
         self.slots.get(&fd).is_some_and(|slot| slot.lost_lock)
     }
 
+    /// Whether the brick did not have the file when the connection began, and has not opened it since.
+    pub(super) fn is_missing(&self, fd: Fd) -> bool {
+        self.slots.get(&fd).is_some_and(|slot| slot.was_missing && slot.wire.is_none())
+    }
+
     /// Begins a new connection. Returns the files that must be reopened on it.
     pub(super) fn begin(&mut self, generation: Generation) -> Vec<(Fd, OpenFile)> {
         debug_assert!(generation > self.generation, "connections begin in the order of their generations");
@@ -136,9 +143,8 @@ impl Fds {
         self.slots.iter().map(|(fd, slot)| (*fd, slot.file)).collect()
     }
 
-    /// Records that a file was opened on a connection that is already in use. Its locks are not taken again, so a lost
-    /// one stays lost. `false` if `wire` is not needed: the file was closed or opened meanwhile, or a newer connection
-    /// has begun.
+    /// Records that a file was opened on a connection that is already in use. `false` if `wire` is not needed: the file
+    /// was closed or opened meanwhile, or a newer connection has begun.
     pub(super) fn opened_late(&mut self, fd: Fd, generation: Generation, wire: Fd) -> bool {
         match self.slots.get_mut(&fd) {
             Some(slot) if generation == self.generation && slot.on_wire(generation).is_none() => {
@@ -151,12 +157,13 @@ impl Fds {
 
     /// Records that a new connection has opened a file again; `false` when it was closed meanwhile. The caller must take
     /// the file's locks again.
-    pub(super) fn reopened(&mut self, fd: Fd, generation: Generation, wire: Option<Fd>) -> bool {
+    pub(super) fn reopened(&mut self, fd: Fd, generation: Generation, wire: Result<Fd, Errno>) -> bool {
         debug_assert_eq!(generation, self.generation, "only the latest connection opens files again");
         match self.slots.get_mut(&fd) {
             Some(slot) => {
                 slot.generation = generation;
-                slot.wire = wire;
+                slot.wire = wire.ok();
+                slot.was_missing = matches!(wire, Err(Errno::ENOENT | Errno::ESTALE));
                 slot.lost_lock = false;
                 true
             }
@@ -187,7 +194,7 @@ mod tests {
         assert_eq!(fds.on_wire(fd, ONE), Some(Fd(0)));
         assert_eq!(fds.on_wire(fd, TWO), None);
         assert_eq!(fds.begin(TWO), [(fd, OpenFile { gfid: Gfid::ROOT, flags: Some(2) })]);
-        assert!(fds.reopened(fd, TWO, Some(Fd(7))));
+        assert!(fds.reopened(fd, TWO, Ok(Fd(7))));
         assert_eq!(fds.on_wire(fd, TWO), Some(Fd(7)));
         fds.close(fd);
         assert!(fds.take_left(ONE).is_empty());
@@ -210,6 +217,6 @@ mod tests {
         let fd = fds.insert(OpenFile::directory(Gfid::ROOT), ONE, Fd(0)).unwrap();
         fds.begin(TWO);
         fds.close(fd);
-        assert!(!fds.reopened(fd, TWO, Some(Fd(0))));
+        assert!(!fds.reopened(fd, TWO, Ok(Fd(0))));
     }
 }

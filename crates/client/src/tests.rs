@@ -169,10 +169,35 @@ async fn nothing_is_appended_through_a_file_that_has_lost_its_lock() {
     let (client, _sink) = lab.connected().await;
     let fd = open_to_append(&client).await;
     call(&client, lock(fd, LockType::Write)).await.unwrap();
+    lab.brick.refuse_locks.store(true, Ordering::SeqCst);
     restart_without_files(&mut lab, &client).await;
     assert_eq!(call(&client, write(fd, b"x")).await, Err(Errno::EBADFD.into()));
     call(&client, lock(fd, LockType::Unlock)).await.unwrap();
     assert!(call(&client, write(fd, b"x")).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_file_that_a_heal_brings_is_opened_with_its_locks() {
+    for given_back in [None, Some(FopKind::Lk), Some(FopKind::Flush)] {
+        let mut lab = Lab::new();
+        let (client, _sink) = lab.connected().await;
+        let fd = open(&client).await;
+        call(&client, lock(fd, LockType::Write)).await.unwrap();
+        restart_without_files(&mut lab, &client).await;
+        lab.brick.is_locked.store(false, Ordering::SeqCst);
+        lab.brick.refuse_opens.store(true, Ordering::SeqCst);
+        assert_eq!(call(&client, write(fd, b"x")).await, Err(Errno::ENOENT.into()), "no write without the lock");
+        match given_back {
+            Some(FopKind::Lk) => drop(call(&client, lock(fd, LockType::Unlock)).await.unwrap()),
+            Some(_) => drop(call(&client, flush(fd)).await.unwrap()),
+            None => {}
+        }
+        lab.brick.refuse_opens.store(false, Ordering::SeqCst);
+        let (first, second) = tokio::join!(call(&client, write(fd, b"x")), call(&client, write(fd, b"y")));
+        assert!(first.is_ok() && second.is_ok());
+        assert_eq!(lab.brick.is_locked.load(Ordering::SeqCst), given_back.is_none());
+        assert_eq!(lab.brick.open_fds.load(Ordering::SeqCst), 1);
+    }
 }
 
 #[tokio::test]

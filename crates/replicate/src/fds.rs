@@ -12,6 +12,7 @@ use mortar_types::fop::{Open, OpenReply, Opendir, Release, Releasedir};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
 use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::all_children::Replies;
 use crate::children::Children;
@@ -22,6 +23,8 @@ use crate::read::list::Listing;
 /// How long after the lead has created a file this client opens it on the bricks. Bricks keep an unlinked file for two
 /// seconds if a client may have it open without their knowledge.
 const OPENED_AFTER: Duration = Duration::from_secs(1);
+/// How long a child that has refused to open a file is not asked again. A heal may bring it the file.
+pub(crate) const REFUSED_FOR: Duration = Duration::from_millis(500);
 
 /// An open file or directory. The bricks close it when its last user is gone: the table, a request under way, or a kept lock
 /// that was taken through it and is given back through it. So no request meets a closed fd.
@@ -44,6 +47,7 @@ enum ChildFd {
     /// Refused in this epoch.
     Refused {
         epoch: u64,
+        until: Instant,
         errno: Errno,
     },
     Open(Fd),
@@ -64,7 +68,9 @@ impl OpenFd {
         let epoch = fds.children.epoch(child);
         match self.children.lock()[child] {
             ChildFd::Open(fd) => return Ok(fd),
-            ChildFd::Refused { epoch: then, errno } if then == epoch => return Err(errno.into()),
+            ChildFd::Refused { epoch: then, until, errno } if then == epoch && Instant::now() < until => {
+                return Err(errno.into());
+            }
             ChildFd::Refused { .. } | ChildFd::Closed => {}
         }
         // The caller may give up before the brick answers. A separate task makes sure that the fd is still closed
@@ -95,8 +101,9 @@ impl OpenFd {
                 Ok(reply.fd)
             }
             Err(failure) => {
-                if failure.errno != Errno::ENOTCONN && children[child] == ChildFd::Closed {
-                    children[child] = ChildFd::Refused { epoch, errno: failure.errno };
+                if failure.errno != Errno::ENOTCONN && !matches!(children[child], ChildFd::Open(_)) {
+                    children[child] =
+                        ChildFd::Refused { epoch, until: Instant::now() + REFUSED_FOR, errno: failure.errno };
                 }
                 Err(failure)
             }
@@ -126,7 +133,7 @@ pub(crate) struct Fds {
     table: Mutex<HashMap<Fd, Arc<OpenFd>>>,
     /// The spare open files of each inode. Lock this before `table`.
     spares: Mutex<HashMap<Gfid, Vec<spare::Spare>>>,
-    runtime: tokio::runtime::Handle,
+    pub(crate) runtime: tokio::runtime::Handle,
 }
 
 impl Fds {

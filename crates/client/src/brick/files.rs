@@ -7,7 +7,7 @@ use std::task::{Context as TaskContext, Poll};
 
 use futures::StreamExt as _;
 use mortar_types::fop::{AckReply, Create, Fd, Open, Opendir, Release, Releasedir};
-use mortar_types::{Context, Dict, Errno, Outcome, Reply, Request};
+use mortar_types::{Context, Dict, Errno, FopKind, Outcome, Reply, Request};
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 
 use super::shared::Shared;
@@ -18,22 +18,44 @@ use crate::link::Link;
 const REOPENS_AT_A_TIME: usize = 32;
 
 impl Shared {
-    /// Opens an `O_APPEND` file that could not be reopened when the connection began. Through the anonymous fd, the
-    /// brick would write at the caller's offset instead of at the end.
-    pub(super) async fn open_for_appending(&self, link: &Link, fd: Fd) -> Outcome<()> {
-        let file = {
-            let fds = self.fds.lock();
-            // A write through an fd with a lost lock is refused, and needs no open.
-            let needs_open = || fds.on_wire(fd, link.generation).is_none() && !fds.has_lost_lock(fd);
-            fds.file(fd).filter(|file| file.appends() && needs_open())
+    /// Opens the files of a request that could not be reopened when the connection began. Fails only if the request
+    /// cannot do without them: a lock needs an open file, and through the anonymous fd the brick would write at the
+    /// caller's offset instead of appending.
+    pub(super) async fn open_for(&self, link: &Link, request: &mut Request) -> Outcome<()> {
+        let kind = request.kind();
+        for (&mut fd, _) in request.fds_mut().into_iter().flatten().filter(|(fd, _)| !fd.is_anonymous()) {
+            let (file, appends) = {
+                let fds = self.fds.lock();
+                // A request through an fd with a lost lock is refused, and needs no open.
+                let is_closed = |_: &OpenFile| fds.on_wire(fd, link.generation).is_none() && !fds.has_lost_lock(fd);
+                let Some(file) = fds.file(fd).filter(is_closed) else { continue };
+                let appends = kind == FopKind::Write && file.appends();
+                if !appends && !fds.is_missing(fd) {
+                    continue;
+                }
+                (file, appends)
+            };
+            if let Err(failure) = self.open_late(link, fd, file).await
+                && (appends || kind == FopKind::Lk || self.has_locks(file.gfid, fd))
+            {
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a file, with its locks, on a connection that is in use.
+    async fn open_late(&self, link: &Link, fd: Fd, file: OpenFile) -> Outcome<()> {
+        let wire = open_on_wire(link, file).await?;
+        let is_used = {
+            let _order = self.lock_order.write().await;
+            if self.fds.lock().is_missing(fd) {
+                self.lock_again(link, file.gfid, fd, Some(wire)).await;
+            }
+            self.fds.lock().opened_late(fd, link.generation, wire)
         };
-        let Some(file) = file else { return Ok(()) };
-        let Reply::OpenReply(opened) = link.call(&Context::default(), &open_request(file)).await? else {
-            return Err(Errno::EPROTO.into());
-        };
-        let is_used = self.fds.lock().opened_late(fd, link.generation, opened.fd);
         if !is_used {
-            close_on_wire(link, file, opened.fd).await;
+            close_on_wire(link, file, wire).await;
         }
         Ok(())
     }
@@ -104,24 +126,23 @@ impl Shared {
         }
     }
 
-    /// Reopens all files, with their locks, on a new connection (`client-handshake.c: client_post_handshake`).
+    /// Reopens all files, with their locks, on a new connection (`client-handshake.c: client_post_handshake`). A file
+    /// that the brick does not have yet is left to [`Self::open_for`].
     pub(super) async fn reopen(&self, link: &Link) {
+        debug_assert!(!self.is_current(link.generation), "locks are taken again before the connection is used");
         self.locks.lock().begin();
         let files = self.fds.lock().begin(link.generation);
         futures::stream::iter(files)
             .for_each_concurrent(REOPENS_AT_A_TIME, |(fd, file)| async move {
-                let wire = match link.call(&Context::default(), &open_request(file)).await {
-                    Ok(Reply::OpenReply(reply)) => Some(reply.fd),
-                    other => {
-                        tracing::warn!(brick = %self.name, gfid = %file.gfid, ?other, "a file was not opened again");
-                        None
-                    }
-                };
-                let kept = self.fds.lock().reopened(fd, link.generation, wire);
-                if kept {
-                    self.lock_again(link, file.gfid, fd, wire).await;
+                let wire = open_on_wire(link, file).await.map_err(|failure| failure.errno);
+                if let Err(errno) = wire {
+                    tracing::warn!(brick = %self.name, gfid = %file.gfid, %errno, "a file was not opened again");
                 }
-                if let (false, Some(wire)) = (kept, wire) {
+                let kept = self.fds.lock().reopened(fd, link.generation, wire);
+                if kept && !self.fds.lock().is_missing(fd) {
+                    self.lock_again(link, file.gfid, fd, wire.ok()).await;
+                }
+                if let (false, Ok(wire)) = (kept, wire) {
                     close_on_wire(link, file, wire).await;
                 }
             })
@@ -129,11 +150,16 @@ impl Shared {
     }
 }
 
-fn open_request(file: OpenFile) -> Request {
+/// Opens a file with the default context, and returns its fd on the connection.
+async fn open_on_wire(link: &Link, file: OpenFile) -> Outcome<Fd> {
     let (gfid, xdata) = (file.gfid, Some(Dict::new()));
-    match file.flags {
+    let request: Request = match file.flags {
         Some(flags) => Open { gfid, flags, xdata }.into(),
         None => Opendir { gfid, xdata }.into(),
+    };
+    match link.call(&Context::default(), &request).await? {
+        Reply::OpenReply(reply) => Ok(reply.fd),
+        _ => Err(Errno::EPROTO.into()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! POSIX locks across a reconnect. The brick drops them with the connection, and they are taken again on the next one
 //! before the layers above learn that the brick is up. A lock that another client got meanwhile is lost. Every request
 //! through its fd then fails with EBADFD until the owner unlocks (`client-lk.c` also marks the fd bad), so that two
-//! owners never work at the same time.
+//! owners never work at the same time. If the brick does not have the file, its locks are taken once a heal has brought it.
 //!
 //! A lock that is released while there is no connection must not be taken again: no process would own it, and it would
 //! block all others forever. The next connection may already have retaken it, so such unlocks are sent on that
@@ -33,10 +33,14 @@ impl Shared {
         Some(reply)
     }
 
+    /// Whether a lock is held through `fd`.
+    pub(super) fn has_locks(&self, gfid: Gfid, fd: Fd) -> bool {
+        !self.locks.lock().book.through(gfid, fd).is_empty()
+    }
+
     /// Makes an fd with a lost lock usable again once no lock is held through it.
     fn use_again(&self, gfid: Gfid, fd: Fd) {
-        let nothing_is_held = self.locks.lock().book.through(gfid, fd).is_empty();
-        if nothing_is_held {
+        if !self.has_locks(gfid, fd) {
             self.fds.lock().set_lost_lock(fd, false);
         }
     }
@@ -67,15 +71,23 @@ impl Shared {
             xdata.remove(keys::LOCK_AGAIN);
         }
         let unlocked = unlocked_through(&request);
-        if let Some((gfid, fd)) = unlocked
-            && self.fds.lock().has_lost_lock(fd)
-        {
-            return Ok(self.give_lost_back(link, ctx, request, gfid, fd).await);
+        let opened = self.open_for(link, &mut request).await;
+        let order = if unlocked.is_some() { Some(self.lock_order.read().await) } else { None };
+        if let Some((gfid, fd)) = unlocked {
+            if opened.is_err() || self.fds.lock().has_lost_lock(fd) {
+                return Ok(self.give_lost_back(link, ctx, request, gfid, fd).await);
+            }
+            if self.fds.lock().is_missing(fd) {
+                // A FLUSH also ends the locks that its owner has taken through other fds.
+                self.locks.lock().forget(ctx, &request);
+            }
         }
+        opened?;
         let asked = request.clone();
         self.translate(&mut request, link.generation)?;
         let outcome = link.call(ctx, &request).await;
         if outcome.is_err() && unlocked.is_some() && link.connection.is_closed() {
+            drop(order);
             return self.give_back_again(ctx, asked).await;
         }
         match asked {
@@ -105,7 +117,6 @@ impl Shared {
 
     /// Retakes the locks of a file that has just been reopened. `wire` is its new fd; `None` if the reopen failed.
     pub(super) async fn lock_again(&self, link: &Link, gfid: Gfid, fd: Fd, wire: Option<Fd>) {
-        debug_assert!(!self.is_current(link.generation), "locks are taken again before the connection is used");
         let held = self.locks.lock().book.through(gfid, fd);
         for held in held {
             let ctx = Context::default().with_owner(held.flock.owner.clone());
@@ -120,14 +131,18 @@ impl Shared {
             if let Err(failure) = taken
                 && self.locks.lock().book.has(gfid, &wanted)
             {
-                tracing::warn!(brick = %self.name, %gfid, errno = %failure.errno, "a lock is lost");
-                self.fds.lock().set_lost_lock(fd, true);
+                let mut fds = self.fds.lock();
+                // A newer connection takes the lock itself.
+                if fds.is_on(link.generation) {
+                    tracing::warn!(brick = %self.name, %gfid, errno = %failure.errno, "a lock is lost");
+                    fds.set_lost_lock(fd, true);
+                }
             }
         }
     }
 
-    /// Unlocks through an fd that has lost a lock. The brick may still hold other ranges and gets the unlock, but its
-    /// reply is ignored. Once no lock is left, the fd can be used again.
+    /// Unlocks through an fd that has lost a lock, or whose file is missing. The brick may still hold other ranges and
+    /// gets the unlock, but its reply is ignored. Once no lock is left, the fd can be used again.
     async fn give_lost_back(&self, link: &Link, ctx: &Context, request: Request, gfid: Gfid, fd: Fd) -> Reply {
         self.give_back_on_wire(link, ctx, request.clone()).await;
         let (_, reply) = self.locks.lock().forget(ctx, &request);

@@ -35,9 +35,7 @@ impl Shared {
             }
             Request::Lk(_) | Request::Flush(_) => self.lock(&link, ctx, request).await,
             _ => {
-                if let Request::Write(write) = &request {
-                    self.open_for_appending(&link, write.fd).await?;
-                }
+                self.open_for(&link, &mut request).await?;
                 if !link.compounds {
                     drop_layout_guard(&mut request);
                 }

@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use mortar_types::Gfid;
 use mortar_types::UpcallSink;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, RwLock, watch};
 use uuid::Uuid;
 
 use crate::fds::{Fds, Generation};
@@ -25,6 +25,9 @@ pub(super) struct Shared {
     pub(super) link: ArcSwapOption<Link>,
     pub(super) fds: Mutex<Fds>,
     pub(super) locks: Mutex<Locks>,
+    /// Read-locked by unlocks, write-locked while locks are taken again on a connection that is in use. This keeps a lock
+    /// that was just released from being taken again.
+    pub(super) lock_order: RwLock<()>,
     /// The layer above. The mutex is held while Up or Down is delivered, so that they arrive in order.
     pub(super) sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     pub(super) state: watch::Sender<ConnectionState>,
@@ -49,6 +52,7 @@ impl Shared {
             link: ArcSwapOption::empty(),
             fds: Mutex::new(Fds::default()),
             locks: Mutex::default(),
+            lock_order: RwLock::new(()),
             sink: Mutex::new(None),
             state: watch::Sender::new(ConnectionState::Connecting),
             volume_id: Mutex::new(None),

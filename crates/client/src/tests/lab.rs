@@ -42,6 +42,8 @@ pub(super) struct Brick {
     pub(super) key: Mutex<Option<HostKey>>,
     pub(super) child_down: AtomicBool,
     pub(super) refuse_opens: AtomicBool,
+    /// While set, another client seems to hold the POSIX lock.
+    pub(super) refuse_locks: AtomicBool,
     pub(super) slow_opens: AtomicBool,
     /// While set, OPEN hangs. OPENDIR does not.
     pub(super) hold_opens: AtomicBool,
@@ -201,6 +203,9 @@ impl BrickSession {
             }
             Request::Lk(lk) => {
                 known(lk.fd)?;
+                if lk.kind != LockType::Unlock && self.brick.refuse_locks.load(Ordering::SeqCst) {
+                    return Err(Errno::EAGAIN.into());
+                }
                 let flock = Flock { kind: lk.kind, ..lk.flock };
                 self.brick.is_locked.store(lk.kind != LockType::Unlock, Ordering::SeqCst);
                 Ok(LkReply { flock, xdata }.into())

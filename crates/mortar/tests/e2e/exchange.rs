@@ -1,5 +1,6 @@
 //! Replicas are added and replaced while mail is written: the new brick ends as a copy of the others.
 
+use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -85,5 +86,54 @@ fn replicas_come_and_are_exchanged_while_mail_is_written() {
     let wanted: Vec<Need> = needs::LAB.into_iter().chain([Need::Program("curl", "curl")]).collect();
     if needs::met("replicas_come_and_are_exchanged_while_mail_is_written", &wanted) {
         cluster::must(replicas_come_and_are_exchanged());
+    }
+}
+
+/// Writes to a locked file, as a database or QEMU does, until a write fails.
+fn keep_writing(host: &Host, name: &str) -> Result<Child> {
+    let file = format!("{SPOOL}/{name}");
+    let writer =
+        host.spawn(&format!("exec 9<>{file} && flock 9 && while echo x >&9 && sync {file}; do sleep 0.1; done"))?;
+    grows(host, name)?;
+    Ok(writer)
+}
+
+fn grows(host: &Host, name: &str) -> Result<()> {
+    let size = || host.ok(&format!("stat -c %s {SPOOL}/{name}")).ok()?.trim().parse::<u64>().ok();
+    let first = size().unwrap_or(0);
+    ensure!(wait::until(PATIENCE, || size() > Some(first + 20)), "{name} is not written\n{}", cluster::logs(host));
+    Ok(())
+}
+
+fn open_files_outlive_both_disks() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (gfs1, gfs2, kolab) = (lab.host("gfs1"), lab.host("gfs2"), lab.host("kolab"));
+    cluster::mount_spool(&lab)?;
+    cluster::both_bricks_written(&lab)?;
+    let mut writers = vec![keep_writing(kolab, "older")?];
+    gfs1.ok("gluster --mode=script volume reset-brick imap0 gfs2:/srv/gfs/brick start")?;
+    gfs2.ok("rm -r /srv/gfs/brick")?;
+    writers.push(keep_writing(kolab, "newer")?);
+    gfs1.ok("gluster --mode=script volume reset-brick imap0 gfs2:/srv/gfs/brick gfs2:/srv/gfs/brick commit force")?;
+    // A healed copy lasts only if the mount writes to it.
+    for _ in 0..2 {
+        grows(kolab, "older")?;
+        cluster::healed(&lab, PATIENCE)?;
+    }
+    cluster::mount_at(&lab, "gfs2", SPOOL)?;
+    gfs1.kill_all();
+    for name in ["older", "newer"] {
+        grows(kolab, name)?;
+        let locked = gfs2.run(&format!("flock --nonblock --conflict-exit-code 99 {SPOOL}/{name} true"))?;
+        ensure!(locked.status.code() == Some(99), "the new brick does not know the lock of {name}: {locked:?}");
+    }
+    kolab.kill_all();
+    writers.iter_mut().try_for_each(|writer| Ok(writer.wait().map(drop)?))
+}
+
+#[test]
+fn files_that_stay_open_and_locked_move_to_an_exchanged_disk() {
+    if needs::met("files_that_stay_open_and_locked_move_to_an_exchanged_disk", &needs::LAB) {
+        cluster::must(open_files_outlive_both_disks());
     }
 }

@@ -2,19 +2,22 @@
 //!
 //! A child that comes up is given all locks that applications hold before it is used, including those granted while it was away.
 //! Otherwise the last child that knows a lock could go, and another process could get it, too. An unlock goes to all children,
-//! even to those that are away, because their connections would take the lock again.
+//! even to those that are away, because their connections would take the lock again. A child that lacks a locked file is asked
+//! again until a heal has brought it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortar_logic::locks::{Book, BookedLock, Range};
 use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{ChildSet, Context, Errno, Failure, Outcome, Reply, SubvolId, keys};
+use mortar_types::{ChildSet, Context, Errno, Failure, Gfid, Outcome, Reply, SubvolId, keys};
 use parking_lot::Mutex;
 
+use super::{gone, is_gone};
 use crate::all_children::first_success;
 use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
+use crate::fds::{Fds, OpenFd, REFUSED_FOR};
 use crate::inode::Inodes;
 
 /// The POSIX locks that processes of this mount hold.
@@ -26,12 +29,16 @@ pub(crate) struct PosixLocks {
     /// Read-locked by unlocks, write-locked while a lock is restored on a child that has come up or after a failed
     /// request. This keeps a lock that was just released from being restored.
     order: tokio::sync::RwLock<()>,
+    /// The locked files that a child does not have. A timer runs while there are any.
+    missing: Mutex<BTreeSet<(SubvolId, Gfid)>>,
 }
 
 /// The combined replies to a request that went to one child after the other.
 struct InTurn {
     /// The children where it succeeded.
     taken: ChildSet,
+    /// The children that do not have the file.
+    missing: ChildSet,
     /// The first reply; for F_GETLK the one that shows a conflict, if there is one.
     answer: Option<LkReply>,
     /// All of `taken` have answered with [`keys::LOCK_MAY_STAY`].
@@ -42,7 +49,14 @@ struct InTurn {
 
 impl PosixLocks {
     pub(crate) fn new(children: Arc<Children>, fds: Arc<Fds>, inodes: Arc<Inodes>) -> Self {
-        Self { children, fds, inodes, book: Mutex::default(), order: tokio::sync::RwLock::new(()) }
+        Self {
+            children,
+            fds,
+            inodes,
+            book: Mutex::default(),
+            order: tokio::sync::RwLock::new(()),
+            missing: Mutex::default(),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -50,7 +64,7 @@ impl PosixLocks {
     }
 
     /// Forgets the locks that were taken through `fd`, which is being closed.
-    pub(crate) fn released(&self, gfid: mortar_types::Gfid, fd: mortar_types::Fd) {
+    pub(crate) fn released(&self, gfid: Gfid, fd: mortar_types::Fd) {
         let mut book = self.book.lock();
         if !book.through(gfid, fd).is_empty() {
             book.release(gfid, fd);
@@ -61,7 +75,7 @@ impl PosixLocks {
 
     /// Asks the children in order from 0, so that clients queue in the same order everywhere (`afr/afr-common.c` afr_lk_cbk).
     /// `abandoned`: the caller has stopped waiting, so what was granted is given back.
-    pub(crate) async fn lk(&self, ctx: &Context, mut request: Lk, abandoned: &AtomicBool) -> Outcome<Reply> {
+    pub(crate) async fn lk(self: &Arc<Self>, ctx: &Context, mut request: Lk, abandoned: &AtomicBool) -> Outcome<Reply> {
         let fd = self.fds.get(request.fd)?;
         let sets = matches!(request.cmd, LockCmd::Set | LockCmd::SetWait);
         if sets && request.kind == LockType::Unlock {
@@ -77,11 +91,13 @@ impl PosixLocks {
         if request.xdata.as_mut().and_then(|xdata| xdata.remove(keys::LOCK_AGAIN)).is_some() {
             // The lock is taken again. A child that does not refuse has it already or has it now, and keeps it.
             let replies = self.fds.send(ctx, &request.clone().into(), up, fd.as_ref(), None).await;
+            let missing = gone(&replies);
             let reply = first_success(replies)?;
             self.book.lock().set(request.gfid, request.fd, &as_held(&request));
+            self.lock_when_healed(missing, request.gfid);
             return Ok(reply);
         }
-        let InTurn { taken, answer, may_stay, last } =
+        let InTurn { taken, missing, answer, may_stay, last } =
             self.ask_in_turn(ctx, &request, up, fd.as_ref(), abandoned).await?;
         let failed = if abandoned.load(Ordering::Acquire) {
             Some(Errno::EINTR.into())
@@ -98,6 +114,7 @@ impl PosixLocks {
         }
         if sets {
             self.book.lock().set(request.gfid, request.fd, &as_held(&request));
+            self.lock_when_healed(missing, request.gfid);
             // Also take the locks on children that came up while this request ran.
             for id in self.children.ids().filter(|id| !up[*id] && self.children.is_up(*id)) {
                 self.lock_again(id).await;
@@ -120,7 +137,7 @@ impl PosixLocks {
         abandoned: &AtomicBool,
     ) -> Outcome<InTurn> {
         let sets = matches!(request.cmd, LockCmd::Set | LockCmd::SetWait);
-        let mut taken = ChildSet::NONE;
+        let (mut taken, mut missing) = (ChildSet::NONE, ChildSet::NONE);
         let (mut answer, mut may_stay) = (None::<LkReply>, true);
         let mut last = Errno::ENOTCONN.into();
         for id in up.iter() {
@@ -141,10 +158,15 @@ impl PosixLocks {
                     self.undo(ctx, request, taken, fd).await;
                     return Err(failure);
                 }
-                Err(failure) => last = failure,
+                Err(failure) => {
+                    if is_gone(failure.errno) {
+                        missing.insert(id);
+                    }
+                    last = failure;
+                }
             }
         }
-        Ok(InTurn { taken, answer, may_stay, last })
+        Ok(InTurn { taken, missing, answer, may_stay, last })
     }
 
     /// Undoes a failed request on the children that have granted it. A grant has replaced what the owner held in the
@@ -196,9 +218,15 @@ impl PosixLocks {
     }
 
     /// Takes all locks that applications hold on a child that has come up.
-    pub(crate) async fn lock_again(&self, id: SubvolId) {
-        let all = self.book.lock().all();
-        for BookedLock { gfid, fd, flock } in all {
+    pub(crate) async fn lock_again(self: &Arc<Self>, id: SubvolId) {
+        self.restore(id, |_| true).await;
+    }
+
+    /// Takes the locks of the files that are `wanted` on one child.
+    async fn restore(self: &Arc<Self>, id: SubvolId, wanted: impl Fn(Gfid) -> bool) {
+        let mut held = self.book.lock().all();
+        held.retain(|lock| wanted(lock.gfid));
+        for BookedLock { gfid, fd, flock } in held {
             let _order = self.order.write().await;
             if !self.book.lock().has(gfid, &flock) {
                 continue;
@@ -209,8 +237,30 @@ impl PosixLocks {
             if let Err(failure) = self.fds.send_one(&ctx, request.into(), id, open.as_ref(), None).await {
                 // Another client may hold the lock on this child while it waits for the lock on another child.
                 tracing::debug!(%gfid, child = id.0, errno = %failure.errno, "a lock is not held by a child that came up");
+                if is_gone(failure.errno) {
+                    self.lock_when_healed(ChildSet::only(id), gfid);
+                }
             }
         }
+    }
+
+    /// Tries again after a while to take the locks of a file on children that do not have it.
+    fn lock_when_healed(self: &Arc<Self>, children: ChildSet, gfid: Gfid) {
+        let mut missing = self.missing.lock();
+        let has_timer = !missing.is_empty();
+        missing.extend(children.iter().map(|id| (id, gfid)));
+        if has_timer || missing.is_empty() {
+            return;
+        }
+        let locks = Arc::downgrade(self);
+        self.fds.runtime.spawn(async move {
+            tokio::time::sleep(REFUSED_FOR).await;
+            let Some(locks) = locks.upgrade() else { return };
+            let missing = std::mem::take(&mut *locks.missing.lock());
+            for id in locks.children.ids() {
+                locks.restore(id, |gfid| missing.contains(&(id, gfid))).await;
+            }
+        });
     }
 }
 

@@ -46,6 +46,39 @@ async fn a_child_that_comes_up_knows_the_locks_that_were_granted_without_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_child_gets_the_locks_and_writes_of_an_open_file_once_a_heal_has_brought_it() {
+    for is_locked_while_away in [true, false] {
+        let volume = Volume::new(3);
+        let (one, two) = (volume.client(), volume.client());
+        let made = one.file("f").await;
+        one.release(made).await;
+        super::idle().await;
+        volume.bricks[0].set_up(false);
+        let file = (made.0, one.open(made.0, 2).await.unwrap());
+        let lacks_it = |kind| if kind == FopKind::Open { Fault::Fail(Errno::ESTALE) } else { Fault::None };
+        volume.bricks[0].set_plan(move |call| lacks_it(call.request.kind()));
+        if is_locked_while_away {
+            lock(&one, file, LockType::Write).await.unwrap();
+        }
+        volume.bricks[0].set_up(true);
+        super::idle().await;
+        if !is_locked_while_away {
+            lock(&one, file, LockType::Write).await.unwrap();
+        }
+        super::idle().await;
+        volume.bricks[0].clear_plan();
+        super::idle().await;
+
+        let other = (file.0, two.open(file.0, 2).await.unwrap());
+        volume.clear_logs();
+        assert_eq!(lock(&two, other, LockType::Write).await, Err(Errno::EAGAIN));
+        assert!(!volume.bricks[1].take_kinds().contains(&FopKind::Lk), "the first child has refused");
+        one.write(file, 0, "new").await.unwrap();
+        assert!(volume.bricks[0].take_kinds().contains(&FopKind::Write));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_is_given_back_while_a_child_is_away_is_not_taken_there_again() {
     for flushes in [false, true] {
         let volume = Volume::new(2);

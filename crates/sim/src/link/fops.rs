@@ -30,12 +30,16 @@ impl Link {
         Ok(())
     }
 
-    /// Reopens an `O_APPEND` file that the brick did not have when the session began, as `client::brick::files` does.
-    /// Without an fd, a write would not append.
-    async fn open_for_appending(self: &Arc<Self>, fd: Fd) -> Outcome<()> {
+    /// Reopens a file that the brick did not have when the session began, as `client::brick::files` does. Only a write
+    /// that appends fails without it, because the anonymous fd would not append.
+    async fn open_for(self: &Arc<Self>, fd: Fd, kind: FopKind) -> Outcome<()> {
         let file = self.state.lock().fds.get(&fd.0).copied();
-        let appends = |file: &OpenFile| file.wire.is_none() && file.flags.is_some_and(|flags| flags & O_APPEND != 0);
-        let Some(OpenFile { gfid, flags: Some(flags), .. }) = file.filter(appends) else { return Ok(()) };
+        let Some(OpenFile { gfid, flags: Some(flags), wire: None }) = file else { return Ok(()) };
+        let opened = self.open_late(fd, gfid, flags).await;
+        if kind == FopKind::Write && flags & O_APPEND != 0 { opened } else { Ok(()) }
+    }
+
+    async fn open_late(self: &Arc<Self>, fd: Fd, gfid: Gfid, flags: u32) -> Outcome<()> {
         let session = self.state.lock().session;
         let reply = self.exchange(&Context::default(), Open { gfid, flags, xdata: None }.into()).await?;
         let Reply::OpenReply(reply) = reply else { return Err(Errno::EPROTO.into()) };
@@ -86,8 +90,8 @@ impl Fops for LinkHandle {
         };
         let opened = if let Request::Open(r) = &request { r.gfid } else { Gfid::NULL };
         let opened = if let Request::Opendir(r) = &request { r.gfid } else { opened };
-        if let Request::Write(write) = &request {
-            link.open_for_appending(write.fd).await?;
+        if let Some(fd) = request.fd().filter(|_| closing.is_none()) {
+            link.open_for(fd, request.kind()).await?;
         }
         let translated = link.translate(&mut request);
         if let Some(fd) = closing {
