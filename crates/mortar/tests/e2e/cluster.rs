@@ -42,7 +42,7 @@ impl Systems {
     /// The oracle: a test that fails here is wrong.
     pub(crate) const GLUSTERFS: Self = Self { servers: System::Glusterfs, client: System::Glusterfs };
 
-    fn of(self, host: &str) -> System {
+    pub(crate) fn of(self, host: &str) -> System {
         if is_server(host) { self.servers } else { self.client }
     }
 }

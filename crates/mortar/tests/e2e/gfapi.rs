@@ -1,4 +1,4 @@
-//! Programs that reach a volume through GlusterFS's library libgfapi write while a server dies, and read everything back.
+//! Programs that reach a volume through GlusterFS's library libgfapi go on while a server dies.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,9 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use mortar_testkit::lab::Lab;
-use mortar_testkit::{needs, tree, wait};
+use mortar_testkit::lab::{Lab, Options};
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::{tree, wait};
 
 use crate::cluster::{self, Systems};
 
@@ -29,7 +30,7 @@ const CLIENTS: [&str; 4] = ["samba", "ganesha", "qemu", "fio"];
 const BEGUN_BLOCKS: u64 = 1024;
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// One call of `clients.sh` on `kolab`.
+/// One program on `kolab`.
 struct Step {
     child: Child,
     output: PathBuf,
@@ -37,8 +38,12 @@ struct Step {
 
 impl Step {
     fn start(lab: &Lab, verb: &str) -> Result<Self> {
-        let line = format!("cd {} && exec bash clients.sh {verb} >{verb}.out 2>&1", lab.dir().display());
-        Ok(Self { child: lab.host("kolab").spawn(&line)?, output: lab.dir().join(format!("{verb}.out")) })
+        Self::run(lab, &format!("bash clients.sh {verb}"), verb)
+    }
+
+    fn run(lab: &Lab, command: &str, name: &str) -> Result<Self> {
+        let line = format!("cd {} && exec {command} >{name}.out 2>&1", lab.dir().display());
+        Ok(Self { child: lab.host("kolab").spawn(&line)?, output: lab.dir().join(format!("{name}.out")) })
     }
 
     fn said(&self) -> String {
@@ -114,4 +119,26 @@ fn qemu_fio_samba_and_ganesha_outlive_a_server() {
         return needs::skip(&format!("{NAME}: needs Debian's {} (see .ci/unpack-clients)", missing.join(", ")));
     }
     cluster::must(outlive_a_server(unpacked.as_deref()));
+}
+
+fn close_without_the_thin_arbiter() -> Result<()> {
+    let lab = cluster::lab_of(Options::howto(3, Some(cluster::binary())), |host| Systems::THEIR_CLIENT.of(host))?;
+    let gfs1 = lab.host("gfs1");
+    gfs1.ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
+    gfs1.ok("gluster --mode=script volume create imap0 replica 2 gfs1:/srv/gfs/brick gfs2:/srv/gfs/brick")?;
+    gfs1.ok("gluster volume set imap0 features.shard on && gluster volume start imap0")?;
+    std::fs::write(lab.dir().join("close.py"), include_str!("gfapi/close.py"))?;
+    let program = Step::run(&lab, "python3 close.py", "close")?;
+    ensure!(wait::until(PATIENCE, || lab.dir().join("open").exists()), "{}", program.said());
+    lab.host("gfs3").kill_all();
+    std::fs::write(lab.dir().join("dead"), "")?;
+    program.finish()
+}
+
+#[test]
+fn a_program_ends_although_its_thin_arbiter_is_gone() {
+    let wanted = cluster::with_glusterfs(&[&needs::LAB[..], &[Need::Program("python3", "python3")]].concat());
+    if needs::met("a_program_ends_although_its_thin_arbiter_is_gone", &wanted) {
+        cluster::must(close_without_the_thin_arbiter());
+    }
 }

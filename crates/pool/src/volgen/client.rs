@@ -51,6 +51,10 @@ pub(crate) fn client_with_thin_arbiters(volume: &Volume, trust: Trust, members: 
         cluster.set("thin-arbiter", format!("{}:{path}", member.hostname));
         cluster.set("quorum-type", "none");
     }
+    // libgfapi closes a volume when a translator without a parent reports that all connections have ended. A replica
+    // set reports nothing once its thin arbiter is gone, so the program would hang. A second replicate translator
+    // would crash on the thin arbiter's recall.
+    graph.add_aside(format!("{}-connections", volume.name), "cluster/distribute", "protocol/client");
     graph.text()
 }
 

@@ -73,6 +73,13 @@ impl Graph {
         &mut self.translators[at + 1]
     }
 
+    /// Adds a translator over all of type `below`. It is not in the stack, so it gets their events and no requests.
+    pub(super) fn add_aside(&mut self, name: String, kind: &'static str, below: &str) {
+        let of_type = self.translators.iter().filter(|known| known.kind == below);
+        let aside = Translator::new(name, kind, of_type.map(|known| known.name.clone()).collect());
+        self.translators.insert(self.translators.len() - 1, aside);
+    }
+
     /// Takes the layer of this type out of the stack, if it is there.
     pub(super) fn leave_out(&mut self, kind: &str) {
         let Some(at) = self.translators.iter().position(|known| known.kind == kind) else { return };
