@@ -16,7 +16,7 @@ use super::brick_placement::{self, BrickSetup, Failed, change_error};
 use super::rebalance::{absent, can_move_files, gathered, let_short_job_end};
 use super::routing::route;
 use super::volume::{changed, settle};
-use super::{heal, hooks, status};
+use super::{heal, hooks, last_heals, status};
 use crate::bricks::UndoRecord;
 use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, mark_dirty};
 use crate::hooks::Operation;
@@ -38,9 +38,8 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: api::RemoveStop| async move { remove_stop(&mortard, request).await });
     let router =
         route(router, |mortard, request: api::RemoveCommit| async move { remove_commit(&mortard.node, request).await });
-    let router = route(router, |mortard, request: api::Replace| async move { replace(&mortard.node, request).await });
-    let router =
-        route(router, |mortard, request: api::ResetStart| async move { reset_start(&mortard.node, request).await });
+    let router = route(router, |mortard, request: api::Replace| async move { replace(&mortard, request).await });
+    let router = route(router, |mortard, request: api::ResetStart| async move { reset_start(&mortard, request).await });
     route(router, |mortard, request: api::ResetCommit| async move { reset_commit(&mortard.node, request).await })
 }
 
@@ -277,34 +276,43 @@ fn place_of(volume: &Volume, brick: &NewBrick) -> Option<usize> {
     volume.bricks.iter().position(|known| Some(known.node) == brick.node && known.path == brick.path)
 }
 
-async fn replace(node: &Arc<Node>, request: api::Replace) -> Result<Changed, Error> {
+async fn replace(mortard: &Mortard, request: api::Replace) -> Result<Changed, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let from = brick_placement::known(node, &view.state, &request.from).await?;
     let to = brick_placement::named(node, &view.state, &request.volume, std::slice::from_ref(&request.to)).await?;
     let [to] = to.as_slice() else {
         return Err(Error::internal("one brick replaces one"));
     };
-    exchange_for(node, &request.volume, from, to.clone(), request.force).await
+    exchange_for(mortard, &request.volume, from, to.clone(), request.force).await
 }
 
 /// Replaces the brick `from` by `to`, and starts the heal that fills `to`.
 pub(super) async fn exchange_for(
-    node: &Arc<Node>,
+    mortard: &Mortard,
     volume: &str,
     from: NewBrick,
     to: NewBrick,
     force: bool,
 ) -> Result<Changed, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let replace = ReplaceBrick { volume: volume.to_owned(), from: from.clone(), to: to.clone(), force };
     let command = Command::ReplaceBrick(replace);
     checked(node, &view.state, std::slice::from_ref(&to), &command)?;
     let before = Node::find_volume(&view.state, volume)?;
+    let unhealed = hand_on(mortard, before, &from).await;
     let work = BrickSetup::of(&view.state, before.id, force, std::slice::from_ref(&to)).joining(before.is_replicate());
     let made = work.make(node, &view.state).await?;
     let reset = Reset { volume: volume.to_owned(), brick: from };
     let done = exchange(node, before, &reset, command).await;
-    joined(node, before, &work, made, done).await
+    let mut answer = joined(node, before, &work, made, done).await?;
+    answer.warnings.extend(unhealed);
+    Ok(answer)
+}
+
+async fn hand_on(mortard: &Mortard, volume: &Volume, leaving: &NewBrick) -> Option<String> {
+    last_heals::wait_for(mortard, volume, place_of(volume, leaving)?).await
 }
 
 /// Completes a brick's entry into a replica set: starts its heal if `done` is a success, and otherwise undoes its
@@ -357,12 +365,15 @@ async fn exchange(
     }
 }
 
-async fn reset_start(node: &Node, request: api::ResetStart) -> Result<Changed, Error> {
+async fn reset_start(mortard: &Mortard, request: api::ResetStart) -> Result<Changed, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let brick = brick_placement::known(node, &view.state, &request.brick).await?;
     let command = Command::StartReset(Reset { volume: request.volume.clone(), brick: brick.clone() });
     checked(node, &view.state, std::slice::from_ref(&brick), &command)?;
+    let unhealed = hand_on(mortard, Node::find_volume(&view.state, &request.volume)?, &brick).await;
     let mut answer = changed(node.write(command).await?);
+    answer.warnings.extend(unhealed);
     answer.warnings.extend(settled(node, &request.volume).await);
     Ok(answer)
 }

@@ -12,6 +12,7 @@
 //! | `switch` | a host of GlusterFS asks to come in; this node is given back |
 //! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
 //! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
+//! | `last_heals` | the wait for heals from a brick that is taken out of service |
 //! | `brick_maintenance` | clearing locks, rotating logs |
 //! | `heal`, `rebalance` | commands for heald and for rebalances, and their progress |
 //! | `status`, `profile`, `observe` | what runs where; what bricks have counted; the pool's status and history |
@@ -28,6 +29,7 @@ mod heal;
 mod hooks;
 mod internal;
 mod join;
+mod last_heals;
 mod listener;
 mod messages;
 mod observe;

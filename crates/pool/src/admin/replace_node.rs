@@ -20,10 +20,11 @@ use crate::members::node::Node;
 use crate::mortard::Mortard;
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
-    route(router, |mortard, request: ReplaceNode| async move { replace(&mortard.node, &request).await })
+    route(router, |mortard, request: ReplaceNode| async move { replace(&mortard, &request).await })
 }
 
-async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode, Error> {
+async fn replace(mortard: &Mortard, request: &ReplaceNode) -> Result<ReplacedNode, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let lost = lost(node, &view.state, &request.host)?;
     let host = request.with.as_ref().unwrap_or(&request.host);
@@ -51,7 +52,7 @@ async fn replace(node: &Arc<Node>, request: &ReplaceNode) -> Result<ReplacedNode
     let mut answer = ReplacedNode { bricks: Vec::new(), warnings: Vec::new() };
     for ReplaceBrick { volume, from, to, force } in moves {
         answer.bricks.push(BrickRef { host: to.host.clone(), path: to.path.clone() });
-        answer.warnings.extend(bricks::exchange_for(node, &volume, from, to, force).await?.warnings);
+        answer.warnings.extend(bricks::exchange_for(mortard, &volume, from, to, force).await?.warnings);
     }
     node.write(Command::RemoveMember { uuid: lost }).await?;
     Ok(answer)
