@@ -63,7 +63,7 @@ impl Pool {
     }
 
     /// Sends a request to the daemons in turn. `without`: the brick whose host is asked last. That host may have led
-    /// the pool, and an election takes longer than [`TIMEOUT`], so the other host is then asked twice.
+    /// the pool, and an election may take longer than [`TIMEOUT`], so the other host is then asked twice.
     async fn ask(&self, words: &str, without: Option<usize>) -> Result<String, Errno> {
         let (last, first): (Vec<_>, Vec<_>) = self.bricks.iter().enumerate().partition(|(at, _)| Some(*at) == without);
         let again = first.iter().filter(|_| without.is_some());

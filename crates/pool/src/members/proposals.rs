@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::node::{Node, refusal_error};
 use super::peers::CallError;
 use super::peers::messages::{Reached, Write};
+use super::raft::election;
 
 /// A change that has not been agreed on by then is reported as not done.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -115,6 +116,7 @@ impl Node {
             let attempt = match leader {
                 Some(leader) if leader == self.uuid() => Some(self.propose_here(command.clone(), deadline).await?),
                 Some(leader) => {
+                    self.replace_if_gone(leader).await;
                     let request = Write { command: command.clone() };
                     let asked = self.channel(leader);
                     let answer = tokio::select! {
@@ -146,6 +148,13 @@ impl Node {
     async fn has_other_leader(&self, than: Uuid) {
         while self.metrics().current_leader.is_none_or(|leader| leader == than) {
             tokio::time::sleep(WRITE_RETRY).await;
+            self.replace_if_gone(than).await;
+        }
+    }
+
+    async fn replace_if_gone(&self, leader: Uuid) {
+        if !self.peers.is_connected(leader) && self.has_majority() {
+            election::hasten(&self.raft()).await;
         }
     }
 

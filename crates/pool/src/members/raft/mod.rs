@@ -1,8 +1,10 @@
 //! The pool's consensus: openraft over a redb file, with the state machine of `mortar_logic::pool`.
 //!
-//! `log` and `machine` are openraft's storage, both in the file of `database`; `network` sends its messages.
+//! `log` and `machine` are openraft's storage, both in the file of `database`; `network` sends its messages;
+//! `election` decides when a silent leader is replaced.
 
 mod database;
+pub(crate) mod election;
 mod log;
 mod machine;
 mod network;
@@ -39,9 +41,6 @@ pub(crate) type Metrics = openraft::RaftMetrics<Uuid, BasicNode>;
 
 /// Milliseconds between a leader's heartbeats.
 const HEARTBEAT_MS: u64 = 250;
-/// A follower that hears nothing for a time in this range stands for election. A busy two-core machine must not
-/// change leaders all the time.
-const ELECTION_MS: std::ops::Range<u64> = 1000..2000;
 /// A snapshot is taken after this many entries, and as many older entries are kept for members that were away.
 const SNAPSHOT_ENTRIES: u64 = 1000;
 /// A snapshot is sent in pieces of this size, each byte as a JSON number of up to four characters.
@@ -54,8 +53,8 @@ fn config() -> Config {
     Config {
         cluster_name: "mortar".to_owned(),
         heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MS.start,
-        election_timeout_max: ELECTION_MS.end,
+        election_timeout_min: election::TIMEOUT_MS.start,
+        election_timeout_max: election::TIMEOUT_MS.end,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
         max_in_snapshot_log_to_keep: SNAPSHOT_ENTRIES,
         snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
