@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use mortar_types::keys::{
-    ENTRYLK_COUNT, INODELK_COUNT, INODELK_DOM_COUNT, INODELK_DOM_PREFIX, MULTI_DOM_LK_CNT_REQ, PARENT_ENTRYLK,
-    POSIXLK_COUNT,
+    ENTRYLK_COUNT, INODELK_COUNT, INODELK_DOM_COUNT, INODELK_DOM_PREFIX, MULTI_DOM_LK_CNT_REQ, OPEN_ACTIVE_FD_COUNT,
+    PARENT_ENTRYLK, POSIXLK_COUNT,
 };
 use mortar_types::{Dict, Gfid, Reply, Request, Value};
 
@@ -98,6 +98,18 @@ impl WantedCounts {
         for (key, value) in counts.iter() {
             xdata.set(key.to_owned(), value.clone());
         }
+        // GlusterFS's client keeps its lock on a sharded file's attributes for as long as it changes the size every
+        // second. It gives way only when the reply to a write reports a second fd.
+        if xdata.get_u64(OPEN_ACTIVE_FD_COUNT).is_some_and(|fds| fds < 2) && self.is_other_domain_contended(locks) {
+            xdata.set(OPEN_ACTIVE_FD_COUNT, Value::Uint(2));
+        }
+    }
+
+    /// Whether the inode has several locks, held or awaited, outside the domain that the request asks about.
+    fn is_other_domain_contended(&self, locks: &Locks) -> bool {
+        let (CountScope::Inodes(gfid, _), Some(domain)) = (&self.place, &self.inodelk_domain) else { return false };
+        let table = &locks.shard(*gfid).lock().table;
+        table.inodelk_count(*gfid, None) - table.inodelk_count(*gfid, Some(domain)) > 1
     }
 
     /// Counts on one inode; of two inodes the larger number is answered.

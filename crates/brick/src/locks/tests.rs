@@ -1,10 +1,10 @@
 //! The layer over a store that knows one directory entry and notes what it is asked.
 
 use mortar_types::fop::{
-    ChangeReply, Entrylk as EntrylkFop, Getxattr, Inodelk as InodelkFop, Lk, Lookup, LookupReply, Unlink,
+    ChangeReply, Entrylk as EntrylkFop, Getxattr, Inodelk as InodelkFop, Lk, Lookup, LookupReply, Unlink, Write,
 };
-use mortar_types::keys::{ENTRYLK_COUNT, INODELK_COUNT, INODELK_DOM_COUNT, PARENT_ENTRYLK};
-use mortar_types::{FopKind, Iatt, LkOwner, Pid};
+use mortar_types::keys::{ENTRYLK_COUNT, INODELK_COUNT, INODELK_DOM_COUNT, OPEN_ACTIVE_FD_COUNT, PARENT_ENTRYLK};
+use mortar_types::{Fd, FopKind, Iatt, LkOwner, Pid};
 
 use super::*;
 
@@ -26,6 +26,10 @@ impl Fops for Fake {
                 Ok(LookupReply { stat, postparent: Iatt::default(), xdata: None }.into())
             }
             Request::Unlink(_) => Ok(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into()),
+            Request::Write(_) => {
+                let xdata = Some(Dict::new().with(OPEN_ACTIVE_FD_COUNT, Value::Uint(1)));
+                Ok(AckReply { xdata }.into())
+            }
             _ => Ok(acknowledge()),
         }
     }
@@ -177,6 +181,21 @@ async fn a_domains_count_comes_under_the_general_name() {
         let reply = lab.call(2, fsync(domain).into()).await.unwrap();
         assert_eq!(reply.xdata().and_then(|xdata| xdata.get_i64(INODELK_COUNT)), Some(count));
     }
+}
+
+#[tokio::test]
+async fn a_writer_hears_of_a_second_fd_while_its_lock_in_another_domain_is_awaited() {
+    let lab = lab();
+    let fds = async || {
+        let xdata = Some(Dict::new().with(INODELK_DOM_COUNT, Value::str("contents")));
+        let write = Write { gfid: FILE, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: Bytes::new(), xdata };
+        lab.call(1, write.into()).await.unwrap().xdata().unwrap().get_u64(OPEN_ACTIVE_FD_COUNT)
+    };
+    lab.lock(1).await;
+    assert_eq!(fds().await, Some(1));
+    let _waiter = lab.start(2, inodelk(LockCmd::SetWait, LockType::Write));
+    settle().await;
+    assert_eq!(fds().await, Some(2));
 }
 
 #[tokio::test]
