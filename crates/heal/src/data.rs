@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!  heal lock ┬─ range lock 0..: read marks, decide, cut or extend sinks ─┐
-//!            ├─ per block: range lock on it, compare or copy             ├─ a small file does all of it under
+//!            ├─ per block: range lock, compare, check the source, copy   ├─ a small file does all of it under
 //!            ├─ fsync                                                    │  the one range lock
 //!            └─ range lock 0..: check the source, times, take back marks ┘
 //! ```
 //! A writer of a larger file never waits for that fsync, which on a brick that has just returned takes long. Clients
-//! write to every brick that is up, the sinks included, so a block copied under its lock stays equal. Only the source may
-//! have become stale: if a client's write failed on it in between, the marks say so and nothing is taken back (GlusterFS
-//! does not check this).
+//! write to every brick that is up, the sinks included, so a block copied under its lock stays equal. But the source may
+//! miss a write between two locks, and a sink then has the only copy of it. The marks say so before the client unlocks, so
+//! they are read again before a block is overwritten and before they are taken back (GlusterFS does neither).
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -49,6 +49,14 @@ struct DataHeal<'a> {
     refinement: Refinement,
 }
 
+/// How clients are kept from the blocks that are copied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Locking {
+    /// The caller holds the lock under which the source was chosen.
+    Whole,
+    ByBlock,
+}
+
 /// The result of the first lookup under the lock.
 enum DataStart<'a> {
     /// Nothing to copy; marks, if any, are taken back.
@@ -74,7 +82,7 @@ impl<'a> DataHeal<'a> {
         };
         let size = looks.get(heal.plan.source).map_or(0, |look| look.stat.size);
         if size <= small::BYTES_MAX {
-            let copied = heal.copy_all(&looks, size, None, None).await;
+            let copied = heal.copy_all(&looks, size, Locking::Whole, None).await;
             let result = match copied {
                 Ok(()) => heal.finish().await,
                 Err(error) => Err(error),
@@ -83,7 +91,7 @@ impl<'a> DataHeal<'a> {
             return result;
         }
         session.unlock(&whole).await;
-        heal.copy_all(&looks, size, Some(BLOCK_BYTES), progress).await?;
+        heal.copy_all(&looks, size, Locking::ByBlock, progress).await?;
         session.lock(&whole).await?;
         let result = heal.finish().await;
         session.unlock(&whole).await;
@@ -146,23 +154,22 @@ impl<'a> DataHeal<'a> {
         self.lose(failed)
     }
 
-    /// Copies every block; with `lock_bytes`, each under a lock of its own.
     async fn copy_all(
         &mut self,
         looks: &CopyStates,
         size: u64,
-        lock_bytes: Option<u64>,
+        locking: Locking,
         progress: Option<&Progress>,
     ) -> Result<(), Error> {
         for (offset, len) in blocks::blocks(size) {
             if self.full_sinks().is_empty() {
                 break;
             }
-            let lock = lock_bytes.map(|_| self.session.range_lock(self.gfid, offset, len));
+            let lock = (locking == Locking::ByBlock).then(|| self.session.range_lock(self.gfid, offset, len));
             if let Some(lock) = &lock {
                 self.session.lock(lock).await?;
             }
-            let result = self.copy_block(offset, len, looks).await;
+            let result = self.copy_block(offset, len, looks, locking).await;
             if let Some(lock) = &lock {
                 self.session.unlock(lock).await;
             }
@@ -182,7 +189,7 @@ impl<'a> DataHeal<'a> {
     }
 
     /// Copies what differs in one block. `before`: the copies before the sinks were truncated or extended.
-    async fn copy_block(&mut self, offset: u64, len: u64, before: &CopyStates) -> Result<(), Error> {
+    async fn copy_block(&mut self, offset: u64, len: u64, before: &CopyStates, locking: Locking) -> Result<(), Error> {
         let old_size = |child| before.get(child).map_or(0, |look| look.stat.size);
         let step = |child| blocks::step(self.session.set.algorithm, offset, old_size(child));
         let source = before.get(self.plan.source);
@@ -197,10 +204,16 @@ impl<'a> DataHeal<'a> {
         }
         let is_refined = unequal.minus(compared).is_empty() && len > PART_BYTES as u64 && self.refinement.is_due();
         let ranges = if is_refined { self.find_unequal_parts(unequal, offset, len).await } else { vec![(offset, len)] };
+        let mut parts = Vec::with_capacity(ranges.len());
         for (offset, len) in ranges {
             let size = u32::try_from(len).unwrap_or(u32::MAX);
             let read = Read { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, size, flags: 0, xdata: None };
-            let data = self.session.must(self.plan.source, read).await?.data;
+            parts.push((offset, self.session.must(self.plan.source, read).await?.data));
+        }
+        if locking == Locking::ByBlock {
+            self.check_source().await?;
+        }
+        for (offset, data) in parts {
             if is_sparse {
                 self.write_sparse(unequal, empty, offset, &data).await?;
             } else {
@@ -305,19 +318,22 @@ impl<'a> DataHeal<'a> {
         sinks.filter(|child| matches!(&answers[child], Some(Ok(reply)) if is_equal(reply)))
     }
 
-    /// Checks that the source is still good, copies its times, and takes back the marks. The caller holds the lock on
-    /// the whole file.
-    async fn finish(mut self) -> Result<Healed, Error> {
+    /// Looks at the copies again. Fails if the source has missed a change since it was chosen.
+    async fn check_source(&self) -> Result<CopyStates, Error> {
         let looks = self.session.look(self.gfid).await;
         looks.complete()?;
         let now = looks.matrix(Slot::Data);
         let source = self.plan.source;
         let accused_anew =
             now.children().iter().any(|witness| now.count(witness, source) != self.read.count(witness, source));
-        if accused_anew {
-            return Err(Error::SourceChanged);
-        }
-        if let Some(model) = looks.get(source) {
+        if accused_anew { Err(Error::SourceChanged) } else { Ok(looks) }
+    }
+
+    /// Checks that the source is still good, copies its times, and takes back the marks. The caller holds the lock on
+    /// the whole file.
+    async fn finish(mut self) -> Result<Healed, Error> {
+        let looks = self.check_source().await?;
+        if let Some(model) = looks.get(self.plan.source) {
             let failed = self.session.copy_times(self.gfid, model, self.sinks).await;
             self.lose(failed)?;
         }

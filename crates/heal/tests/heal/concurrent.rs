@@ -1,12 +1,14 @@
 //! Clients work while heals run: nothing acknowledged is lost, and at the end both bricks are the same.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_heal::set::Session;
 use mortar_heal::sweep::{Progress, index_sweep, index_sweep_sparing};
 use mortar_heal::under_way::UnderWay;
 use mortar_types::{ChildSet, Gfid, SubvolId};
+use tokio::sync::oneshot;
 
 use mortar_fakes::local::DirectoryBrick;
 
@@ -55,6 +57,50 @@ async fn a_writer_and_a_heal_of_the_same_file() {
     heal(&cluster).await;
     assert_healed(&cluster);
     assert!(std::fs::read(cluster.bricks[1].root.join("busy")).unwrap() == expected, "an acknowledged write is lost");
+}
+
+/// After a brick's restart the healer is connected again sooner than GlusterFS's clients are. No copy of a dirty file is
+/// accused, so such a client may write to the sink alone.
+#[tokio::test]
+async fn a_write_that_misses_the_source_of_a_running_heal_is_kept() {
+    const SIZE: usize = 3 << 20;
+    if !crate::can_run() {
+        return;
+    }
+    for missed in 0..2 {
+        for fops in 0.. {
+            let cluster = Cluster::new(2);
+            let dead = cluster.another_client();
+            Files(&dead.top).create("image", &vec![1; SIZE]).await.unwrap();
+            dead.connections.iter().for_each(|connection| connection.cut());
+            cluster.down(missed);
+            let (top, (begin, begun)) = (Arc::clone(&cluster.client.top), oneshot::channel());
+            let (end, ended) = oneshot::channel::<()>();
+            let writer = tokio::spawn(async move {
+                begun.await.ok()?;
+                Files(&top).write_at("image", SIZE as u64 - 3, b"new").await.unwrap();
+                drop(end);
+                Some(())
+            });
+            cluster.healer[0].interpose(fops, async move {
+                begin.send(()).unwrap();
+                // The write may have to wait for the healer's lock.
+                let _ = tokio::time::timeout(Duration::from_millis(50), ended).await;
+            });
+            index_sweep(&cluster.set(), ChildSet::only(SubvolId(0)), &Progress::default()).await.unwrap();
+            cluster.healer[0].interpose(usize::MAX, async {});
+            if writer.await.unwrap().is_none() {
+                assert!(fops > 10, "the file was not healed block by block");
+                break;
+            }
+            cluster.client.replicate.quiesce().await;
+            cluster.up(missed);
+            heal(&cluster).await;
+            assert_healed(&cluster);
+            let content = std::fs::read(cluster.bricks[missed].root.join("image")).unwrap();
+            assert!(content.ends_with(b"new"), "lost: the write without brick {missed} after {fops} fops of the heal");
+        }
+    }
 }
 
 /// Creates, renames and removes names in a directory.
