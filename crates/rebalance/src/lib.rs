@@ -84,6 +84,12 @@ impl Volume {
         top.fop(&Mover::new().ctx, request).await
     }
 
+    /// The name of the clients' shard layer, which a mover's graph lacks: `VOLUME-shard` above `VOLUME-dht`.
+    fn shard_domain(&self) -> String {
+        let name = self.layer.name();
+        format!("{}-shard", name.strip_suffix("-dht").unwrap_or(name))
+    }
+
     /// The first subvolume that is down, if any.
     fn away(&self) -> Option<&Subvolume> {
         self.subvolumes.iter().map(|(_, subvolume)| subvolume).find(|subvolume| !subvolume.fops.is_up())
@@ -142,6 +148,8 @@ pub struct Migration<'a> {
     pub with_links: bool,
     /// How long the file stays at the source after it has come to the target.
     pub overlap: Duration,
+    /// The domain in which clients lock the size of a sharded file.
+    pub shard_domain: &'a str,
 }
 
 /// The result of a move.

@@ -7,13 +7,16 @@
 //! A move also takes a lock that GlusterFS's mover does not: the writers' own lock, around each read of the source and
 //! the write of that data to the target. Without it, a block that was read before a client's write could reach the
 //! target after that write. Together with the lock for attributes, it ensures that nothing of the file changes.
+//!
+//! The base of a sharded file also moves under the clients' lock for its size. Otherwise one client could hold that lock
+//! at the source and another one at the target, and both would append at the same offset.
 
 use bytes::Bytes;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Flock, Inodelk, LockCmd, LockType};
 use mortar_types::{Dict, Errno, Fops, Gfid, LkOwner, Outcome, Request, keys};
 use mortar_wire::fop::Sequence;
 
-use super::{File, Mover, Subvolume, WriterLock};
+use super::{File, Migration, Mover, Subvolume, WriterLock};
 
 const MIGRATE_DOMAIN: Bytes = Bytes::from_static(b"dht.file.migrate");
 const ENTRY_DOMAIN: Bytes = Bytes::from_static(b"dht.entry.sync");
@@ -70,6 +73,13 @@ fn entrylk(file: &File, cmd: EntrylkCmd) -> Entrylk {
 
 pub(super) fn name_unlock(file: &File) -> Entrylk {
     entrylk(file, EntrylkCmd::Unlock)
+}
+
+/// A request for the lock on the size of a sharded file. Its holder may be waiting for the writers' locks, so a mover that
+/// has one of those must not wait for it.
+pub(super) fn size_lock(migration: &Migration<'_>, cmd: EntrylkCmd) -> Entrylk {
+    let (name, domain) = (Some(keys::SHARD_SIZE_LOCK.into()), migration.shard_domain.to_owned().into());
+    Entrylk { gfid: migration.file.gfid, cmd, kind: EntrylkType::Write, name, domain, xdata: None }
 }
 
 impl Mover {

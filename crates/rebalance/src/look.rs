@@ -88,6 +88,11 @@ impl FileState {
         seen(&self.stat) == seen(&other.stat)
     }
 
+    /// Whether this is the base of a sharded file, which holds the size of the whole file.
+    pub(super) fn is_sharded(&self) -> bool {
+        self.xattrs.contains_key(keys::XATTR_SHARD_FILE_SIZE)
+    }
+
     pub(super) fn has_holes(&self) -> bool {
         self.stat.blocks.saturating_mul(512) < self.stat.size
     }

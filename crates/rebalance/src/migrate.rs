@@ -31,12 +31,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
-use mortar_types::fop::{Create, Fsync, Release, Removexattr, Setattr, Setxattr, Truncate, setattr_valid};
+use mortar_types::fop::{Create, EntrylkCmd, Fsync, Release, Removexattr, Setattr, Setxattr, Truncate, setattr_valid};
 use mortar_types::{Dict, Errno, Fd, FopKind, Iatt, Value, key, keys};
 use tokio::time::Instant;
 
 pub use super::Migration;
 use super::copy::Copies;
+use super::lock::size_lock;
 use super::look::{FileState, is_acl};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{Error, File, Moved, Mover, Subvolume, links, quick};
@@ -112,8 +113,17 @@ struct Move<'a> {
     made: bool,
     /// Writers are held back now.
     stopped: bool,
+    size: SizeLock,
     /// The file's other names, besides the one by which it was found.
     others: Vec<File>,
+}
+
+/// The state of the lock on the size of a sharded file, which is held whenever writers are to be stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SizeLock {
+    NotNeeded,
+    Free,
+    Held,
 }
 
 /// How far a move came before it failed.
@@ -126,7 +136,15 @@ enum Failed {
 
 impl<'a> Move<'a> {
     const fn new(mover: &'a Mover, migration: Migration<'a>) -> Self {
-        Self { mover, migration, fd: Fd::ANONYMOUS, made: false, stopped: false, others: Vec::new() }
+        Self {
+            mover,
+            migration,
+            fd: Fd::ANONYMOUS,
+            made: false,
+            stopped: false,
+            size: SizeLock::NotNeeded,
+            others: Vec::new(),
+        }
     }
 
     fn file(&self) -> &'a File {
@@ -146,9 +164,21 @@ impl<'a> Move<'a> {
         Copies { mover: self.mover, gfid: self.file().gfid, source, target, fd: self.fd }
     }
 
+    /// Looks at the source, under all locks that this kind of file needs.
+    async fn first_look(&mut self) -> Result<Option<FileState>, Error> {
+        let look = self.mover.look(self.file(), self.source(), true).await?;
+        if !look.as_ref().is_some_and(FileState::is_sharded) {
+            return Ok(look);
+        }
+        self.let_write().await;
+        self.size = SizeLock::Free;
+        self.stop_writers().await?;
+        self.mover.look(self.file(), self.source(), true).await
+    }
+
     async fn run(&mut self) -> Result<Moved, Error> {
         let (mover, file) = (self.mover, self.file());
-        let Some(look) = mover.look(file, self.source(), true).await? else {
+        let Some(look) = self.first_look().await? else {
             return Ok(Moved::Skipped(SkipReason::Gone));
         };
         // If an earlier mover began to move the file with all its names, continue that.
@@ -438,6 +468,8 @@ impl<'a> Move<'a> {
             Err(error) if error.errno().is_some_and(super::is_absent) => return Ok(()),
             outcome => outcome?,
         }
+        // GlusterFS's bricks refuse an unlock when the file has no name.
+        self.unlock_size().await;
         for name in &self.others {
             if !self.is_found_by(name).await? {
                 super::unlink(self.mover, name, self.source(), only_if_link()).await?;
@@ -491,6 +523,11 @@ impl<'a> Move<'a> {
     }
 
     async fn stop_writers(&mut self) -> Result<(), Error> {
+        if self.size == SizeLock::Free {
+            debug_assert!(!self.stopped, "the holder of the size lock may be waiting to write");
+            self.mover.must(self.source(), size_lock(&self.migration, EntrylkCmd::Lock)).await?;
+            self.size = SizeLock::Held;
+        }
         if let Some(writers) = self.source().writers.as_ref().filter(|_| !self.stopped) {
             let stopped = self.mover.stop_writers(self.file().gfid, writers).await;
             stopped.map_err(|failure| lock_error(self.source(), failure.errno))?;
@@ -503,6 +540,15 @@ impl<'a> Move<'a> {
         if let Some(writers) = self.source().writers.as_ref().filter(|_| self.stopped) {
             self.mover.let_write(self.file().gfid, writers).await;
             self.stopped = false;
+        }
+        self.unlock_size().await;
+    }
+
+    async fn unlock_size(&mut self) {
+        if self.size == SizeLock::Held {
+            // A subvolume that went away has dropped the lock already.
+            let _ = self.mover.must(self.source(), size_lock(&self.migration, EntrylkCmd::Unlock)).await;
+            self.size = SizeLock::Free;
         }
     }
 

@@ -14,15 +14,13 @@
 //! every part of one, leaves the bricks in a state that the ordinary way could have left, too. So that way can continue
 //! whatever fails here.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
-use mortar_types::fop::{Fsync, Mknod, Removexattr, Setattr, Setxattr, Unlink, Write, setattr_valid};
+use mortar_types::fop::{EntrylkCmd, Fsync, Mknod, Removexattr, Setattr, Setxattr, Unlink, Write, setattr_valid};
 use mortar_types::{Dict, Fd, FileType, Iatt, Request, Value, keys};
 use mortar_wire::fop::Sequence;
 
-use super::lock::{Step, name_unlock};
+use super::lock::{Step, name_unlock, size_lock};
 use super::look::{FileState, is_acl};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{File, Migration, Moved, Mover, Subvolume, WriterLock};
@@ -32,7 +30,7 @@ struct Quick<'a> {
     file: &'a File,
     source: MortarSet<'a>,
     target: MortarSet<'a>,
-    overlap: Duration,
+    migration: Migration<'a>,
 }
 
 /// A replica set that consists of Mortar's bricks, all of them up.
@@ -50,12 +48,12 @@ impl<'a> MortarSet<'a> {
 
 /// Moves the file. Returns `None` if the file must be moved by [`super::migrate`] instead.
 pub(super) async fn migrate(migration: Migration<'_>) -> Option<Moved> {
-    let Migration { subvolumes, file, source, target, hashed, overlap, .. } = migration;
+    let Migration { subvolumes, file, source, target, hashed, .. } = migration;
     if source == target || target != hashed {
         return None;
     }
     let (source, target) = (MortarSet::new(&subvolumes[source])?, MortarSet::new(&subvolumes[target])?);
-    let quick = Quick { mover: Mover::new(), file, source, target, overlap };
+    let quick = Quick { mover: Mover::new(), file, source, target, migration };
     let moved = quick.run().await;
     if moved.is_none() {
         quick.unlock().await;
@@ -87,10 +85,22 @@ impl Quick<'_> {
     async fn run(&self) -> Option<Moved> {
         let look = self.lock_and_look().await?;
         let content = content(&look)?;
-        self.make(&look, content).await?;
-        self.mark(&look).await?;
-        self.flip(&look).await?;
-        tokio::time::sleep(self.overlap).await;
+        if !look.is_sharded() {
+            return self.transfer(&look, content).await;
+        }
+        let size = |cmd| self.mover.must(self.source.subvolume, size_lock(&self.migration, cmd));
+        size(EntrylkCmd::LockNonBlocking).await.ok()?;
+        let moved = self.transfer(&look, content).await;
+        // A brick that went away has dropped the lock already.
+        let _ = size(EntrylkCmd::Unlock).await;
+        moved
+    }
+
+    async fn transfer(&self, look: &FileState, content: Bytes) -> Option<Moved> {
+        self.make(look, content).await?;
+        self.mark(look).await?;
+        self.flip(look).await?;
+        tokio::time::sleep(self.migration.overlap).await;
         self.leave().await?;
         Some(Moved::Moved(look.stat.size))
     }

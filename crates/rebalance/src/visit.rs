@@ -502,8 +502,9 @@ impl OneFile {
         let file = File { parent: self.parent, name: self.entry.name.clone(), gfid: self.entry.stat.gfid };
         let (subvolumes, source, hashed) = (&self.crawl.volume.subvolumes, self.at, self.hashed);
         let with_links = self.crawl.job.mode == Mode::Decommission;
-        let layer = Some(&*self.crawl.volume.layer);
-        let migration = Migration { subvolumes, layer, file: &file, source, target, hashed, with_links, overlap };
+        let (layer, shard_domain) = (Some(&*self.crawl.volume.layer), &self.crawl.volume.shard_domain());
+        let migration =
+            Migration { subvolumes, layer, file: &file, source, target, hashed, with_links, overlap, shard_domain };
         let moved = migrate_file(migration).await;
         if target != hashed && matches!(moved, Ok(Moved::Moved(_))) {
             // If no link file can be made, lookups find the file by asking all subvolumes.

@@ -240,6 +240,8 @@ pub const XATTR_DHT_LINKTO: &str = "trusted.glusterfs.dht.linkto";
 pub const XATTR_SHARD_BLOCK_SIZE: &str = "trusted.glusterfs.shard.block-size";
 /// On the base of a sharded file: the size and the blocks of the whole file.
 pub const XATTR_SHARD_FILE_SIZE: &str = "trusted.glusterfs.shard.file-size";
+/// The name of the entrylk on the base of a sharded file whose holder may change the size, or move the base.
+pub const SHARD_SIZE_LOCK: &str = "size";
 pub const XATTR_ACL_ACCESS: &str = "system.posix_acl_access";
 pub const XATTR_ACL_DEFAULT: &str = "system.posix_acl_default";
 

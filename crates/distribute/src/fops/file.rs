@@ -22,7 +22,7 @@ use crate::steps::ask::look_at;
 use crate::steps::own_requests::internal;
 
 /// The most subvolumes that one request tries while it follows a moving file.
-const HOPS_MAX: usize = 4;
+pub(crate) const HOPS_MAX: usize = 4;
 
 /// Sent with a change that is repeated at the target, so that the mover does not overwrite it (`dht-common.h`
 /// GF_PROTECT_FROM_EXTERNAL_WRITES).

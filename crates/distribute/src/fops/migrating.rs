@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
-use mortar_types::fop::{LookupReply, Setattr, setattr_valid};
+use mortar_types::fop::{LookupReply, Setattr, Stat, setattr_valid};
 use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Reply, Request, keys};
 
 use crate::namespace::lookup::Lookups;
@@ -81,6 +81,36 @@ impl Moves {
         }
         self.memories.inodes.remove(&gfid);
         Ok(self.find_file(ctx, gfid).await?.filter(|now| !Arc::ptr_eq(now, at)))
+    }
+
+    /// Finds out whether a move has taken the file from `at`, and remembers and returns where it is then. A file has
+    /// moved as soon as the target is complete, even if the source still exists.
+    pub(crate) async fn new_home(&self, ctx: &Context, gfid: Gfid, at: &Arc<Subvol>) -> Outcome<Option<Arc<Subvol>>> {
+        let (root, set) = (internal(ctx), self.members.set());
+        if set.len() <= 1 {
+            return Ok(None);
+        }
+        let is_at_rest = |stat: &Iatt| stat.nlink > 0 && linkto::phase(stat) == Phase::Resting;
+        // A STAT asks one brick, a LOOKUP all of the set.
+        if at.fop(&root, Stat { gfid, xdata: None }).await.is_ok_and(|reply| is_at_rest(&reply.stat)) {
+            return Ok(None);
+        }
+        let home = match look_at(&root, at, gfid).await {
+            Ok(LookupReply { stat, xdata, .. }) if stat.nlink > 0 => {
+                let target = match linkto::target(&stat, xdata.as_ref()) {
+                    Some(name) => set.by_name(name),
+                    None => has_come_to(&root, &set, &stat, xdata.as_ref()).await,
+                };
+                target.map(|target| Arc::clone(set.get(target)))
+            }
+            Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Err(failure),
+            _ => self.lives_at(ctx, gfid).await?,
+        };
+        let home = home.filter(|home| !Arc::ptr_eq(home, at));
+        if let Some(home) = &home {
+            self.memories.inodes.insert(gfid, Location::File(Arc::clone(home)));
+        }
+        Ok(home)
     }
 
     /// The subvolume that has the file under some name; `None` if none has. Fails while the file may be on a subvolume

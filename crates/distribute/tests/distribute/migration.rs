@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::*;
-use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Pid, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, LkOwner, Pid, Value, keys};
 
 use crate::bricks::{Client, Volume};
 use crate::can_run;
@@ -300,4 +300,32 @@ async fn an_entry_lock_is_given_back_where_it_was_granted() {
     client.write((gfid, fd), 0, "moved").await.unwrap();
     client.layer.call(&ctx, lock(EntrylkCmd::Unlock)).await.unwrap();
     mover.brick(mover.source).call(&ctx, lock(EntrylkCmd::LockNonBlocking)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_lock_on_a_file_that_has_moved_is_taken_at_the_target() {
+    // The move has come this far: the target is complete; the source is a link file; the source is gone.
+    for steps in 1..=3 {
+        let Some((_volume, client, mover, _)) = start().await else { return };
+        mover.begin("f").await;
+        mover.copy().await;
+        mover.set_mode(mover.target(), 0o644).await;
+        if steps >= 2 {
+            mover.end().await;
+        }
+        if steps == 3 {
+            mover.unlink_source("f").await;
+        }
+        let (name, domain) = (Some("size".into()), "v-shard".into());
+        let (gfid, cmd) = (mover.gfid, EntrylkCmd::LockNonBlocking);
+        let lock = Entrylk { gfid, cmd, kind: EntrylkType::Write, name, domain, xdata: None };
+        let [holder, other] = [1, 2].map(|owner| Context::default().with_owner(LkOwner::from_u64(owner)));
+        let layer: &dyn Fops = &*client.layer;
+        layer.fop(&holder, lock.clone()).await.unwrap();
+        let at = async |at| mover.brick(at).fop(&other, lock.clone()).await.err().map(|failure| failure.errno);
+        assert_eq!(at(mover.target()).await, Some(Errno::EAGAIN), "after {steps} steps");
+        assert_ne!(at(mover.source).await, Some(Errno::EAGAIN), "after {steps} steps");
+        layer.fop(&holder, Entrylk { cmd: EntrylkCmd::Unlock, ..lock.clone() }).await.unwrap();
+        assert_eq!(at(mover.target()).await, None, "after {steps} steps");
+    }
 }

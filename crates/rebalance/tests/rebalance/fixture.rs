@@ -17,6 +17,7 @@ use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 
 pub(crate) const SOURCE: SubvolId = SubvolId(0);
 pub(crate) const TARGET: SubvolId = SubvolId(1);
+pub(crate) const SHARD_DOMAIN: &str = "v-shard";
 
 /// Two replica sets of two bricks each, or two plain bricks.
 pub(crate) struct Volume {
@@ -257,7 +258,18 @@ impl Stack {
     pub(crate) async fn migrate_with(&self, file: &File, with_links: bool) -> Result<Moved, Error> {
         let (source, target, hashed) = (SOURCE, TARGET, TARGET);
         let (subvolumes, overlap) = (&self.subvolumes, Duration::ZERO);
-        migrate_file(Migration { subvolumes, layer: None, file, source, target, hashed, with_links, overlap }).await
+        migrate_file(Migration {
+            subvolumes,
+            layer: None,
+            file,
+            source,
+            target,
+            hashed,
+            with_links,
+            overlap,
+            shard_domain: SHARD_DOMAIN,
+        })
+        .await
     }
 }
 

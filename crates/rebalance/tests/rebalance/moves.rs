@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use mortar_api::rebalance::SkipReason;
 use mortar_rebalance::{Error, File, Moved};
-use mortar_types::fop::{Flock, Link, Lk, LockCmd, LockType, Mknod, Open, Setattr, Setxattr, Symlink, setattr_valid};
+use mortar_types::fop::{
+    Entrylk, EntrylkCmd, EntrylkType, Flock, Link, Lk, LockCmd, LockType, Mknod, Open, Setattr, Setxattr, Symlink,
+    setattr_valid,
+};
 use mortar_types::{Context, Dict, Fd, Gfid, Iatt, LkOwner, Pid, Timespec, Value, keys};
 
-use crate::fixture::{SOURCE, TARGET, Volume, name, user};
+use crate::fixture::{SHARD_DOMAIN, SOURCE, TARGET, Volume, name, user};
 
 #[tokio::test]
 async fn a_small_file_arrives_with_all_it_has() {
@@ -72,6 +75,7 @@ async fn no_lock_is_left() {
         hashed: SOURCE,
         with_links: false,
         overlap: Duration::ZERO,
+        shard_domain: SHARD_DOMAIN,
     };
     assert_eq!(mortar_rebalance::migrate::migrate_file(migration).await, Ok(Moved::Moved(5)));
 }
@@ -222,6 +226,35 @@ async fn a_locked_file_stays_until_it_is_unlocked() {
     volume.assert_stayed("locked", b"data", 0o644);
     client.fops(SOURCE).fop(&ctx, lock(LockType::Unlock, LockCmd::Set)).await.unwrap();
     assert_eq!(stack.migrate(&file).await, Ok(Moved::Moved(4)));
+}
+
+#[tokio::test]
+async fn a_sharded_file_moves_only_while_no_client_changes_its_size() {
+    for volume in [Volume::replicated(), Volume::without_compounds(), Volume::plain()] {
+        let (client, mover) = (volume.stack(), volume.stack());
+        let file = client.create("image", b"hello", 0o640).await;
+        let (gfid, source, ctx) = (file.gfid, client.fops(SOURCE), user(1002).with_owner(LkOwner::from_u64(7)));
+        let set_size = |size: u8| {
+            let dict = Some(Dict::new().with(keys::XATTR_SHARD_FILE_SIZE, Value::ptr(vec![size; 32])));
+            source.fop(&ctx, Setxattr { gfid, flags: 0, dict, xdata: None })
+        };
+        let lock = |cmd| {
+            let (name, domain) = (Some(keys::SHARD_SIZE_LOCK.into()), SHARD_DOMAIN.into());
+            source.fop(&ctx, Entrylk { gfid, cmd, kind: EntrylkType::Write, name, domain, xdata: None })
+        };
+        set_size(1).await.unwrap();
+        volume.until_unmarked("image").await;
+        lock(EntrylkCmd::Lock).await.unwrap();
+        let append = async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            assert_eq!(volume.files(TARGET, "image"), [], "the mover has not waited");
+            client.write(SOURCE, gfid, 5, b"!").await.unwrap();
+            set_size(2).await.unwrap();
+            lock(EntrylkCmd::Unlock).await.unwrap();
+        };
+        assert_eq!(tokio::join!(mover.migrate(&file), append).0, Ok(Moved::Moved(6)));
+        assert_eq!(volume.assert_moved("image").xattrs[keys::XATTR_SHARD_FILE_SIZE], [2; 32]);
+    }
 }
 
 #[tokio::test]

@@ -4,13 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType};
-use mortar_types::{Context, Fops, Gfid, LkOwner, Outcome};
+use mortar_types::{Context, Fops, Gfid, LkOwner, Outcome, keys};
 
 use crate::format::{self, MARKERS};
 use crate::layer::Layer;
-
-/// The name that stands for the size of a file.
-const SIZE: &[u8] = b"size";
 
 /// A lock that was granted. Its holder must call [`Self::unlock`], so it runs in work that cannot be dropped.
 #[must_use]
@@ -21,12 +18,12 @@ pub(crate) struct HeldLock {
 }
 
 impl HeldLock {
-    /// Waits for the right to change the size of a file. Only Mortar's clients take this lock.
+    /// Waits for the right to change the size of a file. Only Mortar's clients and its rebalance take this lock.
     ///
     /// It is no inodelk, because a brick lets the removal of a file wait for those, and new inodelks wait for the
     /// removal. The holder would then wait for a lead that waits for the holder.
     pub(crate) async fn of_size(layer: &Layer, ctx: &Context, base: Gfid) -> Outcome<Self> {
-        Self::take(layer, ctx, base, Bytes::from_static(SIZE), EntrylkCmd::Lock).await
+        Self::take(layer, ctx, base, keys::SHARD_SIZE_LOCK.into(), EntrylkCmd::Lock).await
     }
 
     /// Locks the marker of a file, as GlusterFS's clients do while they remove the base or the pieces.
