@@ -1,10 +1,11 @@
 //! What a file costs as the volume grows: the same steps with more and more files, each size on a fresh volume.
 
+pub(crate) mod files;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::{self, File};
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use clap::ValueEnum as _;
 use mortar_testkit::lab::{Host, Lab};
 use mortar_testkit::wait;
 
-use crate::system::{self, PATIENCE, SPOOL, System};
+use crate::system::{self, BRICK, PATIENCE, SPOOL, System};
 use crate::{rebalance, usage};
 
 const CLIENTS: [&str; 3] = ["kolab", "kolab2", "kolab3"];
@@ -39,6 +40,9 @@ pub(crate) struct GrowthOptions {
     /// Files in each folder [default: all in one]
     #[arg(long)]
     per_folder: Option<NonZeroUsize>,
+    /// Store the files on the bricks directly, which is quicker; `create` then says nothing about the system
+    #[arg(long)]
+    on_bricks: bool,
     /// Other systems than Mortar skip larger sizes; GlusterFS would take hours for a million files
     #[arg(long, default_value_t = 100_000)]
     others_up_to: usize,
@@ -205,21 +209,23 @@ impl Volume<'_> {
         let find = counted("find . -size -1");
         let begun = Instant::now();
         match step {
+            Step::Create if self.options.on_bricks && self.system.has_bricks() => {
+                self.in_folder(kolab, &format!("seq 0 {} | xargs mkdir && sync .", (files - 1) / per_folder))?;
+                let line = format!("cd {BRICK}/files && {}", own("make-on-brick"));
+                self.at_once(&SERVERS[..2], |server| run_to_end(server, &line))?;
+            }
             Step::Create => self.in_folder(kolab, &own("make-empty"))?,
             Step::List => self.in_folder(kolab, &counted("ls -f *"))?,
             Step::ListLong => self.in_folder(kolab, &counted("ls -l *"))?,
             Step::LookUp => self.in_folder(kolab, &own("look-up"))?,
             Step::Find => self.in_folder(kolab, &find)?,
             Step::Du => self.in_folder(kolab, &counted("du -a"))?,
-            Step::ThreeHosts => thread::scope(|scope| {
-                let walks = CLIENTS.map(|name| scope.spawn(|| self.in_folder(self.lab.host(name), &find)));
-                walks.into_iter().try_for_each(|walk| walk.join().ok().context("a walk has panicked")?)
-            })?,
+            Step::ThreeHosts => self.at_once(&CLIENTS, |client| self.in_folder(client, &find))?,
             Step::HealFull => heal_all(gfs1)?,
             Step::Outage => {
                 system::start_daemon(self.lab.host("gfs2"))?;
                 await_heal(gfs1)?;
-                self.lab.host("gfs2").ok(&format!("ls /srv/gfs/brick/files/0/missed{{1..{MISSED}}}"))?;
+                self.lab.host("gfs2").ok(&format!("ls {BRICK}/files/0/missed{{1..{MISSED}}}"))?;
             }
             Step::Rebalance => {
                 let spread = rebalance::spread(&self.lab, Duration::from_secs(self.options.seconds))?;
@@ -240,13 +246,24 @@ impl Volume<'_> {
         Ok((count, time))
     }
 
-    /// Runs a line in the folder of the files, for as long as it takes.
+    /// Runs a line in the folder of the files.
     fn in_folder(&self, host: &Host, line: &str) -> Result<()> {
-        let line = format!("cd {}/files && export LC_ALL=C && {line}", self.system.folder());
-        let status = host.command("bash").args(["-c", &line]).stdin(Stdio::null()).status()?;
-        ensure!(status.success(), "{}# {line}: {status}", host.name());
-        Ok(())
+        run_to_end(host, &format!("cd {}/files && export LC_ALL=C && {line}", self.system.folder()))
     }
+
+    fn at_once(&self, hosts: &[&str], work: impl Fn(&Host) -> Result<()> + Sync) -> Result<()> {
+        thread::scope(|scope| {
+            let threads: Vec<_> = hosts.iter().map(|name| scope.spawn(|| work(self.lab.host(name)))).collect();
+            threads.into_iter().try_for_each(|thread| thread.join().ok().context("a host's work has panicked")?)
+        })
+    }
+}
+
+/// Runs a line for as long as it takes.
+fn run_to_end(host: &Host, line: &str) -> Result<()> {
+    let status = host.command("bash").args(["-c", line]).stdin(Stdio::null()).status()?;
+    ensure!(status.success(), "{}# {line}: {status}", host.name());
+    Ok(())
 }
 
 /// Starts `heal full`, and waits until the crawls have ended.
@@ -265,29 +282,5 @@ fn await_heal(server: &Host) -> Result<()> {
     let counts = || server.ok("gluster volume heal imap0 statistics heal-count");
     let is_healed = || counts().is_ok_and(|text| text.matches("Number of entries: 0\n").count() == 2);
     ensure!(wait::until(HEALED_WITHIN, is_healed), "something is still pending after {HEALED_WITHIN:?}");
-    Ok(())
-}
-
-fn path_of(number: usize, per_folder: usize) -> PathBuf {
-    PathBuf::from(format!("{}/file{number}", number / per_folder))
-}
-
-/// Makes empty files in numbered folders of the working directory, and waits until the bricks have them.
-pub(crate) fn make_empty(files: usize, per_folder: NonZeroUsize) -> Result<()> {
-    for number in 0..files {
-        if number % per_folder == 0 {
-            fs::create_dir((number / per_folder).to_string())?;
-        }
-        File::create_new(path_of(number, per_folder.get()))?;
-    }
-    Ok(File::open(((files - 1) / per_folder).to_string())?.sync_all()?)
-}
-
-/// Looks at files of [`make_empty`], in an order that no cache can foresee.
-pub(crate) fn look_up(files: usize, per_folder: NonZeroUsize) -> Result<()> {
-    const PRIME: usize = 15_485_863;
-    for number in 0..files.min(LOOKED_UP_MAX) {
-        fs::symlink_metadata(path_of(number * PRIME % files, per_folder.get()))?;
-    }
     Ok(())
 }

@@ -84,6 +84,9 @@ enum Command {
     /// Make empty files below the working directory (run by the harness inside the client host)
     #[command(hide = true)]
     MakeEmpty { files: NonZeroUsize, per_folder: NonZeroUsize },
+    /// Store these files on the brick instead (run by the harness inside the brick's host)
+    #[command(hide = true)]
+    MakeOnBrick { files: NonZeroUsize, per_folder: NonZeroUsize },
     /// Look at some of these files (run by the harness inside the client host)
     #[command(hide = true)]
     LookUp { files: NonZeroUsize, per_folder: NonZeroUsize },
@@ -108,8 +111,9 @@ impl Command {
             Self::Beside(options) => beside::run(&options, mortar, own)?,
             Self::ReadImage { kind, image, seed } => println!("{}", beside::read(kind, &image, seed)?),
             Self::Growth(options) => growth::run(&options, systems, mortar, own)?,
-            Self::MakeEmpty { files, per_folder } => growth::make_empty(files.get(), per_folder)?,
-            Self::LookUp { files, per_folder } => growth::look_up(files.get(), per_folder)?,
+            Self::MakeEmpty { files, per_folder } => growth::files::make_empty(files.get(), per_folder)?,
+            Self::MakeOnBrick { files, per_folder } => growth::files::make_on_brick(files.get(), per_folder)?,
+            Self::LookUp { files, per_folder } => growth::files::look_up(files.get(), per_folder)?,
             Self::Many(options) => many::run(&options, systems, mortar, own)?,
             Self::SpreadAppends { mounts } => many::spread_appends(mounts)?,
         }

@@ -12,9 +12,8 @@ use anyhow::{Context, Result, ensure};
 use mortar_testkit::lab::{Host, Lab};
 
 use crate::foreground::Latencies;
-use crate::system::{self, SPOOL, System};
+use crate::system::{self, BRICK, SPOOL, System};
 
-const BRICK: &str = "/srv/gfs/brick";
 const FILES_PER_FOLDER: usize = 100;
 const FILE_BYTES: usize = 8192;
 /// Interval between two polls of the rebalance status.

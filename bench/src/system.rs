@@ -12,6 +12,7 @@ use crate::{peers, work};
 /// Timeout for daemons to start and to find each other.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// Where the volume is mounted on `kolab`.
+pub(crate) const BRICK: &str = "/srv/gfs/brick";
 pub(crate) const SPOOL: &str = "/var/spool/imap";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
