@@ -8,7 +8,9 @@ use mortar_observe::trace;
 use mortar_rpc::client::ClientConnection;
 use mortar_rpc::{AuthKind, Procedure};
 use mortar_types::fop::{Ipc, Read, ReadReply};
-use mortar_types::{Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, Outcome, Reply, Request, Value, keys};
+use mortar_types::{
+    Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, LockTerm, Outcome, Reply, Request, Value, keys,
+};
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
 use mortar_wire::xdr::Writer;
@@ -199,6 +201,10 @@ impl Link {
         // The semaphore is never closed.
         let _slot = if may_wait(kind) { None } else { self.slots.acquire().await.ok() };
         let (procedure, head, payload) = self.encode(ctx, request);
+        // Checked after the encoding. If a fence is heard later, the request does not carry it, and the brick refuses.
+        if kind.is_change() && ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended) {
+            return Err(Belief::FENCED.into());
+        }
         let auth = AuthKind::of_fop(ctx, self.many_groups);
         let answered = self.connection.call(procedure, auth, ctx, head, payload).await;
         let body = answered.map_err(|error| {

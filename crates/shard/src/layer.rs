@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mortar_types::{Context, Errno, Failure, Fops, PROMISED_FOR, Upcall, UpcallSink};
+use mortar_types::{Context, Errno, Failure, Fops, LockTerm, PROMISED_FOR, Upcall, UpcallSink};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -26,6 +26,8 @@ pub(crate) struct Layer {
     pub(crate) files: Arc<Files>,
     /// The layer of the newest graph, through which timers do their work.
     pub(crate) newest: Arc<Mutex<Weak<Self>>>,
+    /// The term of the locks and claims that are taken now.
+    pub(crate) lock_term: Mutex<LockTerm>,
     pub(crate) fds: Fds,
     pub(crate) directories: Directories,
     pub(crate) sweeper: Sweeper,
@@ -41,6 +43,7 @@ impl Layer {
             child,
             files: before.map(|before| Arc::clone(&before.files)).unwrap_or_default(),
             newest: before.map(|before| Arc::clone(&before.newest)).unwrap_or_default(),
+            lock_term: Mutex::default(),
             fds: Fds::default(),
             sweeper: Sweeper::default(),
             above: Mutex::default(),

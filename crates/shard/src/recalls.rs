@@ -20,7 +20,7 @@ impl UpcallSink for Below {
     fn upcall(&self, mut upcall: Upcall) {
         let Some(layer) = self.0.upgrade() else { return };
         match &mut upcall {
-            Upcall::Up | Upcall::Down => layer.files.forget_all(),
+            Upcall::Up | Upcall::Down => forget_all(&layer),
             Upcall::Recall { what, .. } => {
                 let bases: Vec<Recalled> = what.iter().filter_map(|recalled| heed(&layer, recalled)).collect();
                 if !bases.is_empty() {
@@ -45,10 +45,17 @@ impl UpcallSink for Below {
     }
 }
 
+/// A brick may have lost touch with this client, and then has dropped its locks too.
+fn forget_all(layer: &Layer) {
+    // In this order, so that no turn of the new term finds an old size.
+    layer.files.forget_all();
+    std::mem::take(&mut *layer.lock_term.lock()).end();
+}
+
 /// Forgets what is recalled. For a piece, returns the recall of its file's contents.
 fn heed(layer: &Layer, recalled: &Recalled) -> Option<Recalled> {
     if recalled.is_everything() {
-        layer.files.forget_all();
+        forget_all(layer);
         return None;
     }
     if recalled.flags & NO_CHANGE != 0 || recalled.name.is_some() {

@@ -1,7 +1,8 @@
 //! What a client knew of a brick when it answered a change itself. The brick checks this after it has fenced the
 //! client.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::{Errno, Value};
 
@@ -16,6 +17,29 @@ impl Moment {
         Self(LAST.fetch_add(1, Ordering::SeqCst))
     }
 }
+
+/// The time during which a layer's locks and claims hold. The layer ends it when a brick has lost touch with the client.
+/// Clones are the same term.
+#[derive(Clone, Default, Debug)]
+pub struct LockTerm(Arc<AtomicBool>);
+
+impl LockTerm {
+    pub fn end(self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
+impl PartialEq for LockTerm {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for LockTerm {}
 
 /// What a client knew of a brick when it sent a request.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

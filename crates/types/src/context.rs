@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::{Belief, Moment, Timespec};
+use crate::{Belief, LockTerm, Moment, Timespec};
 
 /// The owner of a lock: opaque bytes chosen by the client; two requests belong together when they are equal.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Debug)]
@@ -116,6 +116,9 @@ pub struct Context {
     pub is_unhurried: bool,
     /// Within a client: when the change was answered, if that was before the bricks had done it.
     pub answered: Option<Moment>,
+    /// Within a client: the term of a lock or claim that the change needs. Once the term has ended, the change is not sent
+    /// and fails with [`Belief::FENCED`].
+    pub lock_term: Option<LockTerm>,
     /// Within a brick: what the client knew of the brick when it sent the request.
     pub belief: Belief,
 }

@@ -20,7 +20,7 @@ pub mod name;
 pub mod open_flags;
 pub mod subvol;
 
-pub use belief::{Belief, Moment};
+pub use belief::{Belief, LockTerm, Moment};
 pub use child_set::ChildSet;
 pub use context::{ClientId, Context, LkOwner, Pid, TimeFlags, TraceId};
 pub use dict::{Dict, Value};

@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use mortar_testkit::lab::Lab;
+use mortar_testkit::lab::{Host, Lab};
 use mortar_testkit::{needs, tree, wait};
+use rustix::process::Signal;
 
 use crate::cluster::{self, SPOOL, Systems};
 
@@ -135,20 +136,30 @@ fn changes_reach_the_other_cache(one: &Path, other: &Path) -> Result<()> {
     Ok(())
 }
 
-const RECORD_BYTES: usize = 50_000;
+const RECORD_BYTES: usize = 5000;
 
-/// Appends records of one byte value to the logs in turn, until it is told to stop. Returns how many each log got.
-fn append(logs: &[PathBuf], byte: u8, stop: &AtomicBool) -> Result<usize> {
-    let mut logs: Vec<File> =
-        logs.iter().map(|log| OpenOptions::new().append(true).open(log)).collect::<Result<_, _>>()?;
-    let mut rounds = 0;
+/// Appends records of one byte value to a log until it is told to stop, and returns their number.
+fn append(log: &Path, byte: u8, stop: &AtomicBool) -> Result<usize> {
+    let mut log = OpenOptions::new().append(true).open(log)?;
+    let mut records = 0;
     while !stop.load(Ordering::Relaxed) {
-        logs.iter_mut().try_for_each(|log| log.write_all(&[byte; RECORD_BYTES]))?;
-        rounds += 1;
-        std::thread::sleep(Duration::from_millis(100));
+        log.write_all(&[byte; RECORD_BYTES])?;
+        records += 1;
+        std::thread::sleep(Duration::from_millis(20));
     }
-    logs.iter().try_for_each(File::sync_all)?;
-    Ok(rounds)
+    log.sync_all()?;
+    Ok(records)
+}
+
+/// Stops a mount twice, for longer than the bricks wait for it.
+fn pause_mount(host: &Host) -> Result<()> {
+    for _ in 0..2 {
+        for (signal, millis) in [(Signal::STOP, 2000), (Signal::CONT, 1000)] {
+            ensure!(host.signal(SPOOL, signal) > 0, "{} has no mount", host.name());
+            std::thread::sleep(Duration::from_millis(millis));
+        }
+    }
+    Ok(())
 }
 
 fn grow_and_rebalance(lab: &Lab) -> Result<()> {
@@ -165,8 +176,9 @@ fn grow_and_rebalance(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn on_two_hosts() -> Result<()> {
-    const LOGS: usize = 4;
+/// Two hosts append to the same logs during `event`.
+fn on_two_hosts(event: impl FnOnce(&Lab) -> Result<()>) -> Result<()> {
+    const LOGS: usize = 8;
     /// Each log begins just before the end of its fourth piece.
     const START: usize = 4 * PIECE as usize - 3 * RECORD_BYTES / 2;
     let lab = sharded_lab(Systems::OURS)?;
@@ -186,24 +198,26 @@ fn on_two_hosts() -> Result<()> {
         }
     }
     let stop = Arc::new(AtomicBool::new(false));
-    let writers = [(logs(&one), 1), (logs(&other), 2)].map(|(logs, byte)| {
+    let spawn = |(log, byte): (PathBuf, u8)| {
         let stop = Arc::clone(&stop);
-        std::thread::spawn(move || append(&logs, byte, &stop))
-    });
-    let grown = grow_and_rebalance(&lab);
+        std::thread::spawn(move || append(&log, byte, &stop))
+    };
+    let pairs = logs(&one).into_iter().zip(logs(&other));
+    let writers: Vec<_> = pairs.flat_map(|(here, there)| [(here, 1), (there, 2)]).map(spawn).collect();
+    let happened = event(&lab);
     stop.store(true, Ordering::Relaxed);
-    grown?;
-    let rounds = cluster::within(LIMIT, || {
+    happened?;
+    let appended = cluster::within(LIMIT, || {
         writers.into_iter().map(|writer| writer.join().unwrap()).collect::<Result<Vec<_>>>()
     })?;
-    for log in logs(&other) {
-        let contents = fs::read(&log)?;
+    for (log, appended) in logs(&other).iter().zip(appended.chunks(2)) {
+        let contents = fs::read(log)?;
         let (head, records) = contents.split_at_checked(START).context("the log has shrunk")?;
         let count = |byte| records.chunks(RECORD_BYTES).filter(|record| *record == [byte; RECORD_BYTES]).count();
-        let is_right = head == start && records.len() == (rounds[0] + rounds[1]) * RECORD_BYTES;
+        let is_right = head == start && records.len() == (appended[0] + appended[1]) * RECORD_BYTES;
         ensure!(
-            is_right && rounds == [count(1), count(2)],
-            "{}: {} bytes after {rounds:?}",
+            is_right && appended == [count(1), count(2)],
+            "{}: {} bytes after {appended:?} records",
             log.display(),
             records.len()
         );
@@ -221,6 +235,13 @@ fn glusterfs_and_mortar_store_the_same_pieces_and_use_each_others() {
 #[test]
 fn two_hosts_share_sharded_files_while_the_volume_grows() {
     if needs::met("two_hosts_share_sharded_files", &needs::LAB) {
-        cluster::must(on_two_hosts());
+        cluster::must(on_two_hosts(grow_and_rebalance));
+    }
+}
+
+#[test]
+fn two_hosts_append_to_sharded_files_while_one_is_paused() {
+    if needs::met("two_hosts_append_to_sharded_files", &needs::LAB) {
+        cluster::must(on_two_hosts(|lab| pause_mount(lab.host("kolab"))));
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn create(layer: &Arc<Layer>, ctx: &Context, mut request: Creat
     if totals.size > 0 && !says(keys::FIRST_CONTENTS) {
         // The contents stayed behind and come in a write of their own.
         let target = Target { layer, ctx, file: &file, fd };
-        let emptied = async { target.size_turn().await?.truncate_to(0).await };
+        let emptied = target.until_turn_holds(|| async { target.size_turn().await?.truncate_to(0).await });
         or_close(layer, ctx, (gfid, fd), emptied.await).await?;
     }
     if !says(keys::CLOSED) {

@@ -24,10 +24,14 @@ pub(super) async fn truncate(target: Target<'_>, size: u64) -> Outcome<ChangeRep
     let _contents = file.contents.write().await;
     // Recalls another client's claim before the lock is taken: the changes that it has to send may need the lock.
     target.base().await?;
+    target.until_turn_holds(|| truncate_in_turn(target, size)).await
+}
+
+async fn truncate_in_turn(target: Target<'_>, size: u64) -> Outcome<ChangeReply> {
     let mut turn = target.size_turn().await?;
     let pre = target.whole(&turn.base);
-    let cut = if size < pre.size { cut(target, size, pre.size).await } else { Ok(()) };
-    file.memory.lock().touched(time_of(ctx));
+    let cut = if size < pre.size { cut(turn.target(), size, pre.size).await } else { Ok(()) };
+    target.file.memory.lock().touched(time_of(target.ctx));
     target.pay_later();
     cut?;
     if size != pre.size {

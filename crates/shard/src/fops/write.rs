@@ -6,12 +6,14 @@
 use std::ops::Range;
 
 use futures::future::join_all;
-use mortar_types::fop::{ChangeReply, Discard, Fallocate, Fsync, Write, WriteReply, Zerofill};
+use mortar_types::fop::{ChangeReply, Discard, Fallocate, Fsync, Read, ReadReply, Write, WriteReply, Zerofill};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC, O_SYNC};
-use mortar_types::{Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Belief, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
+use parking_lot::Mutex;
 
+use super::read::read;
 use crate::geometry::{self, Span};
-use crate::layer::PIECES_AT_ONCE;
+use crate::layer::{PIECES_AT_ONCE, as_root};
 use crate::state::file::Base;
 use crate::steps::base::Target;
 use crate::steps::pieces::{IfMissing, PieceReply};
@@ -38,22 +40,53 @@ pub(super) async fn write(target: Target<'_>, mut request: Write) -> Outcome<Rep
     let _contents = target.file.contents.read().await;
     let before = target.base().await?;
     let pre = target.whole(&before);
-    let (start, done, after) = if flags & O_APPEND == 0 {
+    let (written, after) = if flags & O_APPEND == 0 {
         let done = write_at(target, &before, request.offset, &request).await?;
         let after = if done.end > request.offset { target.grow(done.end, done.has_new_piece).await? } else { before };
-        (request.offset, done, after)
+        (request.offset..done.end, after)
     } else {
-        let mut turn = target.size_turn().await?;
-        let start = turn.base.size();
-        let done = write_at(target, &turn.base, start, &request).await?;
-        turn.grow_to(done.end).await?;
-        (start, done, turn.base)
+        let in_doubt = Mutex::new(None);
+        target.until_turn_holds(|| append(target, &request, &in_doubt)).await?
     };
     if flags & O_DSYNC != 0 {
         sync_size(target).await?;
     }
-    let written = u32::try_from(done.end - start).map_err(|_| Errno::EINVAL)?;
+    let written = u32::try_from(written.end - written.start).map_err(|_| Errno::EINVAL)?;
     Ok(WriteReply { written, pre, post: target.whole(&after), xdata: None }.into())
+}
+
+/// Appends in one turn. Returns where the bytes are, and the new base.
+///
+/// `in_doubt`: where an earlier turn wrote the bytes before it lost its lock. Its size may have reached one copy.
+async fn append(
+    target: Target<'_>,
+    request: &Write,
+    in_doubt: &Mutex<Option<Range<u64>>>,
+) -> Outcome<(Range<u64>, Base)> {
+    let mut turn = target.size_turn().await?;
+    let start = turn.base.size();
+    let earlier = in_doubt.lock().take();
+    if let Some(range) = earlier.filter(|range| range.end <= start)
+        && is_stored(target, &range, &request.data).await?
+    {
+        return Ok((range, turn.base));
+    }
+    let done = write_at(turn.target(), &turn.base, start, request).await?;
+    if let Some(failure) = done.failure.filter(|failure| failure.errno == Belief::FENCED) {
+        return Err(failure);
+    }
+    *in_doubt.lock() = Some(start..done.end);
+    turn.grow_to(done.end).await?;
+    Ok((start..done.end, turn.base))
+}
+
+/// Whether the range of the file holds the beginning of `data`.
+async fn is_stored(target: Target<'_>, range: &Range<u64>, data: &[u8]) -> Outcome<bool> {
+    // The caller may have no right to read.
+    let target = Target { ctx: &as_root(target.ctx), fd: Fd::ANONYMOUS, ..target };
+    let (gfid, size) = (target.file.gfid, (range.end - range.start) as u32);
+    let request = Read { gfid, fd: target.fd, offset: range.start, size, flags: 0, xdata: None };
+    Ok(ReadReply::try_from(read(target, &request).await?)?.data == data[..size as usize])
 }
 
 /// Writes the pieces. Fails only if nothing was written at `offset`.
@@ -64,10 +97,9 @@ async fn write_at(target: Target<'_>, base: &Base, offset: u64, request: &Write)
         let data = request.data.slice(from..from + span.bytes as usize);
         Write { gfid, fd, offset: span.offset, flags: request.flags, data, xdata: request.xdata.clone() }.into()
     };
-    let mut done = change_pieces(target, range, IfMissing::Make(base.stat.mode), build).await;
-    match done.failure.take() {
-        Some(failure) if done.end == offset => Err(failure),
-        _ => Ok(done),
+    match change_pieces(target, range, IfMissing::Make(base.stat.mode), build).await {
+        Progress { end, failure: Some(failure), .. } if end == offset => Err(failure),
+        done => Ok(done),
     }
 }
 

@@ -4,12 +4,14 @@
 //! *set* the xattr. Adding a difference, as GlusterFS's clients do, would keep copies apart that a client's death has
 //! left with different sizes. Those clients take no lock; the brick returns the value that was replaced, and what they
 //! have added in between is added again.
+//!
+//! The bricks take the lock from a client that is paused. The rest of its turn is then refused, and it begins another.
 
 use std::sync::Arc;
 
 use mortar_types::fop::{Fxattrop, Xattrop, XattropOp};
 use mortar_types::keys::XATTR_SHARD_FILE_SIZE;
-use mortar_types::{Errno, Exclusivity, Outcome};
+use mortar_types::{Context, Errno, Exclusivity, Outcome};
 use tokio::sync::OwnedMutexGuard;
 
 use super::base::Target;
@@ -19,9 +21,14 @@ use crate::format::Totals;
 use crate::layer::{as_root, is_gone};
 use crate::state::file::Base;
 
+/// How many turns one request may take. After a pause, the fence of each brick can cost one.
+const TURNS_MAX: usize = 256;
+
 /// The right to change the size of a file. It is given back when this is dropped.
 pub(crate) struct SizeTurn<'a> {
     target: Target<'a>,
+    /// The caller, for changes that need the lock.
+    holder: Context,
     /// The base as it is during the turn.
     pub(crate) base: Base,
     _locks: SizeLocks,
@@ -47,6 +54,19 @@ impl Drop for SizeLocks {
 }
 
 impl<'a> Target<'a> {
+    /// Runs `work`, which takes a turn, and runs it again if it fails because the lock was lost.
+    pub(crate) async fn until_turn_holds<T, F: Future<Output = Outcome<T>>>(self, work: impl Fn() -> F) -> Outcome<T> {
+        for _ in 1..TURNS_MAX {
+            let term = self.layer.lock_term.lock().clone();
+            match work().await {
+                // The errno of a brick that has died may hide the refusal of another one.
+                Err(_) if term.has_ended() => {}
+                outcome => return outcome,
+            }
+        }
+        work().await
+    }
+
     pub(crate) async fn size_turn(self) -> Outcome<SizeTurn<'a>> {
         self.size_turn_after(Arc::clone(&self.file.turn).lock_owned().await).await
     }
@@ -55,6 +75,10 @@ impl<'a> Target<'a> {
     /// the same turn share one change. `has_new_piece`: the xattr is stored in any case, which recalls the hole from the
     /// caches of other clients.
     pub(crate) async fn grow(self, end: u64, has_new_piece: bool) -> Outcome<Base> {
+        self.until_turn_holds(|| self.grow_once(end, has_new_piece)).await
+    }
+
+    async fn grow_once(self, end: u64, has_new_piece: bool) -> Outcome<Base> {
         let is_enough = || self.remembered_base().filter(|base| base.size() >= end && !has_new_piece);
         if let Some(base) = is_enough() {
             return Ok(base);
@@ -90,8 +114,9 @@ impl<'a> Target<'a> {
 
     async fn size_turn_after(self, here: OwnedMutexGuard<()>) -> Outcome<SizeTurn<'a>> {
         let mut locks = SizeLocks { here: Some(here), on_bricks: None, runtime: self.layer.runtime.clone() };
+        let holder = Context { lock_term: Some(self.layer.lock_term.lock().clone()), ..self.ctx.clone() };
         if self.layer.child.sole() == Exclusivity::Everywhere {
-            return Ok(SizeTurn { target: self, base: self.base().await?, _locks: locks });
+            return Ok(SizeTurn { target: self, holder, base: self.base().await?, _locks: locks });
         }
         match HeldLock::of_size(self.layer, self.ctx, self.file.gfid).await {
             Ok(lock) => locks.on_bricks = Some(lock),
@@ -99,7 +124,7 @@ impl<'a> Target<'a> {
             Err(failure) if is_gone(&failure) => {}
             Err(failure) => return Err(failure),
         }
-        Ok(SizeTurn { target: self, base: self.fresh_base().await?, _locks: locks })
+        Ok(SizeTurn { target: self, holder, base: self.fresh_base().await?, _locks: locks })
     }
 
     async fn xattrop(self, op: XattropOp, totals: Totals) -> Outcome<Totals> {
@@ -120,6 +145,11 @@ impl<'a> Target<'a> {
 }
 
 impl SizeTurn<'_> {
+    /// The file, for changes that must not be made after the lock is lost.
+    pub(crate) const fn target(&self) -> Target<'_> {
+        Target { ctx: &self.holder, ..self.target }
+    }
+
     /// Makes the file at least `end` bytes long.
     pub(crate) async fn grow_to(&mut self, end: u64) -> Outcome<()> {
         self.store(end.max(self.base.size()), Sizing::AtLeast).await
@@ -136,7 +166,7 @@ impl SizeTurn<'_> {
         // An empty file has no blocks, whatever error the count has gathered.
         let blocks = if size == 0 { 0 } else { before.blocks.saturating_add(owed) };
         let mut totals = Totals { size: i64::try_from(size).map_err(|_| Errno::EFBIG)?, blocks };
-        let replaced = target.xattrop(XattropOp::GetAndSet, totals).await;
+        let replaced = self.target().xattrop(XattropOp::GetAndSet, totals).await;
         {
             let mut memory = target.file.memory.lock();
             memory.owed.blocks -= owed;
