@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use mortar_testkit::lab::{Host, Lab};
 use mortar_testkit::{needs, tree, wait};
 use rustix::process::Signal;
@@ -143,11 +143,11 @@ fn append(log: &Path, byte: u8, stop: &AtomicBool) -> Result<usize> {
     let mut log = OpenOptions::new().append(true).open(log)?;
     let mut records = 0;
     while !stop.load(Ordering::Relaxed) {
-        log.write_all(&[byte; RECORD_BYTES])?;
+        log.write_all(&[byte; RECORD_BYTES]).context("append")?;
         records += 1;
         std::thread::sleep(Duration::from_millis(20));
     }
-    log.sync_all()?;
+    log.sync_all().context("fsync")?;
     Ok(records)
 }
 
@@ -204,7 +204,10 @@ fn on_two_hosts(event: impl FnOnce(&Lab) -> Result<()>) -> Result<()> {
     };
     let pairs = logs(&one).into_iter().zip(logs(&other));
     let writers: Vec<_> = pairs.flat_map(|(here, there)| [(here, 1), (there, 2)]).map(spawn).collect();
-    let happened = event(&lab);
+    // A mount that is alone with a file answers appends early, and reports them as lost if it is overtaken.
+    let has_both = |log: &PathBuf| fs::read(log).is_ok_and(|contents| contents.contains(&1) && contents.contains(&2));
+    let has_begun = wait::until(LIMIT, || logs(&other).iter().all(has_both));
+    let happened = if has_begun { event(&lab) } else { Err(anyhow!("not both hosts append to all logs")) };
     stop.store(true, Ordering::Relaxed);
     happened?;
     let appended = cluster::within(LIMIT, || {
