@@ -65,12 +65,13 @@ async fn append(
 ) -> Outcome<(Range<u64>, Base)> {
     let mut turn = target.size_turn().await?;
     let start = turn.base.size();
-    let earlier = in_doubt.lock().take();
+    let earlier = in_doubt.lock().clone();
     if let Some(range) = earlier.filter(|range| range.end <= start)
         && is_stored(target, &range, &request.data).await?
     {
         return Ok((range, turn.base));
     }
+    *in_doubt.lock() = None;
     let done = write_at(turn.target(), &turn.base, start, request).await?;
     if let Some(failure) = done.failure.filter(|failure| failure.errno == Belief::FENCED) {
         return Err(failure);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use mortar_types::fop::{Fxattrop, Xattrop, XattropOp};
 use mortar_types::keys::XATTR_SHARD_FILE_SIZE;
-use mortar_types::{Context, Errno, Exclusivity, Outcome};
+use mortar_types::{Belief, Context, Errno, Exclusivity, Outcome};
 use tokio::sync::OwnedMutexGuard;
 
 use super::base::Target;
@@ -169,7 +169,10 @@ impl SizeTurn<'_> {
         let replaced = self.target().xattrop(XattropOp::GetAndSet, totals).await;
         {
             let mut memory = target.file.memory.lock();
-            memory.owed.blocks -= owed;
+            // After any failure but a refusal, the blocks may have been stored.
+            if !replaced.as_ref().is_err_and(|failure| failure.errno == Belief::FENCED) {
+                memory.owed.blocks -= owed;
+            }
             memory.size_changed();
         }
         let missed = sizing.missed(before, replaced?, totals);

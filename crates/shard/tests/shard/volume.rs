@@ -1,5 +1,6 @@
 //! A volume of two subvolumes whose bricks promise recalls, and clients of it.
 
+use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -16,8 +17,8 @@ use mortar_shard::{Options, Shard, format};
 use mortar_types::fop::*;
 use mortar_types::open_flags::O_RDWR;
 use mortar_types::{
-    ClientId, Context, Dict, Errno, Fop, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Upcall, UpcallSink,
-    Value, keys,
+    Belief, ClientId, Context, Dict, Errno, Fop, Fops, Gfid, Iatt, LockTerm, Outcome, PROMISED_FOR, RecallGuard,
+    Recalled, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 
@@ -57,7 +58,8 @@ impl Volume {
     }
 
     fn connect(&self, is_promised: bool) -> Client {
-        let line = Arc::new(Line { log: Mutex::default(), fops_left: AtomicI64::new(i64::MAX) });
+        let line =
+            Arc::new(Line { log: Mutex::default(), losses: Mutex::default(), fops_left: AtomicI64::new(i64::MAX) });
         let links: Vec<_> = (0..2).map(|at| Link::new(&self.0[at], at, &line, is_promised)).collect();
         let children = links.iter().map(|link| Arc::clone(link) as Arc<dyn Fops>).collect();
         let below: Arc<dyn Fops> = Distribute::new("v-dht", children, mortar_distribute::Options::default());
@@ -104,9 +106,19 @@ pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     panic!("{what} did not happen");
 }
 
+/// When a brick loses touch with the client, at the next request of a kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// The request is refused.
+    Before(FopKind),
+    /// The request is done, and its reply is lost.
+    After(FopKind),
+}
+
 /// What a client's connections share.
 struct Line {
     log: Mutex<Vec<Request>>,
+    losses: Mutex<VecDeque<Loss>>,
     /// The client dies after this many more fops.
     fops_left: AtomicI64,
 }
@@ -138,6 +150,15 @@ impl Link {
     fn ctx(&self, ctx: &Context) -> Context {
         Context { client: self.client, ..ctx.clone() }
     }
+
+    /// Recalls everything from the client if this is the next loss.
+    fn suffers(&self, loss: Loss) -> bool {
+        let is_due = self.line.losses.lock().pop_front_if(|next| *next == loss).is_some();
+        let sink = self.sink.lock().clone().filter(|_| is_due);
+        let what = [Recalled::everything()].into();
+        sink.inspect(|sink| sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() }));
+        is_due
+    }
 }
 
 #[async_trait]
@@ -148,8 +169,14 @@ impl Fops for Link {
         if self.line.fops_left.fetch_sub(1, Ordering::SeqCst) <= 0 {
             return Err(Errno::ENOTCONN.into());
         }
+        let kind = request.kind();
+        let is_late = kind.is_change() && ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended);
+        if is_late || self.suffers(Loss::Before(kind)) {
+            return Err(Belief::FENCED.into());
+        }
         self.line.log.lock().push(request.clone());
-        self.top.call(&self.ctx(ctx), request).await
+        let outcome = self.top.call(&self.ctx(ctx), request).await;
+        if self.suffers(Loss::After(kind)) { Err(Errno::ENOTCONN.into()) } else { outcome }
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
@@ -227,6 +254,14 @@ impl Client {
     /// No request reaches a brick after this many more.
     pub(crate) fn cut_after(&self, fops: i64) {
         self.line.fops_left.store(fops, Ordering::SeqCst);
+    }
+
+    /// Runs `work`, during which all these losses must happen, in their order.
+    pub(crate) async fn despite<T>(&self, losses: &[Loss], work: impl Future<Output = T>) -> T {
+        self.line.losses.lock().extend(losses);
+        let outcome = work.await;
+        assert!(self.line.losses.lock().is_empty(), "a loss did not happen");
+        outcome
     }
 
     pub(crate) fn is_cut(&self) -> bool {

@@ -1,0 +1,45 @@
+//! A client that loses the lock of a file's size in the middle of its turn.
+
+use mortar_types::fop::FopKind::{Ftruncate, Fxattrop, Read, Unlink, Write};
+use mortar_types::open_flags::{O_APPEND, O_RDWR};
+
+use crate::volume::Loss::{After, Before};
+use crate::volume::{Loss, PIECE, Volume};
+
+#[tokio::test]
+async fn an_append_is_in_the_file_once() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let file = client.open(client.put("f", 0).await, O_RDWR | O_APPEND).await;
+    let cases: [&[Loss]; 5] =
+        [&[Before(Write)], &[After(Write)], &[Before(Fxattrop)], &[After(Fxattrop)], &[After(Fxattrop), After(Read)]];
+    for (line, losses) in (b'a'..).zip(cases) {
+        client.despite(losses, client.write(file, 0, &[line; 2])).await.unwrap();
+    }
+    assert_eq!(client.read(file, 0, PIECE).await.unwrap(), "aabbccddee");
+}
+
+#[tokio::test]
+async fn a_truncation_is_completed() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    for (at, loss) in [Unlink, Ftruncate, Fxattrop].into_iter().flat_map(|kind| [Before(kind), After(kind)]).enumerate()
+    {
+        let file = client.open(client.put(&format!("f{at}"), 3).await, O_RDWR).await;
+        client.despite(&[loss], client.truncate(file, 2)).await.unwrap();
+        assert_eq!((volume.client().stat(file.0).await.size, volume.pieces(file.0)), (2, vec![]), "case {at}");
+        client.truncate(file, 4).await.unwrap();
+        assert_eq!(client.read(file, 0, PIECE).await.unwrap(), [7, 7, 0, 0][..], "case {at}");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_size_loses_no_blocks() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let (plain, file) = (client.put("plain", 1).await, client.create("f").await);
+    client.despite(&[Before(Fxattrop)], client.write(file, 0, &[7; PIECE as usize])).await.unwrap();
+    client.close(file).await;
+    let other = volume.client();
+    assert_eq!(other.stat(file.0).await.blocks, other.stat(plain).await.blocks);
+}
