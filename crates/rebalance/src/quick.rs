@@ -27,7 +27,6 @@ use super::{File, Migration, Moved, Mover, Subvolume, WriterLock};
 
 struct Quick<'a> {
     mover: Mover,
-    file: &'a File,
     source: MortarSet<'a>,
     target: MortarSet<'a>,
     migration: Migration<'a>,
@@ -48,12 +47,12 @@ impl<'a> MortarSet<'a> {
 
 /// Moves the file. Returns `None` if the file must be moved by [`super::migrate`] instead.
 pub(super) async fn migrate(migration: Migration<'_>) -> Option<Moved> {
-    let Migration { subvolumes, file, source, target, hashed, .. } = migration;
+    let Migration { subvolumes, source, target, hashed, .. } = migration;
     if source == target || target != hashed {
         return None;
     }
     let (source, target) = (MortarSet::new(&subvolumes[source])?, MortarSet::new(&subvolumes[target])?);
-    let quick = Quick { mover: Mover::new(), file, source, target, migration };
+    let quick = Quick { mover: Mover::new(), source, target, migration };
     let moved = quick.run().await;
     if moved.is_none() {
         quick.unlock().await;
@@ -64,7 +63,7 @@ pub(super) async fn migrate(migration: Migration<'_>) -> Option<Moved> {
 impl Quick<'_> {
     /// Takes all locks and looks up the file. `None` on any failure; some locks may be held then.
     async fn lock_and_look(&self) -> Option<FileState> {
-        let (mover, file) = (&self.mover, self.file);
+        let (mover, file) = (&self.mover, self.migration.file);
         let looked = mover.lock_and_look(file, self.source.writers);
         let (look, on_name) = tokio::join!(looked, mover.lock_name(file, self.target.subvolume));
         // The bricks were asked directly, bypassing the replicate layer, which knows the good copies. Check again that
@@ -74,7 +73,7 @@ impl Quick<'_> {
 
     /// Releases all locks. Harmless where a lock is not held.
     async fn unlock(&self) {
-        let (mover, file) = (&self.mover, self.file);
+        let (mover, file) = (&self.mover, self.migration.file);
         tokio::join!(
             mover.unlock_all(file.gfid, self.source.writers),
             mover.unlock_all(file.gfid, self.target.writers),
@@ -106,7 +105,7 @@ impl Quick<'_> {
     }
 
     async fn make(&self, look: &FileState, content: Bytes) -> Option<()> {
-        let gfid = self.file.gfid;
+        let gfid = self.migration.file.gfid;
         let mut after = Vec::with_capacity(4);
         if !content.is_empty() {
             after.push(Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: content, xdata: None }.into());
@@ -125,14 +124,14 @@ impl Quick<'_> {
         if let Some(mdata) = &look.mdata {
             xdata.set(keys::XATTR_MDATA, mdata.clone());
         }
-        let (parent, name) = (self.file.parent, self.file.name.clone());
+        let (parent, name) = (self.migration.file.parent, self.migration.file.name.clone());
         let mode = FileType::Regular.mode_bits() | linkto::MODE;
         let mknod = Mknod { parent, dev: 0, mode, umask: 0, name, xdata: Some(xdata) };
         self.mover.must(self.target.subvolume, mknod).await.ok().map(drop)
     }
 
     async fn mark(&self, look: &FileState) -> Option<()> {
-        let (gfid, mode) = (self.file.gfid, look.mode());
+        let (gfid, mode) = (self.migration.file.gfid, look.mode());
         let dict = Some(pointer(self.target.subvolume, mode));
         let point = Setxattr { gfid, flags: 0, dict, xdata: Some(internal()) };
         let stat = Iatt { mode: mode | COPYING_MARKS, ..Iatt::default() };
@@ -142,7 +141,7 @@ impl Quick<'_> {
     }
 
     async fn flip(&self, look: &FileState) -> Option<()> {
-        let gfid = self.file.gfid;
+        let gfid = self.migration.file.gfid;
         let mut after: Vec<Request> = Vec::with_capacity(5);
         let mut acls = Dict::new();
         for (key, value) in look.xattrs.iter().filter(|(key, _)| is_acl(key)) {
@@ -155,7 +154,7 @@ impl Quick<'_> {
         after.push(Removexattr { gfid, name, xdata: Some(internal()) }.into());
         after.push(self.sync());
         after.push(self.target.writers.attributes(gfid, Step::Unlock).into());
-        after.push(name_unlock(self.file).into());
+        after.push(name_unlock(self.migration.file).into());
         let stat = Iatt { mode: look.mode(), ..look.stat };
         let valid =
             setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
@@ -164,7 +163,7 @@ impl Quick<'_> {
     }
 
     async fn leave(&self) -> Option<()> {
-        let File { parent, name, gfid } = self.file.clone();
+        let File { parent, name, gfid } = self.migration.file.clone();
         let stat = Iatt { mode: linkto::MODE, ..Iatt::default() };
         let before = vec![Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None }.into()];
         let after = self.source.writers.all(gfid, Step::Unlock);
@@ -174,7 +173,7 @@ impl Quick<'_> {
     }
 
     fn sync(&self) -> Request {
-        Fsync { gfid: self.file.gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }.into()
+        Fsync { gfid: self.migration.file.gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }.into()
     }
 }
 
