@@ -17,9 +17,9 @@ use mortar_types::{Errno, Gfid};
 use parking_lot::{Condvar, Mutex};
 use xxhash_rust::xxh64::xxh64;
 
+use super::NAME;
 use super::record::{BLOCK_BYTES, Newer, Record};
 use super::ring::{Mark, Ring};
-use super::{NAME, Synced};
 
 const START: u64 = 2 * BLOCK_BYTES as u64;
 const SIZE_MIN: u64 = 8 << 20;
@@ -149,6 +149,10 @@ impl Log {
         self.state.lock().ring.is_filling()
     }
 
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.state.lock().ring.is_nearly_full()
+    }
+
     /// Gives a record its number and its offset. The caller must then call [`Self::write`]: later records wait for this
     /// one.
     pub(super) fn reserve(&self, record: &Record) -> std::result::Result<QueuedRecord, NotLogged> {
@@ -165,7 +169,7 @@ impl Log {
         );
         state.waiting.push((slot.offset, bytes));
         match record {
-            Record::Synced(Synced { gfid, .. }) => state.promised.insert(*gfid, number),
+            Record::Synced(_) | Record::Written(_) => state.promised.insert(record.gfid(), number),
             Record::Settled(gfid) => state.promised.remove(gfid),
         };
         Ok(QueuedRecord { number })
@@ -271,6 +275,7 @@ pub(super) fn read(
     }
     let newest = records.iter().filter_map(|(_, record)| match record {
         Record::Synced(synced) => Some(synced.ctime.sec),
+        Record::Written(written) => Some(written.logged_at),
         Record::Settled(_) => None,
     });
     let checked = at::stat(root, HEALTH_CHECK).map_or(i64::MIN, |stat| stat.st_mtime);
@@ -348,6 +353,7 @@ fn write_all(file: BorrowedFd<'_>, offset: u64, bytes: &[u8]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::intents::Synced;
     use crate::intents::record::tests::record;
     use proptest::strategy::{Strategy, ValueTree};
     use proptest::test_runner::TestRunner;

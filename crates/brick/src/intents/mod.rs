@@ -1,8 +1,9 @@
-//! The intent log: small new files are synced by one write to blocks that are there already, instead of a commit of the file
-//! system's journal, which costs several times as much.
+//! The intent log: small new files and small writes are synced by one write to blocks that are there already, instead of
+//! a commit of the file system's journal, which costs several times as much.
 //!
-//! `.glusterfs/mortar/intents` holds what was promised lately: each record is a whole file, with its name, attributes
-//! and xattrs. When the brick starts, files that a power cut has lost are restored from it (`store::upkeep::replay`). A
+//! `.glusterfs/mortar/intents` holds what was promised lately. A record is a whole file, with its name, attributes and
+//! xattrs, or one write to a file that is otherwise durable ([`crate::tree::streak`]). When the brick starts, what a
+//! power cut has lost is restored from the log (`store::upkeep::replay`). A
 //! few seconds after a record was written a *checkpoint* brings what it promised to its place on the disk, and the
 //! record is no longer needed.
 //!
@@ -11,8 +12,9 @@
 //! * *The file was removed.* Before any name is removed, the number of the last record is set as an xattr of the log's
 //!   folder, the *witness*. A file that is missing was removed if the witness has its record's number, and else its
 //!   creation was lost.
-//! * *The file has other contents.* Only appending leaves a record valid. Before anything else changes contents, the file is
-//!   synced itself, and a record says that the older one is settled.
+//! * *The file has other contents.* Only a logged write, or appending to a new file, leaves a record valid. Before
+//!   anything else changes contents, the file is synced itself, and a record says that the older ones are settled.
+//! * *Another inode has the gfid.* A checkpoint comes before its creation.
 //! * *Attributes or xattrs were changed.* They are restored only where the inode's change time is older than the record's. (A clock
 //!   that is set back within those seconds can deceive this.)
 //! * *The name was another file's before, or the directory is new, was moved or its parents were.* The record would
@@ -48,12 +50,12 @@ use mortar_types::{EntryName, Errno, Gfid};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use alarm::Alarm;
-use log::{Log, NotLogged};
+use log::{Log, NotLogged, QueuedRecord};
 use recent::Recent;
 
 pub(crate) use log::{Haste, RecordNumber, Unreadable};
 pub(crate) use recent::Stamp;
-pub(crate) use record::{Record, Synced};
+pub(crate) use record::{Record, Synced, Written};
 
 /// The log's folder, below the brick, and its name there.
 const FOLDER: &[u8] = b".glusterfs/mortar";
@@ -64,6 +66,8 @@ const WITNESS: &[u8] = b"trusted.mortar.intents";
 
 /// The most contents that a record holds: above it writing them costs more than the journal's commit.
 pub(crate) const CONTENTS_BYTES_MAX: u64 = 64 * 1024;
+/// The largest write that gets a record, a page of a database. Its bytes go to the disk twice.
+pub(crate) const WRITE_BYTES_MAX: usize = 16 * 1024;
 
 /// How long records wait for a checkpoint. Longer would save little and make a replay longer.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(5);
@@ -132,6 +136,10 @@ impl Intents {
 
     /// The log, if it can take a record of a new file with this name. `None`: the file system must sync the file.
     pub(crate) fn ready(&self, parent: Gfid, name: &EntryName) -> Option<&Log> {
+        self.usable_log().filter(|_| self.recent.lock().is_settled(parent, name))
+    }
+
+    fn usable_log(&self) -> Option<&Log> {
         if self.size.is_none() || self.has_failed.load(Ordering::Relaxed) {
             return None;
         }
@@ -140,7 +148,7 @@ impl Intents {
             // The first checkpoint creates the log.
             self.alarm.set(Instant::now());
         }
-        log.filter(|_| self.recent.lock().is_settled(parent, name))
+        log
     }
 
     /// The stamp of the latest change of names. Read it before a file is made, and pass it to [`Self::has_synced`].
@@ -163,16 +171,29 @@ impl Intents {
             }
             log.reserve(&Record::Synced(synced))
         };
+        self.call_for_checkpoint(log);
+        self.has_logged(place.and_then(|place| log.write(place, haste)))
+    }
+
+    /// Gives the record of a write its place, if the log can take it. The last quarter of the log is left to new files
+    /// and retractions.
+    pub(crate) fn queue_write(&self, written: Written) -> Option<Queued<'_>> {
+        let log = self.usable_log().filter(|log| !log.is_nearly_full())?;
+        let place = log.reserve(&Record::Written(written)).ok()?;
+        self.call_for_checkpoint(log);
+        Some(Queued { intents: self, log, place })
+    }
+
+    fn call_for_checkpoint(&self, log: &Log) {
         let due = if log.is_filling() { Duration::ZERO } else { CHECKPOINT_AFTER };
         self.alarm.set(Instant::now() + due);
-        match place.and_then(|place| log.write(place, haste)) {
-            Ok(()) => true,
-            Err(NotLogged::NoRoom) => false,
-            Err(NotLogged::Failed(errno)) => {
-                self.give_up(errno);
-                false
-            }
+    }
+
+    fn has_logged(&self, outcome: std::result::Result<(), NotLogged>) -> bool {
+        if let Err(NotLogged::Failed(errno)) = outcome {
+            self.give_up(errno);
         }
+        outcome.is_ok()
     }
 
     /// Whether a record of this file would be replayed.
@@ -223,7 +244,7 @@ impl Intents {
 
     fn give_up(&self, errno: Errno) {
         if !self.has_failed.swap(true, Ordering::Relaxed) {
-            tracing::error!(%errno, "the intent log cannot be written; small files are synced as all others from now on");
+            tracing::error!(%errno, "the intent log cannot be written; the file system performs all syncs from now on");
         }
     }
 
@@ -295,6 +316,21 @@ impl Intents {
                 None
             }
         }
+    }
+}
+
+/// A record that has its place in the log.
+#[must_use]
+pub(crate) struct Queued<'a> {
+    intents: &'a Intents,
+    log: &'a Log,
+    place: QueuedRecord,
+}
+
+impl Queued<'_> {
+    /// Returns whether the record is on the disk.
+    pub(crate) fn write(self) -> bool {
+        self.intents.has_logged(self.log.write(self.place, Haste::Now))
     }
 }
 

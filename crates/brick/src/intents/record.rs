@@ -9,17 +9,20 @@
 //! | 8 | XXH64 of what follows, without the padding to whole blocks |
 //! | 4 | length of what follows |
 //! | 8 | the record's number |
-//! | 4 | 1: a file, 2: settled |
+//! | 4 | 1: a file, 2: settled, 3: a write |
 //! | 16 | gfid |
 //!
-//! A kind other than 1 or 2 comes from a newer program. A program that does not know the kind must refuse the log, or
+//! Another kind comes from a newer program. A program that does not know the kind must refuse the log, or
 //! it would lose what the record promises.
 //!
 //! The record of a file continues with: gfid of its parent (16), name, mode, uid, gid (4 each), access, modification
 //! and change time (8 and 4 each), the count of xattrs (4) and for each its name and value, the contents.
+//!
+//! The record of a write continues with: the brick's clock in seconds (8), the kept access, modification and change time
+//! (8 and 4 each), the offset (8), the bytes.
 
 use bytes::Bytes;
-use mortar_types::{EntryName, Gfid, Timespec};
+use mortar_types::{EntryName, Gfid, Mdata, Timespec};
 use mortar_wire::xdr::{DecodeError, Reader, Writer};
 use xxhash_rust::xxh64::xxh64;
 
@@ -32,6 +35,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 
 const FILE: u32 = 1;
 const SETTLED: u32 = 2;
+const WRITE: u32 = 3;
 
 /// A file as it was when it was synced.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,9 +54,22 @@ pub(crate) struct Synced {
     pub(crate) contents: Bytes,
 }
 
+/// A write to a file whose earlier changes are all on the disk or in earlier records.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Written {
+    pub(crate) gfid: Gfid,
+    /// The brick's clock, in seconds since the epoch.
+    pub(crate) logged_at: i64,
+    /// The file's kept times after the write.
+    pub(crate) times: Mdata,
+    pub(crate) offset: u64,
+    pub(crate) data: Bytes,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Record {
     Synced(Synced),
+    Written(Written),
     /// Earlier records of this file are not to be replayed.
     Settled(Gfid),
 }
@@ -65,13 +82,17 @@ impl Record {
     pub(crate) const fn gfid(&self) -> Gfid {
         match self {
             Self::Synced(synced) => synced.gfid,
+            Self::Written(written) => written.gfid,
             Self::Settled(gfid) => *gfid,
         }
     }
 
     /// The record, padded to whole blocks. `None` for a file whose xattrs do not fit into a record.
     pub(super) fn encode(&self, number: u64) -> Option<Vec<u8>> {
-        let contents = if let Self::Synced(synced) = self { synced.contents.len() } else { 0 };
+        let contents = match self {
+            Self::Synced(Synced { contents: bytes, .. }) | Self::Written(Written { data: bytes, .. }) => bytes.len(),
+            Self::Settled(_) => 0,
+        };
         let mut out = Writer::with_capacity(contents + BLOCK_BYTES);
         out.raw(MAGIC);
         out.u64(0);
@@ -81,6 +102,10 @@ impl Record {
             Self::Synced(synced) => {
                 out.u32(FILE);
                 synced.encode(&mut out);
+            }
+            Self::Written(written) => {
+                out.u32(WRITE);
+                written.encode(&mut out);
             }
             Self::Settled(gfid) => {
                 out.u32(SETTLED);
@@ -128,6 +153,7 @@ impl Record {
         Ok(match from.u32()? {
             FILE => Synced::decode(&mut from)?.map(|synced| Ok(Self::Synced(synced))),
             SETTLED => Some(Ok(Self::Settled(from.gfid()?))),
+            WRITE => Some(Ok(Self::Written(Written::decode(&mut from)?))),
             _ => Some(Err(Newer)),
         })
     }
@@ -141,10 +167,7 @@ impl Synced {
         for number in [self.mode, self.uid, self.gid] {
             out.u32(number);
         }
-        for time in [self.atime, self.mtime, self.ctime] {
-            out.i64(time.sec);
-            out.u32(time.nsec);
-        }
+        encode_times(out, [self.atime, self.mtime, self.ctime]);
         out.u32(self.xattrs.len() as u32);
         for (name, value) in &self.xattrs {
             out.opaque(name);
@@ -157,8 +180,7 @@ impl Synced {
         let (gfid, parent, name) = (from.gfid()?, from.gfid()?, from.opaque()?);
         let Ok(name) = EntryName::new(name) else { return Ok(None) };
         let (mode, uid, gid) = (from.u32()?, from.u32()?, from.u32()?);
-        let mut time = || Ok::<_, DecodeError>(Timespec::new(from.i64()?, from.u32()?));
-        let (atime, mtime, ctime) = (time()?, time()?, time()?);
+        let [atime, mtime, ctime] = decode_times(from)?;
         let count = from.u32()?;
         let mut xattrs = Vec::new();
         for _ in 0..count {
@@ -167,6 +189,34 @@ impl Synced {
         let contents = from.opaque()?;
         Ok(Some(Self { gfid, parent, name, mode, uid, gid, atime, mtime, ctime, xattrs, contents }))
     }
+}
+
+impl Written {
+    fn encode(&self, out: &mut Writer) {
+        out.gfid(&self.gfid);
+        out.i64(self.logged_at);
+        encode_times(out, [self.times.atime, self.times.mtime, self.times.ctime]);
+        out.u64(self.offset);
+        out.opaque(&self.data);
+    }
+
+    fn decode(from: &mut Reader) -> Result<Self, DecodeError> {
+        let (gfid, logged_at) = (from.gfid()?, from.i64()?);
+        let [atime, mtime, ctime] = decode_times(from)?;
+        Ok(Self { gfid, logged_at, times: Mdata { atime, mtime, ctime }, offset: from.u64()?, data: from.opaque()? })
+    }
+}
+
+fn encode_times(out: &mut Writer, times: [Timespec; 3]) {
+    for time in times {
+        out.i64(time.sec);
+        out.u32(time.nsec);
+    }
+}
+
+fn decode_times(from: &mut Reader) -> Result<[Timespec; 3], DecodeError> {
+    let mut time = || Ok(Timespec::new(from.i64()?, from.u32()?));
+    Ok([time()?, time()?, time()?])
 }
 
 #[cfg(test)]
@@ -197,8 +247,22 @@ pub(super) mod tests {
         }
     }
 
+    prop_compose! {
+        fn written()(
+            (gfid, logged_at, offset) in (any::<[u8; 16]>(), any::<i64>(), any::<u64>()),
+            (atime, mtime, ctime) in (time(), time(), time()),
+            data in bytes(10_000),
+        ) -> Written {
+            Written { gfid: Gfid(gfid), logged_at, times: Mdata { atime, mtime, ctime }, offset, data }
+        }
+    }
+
     pub(in crate::intents) fn record() -> impl Strategy<Value = Record> {
-        prop_oneof![synced().prop_map(Record::Synced), any::<[u8; 16]>().prop_map(|gfid| Record::Settled(Gfid(gfid))),]
+        prop_oneof![
+            synced().prop_map(Record::Synced),
+            written().prop_map(Record::Written),
+            any::<[u8; 16]>().prop_map(|gfid| Record::Settled(Gfid(gfid))),
+        ]
     }
 
     proptest! {

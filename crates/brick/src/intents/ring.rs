@@ -71,14 +71,20 @@ impl Ring {
 
     /// Whether the live records take up so much that a checkpoint should begin.
     pub(super) fn is_filling(&self) -> bool {
-        let Some(oldest) = self.live.front() else { return false };
-        let size = self.end - self.start;
-        let used = if self.next.offset > oldest.offset {
-            self.next.offset - oldest.offset
-        } else {
-            size - (oldest.offset - self.next.offset)
-        };
-        used > size / 2
+        self.used() > (self.end - self.start) / 2
+    }
+
+    /// Whether less than a quarter of the ring is free.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.used() > (self.end - self.start) / 4 * 3
+    }
+
+    fn used(&self) -> u64 {
+        match self.live.front() {
+            None => 0,
+            Some(oldest) if self.next.offset > oldest.offset => self.next.offset - oldest.offset,
+            Some(oldest) => self.end - self.start - (oldest.offset - self.next.offset),
+        }
     }
 }
 
@@ -100,10 +106,10 @@ mod tests {
         let mut ring = ring();
         while ring.reserve(25).is_some() {}
         assert_eq!(ring.live.len(), 4);
-        assert!(ring.is_filling());
+        assert!(ring.is_filling() && ring.is_nearly_full());
         let mark = ring.mark();
         ring.release(mark);
-        assert!(!ring.is_filling());
+        assert!(!ring.is_filling() && !ring.is_nearly_full());
         assert_eq!(ring.reserve(101), None, "more than there is");
         assert_eq!(ring.reserve(30), Some(Slot { number: 5, offset: START }));
     }

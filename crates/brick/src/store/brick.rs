@@ -96,6 +96,8 @@ impl StoreParts {
     /// Performs a fop to its end, unless it is a repetition of a change that was done.
     pub(crate) fn perform(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         self.note_changed_dirs(&request);
+        let is_other_change = request.kind().is_change() && !matches!(request, Request::Write(_));
+        let _changing = request.gfid().filter(|_| is_other_change).map(|gfid| self.tree.inodes.get(gfid).changing());
         let Some(answer) = self.done.of(&mut request) else { return self.perform_with_room(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_first = false;
@@ -299,7 +301,7 @@ impl StoreParts {
     }
 
     fn creations(&self) -> Creations<'_> {
-        Creations { tree: &self.tree, room: &self.room }
+        Creations { tree: &self.tree, room: &self.room, intents: &self.intents }
     }
 
     fn old_files(&self) -> OldFiles<'_> {

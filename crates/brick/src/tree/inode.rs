@@ -13,6 +13,7 @@ use mortar_types::{EntryName, Gfid, Mdata};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::intents::Stamp;
+use crate::tree::streak::Streak;
 
 /// Something read from disk once.
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +82,17 @@ pub(crate) struct Inode {
     /// held at a time. Never held across an await.
     serial: Mutex<()>,
     memory: Mutex<InodeFacts>,
+    streak: Mutex<Streak>,
+}
+
+/// See [`Inode::changing`].
+#[must_use]
+pub(crate) struct Changing(Arc<Inode>);
+
+impl Drop for Changing {
+    fn drop(&mut self) {
+        self.0.streak().change_ends();
+    }
 }
 
 impl Inode {
@@ -92,6 +104,7 @@ impl Inode {
             entries: RwLock::new(()),
             serial: Mutex::new(()),
             memory: Mutex::new(InodeFacts::NOTHING),
+            streak: Mutex::default(),
         }
     }
 
@@ -122,6 +135,16 @@ impl Inode {
         self.memory.lock()
     }
 
+    pub(crate) fn streak(&self) -> MutexGuard<'_, Streak> {
+        self.streak.lock()
+    }
+
+    /// Returns a guard that the caller holds during any change other than a write. The file has no streak meanwhile.
+    pub(crate) fn changing(self: &Arc<Self>) -> Changing {
+        self.streak().change_begins();
+        Changing(Arc::clone(self))
+    }
+
     pub(crate) fn open_fds(&self) -> u32 {
         self.open_fds.load(Ordering::Acquire)
     }
@@ -145,11 +168,13 @@ impl Inode {
     pub(crate) fn latch_failure(&self) {
         self.failures.fetch_add(1, Ordering::AcqRel);
         self.memory().anonymous = None;
+        self.streak().interrupt();
     }
 
     /// Forgets everything, when the inode was removed or its gfid is given to a new inode.
     pub(crate) fn forget(&self) {
         *self.memory() = InodeFacts::NOTHING;
+        self.streak().interrupt();
     }
 }
 

@@ -7,6 +7,7 @@
 //!              link_names     the names of a file, noted with its inode (gfid2path has the xattr's form)
 //! remembering  inode          the locks and cached facts of each inode
 //!              identities     gfids and times of unchanged files, so that a listing reads no xattrs
+//!              streak         whether all changes of a file are synced, write by write
 //!              removed_dirs   removed directories that a process may still use
 //!              held_files     removed files that a client may still open
 //! attributes   attributes     what clients see of an inode, and its times (mdata has the rules for these)
@@ -35,6 +36,7 @@ pub(crate) mod permission;
 pub(crate) mod removed_dirs;
 pub(crate) mod resolve;
 pub(crate) mod settings;
+pub(crate) mod streak;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;

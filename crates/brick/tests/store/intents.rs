@@ -18,7 +18,7 @@ const RDWR: u32 = 2;
 const TRUNC: u32 = 0o1000;
 
 /// A brick on a disk of its own, whose log takes new files; `None`, with the reason printed, where that cannot be.
-fn logging(test: &str) -> Option<(LoopDisk, Brick)> {
+pub(crate) fn logging(test: &str) -> Option<(LoopDisk, Brick)> {
     let (disk, brick) = unused(test)?;
     wait_for_log(&brick);
     Some((disk, brick))
@@ -29,7 +29,7 @@ fn unused(test: &str) -> Option<(LoopDisk, Brick)> {
     unused_on(test, ("mkfs.ext4", "e2fsprogs"), |disk| disk.mount_ext4().expect("an ext4"))
 }
 
-fn unused_on(
+pub(crate) fn unused_on(
     test: &str,
     mkfs: (&'static str, &'static str),
     mount: impl FnOnce(&LoopDisk),
@@ -47,7 +47,7 @@ fn unused_on(
     Some((disk, Brick::over(Scratch(root), options)))
 }
 
-fn wait_for_log(brick: &Brick) {
+pub(crate) fn wait_for_log(brick: &Brick) {
     let takes = || {
         let name = Gfid::random().to_string();
         let gfid = synced(brick, Gfid::ROOT, &name, b"x");
@@ -58,7 +58,7 @@ fn wait_for_log(brick: &Brick) {
 }
 
 /// Whether the log holds a record of a file.
-fn is_logged(brick: &Brick, gfid: Gfid) -> bool {
+pub(crate) fn is_logged(brick: &Brick, gfid: Gfid) -> bool {
     std::fs::read(brick.root().join(LOG)).is_ok_and(|log| log.windows(16).any(|bytes| bytes == gfid.0))
 }
 
@@ -438,10 +438,10 @@ fn random_work_keeps_its_promises() {
 }
 
 /// A small generator (xorshift64), so that a failure can be reproduced.
-struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;

@@ -10,6 +10,7 @@ mod health;
 mod held;
 mod index;
 mod intents;
+mod logged_writes;
 mod model;
 mod permission;
 mod stress;

@@ -116,9 +116,7 @@ impl NewFiles<'_> {
         }
         let inode = self.tree.handles().identify(parent, name, &found, Some(creation.gfid()))?;
         permission::permit(creation.ctx, parent.at(name), &found, Want::of_open(flags))?;
-        if flags & O_TRUNC != 0 {
-            self.syncing.before_truncation(inode.gfid)?;
-        }
+        let _changing = (flags & O_TRUNC != 0).then(|| self.syncing.before_truncation(inode.gfid)).transpose()?;
         let file = at::open(parent.fd.as_fd(), name.as_bytes(), open_flags::of_client(flags), 0)?;
         if flags & O_TRUNC != 0 {
             // The request's flags are those of a new file, and would move the access time as well.
@@ -191,6 +189,7 @@ impl NewFiles<'_> {
         }
         let handle = HandlePath::new(creation.gfid());
         let (parent, name) = (&creation.parent, &creation.name);
+        let _changing = creation.inode.changing();
         creation.inode.memory().fresh = None;
         at::link(self.tree.root_fd(), handle.as_bytes(), parent.fd.as_fd(), name.as_bytes())?;
         self.tree.notes().add(&creation.inode, parent.at(name), parent.gfid(), name);

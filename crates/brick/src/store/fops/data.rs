@@ -15,6 +15,7 @@ use mortar_wire::record::RECORD_BYTES_MAX;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
 use crate::store::upkeep::spare_room::is_answered;
+use crate::store::upkeep::synced_writes::{DoneWrite, IntendedWrite};
 use crate::tree::Tree;
 use crate::tree::fds::{Open, OpenFile};
 use crate::tree::open_files::open_place;
@@ -48,9 +49,8 @@ impl Data<'_> {
         let (node, stat) = self.tree.node_with_stat(request.gfid)?;
         let loc = node.loc();
         permission::permit(ctx, loc, &stat, Want::of_open(request.flags))?;
-        if request.flags & O_TRUNC != 0 && is_regular(&stat) {
-            self.syncing.before_truncation(request.gfid)?;
-        }
+        let truncates = request.flags & O_TRUNC != 0 && is_regular(&stat);
+        let _changing = truncates.then(|| self.syncing.before_truncation(request.gfid)).transpose()?;
         let file = match &node.place {
             // Seen on real bricks: a directory opens as a file, for calls that only need an fd of it.
             InodePath::Dir(dir) => at::open_dir(dir.as_fd(), b".")?,
@@ -134,10 +134,11 @@ impl Data<'_> {
         }
         let pre = self.tree.attributes().iatt_from(&open.inode, loc, &before);
         let is_append = offset == size;
-        let is_whole = open.inode.memory().fresh.as_ref().is_some_and(|fresh| is_append && fresh.size == size);
-        if !is_whole {
-            self.syncing.before_rewrite(&open, &serial)?;
-        }
+        // O_SYNC contains O_DSYNC.
+        let is_synchronous = (request.flags | open.flags) & O_DSYNC != 0;
+        let data_only = if is_synchronous { Some(false) } else { sync_after(request) };
+        let intended = IntendedWrite { offset, bytes: request.data.len(), is_append, is_synced: data_only.is_some() };
+        let begun = self.syncing.before_write(&open, &serial, intended)?;
         let mut written = file::write_at(open.fd(), offset, &request.data)?;
         while written < request.data.len() && is_answered(xdata) && self.room.give() {
             // Retry with the room that was freed. Another error shows as a short write, and the client's next write
@@ -150,18 +151,20 @@ impl Data<'_> {
         }
         // The times are stored before the sync, because O_SYNC promises them too.
         self.tree.attributes().touch_contents(ctx, &open.inode, loc);
-        if (request.flags | open.flags) & O_DSYNC != 0 {
-            // O_SYNC contains O_DSYNC. A synced write that did not reach the disk has failed, whatever the cache holds.
-            self.syncing.sync_locked(ctx, &open, &serial)?;
-        }
         let post = self.tree.attributes().iatt(&open.inode, loc)?;
         let mut xdata = write_answers(xdata, &open, is_append);
-        if let Some(data_only) = sync_after(request).filter(|_| written == request.data.len()) {
-            let is_logged = self.syncing.promise(ctx, &open, &serial);
-            drop(serial);
-            // The write stands even if the sync fails. The fd keeps that failure for the FSYNC that the client then sends.
-            if is_logged || self.syncing.sync_file(&open, data_only).is_ok() {
-                xdata.set(THEN_SYNC, Value::Uint(1));
+        if let Some(data_only) = data_only {
+            // An fdatasync also stores a new size and new blocks.
+            let data_only = data_only && (pre.size, pre.blocks) == (post.size, post.blocks);
+            let done = DoneWrite { begun, offset, data: request.data.slice(..written), data_only };
+            match self.syncing.sync_write(ctx, &open, serial, done) {
+                Ok(()) if sync_after(request).is_some() && written == request.data.len() => {
+                    xdata.set(THEN_SYNC, Value::Uint(1));
+                }
+                // A synchronous write that did not reach the disk has failed, whatever the cache holds.
+                Err(errno) if is_synchronous => return Err(errno.into()),
+                // Another write stands even if the sync fails. The client then sends an FSYNC, which reports that.
+                Ok(()) | Err(_) => {}
             }
         }
         let written = u32::try_from(written).map_err(|_| Errno::EINVAL)?;

@@ -13,7 +13,7 @@ use mortar_types::keys::{
 use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, Mdata, Outcome, Value, key};
 use rustix::fs::Stat;
 
-use crate::intents::Stamp;
+use crate::intents::{Intents, Stamp};
 use crate::store::upkeep::space::Room;
 use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
@@ -63,6 +63,7 @@ impl Creation<'_> {
 pub(crate) struct Creations<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) room: &'a Room,
+    pub(crate) intents: &'a Intents,
 }
 
 impl Creations<'_> {
@@ -101,6 +102,10 @@ impl Creations<'_> {
     /// Gives the new inode its gfid, owner, times, note of its name and what the request wants stored. `mode` is the one
     /// it was created with.
     pub(crate) fn dress(&self, creation: &Creation<'_>, loc: Loc<'_>, mode: u32, is_dir: bool) -> Result<()> {
+        // Heals and moves give a removed file's gfid to a new inode, into which no replay may write.
+        if self.intents.holds(creation.gfid()) {
+            self.intents.checkpoint()?;
+        }
         creation.inode.forget();
         xattr::set(loc, XATTR_GFID.as_bytes(), creation.gfid().as_bytes(), SetMode::Create)?;
         // The brick's process is root, so a new inode is 0:0, or has the group of its setgid parent.

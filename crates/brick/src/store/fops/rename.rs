@@ -67,6 +67,7 @@ impl Renames<'_> {
             replaced.stat = new.parent.at(&new.name).stat()?;
         }
         let removing = self.intents.removing()?;
+        let _changing = inode.changing();
         inode.memory().fresh = None;
         at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())?;
         removing.has_freed(old.parent.gfid(), &old.name);

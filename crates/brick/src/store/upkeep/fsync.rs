@@ -15,7 +15,7 @@ use crate::store::upkeep::shared_sync::SharedSync;
 use crate::tree::Tree;
 use crate::tree::attributes::timespec;
 use crate::tree::fds::OpenFile;
-use crate::tree::inode::Fresh;
+use crate::tree::inode::{Changing, Fresh, Inode};
 
 /// Up to this many files are synced one by one. Only heals and moves sync more, when no application is at work.
 const SYNCED_EACH_MAX: usize = 16;
@@ -29,11 +29,6 @@ pub(crate) struct Syncing<'a> {
 }
 
 impl Syncing<'_> {
-    /// Brings a file to the disk, or into the log. The caller holds the inode's lock.
-    pub(crate) fn sync_locked(&self, ctx: &Context, open: &OpenFile, serial: &MutexGuard<'_, ()>) -> Result<()> {
-        if self.promise(ctx, open, serial) { Ok(()) } else { self.sync_file(open, false) }
-    }
-
     /// Notes that the file system has synced the file, and with it all changes of names before the file was made.
     pub(crate) fn note_synced(&self, open: &OpenFile) {
         let stamp = open.inode.memory().fresh.as_ref().map(|fresh| fresh.stamp);
@@ -66,8 +61,8 @@ impl Syncing<'_> {
             && self.tree.inodes.get(gfid).memory().fresh.as_ref().is_none_or(|fresh| fresh.size != offset)
     }
 
-    /// To be called before contents change otherwise than by appending: what the log has promised of the file must not be
-    /// replayed over the change. The caller holds the inode's lock.
+    /// To be called before contents change otherwise than by a logged write or an append to a new file: what the log has
+    /// promised of the file must not be replayed over the change. The caller holds the inode's lock.
     pub(crate) fn before_rewrite(&self, open: &OpenFile, _serial: &MutexGuard<'_, ()>) -> Result<()> {
         open.inode.memory().fresh = None;
         if !self.intents.holds(open.inode.gfid) {
@@ -77,15 +72,16 @@ impl Syncing<'_> {
         self.intents.retract(open.inode.gfid)
     }
 
-    /// As [`Self::before_rewrite`], for a file that is about to be opened with O_TRUNC.
-    pub(crate) fn before_truncation(&self, gfid: Gfid) -> Result<()> {
+    /// As [`Self::before_rewrite`], for a file that is about to be opened with O_TRUNC. The caller holds the guard until
+    /// that is done.
+    pub(crate) fn before_truncation(&self, gfid: Gfid) -> Result<Changing> {
         let inode = self.tree.inodes.get(gfid);
-        let serial = inode.serialise();
+        let (changing, serial) = (inode.changing(), inode.serialise());
         inode.memory().fresh = None;
-        if !self.intents.holds(gfid) {
-            return Ok(());
+        if self.intents.holds(gfid) {
+            self.before_rewrite(&*self.tree.files().file(gfid, Fd::ANONYMOUS)?, &serial)?;
         }
-        self.before_rewrite(&*self.tree.files().file(gfid, Fd::ANONYMOUS)?, &serial)
+        Ok(changing)
     }
 
     /// Brings a file's data to the disk. After a failure the kernel may have dropped dirty pages and would report
@@ -94,7 +90,7 @@ impl Syncing<'_> {
         let result = if data_only { file::fdatasync(open.fd()) } else { file::fsync(open.fd()) };
         match result {
             Ok(()) => self.note_synced(open),
-            Err(errno) => latch_failure(open, errno),
+            Err(errno) => latch_failure(&open.inode, errno),
         }
         result
     }
@@ -173,14 +169,14 @@ fn with_data_of(files: &[&OpenFile], work: impl Fn(BorrowedFd<'_>) -> Result<()>
     let mut result = Ok(());
     for open in files {
         if let Err(errno) = work(open.fd()) {
-            latch_failure(open, errno);
+            latch_failure(&open.inode, errno);
             result = Err(errno);
         }
     }
     result
 }
 
-fn latch_failure(open: &OpenFile, errno: Errno) {
-    tracing::error!(gfid = %open.inode.gfid, %errno, "a sync failed: data may be lost; fds open now answer EIO");
-    open.inode.latch_failure();
+pub(super) fn latch_failure(inode: &Inode, errno: Errno) {
+    tracing::error!(gfid = %inode.gfid, %errno, "a sync failed: data may be lost; fds open now answer EIO");
+    inode.latch_failure();
 }

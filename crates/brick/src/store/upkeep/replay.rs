@@ -1,4 +1,4 @@
-//! Restores the files that the intent log promises and a power cut has lost, before the brick is served
+//! Restores the files and writes that the intent log promises and a power cut has lost, before the brick is served
 //! ([`crate::intents`]).
 //!
 //! Every step may be repeated: a crash during a replay is followed by another one. The log is forgotten when all is on disk.
@@ -9,19 +9,41 @@ use std::os::fd::{AsFd, OwnedFd};
 use mortar_sys::at::OpenFlags;
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result, at, file};
-use mortar_types::{Dict, Errno, Timespec, Value};
+use mortar_types::{Dict, Errno, Gfid, Timespec, Value};
 use rustix::fs::Timestamps;
 
 use crate::index::Index;
 use crate::index::changed_dirs::ChangedDirs;
-use crate::intents::{Intents, Record, RecordNumber, Synced, Unreadable};
+use crate::intents::{Intents, Record, RecordNumber, Synced, Unreadable, Written};
 use crate::tree::Tree;
-use crate::tree::attributes::timespec;
+use crate::tree::attributes::{set_mdata, timespec};
 use crate::tree::handle_path::HandlePath;
+use crate::tree::mdata;
 use crate::tree::resolve::is_regular;
 
 /// The kernel removes it from a file whenever a process writes to the file.
 const CAPABILITY: &[u8] = b"security.capability";
+
+/// The records of one file that still count.
+#[derive(Default)]
+struct Promise {
+    file: Option<(RecordNumber, Synced)>,
+    /// The writes that came after it, in their order.
+    writes: Vec<Written>,
+}
+
+fn promises(records: Vec<(RecordNumber, Record)>) -> HashMap<Gfid, Promise> {
+    let mut promises: HashMap<Gfid, Promise> = HashMap::new();
+    for (number, record) in records {
+        let promise = promises.entry(record.gfid()).or_default();
+        match record {
+            Record::Synced(synced) => *promise = Promise { file: Some((number, synced)), writes: Vec::new() },
+            Record::Written(written) => promise.writes.push(written),
+            Record::Settled(_) => *promise = Promise::default(),
+        }
+    }
+    promises
+}
 
 /// Replays the intent log.
 pub(crate) struct Replayer<'a> {
@@ -39,13 +61,10 @@ impl Replayer<'_> {
             return Ok(());
         }
         let found = records.len();
-        let last: HashMap<_, _> =
-            records.into_iter().map(|(number, record)| (record.gfid(), (number, record))).collect();
         let mut restored = 0;
-        for (number, record) in last.into_values() {
-            if let Record::Synced(synced) = record {
-                restored += usize::from(self.restore(number, &synced)?);
-            }
+        for (gfid, Promise { file, writes }) in promises(records) {
+            let was_missing = file.map_or(Ok(false), |(number, synced)| self.restore(number, &synced))?;
+            restored += usize::from(self.write_again(gfid, &writes)? || was_missing);
         }
         // The records may be dropped only now that all files are restored.
         self.intents.replayed()?;
@@ -61,7 +80,7 @@ impl Replayer<'_> {
             Ok(stat) if is_regular(&stat) => {
                 let opened = at::open(self.tree.root_fd(), handle.as_bytes(), OpenFlags::RDWR, 0)?;
                 let capability = xattr::get(Loc::Fd(opened.as_fd()), CAPABILITY)?;
-                let mut is_changed = restore_contents(&opened, synced)?;
+                let mut is_changed = restore_bytes(&opened, 0, &synced.contents)?;
                 if timespec(stat.st_ctime, stat.st_ctime_nsec) < synced.ctime {
                     self.restore_attributes(&opened, synced)?;
                     is_changed = true;
@@ -85,6 +104,29 @@ impl Replayer<'_> {
         }
     }
 
+    /// Makes the writes again, unless the file is gone. Returns whether any of their bytes differed.
+    fn write_again(&self, gfid: Gfid, writes: &[Written]) -> Result<bool> {
+        let Some(last) = writes.last() else { return Ok(false) };
+        let opened = match at::open(self.tree.root_fd(), HandlePath::new(gfid).as_bytes(), OpenFlags::RDWR, 0) {
+            Err(Errno::ENOENT) => return Ok(false),
+            opened => opened?,
+        };
+        let (inode, loc) = (self.tree.inodes.get(gfid), Loc::Fd(opened.as_fd()));
+        let capability = xattr::get(loc, CAPABILITY)?;
+        let mut is_changed = false;
+        for written in writes {
+            is_changed |= restore_bytes(&opened, written.offset, &written.data)?;
+        }
+        match self.tree.attributes().mdata(&inode, loc) {
+            Some(times) if times.ctime <= last.times.ctime => {
+                set_mdata(&inode, loc, &mdata::merge(&times, &last.times))?;
+            }
+            // The file was changed after the writes, so it keeps its times and its capability.
+            _ => capability.map_or(Ok(()), |value| xattr::set(loc, CAPABILITY, &value, SetMode::Any))?,
+        }
+        Ok(is_changed)
+    }
+
     fn make_again(&self, synced: &Synced) -> Result<bool> {
         let parent = match self.tree.open_dir(synced.parent) {
             Ok(parent) => parent,
@@ -95,7 +137,7 @@ impl Replayer<'_> {
             Err(error) => return Err(error),
         };
         let opened = at::open_unnamed(parent.as_fd(), OpenFlags::RDWR, 0o600)?;
-        restore_contents(&opened, synced)?;
+        restore_bytes(&opened, 0, &synced.contents)?;
         self.restore_attributes(&opened, synced)?;
         let inode = self.tree.inodes.get(synced.gfid);
         self.tree
@@ -142,14 +184,12 @@ impl Replayer<'_> {
     }
 }
 
-/// Writes the record's contents if the file's differ, and returns whether they did. Only appending leaves a record
-/// valid, so bytes that differ never reached the disk.
-fn restore_contents(opened: &OwnedFd, synced: &Synced) -> Result<bool> {
-    let found = file::read_at(opened.as_fd(), 0, synced.contents.len())?;
-    if found == synced.contents {
+/// Writes a record's bytes if the file has others there, and returns whether it had.
+fn restore_bytes(opened: &OwnedFd, offset: u64, bytes: &[u8]) -> Result<bool> {
+    if file::read_at(opened.as_fd(), offset, bytes.len())? == bytes {
         return Ok(false);
     }
-    if file::write_at(opened.as_fd(), 0, &synced.contents)? < synced.contents.len() {
+    if file::write_at(opened.as_fd(), offset, bytes)? < bytes.len() {
         return Err(Errno::ENOSPC);
     }
     Ok(true)
