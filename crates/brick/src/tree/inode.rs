@@ -52,6 +52,9 @@ pub(crate) struct InodeFacts {
     pub(crate) indexed: [Cached<bool>; 2],
     /// What the intent log needs to record the file; `None` if the log cannot take the file.
     pub(crate) fresh: Option<Fresh>,
+    /// What unsynced writes have added since the last sync in the background began, and whether that one still runs.
+    pub(crate) grown_bytes: u64,
+    pub(crate) is_syncing_growth: bool,
 }
 
 impl InodeFacts {
@@ -64,6 +67,8 @@ impl InodeFacts {
         parked: false,
         indexed: [Cached::Unknown; 2],
         fresh: None,
+        grown_bytes: 0,
+        is_syncing_growth: false,
     };
 }
 

@@ -12,6 +12,7 @@ mod index;
 mod intents;
 mod logged_writes;
 mod model;
+mod page_cache;
 mod permission;
 mod stress;
 mod support;

@@ -15,6 +15,7 @@ use mortar_wire::record::RECORD_BYTES_MAX;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
 use crate::store::upkeep::spare_room::is_answered;
+use crate::store::upkeep::streams;
 use crate::store::upkeep::synced_writes::{DoneWrite, IntendedWrite};
 use crate::tree::Tree;
 use crate::tree::fds::{Open, OpenFile};
@@ -166,6 +167,8 @@ impl Data<'_> {
                 // Another write stands even if the sync fails. The client then sends an FSYNC, which reports that.
                 Ok(()) | Err(_) => {}
             }
+        } else if !ctx.pid.is_internal() {
+            streams::note_growth(self.tree, &open.inode, post.blocks.saturating_sub(pre.blocks));
         }
         let written = u32::try_from(written).map_err(|_| Errno::EINVAL)?;
         Ok(WriteReply { written, pre, post, xdata: Some(xdata) })

@@ -3,6 +3,7 @@
 //! ```text
 //! fsync          brings files to the disk, or into the intent log
 //! synced_writes  the same for a write that asks for its own sync
+//! streams        syncs a quickly growing file in the background
 //! shared_sync    one sync of the file system for all callers that want one at the same time
 //! replay         at the start: restores what the intent log promises
 //! space          the reserve of free space, and STATFS
@@ -20,4 +21,5 @@ pub(crate) mod replay;
 pub(crate) mod shared_sync;
 pub(crate) mod space;
 pub(crate) mod spare_room;
+pub(crate) mod streams;
 pub(crate) mod synced_writes;
