@@ -150,6 +150,13 @@ fn start(system: System, mortar: &Path, files: usize) -> Result<Lab> {
     options.inode_bytes = 512;
     let lab = Lab::start(&options)?;
     system.set_up(&lab)?;
+    if system.has_bricks() {
+        // A new volume admits hosts only for an hour, and a large size takes longer.
+        for host in CLIENTS[1..].iter().map(|name| lab.host(name)) {
+            system.mount_anew(host)?;
+            host.ok(&format!("umount {SPOOL}"))?;
+        }
+    }
     Ok(lab)
 }
 
