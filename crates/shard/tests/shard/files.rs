@@ -96,6 +96,7 @@ async fn a_synchronous_write_syncs_its_piece_and_a_new_size() {
     let Some(volume) = Volume::new() else { return };
     let client = volume.client();
     let file = client.open(client.put("f", 2).await, O_RDWR | O_SYNC).await;
+    settle(&client).await;
     client.write(file, 2 * PIECE, b"ab").await.unwrap();
     assert_eq!(synced(&client), [(file.0, false)]);
     client.write(file, 2 * PIECE, b"c").await.unwrap();
