@@ -38,6 +38,11 @@ pub fn header(record_bytes: usize) -> Option<[u8; HEADER_BYTES]> {
     Some((u32::try_from(record_bytes).ok()? | LAST_FRAGMENT).to_be_bytes())
 }
 
+/// The length of the fragment that begins with this header, with the header.
+pub const fn fragment_bytes(header: [u8; HEADER_BYTES]) -> usize {
+    HEADER_BYTES + (u32::from_be_bytes(header) & !LAST_FRAGMENT) as usize
+}
+
 /// Cuts records from a receive buffer, without copying when a record is one fragment.
 #[derive(Debug)]
 pub struct Decoder {

@@ -50,7 +50,8 @@ fn both_kinds_of_client_use_certificates(servers: System) -> Result<()> {
     gfs1.ok("set -e; g='gluster --mode=script volume'; $g stop imap0
          $g set imap0 ssl.own-cert /run/own.pem; $g set imap0 ssl.private-key /run/own.key
          $g set imap0 ssl.ca-list /run/list.ca; $g set imap0 auth.ssl-allow 'gfs*,kolab,old,laptop'
-         $g set imap0 client.ssl on; $g set imap0 server.ssl on; $g start imap0")?;
+         $g set imap0 client.ssl on; $g set imap0 server.ssl on
+         $g set imap0 network.ping-timeout 0; $g start imap0")?;
     if servers == System::Mortar {
         // A certificate counts as a yes.
         gfs1.ok("mortar pool secure --yes")?;
@@ -63,6 +64,11 @@ fn both_kinds_of_client_use_certificates(servers: System) -> Result<()> {
     let write = || write_marked(kolab, SPOOL, 1).and_then(|()| write_marked(old, SPOOL, 2));
     ensure!(overheard(&lab, "mounts", write)? == 0, "the traffic can be read");
     old.ok(&format!("cmp {SPOOL}/*.1 {SPOOL}/*.2"))?;
+    for client in [kolab, old] {
+        // Messages that leave together, and then silence. No ping makes GlusterFS look for one that it has missed.
+        let copy = format!("dd if=$(echo {SPOOL}/*.1) of={SPOOL}/copy-N count=9 conv=fsync status=none");
+        client.ok(&format!("for round in {{1..10}}; do seq 16 | xargs -P 16 -I N {copy} || exit; done"))?;
+    }
     refusal(laptop, &format!("{mount} -o mount-timeout=3"))?;
     if servers == System::Glusterfs {
         return Ok(());

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use mortar_wire::record;
 use parking_lot::Mutex;
 use rustls::Connection;
 use tokio::io::{AsyncRead, ReadBuf};
@@ -98,11 +99,13 @@ struct Part {
     sent: usize,
     /// How many of the caller's bytes it stands for; 0 if there is no part.
     plain_bytes: usize,
+    /// How many bytes of its last message come after it.
+    message_rest: usize,
 }
 
 impl TlsWriter {
-    /// Sends a first part of `data`. That part counts as written only when the socket has all of it, so after
-    /// `WouldBlock` the caller must offer the same bytes again.
+    /// Sends a first part of `data`, which is RPC messages with their record marks. That part counts as written only
+    /// when the socket has all of it, so after `WouldBlock` the caller must offer the same bytes again.
     pub(crate) fn try_write_vectored(&self, data: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut part = self.part.lock();
         if part.plain_bytes == 0 {
@@ -120,21 +123,60 @@ impl TlsWriter {
     fn encrypt(&self, data: &[IoSlice<'_>], part: &mut Part) -> io::Result<()> {
         part.encrypted.clear();
         part.sent = 0;
-        // A message of 128 KiB has a header too, which must not need a system call of its own.
-        let mut room = PART_BYTES + (4 << 10);
-        let first = data.iter().map_while(|slice| {
-            let count = slice.len().min(room);
-            (room > 0).then(|| {
-                room -= count;
-                IoSlice::new(&slice[..count])
-            })
-        });
-        let first: Vec<IoSlice<'_>> = first.collect();
+        let messages = cut_at_messages(data, &mut part.message_rest);
         let mut session = self.session.lock();
-        part.plain_bytes = session.writer().write_vectored(&first)?;
+        // No TLS record may hold parts of two messages. GlusterFS reads one message and then waits for the socket, so
+        // it would not see a second one that OpenSSL has decrypted already.
+        for slices in messages {
+            part.plain_bytes += session.writer().write_vectored(&slices)?;
+        }
         while session.wants_write() {
             session.write_tls(&mut part.encrypted)?;
         }
         Ok(())
+    }
+}
+
+/// Returns the bytes of the next part, message by message. `rest`: how many bytes of a message that has begun are still
+/// to come.
+fn cut_at_messages<'a>(data: &'a [IoSlice<'_>], rest: &mut usize) -> Vec<Vec<IoSlice<'a>>> {
+    // A message of 128 KiB has a header too, which must not need a system call of its own.
+    let mut room = PART_BYTES + (4 << 10);
+    let mut messages: Vec<Vec<IoSlice<'a>>> = Vec::new();
+    for mut bytes in data.iter().map(|slice| &**slice) {
+        while room > 0 && !bytes.is_empty() {
+            let begins = *rest == 0;
+            if begins {
+                // A record mark lies in one slice. Only a closed connection, which sends nothing, may offer less.
+                *rest = bytes.first_chunk().map_or(bytes.len(), |mark| record::fragment_bytes(*mark));
+            }
+            let (taken, left) = bytes.split_at(bytes.len().min(room).min(*rest));
+            (bytes, room, *rest) = (left, room - taken.len(), *rest - taken.len());
+            match messages.last_mut().filter(|_| !begins) {
+                Some(slices) => slices.push(IoSlice::new(taken)),
+                None => messages.push(vec![IoSlice::new(taken)]),
+            }
+        }
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_is_cut_wherever_a_message_ends() {
+        let message = |bytes: usize| [&record::header(bytes - 4).unwrap()[..], &vec![7; bytes - 4]].concat();
+        let all = [10, 4, 200_000, 30, 20].map(message).concat();
+        let mut rest = 0;
+        let mut lengths = |slices: &[&[u8]]| -> Vec<Vec<usize>> {
+            let slices: Vec<_> = slices.iter().map(|slice| IoSlice::new(slice)).collect();
+            let messages = cut_at_messages(&slices, &mut rest);
+            messages.iter().map(|slices| slices.iter().map(|slice| slice.len()).collect()).collect()
+        };
+        assert_eq!(lengths(&[&all[..100], &all[100..]]), [vec![10], vec![4], vec![86, 135_068]]);
+        assert_eq!(lengths(&[&all[135_168..]]), [[64_846], [30], [20]]);
+        assert_eq!(rest, 0);
     }
 }
