@@ -153,7 +153,10 @@ impl Link {
 
     /// Recalls everything from the client if this is the next loss.
     fn suffers(&self, loss: Loss) -> bool {
-        let is_due = self.line.losses.lock().pop_front_if(|next| *next == loss).is_some();
+        let is_due = {
+            let mut losses = self.line.losses.lock();
+            losses.front() == Some(&loss) && losses.pop_front().is_some()
+        };
         let sink = self.sink.lock().clone().filter(|_| is_due);
         let what = [Recalled::everything()].into();
         sink.inspect(|sink| sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() }));
