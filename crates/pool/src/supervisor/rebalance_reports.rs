@@ -168,7 +168,9 @@ async fn tend(node: &Node, supervisor: &Supervisor, jobs: &Jobs, volume: &str, t
 fn ended(progress: &Progress) -> Option<NodePart> {
     let state = match progress.state {
         RebalanceState::NotStarted | RebalanceState::InProgress | RebalanceState::Paused => return None,
-        RebalanceState::Stopped => TaskState::Stopped,
+        // Only the pool stops a job. A process says so when it ends for a new volfile, an upgrade or a shutdown, and its
+        // successor goes on.
+        RebalanceState::Stopped => return None,
         RebalanceState::Completed => TaskState::Completed,
         RebalanceState::Failed => TaskState::Failed,
     };
@@ -181,4 +183,16 @@ fn ended(progress: &Progress) -> Option<NodePart> {
         skipped: progress.skipped,
         elapsed_ms: progress.elapsed_ms,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_stops_does_not_end_its_part() {
+        let recorded = |state| ended(&Progress { state, ..Progress::new(Mode::Decommission) }).map(|part| part.state);
+        assert_eq!(recorded(RebalanceState::Stopped), None);
+        assert_eq!(recorded(RebalanceState::Completed), Some(TaskState::Completed));
+    }
 }
