@@ -185,7 +185,8 @@ impl Crawl {
             if !self.walk().await {
                 return self.interrupted();
             }
-            let moved = tally.progress().files > before;
+            // An earlier process may have moved files in the same walk.
+            let moved = tally.progress().files > before || (round == 1 && self.resumed.load(Ordering::Relaxed));
             if self.job.mode != Mode::Decommission || self.job.dry_run || !moved || round == ROUNDS_MAX {
                 break;
             }

@@ -8,7 +8,7 @@ use mortar_logic::pace::throttle::Level;
 use mortar_logic::rebalance::checkpoint::{Checkpoint, Directory};
 use mortar_rebalance::crawl::{Job, JobControl, run};
 use mortar_rebalance::{CheckpointFile, Subvolume, Volume};
-use mortar_types::{SubvolId, keys};
+use mortar_types::{Gfid, SubvolId, keys};
 use uuid::Uuid;
 
 use crate::fixture::{self, SOURCE, Stack, TARGET};
@@ -18,12 +18,16 @@ const FOPS_MAX: i64 = 40;
 
 /// The bricks of the first subvolume leave, and an earlier process has begun with the root.
 async fn go_on(stack: &Stack, node: Uuid) {
+    go_on_at(stack, node, Directory::root()).await;
+}
+
+async fn go_on_at(stack: &Stack, node: Uuid, left: Directory) {
     let subvolumes: Vec<Subvolume> = stack.subvolumes.iter().map(|(_, subvolume)| subvolume.clone()).collect();
     let decommissioned = [subvolumes[0].name().to_owned()].into();
     let children = subvolumes.iter().map(|subvolume| Arc::clone(&subvolume.fops)).collect();
     let layer = Distribute::new("v-dht", children, Options { decommissioned, ..Options::default() });
     let (task, desk) = (Uuid::from_u128(0x7a5c_0000 << 96), JobControl::new(Mode::Decommission, false));
-    let checkpoint = Checkpoint::new(task.to_string(), vec![Directory::root()], desk.progress());
+    let checkpoint = Checkpoint::new(task.to_string(), vec![left], desk.progress());
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), serde_json::to_vec(&checkpoint).unwrap()).unwrap();
     let checkpoint = Arc::new(CheckpointFile::new(file.path()));
@@ -73,5 +77,17 @@ async fn a_pointer_left_on_a_file_in_its_place_goes() {
         rustix::fs::setxattr(path, keys::XATTR_DHT_LINKTO, b"v-replicate-0\0", flags).unwrap();
     }
     go_on(&volume.stack(), Uuid::from_bytes([1; 16])).await;
+    assert_eq!(volume.assert_moved("f").content, b"content");
+}
+
+/// A rename can bring a file into a directory that the earlier process has finished.
+#[tokio::test]
+async fn a_resumed_removal_walks_the_whole_tree_once_more() {
+    let volume = fixture::Volume::replicated();
+    volume.stack().create("f", b"content", 0o640).await;
+    for node in [1, 2] {
+        let last = Directory::new(Gfid::random(), "/gone".to_owned());
+        go_on_at(&volume.stack(), Uuid::from_bytes([node; 16]), last).await;
+    }
     assert_eq!(volume.assert_moved("f").content, b"content");
 }
