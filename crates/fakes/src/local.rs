@@ -78,6 +78,7 @@ pub struct DirectConnection {
     space: PretendedSpace,
     client: ClientId,
     up: AtomicBool,
+    cuts: AtomicU64,
     compounds: AtomicBool,
     /// The connection is cut after this many more fops.
     fops_left: AtomicI64,
@@ -108,6 +109,7 @@ impl DirectConnection {
             space: Arc::clone(space),
             client,
             up: AtomicBool::new(true),
+            cuts: AtomicU64::new(0),
             compounds: AtomicBool::new(false),
             fops_left: AtomicI64::new(i64::MAX),
             unanswered: Mutex::new(None),
@@ -121,6 +123,7 @@ impl DirectConnection {
 
     pub fn cut(&self) {
         if self.up.swap(false, Ordering::SeqCst) {
+            self.cuts.fetch_add(1, Ordering::SeqCst);
             self.locks.disconnect(self.client);
             self.tell(Upcall::Down);
         }
@@ -216,6 +219,10 @@ impl Fops for DirectConnection {
 
     fn is_up(&self) -> bool {
         self.up.load(Ordering::SeqCst)
+    }
+
+    fn connection(&self) -> u64 {
+        self.cuts.load(Ordering::SeqCst)
     }
 
     fn name(&self) -> &str {

@@ -215,6 +215,12 @@ pub trait Fops: Send + Sync + 'static {
         false
     }
 
+    /// A number that changes when the connection to the brick behind this layer is replaced. The brick has then dropped
+    /// this client's inodelks and entrylks, and may have restarted.
+    fn connection(&self) -> u64 {
+        0
+    }
+
     /// The session of the brick's disk. It is another one after a power cut, when the brick may have lost changes that it
     /// had answered and that were not synced. `None`: the brick does not report it ([`crate::keys::DISK_SESSION`]).
     fn disk_session(&self) -> Option<Arc<str>> {

@@ -188,6 +188,10 @@ impl Fops for BrickClient {
         sole::given(inodes.len(), &link.call(&Context::default(), &sole::claim(&inodes)).await)
     }
 
+    fn connection(&self) -> u64 {
+        self.shared.link.load().as_ref().map_or(0, |link| link.generation.0)
+    }
+
     fn disk_session(&self) -> Option<Arc<str>> {
         self.shared.disk_session.lock().clone()
     }

@@ -177,6 +177,10 @@ impl Fops for LinkHandle {
         *self.0.root_gfid.lock()
     }
 
+    fn connection(&self) -> u64 {
+        self.0.state.lock().session.map_or(0, |client| client.0)
+    }
+
     fn disk_session(&self) -> Option<Arc<str>> {
         Some(self.0.brick.disk.session().to_string().into())
     }
