@@ -162,15 +162,13 @@ impl Session<'_> {
         answer.map(|_| ()).map_err(|failure| failure.errno)
     }
 
+    /// Also asks a child that has reconnected: the request for the lock may have been the first on the new connection.
     async fn unlock_on(&self, children: ChildSet, lock: &Lock) {
-        match &lock.part {
-            Part::Range { .. } => {
-                self.failures(children, |_| lock.inodelk(LockCmd::Set, LockType::Unlock)).await;
-            }
-            Part::Name(_) => {
-                self.failures(children, |_| lock.entrylk(EntrylkCmd::Unlock)).await;
-            }
-        }
+        let request = || match &lock.part {
+            Part::Range { .. } => lock.unlock_range(),
+            Part::Name(_) => lock.entrylk(EntrylkCmd::Unlock).into(),
+        };
+        join_all(children.iter().map(|child| self.set.children[child].call(&self.ctx, request()))).await;
     }
 }
 

@@ -6,8 +6,7 @@ use mortar_logic::heal::{Correction, Direction, Matrix, data, find_direction, un
 use mortar_logic::replicate::changelog::{Changelog, Counters, Slot};
 use mortar_types::fop::{Lookup, Setattr, Setxattr, Xattrop, XattropOp, setattr_valid};
 use mortar_types::{
-    ChildSet, Dict, Errno, FileType, Fop, FopKind, Gfid, Iatt, Mdata, Request, SubvolId, SubvolMap, Timespec, Value,
-    keys,
+    ChildSet, Dict, Errno, FileType, Fop, FopKind, Gfid, Iatt, Mdata, SubvolId, SubvolMap, Timespec, Value, keys,
 };
 use mortar_wire::fop::Sequence;
 
@@ -282,10 +281,7 @@ impl Session<'_> {
             self.must(child, raise).await?;
             return self.must(child, request).await;
         }
-        let mut request: Request = request.into();
-        let sequence = Sequence::before(vec![raise.into()]);
-        request.xdata_mut().get_or_insert_default().set(keys::SEQUENCE, sequence.encode());
-        let reply = self.set.children[child].call(&self.ctx, request).await;
+        let reply = self.send(child, Sequence::before(vec![raise.into()]), request.into()).await;
         let reply = reply.and_then(|reply| Ok(F::Reply::try_from(reply)?));
         reply.map_err(|failure| Error::fop(child, F::KIND, failure.errno))
     }

@@ -11,7 +11,8 @@ use mortar_logic::heal::blocks::Algorithm;
 use mortar_logic::replicate::changelog::Keys;
 use mortar_replicate::Returned;
 use mortar_types::{
-    ChildSet, Context, Fop, FopKind, Fops, Gfid, LkOwner, Outcome, Pid, Reply, Request, SubvolId, SubvolMap, keys,
+    ChildSet, Context, Errno, Fop, FopKind, Fops, Gfid, LkOwner, Outcome, Pid, Reply, Request, SubvolId, SubvolMap,
+    keys,
 };
 use mortar_volume::pace::Slots;
 use mortar_wire::fop::Sequence;
@@ -120,6 +121,8 @@ pub struct Session<'a> {
     pub ctx: Context,
     /// The children that take part from its beginning to its end. Nothing is asked of the others, and their accusations stand.
     pub there: ChildSet,
+    /// The [`Fops::connection`] of each child at its beginning.
+    connections: SubvolMap<u64>,
 }
 
 static OWNERS: AtomicU64 = AtomicU64::new(1);
@@ -139,18 +142,26 @@ impl<'a> Session<'a> {
     pub fn with_pid(set: &'a ReplicaSet, pid: Pid) -> Self {
         // A brick distinguishes owners by connection and bytes, so a counter is enough within a process.
         let owner = OWNERS.fetch_add(1, Ordering::Relaxed);
-        Self { set, ctx: Context::internal(pid).with_owner(LkOwner::from_u64(owner)), there: set.all() }
+        let connections = set.children.map(|_, child| child.connection());
+        Self { set, connections, ctx: Context::internal(pid).with_owner(LkOwner::from_u64(owner)), there: set.all() }
+    }
+
+    /// The child, unless it has reconnected. The session's locks there are then gone, clients may have changed what it
+    /// has read, and a power cut may have taken what it has written.
+    fn child(&self, child: SubvolId) -> Outcome<&Arc<dyn Fops>> {
+        let brick = &self.set.children[child];
+        if brick.connection() == self.connections[child] { Ok(brick) } else { Err(Errno::ENOTCONN.into()) }
     }
 
     /// One call to one child.
     pub async fn call<F: Fop>(&self, child: SubvolId, request: F) -> Outcome<F::Reply> {
-        self.set.children[child].fop(&self.ctx, request).await
+        self.child(child)?.fop(&self.ctx, request).await
     }
 
     /// Sends a request with a sequence of others before and after it, in one message. Only for Mortar's bricks.
     pub(super) async fn send(&self, child: SubvolId, sequence: Sequence, mut request: Request) -> Outcome<Reply> {
         request.xdata_mut().get_or_insert_default().set(keys::SEQUENCE, sequence.encode());
-        self.set.children[child].call(&self.ctx, request).await
+        self.child(child)?.call(&self.ctx, request).await
     }
 
     /// Sends `requests` to one of Mortar's bricks in one message. The brick performs them in order until one fails.
@@ -167,7 +178,7 @@ impl<'a> Session<'a> {
 
     /// As [`Self::must`], but with the context `ctx`, whose time new inodes get.
     pub async fn must_as<F: Fop>(&self, ctx: &Context, child: SubvolId, request: F) -> Result<F::Reply, Error> {
-        let answer = self.set.children[child].fop(ctx, request).await;
+        let answer = async { self.child(child)?.fop(ctx, request).await }.await;
         answer.map_err(|failure| Error::fop(child, F::KIND, failure.errno))
     }
 

@@ -268,3 +268,34 @@ async fn a_client_works_in_old_directories_beside_a_new_brick() {
     client.replicate.quiesce().await;
     assert_eq!(std::fs::read_dir(cluster.bricks[0].root.join("d")).unwrap().count(), 3);
 }
+
+/// The sink drops the healer's lock with the connection, so a client that reaches only the sink can write there.
+#[tokio::test]
+async fn a_heal_does_not_write_to_a_sink_that_has_reconnected() {
+    if !crate::can_run() {
+        return;
+    }
+    for fops in 0.. {
+        let cluster = Cluster::new(2);
+        let files = Files(&cluster.client.top);
+        files.create("f", b"old").await.unwrap();
+        cluster.client.replicate.quiesce().await;
+        cluster.down(1);
+        files.write_at("f", 0, b"new").await.unwrap();
+        cluster.client.replicate.quiesce().await;
+        let gfid = files.stat("f").await.unwrap().gfid;
+        let (sink, copy) = (Arc::clone(&cluster.healer[1]), cluster.bricks[1].root.join("f"));
+        let (written, (done, mut is_done)) = (copy.clone(), oneshot::channel());
+        cluster.healer[0].interpose(fops, async move {
+            sink.cut();
+            std::fs::write(written, "own").unwrap();
+            sink.mend();
+            done.send(()).unwrap();
+        });
+        let _ = mortar_heal::inode::heal(&cluster.set(), gfid, mortar_heal::entry::Scope::Changed).await;
+        if is_done.try_recv().is_err() {
+            break;
+        }
+        assert_eq!(std::fs::read_to_string(copy).unwrap(), "own", "after {fops} fops");
+    }
+}
