@@ -1,4 +1,4 @@
-//! Keeps a file that the heals of two directories would each take a name from.
+//! Keeps a file or directory that the heals of two directories would each take a name from.
 //!
 //! A rename that was left half-way may be kept or dropped, but each of its directories decides that by its own marks.
 //! If the old directory follows a copy with the rename and the new one a copy without it, no name would be left.
@@ -6,7 +6,7 @@
 use mortar_logic::heal::entry::{EntryDecision, decide};
 use mortar_logic::heal::name::{NameOnChild, NamePlan};
 use mortar_logic::replicate::changelog::Slot;
-use mortar_types::{ChildSet, FileType, Gfid, SubvolId};
+use mortar_types::{ChildSet, Gfid, SubvolId};
 
 use crate::Error;
 use crate::entry::delete::is_parked;
@@ -14,30 +14,32 @@ use crate::entry::names::{NameOnCopies, seen};
 use crate::look::CopyStates;
 use crate::set::Session;
 
-/// The plan that gives the name to all copies, if `plan` would remove the last name of a file that no application has
-/// removed. `unfinished`: the copies of the directory that have a dirty mark.
+/// The plan that gives the name to all copies, if `plan` would remove the last name of an inode that no application has
+/// removed. `unfinished`: the copies of `dir` that have a dirty mark. A copy that the rename has not reached may have none.
 pub(super) async fn kept(
     session: &Session<'_>,
+    dir: Gfid,
     plan: &NamePlan,
     found: &NameOnCopies,
     unfinished: ChildSet,
 ) -> Result<Option<NamePlan>, Error> {
-    if plan.from.is_some() || plan.settles || plan.delete.and(unfinished).is_empty() {
+    if plan.from.is_some() || plan.settles || unfinished.is_empty() {
         return Ok(None);
     }
     let Some(from) = plan.delete.iter().find(|child| !session.set.is_arbiter(*child)) else { return Ok(None) };
     let Some(stat) = found.inodes[from].map(|inode| inode.stat) else { return Ok(None) };
     let is_one_file = plan.delete.iter().all(|child| found.seen[child] == found.seen[from]);
-    if !is_one_file || stat.file_type() == Some(FileType::Directory) || stat.gfid.is_null() || stat.nlink != 1 {
+    if !is_one_file || stat.gfid.is_null() || (!stat.is_dir() && stat.nlink != 1) {
         return Ok(None);
     }
     let (looks, others) = (look_where_it_is(session, stat.gfid).await?, session.there.minus(plan.delete));
     let marks = [Slot::Data, Slot::Metadata].map(|slot| looks.matrix(slot));
     for other in others.iter() {
         let may_go = match looks.get(other) {
-            Some(look) => look.stat.nlink > 1 || name_stays(session, other, stat.gfid).await?,
+            Some(_) if stat.is_dir() => name_stays(session, other, stat.gfid, Some(dir)).await?,
+            Some(look) => look.stat.nlink > 1 || name_stays(session, other, stat.gfid, None).await?,
             // The copy has seen the file's removal, unless it is accused of having missed its creation.
-            None => marks.iter().any(|marks| marks.all_accusers(other) == 0),
+            None => plan.delete.and(unfinished).is_empty() || marks.iter().any(|marks| marks.all_accusers(other) == 0),
         };
         if may_go {
             return Ok(None);
@@ -46,9 +48,12 @@ pub(super) async fn kept(
     Ok(Some(NamePlan { create: others, from: Some(from), ..NamePlan::default() }))
 }
 
-/// Whether the name that a file has on `child` outlasts the heal of its directory. True if the brick cannot tell the
+/// Whether the name that an inode has on `child` outlasts the heal of its directory. True if the brick cannot tell the
 /// name.
-async fn name_stays(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> Result<bool, Error> {
+///
+/// `rival`: the other parent of a directory. Two heals that each kept their name would move the directory in opposite
+/// directions, so the parent with the lower gfid keeps it.
+async fn name_stays(session: &Session<'_>, child: SubvolId, gfid: Gfid, rival: Option<Gfid>) -> Result<bool, Error> {
     if is_parked(session, child, gfid).await? {
         return Ok(false);
     }
@@ -57,7 +62,12 @@ async fn name_stays(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> Resul
     let direction = session.direction(Slot::Entry, &looks.matrix(Slot::Entry))?;
     let EntryDecision::Follow { source, .. } = decide(&direction, session.there) else { return Ok(true) };
     let on_source = seen(session, dir, &name).await[source];
-    Ok(looks.get(source).is_none() || matches!(on_source, NameOnChild::Present { gfid: there, .. } if there == gfid))
+    let is_kept_there = rival.is_some_and(|rival| dir < rival)
+        && on_source == NameOnChild::Absent
+        && !super::unfinished(&looks).is_empty();
+    Ok(is_kept_there
+        || looks.get(source).is_none()
+        || matches!(on_source, NameOnChild::Present { gfid: there, .. } if there == gfid))
 }
 
 /// The state of an inode that some copies may lack. Fails if a copy does not answer.

@@ -74,7 +74,7 @@ impl NameHeal<'_> {
             let failures = plan.create.or(plan.assign).iter().map(|sink| (sink, Error::NotAllUp)).collect();
             return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
         }
-        let plan = match last_name::kept(self.session, &plan, found, self.unfinished).await? {
+        let plan = match last_name::kept(self.session, self.dir, &plan, found, self.unfinished).await? {
             Some(_) if !self.session.is_complete() => {
                 // An absent brick may have seen the file's removal, or have its new name.
                 let failures = plan.delete.iter().map(|sink| (sink, Error::NotAllUp)).collect();

@@ -171,3 +171,57 @@ async fn an_open_copy_that_gets_its_name_back_keeps_its_newer_contents() {
     assert_healed(&cluster);
     assert_eq!(std::fs::read_to_string(cluster.bricks[0].root.join("a")).unwrap(), "new");
 }
+
+/// Only the second brick has made a rename. Then the first one misses a change of the old directory, and the second one
+/// a change of the new directory.
+#[tokio::test]
+async fn a_half_made_rename_between_directories_leaves_a_name() {
+    if !crate::can_run() {
+        return;
+    }
+    let kinds = [("/in", false), ("", true), ("/in", true), ("", false)];
+    let orders: [&[usize]; 3] = [&[0, 1], &[1, 0], &[]];
+    for ((inside, replaces), order) in kinds.into_iter().flat_map(|kind| orders.map(|order| (kind, order))) {
+        let cluster = Cluster::new(2);
+        let files = Files(&cluster.client.top);
+        let mut dirs = Vec::new();
+        for (dir, is_used) in [("from", true), ("to", replaces)] {
+            files.mkdir(dir).await.unwrap();
+            dirs.push(files.stat(dir).await.unwrap().gfid);
+            if is_used && !inside.is_empty() {
+                files.mkdir(&format!("{dir}/x")).await.unwrap();
+            }
+        }
+        files.create(&format!("from/x{inside}"), b"moved").await.unwrap();
+        if replaces && inside.is_empty() {
+            files.create("to/x", b"replaced").await.unwrap();
+        }
+        cluster.client.replicate.quiesce().await;
+        let one_copy: Arc<dyn Fops> = Utime::new("one".to_owned(), false, cluster.bricks[1].connect());
+        Files(&one_copy).rename("from/x", "to/x").await.unwrap();
+        let (set, mark) = (cluster.set(), Changelog::in_slot(Slot::Entry, 1));
+        for (behind, gfid) in dirs.iter().copied().enumerate() {
+            let clean = SubvolMap::filled(2, Changelog::CLEAN);
+            let mut pending = clean.clone();
+            pending[SubvolId(behind)] = mark;
+            for (on, dict) in
+                [(1, set.keys.xattrop(&clean, mark)), (1 - behind, set.keys.xattrop(&pending, Changelog::CLEAN))]
+            {
+                let request = Xattrop { gfid, op: XattropOp::AddArray, dict: Some(dict), xdata: None };
+                Fops::call(&*cluster.healer[on], &Context::default(), request.into()).await.unwrap();
+            }
+        }
+        let heal_dir = |at: usize| mortar_heal::inode::heal(&set, dirs[at], mortar_heal::entry::Scope::All);
+        for at in order {
+            heal_dir(*at).await.unwrap();
+        }
+        let _ = tokio::join!(heal_dir(0), heal_dir(1));
+        heal(&cluster).await;
+        empty_parking(&set).await.unwrap();
+        let [first, second] = [0, 1].map(|brick| {
+            let read = |dir| std::fs::read(cluster.bricks[brick].root.join(format!("{dir}/x{inside}")));
+            ["from", "to"].map(|dir| read(dir).is_ok_and(|bytes| bytes == b"moved"))
+        });
+        assert!(first == second && first.contains(&true), "x{inside}, {replaces}, {order:?}: {first:?} {second:?}");
+    }
+}
