@@ -54,7 +54,15 @@ impl LoopDisk {
     /// # Errors
     /// When a program is missing or fails.
     pub fn mount_ext4(&self) -> Result<()> {
-        self.mount_new("mkfs.ext4")
+        self.mount_new("mkfs.ext4", &[])
+    }
+
+    /// As [`Self::mount_ext4`], with inodes so small that their times count whole seconds.
+    ///
+    /// # Errors
+    /// When a program is missing or fails.
+    pub fn mount_coarse_ext4(&self) -> Result<()> {
+        self.mount_new("mkfs.ext4", &[Path::new("-I128")])
     }
 
     /// Puts an XFS on the disk and mounts that.
@@ -62,11 +70,11 @@ impl LoopDisk {
     /// # Errors
     /// When a program is missing or fails.
     pub fn mount_xfs(&self) -> Result<()> {
-        self.mount_new("mkfs.xfs")
+        self.mount_new("mkfs.xfs", &[])
     }
 
-    fn mount_new(&self, mkfs: &str) -> Result<()> {
-        run(mkfs, &[Path::new("-q"), &self.device])?;
+    fn mount_new(&self, mkfs: &str, options: &[&Path]) -> Result<()> {
+        run(mkfs, &[options, &[Path::new("-q"), &self.device]].concat())?;
         std::fs::create_dir_all(self.mount_point())?;
         self.mount()
     }
