@@ -9,14 +9,14 @@
 //!
 //! Why a replay never undoes what came after a record (file systems bring changes of names and xattrs to disk in their order,
 //! [`mortar_sys::disk_order`]; on others there is no log):
-//! * *The file was removed.* Before any name is removed, the number of the last record is set as an xattr of the log's
-//!   folder, the *witness*. A file that is missing was removed if the witness has its record's number, and else its
-//!   creation was lost.
+//! * *The file was removed.* When a file gets a record, and at the latest before any name is removed, the number of the
+//!   last record is set as an xattr of the log's folder, the *witness*. A file that is missing was removed if the witness
+//!   has its record's number, and else its creation was lost.
 //! * *The file has other contents.* Only a logged write, or appending to a new file, leaves a record valid. Before
 //!   anything else changes contents, the file is synced itself, and a record says that the older ones are settled.
 //! * *Another inode has the gfid.* A checkpoint comes before its creation.
-//! * *Attributes or xattrs were changed.* They are restored only where the inode's change time is older than the record's. (A clock
-//!   that is set back within those seconds can deceive this.)
+//! * *Attributes or xattrs were changed.* If the witness has the record's number, all that the record has of them is on
+//!   disk. If not, no later change is. Change times could not tell: all changes within a tick of the clock may share one.
 //! * *The name was another file's before, or the directory is new, was moved or its parents were.* The record would
 //!   depend on changes that may be lost; until those are on disk such files are synced by the file system ([`recent`]).
 //! * *Another program served the brick meanwhile* (GlusterFS): its health checks are newer than the log, which is then
@@ -38,7 +38,7 @@ mod record;
 mod ring;
 mod settle;
 
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -60,8 +60,7 @@ pub(crate) use record::{Record, Synced, Written};
 /// The log's folder, below the brick, and its name there.
 const FOLDER: &[u8] = b".glusterfs/mortar";
 pub(crate) const NAME: &[u8] = b"intents";
-/// An xattr of the folder: the number of the newest record at the time of the latest removal of a name; 8 bytes,
-/// big-endian.
+/// An xattr of the folder: the number of the newest record at the time when it was set; 8 bytes, big-endian.
 const WITNESS: &[u8] = b"trusted.mortar.intents";
 
 /// The most contents that a record holds: above it writing them costs more than the journal's commit.
@@ -73,6 +72,11 @@ pub(crate) const WRITE_BYTES_MAX: usize = 16 * 1024;
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(5);
 /// The minimum time between two checkpoints, however often one is requested.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
+
+/// Whether the brick at `root` has a log with records, or one that cannot be read.
+pub(crate) fn has_records(root: BorrowedFd<'_>) -> bool {
+    at::open_dir(root, FOLDER).is_ok_and(|folder| !log::read(folder.as_fd(), root).is_ok_and(|found| found.is_empty()))
+}
 
 /// A brick's log, and what it must know of the brick's changes.
 pub(crate) struct Intents {
@@ -129,8 +133,8 @@ impl Intents {
         log::read(self.folder.as_fd(), self.root.as_fd())
     }
 
-    /// Whether a name was removed after the record was written.
-    pub(crate) fn is_followed_by_removal(&self, number: RecordNumber) -> bool {
+    /// Whether all changes of names, attributes and xattrs from before the record have reached the disk.
+    pub(crate) fn is_witnessed(&self, number: RecordNumber) -> bool {
         *self.witnessed.lock() >= number
     }
 
@@ -171,8 +175,9 @@ impl Intents {
             }
             log.reserve(&Record::Synced(synced))
         };
+        let witnessed = self.bear_witness(log.last_number()).map_err(NotLogged::Failed);
         self.call_for_checkpoint(log);
-        self.has_logged(place.and_then(|place| log.write(place, haste)))
+        self.has_logged(place.and_then(|place| log.write(place, haste)).and(witnessed))
     }
 
     /// Gives the record of a write its place, if the log can take it. The last quarter of the log is left to new files

@@ -200,3 +200,8 @@ pub fn initialise(root: &std::path::Path, volume_id: Gfid) -> Result<()> {
     xattr::set(Loc::Fd(fd.as_fd()), XATTR_VOLUME_ID.as_bytes(), &volume_id.0, SetMode::Create)?;
     make_dir(fd.as_fd(), HIDDEN_DIR, 0o600)
 }
+
+/// Whether a brick that does not run may have synced data in its intent log alone.
+pub fn needs_replay(root: &std::path::Path) -> bool {
+    std::fs::File::open(root).is_ok_and(|root| intents::has_records(root.as_fd()))
+}

@@ -74,14 +74,15 @@ impl Replayer<'_> {
 
     /// Restores one file. Returns whether any part of it was missing.
     fn restore(&self, number: RecordNumber, synced: &Synced) -> Result<bool> {
-        let is_followed_by_removal = self.intents.is_followed_by_removal(number);
+        let is_witnessed = self.intents.is_witnessed(number);
         let handle = HandlePath::new(synced.gfid);
         match at::stat(self.tree.root_fd(), handle.as_bytes()) {
             Ok(stat) if is_regular(&stat) => {
                 let opened = at::open(self.tree.root_fd(), handle.as_bytes(), OpenFlags::RDWR, 0)?;
                 let capability = xattr::get(Loc::Fd(opened.as_fd()), CAPABILITY)?;
                 let mut is_changed = restore_bytes(&opened, 0, &synced.contents)?;
-                if timespec(stat.st_ctime, stat.st_ctime_nsec) < synced.ctime {
+                // Older programs set the witness only before a removal, so a later change time counts too.
+                if !is_witnessed && timespec(stat.st_ctime, stat.st_ctime_nsec) <= synced.ctime {
                     self.restore_attributes(&opened, synced)?;
                     is_changed = true;
                 } else if is_changed {
@@ -92,13 +93,13 @@ impl Replayer<'_> {
                     set_times(loc, times.map(|(sec, nsec)| timespec(sec, nsec)))?;
                 }
                 // The handle is made before the name.
-                if stat.st_nlink == 1 && !is_followed_by_removal {
+                if stat.st_nlink == 1 && !is_witnessed {
                     self.restore_name(&opened, synced)?;
                     is_changed = true;
                 }
                 Ok(is_changed)
             }
-            Err(Errno::ENOENT) if !is_followed_by_removal => self.make_again(synced),
+            Err(Errno::ENOENT) if !is_witnessed => self.make_again(synced),
             Ok(_) | Err(Errno::ENOENT) => Ok(false),
             Err(error) => Err(error),
         }
