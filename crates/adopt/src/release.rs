@@ -10,8 +10,11 @@
 //!
 //! Until step 5 the host is Mortar's: the command can be repeated, and `mortar adopt` undoes it.
 
+use std::path::Path;
+
 use mortar_logic::pool::{PoolConfig, VolumeState};
 use mortar_pool::Options;
+use mortar_pool::switch::needs_replay;
 use uuid::Uuid;
 
 use crate::host::{self, daemon, glusterfs};
@@ -31,6 +34,9 @@ pub async fn check() -> Result<Report, Error> {
     let Some(node) = daemon::files().uuid()? else { return Ok(Report::new(Vec::new(), NO_NODE)) };
     let state = daemon::configuration().await?;
     let mut found = obstacles(&disk::read(&disk::settings()?.dir())?, &state, node);
+    if daemon::runs() {
+        found.extend(unreplayed(&state, node));
+    }
     found.extend(Watch::begin(node, state.volumes.values()).await?.survey().await?);
     Ok(Report::of_check(found, "release"))
 }
@@ -89,7 +95,24 @@ async fn prepare(node: Uuid, patience: Patience, say: &dyn Fn(&str)) -> Result<V
         return Ok(found);
     }
     found.iter().filter(|finding| finding.verdict == Verdict::Note).for_each(|note| say(&note.to_string()));
-    Watch::of_own(node, &state).await?.settle(patience, say).await
+    let mut found = Watch::of_own(node, &state).await?.settle(patience, say).await?;
+    found.extend(unreplayed(&state, node));
+    Ok(found)
+}
+
+/// This host's bricks that have died and not run since. GlusterFS would serve them without what their intent logs hold.
+fn unreplayed(state: &PoolConfig, node: Uuid) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for volume in state.volumes.values() {
+        let down = volume.bricks.iter().filter(|it| it.node == node && !daemon::files().serves(&volume.name, &it.path));
+        for brick in down.filter(|brick| needs_replay(Path::new(&brick.path))) {
+            let text = "It did not end in order, and has synced data that only Mortar puts in place.";
+            let finding =
+                Finding::new(Verdict::Wait, Topic::Brick, format!("brick {}:{}", brick.host, brick.path), text);
+            found.push(finding.advise(format!("Let it run once: mortar volume start {} force", volume.name)));
+        }
+    }
+    found
 }
 
 /// Steps 4 and 5, for a host on which GlusterFS was started before they were done.

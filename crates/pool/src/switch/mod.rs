@@ -11,6 +11,7 @@ mod node_files;
 mod replicas;
 
 pub use knock::{Invitation, Knock, PeerReply};
+pub use mortar_brick::store::needs_replay;
 pub use node_files::{NodeFiles, NodeFilesError};
 pub use replicas::Replicas;
 
