@@ -271,10 +271,15 @@ impl Worker {
             }
         }
         let witnesses = local.and(session.there).minus(filling);
-        if filling.is_empty()
-            || witnesses.is_empty()
-            || !self.knows_of_nothing_missing(&session, witnesses, filling).await
-        {
+        let is_filled = if filling == self.set.all() {
+            // The last whole copy was given up, so the bricks have nothing to get but from each other.
+            self.is_healed().await
+        } else {
+            !filling.is_empty()
+                && !witnesses.is_empty()
+                && self.knows_of_nothing_missing(&session, witnesses, filling).await
+        };
+        if !is_filled {
             return;
         }
         for child in filling.iter() {

@@ -339,6 +339,7 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
         own.change(ages, move |record| std::mem::replace(&mut record.session, session.clone()) != session).await;
     let others = tell(ages, own, record.age).await;
     let good = match judge(&record, &others) {
+        _ if joining == Some(Joining::Added) => fillers(own, &record, &others),
         _ if joining.is_some() => good_ones(&record, &others),
         AgeVerdict::Current => {
             raise(ages, own, &others).await;
@@ -376,6 +377,16 @@ async fn admit(ages: &Arc<Ages>, own: &LocalBrick) -> Result<(), Refused> {
     ages.waiting.lock().remove(&own.path);
     raise(ages, own, &others).await;
     Ok(())
+}
+
+/// The bricks that fill one which the admin has added. If the set has lost its last whole copy, half-filled ones do.
+fn fillers(own: &LocalBrick, record: &Record, others: &[Other]) -> Vec<String> {
+    let good = good_ones(record, others);
+    let has_data = own.volume.bricks.iter().any(|brick| !brick.arbiter && good.contains(&brick.brick_id));
+    if has_data || others.len() < own.others().count() {
+        return good;
+    }
+    others.iter().map(|other| other.record.brick.clone()).collect()
 }
 
 fn strange_contents(own: &LocalBrick, of: &str) -> String {
