@@ -16,12 +16,14 @@
 //! | `validate`, `hint` | checks of option values, and suggestions for misspelt names |
 //! | `version` | which pool version a command needs |
 //! | `age`, `old_marks` | whether a brick's contents were set back; changelogs that an earlier volume has left |
+//! | `contents` | whether a command would lose what the bricks hold |
 
 pub mod access;
 pub mod age;
 mod apply;
 pub mod change;
 mod command;
+pub mod contents;
 mod create;
 pub mod fence;
 pub mod groups;

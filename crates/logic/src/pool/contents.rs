@@ -1,0 +1,189 @@
+//! Whether a command would lose data, judged by what the bricks' disks hold.
+//!
+//! The member that takes a command decides this before it proposes the command. It is no part of [`super::apply`], which
+//! has no disks and must give the same result in every version.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// What the disk of a brick says about its replica set.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Testimony {
+    /// The ids of the bricks that its marks accuse, each with the path of one change that it lacks, if that is known.
+    pub accused: BTreeMap<String, Option<String>>,
+    /// The index was too long to be read to its end, so any brick may be accused.
+    pub is_partial: bool,
+    /// The brick has started empty, or is about to, and the heal has not filled it yet.
+    pub is_being_filled: bool,
+}
+
+/// A brick of a replica set that is about to lose bricks.
+#[derive(Debug, Clone, Default)]
+pub struct SetMember {
+    pub id: String,
+    pub leaves: bool,
+    pub is_arbiter: bool,
+    pub is_out_of_service: bool,
+    pub is_fenced: bool,
+    /// `None`: its disk cannot be read.
+    pub testimony: Option<Testimony>,
+}
+
+/// Why a brick that stays may lack data. `by` is a place in the set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Shortfall {
+    OutOfService,
+    Unreadable,
+    BeingFilled,
+    Accused { by: usize, example: Option<String> },
+    Unchecked { by: usize },
+    Fenced,
+}
+
+impl SetMember {
+    /// Whether the brick stays and holds contents. What such a brick accuses others of is not lost.
+    pub const fn keeps_data(&self) -> bool {
+        !self.leaves && !self.is_arbiter
+    }
+
+    fn shortfall(&self, set: &[Self]) -> Option<Shortfall> {
+        if self.is_out_of_service {
+            return Some(Shortfall::OutOfService);
+        }
+        let Some(own) = &self.testimony else { return Some(Shortfall::Unreadable) };
+        if own.is_being_filled {
+            return Some(Shortfall::BeingFilled);
+        }
+        let mut accusers = set.iter().enumerate().filter(|(_, other)| !other.keeps_data() || other.is_out_of_service);
+        let accused = accusers.find_map(|(by, other)| {
+            let theirs = other.testimony.as_ref()?;
+            let accused =
+                theirs.accused.get(&self.id).map(|example| Shortfall::Accused { by, example: example.clone() });
+            accused.or_else(|| theirs.is_partial.then_some(Shortfall::Unchecked { by }))
+        });
+        accused.or_else(|| self.is_fenced.then_some(Shortfall::Fenced))
+    }
+}
+
+/// The shortfall of each brick that keeps data, with its place. Empty if one of them has all that the leaving bricks
+/// have. A leaving brick that cannot be read accuses nobody: its disk may be dead.
+pub fn shortfalls(set: &[SetMember]) -> Vec<(usize, Shortfall)> {
+    let keepers = set.iter().enumerate().filter(|(_, brick)| brick.keeps_data());
+    keepers.map(|(at, brick)| Some((at, brick.shortfall(set)?))).collect::<Option<_>>().unwrap_or_default()
+}
+
+/// What the root and the first files of a directory show of its use as a brick.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierUse {
+    pub volume: Option<Uuid>,
+    /// The gfids of its first files, in the order of their paths.
+    pub gfids: Vec<Uuid>,
+    pub has_files: bool,
+    /// Some file is not empty. On an arbiter, all are.
+    pub has_contents: bool,
+    pub has_pending_heals: bool,
+    pub is_sharded: bool,
+}
+
+/// Why the bricks of an earlier volume do not fit the places that they get in a new one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Misfit {
+    /// They hold different files, and would heal each other.
+    WereNoCopies(usize, usize),
+    /// They hold the same files, which would be in the volume twice.
+    WereCopies(usize, usize),
+    /// Its empty files would be read as good copies.
+    WasArbiter(usize),
+}
+
+/// Checks the bricks of a new volume with sets of `group` bricks. `has_arbiters`: the last one of each is an arbiter.
+pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
+    let used = || bricks.iter().enumerate().filter(|(_, brick)| brick.volume.is_some() && !brick.gfids.is_empty());
+    let mut pairs = used().flat_map(|one| used().map(move |other| (one, other)));
+    pairs.find_map(|((at, one), (other_at, other))| {
+        // Copies that wait for a heal may differ in anything.
+        let is_healed = !one.has_pending_heals && !other.has_pending_heals;
+        let is_apart = || !one.gfids.iter().any(|gfid| other.gfids.contains(gfid));
+        let is_arbiter = has_arbiters && at % group == group - 1;
+        if at / group != other_at / group {
+            (one.gfids == other.gfids).then_some(Misfit::WereCopies(at, other_at))
+        } else if one.volume != other.volume || (is_healed && is_apart()) {
+            Some(Misfit::WereNoCopies(at, other_at))
+        } else {
+            (is_healed && !is_arbiter && !one.has_contents && other.has_contents).then_some(Misfit::WasArbiter(at))
+        }
+    })
+}
+
+/// Whether `brick` is new in a `set` whose other bricks have files. Unless they accuse it, it passes for a good copy.
+pub fn must_be_filled(brick: &EarlierUse, set: &[EarlierUse]) -> bool {
+    brick.volume.is_none() && !brick.has_files && set.iter().any(|other| other.volume.is_some() && other.has_files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A set whose first brick leaves, with the places that each brick accuses.
+    fn set(accused: &[&[usize]]) -> Vec<SetMember> {
+        let brick = |(at, accused): (usize, &&[usize])| {
+            let accused = accused.iter().map(|other| (other.to_string(), None)).collect();
+            let testimony = Some(Testimony { accused, ..Testimony::default() });
+            SetMember { id: at.to_string(), leaves: at == 0, testimony, ..SetMember::default() }
+        };
+        accused.iter().enumerate().map(brick).collect()
+    }
+
+    #[test]
+    fn one_copy_that_has_everything_is_enough() {
+        assert_eq!(shortfalls(&set(&[&[], &[0]])), []);
+        assert_eq!(shortfalls(&set(&[&[1], &[]])), [(1, Shortfall::Accused { by: 0, example: None })]);
+        assert_eq!(shortfalls(&set(&[&[1], &[], &[1]])), []);
+        assert_eq!(shortfalls(&set(&[&[], &[2], &[1]])), []);
+        assert_eq!(shortfalls(&set(&[&[1, 2], &[], &[]])).len(), 2);
+    }
+
+    #[test]
+    fn a_dead_disk_may_leave_unless_the_other_copy_is_known_to_be_behind() {
+        let judged = |change: fn(&mut Vec<SetMember>)| {
+            let mut set = set(&[&[], &[], &[]]);
+            (set[0].testimony, set[2].is_arbiter) = (None, true);
+            change(&mut set);
+            shortfalls(&set).pop().map(|(_, shortfall)| shortfall)
+        };
+        fn said(brick: &mut SetMember) -> &mut Testimony {
+            brick.testimony.get_or_insert_default()
+        }
+        assert_eq!(judged(|_| {}), None);
+        assert_eq!(judged(|set| set[1].is_fenced = true), Some(Shortfall::Fenced));
+        assert_eq!(judged(|set| set[1].is_out_of_service = true), Some(Shortfall::OutOfService));
+        assert_eq!(judged(|set| set[1].testimony = None), Some(Shortfall::Unreadable));
+        assert_eq!(judged(|set| said(&mut set[1]).is_being_filled = true), Some(Shortfall::BeingFilled));
+        assert_eq!(judged(|set| said(&mut set[2]).is_partial = true), Some(Shortfall::Unchecked { by: 2 }));
+        let by_arbiter = judged(|set| said(&mut set[2]).accused = [("1".to_owned(), None)].into());
+        assert_eq!(by_arbiter, Some(Shortfall::Accused { by: 2, example: None }));
+    }
+
+    #[test]
+    fn bricks_of_an_earlier_volume_keep_their_sets_and_roles() {
+        let of_set = |set| EarlierUse {
+            volume: Some(Uuid::nil()),
+            gfids: vec![Uuid::from_u128(set)],
+            has_files: true,
+            has_contents: true,
+            ..EarlierUse::default()
+        };
+        assert_eq!(misfit(&[2, 2, 1, 1].map(of_set), 2, false), None);
+        assert_eq!(misfit(&[1, 2, 1, 2].map(of_set), 2, false), Some(Misfit::WereNoCopies(0, 1)));
+        assert_eq!(misfit(&[1, 1].map(of_set), 1, false), Some(Misfit::WereCopies(0, 1)));
+        let mut three = [1, 1, 1].map(of_set);
+        three[2].has_contents = false;
+        assert_eq!(misfit(&three, 3, true), None);
+        assert_eq!(misfit(&three, 3, false), Some(Misfit::WasArbiter(2)));
+        three[0].has_pending_heals = true;
+        three[1].has_pending_heals = true;
+        assert_eq!(misfit(&three, 3, false), None);
+    }
+}
