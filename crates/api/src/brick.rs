@@ -61,6 +61,9 @@ pub struct RemoveCommit {
     pub replica: Option<u32>,
     /// Remove the bricks even if files have not all been moved off them.
     pub force: bool,
+    /// Go on even if the bricks that stay lack changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 operation!(RemoveCommit, "volume/remove-brick/commit" -> Removal);
 
@@ -82,6 +85,9 @@ pub struct Replace {
     pub to: BrickRef,
     #[serde(default)]
     pub force: bool,
+    /// Go on even if the bricks that stay lack changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 operation!(Replace, "volume/replace-brick" -> Changed);
 
@@ -90,8 +96,19 @@ operation!(Replace, "volume/replace-brick" -> Changed);
 pub struct ResetStart {
     pub volume: String,
     pub brick: BrickRef,
+    /// Go on even if the bricks that stay lack changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 operation!(ResetStart, "volume/reset-brick/start" -> Changed);
+
+/// `volume reset-brick … stop`: the brick returns with its contents, as after an outage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResetStop {
+    pub volume: String,
+    pub brick: BrickRef,
+}
+operation!(ResetStop, "volume/reset-brick/stop" -> Changed);
 
 /// `volume reset-brick … commit [force]`: the brick returns at its old path, empty or with its data; heal fills it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,5 +118,8 @@ pub struct ResetCommit {
     pub to: BrickRef,
     /// Accept a directory that is a brick already.
     pub force: bool,
+    /// Go on even if the bricks that stay lack changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 operation!(ResetCommit, "volume/reset-brick/commit" -> Changed);

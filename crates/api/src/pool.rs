@@ -65,6 +65,9 @@ pub struct ReplaceNode {
     /// Accept brick directories that would be refused without `force`.
     #[serde(default)]
     pub force: bool,
+    /// Go on even if the bricks that stay lack changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 operation!(ReplaceNode, "pool/replace-node" -> ReplacedNode);
 

@@ -168,6 +168,7 @@ async fn grow(client: &Client, growth: &Growth) -> Result<Answer, CallError> {
         Growth::RemoveCommit(commit) => Answer::Removal(client.call(commit).await?),
         Growth::Replace(replace) => Answer::Changed(client.call(replace).await?),
         Growth::ResetStart(start) => Answer::Changed(client.call(start).await?),
+        Growth::ResetStop(stop) => Answer::Changed(client.call(stop).await?),
         Growth::ResetCommit(commit) => Answer::Changed(client.call(commit).await?),
         Growth::RebalanceStart(start) => Answer::Started(client.call(start).await?),
         Growth::RebalanceStatus(get) => Answer::Rebalance(client.call(get).await?),

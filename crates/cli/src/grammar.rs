@@ -157,7 +157,7 @@ pub enum Pool {
     #[command(override_usage = "pool upgrade")]
     Upgrade,
     /// Put a new machine in the place of a member that is lost for good
-    #[command(override_usage = "pool replace-node <HOSTNAME> [<NEW-HOSTNAME>] [force]")]
+    #[command(override_usage = "pool replace-node <HOSTNAME> [<NEW-HOSTNAME>] [force] [accept-loss]")]
     ReplaceNode { host: String, words: Vec<String> },
     /// Save the configuration to a file, which holds the pool's keys; `mortard --restore` brings it back
     #[command(override_usage = "pool save <FILE>")]
@@ -253,14 +253,22 @@ pub enum Volume {
     AddBrick { name: String, words: Vec<String> },
     /// Move everything off bricks, then let them go
     #[command(
-        override_usage = "volume remove-brick <VOLNAME> [replica <COUNT>] <BRICK> ... <start|stop|status|commit|force>"
+        override_usage = "volume remove-brick <VOLNAME> [replica <COUNT>] <BRICK> ... <start|stop|status|commit|force>",
+        after_help = "With accept-loss as the last word, a brick leaves even if the other copies lack some of its changes."
     )]
     RemoveBrick { name: String, words: Vec<String> },
     /// Put another brick in the place of one
-    #[command(override_usage = "volume replace-brick <VOLNAME> <SOURCE-BRICK> <NEW-BRICK> {commit force}")]
+    #[command(
+        override_usage = "volume replace-brick <VOLNAME> <SOURCE-BRICK> <NEW-BRICK> {commit force}",
+        after_help = "With accept-loss as the last word, a brick leaves even if the other copies lack some of its changes."
+    )]
     ReplaceBrick { name: String, words: Vec<String> },
     /// Take a brick out of service and bring it back
-    #[command(override_usage = "volume reset-brick <VOLNAME> <SOURCE-BRICK> {{start} | {<NEW-BRICK> commit}}")]
+    #[command(
+        override_usage = "volume reset-brick <VOLNAME> <SOURCE-BRICK> {{start} | {<NEW-BRICK> commit}}",
+        after_help = "stop in the place of start puts the brick back with its contents. \
+                      With accept-loss as the last word, a brick leaves even if the other copies lack some of its changes."
+    )]
     ResetBrick { name: String, words: Vec<String> },
     /// Spread the files over all bricks
     #[command(

@@ -2,12 +2,17 @@
 //! (GlusterFS `cli/src/cli-cmd-parser.c`, `cli-cmd-volume.c`). An `Err` is what is printed before the usage line; empty:
 //! the usage only.
 
-use mortar_api::brick::{Add, RemoveCommit, RemoveStart, RemoveStatus, RemoveStop, Replace, ResetCommit, ResetStart};
+use mortar_api::brick::{
+    Add, RemoveCommit, RemoveStart, RemoveStatus, RemoveStop, Replace, ResetCommit, ResetStart, ResetStop,
+};
 use mortar_api::rebalance::{Control, GetRebalanceStatus, Mode, StartRebalance, Steer};
 use mortar_api::volume::BrickRef;
 use mortar_logic::pool::change::ChangeRefusal;
 
 use crate::create::brick;
+
+/// The last word of a command by which the admin gives up changes that only the leaving bricks have.
+pub(crate) const ACCEPT_LOSS: &str = "accept-loss";
 
 /// A command that changes which bricks a volume has, or moves its files between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +24,7 @@ pub enum Growth {
     RemoveCommit(RemoveCommit),
     Replace(Replace),
     ResetStart(ResetStart),
+    ResetStop(ResetStop),
     ResetCommit(ResetCommit),
     RebalanceStart(StartRebalance),
     RebalanceStatus(GetRebalanceStatus),
@@ -40,13 +46,19 @@ pub(crate) fn add(volume: String, words: &[String]) -> Result<Growth, String> {
 
 /// `[replica N] BRICK… start|stop|status|commit|force`.
 pub(crate) fn remove(volume: String, words: &[String]) -> Result<Growth, String> {
+    let (words, accept_loss) = without_last(words, ACCEPT_LOSS);
     let (action, words) = words.split_last().ok_or_else(String::new)?;
     let (replica, words) = count(words, "replica")?;
     let bricks = bricks(words)?;
     match (action.as_str(), replica) {
+        _ if accept_loss && action != "force" => Err(String::new()),
         ("start", replica) => Ok(Growth::RemoveStart(RemoveStart { volume, bricks, replica })),
-        ("commit", replica) => Ok(Growth::RemoveCommit(RemoveCommit { volume, bricks, replica, force: false })),
-        ("force", replica) => Ok(Growth::RemoveCommit(RemoveCommit { volume, bricks, replica, force: true })),
+        ("commit", replica) => {
+            Ok(Growth::RemoveCommit(RemoveCommit { volume, bricks, replica, force: false, accept_loss }))
+        }
+        ("force", replica) => {
+            Ok(Growth::RemoveCommit(RemoveCommit { volume, bricks, replica, force: true, accept_loss }))
+        }
         ("status", None) => Ok(Growth::RemoveStatus(RemoveStatus { volume, bricks })),
         ("stop", None) => Ok(Growth::RemoveStop(RemoveStop { volume, bricks })),
         ("status" | "stop", Some(_)) => Err("replica option should not be used for stop/status".to_owned()),
@@ -56,21 +68,28 @@ pub(crate) fn remove(volume: String, words: &[String]) -> Result<Growth, String>
 
 /// `SOURCE-BRICK NEW-BRICK commit force`.
 pub(crate) fn replace(volume: String, words: &[String]) -> Result<Growth, String> {
+    let (words, accept_loss) = without_last(words, ACCEPT_LOSS);
     match words {
         [from, to, commit, force] if commit == "commit" && force == "force" => {
-            Ok(Growth::Replace(Replace { volume, from: one(from)?, to: one(to)?, force: true }))
+            Ok(Growth::Replace(Replace { volume, from: one(from)?, to: one(to)?, force: true, accept_loss }))
         }
         _ => Err(String::new()),
     }
 }
 
-/// `SOURCE-BRICK start` or `SOURCE-BRICK NEW-BRICK commit [force]`.
+/// `SOURCE-BRICK start|stop` or `SOURCE-BRICK NEW-BRICK commit [force]`.
 pub(crate) fn reset(volume: String, words: &[String]) -> Result<Growth, String> {
+    let (words, accept_loss) = without_last(words, ACCEPT_LOSS);
     let (front, force) = without_last(words, "force");
     match front {
-        [from, start] if start == "start" && !force => Ok(Growth::ResetStart(ResetStart { volume, brick: one(from)? })),
+        [from, start] if start == "start" && !force => {
+            Ok(Growth::ResetStart(ResetStart { volume, brick: one(from)?, accept_loss }))
+        }
+        [from, stop] if stop == "stop" && !force && !accept_loss => {
+            Ok(Growth::ResetStop(ResetStop { volume, brick: one(from)? }))
+        }
         [from, to, commit] if commit == "commit" => {
-            Ok(Growth::ResetCommit(ResetCommit { volume, from: one(from)?, to: one(to)?, force }))
+            Ok(Growth::ResetCommit(ResetCommit { volume, from: one(from)?, to: one(to)?, force, accept_loss }))
         }
         _ => Err(String::new()),
     }
@@ -106,7 +125,7 @@ fn start(volume: String, mode: Mode, details: &[&str]) -> Result<Growth, String>
 }
 
 /// The words without a last `word`, and whether it was there.
-fn without_last<'a>(words: &'a [String], word: &str) -> (&'a [String], bool) {
+pub(crate) fn without_last<'a>(words: &'a [String], word: &str) -> (&'a [String], bool) {
     match words.split_last() {
         Some((last, front)) if last == word => (front, true),
         _ => (words, false),

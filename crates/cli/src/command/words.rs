@@ -74,13 +74,10 @@ fn secure(words: &[String]) -> Result<AccessCommand, String> {
 }
 
 fn replace_node(host: String, words: &[String]) -> Result<ReplaceNode, String> {
-    let (words, force) = match words {
-        [words @ .., last] if last == "force" => (words, true),
-        words => (words, false),
-    };
+    let (words, accept_loss) = growth::without_last(words, growth::ACCEPT_LOSS);
+    let (words, force) = growth::without_last(words, "force");
     match words {
-        [] => Ok(ReplaceNode { host, with: None, force }),
-        [with] => Ok(ReplaceNode { host, with: Some(with.clone()), force }),
+        [] | [_] => Ok(ReplaceNode { host, with: words.first().cloned(), force, accept_loss }),
         _ => Err(String::new()),
     }
 }

@@ -37,6 +37,7 @@ pub(super) fn success(growth: &Growth, answer: &Answer) -> Option<Output> {
             "volume replace-brick: success: replace-brick commit force operation successful\n".to_owned()
         }
         (Growth::ResetStart(_), _) => "volume reset-brick: success: reset-brick start operation successful\n".to_owned(),
+        (Growth::ResetStop(_), _) => "volume reset-brick: success: reset-brick stop operation successful\n".to_owned(),
         (Growth::ResetCommit(commit), _) => {
             let force = if commit.force { " force" } else { "" };
             format!("volume reset-brick: success: reset-brick commit{force} operation successful\n")
@@ -89,7 +90,7 @@ fn operation(growth: &Growth) -> &'static str {
         Growth::RemoveCommit(commit) if commit.force => "remove-brick commit force",
         Growth::RemoveCommit(_) => "remove-brick commit",
         Growth::Replace(_) => "replace-brick",
-        Growth::ResetStart(_) | Growth::ResetCommit(_) => "reset-brick",
+        Growth::ResetStart(_) | Growth::ResetStop(_) | Growth::ResetCommit(_) => "reset-brick",
         Growth::RebalanceStart(_) | Growth::RebalanceStatus(_) | Growth::RebalanceControl(_) => "rebalance",
     }
 }

@@ -42,6 +42,7 @@ pub(super) fn answered(growth: &Growth, answer: &Answer) -> Option<Vec<Element>>
         (Growth::Add(_), _) => return Some(with_operation("volAddBrick", "")),
         (Growth::Replace(_), _) => return Some(head(0, 0, "replace-brick commit force operation successful")),
         (Growth::ResetStart(_), _) => return Some(head(0, 0, "reset-brick start operation successful")),
+        (Growth::ResetStop(_), _) => return Some(head(0, 0, "reset-brick stop operation successful")),
         (Growth::ResetCommit(commit), _) => {
             let force = if commit.force { " force" } else { "" };
             return Some(head(0, 0, &format!("reset-brick commit{force} operation successful")));
@@ -73,7 +74,9 @@ pub(super) fn refused(growth: &Growth, why: &str) -> (Vec<Element>, u8) {
             (with(EG_INTERNAL, operation("volRebalance", why)), 1)
         }
         Growth::Add(_) => (with(EG_INTERNAL, operation("volAddBrick", why)), 1),
-        Growth::Replace(_) | Growth::ResetStart(_) | Growth::ResetCommit(_) => (with(EG_INTERNAL, vec![]), 1),
+        Growth::Replace(_) | Growth::ResetStart(_) | Growth::ResetStop(_) | Growth::ResetCommit(_) => {
+            (with(EG_INTERNAL, vec![]), 1)
+        }
     }
 }
 

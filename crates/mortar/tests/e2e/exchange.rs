@@ -89,27 +89,6 @@ fn replicas_come_and_are_exchanged_while_mail_is_written() {
     }
 }
 
-fn only_good_copy_is_named() -> Result<()> {
-    let lab = cluster::imap0()?;
-    let gfs1 = lab.host("gfs1");
-    let reset = |words: &str| gfs1.ok(&format!("gluster --mode=script volume reset-brick imap0 {words} 2>&1"));
-    gfs1.ok("gluster volume heal imap0 disable")?;
-    let said = reset("gfs2:/srv/gfs/brick start")?;
-    ensure!(!said.contains("Keep its disk"), "{said}");
-    lab.host("gfs2").ok("rm -r /srv/gfs/brick")?;
-    reset("gfs2:/srv/gfs/brick gfs2:/srv/gfs/brick commit force")?;
-    let said = reset("gfs1:/srv/gfs/brick start")?;
-    ensure!(said.contains("gfs1:/srv/gfs/brick had entries that waited for a heal"), "{said}");
-    Ok(())
-}
-
-#[test]
-fn taking_out_the_source_of_a_pending_heal_prints_a_note() {
-    if needs::met("taking_out_the_source_of_a_pending_heal_prints_a_note", &needs::LAB) {
-        cluster::must(only_good_copy_is_named());
-    }
-}
-
 /// Writes to a locked file, as a database or QEMU does, until a write fails.
 fn keep_writing(host: &Host, name: &str) -> Result<Child> {
     let file = format!("{SPOOL}/{name}");

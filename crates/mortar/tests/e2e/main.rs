@@ -22,6 +22,7 @@ mod howto;
 mod interop;
 mod journey;
 mod kill_rounds;
+mod last_copy;
 mod ledger;
 mod looking;
 mod lost_lock;

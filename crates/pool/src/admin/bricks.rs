@@ -13,10 +13,11 @@ use mortar_logic::pool::{Command, NewBrick, PoolConfig, TaskMode, Volume, Volume
 use uuid::Uuid;
 
 use super::brick_placement::{self, BrickSetup, Failed, change_error};
+use super::departure::Departure;
 use super::rebalance::{absent, can_move_files, gathered, let_short_job_end};
 use super::routing::route;
 use super::volume::{changed, settle};
-use super::{heal, hooks, last_heals, status};
+use super::{heal, hooks, inspection, status, takeover};
 use crate::bricks::UndoRecord;
 use crate::bricks::mark_empty_bricks::{Accuser, Marking, accuse, mark_dirty};
 use crate::hooks::Operation;
@@ -37,9 +38,11 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     });
     let router = route(router, |mortard, request: api::RemoveStop| async move { remove_stop(&mortard, request).await });
     let router =
-        route(router, |mortard, request: api::RemoveCommit| async move { remove_commit(&mortard.node, request).await });
+        route(router, |mortard, request: api::RemoveCommit| async move { remove_commit(&mortard, request).await });
     let router = route(router, |mortard, request: api::Replace| async move { replace(&mortard, request).await });
     let router = route(router, |mortard, request: api::ResetStart| async move { reset_start(&mortard, request).await });
+    let router =
+        route(router, |mortard, request: api::ResetStop| async move { reset_stop(&mortard.node, request).await });
     route(router, |mortard, request: api::ResetCommit| async move { reset_commit(&mortard.node, request).await })
 }
 
@@ -92,7 +95,10 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
         if !witnesses.is_empty() {
             accuse(node, before, &witnesses, true, Marking::Anew).await?;
         }
-        hooks::around(node, Operation::AddBrick, &request.volume, &[], node.write(command)).await
+        let sharding = if grows_sets { None } else { takeover::keep_sharding(node, &request.volume, &bricks).await? };
+        let mut applied = hooks::around(node, Operation::AddBrick, &request.volume, &[], node.write(command)).await?;
+        applied.warnings.extend(sharding);
+        Ok::<_, Error>(applied)
     };
     let applied = match written.await {
         Ok(applied) => applied,
@@ -250,7 +256,8 @@ async fn remove_stop(mortard: &Mortard, request: api::RemoveStop) -> Result<Reba
     remove_status(mortard, &request.volume, &bricks).await
 }
 
-async fn remove_commit(node: &Node, request: api::RemoveCommit) -> Result<api::Removal, Error> {
+async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<api::Removal, Error> {
+    let node = &mortard.node;
     let view = node.view();
     let bricks = resolved(node, &request.bricks).await?;
     let (volume, replica, force) = (request.volume.clone(), request.replica, request.force);
@@ -258,8 +265,12 @@ async fn remove_commit(node: &Node, request: api::RemoveCommit) -> Result<api::R
     checked(node, &view.state, &bricks, &command)?;
     let before = Node::find_volume(&view.state, &request.volume)?;
     let task = before.task.as_ref().filter(|task| task.mode == TaskMode::Decommission).map(|task| task.id);
+    let departure = Departure { volume: before, bricks: &bricks, accept_loss: request.accept_loss };
+    let mut warnings = if force { departure.hand_on(mortard).await? } else { departure.check_emptied(node).await? };
     hooks::around(node, Operation::RemoveBrick, &request.volume, &[], node.write(command)).await?;
-    let warnings = if before.state == VolumeState::Started { settle(node, before).await.warnings } else { Vec::new() };
+    if before.state == VolumeState::Started {
+        warnings.extend(settle(node, before).await.warnings);
+    }
     Ok(api::Removal { task, warnings })
 }
 
@@ -284,35 +295,27 @@ async fn replace(mortard: &Mortard, request: api::Replace) -> Result<Changed, Er
     let [to] = to.as_slice() else {
         return Err(Error::internal("one brick replaces one"));
     };
-    exchange_for(mortard, &request.volume, from, to.clone(), request.force).await
+    let replace = ReplaceBrick { volume: request.volume, from, to: to.clone(), force: request.force };
+    exchange_for(mortard, replace, request.accept_loss).await
 }
 
-/// Replaces the brick `from` by `to`, and starts the heal that fills `to`.
+/// Replaces a brick, and starts the heal that fills the new one.
 pub(super) async fn exchange_for(
     mortard: &Mortard,
-    volume: &str,
-    from: NewBrick,
-    to: NewBrick,
-    force: bool,
+    replace: ReplaceBrick,
+    accept_loss: bool,
 ) -> Result<Changed, Error> {
     let node = &mortard.node;
     let view = node.view();
-    let replace = ReplaceBrick { volume: volume.to_owned(), from: from.clone(), to: to.clone(), force };
-    let command = Command::ReplaceBrick(replace);
-    checked(node, &view.state, std::slice::from_ref(&to), &command)?;
-    let before = Node::find_volume(&view.state, volume)?;
-    let unhealed = hand_on(mortard, before, &from).await;
-    let work = BrickSetup::of(&view.state, before.id, force, std::slice::from_ref(&to)).joining(before.is_replicate());
+    let (command, to) = (Command::ReplaceBrick(replace.clone()), std::slice::from_ref(&replace.to));
+    checked(node, &view.state, to, &command)?;
+    let before = Node::find_volume(&view.state, &replace.volume)?;
+    let departure = Departure { volume: before, bricks: std::slice::from_ref(&replace.from), accept_loss };
+    departure.hand_on(mortard).await?;
+    let work = BrickSetup::of(&view.state, before.id, replace.force, to).joining(before.is_replicate());
     let made = work.make(node, &view.state).await?;
-    let reset = Reset { volume: volume.to_owned(), brick: from };
-    let done = exchange(node, before, &reset, command).await;
-    let mut answer = joined(node, before, &work, made, done).await?;
-    answer.warnings.extend(unhealed);
-    Ok(answer)
-}
-
-async fn hand_on(mortard: &Mortard, volume: &Volume, leaving: &NewBrick) -> Option<String> {
-    last_heals::wait_for(mortard, volume, place_of(volume, leaving)?).await
+    let done = take_out(node, departure, &replace.from, Some(command)).await;
+    joined(node, before, &work, made, done).await
 }
 
 /// Completes a brick's entry into a replica set: starts its heal if `done` is a success, and otherwise undoes its
@@ -337,32 +340,58 @@ async fn joined(
     }
 }
 
-/// Takes the old brick out of service, then marks the others, then puts the new one in its place. In this order the
-/// empty brick never looks like a good copy, and no heal of the old brick can clear the marks.
-async fn exchange(
+/// Takes `brick` out of service, and lets `successor` put an empty one in its place. After a failure the brick serves
+/// again.
+async fn take_out(
     node: &Node,
-    before: &Volume,
-    reset: &Reset,
+    departure: Departure<'_>,
+    brick: &NewBrick,
+    successor: Option<Command>,
+) -> Result<(Changed, Vec<Accuser>), Error> {
+    let before = departure.volume;
+    let reset = Reset { volume: before.name.clone(), brick: brick.clone() };
+    let answer = changed(node.write(Command::StartReset(reset.clone())).await?);
+    // The old brick's host may be gone for good.
+    let unsettled = settle(node, before).await.warnings;
+    let done = async {
+        // Until it ended, the brick may have taken changes alone, or another command may have taken its partner out.
+        let view = node.view();
+        let mut volume = Node::find_volume(&view.state, &before.name)?.clone();
+        if let Some((now, then)) = place_of(&volume, brick).zip(place_of(before, brick)) {
+            volume.bricks[now].reset = before.bricks[then].reset;
+        }
+        let notes = Departure { volume: &volume, ..departure }.check_copies(node).await?;
+        let (mut answer, witnesses) = match successor {
+            Some(command) => put_in(node, departure, brick, command).await?,
+            None => (Changed { warnings: unsettled, ..answer }, Vec::new()),
+        };
+        answer.warnings.extend(notes);
+        Ok((answer, witnesses))
+    }
+    .await;
+    let was_in_service = place_of(before, brick).is_some_and(|index| !before.bricks[index].reset);
+    if done.is_err()
+        && was_in_service
+        && let Err(error) = node.write(Command::CommitReset { reset, to: brick.clone() }).await
+    {
+        tracing::warn!(%error, "the brick stays out of service");
+    }
+    done
+}
+
+/// Marks the other bricks of the set, and then lets `command` put an empty brick in the place of `old`, which is out of
+/// service. In this order the empty brick never looks like a good copy, and no heal of the old one can clear the marks.
+async fn put_in(
+    node: &Node,
+    departure: Departure<'_>,
+    old: &NewBrick,
     command: Command,
 ) -> Result<(Changed, Vec<Accuser>), Error> {
-    node.write(Command::StartReset(reset.clone())).await?;
-    // The old brick's host may be gone for good.
-    settled(node, &before.name).await;
-    let witnesses = place_of(before, &reset.brick).map(|index| others_of_set(before, index)).unwrap_or_default();
-    let replaced = async {
-        accuse(node, before, &witnesses, false, Marking::Anew).await?;
-        node.write(command).await
-    };
-    match replaced.await {
-        Ok(applied) => Ok((changed(applied), witnesses)),
-        Err(error) => {
-            let back = Command::CommitReset { reset: reset.clone(), to: reset.brick.clone() };
-            if let Err(error) = node.write(back).await {
-                tracing::warn!(%error, "the brick stays out of service");
-            }
-            Err(error)
-        }
-    }
+    let before = departure.volume;
+    let witnesses = place_of(before, old).map(|index| others_of_set(before, index)).unwrap_or_default();
+    accuse(node, before, &witnesses, false, Marking::Anew).await?;
+    departure.lift_fences(node).await?;
+    Ok((changed(node.write(command).await?), witnesses))
 }
 
 async fn reset_start(mortard: &Mortard, request: api::ResetStart) -> Result<Changed, Error> {
@@ -371,9 +400,32 @@ async fn reset_start(mortard: &Mortard, request: api::ResetStart) -> Result<Chan
     let brick = brick_placement::known(node, &view.state, &request.brick).await?;
     let command = Command::StartReset(Reset { volume: request.volume.clone(), brick: brick.clone() });
     checked(node, &view.state, std::slice::from_ref(&brick), &command)?;
-    let unhealed = hand_on(mortard, Node::find_volume(&view.state, &request.volume)?, &brick).await;
+    let volume = Node::find_volume(&view.state, &request.volume)?;
+    let departure = Departure { volume, bricks: std::slice::from_ref(&brick), accept_loss: request.accept_loss };
+    departure.hand_on(mortard).await?;
+    Ok(take_out(node, departure, &brick, None).await?.0)
+}
+
+async fn reset_stop(node: &Node, request: api::ResetStop) -> Result<Changed, Error> {
+    let view = node.view();
+    let brick = brick_placement::known(node, &view.state, &request.brick).await?;
+    let volume = Node::find_volume(&view.state, &request.volume)?;
+    let mut to = brick.clone();
+    if let Some(listed) = place_of(volume, &brick).map(|index| &volume.bricks[index]) {
+        let refused = |why: &str| Error::new(ErrorKind::Conflict, format!("Brick {} {why}", request.brick));
+        if !listed.reset {
+            return Err(refused("is in service, so there is no reset to stop."));
+        }
+        inspection::testimony(node, volume, listed, Vec::new()).await.map_err(|error| {
+            refused(&format!(
+                "cannot return as it is: {error}. Bring its old disk back, or fill a new one by 'commit'."
+            ))
+        })?;
+        to.host.clone_from(&listed.host);
+    }
+    let command = Command::CommitReset { reset: Reset { volume: request.volume.clone(), brick }, to };
+    checked(node, &view.state, &[], &command)?;
     let mut answer = changed(node.write(command).await?);
-    answer.warnings.extend(unhealed);
     answer.warnings.extend(settled(node, &request.volume).await);
     Ok(answer)
 }
@@ -386,14 +438,14 @@ async fn reset_commit(node: &Arc<Node>, request: api::ResetCommit) -> Result<Cha
     let command = Command::CommitReset { reset: reset.clone(), to: to.clone() };
     checked(node, &view.state, std::slice::from_ref(&to), &command)?;
     let before = Node::find_volume(&view.state, &request.volume)?;
+    let departure =
+        Departure { volume: before, bricks: std::slice::from_ref(&reset.brick), accept_loss: request.accept_loss };
+    let notes = departure.check_copies(node).await?;
     let work = BrickSetup::of(&view.state, before.id, request.force, std::slice::from_ref(&to));
     let work = work.returning().joining(before.is_replicate());
     let made = work.make(node, &view.state).await?;
-    let witnesses = place_of(before, &reset.brick).map(|index| others_of_set(before, index)).unwrap_or_default();
-    let written = async {
-        accuse(node, before, &witnesses, false, Marking::Anew).await?;
-        Ok((changed(node.write(command).await?), witnesses))
-    };
-    let done = written.await;
-    joined(node, before, &work, made, done).await
+    let done = put_in(node, departure, &reset.brick, command).await;
+    let mut answer = joined(node, before, &work, made, done).await?;
+    answer.warnings.extend(notes);
+    Ok(answer)
 }

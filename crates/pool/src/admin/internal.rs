@@ -150,6 +150,9 @@ fn prepare_now(request: &Prepare, data_dir: &Path) -> Result<Vec<UndoRecord>, Er
         Step::Check => {
             for place in &request.bricks {
                 bricks::check(place, request.force, data_dir)?;
+                if request.joining {
+                    bricks::check_before_joining(place, request.volume_id)?;
+                }
             }
             Ok(Vec::new())
         }

@@ -12,7 +12,7 @@
 //! | `switch` | a host of GlusterFS asks to come in; this node is given back |
 //! | `volume`, `options`, `takeover` | a volume's life cycle; its options; bricks of an earlier volume |
 //! | `bricks`, `brick_placement` | add, remove, replace, reset; the directories of new bricks on their members |
-//! | `last_heals` | the wait for heals from a brick that is taken out of service |
+//! | `departure`, `inspection` | whether bricks may leave; what their disks hold |
 //! | `brick_maintenance` | clearing locks, rotating logs |
 //! | `heal`, `rebalance` | commands for heald and for rebalances, and their progress |
 //! | `status`, `profile`, `observe` | what runs where; what bricks have counted; the pool's status and history |
@@ -23,13 +23,14 @@ mod brick_maintenance;
 mod brick_placement;
 mod bricks;
 mod clients;
+mod departure;
 mod doors;
 mod forward;
 mod heal;
 mod hooks;
+mod inspection;
 mod internal;
 mod join;
-mod last_heals;
 mod listener;
 mod messages;
 mod observe;
@@ -70,7 +71,7 @@ pub(crate) fn local_router(mortard: Arc<Mortard>) -> Router {
 pub(crate) fn peer_router(mortard: Arc<Mortard>) -> Router {
     let router = internal::routes(join::routes(api_routes(Router::new())));
     let router = switch::internal_routes(profile::internal_routes(router));
-    let router = observe::internal_routes(version::internal_routes(takeover::routes(router)));
+    let router = observe::internal_routes(version::internal_routes(takeover::routes(inspection::routes(router))));
     let router = trail::internal_routes(doors::internal_routes(clients::internal_routes(router)));
     let door = axum::middleware::from_fn_with_state(Arc::clone(&mortard.node), strangers::door);
     router.layer(axum::extract::DefaultBodyLimit::max(REQUEST_BYTES_MAX)).layer(door).with_state(mortard)

@@ -22,7 +22,7 @@ use crate::volgen;
 /// The size limit of a group file. A real one has a few dozen lines.
 const GROUP_BYTES_MAX: u64 = 64 << 10;
 
-const SHARD: &str = "features.shard";
+pub(super) const SHARD: &str = "features.shard";
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: api::Set| async move { set(&mortard.node, request).await });

@@ -14,6 +14,7 @@ use mortar_logic::pool::{Command, NewBrick, PoolConfig, Volume, VolumeState, app
 use uuid::Uuid;
 
 use super::brick_placement::{BrickSetup, change_error};
+use super::departure::Departure;
 use super::routing::route;
 use super::{bricks, peer};
 use crate::members::node::Node;
@@ -29,6 +30,13 @@ async fn replace(mortard: &Mortard, request: &ReplaceNode) -> Result<ReplacedNod
     let lost = lost(node, &view.state, &request.host)?;
     let host = request.with.as_ref().unwrap_or(&request.host);
     all_have_copies(&view.state, lost)?;
+    for volume in view.state.volumes.values() {
+        let own = volume.bricks.iter().filter(|brick| brick.node == lost);
+        let bricks: Vec<NewBrick> = own
+            .map(|brick| NewBrick { host: brick.host.clone(), node: Some(lost), path: brick.path.clone() })
+            .collect();
+        Departure { volume, bricks: &bricks, accept_loss: request.accept_loss }.check_copies(node).await?;
+    }
     // An interrupted attempt may have added the new member already.
     let new = match named(&view.state, host).find(|uuid| *uuid != lost) {
         Some(new) => new,
@@ -50,9 +58,9 @@ async fn replace(mortard: &Mortard, request: &ReplaceNode) -> Result<ReplacedNod
         .collect();
     all_can_move(node, &moves).await?;
     let mut answer = ReplacedNode { bricks: Vec::new(), warnings: Vec::new() };
-    for ReplaceBrick { volume, from, to, force } in moves {
-        answer.bricks.push(BrickRef { host: to.host.clone(), path: to.path.clone() });
-        answer.warnings.extend(bricks::exchange_for(mortard, &volume, from, to, force).await?.warnings);
+    for step in moves {
+        answer.bricks.push(BrickRef { host: step.to.host.clone(), path: step.to.path.clone() });
+        answer.warnings.extend(bricks::exchange_for(mortard, step, request.accept_loss).await?.warnings);
     }
     node.write(Command::RemoveMember { uuid: lost }).await?;
     Ok(answer)

@@ -1,17 +1,22 @@
-//! Keeps the bricks' accusations when a volume is created over the bricks of an earlier one
-//! ([`mortar_logic::pool::old_marks`]).
+//! A volume that is created over the bricks of an earlier one keeps their replica sets, their sharding and their
+//! accusations ([`mortar_logic::pool::old_marks`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
 use axum::Router;
+use futures::future::{join_all, try_join_all};
 use mortar_api::{Error, ErrorKind, Operation};
-use mortar_logic::pool::{NewBrick, NewVolume, VolumeLayout, old_marks};
+use mortar_logic::pool::contents::{EarlierUse, Misfit, misfit, must_be_filled};
+use mortar_logic::pool::{Command, NewBrick, NewVolume, Volume, VolumeLayout, VolumeState, old_marks};
+use mortar_logic::values::is_on;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::brick_placement::PREPARE_TIMEOUT;
+use super::inspection::earlier_use;
+use super::options::SHARD;
 use super::routing::route;
 use crate::bricks::old_marks::{Half, accused, rename};
 use crate::members::ask::ask;
@@ -47,6 +52,65 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     })
 }
 
+/// The ids of the bricks that the marks on a member's brick accuse.
+pub(super) async fn accused_on(node: &Node, owner: Uuid, path: &str) -> Result<BTreeSet<String>, Error> {
+    ask(node, owner, &OldMarks { path: path.to_owned(), rename: None }, PREPARE_TIMEOUT).await
+}
+
+/// Checks that the bricks of an earlier volume get places that fit what they hold. Returns the empty bricks that they
+/// must fill.
+pub(super) async fn check_places(node: &Node, new: &NewVolume) -> Result<Vec<NewBrick>, Error> {
+    let answers = try_join_all(new.bricks.iter().map(|brick| earlier_use(node, brick))).await?;
+    let uses: Vec<EarlierUse> = answers.iter().map(|answer| answer.clone().unwrap_or_default()).collect();
+    let group = new.layout.group().max(1) as usize;
+    let name = |at: usize| format!("{}:{}", new.bricks[at].host, new.bricks[at].path);
+    let what = match misfit(&uses, group, matches!(new.layout, VolumeLayout::Replicate { arbiter: 1.., .. })) {
+        None => {
+            let is_empty =
+                |at: &usize| answers[*at].is_some() && must_be_filled(&uses[*at], &uses[at - at % group..][..group]);
+            return Ok((0..uses.len()).filter(is_empty).map(|at| new.bricks[at].clone()).collect());
+        }
+        Some(Misfit::WereNoCopies(one, other)) => {
+            format!("{} and {} hold the files of different replica sets, and would be one set", name(one), name(other))
+        }
+        Some(Misfit::WereCopies(one, other)) => {
+            format!("{} and {} are copies of each other, and would not be in one replica set", name(one), name(other))
+        }
+        Some(Misfit::WasArbiter(at)) => {
+            format!("{} holds an arbiter's empty files, and would serve them as data", name(at))
+        }
+    };
+    let advice = "Give the counts and the order of bricks that the earlier volume had, or remove the directory of a brick \
+                  whose files you do not need.";
+    Err(Error::new(ErrorKind::Conflict, format!("{what}. {advice}")))
+}
+
+/// Turns sharding on if one of `bricks` brings sharded files into the volume. Returns a note for the admin.
+pub(super) async fn keep_sharding(node: &Node, volume: &str, bricks: &[NewBrick]) -> Result<Option<String>, Error> {
+    if Node::find_volume(&node.view().state, volume)?.option(SHARD).is_some_and(is_on) {
+        return Ok(None);
+    }
+    let uses = join_all(bricks.iter().map(|brick| earlier_use(node, brick))).await;
+    if !uses.into_iter().flatten().flatten().any(|earlier| earlier.is_sharded) {
+        return Ok(None);
+    }
+    let options = vec![(SHARD.to_owned(), "on".to_owned())];
+    node.write(Command::SetOptions { volume: volume.to_owned(), options }).await?;
+    Ok(Some(format!("The bricks hold sharded files, so {SHARD} is turned on.")))
+}
+
+/// Until its first start, nothing keeps a volume's sharding from being turned off.
+pub(super) async fn keep_sharding_at_first_start(node: &Node, volume: &Volume) -> Result<Option<String>, Error> {
+    if volume.state != VolumeState::Created {
+        return Ok(None);
+    }
+    let there = volume.bricks.iter().filter(|brick| node.peers.is_connected(brick.node));
+    let bricks: Vec<NewBrick> = there
+        .map(|brick| NewBrick { host: brick.host.clone(), node: Some(brick.node), path: brick.path.clone() })
+        .collect();
+    keep_sharding(node, &volume.name, &bricks).await
+}
+
 /// The marks to rename for a new volume: for each brick its member, its path and the new names.
 pub(super) struct Takeover(Vec<(Uuid, String, BTreeMap<String, Vec<String>>)>);
 
@@ -61,9 +125,8 @@ impl Takeover {
                 (0..bricks.len()).map(|at| format!("{}-client-{}", new.name, set * bricks.len() + at)).collect();
             let mut accused = Vec::new();
             for brick in bricks {
-                let request = OldMarks { path: brick.path.clone(), rename: None };
                 let owner = brick.node.unwrap_or_else(|| node.uuid());
-                accused.push(ask(node, owner, &request, PREPARE_TIMEOUT).await?);
+                accused.push(accused_on(node, owner, &brick.path).await?);
             }
             if let Some(id) = old_marks::unplaced(&accused, (arbiter > 0).then(|| bricks.len() - 1)) {
                 return Err(unplaced(bricks, id));

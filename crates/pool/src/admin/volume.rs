@@ -15,7 +15,7 @@ use super::brick_placement::{self, BrickSetup, Failed, PREPARE_TIMEOUT};
 use super::messages::{Settle, StartCheck};
 use super::rebalance::let_short_job_end;
 use super::routing::route;
-use super::takeover::Takeover;
+use super::takeover::{self, Takeover};
 use super::{doors, hooks};
 use crate::bricks::old_marks::Half;
 use crate::clients::getspec;
@@ -82,8 +82,11 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
     let command = Command::CreateVolume(new.clone());
     check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
     let work = BrickSetup::of(&view.state, new.id, new.force, &new.bricks);
+    work.check(node, &view.state).await?;
+    let empty = takeover::check_places(node, &new).await?;
     let made = work.make(node, &view.state).await?;
     let written = async {
+        BrickSetup::of(&view.state, new.id, true, &empty).joining(true).make(node, &view.state).await?;
         let takeover = Takeover::find(node, &new).await?;
         takeover.rename(node, Half::AddNew).await?;
         Ok::<_, Error>((node.write(command).await?, takeover))
@@ -95,6 +98,9 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
                 tracing::warn!(%error, "marks of an earlier volume stay on a brick");
             }
             let mut created = changed(applied);
+            let sharding = takeover::keep_sharding(node, &new.name, &new.bricks).await;
+            // The first start tries again.
+            created.warnings.extend(sharding.unwrap_or_else(|error| Some(error.message)));
             created.warnings.extend(doors::secure_new(node, &new.name).await);
             created.warnings.extend(never_to_split(node, &new).await);
             created.warnings.extend(speak_ipv6(node, &new).await);
@@ -183,8 +189,10 @@ async fn start(node: &Node, request: &api::Start) -> Result<api::Changed, Error>
 
 /// Starts the volume and waits for its bricks.
 async fn started(node: &Node, request: &api::Start, volume: &Volume, command: Command) -> Result<api::Changed, Error> {
+    let sharding = takeover::keep_sharding_at_first_start(node, volume).await?;
     let door = doors::open_at_first_start(node, volume).await?;
     let mut answer = changed(node.write(command).await?);
+    answer.warnings.extend(sharding);
     let settled = settle_with(node, volume, request.force).await;
     if let Some((owner, failed)) = settled.failed
         && !request.force
@@ -213,7 +221,7 @@ pub(super) struct Settled {
 }
 
 /// Waits until the members' processes have followed a change. If `volume` is from before the change, also waits for the
-/// end of the bricks that the change has removed.
+/// end of the bricks that the change has removed or taken out of service.
 pub(super) async fn settle(node: &Node, volume: &Volume) -> Settled {
     settle_with(node, volume, false).await
 }
@@ -224,7 +232,12 @@ async fn settle_with(node: &Node, volume: &Volume, revive: bool) -> Settled {
     let (index, now) = (view.applied_index, view.state.volumes.get(&volume.name));
     let asked = owners(volume).into_iter().filter(|owner| node.peers.is_connected(*owner)).map(|owner| async move {
         let paths = |volume: &Volume| -> BTreeSet<String> {
-            volume.bricks.iter().filter(|brick| brick.node == owner).map(|brick| brick.path.clone()).collect()
+            volume
+                .bricks
+                .iter()
+                .filter(|brick| brick.node == owner && !brick.reset)
+                .map(|brick| brick.path.clone())
+                .collect()
         };
         let removed = paths(volume).difference(&now.map(paths).unwrap_or_default()).cloned().collect();
         let request = Settle { index, volume: volume.name.clone(), revive, removed };

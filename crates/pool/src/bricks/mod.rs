@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `path` | which directories may become bricks |
 //! | `ages` | keeps a brick from serving contents that are older than what it has acknowledged |
+//! | `contents` | reads a brick's files and marks before a command gives them up |
 //! | `mark_empty_bricks` | makes the good bricks of a replica set accuse an empty one |
 //! | `old_marks` | renames the changelogs that an earlier volume has left on a brick |
 
 pub(crate) mod ages;
+pub(crate) mod contents;
 pub(crate) mod mark_empty_bricks;
 pub(crate) mod old_marks;
 pub(crate) mod path;
@@ -71,6 +73,25 @@ pub(crate) fn check(place: &BrickDirectory, force: bool, data_dir: &Path) -> Res
         let _ = std::fs::remove_dir(&place.path);
     }
     Ok(())
+}
+
+/// Whether the directory may join a replica set, which erases its contents. Only old copies of the volume's files may go.
+///
+/// # Errors
+/// When it holds other files, or cannot be read.
+pub(crate) fn check_before_joining(place: &BrickDirectory, volume_id: Uuid) -> Result<(), Error> {
+    let BrickDirectory { host, path } = place;
+    if volume_id_of(Path::new(path)) == Some(volume_id) {
+        return Ok(());
+    }
+    match contents::any_file(Path::new(path)) {
+        Ok(None) => Ok(()),
+        Ok(Some(file)) => Err(refused(format!(
+            "{host}:{path} holds files that are not this volume's, such as {path}{file}. A brick that joins a replica set is \
+             erased. Choose another directory, or empty this one."
+        ))),
+        Err(error) => Err(refused(format!("Failed to look at {path}: {}", reason(&error)))),
+    }
 }
 
 /// Makes the directory a brick of the volume.

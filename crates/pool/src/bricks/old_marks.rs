@@ -5,7 +5,9 @@
 //! for the old volume.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +19,8 @@ use serde::{Deserialize, Serialize};
 
 /// The buffer size for an inode's list of xattr names. No inode has a longer list.
 const NAMES_BYTES_MAX: usize = 64 << 10;
+/// The buffer size for `PARENT-GFID/NAME`.
+const PLACE_BYTES_MAX: usize = 512;
 const MARK_BYTES: usize = 12;
 
 /// Which half of a renaming is to be done.
@@ -28,7 +32,7 @@ pub(crate) enum Half {
 }
 
 /// An inode, reached through its handle. The handle of a directory is a symbolic link to it.
-struct Marked {
+pub(super) struct Marked {
     handle: PathBuf,
     is_link: bool,
 }
@@ -36,14 +40,33 @@ struct Marked {
 impl Marked {
     /// Finds the inode's handle. `None`: the index lists an inode that no longer exists.
     fn find(brick: &Path, gfid: &str) -> Option<Self> {
-        let handle = brick.join(".glusterfs").join(&gfid[..2]).join(&gfid[2..4]).join(gfid);
+        gfid.parse::<Gfid>().ok().filter(|parsed| parsed.to_string() == gfid)?;
+        Self::at(brick.join(".glusterfs").join(&gfid[..2]).join(&gfid[2..4]).join(gfid))
+    }
+
+    pub(super) fn at(handle: PathBuf) -> Option<Self> {
         let stat = std::fs::symlink_metadata(&handle).ok()?;
         // A symbolic link that a client made has two links: its name and its handle.
         Some(Self { handle, is_link: stat.is_symlink() && stat.nlink() == 1 })
     }
 
+    /// A path of the inode from the brick's root, if the brick can tell one.
+    pub(super) fn path(&self, brick: &Path) -> Option<PathBuf> {
+        if self.is_link {
+            return Some(self.handle.canonicalize().ok()?.strip_prefix(brick.canonicalize().ok()?).ok()?.to_owned());
+        }
+        let (mut names, mut place) = (vec![0; NAMES_BYTES_MAX], [0; PLACE_BYTES_MAX]);
+        let length = llistxattr(&self.handle, &mut names).ok()?;
+        let is_place = |name: &&[u8]| name.starts_with(keys::XATTR_GFID2PATH_PREFIX.as_bytes());
+        let length =
+            lgetxattr(&self.handle, names[..length].split(|byte| *byte == 0).find(is_place)?, &mut place).ok()?;
+        let place = Path::new(OsStr::from_bytes(&place[..length]));
+        let parent = Self::find(brick, place.parent()?.to_str()?).filter(|parent| parent.is_link)?;
+        Some(parent.path(brick)?.join(place.file_name()?))
+    }
+
     /// The marks that are not zero, by the id of the accused brick.
-    fn marks(&self) -> io::Result<BTreeMap<String, [u8; MARK_BYTES]>> {
+    pub(super) fn marks(&self) -> io::Result<BTreeMap<String, [u8; MARK_BYTES]>> {
         let mut names = vec![0; NAMES_BYTES_MAX];
         let list =
             if self.is_link { listxattr(&self.handle, &mut names) } else { llistxattr(&self.handle, &mut names) };
@@ -84,19 +107,13 @@ impl Marked {
 }
 
 /// The inodes that the brick's index names. A directory that is no brick has none.
-fn indexed(brick: &Path) -> io::Result<Vec<Marked>> {
+pub(super) fn indexed(brick: &Path) -> io::Result<impl Iterator<Item = io::Result<Marked>>> {
     let entries = match std::fs::read_dir(brick.join(".glusterfs/indices/xattrop")) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        entries => Some(entries?),
     };
-    let mut found = Vec::new();
-    for entry in entries {
-        let name = entry?.file_name();
-        let gfid = name.to_str().filter(|name| name.parse::<Gfid>().is_ok_and(|gfid| gfid.to_string() == *name));
-        found.extend(gfid.and_then(|gfid| Marked::find(brick, gfid)));
-    }
-    Ok(found)
+    let find = |entry: std::fs::DirEntry| Marked::find(brick, entry.file_name().to_str()?);
+    Ok(entries.into_iter().flatten().filter_map(move |entry| entry.map(find).transpose()))
 }
 
 /// The ids of bricks that this one's marks accuse.
@@ -106,7 +123,7 @@ fn indexed(brick: &Path) -> io::Result<Vec<Marked>> {
 pub(crate) fn accused(brick: &Path) -> io::Result<BTreeSet<String>> {
     let mut accused = BTreeSet::new();
     for inode in indexed(brick)? {
-        match inode.marks() {
+        match inode?.marks() {
             Ok(marks) => accused.extend(marks.into_keys()),
             // A running brick has removed the inode or one of its marks meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound || is_no_data(&error) => {}
@@ -127,6 +144,7 @@ fn is_no_data(error: &io::Error) -> bool {
 pub(crate) fn rename(brick: &Path, renamed: &BTreeMap<String, Vec<String>>, half: Half) -> io::Result<()> {
     let stays = |id: &String| renamed.values().flatten().any(|new| new == id);
     for inode in indexed(brick)? {
+        let inode = inode?;
         let marks = inode.marks()?;
         for (id, mark) in marks.iter().filter(|(id, _)| renamed.contains_key(*id)) {
             match half {

@@ -170,7 +170,7 @@ async fn a_brick_is_emptied_and_removed() {
     let (first, second) = two(44, 34640).await;
     let bricks = vec![second.brick("b")];
     let at = || "dist".to_owned();
-    let commit = RemoveCommit { volume: at(), bricks: bricks.clone(), replica: None, force: false };
+    let commit = RemoveCommit { volume: at(), bricks: bricks.clone(), replica: None, force: false, accept_loss: false };
     let start = RemoveStart { volume: at(), bricks: bricks.clone(), replica: None };
     let ask = RemoveStatus { volume: at(), bricks: bricks.clone() };
     assert_eq!(first.refused(&ask).await.message, "remove-brick not started for volume dist.");
@@ -214,7 +214,7 @@ async fn a_brick_is_emptied_and_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bricks_are_removed_only_while_they_run() {
     let (first, second) = two(45, 34650).await;
-    first.must(&ResetStart { volume: "dist".to_owned(), brick: second.brick("b") }).await;
+    first.must(&ResetStart { volume: "dist".to_owned(), brick: second.brick("b"), accept_loss: false }).await;
     wait_for("the brick to be out of service", PATIENCE, async || !status(&first).await.processes[1].online).await;
     let start = RemoveStart { volume: "dist".to_owned(), bricks: vec![second.brick("b")], replica: None };
     assert_eq!(
@@ -224,7 +224,13 @@ async fn bricks_are_removed_only_while_they_run() {
             second.brick("b")
         )
     );
-    let replace = Replace { volume: "dist".to_owned(), from: first.brick("b"), to: first.brick("c"), force: true };
+    let replace = Replace {
+        volume: "dist".to_owned(),
+        from: first.brick("b"),
+        to: first.brick("c"),
+        force: true,
+        accept_loss: false,
+    };
     assert!(first.refused(&replace).await.message.starts_with("replace-brick is not permitted on distribute only"));
     assert!(!Path::new(&first.brick("c").path).exists());
     first.end().await;

@@ -214,7 +214,12 @@ async fn a_member_takes_over_from_a_lost_one_only_if_all_bricks_can_move() {
     .await;
 
     let before = first.must(&Info { name: None }).await.volumes;
-    let replace = |force| ReplaceNode { host: "127.78.41.2".to_owned(), with: Some("127.78.41.3".to_owned()), force };
+    let replace = |force| ReplaceNode {
+        host: "127.78.41.2".to_owned(),
+        with: Some("127.78.41.3".to_owned()),
+        force,
+        accept_loss: false,
+    };
     let error = first.refused(&replace(true)).await;
     assert!(error.message.starts_with("Volume b is not started"), "{error}");
     assert_eq!(first.must(&Info { name: None }).await.volumes, before);

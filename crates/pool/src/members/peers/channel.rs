@@ -140,11 +140,17 @@ impl Line {
         if status == StatusCode::OK {
             return Ok(serde_json::from_slice(&body)?);
         }
-        Err(CallError::Refused(
-            serde_json::from_slice(&body)
-                .unwrap_or_else(|_| Error::internal(format!("the node answered with status {status}"))),
-        ))
+        Err(CallError::Refused(serde_json::from_slice(&body).unwrap_or_else(|_| bare_status(status))))
     }
+}
+
+fn bare_status(status: StatusCode) -> Error {
+    Error::internal(format!("the node answered with status {status}"))
+}
+
+/// Whether a request has failed because the node's program is older than the request.
+pub(crate) fn is_unknown_request(error: &Error) -> bool {
+    *error == bare_status(StatusCode::NOT_FOUND)
 }
 
 async fn dial(address: &str, config: Arc<ClientConfig>, name: ServerName<'static>) -> io::Result<Line> {

@@ -2,7 +2,7 @@
 //!
 //! `channel` carries requests, `heartbeat` finds out who answers, `messages` has the requests about the pool's log.
 
-mod channel;
+pub(crate) mod channel;
 mod heartbeat;
 pub(crate) mod messages;
 

@@ -1,0 +1,185 @@
+//! Commands that would lose data are refused, and each refusal has a way on.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use mortar_testkit::lab::{Host, Lab};
+use mortar_testkit::{needs, wait};
+
+use crate::cluster::{self, SPOOL};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Runs `gluster volume WORDS` on gfs1. `@` stands for the folder of its bricks.
+fn volume(lab: &Lab, words: &str) -> Result<String> {
+    lab.host("gfs1").ok(&format!("gluster --mode=script volume {} 2>&1", words.replace('@', "gfs1:/srv/gfs/")))
+}
+
+fn refused(outcome: Result<String>, why: &str) -> Result<()> {
+    ensure!(outcome.as_ref().is_err_and(|said| format!("{said:#}").contains(why)), "wanted {why:?}: {outcome:?}");
+    Ok(())
+}
+
+fn soon(host: &Host, command: &str) -> Result<()> {
+    let holds = || host.ok(command).inspect_err(|_| std::thread::sleep(Duration::from_millis(300))).is_ok();
+    ensure!(wait::until(PATIENCE, holds), "{:?}\n{}", host.ok(command), cluster::logs(host));
+    Ok(())
+}
+
+fn started(bricks: &str) -> Result<Lab> {
+    let lab = cluster::lab(1)?;
+    volume(&lab, &format!("create imap0 {bricks} force"))?;
+    volume(&lab, "start imap0")?;
+    Ok(lab)
+}
+
+fn in_fresh_mount(lab: &Lab, command: &str) -> Result<()> {
+    cluster::mount_at(lab, "kolab", SPOOL)?;
+    lab.host("kolab").ok(&format!("(cd {SPOOL} && {command}) && umount {SPOOL}")).map(drop)
+}
+
+fn run(test: &str, work: impl FnOnce() -> Result<()>) {
+    if needs::met(test, &needs::LAB) {
+        cluster::must(work());
+    }
+}
+
+#[test]
+fn the_only_good_copy_stays_in_its_set() {
+    run("the_only_good_copy_stays_in_its_set", || {
+        let lab = started("replica 2 @a @b")?;
+        volume(&lab, "heal imap0 disable")?;
+        in_fresh_mount(&lab, "echo old > mail")?;
+        volume(&lab, "reset-brick imap0 @b start")?;
+        in_fresh_mount(&lab, "echo new > mail")?;
+        refused(volume(&lab, "reset-brick imap0 @a start"), "b is out of service")?;
+        volume(&lab, "reset-brick imap0 @b stop")?;
+        for words in [
+            "reset-brick imap0 @a start",
+            "replace-brick imap0 @a @c commit force",
+            "remove-brick imap0 replica 1 @a force",
+        ] {
+            refused(volume(&lab, words), "b has missed changes, such as one of /mail")?;
+        }
+        volume(&lab, "reset-brick imap0 @a start accept-loss")?;
+        refused(volume(&lab, "reset-brick imap0 @a @a commit force"), "a stop' puts that brick back")?;
+        volume(&lab, "reset-brick imap0 @a stop")?;
+        volume(&lab, "heal imap0 enable")?;
+        volume(&lab, "replace-brick imap0 @a @c commit force")?;
+        volume(&lab, "remove-brick imap0 replica 1 @b force")?;
+        in_fresh_mount(&lab, "grep new mail")
+    });
+}
+
+#[test]
+fn a_disk_that_dies_while_it_fills_another_can_be_given_up() {
+    run("a_disk_that_dies_while_it_fills_another_can_be_given_up", || {
+        let lab = started("replica 2 @a @b")?;
+        volume(&lab, "heal imap0 disable")?;
+        volume(&lab, "replace-brick imap0 @b @c commit force")?;
+        refused(volume(&lab, "reset-brick imap0 @a start"), "c is still being filled")?;
+        volume(&lab, "reset-brick imap0 @a start accept-loss")?;
+        lab.host("gfs1").ok("rm -r /srv/gfs/a")?;
+        in_fresh_mount(&lab, "echo saved > mail")?;
+        refused(volume(&lab, "reset-brick imap0 @a stop"), "cannot return as it is")?;
+        refused(volume(&lab, "reset-brick imap0 @a @a commit"), "c is still being filled")?;
+        volume(&lab, "reset-brick imap0 @a @a commit accept-loss")?;
+        volume(&lab, "heal imap0 enable")?;
+        volume(&lab, "remove-brick imap0 replica 1 @c force")?;
+        in_fresh_mount(&lab, "grep saved mail")
+    });
+}
+
+#[test]
+fn a_lost_node_whose_partner_is_behind_is_replaced_only_on_demand() {
+    run("a_lost_node_whose_partner_is_behind_is_replaced_only_on_demand", || {
+        let lab = cluster::lab(3)?;
+        let gfs1 = lab.host("gfs1");
+        gfs1.ok("gluster peer probe gfs2 && gluster peer probe gfs3")?;
+        volume(&lab, "create imap0 replica 2 @a gfs2:/srv/gfs/a")?;
+        volume(&lab, "start imap0")?;
+        in_fresh_mount(&lab, "echo old > mail")?;
+        volume(&lab, "reset-brick imap0 @a start")?;
+        in_fresh_mount(&lab, "echo new > mail")?;
+        lab.host("gfs2").kill_all();
+        soon(gfs1, "gluster peer status | grep Disconnected")?;
+        soon(gfs1, "mortar volume reset-brick imap0 gfs1:/srv/gfs/a stop")?;
+        refused(gfs1.ok("mortar pool replace-node gfs2 gfs3"), "clients have worked without gfs1:/srv/gfs/a")?;
+        gfs1.ok("mortar pool replace-node gfs2 gfs3 accept-loss")?;
+        in_fresh_mount(&lab, "grep old mail")?;
+        soon(lab.host("gfs3"), "grep old /srv/gfs/a/mail")
+    });
+}
+
+#[test]
+fn a_directory_with_other_files_does_not_join_a_set() {
+    run("a_directory_with_other_files_does_not_join_a_set", || {
+        let lab = started("replica 2 @a @b")?;
+        lab.host("gfs1").ok("mkdir -p /srv/gfs/home/ann && echo text > /srv/gfs/home/ann/thesis")?;
+        for words in ["replace-brick imap0 @b @home commit force", "add-brick imap0 replica 3 @home force"] {
+            refused(volume(&lab, words), "such as /srv/gfs/home/ann/thesis")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn commit_finds_a_file_that_the_job_has_left() {
+    run("commit_finds_a_file_that_the_job_has_left", || {
+        let lab = started("@a @b")?;
+        let gfs1 = lab.host("gfs1");
+        in_fresh_mount(&lab, "mkdir box && for n in $(seq 20); do echo $n > box/$n; done")?;
+        let empty = || {
+            volume(&lab, "remove-brick imap0 @b start")?;
+            soon(gfs1, "gluster volume remove-brick imap0 gfs1:/srv/gfs/b status | grep completed")
+        };
+        empty()?;
+        // The file comes back with its handle.
+        gfs1.ok("cd /srv/gfs/a && f=$(find . -samefile box/1) && cp -dl --parents $f ../b && rm $f")?;
+        refused(volume(&lab, "remove-brick imap0 @b commit"), "still holds files, such as /box/1")?;
+        volume(&lab, "remove-brick imap0 @b stop")?;
+        empty()?;
+        volume(&lab, "remove-brick imap0 @b commit")?;
+        in_fresh_mount(&lab, "test $(cat box/* | wc -l) = 20")
+    });
+}
+
+#[test]
+fn a_volume_over_used_bricks_serves_their_files_whole() {
+    run("a_volume_over_used_bricks_serves_their_files_whole", || {
+        let lab = started("replica 3 arbiter 1 @a @b @c")?;
+        volume(&lab, "set imap0 features.shard on features.shard-block-size 4MB")?;
+        in_fresh_mount(&lab, "echo start > image && echo end | dd of=image bs=1M seek=9")?;
+        volume(&lab, "stop imap0")?;
+        volume(&lab, "delete imap0")?;
+        refused(volume(&lab, "create imap0 replica 3 @a @b @c force"), "c holds an arbiter's empty files")?;
+        refused(volume(&lab, "create imap0 @a @b force"), "are copies of each other")?;
+        let said = volume(&lab, "create imap0 replica 2 @new @a force")?;
+        ensure!(said.contains("features.shard is turned on"), "{said}");
+        volume(&lab, "reset imap0")?;
+        volume(&lab, "start imap0")?;
+        soon(lab.host("gfs1"), "grep start /srv/gfs/new/image")?;
+        in_fresh_mount(&lab, "tail -c 4 image | grep end")
+    });
+}
+
+#[test]
+fn a_brick_with_an_intent_log_to_replay_is_not_released() {
+    run("a_brick_with_an_intent_log_to_replay_is_not_released", || {
+        let lab = started("@a")?;
+        let gfs1 = lab.host("gfs1");
+        gfs1.ok("mortar --yes pool open imap0")?;
+        cluster::mount_at(&lab, "gfs1", SPOOL)?;
+        // A copy of the log from before the stop is what a brick leaves that has lost its power.
+        let log = "/srv/gfs/a/.glusterfs/mortar/intents";
+        let deliver = format!("echo promised | dd of={SPOOL}/$(date +%N) conv=fsync");
+        soon(gfs1, &format!("{deliver} && cp {log} /srv/gfs/log && grep -q promised /srv/gfs/log"))?;
+        gfs1.ok(&format!("umount {SPOOL}"))?;
+        volume(&lab, "stop imap0")?;
+        gfs1.ok(&format!("cp /srv/gfs/log {log}"))?;
+        refused(gfs1.ok("mortar release"), "only Mortar puts in place")?;
+        volume(&lab, "start imap0 force")?;
+        volume(&lab, "stop imap0")?;
+        gfs1.ok("mortar release").map(drop)
+    });
+}

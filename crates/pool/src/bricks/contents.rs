@@ -1,0 +1,150 @@
+//! Reads what a brick's directory holds, whether or not its process runs ([`mortar_logic::pool::contents`]).
+
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use mortar_logic::distribute::linkto;
+use mortar_logic::pool::contents::{EarlierUse, Testimony};
+use mortar_sys::brick_state;
+use mortar_types::keys;
+use rustix::fs::lgetxattr;
+use uuid::Uuid;
+
+use super::old_marks::{Marked, indexed};
+use super::volume_id_of;
+
+const HIDDEN: &str = ".glusterfs";
+/// How the name of the directory begins in which a heal parks stale inodes.
+const PARKING: &[u8] = b".glusterfs-anonymous-inode-";
+/// How long an index is read.
+pub(crate) const INDEX_TIME_MAX: Duration = Duration::from_secs(5);
+/// How many files show the earlier use of a directory.
+const SAMPLE_FILES: usize = 1000;
+
+/// Reads the brick's index until it has found a mark against each of `suspects`.
+pub(crate) fn testimony(brick: &Path, suspects: &[String]) -> io::Result<Testimony> {
+    let mut found = Testimony { is_being_filled: !brick_state::is_whole(brick), ..Testimony::default() };
+    let begun = Instant::now();
+    for inode in indexed(brick)? {
+        if found.accused.len() == suspects.len() {
+            break;
+        }
+        if begun.elapsed() > INDEX_TIME_MAX {
+            found.is_partial = true;
+            break;
+        }
+        // What a failing disk still shows must count.
+        let Ok(inode) = inode else { continue };
+        for id in inode.marks().unwrap_or_default().into_keys() {
+            if suspects.contains(&id) && !found.accused.contains_key(&id) {
+                let path = inode.path(brick);
+                if !path.as_deref().is_some_and(is_private) {
+                    found.accused.insert(id, path.as_deref().map(shown));
+                }
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// The path of a file on the brick, if it has any. Link files and directories do not count.
+pub(crate) fn any_file(brick: &Path) -> io::Result<Option<String>> {
+    if let Some((path, _)) = files(brick, 1)?.first() {
+        return Ok(Some(shown(path)));
+    }
+    // A walk misses directories that clients rename meanwhile. Handles do not move.
+    let folders = |dir: &Path| -> io::Result<Vec<PathBuf>> {
+        Ok(entries(dir)?.into_iter().filter(|path| path.file_name().is_some_and(|name| name.len() == 2)).collect())
+    };
+    for outer in folders(&brick.join(HIDDEN))? {
+        for inner in folders(&outer)? {
+            for handle in entries(&inner)? {
+                let Some(stat) = unless_gone(handle.symlink_metadata())? else { continue };
+                if stat.nlink() > 1
+                    && !is_link_file(&handle, &stat)
+                    && let Some(path) = Marked::at(handle).and_then(|inode| inode.path(brick))
+                    && !is_private(&path)
+                {
+                    return Ok(Some(shown(&path)));
+                }
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// What a directory that is to become a brick shows of its past. One that does not exist shows nothing.
+pub(crate) fn earlier_use(brick: &Path) -> io::Result<EarlierUse> {
+    let sample = files(brick, SAMPLE_FILES)?;
+    let mut pieces = unless_gone(brick.join(".shard").read_dir())?.into_iter().flatten().flatten();
+    let gfid_of = |path: &Path| {
+        let mut gfid = [0; 16];
+        lgetxattr(brick.join(path), keys::XATTR_GFID, &mut gfid).ok().map(|_| Uuid::from_bytes(gfid))
+    };
+    let volume = volume_id_of(brick);
+    Ok(EarlierUse {
+        volume,
+        gfids: sample.iter().filter_map(|(path, _)| gfid_of(path)).collect(),
+        has_files: !sample.is_empty(),
+        has_contents: sample.iter().any(|(_, stat)| stat.is_file() && stat.len() > 0),
+        has_pending_heals: volume.is_some() && indexed(brick)?.next().is_some(),
+        // A thin image may have no piece but its first.
+        is_sharded: pieces.any(|piece| piece.file_name() != ".remove_me")
+            || sample.iter().any(|(path, _)| has_xattr(&brick.join(path), keys::XATTR_SHARD_BLOCK_SIZE)),
+    })
+}
+
+/// Up to `count` files, with paths from the brick's root. Equal bricks give the same ones.
+fn files(brick: &Path, count: usize) -> io::Result<Vec<(PathBuf, Metadata)>> {
+    let (mut found, mut waiting) = (Vec::new(), entries(brick)?);
+    while found.len() < count
+        && let Some(path) = waiting.pop()
+    {
+        let inside = path.strip_prefix(brick).map_err(io::Error::other)?;
+        let Some(stat) = unless_gone(path.symlink_metadata())?.filter(|_| !is_private(inside)) else { continue };
+        if stat.is_dir() {
+            waiting.extend(entries(&path)?);
+        } else if !is_link_file(&path, &stat) {
+            found.push((inside.to_owned(), stat));
+        }
+    }
+    Ok(found)
+}
+
+fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let listed = dir.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = unless_gone(listed)?.unwrap_or_default();
+    paths.sort_unstable();
+    Ok(paths)
+}
+
+fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Whether a path from the brick's root leads to something that clients never see.
+fn is_private(path: &Path) -> bool {
+    path.starts_with(HIDDEN) || path.as_os_str().as_bytes().starts_with(PARKING)
+}
+
+/// An empty file of a link file's mode counts as one: it may not have its xattr yet, or be gone by now.
+fn is_link_file(path: &Path, stat: &Metadata) -> bool {
+    stat.is_file()
+        && stat.mode() & 0o7777 == linkto::MODE
+        && (stat.len() == 0 || has_xattr(path, keys::XATTR_DHT_LINKTO))
+}
+
+fn has_xattr(path: &Path, name: &str) -> bool {
+    lgetxattr(path, name, &mut [0_u8; 0]).is_ok()
+}
+
+fn shown(path: &Path) -> String {
+    format!("/{}", mortar_logic::terminal_text::visible(&path.to_string_lossy()))
+}
