@@ -7,7 +7,7 @@ use mortar_types::Context;
 use parking_lot::MutexGuard;
 
 use crate::intents::{Queued, WRITE_BYTES_MAX, Written};
-use crate::store::upkeep::fsync::Syncing;
+use crate::store::upkeep::fsync::{Syncing, latch_failure};
 use crate::tree::fds::OpenFile;
 use crate::tree::identities;
 use crate::tree::streak::Interrupted;
@@ -97,6 +97,10 @@ impl Syncing<'_> {
     fn sync_instead(&self, open: &OpenFile, _serial: &MutexGuard<'_, ()>) -> Result<()> {
         open.inode.streak().interrupt();
         self.sync_file(open, false)?;
-        if self.intents.holds(open.inode.gfid) { self.intents.retract(open.inode.gfid) } else { Ok(()) }
+        if !self.intents.holds(open.inode.gfid) {
+            return Ok(());
+        }
+        // The next fsync must fail too: it would sync the file and leave the records.
+        self.intents.retract(open.inode.gfid).inspect_err(|errno| latch_failure(&open.inode, *errno))
     }
 }
