@@ -18,6 +18,7 @@ pub mod protection;
 pub mod rebalance;
 pub mod recent;
 pub mod replicate;
+pub mod shard;
 pub mod terminal_text;
 pub mod time_spent;
 pub mod turns;

@@ -15,7 +15,6 @@
 #![forbid(unsafe_code)]
 
 mod fops;
-pub mod format;
 mod geometry;
 mod layer;
 mod options;
@@ -30,6 +29,7 @@ use mortar_client::unbroken::Unbroken;
 use mortar_types::{Context, Effect, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 
 use layer::Layer;
+pub use mortar_logic::shard as format;
 pub use options::Options;
 
 /// The shard layer.
