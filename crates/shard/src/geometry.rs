@@ -37,6 +37,16 @@ impl Geometry {
         std::iter::successors(first(range.start), move |span| first(span.end()))
     }
 
+    /// The pieces other than the base that a range lies in.
+    pub(crate) fn pieces(self, range: &Range<u64>) -> Range<u64> {
+        if range.is_empty() { 1..1 } else { (range.start / self.0).max(1)..self.count(range.end) }
+    }
+
+    /// The part of a range that lies in one piece.
+    pub(crate) fn span_in(self, index: u64, range: &Range<u64>) -> Option<Span> {
+        self.spans(range.start.max(self.start_of(index))..range.end).next().filter(|span| span.index == index)
+    }
+
     /// How many pieces a file of this size can have. The base exists even if the file is empty.
     pub(crate) fn count(self, size: u64) -> u64 {
         size.div_ceil(self.0.get()).max(1)

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use futures::future::join_all;
-use mortar_types::fop::{ChangeReply, Discard, Fallocate, Fsync, Read, ReadReply, Write, WriteReply, Zerofill};
+use mortar_types::fop::{ChangeReply, Discard, Fallocate, Fsync, Read, ReadReply, Statfs, Write, WriteReply, Zerofill};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC, O_SYNC};
 use mortar_types::{Belief, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use crate::geometry::{self, Span};
 use crate::layer::{PIECES_AT_ONCE, as_root};
 use crate::state::file::Base;
 use crate::steps::base::Target;
-use crate::steps::pieces::{IfMissing, PieceReply};
+use crate::steps::pieces::{self, IfMissing, PieceReply};
 use crate::steps::timers::time_of;
 
 const FALLOC_FL_KEEP_SIZE: u32 = 1;
@@ -98,7 +98,8 @@ async fn write_at(target: Target<'_>, base: &Base, offset: u64, request: &Write)
         let data = request.data.slice(from..from + span.bytes as usize);
         Write { gfid, fd, offset: span.offset, flags: request.flags, data, xdata: request.xdata.clone() }.into()
     };
-    match change_pieces(target, range, IfMissing::Make(base.stat.mode), build).await {
+    match change_pieces(target, offset, target.file.geometry.spans(range), IfMissing::Make(base.stat.mode), build).await
+    {
         Progress { end, failure: Some(failure), .. } if end == offset => Err(failure),
         done => Ok(done),
     }
@@ -140,7 +141,14 @@ pub(super) async fn change_range(target: Target<'_>, request: Request) -> Outcom
         Request::Zerofill(_) => Zerofill { gfid, fd, offset, size, xdata: None }.into(),
         _ => Discard { gfid, fd, offset, size, xdata: None }.into(),
     };
-    let done = change_pieces(target, range, missing, build).await;
+    let is_long = geometry.pieces(&range).nth(PIECES_AT_ONCE).is_some();
+    let done = if is_long && missing == IfMissing::Skip {
+        change_pieces(target, offset, stored_spans(target, &range).await?.into_iter(), missing, build).await
+    } else if is_long && exceeds_volume(target, size).await {
+        return Err(Errno::ENOSPC.into());
+    } else {
+        change_pieces(target, offset, geometry.spans(range), missing, build).await
+    };
     // After a failure the size still grows over what was done, as on ext4.
     if done.end > offset && (!keeps_size || done.has_new_piece) {
         base = target.grow(if keeps_size { 0 } else { done.end }, done.has_new_piece).await?;
@@ -151,18 +159,35 @@ pub(super) async fn change_range(target: Target<'_>, request: Request) -> Outcom
     }
 }
 
-/// Sends a change to each piece of the range, until one fails.
+/// The parts of a range whose pieces exist.
+async fn stored_spans(target: Target<'_>, range: &Range<u64>) -> Outcome<Vec<Span>> {
+    let Target { layer, ctx, file, .. } = target;
+    let mut spans = Vec::from_iter(file.geometry.span_in(0, range));
+    for (index, stat) in pieces::existing(layer, &as_root(ctx), file.gfid, file.geometry.pieces(range)).await? {
+        layer.files.learn_piece(file, index, stat.gfid);
+        spans.extend(file.geometry.span_in(index, range));
+    }
+    Ok(spans)
+}
+
+/// Whether even the empty volume would have no room for so many bytes. To try would fill all bricks, piece by piece.
+async fn exceeds_volume(target: Target<'_>, bytes: u64) -> bool {
+    let reply = target.layer.child.fop(target.ctx, Statfs { gfid: Gfid::ROOT, xdata: None }).await;
+    reply.is_ok_and(|reply| bytes > reply.statfs.blocks.saturating_mul(reply.statfs.frsize))
+}
+
+/// Sends a change that begins at `offset` to the piece of each span, until one fails.
 async fn change_pieces(
     target: Target<'_>,
-    range: Range<u64>,
+    offset: u64,
+    spans: impl Iterator<Item = Span> + Send,
     missing: IfMissing,
     build: impl Fn(Span, Gfid, Fd) -> Request + Sync,
 ) -> Progress {
-    let mut done = Progress { end: range.start, has_new_piece: false, failure: None };
-    let (end, build) = (range.end, &build);
-    let mut spans = target.file.geometry.spans(range);
+    let mut done = Progress { end: offset, has_new_piece: false, failure: None };
+    let (mut spans, build) = (spans.peekable(), &build);
     let mut is_unbroken = true;
-    while is_unbroken && done.end < end {
+    while is_unbroken && spans.peek().is_some() {
         let change = |span: Span| async move {
             (span, target.at_piece(span.index, missing, move |gfid, fd| build(span, gfid, fd)).await)
         };
@@ -172,7 +197,7 @@ async fn change_pieces(
                 None => Ok(span.bytes),
             });
             if is_unbroken {
-                done.end += changed.as_ref().copied().unwrap_or(0);
+                done.end = span.start + changed.as_ref().copied().unwrap_or(0);
                 done.failure = changed.err();
                 is_unbroken = done.end == span.end();
             }

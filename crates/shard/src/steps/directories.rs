@@ -82,19 +82,20 @@ impl Directories {
         self.ensure_one(root, directory).await
     }
 
-    /// Calls `each` with every name in the directory.
+    /// Calls `each` with the names in the directory. Returns false if it has given up after `names_max` or more.
     pub(crate) async fn list(
         &self,
         root: &Context,
         directory: Directory,
+        names_max: u64,
         each: impl FnMut(&[u8]) + Send,
-    ) -> Outcome<()> {
+    ) -> Outcome<bool> {
         if !self.exists(root, directory).await? {
-            return Ok(());
+            return Ok(true);
         }
         let gfid = directory.gfid();
         let fd = self.child.fop(root, Opendir { gfid, xdata: None }).await?.fd;
-        let listed = self.read_all(root, gfid, fd, each).await;
+        let listed = self.read_all(root, gfid, fd, names_max, each).await;
         self.close(root, gfid, fd).await;
         listed
     }
@@ -116,16 +117,25 @@ impl Directories {
         let _ = self.child.fop(root, Releasedir { gfid, fd, xdata: None }).await;
     }
 
-    async fn read_all(&self, root: &Context, gfid: Gfid, fd: Fd, mut each: impl FnMut(&[u8]) + Send) -> Outcome<()> {
-        let mut offset = 0;
-        loop {
+    async fn read_all(
+        &self,
+        root: &Context,
+        gfid: Gfid,
+        fd: Fd,
+        names_max: u64,
+        mut each: impl FnMut(&[u8]) + Send,
+    ) -> Outcome<bool> {
+        let (mut offset, mut names) = (0, 0);
+        while names < names_max {
             let page = self.child.fop(root, Readdir { gfid, fd, offset, size: PAGE_BYTES, xdata: None }).await?;
             page.entries.iter().for_each(|entry| each(&entry.name));
             match page.entries.last() {
                 Some(last) if !page.eof => offset = last.offset,
-                _ => return Ok(()),
+                _ => return Ok(true),
             }
+            names += page.entries.len() as u64;
         }
+        Ok(false)
     }
 
     async fn ensure_one(&self, root: &Context, directory: Directory) -> Outcome<()> {

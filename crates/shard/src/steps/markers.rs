@@ -58,7 +58,10 @@ pub(crate) async fn read(layer: &Layer, root: &Context, base: Gfid) -> Outcome<O
 /// The bases that have a marker.
 pub(crate) async fn list(layer: &Layer, root: &Context) -> Outcome<Vec<Gfid>> {
     let mut bases = Vec::new();
-    layer.directories.list(root, Directory::Markers, |name| bases.extend(format::parse_marker_name(name))).await?;
+    layer
+        .directories
+        .list(root, Directory::Markers, u64::MAX, |name| bases.extend(format::parse_marker_name(name)))
+        .await?;
     Ok(bases)
 }
 

@@ -1,5 +1,6 @@
 //! Finds, makes and removes the pieces of a file, and sends requests to them.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -12,9 +13,10 @@ use crate::format::{self, PIECES};
 use crate::layer::{Layer, PIECES_AT_ONCE, as_root, is_gone};
 use crate::state::files::Files;
 
-/// For more indexes than this, `/.shard` is listed instead of each name being looked up: a sparse file may have room
-/// for billions of pieces.
-const LOOKED_UP_MAX: u64 = 16_384;
+/// For more indexes than this, a listing of `/.shard` is tried first: a sparse file may have room for billions of pieces.
+const LOOKED_UP_MAX: u64 = 256;
+/// How many names of a listing cost as much as one lookup.
+const NAMES_PER_LOOKUP: u64 = 16;
 
 /// How often a request follows a piece that other clients remove and make again.
 const ATTEMPTS_MAX: usize = 4;
@@ -109,16 +111,25 @@ pub(crate) async fn existing(
     base: Gfid,
     indexes: Range<u64>,
 ) -> Outcome<Vec<(u64, Iatt)>> {
-    let mut candidates = Vec::new();
-    if indexes.end.saturating_sub(indexes.start) > LOOKED_UP_MAX {
-        let wanted =
-            |name: &[u8]| format::parse_piece_name(name).filter(|(of, at)| *of == base && indexes.contains(at));
-        let each = |name: &[u8]| candidates.extend(wanted(name).map(|(_, index)| index));
-        layer.directories.list(root, Directory::Pieces, each).await?;
-        candidates.sort_unstable();
-    } else {
-        candidates.extend(indexes);
-    }
+    let count = indexes.end.saturating_sub(indexes.start);
+    let listed = if count > LOOKED_UP_MAX { listed(layer, root, base, count).await? } else { None };
+    let candidates = match listed {
+        Some(all) => all.range(indexes).copied().collect(),
+        None => indexes.collect(),
+    };
+    look_up_all(layer, root, base, candidates).await
+}
+
+/// The indexes of all pieces of a file. `None` if `/.shard` has so many names that `lookups` lookups cost less.
+pub(crate) async fn listed(layer: &Layer, root: &Context, base: Gfid, lookups: u64) -> Outcome<Option<BTreeSet<u64>>> {
+    let (mut indexes, names_max) = (BTreeSet::new(), lookups.saturating_mul(NAMES_PER_LOOKUP));
+    let index_of = |name: &[u8]| format::parse_piece_name(name).filter(|(of, _)| *of == base).map(|(_, index)| index);
+    let each = |name: &[u8]| indexes.extend(index_of(name));
+    let is_complete = layer.directories.list(root, Directory::Pieces, names_max, each).await?;
+    Ok(is_complete.then_some(indexes))
+}
+
+async fn look_up_all(layer: &Layer, root: &Context, base: Gfid, candidates: Vec<u64>) -> Outcome<Vec<(u64, Iatt)>> {
     let look = |index| async move { Ok(look_up(layer, root, base, index).await?.map(|stat| (index, stat))) };
     let found: Outcome<Vec<_>> = stream::iter(candidates).map(look).buffered(PIECES_AT_ONCE).try_collect().await;
     Ok(found?.into_iter().flatten().collect())

@@ -272,3 +272,24 @@ async fn the_removal_of_a_piece_reports_the_blocks_that_its_writes_have_reported
     let removed = client.below.fop(&Context::default(), unlink).await.unwrap();
     assert_eq!(removed.xdata.unwrap().get_u64(key), Some(written));
 }
+
+#[tokio::test]
+async fn work_on_a_thin_file_is_in_proportion_to_its_data() {
+    let Some(volume) = Volume::new() else { return };
+    for far in [1000 * PIECE, 1 << 50] {
+        let client = volume.client();
+        let file @ (gfid, fd) = client.create(&far.to_string()).await;
+        for offset in [0, far / 2, far] {
+            client.write(file, offset, b"ab").await.unwrap();
+        }
+        client.cut_after(300);
+        client.fop(Discard { gfid, fd, offset: 1, size: far, xdata: None }).await.unwrap();
+        for (offset, left) in [(0, "a\0"), (far / 2, "\0\0"), (far, "\0b")] {
+            assert_eq!(client.read(file, offset, 2).await.unwrap(), left);
+        }
+        client.truncate(file, 1).await.unwrap();
+        let vast = Fallocate { gfid, fd, flags: 0, offset: 0, size: 1 << 60, xdata: None };
+        assert_eq!(client.fop(vast).await.unwrap_err().errno, Errno::ENOSPC);
+        assert_eq!(volume.pieces(gfid), []);
+    }
+}
