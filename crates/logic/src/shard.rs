@@ -21,6 +21,9 @@ pub const PIECES: Gfid = Gfid(0xbe31_8638_e8a0_4c6d_977d_7a93_7aa8_4806_u128.to_
 pub const MARKERS_NAME: &str = ".remove_me";
 pub const MARKERS: Gfid = Gfid(0x77dd_5a45_dbf5_4592_b31b_b440_3823_02e9_u128.to_be_bytes());
 
+/// Bytes of the blocks that `st_blocks` counts.
+pub const BLOCK_BYTES: u64 = 512;
+
 const XATTR_PREFIX: &[u8] = b"trusted.glusterfs.shard.";
 const TOTALS_BYTES: usize = 32;
 
@@ -28,7 +31,7 @@ const TOTALS_BYTES: usize = 32;
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Totals {
     pub size: i64,
-    /// Below zero for a moment if one client subtracts blocks that another has not added yet.
+    /// A sum of the differences that clients have seen, so it may be wrong, and even below zero.
     pub blocks: i64,
 }
 
@@ -52,9 +55,18 @@ impl Totals {
         u64::try_from(self.size).unwrap_or(0)
     }
 
+    /// Whether a file of this size can have this many blocks. Bricks report no more blocks than a piece's size needs.
+    pub fn is_possible(self) -> bool {
+        u64::try_from(self.blocks).is_ok_and(|blocks| blocks <= self.bytes().div_ceil(BLOCK_BYTES))
+    }
+
     /// Turns the attributes of a base into those of the whole file.
+    ///
+    /// The count lags behind the pieces and gathers errors. So only an empty file shows no blocks: `tar --sparse` saves
+    /// such a file as zeros without reading it.
     pub fn show_in(self, stat: &mut Iatt) {
-        (stat.size, stat.blocks) = (self.bytes(), u64::try_from(self.blocks).unwrap_or(0));
+        let blocks = self.blocks.max(1).cast_unsigned().min(self.bytes().div_ceil(BLOCK_BYTES));
+        (stat.size, stat.blocks) = (self.bytes(), blocks);
     }
 
     fn encode(self) -> Value {

@@ -9,16 +9,13 @@ use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_CREAT, O_EXCL, O_TRUNC};
 use mortar_types::{Context, Dict, Fd, FileType, Gfid, Iatt, Outcome, Reply, Value, keys};
 
 use super::truncate::truncate;
-use crate::format::{self, Totals};
+use crate::format::{self, BLOCK_BYTES, Totals};
 use crate::geometry::Geometry;
 use crate::layer::{Layer, as_root};
 use crate::state::fds::OpenFile;
 use crate::state::file::{Base, File};
 use crate::steps::base::{self, Target};
 use crate::steps::{markers, sweep};
-
-/// Bytes of the blocks that `st_blocks` counts.
-const BLOCK_BYTES: u64 = 512;
 
 pub(super) async fn create(layer: &Arc<Layer>, ctx: &Context, mut request: Create) -> Outcome<Reply> {
     let (flags, block_bytes) = (request.flags, layer.options.block_bytes);
@@ -146,6 +143,9 @@ async fn end_use(layer: &Arc<Layer>, ctx: &Context, file: &Arc<File>, fd: Fd) ->
     let is_removed = base.stat.nlink == 0 && file.geometry.count(base.size()) > 1;
     if is_removed {
         markers::leave(layer, &as_root(ctx), file, base.size()).await;
+    } else if !base.totals.is_possible() && !std::mem::replace(&mut file.memory.lock().is_recounted, true) {
+        // A client that may only read leaves the count to others.
+        let _ = target.recount().await;
     }
     is_removed
 }

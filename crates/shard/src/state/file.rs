@@ -88,6 +88,8 @@ pub(crate) struct FileMemory {
     pub(crate) is_payment_due: bool,
     /// The caches above may hold contents of pieces, and a timer will recall them.
     pub(crate) is_shown: bool,
+    /// This client has tried to correct the count of blocks.
+    pub(crate) is_recounted: bool,
     /// The ends of the writes that wait for the file to grow.
     pub(crate) wanted_ends: Vec<u64>,
     unsynced_pieces: HashMap<Gfid, UnsyncedPiece>,

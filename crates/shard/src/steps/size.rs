@@ -16,7 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::base::Target;
 use super::locks::HeldLock;
-use super::markers;
+use super::{markers, pieces};
 use crate::format::Totals;
 use crate::layer::{as_root, is_gone};
 use crate::state::file::Base;
@@ -103,6 +103,20 @@ impl<'a> Target<'a> {
             turn.grow_to(wanted).await?;
         }
         Ok(turn.base)
+    }
+
+    /// Replaces the count of blocks by the sum of the pieces' blocks, unless the count changes meanwhile.
+    pub(crate) async fn recount(self) -> Outcome<()> {
+        let base = self.fresh_base().await?;
+        let indexes = 1..self.file.geometry.count(base.size());
+        let pieces = pieces::existing(self.layer, &as_root(self.ctx), self.file.gfid, indexes).await?;
+        let blocks = pieces.iter().fold(base.stat.blocks, |sum, (_, stat)| sum.saturating_add(stat.blocks));
+        let turn = self.size_turn().await?;
+        if turn.base.totals == base.totals {
+            let blocks = blocks.cast_signed().wrapping_sub(base.totals.blocks);
+            turn.target().add_totals(Totals { size: 0, blocks }).await?;
+        }
+        Ok(())
     }
 
     /// Adds to the xattr, and returns its new value.

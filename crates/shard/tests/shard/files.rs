@@ -293,3 +293,18 @@ async fn work_on_a_thin_file_is_in_proportion_to_its_data() {
         assert_eq!(volume.pieces(gfid), []);
     }
 }
+
+#[tokio::test]
+async fn a_wrong_count_of_blocks_hides_no_data_and_an_impossible_one_is_corrected() {
+    let Some(volume) = Volume::new() else { return };
+    let writer = volume.client();
+    let gfid = writer.put("f", 3).await;
+    let (size, full, right) = (4 * PIECE, 4 * PIECE / 512, 3 * PIECE / 512);
+    for (stored, shown, afterwards) in [(-9000, 1, right), (0, 1, 1), (1 << 55, full, right)] {
+        writer.set_totals(gfid, size.cast_signed(), stored).await;
+        let client = volume.client();
+        assert_eq!(client.stat(gfid).await.blocks, shown);
+        client.close(client.open(gfid, 0).await).await;
+        assert_eq!(writer.stat(gfid).await.blocks, afterwards);
+    }
+}

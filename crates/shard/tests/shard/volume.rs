@@ -338,6 +338,13 @@ impl Client {
         self.fop(Stat { gfid, xdata: None }).await.unwrap().stat
     }
 
+    /// Replaces the size xattr, and leaves the pieces as they are.
+    pub(crate) async fn set_totals(&self, gfid: Gfid, size: i64, blocks: i64) {
+        let dict = Some(format::Totals { size, blocks }.to_dict());
+        let set = Xattrop { gfid, op: XattropOp::GetAndSet, dict, xdata: None };
+        self.below.fop(&Context::default(), set).await.unwrap();
+    }
+
     pub(crate) async fn lookup(&self, name: &str) -> Outcome<LookupReply> {
         self.fop(Lookup { gfid: Gfid::NULL, parent: Gfid::ROOT, flags: 0, name: bytes(name), xdata: None }).await
     }
