@@ -2,6 +2,7 @@
 
 mod attributes;
 mod hidden;
+mod leftovers;
 mod open;
 mod read;
 mod remove;

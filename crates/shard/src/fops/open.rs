@@ -32,6 +32,7 @@ pub(super) async fn create(layer: &Arc<Layer>, ctx: &Context, mut request: Creat
         return or_close(layer, ctx, opened, adopt_existing(layer, ctx, reply, flags).await).await;
     }
     let (file, fd) = (layer.files.sharded(gfid, Geometry(block_bytes)), reply.fd);
+    file.memory.lock().made = Some(tokio::time::Instant::now());
     let says = |key| reply.xdata.as_ref().is_some_and(|xdata| xdata.contains(key));
     // No brick recalls what a lead has replied.
     if !says(keys::LEAD) {

@@ -7,18 +7,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_types::fop::{EntrylkCmd, Lookup};
+use mortar_types::fop::{EntrylkCmd, Lookup, Stat};
 use mortar_types::{Context, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Request};
 
 use super::attributes::resized;
-use crate::format;
+use crate::format::{self, Form};
+use crate::geometry::Geometry;
 use crate::layer::{Layer, as_root};
-use crate::state::file::{Base, File};
-use crate::steps::base::{self, Target};
 use crate::steps::directories::Directory;
 use crate::steps::locks::HeldLock;
 use crate::steps::markers::{self, Marker};
-use crate::steps::sweep;
+use crate::steps::{pieces, sweep};
 
 pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, request: Request) -> Outcome<Reply> {
     let (parent, name) = match &request {
@@ -27,14 +26,12 @@ pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, request: Request) 
         _ => return Err(Errno::EINVAL.into()),
     };
     let victim = victim(layer, ctx, parent, name).await?;
-    let outcome = match &victim {
-        Some((file, base)) if file.geometry.count(base.size()) > 1 => {
-            with_marker(Target { layer, ctx, file, fd: Fd::ANONYMOUS }, base, request).await
-        }
+    let outcome = match victim {
+        Some((stat, Some(marker))) => with_marker(layer, ctx, marker, stat.nlink, request).await,
         _ => layer.child.call(ctx, request).await,
     };
-    if let Some((file, _)) = victim {
-        layer.files.forget(file.gfid);
+    if let Some((stat, _)) = victim {
+        layer.files.forget(stat.gfid);
     }
     let mut reply = outcome?;
     if let Reply::RenameReply(reply) = &mut reply
@@ -46,39 +43,55 @@ pub(super) async fn remove(layer: &Arc<Layer>, ctx: &Context, request: Request) 
     Ok(reply)
 }
 
-/// The sharded file that a name leads to.
-async fn victim(layer: &Layer, ctx: &Context, parent: Gfid, name: Bytes) -> Outcome<Option<(Arc<File>, Base)>> {
-    let (sent, mut xdata) = (layer.files.sent(), None);
+/// The base that a name leads to, and its marker if it may have pieces.
+async fn victim(layer: &Layer, ctx: &Context, parent: Gfid, name: Bytes) -> Outcome<Option<(Iatt, Option<Marker>)>> {
+    let mut xdata = None;
     format::ask(&mut xdata);
-    match layer.child.fop(ctx, Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata }).await {
-        Ok(reply) => Ok(base::learn(layer, &reply.stat, reply.xdata.as_ref(), sent)),
-        Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
-        Err(failure) => Err(failure),
-    }
+    let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata };
+    let (stat, form) = match layer.child.fop(ctx, lookup).await {
+        Ok(reply) if reply.stat.is_regular() => (reply.stat, Form::of(reply.xdata.as_ref())),
+        Err(failure) if failure.errno != Errno::ENOENT => return Err(failure),
+        Ok(_) | Err(_) => return Ok(None),
+    };
+    let (geometry, size) = match form {
+        Form::Plain => return Ok(None),
+        Form::Sharded { block_bytes, totals } => (Geometry(block_bytes), totals.bytes().max(stat.size)),
+        Form::Damaged => {
+            let geometry = Geometry(layer.options.block_bytes);
+            let indexes = pieces::listed(layer, &as_root(ctx), stat.gfid, u64::MAX).await?.unwrap_or_default();
+            (geometry, indexes.last().map_or(0, |last| geometry.start_of(*last).saturating_add(1)))
+        }
+    };
+    // A full base may be followed by a piece whose writer died before it stored the size.
+    Ok(Some((stat, (size >= geometry.0.get()).then_some(Marker { base: stat.gfid, geometry, size }))))
 }
 
-async fn with_marker(target: Target<'_>, seen: &Base, request: Request) -> Outcome<Reply> {
-    let Target { layer, ctx, file, .. } = target;
-    let root = as_root(ctx);
-    let marker = |base: &Base| Marker { base: file.gfid, geometry: file.geometry, size: base.size() };
+/// `names`: how many the base had when it was looked up.
+async fn with_marker(
+    layer: &Arc<Layer>,
+    ctx: &Context,
+    marker: Marker,
+    names: u32,
+    request: Request,
+) -> Outcome<Reply> {
+    let (root, gfid) = (as_root(ctx), marker.base);
     let lock = match layer.directories.ensure(&root, Directory::Markers).await {
-        Ok(()) => Some(HeldLock::of_marker(layer, ctx, file.gfid, EntrylkCmd::Lock).await?),
+        Ok(()) => Some(HeldLock::of_marker(layer, ctx, gfid, EntrylkCmd::Lock).await?),
         Err(failure) if may_go_unmarked(&failure) => None,
         Err(failure) => return Err(failure),
     };
     let removal = async {
         // Two clients may each remove one of the last two names. The second to get the lock sees that it is the last.
-        let base = if seen.stat.nlink > 1 { target.fresh_base().await? } else { *seen };
-        if base.stat.nlink > 1 {
+        if names > 1 && layer.child.fop(&root, Stat { gfid, xdata: None }).await?.stat.nlink > 1 {
             return layer.child.call(ctx, request).await;
         }
-        let is_marked = match markers::write(layer, &root, marker(&base)).await {
+        let is_marked = match markers::write(layer, &root, marker).await {
             Err(failure) if !may_go_unmarked(&failure) => return Err(failure),
             written => written.is_ok(),
         };
         let outcome = layer.child.call(ctx, request).await;
         if !is_marked {
-            layer.sweeper.remember(marker(&base));
+            layer.sweeper.remember(marker);
         }
         outcome
     };

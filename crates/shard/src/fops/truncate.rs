@@ -7,6 +7,7 @@
 use mortar_types::fop::{Access, ChangeReply, Ftruncate, Truncate};
 use mortar_types::{Errno, Fd, Iatt, Outcome};
 
+use super::leftovers;
 use crate::layer::as_root;
 use crate::steps::base::Target;
 use crate::steps::directories::Directory;
@@ -21,6 +22,7 @@ pub(super) async fn truncate(target: Target<'_>, size: u64) -> Outcome<ChangeRep
     if fd.is_anonymous() && ctx.uid != 0 {
         layer.child.fop(ctx, Access { gfid: file.gfid, mask: W_OK, xdata: None }).await?;
     }
+    leftovers::clear_gap(target, target.base().await?.size()..size).await?;
     let _contents = file.contents.write().await;
     // Recalls another client's claim before the lock is taken: the changes that it has to send may need the lock.
     target.base().await?;
@@ -41,7 +43,7 @@ async fn truncate_in_turn(target: Target<'_>, size: u64) -> Outcome<ChangeReply>
 }
 
 /// Removes everything from `size` on from the pieces of a file that has `size_before` bytes.
-async fn cut(target: Target<'_>, size: u64, size_before: u64) -> Outcome<()> {
+pub(super) async fn cut(target: Target<'_>, size: u64, size_before: u64) -> Outcome<()> {
     let Target { layer, ctx, file, .. } = target;
     let (root, (last, offset)) = (as_root(ctx), file.geometry.last(size));
     let doomed = last + 1..file.geometry.count(size_before);

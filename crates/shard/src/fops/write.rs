@@ -1,7 +1,7 @@
 //! WRITE, FALLOCATE, ZEROFILL and DISCARD.
 //!
 //! The pieces change first and the size afterwards, so no client sees a size whose bytes it cannot read. If the client
-//! dies in between, the change was not answered, and its bytes lie beyond the end of the file.
+//! dies in between, the change was not answered, and its bytes are [`leftovers`].
 
 use std::ops::Range;
 
@@ -11,6 +11,7 @@ use mortar_types::open_flags::{O_APPEND, O_DSYNC, O_SYNC};
 use mortar_types::{Belief, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 use parking_lot::Mutex;
 
+use super::leftovers;
 use super::read::read;
 use crate::geometry::{self, Span};
 use crate::layer::{PIECES_AT_ONCE, as_root};
@@ -37,14 +38,12 @@ pub(super) async fn write(target: Target<'_>, mut request: Write) -> Outcome<Rep
     // The sync of one piece is not the sync of the file. Without the key in the reply, the caller sends an FSYNC.
     xdata.remove(keys::THEN_SYNC);
     xdata.set(keys::WRITE_UPDATE_ATOMIC, Value::Uint(4));
-    let _contents = target.file.contents.read().await;
-    let before = target.base().await?;
-    let pre = target.whole(&before);
+    let pre = target.whole(&target.base().await?);
     let (written, after) = if flags & O_APPEND == 0 {
-        let done = write_at(target, &before, request.offset, &request).await?;
-        let after = if done.end > request.offset { target.grow(done.end, done.has_new_piece).await? } else { before };
-        (request.offset..done.end, after)
+        let range = geometry::range(request.offset, request.data.len() as u64).ok_or(Errno::EFBIG)?;
+        leftovers::extending(target, range, || write_in_place(target, &request)).await?
     } else {
+        let _contents = target.file.contents.read().await;
         let in_doubt = Mutex::new(None);
         target.until_turn_holds(|| append(target, &request, &in_doubt)).await?
     };
@@ -53,6 +52,15 @@ pub(super) async fn write(target: Target<'_>, mut request: Write) -> Outcome<Rep
     }
     let written = u32::try_from(written.end - written.start).map_err(|_| Errno::EINVAL)?;
     Ok(WriteReply { written, pre, post: target.whole(&after), xdata: None }.into())
+}
+
+/// Writes at the request's offset. Returns where the bytes are, and the new base.
+async fn write_in_place(target: Target<'_>, request: &Write) -> Outcome<(Range<u64>, Base)> {
+    let _contents = target.file.contents.read().await;
+    let before = target.base().await?;
+    let done = write_at(target, &before, request.offset, request).await?;
+    let after = if done.end > request.offset { target.grow(done.end, done.has_new_piece).await? } else { before };
+    Ok((request.offset..done.end, after))
 }
 
 /// Appends in one turn. Returns where the bytes are, and the new base.
@@ -125,6 +133,9 @@ pub(super) async fn change_range(target: Target<'_>, request: Request) -> Outcom
         _ => return Err(Errno::EINVAL.into()),
     };
     let mut range = geometry::range(offset, size).ok_or(Errno::EFBIG)?;
+    if !keeps_size {
+        leftovers::clear_gap(target, target.base().await?.size()..range.end).await?;
+    }
     let _contents = target.file.contents.read().await;
     let mut base = if target.layer.child.promises() { target.base().await? } else { target.fresh_base().await? };
     let (pre, geometry) = (target.whole(&base), target.file.geometry);
@@ -202,6 +213,9 @@ async fn change_pieces(
                 is_unbroken = done.end == span.end();
             }
         }
+    }
+    if !is_unbroken {
+        target.file.memory.lock().made = None;
     }
     target.pay_later();
     done

@@ -90,6 +90,10 @@ pub(crate) struct FileMemory {
     pub(crate) is_shown: bool,
     /// This client has tried to correct the count of blocks.
     pub(crate) is_recounted: bool,
+    /// When this client made the file, if none of its changes has failed since.
+    pub(crate) made: Option<Instant>,
+    /// The ends of the changes that are making the file longer.
+    pub(crate) extensions: Vec<u64>,
     /// The ends of the writes that wait for the file to grow.
     pub(crate) wanted_ends: Vec<u64>,
     unsynced_pieces: HashMap<Gfid, UnsyncedPiece>,

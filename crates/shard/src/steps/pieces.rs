@@ -137,8 +137,9 @@ async fn look_up_all(layer: &Layer, root: &Context, base: Gfid, candidates: Vec<
 
 /// Removes the pieces among `indexes`, and calls `removed` for each.
 ///
-/// Pieces that directly follow `indexes` go too: a client that dies while a file grows leaves them beyond its size. The
-/// last piece goes first, so that a removal that is interrupted and repeated finds them again.
+/// Pieces beyond `indexes` go too: a client that dies while a file grows leaves them beyond its size. Where `/.shard` is
+/// too large to be listed, only those are found that follow directly. The last piece goes first, so that a removal that
+/// is interrupted and repeated finds them again.
 pub(crate) async fn remove(
     layer: &Layer,
     root: &Context,
@@ -146,12 +147,19 @@ pub(crate) async fn remove(
     indexes: Range<u64>,
     removed: impl Fn(u64, &Iatt) + Sync,
 ) -> Outcome<()> {
-    let mut beyond = indexes.end.max(indexes.start);
-    let mut pieces = existing(layer, root, base, indexes).await?;
-    while let Some(stat) = look_up(layer, root, base, beyond).await? {
-        pieces.push((beyond, stat));
-        beyond += 1;
-    }
+    let lookups = indexes.end.saturating_sub(indexes.start).max(LOOKED_UP_MAX);
+    let listed = if indexes.is_empty() { None } else { listed(layer, root, base, lookups).await? };
+    let candidates = match listed {
+        Some(all) => all.range(indexes.start..).copied().collect(),
+        None => {
+            let mut end = indexes.end.max(indexes.start);
+            while look_up(layer, root, base, end).await?.is_some() {
+                end += 1;
+            }
+            (indexes.start..end).collect()
+        }
+    };
+    let pieces = look_up_all(layer, root, base, candidates).await?;
     let (ctx, removed) = (&removing(root), &removed);
     let unlink = |(index, stat): (u64, Iatt)| async move {
         let unlink = Unlink { parent: PIECES, name: format::piece_name(base, index), flags: 0, xdata: None };

@@ -3,6 +3,7 @@
 //! Needs root and a file system with trusted xattrs; without, every test says so and is skipped.
 
 mod files;
+mod leftovers;
 mod lost_locks;
 mod model;
 mod removal;

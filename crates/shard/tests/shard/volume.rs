@@ -58,8 +58,12 @@ impl Volume {
     }
 
     fn connect(&self, is_promised: bool) -> Client {
-        let line =
-            Arc::new(Line { log: Mutex::default(), losses: Mutex::default(), fops_left: AtomicI64::new(i64::MAX) });
+        let line = Arc::new(Line {
+            log: Mutex::default(),
+            losses: Mutex::default(),
+            lock_gate: tokio::sync::Mutex::default(),
+            fops_left: AtomicI64::new(i64::MAX),
+        });
         let links: Vec<_> = (0..2).map(|at| Link::new(&self.0[at], at, &line, is_promised)).collect();
         let children = links.iter().map(|link| Arc::clone(link) as Arc<dyn Fops>).collect();
         let below: Arc<dyn Fops> = Distribute::new("v-dht", children, mortar_distribute::Options::default());
@@ -119,6 +123,8 @@ pub(crate) enum Loss {
 struct Line {
     log: Mutex<Vec<Request>>,
     losses: Mutex<VecDeque<Loss>>,
+    /// The locks of the shard layer pass this on their way.
+    lock_gate: tokio::sync::Mutex<()>,
     /// The client dies after this many more fops.
     fops_left: AtomicI64,
 }
@@ -171,6 +177,9 @@ impl Fops for Link {
         tokio::task::yield_now().await;
         if self.line.fops_left.fetch_sub(1, Ordering::SeqCst) <= 0 {
             return Err(Errno::ENOTCONN.into());
+        }
+        if matches!(&request, Request::Entrylk(lock) if lock.domain == "v-shard") {
+            drop(self.line.lock_gate.lock().await);
         }
         let kind = request.kind();
         let is_late = kind.is_change() && ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended);
@@ -265,6 +274,11 @@ impl Client {
         let outcome = work.await;
         assert!(self.line.losses.lock().is_empty(), "a loss did not happen");
         outcome
+    }
+
+    /// Keeps the client from changing a size until the guard is dropped.
+    pub(crate) async fn stall_sizes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.line.lock_gate.lock().await
     }
 
     pub(crate) fn is_cut(&self) -> bool {
