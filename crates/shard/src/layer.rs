@@ -11,6 +11,7 @@ use crate::options::Options;
 use crate::state::fds::Fds;
 use crate::state::files::Files;
 use crate::steps::directories::Directories;
+use crate::steps::permit::Permit;
 use crate::steps::sweep::Sweeper;
 
 /// How long a file's size is believed where the bricks do not recall it: the default of a mount's `attribute-timeout`.
@@ -30,6 +31,7 @@ pub(crate) struct Layer {
     pub(crate) lock_term: Mutex<LockTerm>,
     pub(crate) fds: Fds,
     pub(crate) directories: Directories,
+    pub(crate) permit: Permit,
     pub(crate) sweeper: Sweeper,
     pub(crate) above: Mutex<Option<Arc<dyn UpcallSink>>>,
     pub(crate) runtime: Handle,
@@ -45,6 +47,7 @@ impl Layer {
             newest: before.map(|before| Arc::clone(&before.newest)).unwrap_or_default(),
             lock_term: Mutex::default(),
             fds: Fds::default(),
+            permit: Permit::default(),
             sweeper: Sweeper::default(),
             above: Mutex::default(),
             runtime: Handle::current(),

@@ -50,6 +50,9 @@ impl Shard {
 #[async_trait]
 impl Fops for Shard {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if request.kind().is_change() {
+            steps::permit::ask(&self.layer, ctx);
+        }
         if must_finish(&request) {
             let (layer, ctx) = (Arc::clone(&self.layer), ctx.clone());
             return Unbroken::new(&self.layer.runtime, async move { fops::perform(&layer, &ctx, request).await }).await;
@@ -66,7 +69,9 @@ impl Fops for Shard {
     }
 
     fn sole(&self) -> Exclusivity {
-        self.layer.child.sole()
+        // Called in any case, because the call has the bricks asked.
+        let sole = self.layer.child.sole();
+        if self.layer.permit.is_granted() { sole } else { Exclusivity::Nowhere }
     }
 
     /// A claim of a base covers its pieces: other clients ask for the base before they use one.

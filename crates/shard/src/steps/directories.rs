@@ -1,7 +1,7 @@
 //! `/.shard` and `/.shard/.remove_me`: they are made when they are first needed, with fixed gfids.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use mortar_types::fop::{Fsyncdir, Lookup, LookupReply, Mkdir, Opendir, Readdir, Releasedir};
@@ -41,11 +41,13 @@ pub(crate) struct Directories {
     is_subdir: bool,
     /// Whether each directory has been seen. No client removes them.
     seen: [AtomicBool; 2],
+    /// Logs that this client cannot make `/.shard`.
+    advised: Once,
 }
 
 impl Directories {
     pub(crate) fn new(child: Arc<dyn Fops>, is_subdir: bool) -> Self {
-        Self { child, is_subdir, seen: Default::default() }
+        Self { child, is_subdir, seen: Default::default(), advised: Once::new() }
     }
 
     /// Looks a name up. `None` only if the bricks say that the name or its directory is missing: a failure that passed
@@ -143,9 +145,9 @@ impl Directories {
             return Ok(());
         }
         if self.is_subdir && directory == Directory::Pieces {
-            tracing::error!(
+            self.advised.call_once(|| tracing::warn!(
                 "a mount of a subdirectory cannot make /.shard: write one large file through a mount of the whole volume"
-            );
+            ));
             return Err(Errno::EOPNOTSUPP.into());
         }
         let (parent, name) = directory.entry();

@@ -4,6 +4,7 @@ pub(crate) mod base;
 pub(crate) mod directories;
 pub(crate) mod locks;
 pub(crate) mod markers;
+pub(crate) mod permit;
 pub(crate) mod pieces;
 pub(crate) mod size;
 pub(crate) mod sweep;

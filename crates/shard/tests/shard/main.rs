@@ -7,5 +7,6 @@ mod leftovers;
 mod lost_locks;
 mod model;
 mod removal;
+mod rights;
 mod together;
 mod volume;

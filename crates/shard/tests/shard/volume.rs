@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use mortar_shard::{Options, Shard, format};
 use mortar_types::fop::*;
 use mortar_types::open_flags::O_RDWR;
 use mortar_types::{
-    Belief, ClientId, Context, Dict, Errno, Fop, Fops, Gfid, Iatt, LockTerm, Outcome, PROMISED_FOR, RecallGuard,
-    Recalled, Upcall, UpcallSink, Value, keys,
+    Belief, ClientId, Context, Dict, Errno, Exclusivity, Fop, Fops, Gfid, Iatt, LockTerm, Outcome, PROMISED_FOR,
+    RecallGuard, Recalled, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 
@@ -61,6 +61,8 @@ impl Volume {
         let line = Arc::new(Line {
             log: Mutex::default(),
             losses: Mutex::default(),
+            may_claim: AtomicBool::new(false),
+            is_squashed: AtomicBool::new(false),
             lock_gate: tokio::sync::Mutex::default(),
             fops_left: AtomicI64::new(i64::MAX),
         });
@@ -125,6 +127,8 @@ struct Line {
     losses: Mutex<VecDeque<Loss>>,
     /// The locks of the shard layer pass this on their way.
     lock_gate: tokio::sync::Mutex<()>,
+    may_claim: AtomicBool,
+    is_squashed: AtomicBool,
     /// The client dies after this many more fops.
     fops_left: AtomicI64,
 }
@@ -154,7 +158,11 @@ impl Link {
     }
 
     fn ctx(&self, ctx: &Context) -> Context {
-        Context { client: self.client, ..ctx.clone() }
+        let mut ctx = Context { client: self.client, ..ctx.clone() };
+        if ctx.uid == 0 && self.line.is_squashed.load(Ordering::SeqCst) {
+            (ctx.uid, ctx.gid) = (65_534, 65_534);
+        }
+        ctx
     }
 
     /// Recalls everything from the client if this is the next loss.
@@ -193,6 +201,10 @@ impl Fops for Link {
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
         *self.sink.lock() = Some(sink);
+    }
+
+    fn sole(&self) -> Exclusivity {
+        if self.line.may_claim.load(Ordering::SeqCst) { Exclusivity::Claimed } else { Exclusivity::Nowhere }
     }
 
     fn promises(&self) -> bool {
@@ -279,6 +291,20 @@ impl Client {
     /// Keeps the client from changing a size until the guard is dropped.
     pub(crate) async fn stall_sizes(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.line.lock_gate.lock().await
+    }
+
+    /// The bricks allow early answers from now on.
+    pub(crate) fn allow_claims(&self) {
+        self.line.may_claim.store(true, Ordering::SeqCst);
+    }
+
+    /// The bricks take root for nobody from now on, in all requests.
+    pub(crate) fn squash_root(&self) {
+        self.line.is_squashed.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn may_answer_early(&self) -> bool {
+        self.shard.sole() != Exclusivity::Nowhere
     }
 
     pub(crate) fn is_cut(&self) -> bool {
