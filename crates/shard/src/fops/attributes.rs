@@ -6,10 +6,10 @@ use mortar_types::fop::{Link, setattr_valid};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, keys};
 
 use crate::format::{self, Form};
-use crate::layer::Layer;
+use crate::layer::{Layer, as_root};
 use crate::state::file::Base;
 use crate::steps::base::{self, Target};
-use crate::steps::sweep;
+use crate::steps::{pieces, sweep};
 
 /// LOOKUP, STAT and FSTAT.
 pub(super) async fn look(layer: &Arc<Layer>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
@@ -48,7 +48,7 @@ pub(super) fn show_whole(layer: &Layer, stat: &mut Iatt, xdata: &mut Option<Dict
     }
 }
 
-/// SETATTR and FSETATTR. Pieces keep the owner and mode that they were made with; only those of the base count.
+/// SETATTR and FSETATTR.
 pub(super) async fn set(layer: &Arc<Layer>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
     let (gfid, fd, valid) = match &request {
         Request::Setattr(r) => (r.gfid, Fd::ANONYMOUS, r.valid),
@@ -77,8 +77,19 @@ pub(super) async fn set(layer: &Arc<Layer>, ctx: &Context, mut request: Request)
     }
     if reply.post.is_regular() {
         (reply.pre.size, reply.pre.blocks) = (reply.post.size, reply.post.blocks);
+        if valid & setattr_valid::MODE != 0
+            && let Err(failure) = pass_mode_on(layer, ctx, &reply.post, fd).await
+        {
+            tracing::info!(%gfid, %failure, "pieces keep the former mode of their file");
+        }
     }
     Ok(Reply::ChangeReply(reply))
+}
+
+/// The brick of a piece may lack the base. So it judges a host with limited rights by the piece's own mode.
+async fn pass_mode_on(layer: &Layer, ctx: &Context, whole: &Iatt, fd: Fd) -> Outcome<()> {
+    let Some(file) = base::sharded(layer, ctx, whole.gfid, fd).await? else { return Ok(()) };
+    pieces::set_mode(layer, &as_root(ctx), whole, 1..file.geometry.count(whole.size)).await
 }
 
 pub(super) async fn link(layer: &Arc<Layer>, ctx: &Context, request: Link) -> Outcome<Reply> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use mortar_types::fop::{Mknod, Unlink};
+use mortar_types::fop::{Mknod, Setattr, Unlink, setattr_valid};
 use mortar_types::{Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Reply, Request, Value, keys};
 
 use super::base::Target;
@@ -20,6 +20,10 @@ const NAMES_PER_LOOKUP: u64 = 16;
 
 /// How often a request follows a piece that other clients remove and make again.
 const ATTEMPTS_MAX: usize = 4;
+
+/// The bits of a base's mode that its pieces get. Set-user-id would be root's, and distribute reads the sticky bit as its
+/// own mark.
+const MODE_BITS: u32 = 0o777;
 
 /// What to do where a piece does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,8 +94,7 @@ impl Target<'_> {
         if root.answered.is_some() {
             xdata.set(keys::ANSWERED, Value::Int(1));
         }
-        // Without the other bits: set-user-id would be root's, and distribute reads the sticky bit as its own mark.
-        let (mode, name) = (FileType::Regular.mode_bits() | mode & 0o777, format::piece_name(file.gfid, index));
+        let (mode, name) = (FileType::Regular.mode_bits() | mode & MODE_BITS, format::piece_name(file.gfid, index));
         let mknod = Mknod { parent: PIECES, dev: 0, mode, umask: 0, name, xdata: Some(xdata) };
         let piece = match layer.child.fop(&creating(root), mknod).await {
             Ok(reply) => reply.stat.gfid,
@@ -133,6 +136,17 @@ async fn look_up_all(layer: &Layer, root: &Context, base: Gfid, candidates: Vec<
     let look = |index| async move { Ok(look_up(layer, root, base, index).await?.map(|stat| (index, stat))) };
     let found: Outcome<Vec<_>> = stream::iter(candidates).map(look).buffered(PIECES_AT_ONCE).try_collect().await;
     Ok(found?.into_iter().flatten().collect())
+}
+
+/// Gives the pieces among `indexes` the permissions of their base.
+pub(crate) async fn set_mode(layer: &Layer, root: &Context, base: &Iatt, indexes: Range<u64>) -> Outcome<()> {
+    let stat = Iatt { mode: base.mode & MODE_BITS, ..Iatt::default() };
+    let mut pieces = existing(layer, root, base.gfid, indexes).await?;
+    pieces.retain(|(_, piece)| piece.mode & MODE_BITS != stat.mode);
+    let set = |(_, Iatt { gfid, .. })| async move {
+        layer.child.fop(root, Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None }).await.map(drop)
+    };
+    stream::iter(pieces).map(set).buffer_unordered(PIECES_AT_ONCE).try_collect().await
 }
 
 /// Removes the pieces among `indexes`, and calls `removed` for each.

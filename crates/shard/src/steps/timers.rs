@@ -104,14 +104,25 @@ impl Target<'_> {
         }
     }
 
+    /// Acts as the owner, because root may be squashed. If the owner is squashed too, a writer may still set "now".
     async fn set_mtime(self, mtime: Timespec) -> Outcome<()> {
-        let root = Context { time: Some(mtime), time_flags: TimeFlags::CTIME, ..Context::internal(self.ctx.pid) };
-        let (gfid, fd, valid) = (self.file.gfid, self.fd, setattr_valid::MTIME);
+        match self.set_mtime_as_owner(mtime, setattr_valid::MTIME).await {
+            Err(failure) if failure.errno == Errno::EPERM => {
+                self.set_mtime_as_owner(mtime, setattr_valid::MTIME | setattr_valid::MTIME_NOW).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn set_mtime_as_owner(self, mtime: Timespec, valid: i32) -> Outcome<()> {
+        let (Iatt { gfid, uid, gid, .. }, fd) = (self.base().await?.stat, self.fd);
+        let (time, time_flags) = (Some(mtime), TimeFlags::CTIME);
+        let owner = Context { uid, gid, time, time_flags, ..Context::internal(self.ctx.pid) };
         let (child, stat) = (&self.layer.child, Iatt { mtime, ..Iatt::default() });
         let post = if fd.is_anonymous() {
-            child.fop(&root, Setattr { gfid, stat, valid, xdata: None }).await?.post
+            child.fop(&owner, Setattr { gfid, stat, valid, xdata: None }).await?.post
         } else {
-            child.fop(&root, Fsetattr { gfid, fd, stat, valid, xdata: None }).await?.post
+            child.fop(&owner, Fsetattr { gfid, fd, stat, valid, xdata: None }).await?.post
         };
         self.layer.files.amend(self.file, |base| (base.stat.mtime, base.stat.ctime) = (post.mtime, post.ctime));
         Ok(())

@@ -1,8 +1,12 @@
 //! Pieces belong to root, whom bricks may squash.
 
-use mortar_types::FopKind;
+use std::os::unix::fs::MetadataExt as _;
 
-use crate::volume::{Loss, Volume, eventually};
+use mortar_types::fop::{Setattr, setattr_valid};
+use mortar_types::open_flags::O_RDWR;
+use mortar_types::{FopKind, Iatt};
+
+use crate::volume::{Loss, PIECE, Volume, eventually};
 
 #[tokio::test]
 async fn only_a_client_that_can_make_pieces_may_answer_early() {
@@ -19,4 +23,29 @@ async fn only_a_client_that_can_make_pieces_may_answer_early() {
     eventually("the question", || client.take_kinds().contains(&FopKind::Access)).await;
     client.close(file).await;
     assert!(!client.may_answer_early());
+}
+
+#[tokio::test]
+async fn a_write_to_a_piece_moves_the_time_although_root_is_squashed() {
+    let Some(volume) = Volume::new() else { return };
+    for uid in [1000, 0] {
+        let client = volume.client();
+        let file @ (gfid, _) = client.open(client.put(&uid.to_string(), 2).await, O_RDWR).await;
+        let stat = Iatt { uid, mode: if uid == 0 { 0o666 } else { 0o600 }, ..Iatt::default() };
+        let valid = setattr_valid::UID | setattr_valid::MODE | setattr_valid::MTIME;
+        client.fop(Setattr { gfid, stat, valid, xdata: None }).await.unwrap();
+        client.squash_root();
+        client.write(file, PIECE, b"x").await.unwrap();
+        client.close(file).await;
+        assert!(volume.client().stat(gfid).await.mtime > stat.mtime, "of {uid}");
+    }
+}
+
+#[tokio::test]
+async fn pieces_follow_the_permissions_of_their_file() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let (gfid, stat) = (client.put("f", 2).await, Iatt { mode: 0o4700, ..Iatt::default() });
+    client.fop(Setattr { gfid, stat, valid: setattr_valid::MODE, xdata: None }).await.unwrap();
+    assert_eq!(volume.on_bricks(&format!(".shard/{gfid}.1"))[0].metadata().unwrap().mode(), 0o100_700);
 }
