@@ -1,6 +1,10 @@
 //! `server.root-squash` and `server.all-squash`: replace the user and groups of callers.
 
-use mortar_types::{Context, Pid};
+use mortar_logic::shard::{self, MARKERS, MARKERS_NAME, PIECES, PIECES_NAME};
+use mortar_types::fop::Ipc;
+use mortar_types::{Context, Dict, FileType, Fops, Gfid, Pid, Request, Value, keys};
+
+use crate::store::Whereabouts;
 
 /// The callers whose ids are replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +56,48 @@ impl Squash {
     }
 }
 
+/// Whether a request is one by which clients keep the pieces of sharded files. They send these as root, for a user whose
+/// rights were checked at the file's base, so the volume's options must not squash them.
+pub(crate) async fn is_upkeep_of_pieces(store: &(dyn Fops + 'static), ctx: &Context, request: &Request) -> bool {
+    let Request::Truncate(truncate) = request else { return is_upkeep_of_names(request) };
+    let xdata = Some(Dict::new().with(keys::BELOW, Value::ptr([PIECES.0, truncate.gfid.0].concat())));
+    let answer = store.fop(ctx, Ipc { op: keys::IPC_BELOW, xdata }).await.ok().and_then(|reply| reply.xdata);
+    answer.is_some_and(|answer| {
+        answer.get_bytes(keys::BELOW).is_some_and(|found| found[..] == [Whereabouts::Inside as u8])
+    })
+}
+
+/// What such a request makes belongs to root, so it must be unable to give privileges.
+fn is_upkeep_of_names(request: &Request) -> bool {
+    const SET_ID: u32 = 0o6000;
+    let directory = |parent: Gfid, name: &[u8]| match parent {
+        Gfid::ROOT if name == PIECES_NAME.as_bytes() => Some(PIECES),
+        PIECES if name == MARKERS_NAME.as_bytes() => Some(MARKERS),
+        _ => None,
+    };
+    let is_file = |parent: Gfid, name: &[u8]| match parent {
+        PIECES => shard::parse_piece_name(name).is_some(),
+        MARKERS => shard::parse_marker_name(name).is_some(),
+        _ => false,
+    };
+    let gives_rights = |key: &str| key.starts_with("security.") || key.starts_with("system.");
+    let has_plain_xattrs = || !request.xdata().is_some_and(|xdata| xdata.keys().any(gives_rights));
+    match request {
+        Request::Access(r) => r.gfid == PIECES,
+        Request::Lookup(r) => directory(r.parent, &r.name).is_some(),
+        Request::Mkdir(r) => {
+            let wanted = r.xdata.as_ref().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ));
+            wanted.is_some() && wanted == directory(r.parent, &r.name) && r.mode & 0o7777 == 0o755 && has_plain_xattrs()
+        }
+        Request::Mknod(r) => {
+            let is_regular = FileType::from_mode(r.mode).is_none_or(|kind| kind == FileType::Regular);
+            is_file(r.parent, &r.name) && is_regular && r.mode & SET_ID == 0 && has_plain_xattrs()
+        }
+        Request::Unlink(r) => is_file(r.parent, &r.name),
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,6 +113,22 @@ mod tests {
         assert_eq!(squashed(SquashWho::Nobody, Pid(1), false), (0, 0, vec![0, 7]));
         assert_eq!(squashed(SquashWho::Root, Pid(1), false), (65_534, 65_534, vec![65_534, 7]));
         assert_eq!(squashed(SquashWho::Everybody, Pid(1), false), (65_534, 65_534, vec![]));
+    }
+
+    #[test]
+    fn only_a_plain_piece_is_made_as_root() {
+        use mortar_types::fop::Mknod;
+        let name = shard::piece_name(Gfid([7; 16]), 1);
+        let piece = Mknod { parent: PIECES, dev: 0, mode: 0o100_644, umask: 0, name, xdata: None };
+        let others = [
+            Mknod { parent: Gfid::ROOT, ..piece.clone() },
+            Mknod { name: "file".into(), ..piece.clone() },
+            Mknod { mode: 0o104_755, ..piece.clone() },
+            Mknod { mode: 0o060_644, ..piece.clone() },
+            Mknod { xdata: Some(Dict::new().with("security.capability", Value::ptr("x"))), ..piece.clone() },
+        ];
+        assert!(is_upkeep_of_names(&piece.into()));
+        assert_eq!(others.map(|other| is_upkeep_of_names(&other.into())), [false; 5]);
     }
 
     #[test]

@@ -294,10 +294,14 @@ impl ClientSession {
             ctx.belief = belief;
         }
         ctx.is_stranger = !bound.trusted;
+        // A host with limited rights gets no exception: the brick of a piece cannot check them at the base.
+        let may_keep_pieces = ctx.uid == 0 && bound.limits.is_none();
         self.brick.identify(&mut ctx, bound.limits.as_deref()).await;
         let is_one_way = kind == FopKind::Ipc && request.xdata().is_some_and(|xdata| xdata.contains(keys::NO_REPLY));
         let on_disk_us = AtomicU64::new(0);
-        let mut outcome = perform_all(request, |request| self.count(&bound, &ctx, request, &on_disk_us)).await;
+        let root = (may_keep_pieces && ctx.uid != 0).then(|| Context { uid: 0, gid: 0, ..ctx.clone() });
+        let count = |request| self.count(&bound, &ctx, root.as_ref(), request, &on_disk_us);
+        let mut outcome = perform_all(request, count).await;
         if is_one_way {
             return Response::NoReply;
         }
@@ -315,12 +319,13 @@ impl ClientSession {
         &self,
         bound: &AdmittedClient,
         ctx: &Context,
+        root: Option<&Context>,
         request: Request,
         on_disk_us: &AtomicU64,
     ) -> Outcome<Reply> {
         let (kind, use_of_file) = (request.kind(), Use::of(&request));
         let began = Operations::begin();
-        let outcome = self.perform(bound, ctx, request).await;
+        let outcome = self.perform(bound, ctx, root, request).await;
         let took = self.brick.counters.count(kind, began, &outcome);
         if !is_lock(kind) {
             on_disk_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(0), Ordering::Relaxed);
@@ -334,7 +339,14 @@ impl ClientSession {
         outcome
     }
 
-    async fn perform(&self, bound: &AdmittedClient, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    /// `root`: the caller for the upkeep of pieces, if `ctx` is a squashed root.
+    async fn perform(
+        &self,
+        bound: &AdmittedClient,
+        ctx: &Context,
+        root: Option<&Context>,
+        mut request: Request,
+    ) -> Outcome<Reply> {
         let protection = if ctx.is_internal() { Protection::None } else { self.brick.options().protection };
         if protection.refuses(&request) {
             return Err(Errno::EROFS.into());
@@ -360,6 +372,10 @@ impl ClientSession {
             Err(UnknownFd::Unknown(errno)) => return Err(errno.into()),
         };
         check_gfids(&mut request)?;
+        let ctx = match root {
+            Some(root) if crate::squash::is_upkeep_of_pieces(&*self.brick.stack.locks, ctx, &request).await => root,
+            _ => ctx,
+        };
         if let Some(limits) = &bound.limits {
             limits.check(&*self.brick.stack.locks, ctx, &mut request).await?;
         }

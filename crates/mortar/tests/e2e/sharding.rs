@@ -228,6 +228,32 @@ fn on_two_hosts(event: impl FnOnce(&Lab) -> Result<()>) -> Result<()> {
     Ok(())
 }
 
+/// A user makes, cuts and removes files of all shapes while every caller is squashed.
+fn squashed() -> Result<()> {
+    let lab = sharded_lab(Systems::OURS)?;
+    let (kolab, dir) = (lab.host("kolab"), lab.dir().display().to_string());
+    lab.host("gfs1").ok("gluster volume set imap0 storage.owner-uid 65534")?;
+    lab.host("gfs1").ok("gluster volume set imap0 server.all-squash on")?;
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    kolab.ok(&format!("head -c 10M /dev/urandom > {dir}/source"))?;
+    for top in [&dir, SPOOL] {
+        kolab.ok(&format!("mkdir {top}/shapes && cd {top}/shapes && SOURCE={dir}/source && {SHAPES}"))?;
+    }
+    kolab.ok(&format!("diff -r {dir}/shapes {SPOOL}/shapes && test $(stat -c %u {SPOOL}/shapes/odd) = 65534"))?;
+    lab.host("gfs1").ok("test $(stat -c %u /srv/gfs/brick/.shard) = 0")?;
+    kolab.ok(&format!("rm -r {SPOOL}/shapes"))?;
+    let is_swept = wait::until(LIMIT, || leftovers(&lab, "brick").is_ok_and(|names| names.is_empty()));
+    ensure!(is_swept, "left on the brick:\n{}", leftovers(&lab, "brick")?);
+    Ok(())
+}
+
+#[test]
+fn squashed_users_have_sharded_files() {
+    if needs::met("squashed_users_have_sharded_files", &needs::LAB) {
+        cluster::must(squashed());
+    }
+}
+
 #[test]
 fn glusterfs_and_mortar_store_the_same_pieces_and_use_each_others() {
     if needs::met("glusterfs_and_mortar_store_the_same_pieces", &cluster::with_glusterfs(&needs::LAB)) {
