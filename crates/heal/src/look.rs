@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_logic::heal::metadata::Attributes;
-use mortar_logic::heal::{Correction, Direction, Matrix, data, find_direction, undo_among};
+use mortar_logic::heal::{Correction, Direction, Matrix, Resolve, data, find_direction, undo_among};
 use mortar_logic::replicate::changelog::{Changelog, Counters, Slot};
 use mortar_types::fop::{Lookup, Setattr, Setxattr, Xattrop, XattropOp, setattr_valid};
 use mortar_types::{
@@ -134,6 +134,15 @@ impl Session<'_> {
         let direction = find_direction(slot, read, self.there, self.set.quorum);
         let is_known = !direction.sources.and(self.there).is_empty();
         if is_known || self.is_complete() { Ok(direction) } else { Err(Error::NotAllUp) }
+    }
+
+    /// Whether only a rule or a person can choose between the contents of these copies.
+    pub(super) fn is_content_split(&self, looks: &CopyStates) -> bool {
+        let copies = looks.copies(self.set.arbiter);
+        looks.first().is_some_and(|look| look.stat.is_regular())
+            && self.direction(Slot::Data, &looks.matrix(Slot::Data)).is_ok_and(|direction| {
+                data::decide(&direction, self.there, &copies, Resolve::Leave) == data::DataDecision::SplitBrain
+            })
     }
 
     /// The corrections that take back the marks in `read`, after a heal that left `good` children good and `failed`

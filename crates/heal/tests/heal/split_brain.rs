@@ -488,3 +488,26 @@ async fn a_user_of_a_mount_can_look_at_both_copies_and_choose_one() {
     assert_eq!(files.read("sb").await.as_deref(), Ok(&b"another"[..]));
     assert_eq!(content(&cluster, "sb"), [b"another", b"another"]);
 }
+
+#[tokio::test]
+async fn the_heal_of_attributes_does_not_hide_which_contents_are_newer() {
+    if !crate::can_run() {
+        return;
+    }
+    for is_mode_split in [true, false] {
+        let cluster = diverge(
+            async |f| f.create("sb", b"common").await,
+            async |f| f.write_at("sb", 0, b"OLD").await.and(f.chmod("sb", 0o100_600).await),
+            async |f| {
+                f.write_at("sb", 0, b"NEW").await?;
+                if is_mode_split { f.chmod("sb", 0o100_640).await } else { Ok(()) }
+            },
+        )
+        .await;
+        sweep(&cluster.set()).await;
+        let settled = settle(&cluster.set(), &Target::Path("/sb".into()), Resolve::Mtime).await.unwrap();
+        assert_eq!(settled.outcome, Ok(()));
+        assert_eq!(content(&cluster, "sb")[0], b"NEWmon");
+        assert_healed(&cluster);
+    }
+}
