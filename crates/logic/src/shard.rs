@@ -24,6 +24,9 @@ pub const MARKERS: Gfid = Gfid(0x77dd_5a45_dbf5_4592_b31b_b440_3823_02e9_u128.to
 /// Bytes of the blocks that `st_blocks` counts.
 pub const BLOCK_BYTES: u64 = 512;
 
+/// A key of a lookup. For a piece, Mortar's bricks answer with the gfid of its base.
+pub const PIECE_OF: &str = "mortar.piece-of";
+
 const XATTR_PREFIX: &[u8] = b"trusted.glusterfs.shard.";
 const TOTALS_BYTES: usize = 32;
 
@@ -138,6 +141,11 @@ pub fn piece_name(base: Gfid, index: u64) -> Bytes {
 pub fn parse_piece_name(name: &[u8]) -> Option<(Gfid, u64)> {
     let (base, index) = std::str::from_utf8(name).ok()?.split_once('.')?;
     Some((base.parse().ok()?, index.parse().ok()?))
+}
+
+/// The base of the piece that a path from the volume's root names.
+pub fn base_of_path(path: &[u8]) -> Option<Gfid> {
+    Some(parse_piece_name(path.strip_prefix(b"/.shard/")?)?.0)
 }
 
 pub fn marker_name(base: Gfid) -> Bytes {

@@ -2,6 +2,7 @@
 //!
 //! Source: GlusterFS `posix-helpers.c: _posix_xattr_get_set`.
 
+use mortar_logic::shard::{self, PIECE_OF, PIECES};
 use mortar_logic::wildcard::{is_pattern, wildcard};
 use mortar_sys::{Loc, Result, file, xattr};
 use mortar_types::keys::{
@@ -16,7 +17,7 @@ use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::Inode;
 use crate::tree::resolve::is_regular;
-use crate::tree::{acl_text, open_flags};
+use crate::tree::{acl_text, gfid2path, open_flags};
 
 /// The most of a file that a lookup carries: quick-read's largest setting is 1 MiB.
 const CONTENT_BYTES_MAX: u64 = 1024 * 1024;
@@ -57,6 +58,12 @@ impl XdataAnswers<'_> {
                 }
                 GET_SIZE if is_regular(subject.stat) => {
                     reply.set(GET_SIZE, Value::Uint(u64::try_from(subject.stat.st_size).unwrap_or(0)));
+                }
+                PIECE_OF if is_regular(subject.stat) => {
+                    let name = gfid2path::list(subject.loc)?.into_iter().find(|(parent, _)| *parent == PIECES);
+                    if let Some((base, _)) = name.and_then(|(_, name)| shard::parse_piece_name(name.as_bytes())) {
+                        reply.set(PIECE_OF, Value::Gfid(base));
+                    }
                 }
                 acl_text::ACCESS_KEY => answer_acl(subject, XATTR_ACL_ACCESS, acl_text::ACCESS_KEY, &mut reply),
                 acl_text::DEFAULT_KEY => {
