@@ -10,6 +10,7 @@ use crate::entry::{self, Scope};
 use crate::error::SplitBrain;
 use crate::look::CopyStates;
 use crate::progress::Job;
+use crate::resolve::sharded;
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, Healed, data, metadata, small};
 
@@ -58,6 +59,12 @@ pub(super) async fn heal_telling(
         return Ok(HealOutcome::Gone);
     }
     let need = Need::new(&session, &looks)?;
+    if !need.is_nothing()
+        && let Some(base) = sharded::file_of(&looks)
+        && sharded::is_held(&session, base).await
+    {
+        return sharded::settle_by_policy(&session, base).await;
+    }
     let mut total = Healed::default();
     // One kind in split-brain does not keep the others from healing.
     let mut note = |result: Result<Healed, Error>| {

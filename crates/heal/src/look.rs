@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::heal::{Correction, Direction, Matrix, Resolve, data, find_direction, undo_among};
 use mortar_logic::replicate::changelog::{Changelog, Counters, Slot};
+use mortar_logic::shard::PIECE_OF;
 use mortar_types::fop::{Lookup, Setattr, Setxattr, Xattrop, XattropOp, setattr_valid};
 use mortar_types::{
     ChildSet, Dict, Errno, FileType, Fop, FopKind, Gfid, Iatt, Mdata, SubvolId, SubvolMap, Timespec, Value, keys,
@@ -89,6 +90,11 @@ impl CopyStates {
         self.answers.iter().find_map(|(_, answer)| answer.as_ref().ok())
     }
 
+    /// The base of the sharded file that this inode is a further piece of.
+    pub(super) fn piece_of(&self) -> Option<Gfid> {
+        self.answers.iter().find_map(|(_, answer)| answer.as_ref().ok()?.xattrs.get_gfid(PIECE_OF))
+    }
+
     /// The child whose copy changed last.
     pub fn newest(&self, children: ChildSet) -> Option<SubvolId> {
         let with_answer = children.filter(|child| self.get(child).is_some());
@@ -109,6 +115,7 @@ impl Session<'_> {
     /// disconnected.
     pub(super) async fn look_asking(&self, gfid: Gfid, children: ChildSet, mut xdata: Dict) -> CopyStates {
         self.add_questions(&mut xdata);
+        xdata.set(PIECE_OF, Value::Int(1));
         let request = |_| nameless(gfid, Some(xdata.clone()));
         let answers = self.each(children, request).await;
         let answers = answers.map(|_, answer| match answer {

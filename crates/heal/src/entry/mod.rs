@@ -69,10 +69,20 @@ pub(super) async fn heal(
 
 /// Heals one name (during a lookup): under the lock on just this name, following the directory's direction.
 pub async fn heal_name(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Result<Healed, Error> {
+    heal_name_from(session, dir, name, None).await
+}
+
+/// As [`heal_name`]. With a `source`, the name becomes what it is there, whatever the directory's marks say.
+pub(crate) async fn heal_name_from(
+    session: &Session<'_>,
+    dir: Gfid,
+    name: &Bytes,
+    source: Option<SubvolId>,
+) -> Result<Healed, Error> {
     let lock = session.name_lock(dir, Some(name.clone()));
     session.lock(&lock).await?;
     let mut heal = EntryHeal::new(session, dir);
-    let result = heal.name_alone(name).await;
+    let result = heal.name_alone(name, source).await;
     session.unlock(&lock).await;
     result?;
     Ok(heal.verdict())
@@ -293,11 +303,16 @@ impl<'a> EntryHeal<'a> {
         Ok(true)
     }
 
-    async fn name_alone(&mut self, name: &Bytes) -> Result<(), Error> {
+    async fn name_alone(&mut self, name: &Bytes, source: Option<SubvolId>) -> Result<(), Error> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
-        let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
-        let unfinished = unfinished(&looks);
+        let (direction, unfinished) = match source {
+            Some(source) => {
+                let sources = ChildSet::only(source);
+                (EntryDecision::Follow { source, sources, sinks: self.session.there.minus(sources) }, ChildSet::NONE)
+            }
+            None => (merge_if_clean(self.direction(&looks)?, self.session.there), unfinished(&looks)),
+        };
         let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
         let one = NameHeal { session, dir, direction, unfinished, name, beside };
         let found = find(session, dir, name).await;
@@ -310,7 +325,7 @@ impl<'a> EntryHeal<'a> {
             }
         }
         while let Some(name) = self.apart.pop() {
-            Box::pin(self.name_alone(&name)).await?;
+            Box::pin(self.name_alone(&name, None)).await?;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use crate::entry::batch::SiblingInodes;
 use crate::entry::names::NameOnCopies;
 use crate::entry::{create, delete, last_name};
 use crate::look::nameless;
+use crate::resolve::sharded;
 use crate::set::Session;
 use crate::small::new_files::LockedNewFile;
 
@@ -57,7 +58,16 @@ pub(super) struct NameOutcome {
 impl NameHeal<'_> {
     /// Decides what the name needs. A lost brick is an error, and ends the heal of the whole directory.
     pub(super) async fn decide(self, found: &NameOnCopies) -> Result<Decided, Error> {
-        let plan = match decide(self.direction, &found.seen) {
+        let decided = decide(self.direction, &found.seen);
+        if !decided.as_ref().is_ok_and(NamePlan::is_nothing)
+            && sharded::is_name_held(self.session, self.dir, self.name).await
+        {
+            return Ok(Decided::Left(NameOutcome {
+                conflict: Some(Conflict::PieceOfSplitFile),
+                ..NameOutcome::default()
+            }));
+        }
+        let plan = match decided {
             Ok(plan) => plan,
             Err(Conflict::NoAnswer { errno: Errno::ENOTCONN, .. }) => return Err(Error::NotAllUp),
             Err(Conflict::NoAnswer { child, errno }) => {

@@ -29,13 +29,13 @@ pub(super) struct Transfer {
 }
 
 impl Plan {
-    /// `None` if the file needs the general heal: it is large, or its copies contradict each other or differ without a
-    /// mark.
+    /// `None` if the file needs the general heal: it is large or a piece, or its copies contradict each other or differ
+    /// without a mark.
     pub(super) fn new(session: &Session<'_>, looks: &CopyStates) -> Option<Self> {
         let (set, all) = (session.set, session.there);
         let is_file =
             |child: SubvolId| looks.get(child).and_then(|look| look.stat.file_type()) == Some(FileType::Regular);
-        if !all.iter().all(is_file) {
+        if !all.iter().all(is_file) || looks.piece_of().is_some() {
             return None;
         }
         let direction = |slot| session.direction(slot, &looks.matrix(slot)).ok();

@@ -12,6 +12,7 @@ mod joined;
 mod more;
 mod on_access;
 mod scenarios;
+mod sharded;
 mod split_brain;
 mod together;
 mod tree;

@@ -52,6 +52,8 @@ pub enum Conflict {
     NoAnswer { child: SubvolId, errno: Errno },
     /// No copy knows the inode's gfid.
     NoGfid,
+    /// The name is that of a piece, and its sharded file is in split-brain.
+    PieceOfSplitFile,
 }
 
 /// Decides for one name, by the directory's direction.

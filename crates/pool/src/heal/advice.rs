@@ -99,6 +99,7 @@ impl HealAdvisor<'_> {
                      source-brick {one} {path} (or {other})"
                 )
             }
+            Conflict::PieceOfSplitFile => format!("{path} waits for its file: {settle} latest-mtime {path}"),
             Conflict::NoGfid => format!("{path} has no gfid on any brick: look it up through a mount"),
             Conflict::NoAnswer { child, errno } => {
                 format!("{} does not say what {path} is ({}): look at its log", self.brick(child), errno.text())

@@ -114,6 +114,13 @@ pub(crate) async fn settle(
         return Ok(settled);
     };
     let asked = parse_target(target)?;
+    let with_rule = |(set, bricks): &(heal::ReplicaSet, &[Brick])| {
+        set.with_policy(rule_of(&request.rule, bricks).map_or(Resolve::Leave, |(_, rule)| rule))
+    };
+    let all: Vec<_> = sets.iter().map(with_rule).collect();
+    if let Some(one) = resolve::sharded::settle(&all, &asked).await {
+        return Ok(vec![outcome(target.clone(), false, one.outcome.err())]);
+    }
     // In a distributed volume, a file is in one replica set and a directory in all. Keep the most informative answer.
     let mut told: Option<Settled> = None;
     for (set, _, rule) in ruled {
@@ -195,7 +202,7 @@ fn outcome(name: String, directory: bool, failure: Option<Failure>) -> Settled {
             Failure::NoBiggerFile | Failure::NoDifferenceInMtime | Failure::NotForDirectories => {
                 SettleFailureKind::NoChoice
             }
-            Failure::Heal(_) => SettleFailureKind::Failed,
+            Failure::Heal(_) | Failure::PiecesLeft(_) => SettleFailureKind::Failed,
         },
         message: failure.to_string(),
     });

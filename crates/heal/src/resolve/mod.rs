@@ -3,9 +3,15 @@
 //!
 //! Nothing that is not in split-brain is touched, and all bricks of the set must be up.
 
+pub mod sharded;
+
+use std::collections::HashSet;
+
 use bytes::Bytes;
+use mortar_logic::heal::data::Copy;
 use mortar_logic::heal::name::NameOnChild;
 use mortar_logic::heal::{HealVerdict, Resolve};
+use mortar_logic::shard::PIECES;
 use mortar_types::{Errno, FileType, Gfid, SubvolId, SubvolMap};
 
 use crate::entry::{self, Scope, seen};
@@ -37,6 +43,8 @@ pub enum Failure {
     NoDifferenceInMtime,
     #[error("'bigger-file' not a valid option for directories")]
     NotForDirectories,
+    #[error("Pieces in {0} are still in split-brain; repeat with source-brick and a brick of that replica set")]
+    PiecesLeft(String),
     /// The rule settles nothing here.
     #[error("{0}")]
     Heal(Error),
@@ -70,7 +78,7 @@ pub async fn settle(set: &ReplicaSet, target: &Target, rule: Resolve) -> Result<
             }
         },
     };
-    settle_inode(&session, gfid, rule).await
+    settle_inode(&session, gfid, rule, &mut HashSet::new()).await
 }
 
 /// Settles everything that the index of `child`, or of all children, names, by `rule`; in the order of the index.
@@ -91,9 +99,9 @@ pub async fn settle_all(set: &ReplicaSet, child: Option<SubvolId>, rule: Resolve
             }
         }
     }
-    let mut settled = Vec::with_capacity(gfids.len());
+    let (mut settled, mut done) = (Vec::with_capacity(gfids.len()), HashSet::new());
     for gfid in gfids {
-        match settle_inode(&session, gfid, rule).await {
+        match settle_inode(&session, gfid, rule, &mut done).await {
             Ok(one) => settled.push(one),
             // The heal of an earlier entry has removed this inode.
             Err(Failure::Lookup(Errno::ENOENT)) => {}
@@ -103,10 +111,24 @@ pub async fn settle_all(set: &ReplicaSet, child: Option<SubvolId>, rule: Resolve
     Ok(settled)
 }
 
-async fn settle_inode(session: &Session<'_>, gfid: Gfid, rule: Resolve) -> Result<Settled, Failure> {
+/// `done`: the bases of the sharded files that this command has settled.
+async fn settle_inode(
+    session: &Session<'_>,
+    gfid: Gfid,
+    rule: Resolve,
+    done: &mut HashSet<Gfid>,
+) -> Result<Settled, Failure> {
     let looks = session.look(gfid).await;
     let Some(look) = looks.first() else { return Err(Failure::Lookup(Errno::ENOENT)) };
     let is_directory = look.stat.file_type() == Some(FileType::Directory);
+    if let Some(base) = sharded::file_of(&looks) {
+        let outcome = if done.contains(&base) { Ok(()) } else { sharded::settle_in_set(session, base).await };
+        done.extend(outcome.is_ok().then_some(base));
+        return Ok(Settled { gfid, is_directory, outcome });
+    }
+    if gfid == PIECES {
+        return Ok(Settled { gfid, is_directory, outcome: sharded::settle_directory(session).await });
+    }
     let outcome = match refusal(session, gfid, is_directory, &looks, rule).await {
         Some(failure) => Err(failure),
         None => heal(session, gfid).await,
@@ -125,16 +147,24 @@ async fn refusal(
     if is_directory && rule == Resolve::Size {
         return Some(Failure::NotForDirectories);
     }
-    // Judge without the rule: with it, nothing would count as split-brain.
-    let unruled = session.set.with_policy(Resolve::Leave);
-    let verdict = info::judge(&Session::new(&unruled), gfid).await.map(|(verdict, _)| verdict);
-    if !verdict.is_some_and(HealVerdict::is_split_brain) {
+    if !is_split(session, gfid).await {
         return Some(Failure::NotInSplitBrain);
     }
     if is_directory {
         return None;
     }
-    let copies = looks.copies(session.set.arbiter);
+    tie(rule, &looks.copies(session.set.arbiter))
+}
+
+async fn is_split(session: &Session<'_>, gfid: Gfid) -> bool {
+    // Judge without the rule: with it, nothing would count as split-brain.
+    let unruled = session.set.with_policy(Resolve::Leave);
+    let verdict = info::judge(&Session::new(&unruled), gfid).await.map(|(verdict, _)| verdict);
+    verdict.is_some_and(HealVerdict::is_split_brain)
+}
+
+/// Why the rule prefers none of these copies. `None` if it does.
+fn tie(rule: Resolve, copies: &SubvolMap<Option<Copy>>) -> Option<Failure> {
     let copies: Vec<_> = copies.iter().filter_map(|(_, copy)| *copy).filter(|copy| !copy.is_arbiter).collect();
     let largest = copies.iter().map(|copy| copy.size).max();
     match rule {
