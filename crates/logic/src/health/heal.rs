@@ -6,6 +6,7 @@ use mortar_api::status::{Finding, HealReport, Remedy};
 
 use super::{Snapshot, Standing, faults, finding, remedy};
 use crate::pool::{Member, Volume};
+use crate::shard;
 use crate::values::is_on;
 
 /// A heal without progress for this long counts as stalled. Heal daemons read the indexes every 5 s and retry after 1
@@ -29,16 +30,16 @@ fn split_brain(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
     // Every brick of a set reports the same files, so take the maximum and not the sum.
     let count =
         reports(snapshot, volume).map(|(_, report)| report.heal.split_brain).max().filter(|count| *count > 0)?;
-    let files: BTreeSet<&str> =
-        reports(snapshot, volume).flat_map(|(_, report)| report.split.iter().map(String::as_str)).collect();
+    let split = reports(snapshot, volume).flat_map(|(_, report)| &report.split);
+    let files: BTreeSet<String> = split.filter(|path| *path != "/.shard").map(|path| whole_file(path)).collect();
     let name = &*volume.name;
-    let settle = |file: &&&str| {
+    let settle = |file: &String| {
         remedy(
             &["mortar", "volume", "heal", name, "split-brain", "latest-mtime", file],
             "keeps the copy that was changed last",
         )
     };
-    let mut remedies: Vec<Remedy> = files.iter().take(FILES_SHOWN).map(|file| settle(&file)).collect();
+    let mut remedies: Vec<Remedy> = files.iter().take(FILES_SHOWN).map(settle).collect();
     remedies.push(remedy(&["mortar", "volume", "heal", name, "info"], "lists all, with the choices for each"));
     let what = if count == 1 { "1 file".to_owned() } else { format!("{count} files") };
     let (verb, it) = if count == 1 { ("is", "it") } else { ("are", "they") };
@@ -55,6 +56,11 @@ fn split_brain(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
             ),
         )
     })
+}
+
+/// What commands call the file at `path`, or the sharded file that has a piece there.
+fn whole_file(path: &str) -> String {
+    shard::base_of_path(path.as_bytes()).map_or_else(|| path.to_owned(), |base| format!("gfid:{base}"))
 }
 
 fn stalled(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
@@ -119,6 +125,21 @@ mod tests {
         assert_eq!(pool.found(), ["split-brain imap0"]);
         let command = &pool.findings()[0].remedies[0].command;
         assert_eq!(command, r"mortar volume heal imap0 split-brain latest-mtime '/it'\''s mine'");
+    }
+
+    #[test]
+    fn the_pieces_of_a_file_share_one_command() {
+        let base = mortar_types::Gfid([7; 16]);
+        let pool = Pool::replica_2().guarded().told(1, |report| {
+            report.heals[0].heal.split_brain = 3;
+            report.heals[0].split =
+                vec!["/.shard".to_owned(), format!("/.shard/{base}.1"), format!("/.shard/{base}.2")];
+        });
+        let remedies = &pool.findings()[0].remedies;
+        assert!(
+            remedies.len() == 2 && remedies[0].command.ends_with(&format!("latest-mtime gfid:{base}")),
+            "{remedies:?}"
+        );
     }
 
     #[test]
