@@ -252,8 +252,12 @@ impl Lookups {
         }
         match findings.found {
             NameKind::File { at } => {
+                let linked = replies[hashed].as_ref().and_then(|reply| Some(reply.as_ref().ok()?.stat.gfid));
                 let reply = take(replies, at)?;
-                if held.is_some() {
+                if held.is_some() && findings.pointer == Pointer::Replace && linked == Some(reply.stat.gfid) {
+                    // In place: while a settled directory lacks the link file, other lookups do not find the file.
+                    drop(links::point_to(&root, set.get(hashed), reply.stat.gfid, set.get(at)).await);
+                } else if held.is_some() {
                     mend_pointer(&root, set.get(hashed), (parent, name), findings.pointer, &reply.stat, set.get(at))
                         .await;
                 }

@@ -48,11 +48,15 @@ async fn redirect(root: &Context, at: &Arc<Subvol>, made: &Iatt, target: &Arc<Su
         make_mode_of_link(root, at, gfid).await?;
     }
     if made.nlink > 1 || made.size > 0 || !is_link {
-        let dict = Some(Dict::new().with(keys::XATTR_DHT_LINKTO, linkto::value(&target.name)));
-        let setxattr = Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() };
-        at.fop(root, setxattr).await?;
+        point_to(root, at, gfid, target).await?;
     }
     Ok(())
+}
+
+/// Gives a link file another target.
+pub(crate) async fn point_to(root: &Context, at: &Arc<Subvol>, gfid: Gfid, target: &Arc<Subvol>) -> Outcome<()> {
+    let dict = Some(Dict::new().with(keys::XATTR_DHT_LINKTO, linkto::value(&target.name)));
+    at.fop(root, Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() }).await.map(drop)
 }
 
 /// Sets the mode by which clients recognise a link file.

@@ -9,6 +9,7 @@ mod concurrent;
 mod fixture;
 mod growth;
 mod left_behind;
+mod link_files;
 mod lock_order;
 mod migration;
 mod names;

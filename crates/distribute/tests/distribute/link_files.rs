@@ -1,0 +1,36 @@
+//! Files that are found only through a link file.
+
+use mortar_types::{Gfid, keys};
+
+use crate::bricks::{Volume, many};
+use crate::can_run;
+
+/// Makes a file with a link file in a directory. Returns its name and the brick of the link file.
+async fn misplaced(volume: &Volume, dir: Gfid, path: &str) -> (String, usize) {
+    let client = volume.client();
+    for name in many(64) {
+        client.put(dir, "new").await;
+        client.rename((dir, "new"), (dir, &name)).await.unwrap();
+        if let [link] = volume.where_is(&format!("{path}/{name}")).1[..] {
+            return (name, link);
+        }
+    }
+    panic!("all names belong to one subvolume");
+}
+
+/// The removal of bricks renumbers the subvolumes that follow them.
+#[tokio::test]
+async fn a_link_file_with_a_former_target_is_never_missing_while_it_is_corrected() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let dir = volume.client().mkdir(Gfid::ROOT, "d").await.unwrap();
+    let (name, link) = misplaced(&volume, dir, "d").await;
+    let (brick, path, client) = (&volume.bricks[link], format!("d/{name}"), volume.client());
+    let right = brick.xattr(&path, keys::XATTR_DHT_LINKTO);
+    brick.set_xattr(&path, keys::XATTR_DHT_LINKTO, b"v-client-2\0");
+    client.lookup(dir, &name).await.unwrap();
+    assert_eq!(brick.xattr(&path, keys::XATTR_DHT_LINKTO), right);
+    assert!(!client.logs()[link].contains(&"UNLINK"), "{:?}", client.logs());
+}
