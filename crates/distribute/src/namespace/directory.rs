@@ -216,10 +216,12 @@ impl Directories {
 
 fn trust(dir: &Dir, commit: Option<VolumeCommit>) -> Trust {
     let set = &dir.set;
+    // A piece that is not found reads as zeros and is made a second time, so it must not depend on a link file.
+    let has_pieces = dir.gfid == mortar_logic::shard::PIECES;
     Trust {
         subvolumes: set.len(),
-        optimize: set.options.lookup_optimize,
-        unhashed: set.options.lookup_unhashed,
+        optimize: set.options.lookup_optimize && !has_pieces,
+        unhashed: set.options.lookup_unhashed || has_pieces,
         layout_commit: dir.layout.commit_hash(),
         // A volume that was never rebalanced has no commit hash. That counts as 0, which its directories have, too.
         volume_commit: commit.and_then(|commit| commit.hash).unwrap_or(0),

@@ -1,6 +1,8 @@
 //! Files that are found only through a link file.
 
-use mortar_types::{Gfid, keys};
+use mortar_logic::shard::{PIECES, PIECES_NAME};
+use mortar_types::fop::{Mkdir, Unlink};
+use mortar_types::{Dict, Fops as _, Gfid, Value, keys};
 
 use crate::bricks::{Volume, many};
 use crate::can_run;
@@ -33,4 +35,18 @@ async fn a_link_file_with_a_former_target_is_never_missing_while_it_is_corrected
     client.lookup(dir, &name).await.unwrap();
     assert_eq!(brick.xattr(&path, keys::XATTR_DHT_LINKTO), right);
     assert!(!client.logs()[link].contains(&"UNLINK"), "{:?}", client.logs());
+}
+
+#[tokio::test]
+async fn a_piece_of_a_sharded_file_is_found_without_its_link_file() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let (client, xdata) = (volume.client(), Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(PIECES))));
+    client.fop(Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: PIECES_NAME.into(), xdata }).await.unwrap();
+    let (name, link) = misplaced(&volume, PIECES, PIECES_NAME).await;
+    let unlink = Unlink { parent: PIECES, name: name.clone().into(), flags: 0, xdata: None };
+    client.connections[link].call(&client.ctx, unlink.into()).await.unwrap();
+    assert_eq!(volume.client().content(PIECES, &name).await.unwrap(), "new");
 }
