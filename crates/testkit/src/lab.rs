@@ -268,6 +268,24 @@ impl Host {
         Ok(host)
     }
 
+    /// Replaces the brick disk's ext4 by an empty XFS.
+    pub fn format_xfs(&self) -> Result<()> {
+        let disk = self.dir.join("disk.img");
+        let bytes = disk.metadata()?.len();
+        let disk = disk.display();
+        // A new file, because the kernel may release the old one's loop device late.
+        self.ok(&format!(
+            "umount /srv/gfs && rm {disk} && truncate -s {bytes} {disk} && mkfs.xfs -q {disk} && mount -o loop {disk} /srv/gfs"
+        ))
+        .map(drop)
+    }
+
+    /// Replaces the installed `mortar` by another version; what runs goes on running.
+    pub fn install_version(&self, binary: &Path) -> Result<()> {
+        let line = "mountpoint -q /usr/sbin; for name; do ln -sf \"$0\" /usr/sbin/$name; done";
+        program::output(self.command("bash").args(["-ec", line]).arg(binary).args(NAMES)).map(drop)
+    }
+
     /// Replaces the machine's own GlusterFS by [`Options::binary`], as an upgrade does; what runs goes on running.
     pub fn install(&self) -> Result<()> {
         let dir = self.dir.display();
@@ -339,6 +357,23 @@ impl Host {
         let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         ensure!(output.status.success(), "{}# {line}\n{stdout}{stderr}({})", self.name, output.status);
         Ok(stdout.into_owned())
+    }
+
+    /// Runs a line that must succeed within `limit`, and returns all that it printed. Unlike [`Self::ok`], it also
+    /// returns when a mount holds the command so that no signal ends it.
+    pub fn ok_within(&self, limit: std::time::Duration, line: &str) -> Result<String> {
+        let printed = tempfile::NamedTempFile::new_in(&self.dir)?;
+        let mut command = self.command("bash");
+        command.args(["-c", line]).stdin(Stdio::null());
+        let mut child =
+            command.stdout(printed.as_file().try_clone()?).stderr(printed.as_file().try_clone()?).spawn()?;
+        crate::wait::until(limit, || !matches!(child.try_wait(), Ok(None)));
+        let status = child.try_wait()?;
+        program::abandon(child);
+        let text = String::from_utf8_lossy(&fs::read(printed.path())?).into_owned();
+        let status = status.with_context(|| format!("{}# {line}\n{text}(no end in {limit:?})", self.name))?;
+        ensure!(status.success(), "{}# {line}\n{text}({status})", self.name);
+        Ok(text)
     }
 
     /// Starts a line in the background.

@@ -9,7 +9,7 @@ mod arrows;
 pub mod lab;
 pub mod loop_disk;
 pub mod needs;
-mod program;
+pub mod program;
 pub mod tree;
 #[cfg(test)]
 mod type_names;

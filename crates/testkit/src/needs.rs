@@ -39,7 +39,7 @@ const SKIP_NOTHING: &str = "MORTAR_SKIP_NOTHING";
 
 impl Need {
     /// What to say when it is missing, `None` when it is there.
-    fn missing(self) -> Option<String> {
+    pub fn missing(self) -> Option<String> {
         match self {
             Self::Root => (!rustix::process::geteuid().is_root()).then(|| "root".to_owned()),
             Self::Fuse => (!Path::new("/dev/fuse").exists()).then(|| "/dev/fuse".to_owned()),
