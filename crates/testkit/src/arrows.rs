@@ -10,7 +10,7 @@ const PURE: [&str; 4] = ["types", "wire", "logic", "api"];
 const PURE_DEPENDENCIES: [&str; 9] =
     ["async-trait", "bytes", "parking_lot", "regex", "serde", "serde_json", "smallvec", "thiserror", "uuid"];
 /// Crates for tests, which nothing that ships depends on.
-const FOR_TESTS: [&str; 4] = ["fakes", "testkit", "stranger", "sim"];
+const FOR_TESTS: [&str; 5] = ["fakes", "testkit", "campaign", "stranger", "sim"];
 
 #[derive(Default)]
 struct Manifest {

@@ -1,0 +1,94 @@
+//! An admin adds, removes and exchanges bricks, as `docs/operate.md` says.
+
+use anyhow::{Context, Result, ensure};
+use rand::RngExt as _;
+
+use super::stage::ADMIN_PATIENCE;
+use super::{Declined, Stage};
+use crate::cluster::{Cluster, insist};
+
+/// Adds a replica set if the volume has only one. Directories that are made afterwards use both.
+pub(crate) fn provide_two_sets(cluster: &Cluster) -> Result<()> {
+    if cluster.sets()?.len() < 2 {
+        add_set(cluster, 0)?;
+        cluster.await_whole(cluster.settings.patience())?;
+        // Time for the mounts to take the new graph.
+        crate::clock::sleep(2.0);
+    }
+    Ok(())
+}
+
+fn add_set(cluster: &Cluster, first_server: usize) -> Result<()> {
+    let layout = cluster.setup.layout;
+    let set: Vec<String> =
+        (0..layout.copies()).map(|at| cluster.new_brick((first_server + at) % layout.bricks())).collect();
+    bring_in(cluster, &set[0], "add-brick", &set.join(" "))
+}
+
+/// Repeats a command until the volume has `brick`. A command that has failed may still have taken effect.
+fn bring_in(cluster: &Cluster, brick: &String, verb: &str, words: &str) -> Result<()> {
+    insist(ADMIN_PATIENCE, || match cluster.volume(verb, words) {
+        Err(error) if !cluster.sets()?.concat().contains(brick) => Err(error),
+        _ => Ok(()),
+    })
+}
+
+pub(super) fn grow(stage: &Stage) -> Result<()> {
+    add_set(stage.cluster, stage.aim.server).context(Declined)?;
+    // Without `force`, no file moves to a brick whose disk is fuller.
+    stage.request("rebalance", "start force")?;
+    stage.under_way();
+    await_job(stage.cluster, "rebalance", "status")
+}
+
+pub(super) fn shrink(stage: &Stage) -> Result<()> {
+    let (cluster, sets) = (stage.cluster, stage.cluster.sets()?);
+    let set = &sets[stage.chance().random_range(0..sets.len())];
+    let words = |last: &str| format!("{} {last}", set.join(" "));
+    stage.request("remove-brick", &words("start"))?;
+    stage.under_way();
+    await_job(cluster, "remove-brick", &words("status"))?;
+    // Whatever the status says: `commit` must refuse while a file is left on the bricks.
+    let committed = cluster.volume("remove-brick", &words("commit"));
+    if committed.is_err() {
+        insist(cluster.settings.patience(), || match cluster.volume("remove-brick", &words("stop")) {
+            Err(error) if cluster.ask("status", "tasks")?.contains(&set[0]) => Err(error),
+            _ => Ok(()),
+        })?;
+    }
+    committed.map(drop).context(Declined)
+}
+
+fn await_job(cluster: &Cluster, verb: &str, words: &str) -> Result<()> {
+    insist(3 * cluster.settings.patience(), || {
+        // The job's own status lacks the nodes that have not begun, and fails if the other event has replaced the job.
+        let status = cluster.ask("status", "tasks")? + &cluster.ask(verb, words).unwrap_or_default();
+        ensure!(!status.contains("in progress"), "the job does not end:\n{status}");
+        cluster.note(&status);
+        Ok(())
+    })
+}
+
+fn aimed_brick(stage: &Stage) -> Result<String> {
+    let prefix = format!("{}:", stage.server().name());
+    let brick = stage.cluster.sets()?.concat().into_iter().find(|brick| brick.starts_with(&prefix));
+    brick.context("the server has no brick").context(Declined)
+}
+
+pub(super) fn exchange(stage: &Stage) -> Result<()> {
+    let (cluster, brick) = (stage.cluster, aimed_brick(stage)?);
+    let (host, path) = cluster.locate(&brick)?;
+    let said = stage.request("reset-brick", &format!("{brick} start"))?;
+    // The manual tells the admin to keep the old disk after a note about files that another copy lacks.
+    if said.contains("only good copy") {
+        stage.demand("reset-brick", &format!("{brick} {brick} commit force"))?;
+        return Err(anyhow::anyhow!(said).context(Declined));
+    }
+    insist(ADMIN_PATIENCE, || cluster.run(host, &format!("rm -rf {path} && sync -f /srv/gfs")))?;
+    stage.demand("reset-brick", &format!("{brick} {brick} commit"))
+}
+
+pub(super) fn replace(stage: &Stage) -> Result<()> {
+    let (old, new) = (aimed_brick(stage)?, stage.cluster.new_brick(stage.aim.server));
+    bring_in(stage.cluster, &new, "replace-brick", &format!("{old} {new} commit force")).context(Declined)
+}

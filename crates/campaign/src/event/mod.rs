@@ -1,0 +1,123 @@
+//! The events. Each strikes, calls [`Stage::hold`] or [`Stage::under_way`], and undoes what it has broken.
+
+mod bricks;
+mod crashes;
+mod maintenance;
+mod network;
+mod options;
+mod pauses;
+mod stage;
+
+use anyhow::Result;
+
+use crate::clock::Seconds;
+pub(crate) use bricks::provide_two_sets;
+pub(crate) use stage::{Declined, Stage};
+
+#[rustfmt::skip]
+pub(crate) static EVENTS: &[Event] = {
+    use Harm::{AllServers, ClientLink, Disk, EachServer, Mount, Network, Nothing, Server};
+    use Mark::{Moves, NeedsMover, NeedsOlder, NeedsReplicas, NeedsTwoSets};
+    &[
+        row("kill-brick", Server, &[], crashes::brick, "A server's bricks are killed, and its daemon starts them again"),
+        row("kill-daemon", Server, &[], crashes::daemon, "A server's daemon is killed"),
+        row("kill-server", Server, &[], crashes::server, "All processes of a server are killed"),
+        row("kill-healer", Nothing, &[NeedsReplicas], crashes::healer, "A healer is killed"),
+        row("kill-mover", Nothing, &[NeedsMover], crashes::mover, "A process that moves files is killed"),
+        row("kill-mount", Mount, &[], crashes::mount, "A mount is killed"),
+        row("power-cut", Server, &[], crashes::power_cut, "A server loses power and all that is not synced"),
+        row("blackout", AllServers, &[], crashes::blackout, "All servers lose power"),
+        row("cut-server", Server, &[], network::server, "A server is cut off"),
+        row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
+        row("cut-one-path", Server, &[], network::one_path, "One client cannot reach one server"),
+        row("cut-client", ClientLink, &[], network::client, "A client is cut off"),
+        row("cut-all", Network, &[], network::all, "The switch restarts"),
+        row("pause-server", Server, &[], pauses::server, "All processes of a server stand still"),
+        row("pause-healer", Nothing, &[NeedsReplicas], pauses::healer, "A healer stands still"),
+        row("pause-mover", Nothing, &[NeedsMover], pauses::mover, "A process that moves files stands still"),
+        row("pause-mount", Mount, &[], pauses::mount, "A mount stands still"),
+        row("restart-in-turn", EachServer, &[], maintenance::restart_in_turn, "Each server restarts when the last one is healed"),
+        row("upgrade", EachServer, &[NeedsOlder], maintenance::upgrade, "The servers are upgraded from --older"),
+        row("heal", Nothing, &[NeedsReplicas], maintenance::full_heal, "A full heal"),
+        row("new-keys", Nothing, &[], maintenance::new_keys, "All hosts get new keys"),
+        row("grow", Nothing, &[Moves], bricks::grow, "A replica set is added, and the volume is rebalanced"),
+        row("shrink", Nothing, &[Moves, NeedsTwoSets], bricks::shrink, "A replica set is emptied and removed"),
+        row("exchange-disk", Disk, &[NeedsReplicas], bricks::exchange, "A brick starts empty after reset-brick"),
+        row("replace-brick", Disk, &[NeedsReplicas], bricks::replace, "A new brick takes the place of another"),
+        row("volume-set", Nothing, &[], options::of_mounts, "Options change, and with them the mounts' graphs"),
+        row("throttle", Nothing, &[], options::of_jobs, "The pace of movers and healers changes"),
+        row("squash", Nothing, &[], options::squash, "All users are squashed for a while"),
+    ]
+};
+
+#[derive(Debug)]
+pub(crate) struct Event {
+    pub(crate) name: &'static str,
+    pub(crate) harm: Harm,
+    marks: &'static [Mark],
+    pub(crate) run: fn(&Stage) -> Result<()>,
+    pub(crate) about: &'static str,
+}
+
+const fn row(
+    name: &'static str,
+    harm: Harm,
+    marks: &'static [Mark],
+    run: fn(&Stage) -> Result<()>,
+    about: &'static str,
+) -> Event {
+    Event { name, harm, marks, run, about }
+}
+
+impl Event {
+    pub(crate) fn has(&self, mark: Mark) -> bool {
+        self.marks.contains(&mark)
+    }
+}
+
+/// What an event takes away. This decides which pairs are drawn, and what the judges excuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Harm {
+    /// Nothing that applications need.
+    Nothing,
+    /// One server, for a while.
+    Server,
+    /// The contents of one brick, for good.
+    Disk,
+    /// One server after the other, with a heal in between.
+    EachServer,
+    AllServers,
+    /// The process of one mount.
+    Mount,
+    /// The link of one client.
+    ClientLink,
+    /// All links.
+    Network,
+}
+
+impl Harm {
+    pub(crate) fn is_of_one_server(self) -> bool {
+        matches!(self, Self::Server | Self::Disk)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    /// It starts movers.
+    Moves,
+    /// It can only strike during an event that moves.
+    NeedsMover,
+    NeedsReplicas,
+    NeedsTwoSets,
+    /// The servers begin with the older program.
+    NeedsOlder,
+}
+
+/// What was drawn for an event, which uses the parts that it needs.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Aim {
+    pub(crate) server: usize,
+    pub(crate) client: &'static str,
+    pub(crate) span: Seconds,
+    pub(crate) seed: u64,
+}

@@ -1,0 +1,148 @@
+//! Counters that hosts raise under a lock, as Cyrus does with the numbers of mails.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
+use anyhow::{Context, Result};
+use rand::RngExt as _;
+use rustix::fs::FlockOperation::{self, LockExclusive, LockShared, NonBlockingLockExclusive, Unlock};
+use rustix::io::Errno;
+
+use super::files::{KeptOpen, create_synced, open, write_synced};
+use super::{Trait, Work};
+use crate::clock::sleep;
+use crate::ledger::{Answer, Call};
+use crate::worker::Worker;
+
+pub(super) const SHORT: Work = Work {
+    name: "counters",
+    about: "Counters under fcntl and flock locks, for which hosts wait",
+    share: 0.7,
+    traits: &[Trait::Locks],
+    prepare,
+    run: run_short,
+    audit,
+};
+
+pub(super) const UPGRADES: Work = Work {
+    name: "lock-upgrades",
+    about: "A counter whose hosts turn a read lock into a write lock",
+    share: 0.2,
+    run: run_upgrades,
+    ..SHORT
+};
+
+pub(super) const LONG: Work = Work {
+    name: "long-locks",
+    about: "Locks that are held through both events, while another host asks for them",
+    share: 0.4,
+    traits: &[Trait::Locks, Trait::Lingers],
+    run: run_long,
+    ..SHORT
+};
+
+const COUNTERS: u64 = 6;
+
+fn name(index: u64) -> String {
+    format!("counter{index}")
+}
+
+fn prepare(_: &Worker) -> Result<()> {
+    (0..COUNTERS).try_for_each(|index| create_synced(&name(index), &[0; 8]))
+}
+
+fn run_short(worker: &Worker) {
+    worker.lanes(COUNTERS, |index| {
+        let mut counter = Counter::new(worker, index);
+        worker
+            .repeat(index, 0.4, |_, chance| counter.count(&[LockExclusive], || sleep(chance.random_range(0.0..0.15))));
+    });
+}
+
+fn run_upgrades(worker: &Worker) {
+    let mut counter = Counter::new(worker, 0);
+    worker.repeat(0, 0.2, |_, _| counter.count(&[LockShared, LockExclusive], || ()));
+}
+
+fn run_long(worker: &Worker) {
+    let hold = || {
+        while !worker.must_stop() {
+            sleep(0.1);
+        }
+    };
+    worker.lanes(COUNTERS, |index| {
+        let mut counter = Counter::new(worker, index);
+        if worker.job.hosts[index as usize % worker.job.hosts.len()] == worker.job.host {
+            worker.repeat(index, 0.5, |_, _| counter.count(&[LockExclusive], hold));
+        } else {
+            worker.repeat(index, 0.5, |_, _| counter.count(&[NonBlockingLockExclusive], || ()));
+        }
+    });
+}
+
+struct Counter<'a> {
+    worker: &'a Worker,
+    index: u64,
+    file: KeptOpen,
+}
+
+impl<'a> Counter<'a> {
+    fn new(worker: &'a Worker, index: u64) -> Self {
+        Self { worker, index, file: KeptOpen::default() }
+    }
+
+    /// Takes `locks` in turn, reads the number, calls `hold`, writes the next number and unlocks.
+    fn count(&mut self, locks: &[FlockOperation], hold: impl FnOnce()) {
+        let (index, clock) = (self.index, self.worker.job.clock);
+        let count = |file: &File| {
+            let mut answer = Answer::Busy;
+            if acquire(file, index, locks)? {
+                let (from, number) = (clock.now(), read(file)? + 1);
+                hold();
+                // The write's success proves that the lock was held until the write began, and no longer.
+                answer = Answer::Counted { number, from, to: clock.now() };
+                write_synced(file, &number.to_be_bytes(), 0)?;
+            }
+            lock(file, index, Unlock).context("unlock")?;
+            Ok(answer)
+        };
+        self.worker.ledger.record(Call::Count(name(index)), || self.file.with(|| open(&name(index)), count));
+    }
+}
+
+/// Returns false if a lock is refused because of another owner.
+fn acquire(file: &File, index: u64, locks: &[FlockOperation]) -> Result<bool> {
+    for &operation in locks {
+        match lock(file, index, operation) {
+            Err(Errno::DEADLK) => return Ok(false),
+            Err(Errno::AGAIN) if operation == NonBlockingLockExclusive => return Ok(false),
+            outcome => outcome.context("lock")?,
+        }
+        if operation == LockShared {
+            // Time for another host to become a reader too.
+            sleep(0.05);
+        }
+    }
+    Ok(true)
+}
+
+/// Every third counter is locked with flock(2).
+fn lock(file: &File, index: u64, operation: FlockOperation) -> Result<(), Errno> {
+    if index % 3 == 2 { rustix::fs::flock(file, operation) } else { rustix::fs::fcntl_lock(file, operation) }
+}
+
+fn read(file: &File) -> Result<u64> {
+    let mut bytes = [0; 8];
+    file.read_exact_at(&mut bytes, 0).context("read")?;
+    Ok(u64::from_be_bytes(bytes))
+}
+
+/// Reads under the lock, so that a lock which was left behind shows as a hang.
+fn audit(_: &Worker) -> Result<Answer> {
+    let read_locked = |index| {
+        let file = open(&name(index))?;
+        lock(&file, index, LockExclusive).context("lock")?;
+        Ok((name(index), read(&file)?))
+    };
+    (0..COUNTERS).map(read_locked).collect::<Result<_>>().map(Answer::Counters)
+}

@@ -1,0 +1,92 @@
+//! Maildirs that all hosts share. A mail is a register whose value says where it lies.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use anyhow::{Context, Result, bail};
+use rand::RngExt as _;
+
+use super::files::{change_names, create_synced, page};
+use super::{Trait, Work};
+use crate::ledger::{Answer, Call};
+use crate::worker::Worker;
+
+pub(super) const WORK: Work = Work {
+    name: "mail",
+    about: "Deliveries, renames and removals in shared folders",
+    share: 1.0,
+    traits: &[Trait::Glusterfs],
+    prepare,
+    run,
+    audit,
+};
+
+const BOXES: u64 = 3;
+/// The bits of a mail's value.
+const IN_NEW: u64 = 1;
+const IN_CUR: u64 = 2;
+
+fn prepare(_: &Worker) -> Result<()> {
+    for mailbox in 0..BOXES {
+        for folder in ["tmp", "new", "cur"] {
+            fs::create_dir(format!("{folder}{mailbox}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn run(worker: &Worker) {
+    worker.lanes(BOXES, |mailbox| {
+        // A mail whose last change has failed is left alone.
+        let mut mails: Vec<(String, u64)> = Vec::new();
+        worker.repeat(mailbox, 0.2, |number, chance| {
+            let (name, value) = if mails.is_empty() || chance.random_bool(0.5) {
+                (format!("{}-{mailbox}-{number}", worker.job.host), IN_NEW)
+            } else {
+                let (name, value) = mails.swap_remove(chance.random_range(0..mails.len()));
+                (name, if value == IN_NEW { IN_CUR } else { 0 })
+            };
+            let done = worker.ledger.record(Call::Write(name.clone(), value), || change(mailbox, &name, value));
+            if done && value != 0 {
+                mails.push((name, value));
+            } else if value == IN_CUR {
+                worker
+                    .ledger
+                    .record(Call::Write(name, IN_NEW | IN_CUR), || bail!("a failed rename may leave both names"));
+            }
+        });
+    });
+}
+
+fn change(mailbox: u64, name: &str, value: u64) -> Result<Answer> {
+    let [tmp, new, cur] = ["tmp", "new", "cur"].map(|folder| format!("{folder}{mailbox}"));
+    let path = |folder: &str| format!("{folder}/{name}");
+    match value {
+        IN_NEW => {
+            create_synced(&path(&tmp), &page(name, 1))?;
+            change_names(&[&new], || fs::rename(path(&tmp), path(&new)).context("rename"))
+        }
+        IN_CUR => change_names(&[&cur, &new], || fs::rename(path(&new), path(&cur)).context("rename")),
+        _ => change_names(&[&cur], || fs::remove_file(path(&cur)).context("unlink")),
+    }
+}
+
+fn audit(_: &Worker) -> Result<Answer> {
+    let mut mails = BTreeMap::new();
+    for (folder, bit) in (0..BOXES).flat_map(|at| [(format!("new{at}"), IN_NEW), (format!("cur{at}"), IN_CUR)]) {
+        for entry in fs::read_dir(&folder).with_context(|| format!("list {folder}"))? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            let path = format!("{folder}/{name}");
+            let bytes = fs::read(&path).with_context(|| format!("read {path}"))?;
+            if bytes != page(&name, 1) {
+                return Ok(Answer::Damaged(format!("{path} has {} bytes that are not the mail", bytes.len())));
+            }
+            let value = mails.entry(name).or_insert(0);
+            if *value & bit != 0 {
+                return Ok(Answer::Damaged(format!("{path} is listed twice")));
+            }
+            *value |= bit;
+        }
+    }
+    Ok(Answer::Registers(mails))
+}

@@ -1,0 +1,66 @@
+//! The kinds of work. Each runs in a directory of its own, and records its operations as [`crate::ledger::Call`]s.
+
+mod counters;
+mod files;
+mod log;
+mod mail;
+mod pages;
+mod replace;
+mod sqlite;
+mod thin;
+
+use anyhow::Result;
+
+use crate::ledger::Answer;
+use crate::setup::GLUSTERFS_CLIENT;
+use crate::worker::Worker;
+
+pub(crate) static WORKS: &[Work] = &[
+    mail::WORK,
+    replace::WORK,
+    pages::WORK,
+    thin::WORK,
+    log::WORK,
+    counters::SHORT,
+    counters::UPGRADES,
+    counters::LONG,
+    sqlite::WORK,
+];
+
+#[derive(Debug)]
+pub(crate) struct Work {
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
+    /// The share of rounds that have this work. One work can hide the faults of another, as when a lock keeps a
+    /// shrink from ending.
+    pub(crate) share: f64,
+    pub(crate) traits: &'static [Trait],
+    /// Makes the files, on one host.
+    pub(crate) prepare: fn(&Worker) -> Result<()>,
+    /// Works until it must stop, on each host.
+    pub(crate) run: fn(&Worker),
+    /// Reads all that the work has left.
+    pub(crate) audit: fn(&Worker) -> Result<Answer>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trait {
+    /// It takes locks, which a host may lose when it is cut off.
+    Locks,
+    /// Its operations take long on purpose.
+    Lingers,
+    /// It runs only on sharded volumes.
+    Sharded,
+    /// GlusterFS's client takes part, because the work needs no promise that only Mortar's mount gives.
+    Glusterfs,
+}
+
+impl Work {
+    pub(crate) fn has(&self, wanted: Trait) -> bool {
+        self.traits.contains(&wanted)
+    }
+
+    pub(crate) fn suits(&self, host: &str) -> bool {
+        host != GLUSTERFS_CLIENT || self.has(Trait::Glusterfs)
+    }
+}
