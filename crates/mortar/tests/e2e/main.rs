@@ -8,6 +8,7 @@
 mod bad_input;
 mod brick_fields;
 mod brick_prepare;
+mod campaign;
 mod certificates;
 mod cluster;
 mod csi;
