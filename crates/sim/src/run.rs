@@ -71,7 +71,7 @@ pub fn run(setup: &Setup) -> Report {
         let play = async {
             match setup.scenario {
                 Scenario::Distribute => growth::play(setup, &trace).await,
-                Scenario::TwoByTwo | Scenario::TwoByThree => sets::play(setup, &trace).await,
+                Scenario::Witness | Scenario::TwoByTwo | Scenario::TwoByThree => sets::play(setup, &trace).await,
                 _ if setup.rule.is_some() => sets::play(setup, &trace).await,
                 _ => {
                     let play = Play::new(setup, &trace);

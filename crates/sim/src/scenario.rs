@@ -9,6 +9,8 @@ use crate::rules::Rule;
 pub enum Scenario {
     /// Two copies, no quorum: one brick, the same all the time, is struck.
     Replicate2,
+    /// Two copies with the pool as their witness: any bricks, any links.
+    Witness,
     /// Three copies, quorum auto: any bricks, any links.
     Replicate3,
     /// Two copies and an arbiter, quorum auto.
@@ -23,12 +25,20 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 6] =
-        [Self::Replicate2, Self::Replicate3, Self::Arbiter, Self::Distribute, Self::TwoByTwo, Self::TwoByThree];
+    pub const ALL: [Self; 7] = [
+        Self::Replicate2,
+        Self::Witness,
+        Self::Replicate3,
+        Self::Arbiter,
+        Self::Distribute,
+        Self::TwoByTwo,
+        Self::TwoByThree,
+    ];
 
     pub const fn name(self) -> &'static str {
         match self {
             Self::Replicate2 => "replicate2",
+            Self::Witness => "witness",
             Self::Replicate3 => "replicate3",
             Self::Arbiter => "arbiter",
             Self::Distribute => "distribute",
@@ -45,7 +55,7 @@ impl Scenario {
     pub const fn bricks(self) -> usize {
         match self {
             Self::Distribute => 1,
-            Self::Replicate2 | Self::TwoByTwo => 2,
+            Self::Replicate2 | Self::Witness | Self::TwoByTwo => 2,
             Self::Replicate3 | Self::Arbiter | Self::TwoByThree => 3,
         }
     }
@@ -54,7 +64,7 @@ impl Scenario {
     pub const fn sets(self) -> usize {
         match self {
             Self::TwoByTwo | Self::TwoByThree => 2,
-            Self::Replicate2 | Self::Replicate3 | Self::Arbiter | Self::Distribute => 1,
+            Self::Replicate2 | Self::Witness | Self::Replicate3 | Self::Arbiter | Self::Distribute => 1,
         }
     }
 
@@ -67,7 +77,7 @@ impl Scenario {
 
     pub const fn quorum(self) -> Quorum {
         match self {
-            Self::Replicate2 | Self::Distribute | Self::TwoByTwo => Quorum::None,
+            Self::Replicate2 | Self::Witness | Self::Distribute | Self::TwoByTwo => Quorum::None,
             Self::Replicate3 | Self::Arbiter | Self::TwoByThree => Quorum::Auto,
         }
     }

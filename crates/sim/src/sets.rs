@@ -103,7 +103,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
         )
     };
     let bricks: Vec<Arc<Brick>> = (0..count).map(brick).collect();
-    let is_witnessed = setup.scenario == Scenario::TwoByTwo && rng.chance(50);
+    let is_witnessed = setup.scenario == Scenario::Witness || setup.scenario == Scenario::TwoByTwo && rng.chance(50);
     let pool = is_witnessed.then(|| Pool::new(count, &net, trace)).transpose().map_err(|error| error.to_string())?;
     let stale_ms = if setup.faults.may_lose_copies() { STALE_MS } else { 0 };
     let options = Options { by_gfid: rng.chance(50), lookup_optimize: rng.chance(80), ..Options::default() };
@@ -147,7 +147,11 @@ impl SetsPlay {
         let links = self.connect(number, self.link_options);
         let mut sets = Vec::new();
         for replicas in self.sets() {
-            let options = mortar_replicate::Options { asks_leads: self.setup.leads, ..replicas.options(&mut self.rng) };
+            let options = mortar_replicate::Options {
+                asks_leads: self.setup.leads,
+                witness: self.setup.scenario == Scenario::Witness,
+                ..replicas.options(&mut self.rng)
+            };
             let set = Replicate::new(options, handles(&links[replicas.bricks()]));
             if let Some(pool) = &self.pool {
                 set.set_witness(pool.of(replicas, number));

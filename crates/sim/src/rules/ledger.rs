@@ -138,14 +138,22 @@ impl Ledger {
     }
 
     fn check_turns(&self) -> Result<(), String> {
-        for first in self.turns.iter().filter(|turn| !turn.may_be_lost) {
-            let Span { began, ended, .. } = first.span;
+        for first in &self.turns {
+            // An owner that may have lost its lock counts until it begins its last change that succeeds.
+            let ended = if first.may_be_lost { self.last_change_in(&first.span) } else { Some(first.span.ended) };
+            let (began, Some(ended)) = (first.span.began, ended) else { continue };
             let intrudes = |turn: &&Turn| turn.lock == first.lock && began < turn.span.began && turn.span.began < ended;
             if let Some(second) = self.turns.iter().find(intrudes) {
                 return Err(format!("two owners: {} and {} have lock {}", first.span, second.span, first.lock));
             }
         }
         Ok(())
+    }
+
+    fn last_change_in(&self, turn: &Span) -> Option<Moment> {
+        let done = self.written.values().filter(|change| change.fate == Fate::Done).map(|change| change.span);
+        let own = done.filter(|span| (span.client, span.process) == (turn.client, turn.process));
+        own.map(|span| span.began).filter(|began| (turn.began..turn.ended).contains(began)).max()
     }
 
     fn check_winners(&self) -> Result<(), String> {

@@ -13,6 +13,7 @@ use super::Rule;
 use super::ledger::{Fate, Mail, Measure, Moment, Move, Sight, Turn, Written, contents};
 use super::process::{OpenFd, RuleProcess, Sessions, fate};
 use crate::actor::log::lines;
+use crate::scenario::Scenario;
 use crate::walk;
 
 /// The file that is replaced, that grows, or that the owner of the lock writes.
@@ -182,6 +183,10 @@ impl RuleProcess {
     /// What the owner of a lock does: it reads what the last owner wrote, and writes something new.
     async fn use_turn(&mut self) -> Result<(), Errno> {
         self.read_version().await?;
+        if self.all.rule == Rule::Locks && self.all.setup.faults.may_lose_copies() && self.rng.chance(5) {
+            // Long enough for the lock to pass to another owner and back.
+            tokio::time::sleep(Duration::from_millis(self.rng.below(3_000))).await;
+        }
         if self.all.writes_in_place { self.overwrite().await } else { self.replace().await }
     }
 
@@ -199,7 +204,11 @@ impl RuleProcess {
         let used = self.use_turn().await;
         // Every other owner needs one of these bricks. Without a quorum, that is the one which no fault strikes.
         let scenario = self.all.setup.scenario;
-        let needed = if scenario.quorum() == Quorum::None { 1 } else { scenario.bricks() / 2 + 1 };
+        let needed = if scenario.quorum() == Quorum::None && scenario != Scenario::Witness {
+            1
+        } else {
+            scenario.bricks() / 2 + 1
+        };
         let turn = Turn { span: self.since(began), lock: 0, may_be_lost: self.connections_kept(&before) < needed };
         self.all.ledger.lock().turns.push(turn);
         self.lock(file, LockCmd::Set, LockType::Unlock).await.and(used)
