@@ -37,7 +37,7 @@ impl Changelogs {
         self.mark_with(gfid, targets, &verdict::accusations(accused, self.children.len(), slot), dirty, xdata).await
     }
 
-    /// Like [`Self::mark`], with separate counts for each accused copy.
+    /// Like [`Self::mark`], with separate counts for each accused copy. Nothing is marked unless those copies can be fenced.
     pub(crate) async fn mark_with(
         &self,
         gfid: Gfid,
@@ -46,11 +46,13 @@ impl Changelogs {
         dirty: Changelog,
         xdata: Option<Dict>,
     ) -> Marked {
-        self.fences.owe(pending.select(|_, counts| *counts != Changelog::CLEAN));
+        if let Err(refusal) = self.fences.fence(pending.select(|_, counts| *counts != Changelog::CLEAN)).await {
+            return self.read(&pending.map(|id, _| targets[id].then(|| Err(refusal.clone()))));
+        }
         self.record(gfid, targets, pending, dirty, xdata).await
     }
 
-    /// Like [`Self::mark_with`], for a caller that has itself passed the copies to be fenced to [`Fences::owe`].
+    /// Like [`Self::mark_with`], for a caller that has had its verdict [confirmed](Fences::confirm).
     pub(crate) async fn record(
         &self,
         gfid: Gfid,
@@ -106,8 +108,11 @@ impl Changelogs {
     /// Fails unless the accusations are recorded on a quorum. This must hold before a change is acknowledged, because
     /// another client may not reach all copies. A copy on which the inode was removed meanwhile counts as recorded.
     pub(crate) fn must_be_recorded(&self, recorded: &Marked) -> Outcome<()> {
-        // EIO instead of the brick's errno, which would look like a refusal of a change that was made.
-        if self.children.is_quorum(recorded.done.or(recorded.gone)) { Ok(()) } else { Err(Errno::EIO.into()) }
+        if self.children.is_quorum(recorded.done.or(recorded.gone)) {
+            return Ok(());
+        }
+        // EIO instead of a brick's errno, which would look like a refusal of a change that was made.
+        Err(recorded.errno.filter(|errno| *errno == Errno::ENOTCONN).unwrap_or(Errno::EIO).into())
     }
 
     /// The xattrop dict that lowers the dirty mark of a file's contents.

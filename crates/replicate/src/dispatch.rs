@@ -155,15 +155,6 @@ impl Dispatch {
         }
     }
 
-    /// Closes the file or directory that a reply says is open.
-    pub(crate) fn close_opened(&self, reply: &Reply) {
-        match reply {
-            Reply::CreateReply(reply) => self.fds.release(reply.fd),
-            Reply::OpenReply(reply) => self.fds.release(reply.fd),
-            _ => {}
-        }
-    }
-
     /// Requests that must be finished once begun.
     ///
     /// `abandoned`: the caller has stopped waiting.

@@ -1,24 +1,28 @@
 //! Working without a brick, with a witness (`cluster.quorum-type witness`).
 //!
-//! A client that works without one brick of a pair first has the pool fence that brick: before the first operation without it,
-//! and before it acknowledges an operation that the brick has missed. The pool fences only one of the two. So a client that
-//! reaches only the fenced brick cannot go on with old data. A fence is believed for a short time without asking again;
-//! lifting one takes longer than that.
+//! A client has the pool fence one brick of a pair before it changes the other one alone, believes the other one's answer
+//! alone, or accuses the brick. The pool fences only one of the two. So the brick that is not fenced has every
+//! acknowledged change, and is never accused. A fence is believed for a short time without asking again; lifting one takes
+//! longer than that.
 
-use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use mortar_logic::replicate::quorum::Quorum;
-use mortar_types::{ChildSet, Errno, Outcome, Request, SubvolId};
+use mortar_logic::replicate::verdict::{Answer, Mark, Verdict};
+use mortar_types::fop::LockType;
+use mortar_types::{ChildSet, Errno, Outcome, Request, SubvolId, SubvolMap};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::all_children::Replies;
 use crate::children::Children;
 
 /// How long a fence is believed without asking again. Lifting a fence waits longer than this between its two steps.
 pub const BELIEVED_FOR: Duration = Duration::from_secs(2);
+/// How long a refusal stands, so that requests do not wait for an absent pool one after the other.
+const REFUSED_FOR: Duration = Duration::from_millis(100);
 
 /// Decides which brick of a pair clients may work without.
 #[async_trait]
@@ -28,31 +32,25 @@ pub trait Witness: Send + Sync {
     async fn fence(&self, child: SubvolId) -> Result<(), Errno>;
 }
 
-tokio::task_local! {
-    /// Children that the change under way was made without.
-    static MISSING: Cell<ChildSet>;
-}
-
-/// Runs a change, and returns with its result the children that must be fenced before its caller hears of success.
-pub(crate) async fn watch<T>(change: impl Future<Output = Outcome<T>>) -> Outcome<(T, ChildSet)> {
-    MISSING.scope(Cell::new(ChildSet::NONE), async { Ok((change.await?, MISSING.with(Cell::get))) }).await
+/// What the witness has last said about a child.
+#[derive(Clone, Copy)]
+struct Ruling {
+    is_fenced: bool,
+    until: Instant,
 }
 
 pub(crate) struct Fences {
     children: Arc<Children>,
     witness: OnceLock<Arc<dyn Witness>>,
-    /// For each child, until when it is believed to be fenced.
-    until: Mutex<Vec<Option<Instant>>>,
-    /// Children that are known to miss what was acknowledged before: they must be fenced before anything else is.
-    owed: Mutex<ChildSet>,
+    rulings: Mutex<SubvolMap<Option<Ruling>>>,
     /// Held while the witness is asked.
     asking: tokio::sync::Mutex<()>,
 }
 
 impl Fences {
     pub(crate) fn new(children: Arc<Children>) -> Self {
-        let (witness, until, owed, asking) = Default::default();
-        Self { children, witness, until, owed, asking }
+        let rulings = Mutex::new(SubvolMap::filled(children.len(), None));
+        Self { children, witness: OnceLock::new(), rulings, asking: tokio::sync::Mutex::default() }
     }
 
     pub(crate) fn set_witness(&self, witness: Arc<dyn Witness>) {
@@ -60,79 +58,93 @@ impl Fences {
         let _ = self.witness.set(witness);
     }
 
-    /// Notes that these children missed a change and must be fenced. Inside [`watch`], this concerns only the running
-    /// change: if they cannot be fenced, that change fails, and later ones are made on all children.
-    pub(crate) fn owe(&self, accused: ChildSet) {
-        if self.witness.get().is_none() {
-            return;
-        }
-        let noted = MISSING.try_with(|missing| missing.set(missing.get().or(accused)));
-        if noted.is_err() {
-            let mut owed = self.owed.lock();
-            *owed = owed.or(accused);
-        }
-    }
-
     /// Before an operation: fences the children that cannot take part.
     pub(crate) async fn fence_missing(&self, request: &Request) -> Outcome<()> {
         if self.witness.get().is_none() || ends_something(request) {
             return Ok(());
         }
-        let up = self.children.up();
-        let everybody = self.children.everybody();
-        if up == everybody || up.is_empty() {
-            return Ok(());
-        }
-        self.fence(everybody.minus(up)).await
+        self.fence_all_but(self.children.up()).await
     }
 
-    /// After a change that was made without `missing`: fences those children, before the caller hears of success.
-    pub(crate) async fn fence_accused(&self, missing: ChildSet) -> Outcome<()> {
-        let owed = *self.owed.lock();
-        if owed.or(missing).is_empty() {
-            return Ok(());
-        }
-        self.fence(owed.or(missing)).await?;
-        let mut still = self.owed.lock();
-        *still = still.minus(owed);
-        Ok(())
+    /// Before a request is sent to `members` alone. A request to no child needs no fence: it fails anyway.
+    pub(crate) async fn fence_all_but(&self, members: ChildSet) -> Outcome<()> {
+        if members.is_empty() { Ok(()) } else { self.fence(self.children.everybody().minus(members)).await }
     }
 
-    async fn fence(&self, children: ChildSet) -> Outcome<()> {
+    /// Before `replies` are believed: fences the children that were not asked, or could not tell what they have.
+    pub(crate) async fn fence_silent<T: Sync>(&self, replies: &Replies<T>) -> Outcome<()> {
+        self.fence_all_but(answered(replies)).await
+    }
+
+    /// Returns the verdict on a change, once the children that it leaves out are fenced. If one must not be fenced, the
+    /// change is in doubt, and no copy is accused. `gone`: the children from which another client has removed the inode.
+    pub(crate) async fn confirm(&self, verdict: Verdict, replies: &Replies, gone: ChildSet) -> Verdict {
+        let fenced = match verdict.mark {
+            Mark::Accuse(missed) => self.fence(missed.minus(gone)).await,
+            Mark::Clean | Mark::StayDirty => self.fence_all_but(answered(replies).or(gone)).await,
+        };
+        match fenced {
+            Ok(()) => verdict,
+            Err(refusal) => Verdict { answer: Answer::Error(refusal.errno), mark: Mark::StayDirty, ..verdict },
+        }
+    }
+
+    /// Fails unless the pool allows work without `children`.
+    pub(crate) async fn fence(&self, children: ChildSet) -> Outcome<()> {
         let Some(witness) = self.witness.get() else { return Ok(()) };
         for id in children.iter() {
-            if self.is_fenced(id) {
-                continue;
-            }
-            let _asking = self.asking.lock().await;
-            if self.is_fenced(id) {
-                continue;
-            }
-            let asked = Instant::now();
-            if let Err(errno) = witness.fence(id).await {
-                tracing::warn!(child = id.0, %errno, layer = %self.children.layer, "the pool does not allow work without this brick");
+            let is_fenced = match self.is_fenced(id) {
+                Some(is_fenced) => is_fenced,
+                None => Box::pin(self.ask(&**witness, id)).await,
+            };
+            if !is_fenced {
                 return Err(Quorum::ERRNO.into());
             }
-            let mut until = self.until.lock();
-            until.resize(self.children.len(), None);
-            until[id.0] = Some(asked + BELIEVED_FOR);
         }
         Ok(())
     }
 
-    fn is_fenced(&self, id: SubvolId) -> bool {
-        self.until.lock().get(id.0).copied().flatten().is_some_and(|until| Instant::now() < until)
+    async fn ask(&self, witness: &dyn Witness, id: SubvolId) -> bool {
+        let _asking = self.asking.lock().await;
+        if let Some(is_fenced) = self.is_fenced(id) {
+            return is_fenced;
+        }
+        let asked = Instant::now();
+        let ruling = match witness.fence(id).await {
+            Ok(()) => Ruling { is_fenced: true, until: asked + BELIEVED_FOR },
+            Err(errno) => {
+                tracing::warn!(child = id.0, %errno, layer = %self.children.layer, "the pool does not allow work without this brick");
+                Ruling { is_fenced: false, until: Instant::now() + REFUSED_FOR }
+            }
+        };
+        self.rulings.lock()[id] = Some(ruling);
+        ruling.is_fenced
+    }
+
+    /// `None` if the witness must be asked.
+    fn is_fenced(&self, id: SubvolId) -> Option<bool> {
+        self.rulings.lock()[id].filter(|ruling| Instant::now() < ruling.until).map(|ruling| ruling.is_fenced)
     }
 }
 
+/// The children whose reply says something about their copy.
+fn answered<T>(replies: &Replies<T>) -> ChildSet {
+    replies.select(|_, reply| match reply {
+        Some(Err(failure)) => !matches!(failure.errno, Errno::ENOTCONN | Errno::ETIMEDOUT | Errno::EIO),
+        reply => reply.is_some(),
+    })
+}
+
 /// Whether the request gives something back. Such a request is never refused, or a lock or an open file would stay for ever.
-pub(crate) const fn ends_something(request: &Request) -> bool {
+const fn ends_something(request: &Request) -> bool {
+    if let Request::Lk(lk) = request {
+        return matches!(lk.kind, LockType::Unlock);
+    }
     matches!(
         request,
         Request::Release(_)
             | Request::Releasedir(_)
             | Request::Flush(_)
-            | Request::Lk(_)
             | Request::Inodelk(_)
             | Request::Finodelk(_)
             | Request::Entrylk(_)

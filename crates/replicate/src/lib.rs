@@ -174,20 +174,11 @@ impl Replicate {
     }
 
     async fn change(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        // An unlock or a close has taken effect whatever the witness says, so its reply is never turned into an error.
-        let is_answered = fence::ends_something(&request);
         // A change that has begun must be judged and recorded even when its caller is gone.
         let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
         let abandoned = Arc::new(AtomicBool::new(false));
         let _guard = SetOnDrop(Arc::clone(&abandoned));
-        let change = async move { fence::watch(dispatch.change(&ctx, request, &abandoned)).await };
-        let (changed, missing) = Unbroken::new(&self.runtime, change).await?;
-        if !is_answered && let Err(refused) = self.fences.fence_accused(missing).await {
-            // The caller gets an error instead of the new fd, and so will not close it.
-            self.dispatch.close_opened(&changed);
-            return Err(refused);
-        }
-        Ok(changed)
+        Unbroken::new(&self.runtime, async move { dispatch.change(&ctx, request, &abandoned).await }).await
     }
 }
 

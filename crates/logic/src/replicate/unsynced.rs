@@ -153,6 +153,22 @@ pub struct Forgotten {
 }
 
 impl Forgotten {
+    /// The copies that may have forgotten anything.
+    pub fn by(&self) -> ChildSet {
+        let names = self.names.iter().map(|(_, lost)| lost);
+        names
+            .chain([&self.contents, &self.attributes, &self.more_names])
+            .fold(ChildSet::NONE, |by, lost| by.or(lost.by))
+    }
+
+    /// Counts no copy as having kept anything.
+    pub fn keep_nowhere(&mut self) {
+        let names = self.names.iter_mut().map(|(_, lost)| lost);
+        for lost in names.chain([&mut self.contents, &mut self.attributes, &mut self.more_names]) {
+            lost.kept = ChildSet::NONE;
+        }
+    }
+
     /// Whether each change that some copies may have forgotten is still on another one.
     pub fn is_kept(&self) -> bool {
         let names = self.names.iter().map(|(_, lost)| lost);

@@ -73,7 +73,8 @@ impl AttributeChanges {
             inode.last_miss.set_time(mtime);
         }
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
-        let verdict = verdict::judge(&outcomes(&replies), &terms);
+        let gone = gone_before.or(gone(&replies));
+        let verdict = self.changelogs.fences.confirm(verdict::judge(&outcomes(&replies), &terms), &replies, gone).await;
         debug_assert!(
             verdict.accounts_for_all(replies.len()),
             "every copy without the change is accused, or the dirty mark stays"
@@ -87,8 +88,6 @@ impl AttributeChanges {
             }
             Mark::Accuse(missed) => {
                 inode.distrust_metadata(*missed);
-                let gone = gone_before.or(gone(&replies));
-                self.changelogs.fences.owe(missed.minus(gone));
                 let pending = verdict::attribute_accusations(*missed, gone, self.children.len(), kind);
                 let recorded = self.changelogs.record(inode.gfid, verdict.done, &pending, lower, None).await;
                 give_back(hold.as_ref());
@@ -135,7 +134,7 @@ impl AttributeChanges {
         let marked = !self.is_optimistic || targets != self.children.everybody();
         let mark = Changelog::in_slot(Slot::Metadata, 1);
         let up = self.children.up();
-        let mut gone = hold.as_ref().map_or_else(|| ChildSet::NONE, |hold| up.minus(hold.grant.to_blame(up)));
+        let mut gone = hold.as_ref().map_or_else(|| ChildSet::NONE, |hold| up.and(hold.grant.gone()));
         if marked {
             let raised = self.changelogs.mark(inode.gfid, targets, ChildSet::NONE, Slot::Metadata, mark, None).await;
             good = raised.informed(Slot::Metadata);
@@ -146,7 +145,10 @@ impl AttributeChanges {
         // With no quorum configured, one copy is enough for a change, but it must be a good one.
         let is_on_good = !good.and(targets).is_empty();
         if self.children.is_quorum(targets) && is_on_good {
-            return Ok(LockedAttributes { hold, kind, good, targets, refused, marked, gone });
+            match self.changelogs.fences.fence_all_but(targets.or(gone)).await {
+                Ok(()) => return Ok(LockedAttributes { hold, kind, good, targets, refused, marked, gone }),
+                Err(refusal) => refused = Some(refusal.errno),
+            }
         }
         if !is_on_good {
             refused = refused.or(Some(Errno::EIO));

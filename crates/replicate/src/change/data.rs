@@ -53,8 +53,6 @@ struct Missed {
     /// The copies that the change was sent to; `done` holds those that made it.
     targets: ChildSet,
     done: ChildSet,
-    /// The copies that no longer have the inode.
-    gone: ChildSet,
 }
 
 pub(crate) struct DataChanges {
@@ -125,6 +123,8 @@ impl DataChanges {
             }
         };
         let sent_to = if kind == BurstChange::Flush { targets.all } else { self.without_short(&inode, targets) };
+        let removed = hold.grant.gone();
+        self.changelogs.fences.fence_all_but(sent_to.or(removed)).await.inspect_err(|_| hold.give_back())?;
         let unstable_before = hold.grant.burst.lock().unstable();
         self.adapt_sync(&mut request, targets.good, sent_to);
         let appends_to = appends_to(&request, fd.as_deref());
@@ -136,6 +136,7 @@ impl DataChanges {
         let short =
             if was_alone { verdict::found_short(&sizes_before(&replies), targets.good) } else { ChildSet::NONE };
         let verdict = verdict::judge(&outcomes(&replies), &terms).with_stale(short, targets.good);
+        let verdict = self.changelogs.fences.confirm(verdict, &replies, removed.or(gone(&replies))).await;
         let is_synced = keep_sync_of_all(&mut replies, &verdict);
         let kind = if is_synced { BurstChange::Write { durable: true } } else { kind };
         if replies.iter().any(|(_, reply)| wants_lock(reply.as_ref())) {
@@ -265,7 +266,7 @@ impl DataChanges {
                 hold.give_back();
             }
             Mark::Accuse(by) => {
-                let missed = Missed { by: *by, targets: targets.all, done: verdict.done, gone: gone(replies) };
+                let missed = Missed { by: *by, targets: targets.all, done: verdict.done };
                 self.accuse(inode, hold, kind, missed).await?;
                 // With a quorum, every operation reaches a copy that has the accusation.
                 if !self.children.quorum.is_configured()
@@ -280,15 +281,10 @@ impl DataChanges {
 
     /// Records which copies missed a change. Must finish before the caller gets its reply.
     async fn accuse(&self, inode: &Arc<Inode>, hold: &Hold, kind: BurstChange, missed: Missed) -> Outcome<()> {
-        let Missed { by, targets, done, gone } = missed;
+        let Missed { by, targets, done } = missed;
         let (grant, marks) = (&hold.grant, &self.locks.marks);
         inode.distrust_data(by);
-        let (to_accuse, gone) = {
-            let mut burst = grant.burst.lock();
-            (burst.exclude(kind, by, targets), gone.or(burst.gone()))
-        };
-        // Each change of a burst needs the fence; the accusation is recorded once.
-        self.changelogs.fences.owe(grant.to_blame(by).minus(gone));
+        let to_accuse = grant.burst.lock().exclude(kind, by, targets);
         if !to_accuse.is_empty() {
             let recorded = marks.add(inode, grant, done, to_accuse, Changelog::CLEAN).await;
             if let Err(failure) = self.changelogs.must_be_recorded(&recorded) {
@@ -300,7 +296,8 @@ impl DataChanges {
             if kind.lasts() && marks.flush(inode, grant, done, 0).await.is_empty() {
                 // The accusation is not on disk: a power cut could lose it and keep the change.
                 self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
-                return Err(Errno::EIO.into());
+                let is_cut_off = done.iter().all(|id| !self.children.get(id).is_up());
+                return Err(if is_cut_off { Errno::ENOTCONN } else { Errno::EIO }.into());
             }
             grant.burst.lock().set_accused(kind, by);
         }

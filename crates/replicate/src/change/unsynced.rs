@@ -351,6 +351,7 @@ impl Unsynced {
         let _nobody_is_being_accused = self.accusing.read().await;
         let changes = self.memory.take(gfid);
         let (synced, outcome) = self.sync_directory(ctx, request, fd, up).await;
+        let outcome = self.changelogs.fences.fence_all_but(synced).await.and(outcome);
         let Some(changes) = changes else { return outcome };
         if outcome.is_err() {
             self.memory.put_back(gfid, changes);
@@ -424,7 +425,11 @@ impl Unsynced {
     /// its last session until it is back.
     async fn accuse_of(&self, gfid: Gfid, mut changes: InodeChanges, mut evidence: Evidence, witnesses: ChildSet) {
         let sessions = self.children.disk_sessions().map(|_, session| Some(*session));
-        let forgotten = self.forgotten(&changes, &sessions);
+        let mut forgotten = self.forgotten(&changes, &sessions);
+        if forgotten.is_kept() && self.changelogs.fences.fence(forgotten.by()).await.is_err() {
+            // Only the fenced copy is sure to have the changes, and its word does not count.
+            forgotten.keep_nowhere();
+        }
         match evidence.loss(&forgotten, witnesses, self.fds.next_fd()) {
             Some(loss) => self.losses.note(gfid, loss),
             None if !forgotten.is_nothing() => self.losses.note_kept(gfid),

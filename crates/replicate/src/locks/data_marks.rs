@@ -63,7 +63,7 @@ impl DataMarks {
             let flushed = self.flush(inode, grant, release.clear, 1).await;
             release.set_flushed(flushed);
         }
-        if release.leaves_mark() {
+        if release.leaves_mark() || self.changelogs.fences.fence(release.lost).await.is_err() {
             return ChildSet::NONE;
         }
         let (clear, lost) = (&release.clear, &release.lost);

@@ -116,6 +116,11 @@ impl Grant {
         missed.minus(self.refused.gone)
     }
 
+    /// The children that lacked the inode when it was locked or marked.
+    pub(crate) fn gone(&self) -> ChildSet {
+        self.refused.gone.or(self.burst.lock().gone())
+    }
+
     pub(crate) fn fd(&self) -> Option<&Arc<OpenFd>> {
         self.call.fd.as_ref()
     }

@@ -117,6 +117,7 @@ impl Copies {
         let asked = Instant::now();
         let replies = self.children.broadcast(ctx, up, &lookup.into()).await;
         let mut replies: LookupReplies = typed(replies);
+        self.changelogs.fences.fence_silent(&replies).await?;
         self.pending.learn(generation, asked, up, &replies);
         if let Some(open) = fd
             && replies.iter().any(|(_, reply)| is_missing(reply.as_ref()))

@@ -137,6 +137,7 @@ impl Lookups {
         }
         let mut survey = self.ask_copies(ctx, request, parent.as_ref(), up).await;
         self.clear_up_doubts(ctx, request, parent.as_ref(), &mut survey).await?;
+        self.copies.changelogs.fences.fence_silent(&survey.replies).await?;
         flaws.lacks_gfid |= survey.reports.iter().any(|(_, it)| *it == rules::LookupReport::Failed(Errno::ENODATA));
         // This client's own kept lock does not mean that a change is under way.
         let entry_locked =

@@ -6,10 +6,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mortar_fakes::Fault;
 use mortar_logic::replicate::quorum::Quorum;
-use mortar_types::{Errno, Gfid, Request, SubvolId};
+use mortar_types::{Errno, FopKind, Gfid, Request, SubvolId};
 use parking_lot::Mutex;
 
-use super::Volume;
+use super::{PENDING, Volume};
 use crate::Witness;
 
 /// A witness that grants every fence and records the fenced children.
@@ -87,4 +87,46 @@ async fn a_brick_that_must_not_be_given_up_stops_the_changes_that_it_missed_and_
     client.write(other, 0, "x").await.unwrap();
     client.create(Gfid::ROOT, "newer").await.unwrap();
     client.chmod(other.0, 0o600).await.unwrap();
+}
+
+/// The first brick is fenced and not healed yet. The second one dies at each step of a change in turn.
+#[tokio::test(start_paused = true)]
+async fn a_fenced_brick_is_not_changed_alone_and_accuses_nobody() {
+    for change in [FopKind::Write, FopKind::Setattr, FopKind::Unlink] {
+        for step in 0.. {
+            let volume = Volume::new(2);
+            let client = volume.client();
+            client.layer.set_witness(Arc::new(Refusing));
+            let file = client.file("f").await;
+            client.layer.quiesce().await;
+            volume.clear_logs();
+            let mut calls = 0..;
+            volume.bricks[1].set_plan(move |_| if calls.next() == Some(step) { Fault::Die } else { Fault::None });
+            let outcome = match change {
+                FopKind::Write => client.write(file, 0, "x").await.map(drop),
+                FopKind::Setattr => client.chmod(file.0, 0o600).await.map(drop),
+                _ => client.unlink(Gfid::ROOT, "f").await.map(drop),
+            };
+            client.layer.quiesce().await;
+            let [first, second] = [0, 1].map(|at| volume.bricks[at].take_kinds().contains(&change));
+            assert_eq!(first, second, "{change:?} at step {step} is sent to one brick alone");
+            for copy in [&[][..], &["f"]].into_iter().filter_map(|path| volume.bricks[0].at(path)) {
+                let accuses = copy.xattrs.get(PENDING[1]).is_some_and(|counts| counts.iter().any(|byte| *byte != 0));
+                assert!(!accuses, "{change:?} at step {step}");
+            }
+            if outcome.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fenced_brick_does_not_answer_a_lookup_that_has_lost_the_other_one() {
+    let volume = Volume::new(2);
+    volume.client().file("removed").await;
+    let client = volume.client();
+    client.layer.set_witness(Arc::new(Refusing));
+    volume.bricks[1].set_plan(|_| Fault::Die);
+    assert_eq!(client.lookup(Gfid::ROOT, "removed").await.unwrap_err().errno, Quorum::ERRNO);
 }

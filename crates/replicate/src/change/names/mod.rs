@@ -202,6 +202,9 @@ impl NameChanges {
                 refused = refused.or(Some(Errno::EIO));
             }
         }
+        if let Err(refusal) = self.marks.changelogs.fences.fence_all_but(targets).await {
+            (targets, refused) = (ChildSet::NONE, Some(refusal.errno));
+        }
         if self.children.is_quorum(targets) {
             debug_assert!(
                 marked.len() == plan.places.len() || targets == self.children.everybody(),
@@ -297,6 +300,7 @@ impl NameChanges {
         {
             verdict.mark = Mark::Clean;
         }
+        let verdict = self.marks.changelogs.fences.confirm(verdict, &replies, ChildSet::NONE).await;
         let removed = removed.or_else(|| told_removed(&replies));
         if verdict.done != self.children.everybody() {
             self.last_names.doubt_link_count(&request, removed);
