@@ -25,7 +25,7 @@ const OP_VERSION: i64 = 100_000;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error("cannot connect to {endpoint}: {reason}")]
-    Unreachable { endpoint: String, reason: String },
+    Unreachable { endpoint: String, reason: String, kind: io::ErrorKind },
     #[error("{endpoint} does not answer")]
     Timeout { endpoint: String },
     #[error("brick {host}:{brick} is not running")]
@@ -55,6 +55,15 @@ impl ConnectError {
         matches!(self, Self::AuthFailed { text, .. } if text == mortar_logic::guard::NOT_LET_IN)
     }
 
+    /// Whether the brick's host has not answered, so that the brick may be running.
+    pub(super) const fn is_silence(&self) -> bool {
+        use io::ErrorKind::{ConnectionRefused, ConnectionReset, UnexpectedEof};
+        match self {
+            Self::Unreachable { kind, .. } => !matches!(kind, ConnectionRefused | ConnectionReset | UnexpectedEof),
+            error => matches!(error, Self::Timeout { .. }),
+        }
+    }
+
     /// Whether a connection from a port below 1024 might be admitted instead. With `server.allow-insecure off`, bricks
     /// refuse all other ports with just this message (`server-handshake.c`).
     pub(super) fn may_be_for_the_port(&self) -> bool {
@@ -67,6 +76,8 @@ pub(super) struct Ready {
     pub(super) connection: Arc<ClientConnection>,
     pub(super) endpoint: String,
     pub(super) volume_id: Option<Uuid>,
+    /// Identifies the brick's process.
+    pub(super) process: Option<String>,
     /// Whether the brick serves already. If not, a callback announces when it does.
     pub(super) child_up: bool,
     /// The brick accepts compounds.
@@ -186,6 +197,7 @@ async fn set_volume(
         connection,
         endpoint,
         volume_id: found,
+        process: dict.get_str("process-uuid").map(str::to_owned),
         child_up,
         compounds,
         promises,
@@ -215,6 +227,7 @@ fn introduction(options: &Options, attempt: u64, volume_id: Option<Uuid>) -> Dic
         .with("volfile-key", Value::str(options.volfile_key.clone()))
         .with("ping-timeout", Value::Uint(options.ping_timeout.as_secs()))
         .with(keys::HAS_KEY, Value::Int(1))
+        .with(keys::ANSWERS_GREETINGS, Value::Int(1))
         .with(keys::PULSE, Value::Int(1));
     if options.takes_locks_over {
         dict.set(keys::TAKES_LOCKS_OVER, Value::Int(1));
@@ -266,7 +279,7 @@ impl Step {
         match connected {
             Ok(connection) => Ok(Self { connection, endpoint, timeout: options.step_timeout }),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(ConnectError::Timeout { endpoint }),
-            Err(error) => Err(ConnectError::Unreachable { endpoint, reason: error.to_string() }),
+            Err(error) => Err(ConnectError::Unreachable { endpoint, reason: error.to_string(), kind: error.kind() }),
         }
     }
 

@@ -44,9 +44,6 @@ pub(super) struct Slot {
     wire: Option<Fd>,
     /// The brick did not have the file when the connection began. A heal may bring it.
     was_missing: bool,
-    /// Another client got a lock of this fd while there was no connection. Requests through the fd must fail, because
-    /// the application believes that it still holds the lock.
-    lost_lock: bool,
 }
 
 impl Slot {
@@ -85,7 +82,7 @@ impl Fds {
         debug_assert_eq!(generation, self.generation, "a connection opens files only after it has begun");
         self.last += 1;
         let fd = Fd(self.last);
-        self.slots.insert(fd, Slot { file, generation, wire: wire.into(), was_missing: false, lost_lock: false });
+        self.slots.insert(fd, Slot { file, generation, wire: wire.into(), was_missing: false });
         Ok(fd)
     }
 
@@ -115,20 +112,9 @@ impl Fds {
         self.slots.get(&fd).map(|slot| slot.file)
     }
 
-    /// Whether `generation` is the latest connection that has begun.
-    pub(super) fn is_on(&self, generation: Generation) -> bool {
-        self.generation == generation
-    }
-
-    /// Sets or clears the mark that a lock held through `fd` is lost.
-    pub(super) fn set_lost_lock(&mut self, fd: Fd, lost: bool) {
-        if let Some(slot) = self.slots.get_mut(&fd) {
-            slot.lost_lock = lost;
-        }
-    }
-
-    pub(super) fn has_lost_lock(&self, fd: Fd) -> bool {
-        self.slots.get(&fd).is_some_and(|slot| slot.lost_lock)
+    /// All open files and directories.
+    pub(super) fn all(&self) -> impl Iterator<Item = (Gfid, Fd)> {
+        self.slots.iter().map(|(fd, slot)| (slot.file.gfid, *fd))
     }
 
     /// Whether the brick did not have the file when the connection began, and has not opened it since.
@@ -155,8 +141,7 @@ impl Fds {
         }
     }
 
-    /// Records that a new connection has opened a file again; `false` when it was closed meanwhile. The caller must take
-    /// the file's locks again.
+    /// Records that a new connection has opened a file again; `false` when it was closed meanwhile.
     pub(super) fn reopened(&mut self, fd: Fd, generation: Generation, wire: Result<Fd, Errno>) -> bool {
         debug_assert_eq!(generation, self.generation, "only the latest connection opens files again");
         match self.slots.get_mut(&fd) {
@@ -164,7 +149,6 @@ impl Fds {
                 slot.generation = generation;
                 slot.wire = wire.ok();
                 slot.was_missing = matches!(wire, Err(Errno::ENOENT | Errno::ESTALE));
-                slot.lost_lock = false;
                 true
             }
             None => false,

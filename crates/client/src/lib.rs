@@ -10,10 +10,11 @@
 //! number on the current connection.
 //!
 //! ```text
-//!   brick                      the layer: requests, open files, locks, upcalls, and the task that connects again
+//!   brick                      the layer: requests, open files, upcalls, and the task that connects again
 //!     link                     one connection after its handshake; recall_answers and listing work through it
 //!     connect, backoff         the handshake, and the pause before the next attempt
-//!     fds, held_locks          what is open and locked, to be restored on the next connection
+//!     fds                      what is open, to be restored on the next connection
+//!     absence, unsynced        how long the brick is awaited; what a power cut takes from a brick without replicas
 //!     fences, sole             what the brick has said about this client
 //!     host_key                 this host's key, and the keys of the servers that it knows
 //!     own_brick                reads the files of a brick on this machine directly
@@ -23,13 +24,13 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod absence;
 mod backoff;
 mod brick;
 mod connect;
 mod fds;
 pub mod fences;
 pub mod getspec;
-mod held_locks;
 pub mod host_key;
 mod link;
 mod listing;
@@ -42,6 +43,7 @@ pub mod section;
 pub mod sole;
 mod state;
 pub mod unbroken;
+mod unsynced;
 
 #[cfg(test)]
 mod tests;

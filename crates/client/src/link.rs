@@ -9,7 +9,7 @@ use mortar_rpc::client::ClientConnection;
 use mortar_rpc::{AuthKind, Procedure};
 use mortar_types::fop::{Ipc, Read, ReadReply};
 use mortar_types::{
-    Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, LockTerm, Outcome, Reply, Request, Value, keys,
+    Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, LockTerm, Moment, Outcome, Reply, Request, Value, keys,
 };
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
@@ -41,6 +41,8 @@ pub(super) struct FenceState {
     /// Whether this layer resends a request that a fence refused. Not if a layer above takes locks for its changes,
     /// because that layer must lock again first.
     pub(super) resends: bool,
+    /// See [`keys::LOCK_SAW_RESTART`].
+    pub(super) saw_restart: bool,
 }
 
 /// A connection whose SETVOLUME succeeded.
@@ -66,7 +68,8 @@ pub(super) struct Link {
     pub(super) renewal: Notify,
     slots: Semaphore,
     pub(super) standing: SoleStatus,
-    touch: FenceState,
+    pub(super) touch: FenceState,
+    pub(super) began: Moment,
     /// The brick's directory, once it is known to be on this machine.
     own_brick: OnceLock<Arc<OwnBrick>>,
 }
@@ -90,6 +93,7 @@ impl Link {
             slots,
             standing: SoleStatus::default(),
             touch,
+            began: Moment::now(),
             own_brick: OnceLock::new(),
         }
     }

@@ -83,6 +83,8 @@ pub struct Options {
     pub takes_locks_over: bool,
     /// A brick that sends nothing for this long is disconnected; zero means never.
     pub ping_timeout: Duration,
+    /// How long applications wait for a silent brick that no other copy can stand in for.
+    pub patience: Duration,
     /// The timeout for connecting to one address of the host.
     pub connect_timeout: Duration,
     /// The timeout for each call of the handshake.
@@ -137,6 +139,7 @@ impl Options {
             reconnects: 0,
             takes_locks_over: false,
             ping_timeout: SILENCE,
+            patience: Duration::from_secs(GLUSTERFS_PING_TIMEOUT_SECS.into()),
             connect_timeout: CONNECT,
             step_timeout: Duration::from_secs(10),
             frame_timeout: Duration::from_secs(1800),
@@ -168,7 +171,8 @@ impl Options {
         match number::<u32>(section, "ping-timeout")? {
             // Generated volfiles always contain the default, so it is not an admin's choice.
             None | Some(GLUSTERFS_PING_TIMEOUT_SECS) => {}
-            Some(seconds) => options.ping_timeout = Duration::from_secs(seconds.into()),
+            Some(0) => options.ping_timeout = Duration::ZERO,
+            Some(seconds) => [options.ping_timeout, options.patience] = [Duration::from_secs(seconds.into()); 2],
         }
         options.low_port = section.option("client-bind-insecure").and_then(boolean) == Some(false);
         options.own_brick = section.option("own-brick").and_then(boolean) != Some(false);

@@ -164,40 +164,25 @@ async fn restart_without_files(lab: &mut Lab, client: &BrickClient) {
 }
 
 #[tokio::test]
-async fn nothing_is_appended_through_a_file_that_has_lost_its_lock() {
+async fn a_file_that_a_heal_brings_is_opened_once_and_can_be_locked() {
     let mut lab = Lab::new();
     let (client, _sink) = lab.connected().await;
-    let fd = open_to_append(&client).await;
-    call(&client, lock(fd, LockType::Write)).await.unwrap();
-    lab.brick.refuse_locks.store(true, Ordering::SeqCst);
+    let fd = open(&client).await;
     restart_without_files(&mut lab, &client).await;
-    assert_eq!(call(&client, write(fd, b"x")).await, Err(Errno::EBADFD.into()));
-    call(&client, lock(fd, LockType::Unlock)).await.unwrap();
-    assert!(call(&client, write(fd, b"x")).await.is_ok());
+    let (locked, written) = tokio::join!(call(&client, lock(fd, LockType::Write)), call(&client, write(fd, b"y")));
+    assert!(locked.is_ok() && written.is_ok() && lab.brick.is_locked.load(Ordering::SeqCst));
+    assert_eq!(lab.brick.open_fds.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]
-async fn a_file_that_a_heal_brings_is_opened_with_its_locks() {
-    for given_back in [None, Some(FopKind::Lk), Some(FopKind::Flush)] {
-        let mut lab = Lab::new();
-        let (client, _sink) = lab.connected().await;
-        let fd = open(&client).await;
-        call(&client, lock(fd, LockType::Write)).await.unwrap();
-        restart_without_files(&mut lab, &client).await;
-        lab.brick.is_locked.store(false, Ordering::SeqCst);
-        lab.brick.refuse_opens.store(true, Ordering::SeqCst);
-        assert_eq!(call(&client, write(fd, b"x")).await, Err(Errno::ENOENT.into()), "no write without the lock");
-        match given_back {
-            Some(FopKind::Lk) => drop(call(&client, lock(fd, LockType::Unlock)).await.unwrap()),
-            Some(_) => drop(call(&client, flush(fd)).await.unwrap()),
-            None => {}
-        }
-        lab.brick.refuse_opens.store(false, Ordering::SeqCst);
-        let (first, second) = tokio::join!(call(&client, write(fd, b"x")), call(&client, write(fd, b"y")));
-        assert!(first.is_ok() && second.is_ok());
-        assert_eq!(lab.brick.is_locked.load(Ordering::SeqCst), given_back.is_none());
-        assert_eq!(lab.brick.open_fds.load(Ordering::SeqCst), 1);
-    }
+async fn a_change_does_not_outlive_the_connection_of_its_locks() {
+    let mut lab = Lab::new();
+    let (client, _sink) = lab.connected().await;
+    let fd = open(&client).await;
+    let ctx = Context { locked_at: Some(mortar_types::Moment::now()), ..Context::default() };
+    assert!(client.call(&ctx, write(fd, b"x").into()).await.is_ok());
+    restart_without_files(&mut lab, &client).await;
+    assert_eq!(client.call(&ctx, write(fd, b"x").into()).await, Err(Errno::ENOTCONN.into()));
 }
 
 #[tokio::test]
@@ -258,64 +243,6 @@ async fn a_file_closed_while_others_are_opened_again_does_not_stay_open() {
     wait_for(&client, ConnectionState::Up).await;
     call(&client, Release { gfid: FILE, fd: file, xdata: None }).await.unwrap();
     eventually(|| lab.brick.open_fds.load(Ordering::SeqCst) == 0).await;
-}
-
-#[tokio::test]
-async fn a_lock_is_taken_again_only_while_it_is_held() {
-    let mut lab = Lab::new();
-    let (client, _sink) = lab.connected().await;
-    let fd = open(&client).await;
-    for given_back in [None, Some(lock(fd, LockType::Unlock).into()), Some(Request::from(flush(fd)))] {
-        call(&client, lock(fd, LockType::Write)).await.unwrap();
-        lab.stop().await;
-        wait_down(&client).await;
-        let is_held = given_back.is_none();
-        if let Some(request) = given_back {
-            call(&client, request).await.unwrap();
-        }
-        lab.restart();
-        wait_for(&client, ConnectionState::Up).await;
-        assert_eq!(lab.brick.is_locked.load(Ordering::SeqCst), is_held);
-    }
-}
-
-#[tokio::test]
-async fn a_lock_given_back_while_it_is_taken_again_does_not_stay() {
-    let mut lab = Lab::new();
-    let (client, _sink) = lab.connected().await;
-    let fd = open(&client).await;
-    call(&client, lock(fd, LockType::Write)).await.unwrap();
-    lab.stop().await;
-    wait_down(&client).await;
-    lab.brick.hold_locks.store(true, Ordering::SeqCst);
-    lab.restart();
-    let locks = || lab.brick.seen.lock().iter().filter(|(_, request)| matches!(request, Request::Lk(_))).count();
-    eventually(|| locks() == 2).await;
-    call(&client, lock(fd, LockType::Unlock)).await.unwrap();
-    lab.brick.hold_locks.store(false, Ordering::SeqCst);
-    wait_for(&client, ConnectionState::Up).await;
-    assert!(!lab.brick.is_locked.load(Ordering::SeqCst));
-}
-
-#[tokio::test]
-async fn an_unlock_that_the_brick_s_death_cuts_off_is_done() {
-    let lab = Lab::new();
-    let (client, sink) = lab.connected().await;
-    let fd = open(&client).await;
-    call(&client, lock(fd, LockType::Write)).await.unwrap();
-    lab.brick.hold_locks.store(true, Ordering::SeqCst);
-    let cut = async {
-        eventually(
-            || matches!(lab.brick.seen.lock().last(), Some((_, Request::Lk(lk))) if lk.kind == LockType::Unlock),
-        )
-        .await;
-        lab.brick.connections.lock().last().unwrap().close();
-    };
-    let (unlocked, ()) = tokio::join!(call(&client, lock(fd, LockType::Unlock)), cut);
-    unlocked.unwrap();
-    lab.brick.hold_locks.store(false, Ordering::SeqCst);
-    eventually(|| sink.ups_and_downs() == "UDU").await;
-    assert!(!lab.brick.is_locked.load(Ordering::SeqCst));
 }
 
 #[tokio::test]

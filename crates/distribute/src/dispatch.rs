@@ -86,6 +86,7 @@ impl Dispatch {
             Request::Xattrop(ref r) => self.files.on_any(ctx, r.gfid, request).await,
             Request::Inodelk(ref r) => self.files.on_any(ctx, r.gfid, request).await,
             Request::Entrylk(request) => self.entry_locks.call(ctx, request).await,
+            Request::Lk(request) => self.files.lock(ctx, request).await,
             Request::Ipc(request) => self.admin.ipc(ctx, &request).await,
             Request::CopyFileRange(request) => self.files.copy_file_range(ctx, request).await,
             // The layers above never send ICREATE.

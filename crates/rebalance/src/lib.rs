@@ -31,7 +31,9 @@ use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
 use mortar_distribute::Distribute;
 use mortar_types::fop::Unlink;
-use mortar_types::{Context, Dict, Errno, Fop, FopKind, Fops, Gfid, LkOwner, Outcome, Pid, SubvolId, SubvolMap};
+use mortar_types::{
+    Context, Dict, Errno, Fop, FopKind, Fops, Gfid, LkOwner, Moment, Outcome, Pid, SubvolId, SubvolMap,
+};
 use mortar_volume::graph::Graph;
 
 pub use saved::{CheckpointFile, CheckpointStore};
@@ -198,7 +200,9 @@ static OWNERS: AtomicU64 = AtomicU64::new(1);
 impl Mover {
     pub(crate) fn new() -> Self {
         let owner = OWNERS.fetch_add(1, Ordering::Relaxed);
-        Self { ctx: Context::internal(Pid::REBALANCE).with_owner(LkOwner::from_u64(owner)) }
+        // A move that has lost its locks with its connections must not go on over new ones.
+        let (lk_owner, locked_at) = (LkOwner::from_u64(owner), Some(Moment::now()));
+        Self { ctx: Context { lk_owner, locked_at, ..Context::internal(Pid::REBALANCE) } }
     }
 
     pub(crate) async fn must<F: Fop>(&self, at: &Subvolume, request: F) -> Result<F::Reply, Error> {

@@ -8,6 +8,8 @@
 //! the write of that data to the target. Without it, a block that was read before a client's write could reach the
 //! target after that write. Together with the lock for attributes, it ensures that nothing of the file changes.
 //!
+//! The copy becomes the file under [`keys::HANDOVER_DOMAIN`], so that no application's lock stays behind at the source.
+//!
 //! The base of a sharded file also moves under the clients' lock for its size. Otherwise one client could hold that lock
 //! at the source and another one at the target, and both would append at the same offset.
 
@@ -56,14 +58,20 @@ impl WriterLock {
         inodelk_from(ATTRIBUTES_START, gfid, self.domain.clone(), LockCmd::Set, step.kind())
     }
 
-    /// The requests for the three locks that exclude movers and renames, writers, and changes of attributes.
+    /// The requests for the locks that exclude movers and renames, writers, changes of attributes, and applications' locks.
     pub(super) fn all(&self, gfid: Gfid, step: Step) -> Vec<Request> {
         vec![
             inodelk(gfid, MIGRATE_DOMAIN, LockCmd::Set, step.kind()).into(),
             inodelk(gfid, self.domain.clone(), LockCmd::Set, step.kind()).into(),
             self.attributes(gfid, step).into(),
+            handover(gfid, step).into(),
         ]
     }
+}
+
+/// See [`keys::HANDOVER_DOMAIN`].
+pub(super) fn handover(gfid: Gfid, step: Step) -> Inodelk {
+    inodelk(gfid, Bytes::from_static(keys::HANDOVER_DOMAIN.as_bytes()), LockCmd::Set, step.kind())
 }
 
 fn entrylk(file: &File, cmd: EntrylkCmd) -> Entrylk {

@@ -37,7 +37,7 @@ use tokio::time::Instant;
 
 pub use super::Migration;
 use super::copy::Copies;
-use super::lock::size_lock;
+use super::lock::{Step, handover, size_lock};
 use super::look::{FileState, is_acl};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{Error, File, Moved, Mover, Subvolume, links, quick};
@@ -307,7 +307,12 @@ impl<'a> Move<'a> {
             },
         };
         let look = look.map_err(Failed::Before)?;
-        self.flip(&look).await?;
+        let (mover, source, gfid) = (self.mover, self.source(), self.file().gfid);
+        mover.must(source, handover(gfid, Step::Try)).await.map_err(Failed::Before)?;
+        let flipped = self.flip(&look).await;
+        // Whoever gets a lock from now on finds the file at the target. A brick that went away has dropped this one.
+        let _ = mover.must(source, handover(gfid, Step::Unlock)).await;
+        flipped?;
         self.finish(&look, &BTreeMap::new()).await.map_err(Failed::After)?;
         Ok(Moved::Moved(look.stat.size))
     }

@@ -11,7 +11,9 @@ use mortar_logic::replicate::outage::is_of_the_network;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::read_child::Load;
 use mortar_logic::replicate::unsynced::Sessions;
-use mortar_types::{ChildSet, Context, Fops, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap};
+use mortar_types::{
+    ChildSet, Context, Errno, Failure, Fops, Gfid, Moment, Outcome, Reply, Request, SubvolId, SubvolMap, Value,
+};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
@@ -49,6 +51,8 @@ struct Child {
     heard_of: AtomicBool,
     /// How often the child went down. Marks belong to one epoch.
     epoch: AtomicU64,
+    /// When the child last came into use; `None` if it has been in use from the beginning.
+    came_up: Mutex<Option<Moment>>,
     /// When the child last went down.
     went_down: Mutex<Option<Instant>>,
     /// How often the child has given this client's locks to others because this client did not answer.
@@ -66,6 +70,7 @@ impl Children {
         let child = |fops: Arc<dyn Fops>| Child {
             heard_of: AtomicBool::new(fops.is_up()),
             epoch: AtomicU64::new(0),
+            came_up: Mutex::default(),
             went_down: Mutex::default(),
             revocations: AtomicU64::new(0),
             disk_session: Mutex::new(fops.disk_session()),
@@ -122,6 +127,15 @@ impl Children {
         if self.is_quorum(members) { Ok(()) } else { Err(Quorum::ERRNO.into()) }
     }
 
+    /// Marks an EIO that a child which is away might have avoided ([`crate::lacks_a_copy`]).
+    pub(crate) fn explain(&self, mut failure: Failure) -> Failure {
+        let is_away = |id| !self.is_up(id) || !self.get(id).is_up();
+        if failure.errno == Errno::EIO && self.ids().any(is_away) {
+            failure.xdata.get_or_insert_default().set(crate::COPY_AWAY, Value::Int(1));
+        }
+        failure
+    }
+
     /// The children that are up, if they are a quorum.
     pub(crate) fn up_quorum(&self) -> Outcome<ChildSet> {
         let up = self.up();
@@ -131,6 +145,16 @@ impl Children {
 
     pub(crate) fn up(&self) -> ChildSet {
         *self.up.read()
+    }
+
+    /// The children that have been in use from `moment` until now.
+    pub(crate) fn up_since(&self, moment: Moment) -> ChildSet {
+        self.up().filter(|id| *self.all[id].came_up.lock() < Some(moment))
+    }
+
+    /// Fails if the locks that a change relies on may have ended ([`Context::locked_at`]).
+    pub(crate) fn check_locks(&self, ctx: &Context) -> Outcome<()> {
+        ctx.locked_at.map_or(Ok(()), |moment| self.check_quorum(self.up_since(moment)))
     }
 
     pub(crate) fn any_up(&self) -> bool {
@@ -180,6 +204,17 @@ impl Children {
     /// The number of the child's current disk session. It may have forgotten unsynced changes of earlier ones.
     pub(crate) fn disk_session(&self, id: SubvolId) -> u64 {
         self.all[id].disk_sessions.load(Ordering::Acquire)
+    }
+
+    /// Continues the numbers of the disk sessions of the layer that this one replaces. Returns which of that layer's children
+    /// each child is.
+    pub(crate) fn inherit(&self, before: &Self) -> SubvolMap<Option<SubvolId>> {
+        self.all.map(|_, child| {
+            let (id, same) = before.all.iter().find(|(_, old)| Arc::ptr_eq(&old.fops, &child.fops))?;
+            child.disk_session.lock().clone_from(&same.disk_session.lock());
+            child.disk_sessions.store(before.disk_session(id), Ordering::Release);
+            Some(id)
+        })
     }
 
     pub(crate) fn disk_sessions(&self) -> SubvolMap<u64> {
@@ -252,6 +287,7 @@ impl Children {
     /// Records that children are used from now on.
     pub(crate) fn set_up(&self, back: ChildSet) {
         back.iter().for_each(|id| self.all[id].heard_of.store(true, Ordering::Release));
+        back.minus(self.up()).iter().for_each(|id| *self.all[id].came_up.lock() = Some(Moment::now()));
         let mut up = self.up.write();
         *up = up.or(back);
         drop(up);

@@ -40,7 +40,7 @@ pub(crate) struct Dispatch {
     pub(crate) data: Arc<DataChanges>,
     pub(crate) attributes: AttributeChanges,
     pub(crate) names: NameChanges,
-    pub(crate) posix_locks: Arc<PosixLocks>,
+    pub(crate) posix_locks: PosixLocks,
     pub(crate) split_brains: SplitBrains,
 }
 
@@ -118,7 +118,12 @@ impl Dispatch {
                 is_optimistic: options.optimistic_change_log,
             },
             names: NameChanges::new(reader, locks, &hints, unsynced, &leads, options),
-            posix_locks: Arc::new(PosixLocks::new(children(), fds(), inodes())),
+            posix_locks: PosixLocks {
+                children: children(),
+                fds: fds(),
+                inodes: inodes(),
+                fences: Arc::clone(&changelogs().fences),
+            },
             split_brains: SplitBrains::new(
                 children(),
                 inodes(),
@@ -201,10 +206,7 @@ impl Dispatch {
             }
             Request::Open(request) => self.opens.open(ctx, request).await,
             Request::Opendir(ref r) => self.opens.opendir(ctx, r.gfid, &request).await,
-            Request::Release(r) => {
-                self.posix_locks.released(r.gfid, r.fd);
-                self.close(r.fd)
-            }
+            Request::Release(r) => self.close(r.fd),
             Request::Releasedir(r) => self.close(r.fd),
             Request::Inodelk(_) | Request::Finodelk(_) | Request::Entrylk(_) | Request::Fentrylk(_) => {
                 pass_lock(&self.children, &self.fds, ctx, request).await
@@ -235,8 +237,9 @@ impl Dispatch {
             if let Some(key) = pathinfo_key(name) {
                 return self.children.pathinfo(ctx, key, &request.into()).await;
             }
-            // Any brick may be the one that has the inode.
-            if name.starts_with(b"glusterfs.clrlk.") || name.starts_with(keys::INODE_OF_NUMBER.as_bytes()) {
+            // Any brick may be the one that has the inode or the lock.
+            let of_any_brick = ["glusterfs.clrlk.", keys::INTERRUPT_LOCK, keys::INODE_OF_NUMBER];
+            if of_any_brick.iter().any(|prefix| name.starts_with(prefix.as_bytes())) {
                 return self.children.tell_all(ctx, &request.into()).await;
             }
         }

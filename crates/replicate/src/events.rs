@@ -17,7 +17,6 @@ use crate::children::Children;
 use crate::inode::Inodes;
 use crate::locks::METADATA_START;
 use crate::locks::kept::{KeptLocks, LockKind};
-use crate::locks::posix::PosixLocks;
 use crate::read::Reader;
 use crate::settled::Settled;
 
@@ -64,7 +63,6 @@ pub(crate) struct Connections {
     pub(crate) children: Arc<Children>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) unsynced: Arc<Unsynced>,
-    pub(crate) posix_locks: Arc<PosixLocks>,
     pub(crate) upwards: Arc<Upwards>,
     /// True when every child has reported whether it is up, or the wait for that is over.
     pub(crate) settled: Settled,
@@ -120,22 +118,19 @@ impl Connections {
         let has_lost_power = self.children.may_have_forgotten(id);
         let owes_accusations = has_lost_power || self.unsynced.owes_accusations();
         let epoch = self.children.epoch(id);
-        if !owes_accusations && self.posix_locks.is_empty() {
+        if !owes_accusations {
             self.child_is_back(id, epoch, Duration::ZERO);
             return;
         }
-        // The other children serve requests until this one has been accused and has its POSIX locks again.
+        // The other children serve requests until this one has been accused.
         let connections = Arc::clone(self);
         self.runtime.spawn(async move {
-            if owes_accusations {
-                connections.unsynced.accuse_returned(id).await;
-            }
-            connections.posix_locks.lock_again(id).await;
+            connections.unsynced.accuse_returned(id).await;
             connections.child_is_back(id, epoch, if has_lost_power { OTHERS_TELL } else { Duration::ZERO });
         });
     }
 
-    /// Records that a returned child has been accused and has its POSIX locks again. `others_tell`: how long other
+    /// Records that a returned child has been accused. `others_tell`: how long other
     /// clients may need for their own accusations.
     fn child_is_back(self: &Arc<Self>, id: SubvolId, epoch: u64, others_tell: Duration) {
         let there = {
@@ -192,15 +187,6 @@ impl Connections {
             self.children.expect_all_again();
             self.hold_for(self.settle_max.min(RESETTLE_MAX));
         }
-        if !self.posix_locks.is_empty() {
-            // Give these children the POSIX locks that were granted while they waited.
-            let connections = Arc::clone(self);
-            self.runtime.spawn(async move {
-                for id in back.iter() {
-                    connections.posix_locks.lock_again(id).await;
-                }
-            });
-        }
         self.children_changed();
         // Other returned children may have to wait longer.
         self.use_returned()
@@ -225,6 +211,7 @@ impl Connections {
             self.settled.set();
         }
         self.upwards.tell_state(&self.children);
+        self.upwards.tell(Upcall::BricksChanged);
     }
 
     /// Prefers the child for reads if the host in its pathinfo is this node (`afr/afr-common.c`
@@ -311,7 +298,7 @@ impl Upcalls {
                 }
                 self.upwards.tell(upcall);
             }
-            Upcall::RecallLease { .. } | Upcall::Silent { .. } => self.upwards.tell(upcall),
+            Upcall::RecallLease { .. } | Upcall::BricksChanged | Upcall::Silent { .. } => self.upwards.tell(upcall),
         }
     }
 }

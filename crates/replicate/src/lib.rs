@@ -51,7 +51,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_logic::replicate::outage::Outage;
-use mortar_types::{Belief, Context, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -86,6 +86,14 @@ const OTHERS_TELL: std::time::Duration = std::time::Duration::from_secs(2);
 /// Limits the attempts of a change that all copies refuse because they have fenced this client. Each further refusal
 /// needs another second of silence from this client.
 const FENCED_MAX: u32 = 8;
+
+/// In a failure: see [`lacks_a_copy`].
+const COPY_AWAY: &str = "mortar.copy-away";
+
+/// Whether the request has failed with EIO because no good copy was there, and may succeed when a brick is back.
+pub fn lacks_a_copy(failure: &Failure) -> bool {
+    failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(COPY_AWAY))
+}
 
 /// The replicate layer.
 pub struct Replicate {
@@ -123,7 +131,6 @@ impl Replicate {
             children: Arc::clone(&children),
             reader,
             unsynced,
-            posix_locks: Arc::clone(&dispatch.posix_locks),
             upwards: Arc::clone(&upwards),
             settled: Settled::new(children.all_heard_of()),
             outage: Mutex::new(Outage::new(children.len(), children.up(), options.quorum, options.witness)),
@@ -138,6 +145,11 @@ impl Replicate {
         upcalls.connections.begin();
         let (options, dispatch) = (Arc::new(options), Arc::new(dispatch));
         Arc::new(Self { options, children, inodes, locks, fences, healer, upcalls, dispatch, runtime })
+    }
+
+    /// Takes over the unsynced changes of a layer that this one replaces. To be called before the first request.
+    pub fn inherit(&self, before: &Self) {
+        self.dispatch.data.unsynced.inherit(&before.dispatch.data.unsynced);
     }
 
     /// Connects a healer, replacing an earlier one.
@@ -163,7 +175,7 @@ impl Replicate {
         }
     }
 
-    /// Whether requests go to this subvolume. One that has come up is used only when it has its POSIX locks again.
+    /// Whether requests go to this subvolume. One that has come up may have to wait for accusations, or for the others.
     pub fn uses(&self, subvolume: mortar_types::SubvolId) -> bool {
         self.children.is_up(subvolume)
     }
@@ -171,6 +183,31 @@ impl Replicate {
     /// The options that the layer runs with.
     pub fn options(&self) -> &Options {
         &self.options
+    }
+
+    async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        // Children that are still connecting for the first time must not be taken for dead.
+        self.upcalls.connections.settled.wait().await;
+        self.fences.fence_missing(&request).await?;
+        if is_change(&request) {
+            for _ in 1..FENCED_MAX {
+                match self.change(ctx, request.clone()).await {
+                    // No copy made the change: all bricks fenced this client while it was silent, and gave its locks to
+                    // others. Retry.
+                    Err(failure) if failure.errno == Belief::FENCED => {}
+                    outcome => return outcome,
+                }
+            }
+            return self.change(ctx, request).await;
+        }
+        if let Request::Lk(request) = request {
+            let abandoned = Arc::new(AtomicBool::new(false));
+            let _guard = SetOnDrop(Arc::clone(&abandoned));
+            let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
+            let task = self.runtime.spawn(async move { dispatch.lk(&ctx, request, &abandoned).await });
+            return task.await.unwrap_or(Err(Errno::EIO.into()));
+        }
+        self.dispatch.observe(ctx, request).await
     }
 
     async fn change(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
@@ -223,28 +260,11 @@ fn kept_locks(options: &Options, changelogs: &Arc<Changelogs>, runtime: &tokio::
 #[async_trait]
 impl Fops for Replicate {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        // Children that are still connecting for the first time must not be taken for dead.
-        self.upcalls.connections.settled.wait().await;
-        self.fences.fence_missing(&request).await?;
-        if is_change(&request) {
-            for _ in 1..FENCED_MAX {
-                match self.change(ctx, request.clone()).await {
-                    // No copy made the change: all bricks fenced this client while it was silent, and gave its locks to
-                    // others. Retry.
-                    Err(failure) if failure.errno == Belief::FENCED => {}
-                    outcome => return outcome,
-                }
-            }
-            return self.change(ctx, request).await;
-        }
-        if let Request::Lk(request) = request {
-            let abandoned = Arc::new(AtomicBool::new(false));
-            let _guard = SetOnDrop(Arc::clone(&abandoned));
-            let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
-            let task = self.runtime.spawn(async move { dispatch.lk(&ctx, request, &abandoned).await });
-            return task.await.unwrap_or(Err(Errno::EIO.into()));
-        }
-        self.dispatch.observe(ctx, request).await
+        // The EIO of a sync may report a loss, which no repeat must hide.
+        let is_sync = matches!(request, Request::Fsync(_) | Request::Fsyncdir(_));
+        self.perform(ctx, request)
+            .await
+            .map_err(|failure| if is_sync { failure } else { self.children.explain(failure) })
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {

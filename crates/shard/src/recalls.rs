@@ -39,6 +39,7 @@ impl UpcallSink for Below {
             Upcall::InodelkContention { .. }
             | Upcall::EntrylkContention { .. }
             | Upcall::RecallLease { .. }
+            | Upcall::BricksChanged
             | Upcall::Silent { .. } => {}
         }
         layer.tell(upcall);

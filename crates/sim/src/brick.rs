@@ -205,10 +205,12 @@ impl Brick {
             process: Some(owner.to_string().into()),
             drops_missing: true,
             is_background: options.is_healer,
+            answers_greetings: false,
             mount: Some(mount.to_string()),
         };
         let since = process.promises.connect(client, Arc::clone(&sink), &newcomer);
         process.locks.connect(client, OP_VERSION, sink);
+        process.locks.identify(client, process.promises.mount_id(&mount.to_string()));
         process.sessions.insert(client, Session { closed: Arc::new(closed), mount, root });
         Some(since)
     }

@@ -22,6 +22,7 @@ use mortar_fakes::rng::Rng;
 use mortar_heal::ReplicaSet;
 use mortar_replicate::Replicate;
 use mortar_types::{Fops, Gfid};
+use mortar_volume::locks::HeldLocks;
 use tokio::task::JoinHandle;
 
 use crate::actor::{Actor, Stage};
@@ -163,6 +164,7 @@ impl SetsPlay {
             [only] => Arc::clone(only),
             _ => Distribute::new("v-dht", subvolumes, self.options.clone()),
         };
+        let volume = if self.setup.rule == Some(Rule::Locks) { HeldLocks::new(volume) } else { volume };
         let mount = self.setup.caches.then(|| Kernel::above(Arc::clone(&volume)));
         let volume = mount.clone().map_or(volume, |mount| mount as Arc<dyn Fops>);
         let host = faults::Client::new(number, &links);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::{Belief, LockTerm, Moment, Timespec};
+use crate::fop::Flock;
+use crate::{Belief, Gfid, LockTerm, Moment, Timespec};
 
 /// The owner of a lock: opaque bytes chosen by the client; two requests belong together when they are equal.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Debug)]
@@ -119,6 +120,15 @@ pub struct Context {
     /// Within a client: the term of a lock or claim that the change needs. Once the term has ended, the change is not sent
     /// and fails with [`Belief::FENCED`].
     pub lock_term: Option<LockTerm>,
+    /// Within a client: when the locks that the request relies on were known to be held. Locks end with their connection,
+    /// so a change fails with ENOTCONN, unsent, unless a quorum of its connections is older.
+    pub locked_at: Option<Moment>,
+    /// Within a client, on LK: the POSIX locks that the owner has on the file. A request that fails restores them.
+    pub held: Option<Arc<[Flock]>>,
+    /// Within a client: the thread of the application that made the call, if the kernel has named it.
+    pub thread: Option<Pid>,
+    /// Within a client: the inode that the name of an UNLINK, RMDIR or RENAME led to when the application made the call.
+    pub subject: Option<Gfid>,
     /// Within a brick: what the client knew of the brick when it sent the request.
     pub belief: Belief,
 }

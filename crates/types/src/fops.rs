@@ -63,6 +63,8 @@ pub enum Upcall {
     Up,
     /// The subvolume no longer serves. Calls under way have failed with ENOTCONN, and its locks are lost.
     Down,
+    /// Within a client: a brick below has come or gone, whether or not the subvolume serves. POSIX locks must be reclaimed.
+    BricksChanged,
     /// Another client waits for an inodelk that this client holds (GF_CBK_INODELK_CONTENTION).
     InodelkContention { gfid: Gfid, flock: Flock, domain: bytes::Bytes },
     /// Another client waits for an entrylk that this client holds (GF_CBK_ENTRYLK_CONTENTION). `name` `None`: the lock on
@@ -191,6 +193,9 @@ impl std::fmt::Debug for RecallGuard {
 /// Where a layer's upcalls go: the layer above. Called from the connection's reader: must not block or wait.
 pub trait UpcallSink: Send + Sync {
     fn upcall(&self, upcall: Upcall);
+
+    /// Within a brick: ends the connection that the upcalls go to.
+    fn disconnect(&self) {}
 }
 
 /// A layer: takes any fop, answers it, and may call fops of its subvolumes on the way.

@@ -197,13 +197,28 @@ pub const HAS_LOCK: &str = "mortar.has-lock";
 /// its content. A brick that does not know the key removes it.
 pub const KEEP_LAST_NAME: &str = "mortar.keep-last-name";
 
+/// In SETVOLUME: the client answers an empty recall even without promises, and work that has lost its locks with a
+/// connection does not go on over the next one.
+pub const ANSWERS_GREETINGS: &str = "mortar.answers-greetings";
+
 /// In the reply of LK by our own bricks: they recall the lock before they decide on another client's lock request. So
 /// after its process has unlocked, the client may keep the lock for as long as it may cache replies.
 pub const LOCK_MAY_STAY: &str = "mortar.lock-may-stay";
 
-/// On LK, within a client only: the owner has the lock already, on some bricks; ask all, and give nothing back when one
-/// refuses.
-pub const LOCK_AGAIN: &str = "mortar.lock-again";
+/// On LK: the owner was granted this lock earlier. Our own brick grants it only if no conflicting lock was granted since. It
+/// answers EAGAIN if one was, and ENOLCK if it cannot know. In the reply, within a client: some brick still lacks the lock.
+pub const LOCK_RECLAIM: &str = "mortar.lock-reclaim";
+/// Beside [`LOCK_RECLAIM`]: the client was in touch with the brick's previous process until that ended.
+pub const LOCK_SAW_RESTART: &str = "mortar.lock-saw-restart";
+/// On an LK that waits: as fcntl(2) on Linux, the owner keeps its locks meanwhile, and a deadlock fails with EDEADLK.
+pub const LOCK_KEEPS: &str = "mortar.lock-keeps";
+/// On LK: reply when no mover holds [`HANDOVER_DOMAIN`]. The reply has the key if the file is neither moving nor moved.
+pub const LOCK_AT_REST: &str = "mortar.lock-at-rest";
+/// The domain of the inodelk under which a mover makes the copy the file. Our own brick refuses it with EAGAIN while the
+/// file has POSIX locks.
+pub const HANDOVER_DOMAIN: &str = "mortar.file.handover";
+/// The prefix of a virtual xattr. Reading it ends the caller's waits for the POSIX lock `WHENCE,START-LEN` that follows.
+pub const INTERRUPT_LOCK: &str = "glusterfs.intrlk.tposix.kblocked.";
 
 /// An xattr of our own bricks' root that tells work in the background whether applications are at work: the milliseconds
 /// since the last request that an application's process has made, as text; [`u64::MAX`] when no connected client has made

@@ -254,7 +254,7 @@ impl From<Upcall> for Callback {
     fn from(upcall: Upcall) -> Self {
         let no_xdata = || DictV3(Some(Dict::new()));
         match upcall {
-            Upcall::Up => Self::ChildUp,
+            Upcall::Up | Upcall::BricksChanged => Self::ChildUp,
             Upcall::Down => Self::ChildDown,
             Upcall::InodelkContention { gfid, flock, domain } => {
                 let pid = flock.pid;

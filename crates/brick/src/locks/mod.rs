@@ -8,11 +8,13 @@
 //! barrier   holds a removal back while another client has an inodelk
 //! compound  a lock and a mark in one request
 //! counts    numbers of locks in the replies to other requests
+//! posix     the locks of applications
 //! ```
 
 mod barrier;
 mod compound;
 mod counts;
+mod posix;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,11 +24,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::locks::{
-    Action, Caller, ClearCommand, Config, Contention, Entrylk, Holder, Inodelk, LockTable, OnConflict, Posixlk, Ticket,
+    Action, Caller, ClearCommand, Config, Contention, Entrylk, Holder, Inodelk, LockTable, OnConflict, Ticket,
 };
-use mortar_types::fop::{
-    AckReply, DictReply, EntrylkCmd, EntrylkType, Flock, Flush, LkReply, LockCmd, LockType, Release,
-};
+use mortar_types::fop::{AckReply, DictReply, EntrylkCmd, EntrylkType, Flock, Flush, LockCmd, LockType, Release};
 use mortar_types::{
     Belief, ClientId, Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys,
 };
@@ -37,6 +37,7 @@ use tokio::time::Instant;
 use barrier::Gate;
 use compound::Compound;
 use counts::WantedCounts;
+use posix::Applications;
 
 /// The number of tables that inodes are spread over, so that clients rarely wait for the same mutex.
 const SHARDS: usize = 16;
@@ -67,6 +68,7 @@ pub struct Locks {
     /// What clients are called in the log.
     names: RwLock<HashMap<ClientId, String>>,
     gate: Gate,
+    applications: Applications,
     next_ticket: AtomicU64,
     started: Instant,
 }
@@ -81,6 +83,7 @@ impl Locks {
             sinks: RwLock::new(HashMap::new()),
             names: RwLock::default(),
             gate: Gate::default(),
+            applications: Applications::default(),
             next_ticket: AtomicU64::new(1),
             started: Instant::now(),
         })
@@ -115,6 +118,7 @@ impl Locks {
     pub fn disconnect(&self, client: ClientId) {
         self.sinks.write().remove(&client);
         self.names.write().remove(&client);
+        self.applications.connected.lock().remove(&client);
         for shard in &self.shards {
             self.run(shard, None, |table, now| table.client_gone(client, now));
         }
@@ -310,28 +314,6 @@ impl Locks {
         Ok(acknowledge())
     }
 
-    async fn lk(&self, ctx: &Context, gfid: Gfid, fd: Fd, cmd: LockCmd, flock: Flock) -> Outcome<Reply> {
-        let on_conflict = match cmd {
-            LockCmd::Get => return self.get_lk(ctx, gfid, fd, flock),
-            LockCmd::Set => OnConflict::Fail,
-            LockCmd::SetWait => OnConflict::Wait,
-            // Reservations exist in GlusterFS's code, but no client makes them.
-            LockCmd::ReserveSet | LockCmd::ReserveSetWait | LockCmd::ReserveUnset => {
-                return Err(Errno::EOPNOTSUPP.into());
-            }
-        };
-        let request = Posixlk { gfid, caller: caller(ctx), fd, flock: flock.clone() };
-        self.ask(gfid, |table, ticket, now| table.handle_posixlk(request, on_conflict, ticket, now)).await?;
-        Ok(LkReply { flock: Flock { owner: ctx.lk_owner.clone(), ..flock }, xdata: None }.into())
-    }
-
-    fn get_lk(&self, ctx: &Context, gfid: Gfid, fd: Fd, flock: Flock) -> Outcome<Reply> {
-        let request = Posixlk { gfid, caller: caller(ctx), fd, flock: flock.clone() };
-        let conflict = self.shard(gfid).lock().table.posix_conflict(request)?;
-        let flock = conflict.unwrap_or_else(|| Flock { kind: LockType::Unlock, owner: ctx.lk_owner.clone(), ..flock });
-        Ok(LkReply { flock, xdata: None }.into())
-    }
-
     /// FLUSH drops the caller's POSIX locks whatever the store says.
     async fn flush(&self, ctx: &Context, request: Flush) -> Outcome<Reply> {
         let gfid = request.gfid;
@@ -380,7 +362,7 @@ impl Fops for Locks {
             Request::Finodelk(r) => self.inodelk(ctx, r.gfid, r.cmd, r.kind, r.flock, r.domain).await,
             Request::Entrylk(r) => self.entrylk(ctx, r.gfid, r.cmd, r.kind, r.name, r.domain).await,
             Request::Fentrylk(r) => self.entrylk(ctx, r.gfid, r.cmd, r.kind, r.name, r.domain).await,
-            Request::Lk(r) => self.lk(ctx, r.gfid, r.fd, r.cmd, Flock { kind: r.kind, ..r.flock }).await,
+            Request::Lk(r) => self.lk(ctx, r).await,
             Request::Flush(r) => self.flush(ctx, r).await,
             Request::Ipc(r) if r.op == keys::IPC_REVOKE => {
                 self.revoke(ctx.client);

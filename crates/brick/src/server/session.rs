@@ -45,7 +45,7 @@ const BACKGROUND: [&str; 4] = ["rebalance", HEALER, "glfsheal", "mortard"];
 /// The process name of heal daemons. They must not slow down requests of clients.
 const HEALER: &str = "glustershd";
 /// How long other clients wait for the locks of a client whose host acknowledges nothing, or which reads no data. A
-/// Mortar client that was only cut off takes its locks again.
+/// Mortar client that was only cut off reclaims the locks that nobody has taken.
 const SILENT_AT_MOST: Duration = Duration::from_secs(5);
 /// The process name of another brick that makes changes for clients, as their lead.
 const LEAD: &str = "lead";
@@ -246,11 +246,14 @@ impl ClientSession {
                 Arc::new(ClientSink { connection: Arc::clone(&self.connection), root: bound.root });
             self.brick.stack.locks.connect(self.id(), bound.op_version, Arc::clone(&sink));
             self.brick.stack.locks.set_name(self.id(), format!("{} ({})", bound.process_uuid, self.connection.peer()));
+            let mount = self.brick.stack.upcall.mount_id(connection_name::client(&bound.process_uuid));
+            self.brick.stack.locks.identify(self.id(), mount);
             let newcomer = Newcomer {
                 believes: params.get_u64(keys::PROMISES).map(Duration::from_millis),
                 process: connection_name::context(&bound.process_uuid).map(Arc::from),
                 drops_missing: params.contains(keys::DROPS_MISSING),
                 is_background: is_background(&bound),
+                answers_greetings: params.contains(keys::ANSWERS_GREETINGS),
                 mount: params.contains(keys::FENCES).then(|| connection_name::client(&bound.process_uuid).to_owned()),
             };
             let since = self.brick.stack.upcall.connect(self.id(), sink, &newcomer);

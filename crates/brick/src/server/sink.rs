@@ -28,4 +28,8 @@ impl UpcallSink for ClientSink {
         let procedure = Procedure::new(CALLBACK.number, CALLBACK.version, callback.procedure());
         self.connection.callback(procedure, out.into_inner());
     }
+
+    fn disconnect(&self) {
+        self.connection.close();
+    }
 }

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use mortar_logic::locks::MountId;
 use mortar_logic::overtaken::{ChangedPart, Overtaken};
 use mortar_types::fop::Ipc;
 use mortar_types::open_flags::O_TRUNC;
@@ -24,10 +25,6 @@ use super::flags::{MODE, OWN, PERM, SIZE, XATTR, XATTR_REMOVED};
 
 /// The most disconnected or silent mounts remembered. A forgotten mount counts as out of touch since the brick's start.
 const BEHIND_MAX: usize = 4096;
-
-/// Identifies a mount, with the same number on all of its connections.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct MountId(pub(super) u64);
 
 /// What clients change, and with which of them the brick has lost touch.
 #[derive(Default)]
@@ -201,6 +198,10 @@ impl PromiseLayer {
             client = client.0,
             "a client does not answer a recall, nor anything else; others go on without it"
         );
+        if known.is_expendable {
+            // It has nothing to lose but its locks, and begins its work again on the next connection.
+            return known.sink.disconnect();
+        }
         // Fence first, so that no change of the client is admitted between the following steps.
         let fence = self.fences.fence(&known.touch);
         self.lose(client);

@@ -49,6 +49,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::changes::{Changes, Watch};
+use mortar_logic::locks::MountId;
 use mortar_types::fop::{AckReply, Lk, LockCmd, LockType, Lookup};
 use mortar_types::{
     ClientId, Context, Dict, Errno, Exclusivity, FopKind, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, Pid, Recalled,
@@ -59,7 +60,7 @@ use tokio::time::Instant;
 
 use claims::Claims;
 use effects::{Effect, Effects};
-use fences::{ClientFence, Fences, MountId};
+use fences::{ClientFence, Fences};
 use lockers::Lockers;
 use memory::{Interest, ViewerTable};
 use recalls::{RecallId, Recalls};
@@ -142,6 +143,15 @@ struct Client {
     /// `None` for healers and movers: they do everything under the locks that changes take as well.
     activity: Option<Arc<Activity>>,
     touch: Arc<ClientFence>,
+    /// A healer or mover that answers greetings. It is disconnected if it is silent.
+    is_expendable: bool,
+}
+
+impl Client {
+    /// Whether the brick can go on without the client if it does not answer a greeting.
+    fn may_be_given_up(&self) -> bool {
+        self.is_expendable || self.touch.is_fenceable()
+    }
 }
 
 /// What a client says about itself when it connects.
@@ -155,6 +165,8 @@ pub struct Newcomer {
     pub process: Option<Arc<str>>,
     /// The client heals or moves files.
     pub is_background: bool,
+    /// See [`keys::ANSWERS_GREETINGS`].
+    pub answers_greetings: bool,
     /// The mount's name, the same on all its connections; `None` unless it understands [`Recalled::FENCED`].
     pub mount: Option<String>,
 }
@@ -213,12 +225,19 @@ impl PromiseLayer {
         let promised = newcomer.believes.map(|believes| believes.min(BELIEVED_MAX) + TRAVEL);
         let activity = (!newcomer.is_background).then(Arc::default);
         let mount = newcomer.mount.as_ref().filter(|_| promised.is_some() && activity.is_some());
-        let name = mount.map_or_else(|| fences::unnamed(client), |mount| MountId(self.names.hash_one(mount)));
+        let name = mount.map_or_else(|| fences::unnamed(client), |mount| self.mount_id(mount));
         let (touch, since) = self.fences.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
-        let process = newcomer.process.clone();
-        self.clients.write().insert(client, Client { sink, promised, process, drops_missing, activity, touch });
+        let (process, is_expendable) = (newcomer.process.clone(), newcomer.is_background && newcomer.answers_greetings);
+        self.clients
+            .write()
+            .insert(client, Client { sink, promised, process, drops_missing, activity, touch, is_expendable });
         since
+    }
+
+    /// The id of the client whose connections have this name.
+    pub fn mount_id(&self, name: &str) -> MountId {
+        MountId(self.names.hash_one(name))
     }
 
     /// Admits a client for the lookups of its handshake, until the returned guard is dropped. As for any active client,
@@ -279,7 +298,7 @@ impl PromiseLayer {
                 self.lockers.released(gfid, client, now + promised.unwrap_or_default());
             }
         }
-        let mut reply = self.inner.fop(ctx, request).await?;
+        let mut reply = self.probing(ctx, self.inner.fop(ctx, request)).await?;
         if may_stay && !self.lockers.is_awaited(gfid, ctx.client) {
             reply.xdata.get_or_insert_default().set(keys::LOCK_MAY_STAY, Value::Int(1));
         }

@@ -63,11 +63,20 @@ impl PromiseLayer {
 
     /// Performs a request that may wait for a lock. While it waits, the other clients are probed, to find silent ones.
     pub(super) async fn lock_inode(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        let mut call = std::pin::pin!(self.watched(ctx, request, true));
+        let outcome = self.probing(ctx, self.watched(ctx, request, true)).await;
+        if outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EAGAIN) {
+            self.probe(ctx.client);
+        }
+        outcome
+    }
+
+    /// Runs a call, and probes the other clients for as long as it takes.
+    pub(super) async fn probing<T>(&self, ctx: &Context, call: impl Future<Output = T>) -> T {
+        let mut call = std::pin::pin!(call);
         // Most requests are done at once, and need neither the clock nor a timer.
         let mut polled = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await;
         let mut patience = SUSPICIOUS_AFTER;
-        let outcome = loop {
+        loop {
             if let Poll::Ready(outcome) = polled {
                 break outcome;
             }
@@ -76,11 +85,7 @@ impl PromiseLayer {
                 self.probe(ctx.client);
                 patience = SUSPICIOUS_EVERY;
             }
-        };
-        if outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EAGAIN) {
-            self.probe(ctx.client);
         }
-        outcome
     }
 
     /// Looks for silent clients in a task that outlives the request. A probe that ended with the request could leave a
@@ -97,14 +102,14 @@ impl PromiseLayer {
         let Ok(_asking) = self.fences.asking.try_lock() else { return };
         let clients: Vec<ClientId> = {
             let clients = self.clients.read();
-            let others = clients.iter().filter(|(id, client)| **id != but && client.touch.is_fenceable());
+            let others = clients.iter().filter(|(id, client)| **id != but && client.may_be_given_up());
             others.map(|(id, _)| *id).collect()
         };
         self.tell_clients(&clients, &[]).await;
     }
 }
 
-/// Whether the client understands fences and is not fenced.
+/// Whether the client may be given up, and has not been.
 fn is_in_touch(client: &Client) -> bool {
-    client.touch.is_fenceable() && !client.touch.is_fenced()
+    client.may_be_given_up() && !client.touch.is_fenced()
 }

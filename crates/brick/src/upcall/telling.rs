@@ -81,8 +81,8 @@ impl PromiseLayer {
     /// Tells one client of changes. Returns the recall to wait for; `None` if the client is gone or is not promised
     /// recalls.
     fn tell_one(&self, client: ClientId, changes: &[&Effect]) -> Option<PendingRecall> {
-        let Client { sink, promised, drops_missing, .. } = self.clients.read().get(&client)?.clone();
-        if promised.is_some() {
+        let Client { sink, promised, drops_missing, is_expendable, .. } = self.clients.read().get(&client)?.clone();
+        if promised.is_some() || is_expendable && changes.is_empty() {
             let what = changes.iter().map(|change| change.recalled()).collect();
             let forgotten =
                 changes.iter().filter_map(|change| Some((change.gfid, change.ends(drops_missing)?))).collect();
@@ -155,10 +155,10 @@ impl PromiseLayer {
         }
     }
 
-    /// Sends an empty recall to check that the client responds. `None` if the client does not understand fences.
+    /// Sends an empty recall to check that the client responds. `None` if it could not be given up anyway.
     pub(super) fn greet(&self, client: ClientId) -> Option<Recall> {
-        let is_fenceable = self.clients.read().get(&client).is_some_and(|client| client.touch.is_fenceable());
-        if is_fenceable { self.tell_one(client, &[]).map(|sent| sent.recall) } else { None }
+        let may_be_given_up = self.clients.read().get(&client).is_some_and(Client::may_be_given_up);
+        if may_be_given_up { self.tell_one(client, &[]).map(|sent| sent.recall) } else { None }
     }
 
     /// Ends all promises to a client that responds but does not invalidate its caches in time, and tells it to drop

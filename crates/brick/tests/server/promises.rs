@@ -94,6 +94,7 @@ impl Mount {
             drops_missing,
             process: Some(client.to_string().into()),
             is_background: false,
+            answers_greetings: true,
             mount: Some(client.to_string()),
         };
         let (reporter, reports) = unbounded_channel();
@@ -462,4 +463,29 @@ fn a_removal_that_does_not_wait_makes_no_timer() {
         let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
         mount.layer.call(&mount.ctx, unlink.into()).await.unwrap();
     });
+}
+
+/// The connection of a healer that stands still.
+struct PausedHealer(Arc<Locks>);
+
+impl UpcallSink for PausedHealer {
+    fn upcall(&self, _: Upcall) {}
+
+    fn disconnect(&self) {
+        self.0.disconnect(ClientId(1));
+    }
+}
+
+#[tokio::test]
+async fn a_silent_healer_is_disconnected_when_a_mount_waits_for_its_lock() {
+    let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
+    let layer = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, UpcallOptions::default());
+    let (healer, mount) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
+    let sink: Arc<dyn UpcallSink> = Arc::new(PausedHealer(Arc::clone(&locks)));
+    for client in [1, 2] {
+        locks.connect(ClientId(client), 100_000, Arc::clone(&sink));
+    }
+    layer.connect(ClientId(1), sink, &Newcomer { is_background: true, answers_greetings: true, ..Newcomer::default() });
+    healer.lock(LockType::Write).await.unwrap();
+    assert_eq!(tokio::time::timeout(Duration::from_secs(30), mount.lock(LockType::Write)).await, Ok(Ok(())));
 }

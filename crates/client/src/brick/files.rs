@@ -26,17 +26,16 @@ impl Shared {
         for (&mut fd, _) in request.fds_mut().into_iter().flatten().filter(|(fd, _)| !fd.is_anonymous()) {
             let (file, appends) = {
                 let fds = self.fds.lock();
-                // A request through an fd with a lost lock is refused, and needs no open.
-                let is_closed = |_: &OpenFile| fds.on_wire(fd, link.generation).is_none() && !fds.has_lost_lock(fd);
+                let is_closed = |_: &OpenFile| fds.on_wire(fd, link.generation).is_none();
                 let Some(file) = fds.file(fd).filter(is_closed) else { continue };
                 let appends = kind == FopKind::Write && file.appends();
-                if !appends && !fds.is_missing(fd) {
+                if !appends && kind != FopKind::Lk && !fds.is_missing(fd) {
                     continue;
                 }
                 (file, appends)
             };
             if let Err(failure) = self.open_late(link, fd, file).await
-                && (appends || kind == FopKind::Lk || self.has_locks(file.gfid, fd))
+                && (appends || kind == FopKind::Lk)
             {
                 return Err(failure);
             }
@@ -44,16 +43,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Opens a file, with its locks, on a connection that is in use.
+    /// Opens a file on a connection that is in use.
     async fn open_late(&self, link: &Link, fd: Fd, file: OpenFile) -> Outcome<()> {
         let wire = open_on_wire(link, file).await?;
-        let is_used = {
-            let _order = self.lock_order.write().await;
-            if self.fds.lock().is_missing(fd) {
-                self.lock_again(link, file.gfid, fd, Some(wire)).await;
-            }
-            self.fds.lock().opened_late(fd, link.generation, wire)
-        };
+        let is_used = self.fds.lock().opened_late(fd, link.generation, wire);
         if !is_used {
             close_on_wire(link, file, wire).await;
         }
@@ -69,7 +62,6 @@ impl Shared {
                 *gfid = file.gfid;
             }
             *fd = match fds.on_wire(*fd, generation) {
-                _ if fds.has_lost_lock(*fd) => return Err(Errno::EBADFD.into()),
                 Some(wire) => wire,
                 None if may_be_anonymous(kind) => Fd::ANONYMOUS,
                 None => return Err(Errno::EBADFD.into()),
@@ -126,11 +118,10 @@ impl Shared {
         }
     }
 
-    /// Reopens all files, with their locks, on a new connection (`client-handshake.c: client_post_handshake`). A file
+    /// Reopens all files on a new connection (`client-handshake.c: client_post_handshake`). A file
     /// that the brick does not have yet is left to [`Self::open_for`].
     pub(super) async fn reopen(&self, link: &Link) {
-        debug_assert!(!self.is_current(link.generation), "locks are taken again before the connection is used");
-        self.locks.lock().begin();
+        debug_assert!(!self.is_current(link.generation), "files are opened again before the connection is used");
         let files = self.fds.lock().begin(link.generation);
         futures::stream::iter(files)
             .for_each_concurrent(REOPENS_AT_A_TIME, |(fd, file)| async move {
@@ -139,9 +130,6 @@ impl Shared {
                     tracing::warn!(brick = %self.name, gfid = %file.gfid, %errno, "a file was not opened again");
                 }
                 let kept = self.fds.lock().reopened(fd, link.generation, wire);
-                if kept && !self.fds.lock().is_missing(fd) {
-                    self.lock_again(link, file.gfid, fd, wire.ok()).await;
-                }
                 if let (false, Ok(wire)) = (kept, wire) {
                     close_on_wire(link, file, wire).await;
                 }

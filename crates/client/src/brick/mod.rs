@@ -1,7 +1,6 @@
 //! One brick as a layer. The modules below add one job each to [`Shared`].
 
 mod files;
-mod locks;
 mod own_reads;
 mod reconnect;
 mod requests;
@@ -9,7 +8,7 @@ mod shared;
 mod upcalls;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use mortar_types::{Context, Exclusivity, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink};
@@ -81,6 +80,16 @@ impl BrickClient {
     /// How long the brick may be silent; zero means for ever.
     pub fn ping_timeout(&self) -> Duration {
         self.shared.options.load().ping_timeout
+    }
+
+    /// Whether a request that has lacked a brick for `waited` should go on waiting for this one.
+    pub fn is_awaited(&self, waited: Duration) -> bool {
+        let patience = self.shared.options.load().patience;
+        // Calls fail a moment before the end of their connection is noted.
+        let is_ending = self.shared.link.load().as_ref().is_some_and(|link| link.connection.is_closed());
+        let is_absent =
+            || self.shared.absence.lock().is_some_and(|absence| absence.is_awaited(patience, Instant::now()));
+        waited < patience && (is_ending || is_absent())
     }
 
     /// Takes new options. The ping timeout applies immediately, and the others from the next connection on. If the

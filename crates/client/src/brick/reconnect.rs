@@ -29,7 +29,8 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         let (ended_sender, mut ended) = watch::channel(None);
         let mut options = shared.options.load_full();
         let (fence, losses) = (Arc::<Fence>::default(), Arc::clone(&shared.losses));
-        let touch = FenceState { fence: Arc::clone(&fence), losses, resends: !options.is_replicated };
+        let touch =
+            FenceState { fence: Arc::clone(&fence), losses, resends: !options.is_replicated, saw_restart: false };
         let answers = Arc::<Answers>::default();
         let events = LinkEvents {
             shared: Arc::downgrade(&shared),
@@ -89,7 +90,7 @@ async fn use_connection(
         shared.volume_id.lock().get_or_insert(id);
     }
     let (child_up, place) = (ready.child_up, ready.place.clone());
-    shared.disk_session.lock().clone_from(&ready.disk_session);
+    let touch = FenceState { saw_restart: shared.note_return(&ready), ..touch };
     *shared.root_gfid.lock() = ready.root_gfid;
     if let Some(since) = ready.since {
         shared.losses.add(since);
@@ -97,7 +98,7 @@ async fn use_connection(
     let link = Arc::new(Link::new(ready, generation, shared.place(), touch));
     answers.connect(&link);
     shared.reopen(&link).await;
-    if shared.publish(Arc::clone(&link), child_up).await {
+    if shared.publish(&link, child_up) {
         // A change of the options while the connection was being made has not found it.
         let options = shared.options.load_full();
         if link.is_distrusted(&options) {
@@ -125,32 +126,34 @@ impl Shared {
     /// Ends a connection. If it was in use, the layer above knows that the brick is down when this returns.
     pub(super) fn close(&self, link: &Link) {
         link.connection.close();
-        self.link_closed(link.generation, "closed here");
+        self.link_closed(link.generation, "closed here", None);
+    }
+
+    /// Finds out what has happened to the brick since the last connection. Returns whether its process has been started
+    /// again without a time in which other clients could reach it and this one could not.
+    fn note_return(&self, ready: &Ready) -> bool {
+        let process = std::mem::replace(&mut *self.process.lock(), ready.process.clone());
+        let session = std::mem::replace(&mut *self.disk_session.lock(), ready.disk_session.clone());
+        let mut absence = self.absence.lock();
+        let Some(absence) = &mut *absence else { return false };
+        absence.back = Some(Instant::now());
+        let has_booted = session.zip(ready.disk_session.clone()).is_some_and(|(before, now)| before != now);
+        if has_booted {
+            self.unsynced.lock().power_cut(absence.since, self.fds.lock().all());
+        }
+        process != ready.process && (has_booted || !absence.was_silent)
     }
 
     /// Puts the connection into use, and tells the layer above whether the brick is up. Returns false if the connection
     /// has already ended.
-    async fn publish(&self, link: Arc<Link>, child_up: bool) -> bool {
-        while !self.try_publish(&link, child_up) {
-            if link.connection.is_closed() {
-                return false;
-            }
-            self.tell_given_back(&link).await;
-        }
-        true
-    }
-
-    /// Returns false if the connection has ended, or if unlocks must be sent on it first.
-    fn try_publish(&self, link: &Arc<Link>, child_up: bool) -> bool {
+    fn publish(&self, link: &Arc<Link>, child_up: bool) -> bool {
         let sink = self.sink.lock();
-        let locks = self.locks.lock();
-        if link.connection.is_closed() || !locks.are_told() {
+        if link.connection.is_closed() {
             return false;
         }
         // The option may have changed while the connection was being made.
         link.connection.set_ping_timeout(self.options.load().ping_timeout);
         self.link.store(Some(Arc::clone(link)));
-        drop(locks);
         if child_up {
             self.tell_up(sink.as_deref());
         } else {

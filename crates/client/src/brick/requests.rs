@@ -1,29 +1,43 @@
-//! Dispatches each request: to the open files, to the locks, or straight to the connection.
+//! Dispatches each request: to the open files, or straight to the connection.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use mortar_types::fop::{Create, Open, Release, Releasedir};
+use mortar_types::fop::{Create, Lk, Open, Release, Releasedir};
 use mortar_types::open_flags::O_DIRECT;
-use mortar_types::{Context, Errno, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Errno, Outcome, Reply, Request, Value, keys};
 
 use super::shared::Shared;
-use crate::held_locks::gfid_of;
+use crate::link::Link;
 use crate::listing;
+use crate::unsynced::DiskUse;
 
 impl Shared {
-    pub(super) async fn call(self: &Arc<Self>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-        let link = self.link.load_full();
+    pub(super) async fn call(self: &Arc<Self>, ctx: &Context, request: Request) -> Outcome<Reply> {
         if let Request::Release(Release { fd, .. }) | Request::Releasedir(Releasedir { fd, .. }) = &request {
-            self.locks.lock().book.release(gfid_of(&request), *fd);
             return Ok(self.release(*fd).await);
         }
-        let link = match link {
-            Some(link) => link,
-            None => match self.give_back_offline(ctx, &request) {
-                Some(reply) => return Ok(reply),
-                None => self.link.load_full().ok_or(Errno::ENOTCONN)?,
-            },
-        };
+        let link = self.link.load_full().ok_or(Errno::ENOTCONN)?;
+        // A replica set answers for the locks and the unsynced changes of all its bricks together.
+        let is_alone = !self.options.load().is_replicated;
+        if is_alone && request.kind().is_change() && ctx.locked_at.is_some_and(|at| at < link.began) {
+            return Err(Errno::ENOTCONN.into());
+        }
+        let used = if is_alone && link.promises { DiskUse::of(&request) } else { None };
+        let mut reply = self.send(link, ctx, request).await?;
+        if let Some(used) = used {
+            self.unsynced.lock().answered(&used, &mut reply, Instant::now())?;
+        }
+        Ok(reply)
+    }
+
+    async fn send(self: &Arc<Self>, link: Arc<Link>, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        if let Request::Lk(Lk { xdata: Some(xdata), .. }) = &mut request
+            && link.touch.saw_restart
+            && xdata.contains(keys::LOCK_RECLAIM)
+        {
+            xdata.set(keys::LOCK_SAW_RESTART, Value::Int(1));
+        }
         match &request {
             Request::Open(_) | Request::Opendir(_) | Request::Create(_) => {
                 if let Request::Open(Open { flags, .. }) | Request::Create(Create { flags, .. }) = &mut request {
@@ -33,7 +47,6 @@ impl Shared {
                 }
                 self.open(link, ctx, request).await
             }
-            Request::Lk(_) | Request::Flush(_) => self.lock(&link, ctx, request).await,
             _ => {
                 self.open_for(&link, &mut request).await?;
                 if !link.compounds {

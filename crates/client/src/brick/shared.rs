@@ -8,15 +8,16 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use mortar_types::Gfid;
 use mortar_types::UpcallSink;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, RwLock, watch};
+use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
+use crate::absence::Absence;
 use crate::fds::{Fds, Generation};
 use crate::fences::Losses;
-use crate::held_locks::Locks;
 use crate::link::Link;
 use crate::options::Options;
 use crate::state::ConnectionState;
+use crate::unsynced::Unsynced;
 
 pub(super) struct Shared {
     pub(super) name: String,
@@ -24,10 +25,11 @@ pub(super) struct Shared {
     /// The connection in use. Set after SETVOLUME and the reopening of files, and cleared when it ends.
     pub(super) link: ArcSwapOption<Link>,
     pub(super) fds: Mutex<Fds>,
-    pub(super) locks: Mutex<Locks>,
-    /// Read-locked by unlocks, write-locked while locks are taken again on a connection that is in use. This keeps a lock
-    /// that was just released from being taken again.
-    pub(super) lock_order: RwLock<()>,
+    /// `None` until a connection has ended.
+    pub(super) absence: Mutex<Option<Absence>>,
+    /// The brick's process on the last connection.
+    pub(super) process: Mutex<Option<String>>,
+    pub(super) unsynced: Mutex<Unsynced>,
     /// The layer above. The mutex is held while Up or Down is delivered, so that they arrive in order.
     pub(super) sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     pub(super) state: watch::Sender<ConnectionState>,
@@ -51,8 +53,9 @@ impl Shared {
             options: ArcSwap::from_pointee(options),
             link: ArcSwapOption::empty(),
             fds: Mutex::new(Fds::default()),
-            locks: Mutex::default(),
-            lock_order: RwLock::new(()),
+            absence: Mutex::default(),
+            process: Mutex::default(),
+            unsynced: Mutex::default(),
             sink: Mutex::new(None),
             state: watch::Sender::new(ConnectionState::Connecting),
             volume_id: Mutex::new(None),

@@ -1,6 +1,7 @@
 //! Forwards to the layer above the brick's callbacks, and whether it is up or down.
 
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mortar_rpc::Procedure;
@@ -11,6 +12,7 @@ use mortar_wire::programs;
 use tokio::sync::watch;
 
 use super::shared::Shared;
+use crate::absence::Absence;
 use crate::connect::ConnectError;
 use crate::fds::Generation;
 use crate::fences::Fence;
@@ -43,14 +45,18 @@ impl Events for LinkEvents {
 
     fn silent(&self) {
         if let Some(shared) = self.shared.upgrade() {
-            *shared.silent.lock() = Some(std::time::Instant::now());
+            *shared.silent.lock() = Some(Instant::now());
         }
     }
 
     fn closed(&self, reason: &CloseReason) {
+        let silence = match reason {
+            CloseReason::PingTimeout(silence) => Some(*silence),
+            _ => None,
+        };
         let reason = reason.to_string();
         if let Some(shared) = self.shared.upgrade() {
-            shared.link_closed(self.generation, &reason);
+            shared.link_closed(self.generation, &reason, silence);
         }
         self.ended.send_replace(Some(reason));
     }
@@ -135,9 +141,12 @@ impl Shared {
         }
     }
 
-    pub(super) fn link_closed(&self, generation: Generation, reason: &str) {
+    /// `silence`: for how long the brick had not answered, if that is the reason.
+    pub(super) fn link_closed(&self, generation: Generation, reason: &str, silence: Option<Duration>) {
         let sink = self.sink.lock();
         if let Some(link) = self.link.load_full().filter(|link| link.generation == generation) {
+            let since = Instant::now() - silence.unwrap_or_default();
+            *self.absence.lock() = Some(Absence { since, was_silent: silence.is_some(), back: None });
             self.link.store(None);
             if let Some(own) = link.own_brick() {
                 own.end_all();
@@ -156,6 +165,9 @@ impl Shared {
 
     pub(super) fn attempt_failed(&self, error: ConnectError) {
         tracing::debug!(brick = %self.name, %error, "no connection");
+        if let Some(absence) = &mut *self.absence.lock() {
+            absence.was_silent |= error.is_silence();
+        }
         let sink = self.sink.lock();
         self.tell_down(sink.as_deref(), error);
     }

@@ -42,13 +42,9 @@ pub(super) struct Brick {
     pub(super) key: Mutex<Option<HostKey>>,
     pub(super) child_down: AtomicBool,
     pub(super) refuse_opens: AtomicBool,
-    /// While set, another client seems to hold the POSIX lock.
-    pub(super) refuse_locks: AtomicBool,
     pub(super) slow_opens: AtomicBool,
     /// While set, OPEN hangs. OPENDIR does not.
     pub(super) hold_opens: AtomicBool,
-    /// While set, locks and unlocks hang.
-    pub(super) hold_locks: AtomicBool,
     /// A POSIX lock is held.
     pub(super) is_locked: AtomicBool,
     pub(super) open_fds: AtomicUsize,
@@ -122,9 +118,6 @@ impl Session for BrickSession {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         while kind == FopKind::Open && self.brick.hold_opens.load(Ordering::SeqCst) {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        while kind == FopKind::Lk && self.brick.hold_locks.load(Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let outcome = self.perform(request);
@@ -203,9 +196,6 @@ impl BrickSession {
             }
             Request::Lk(lk) => {
                 known(lk.fd)?;
-                if lk.kind != LockType::Unlock && self.brick.refuse_locks.load(Ordering::SeqCst) {
-                    return Err(Errno::EAGAIN.into());
-                }
                 let flock = Flock { kind: lk.kind, ..lk.flock };
                 self.brick.is_locked.store(lk.kind != LockType::Unlock, Ordering::SeqCst);
                 Ok(LkReply { flock, xdata }.into())

@@ -55,17 +55,24 @@ impl Files {
             Some(fd) => self.fds.get(ctx, gfid, fd, false)?,
             None => None,
         };
-        let at = match self.memories.inodes.get(&gfid) {
-            Some(Location::File(at)) => at,
-            _ => match open.as_ref().and_then(|open| open.home()) {
-                Some(home) => home,
-                None => match self.lookups.whereabouts(ctx, gfid).await? {
-                    Location::File(at) => at,
-                    Location::Dir(_) => return self.on_directory_as_file(ctx, gfid, request).await,
-                },
-            },
-        };
-        self.follow(ctx, gfid, open, at, request).await
+        match self.place(ctx, gfid, open.as_deref()).await? {
+            Some(at) => self.follow(ctx, gfid, open, at, request).await,
+            None => self.on_directory_as_file(ctx, gfid, request).await,
+        }
+    }
+
+    /// The subvolume on which the file was seen last; `None` for a directory.
+    pub(super) async fn place(&self, ctx: &Context, gfid: Gfid, open: Option<&OpenFd>) -> Outcome<Option<Arc<Subvol>>> {
+        if let Some(Location::File(at)) = self.memories.inodes.get(&gfid) {
+            return Ok(Some(at));
+        }
+        if let Some(home) = open.and_then(OpenFd::home) {
+            return Ok(Some(home));
+        }
+        match self.lookups.whereabouts(ctx, gfid).await? {
+            Location::File(at) => Ok(Some(at)),
+            Location::Dir(_) => Ok(None),
+        }
     }
 
     pub(crate) async fn follow(
@@ -155,7 +162,7 @@ impl Files {
         }
     }
 
-    async fn send(
+    pub(super) async fn send(
         &self,
         ctx: &Context,
         at: &Arc<Subvol>,

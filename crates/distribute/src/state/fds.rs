@@ -71,6 +71,13 @@ impl OpenFd {
         self.at.lock().last().map(|(subvol, _)| Arc::clone(subvol))
     }
 
+    /// Whether the inode that is open on `subvol` has no name left.
+    pub(crate) async fn is_left_behind(&self, subvol: &Arc<Subvol>) -> bool {
+        let Some(fd) = self.peek(subvol) else { return false };
+        let found = subvol.fop(&self.opener, Fstat { gfid: self.gfid, fd, xdata: None }).await;
+        found.is_ok_and(|found| found.stat.nlink == 0)
+    }
+
     /// Reopens the file on a subvolume where the open inode has no name left, but a lookup of the gfid succeeds.
     /// Returns true if the file has come back there as another inode, whose fd is used from now on. Otherwise keeps the
     /// old fd, which may be the only way to the old inode.

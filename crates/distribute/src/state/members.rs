@@ -92,6 +92,7 @@ impl Events {
             self.members.outdate();
         }
         self.upwards.tell();
+        self.upwards.upcall(Upcall::BricksChanged);
     }
 }
 

@@ -39,7 +39,7 @@ impl Book {
             LockType::Eol => return,
         };
         let caller = Caller { holder, pid: Pid::default() };
-        let lock = PosixLock { caller, fd, range, mode, flock_pid: flock.pid };
+        let lock = PosixLock { caller, fd, range, mode, flock_pid: flock.pid, is_new: false };
         self.inodes.entry(gfid).or_default().set(lock);
     }
 

@@ -412,8 +412,10 @@ fn settle<C: Claim>(
         }
         (None, _) => Some(Action::Grant(ticket)),
         (Some(_), OnConflict::Fail) => Some(Action::Deny(ticket, Errno::EAGAIN)),
-        (Some(_), OnConflict::Wait) if full.waiting => Some(Action::Deny(ticket, Errno::ENOLCK)),
-        (Some(request), OnConflict::Wait) => {
+        (Some(_), OnConflict::Wait | OnConflict::WaitKeeping) if full.waiting => {
+            Some(Action::Deny(ticket, Errno::ENOLCK))
+        }
+        (Some(request), OnConflict::Wait | OnConflict::WaitKeeping) => {
             queue.waiting.push_back(request);
             None
         }

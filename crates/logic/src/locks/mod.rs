@@ -10,7 +10,9 @@
 
 mod book;
 mod clear;
+mod deadlock;
 mod inode;
+mod lapsed;
 mod posix;
 mod queue;
 mod range;
@@ -30,6 +32,8 @@ use mortar_types::{ClientId, Errno, Fd, Gfid, LkOwner, Pid};
 
 pub use book::{Book, BookedLock};
 pub use clear::{ClearCommand, ClearFilter, ClearKind, ClearType, Cleared, InvalidClearCommand};
+pub use deadlock::is_deadlock;
+pub use lapsed::MountId;
 pub use range::Range;
 pub use table::LockTable;
 
@@ -52,7 +56,7 @@ pub struct Caller {
 }
 
 /// Shared locks conflict with exclusive ones, exclusive ones with every other.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Mode {
     Shared,
     Exclusive,
@@ -67,8 +71,10 @@ impl Mode {
 /// What a request that meets a conflict does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnConflict {
-    /// Waits for its turn.
+    /// Waits for its turn. A request for a POSIX lock first gives back what its owner holds in the range.
     Wait,
+    /// Waits, and gives nothing back.
+    WaitKeeping,
     /// Fails with EAGAIN.
     Fail,
 }

@@ -1,7 +1,6 @@
 //! POSIX record locks of one inode (fcntl(2), flock(2) as a whole-file lock): merge, split, wait.
 //!
-//! As GlusterFS (`xlators/features/locks/src/common.c`): a waiting request first gives back what its owner holds in the
-//! range, so two upgraders cannot deadlock; waiters are tried oldest first and may overtake one another.
+//! As in GlusterFS (`xlators/features/locks/src/common.c`), waiters are tried oldest first and may overtake one another.
 
 use std::collections::VecDeque;
 
@@ -19,6 +18,8 @@ pub(super) struct PosixLock {
     pub(super) mode: Mode,
     /// The process id in the flock, what F_GETLK tells others.
     pub(super) flock_pid: u32,
+    /// The table has yet to note the grant for the owners of lapsed locks.
+    pub(super) is_new: bool,
 }
 
 impl PosixLock {
@@ -36,7 +37,13 @@ impl PosixLock {
         }
     }
 
-    fn conflicts(&self, other: &Self) -> bool {
+    /// Whether `locks` cover the whole range, in this mode or a stronger one.
+    pub(super) fn is_covered_by(&self, locks: impl Iterator<Item = (Range, Mode)>) -> bool {
+        let strong = locks.filter(|(_, mode)| *mode == Mode::Exclusive || *mode == self.mode);
+        self.range.without_all(strong.map(|(range, _)| range)).is_empty()
+    }
+
+    pub(super) fn conflicts(&self, other: &Self) -> bool {
         self.caller.holder != other.caller.holder
             && self.mode.conflicts(other.mode)
             && self.range.overlaps(&other.range)
@@ -64,6 +71,15 @@ impl PosixLocks {
     /// The first granted lock that the asked one conflicts with.
     pub(super) fn conflict(&self, asked: &PosixLock) -> Option<&PosixLock> {
         self.granted.iter().find(|lock| lock.conflicts(asked))
+    }
+
+    /// Returns whether the holder has the lock already. If so, it belongs to the lock's fd from now on.
+    pub(super) fn rebind(&mut self, lock: &PosixLock) -> bool {
+        let is_part = |held: &PosixLock| held.caller.holder == lock.caller.holder && held.range.overlaps(&lock.range);
+        let is_held =
+            lock.is_covered_by(self.granted.iter().filter(|held| is_part(held)).map(|held| (held.range, held.mode)));
+        self.granted.iter_mut().filter(|held| is_held && is_part(held)).for_each(|held| held.fd = lock.fd);
+        is_held
     }
 
     /// Sets the lock: replaces what its holder has in the range, joined with overlapping ranges of the same mode.

@@ -52,6 +52,11 @@ impl Range {
         [before, after].into_iter().flatten()
     }
 
+    /// The parts of `self` that none of the `holes` covers.
+    pub fn without_all(self, holes: impl Iterator<Item = Self>) -> Vec<Self> {
+        holes.fold(vec![self], |parts, hole| parts.iter().flat_map(|part| part.without(&hole)).collect())
+    }
+
     /// The smallest range that covers both.
     pub fn hull(&self, other: &Self) -> Self {
         Self { start: self.start.min(other.start), end: self.end.max(other.end) }

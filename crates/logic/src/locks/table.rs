@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mortar_types::fop::{Flock, LockType};
-use mortar_types::{ClientId, Errno, Fd, Gfid};
+use mortar_types::{ClientId, Errno, Fd, Gfid, keys};
 
 use super::clear::{ClearCommand, ClearFilter, ClearType, Cleared};
 use super::inode::{EntryClaim, EventScope, Inode, InodeClaim};
+use super::lapsed::{Lapsed, MountId};
 use super::posix::{PosixLock, PosixWaiter, is_interrupted};
 use super::queue::{Claim, Queue, Waiting};
 use super::waiters::take_waiters;
 use super::{
-    Action, Caller, Config, Delay, Entrylk, Inodelk, Mode, OP_VERSION_OWNER_REQUIRED, OnConflict, Posixlk, Range,
-    Ticket, is_null_owner,
+    Action, Caller, Config, Delay, Entrylk, Holder, Inodelk, Mode, OP_VERSION_OWNER_REQUIRED, OnConflict, Posixlk,
+    Range, Ticket, is_null_owner,
 };
 
 /// The start of the range that GlusterFS's clients lock for metadata; such locks get a domain of their own.
@@ -23,17 +24,20 @@ const METADATA_SUFFIX: &[u8] = b":metadata";
 
 /// The lock table. Events: `client_*`, `handle_*` (a fop), `cancel`; questions: `*_count`, [`Self::posix_conflict`].
 ///
-/// The methods take `now` as a duration since any fixed moment.
+/// The methods take `now` as the time since the brick's start.
 pub struct LockTable {
     config: Config,
     inodes: HashMap<Gfid, Inode>,
     /// The op-version of each connected client. Others get no locks.
     clients: HashMap<ClientId, u32>,
+    /// The clients that reclaim their POSIX locks on their next connection.
+    mounts: HashMap<ClientId, MountId>,
+    lapsed: Lapsed,
 }
 
 impl LockTable {
     pub fn new(config: Config) -> Self {
-        Self { config, inodes: HashMap::new(), clients: HashMap::new() }
+        Self { config, inodes: HashMap::new(), clients: HashMap::new(), mounts: HashMap::new(), lapsed: Lapsed::new() }
     }
 
     /// Takes new limits and switches for the events to come.
@@ -46,9 +50,18 @@ impl LockTable {
         self.clients.insert(client, op_version);
     }
 
+    /// The client is a connection of this mount.
+    pub fn client_identified(&mut self, client: ClientId, mount: MountId) {
+        self.mounts.insert(client, mount);
+    }
+
     /// Drops everything of the client; its waiting requests are denied with EAGAIN (GlusterFS `pl_client_disconnect_cbk`).
     pub fn client_gone(&mut self, client: ClientId, now: Duration) -> Vec<Action> {
         self.clients.remove(&client);
+        if let Some(mount) = self.mounts.remove(&client) {
+            let all = self.inodes.iter().flat_map(|(gfid, inode)| inode.posix.granted.iter().map(|lock| (*gfid, lock)));
+            self.lapsed.lapse(mount, all.filter(|(_, lock)| lock.caller.holder.client == client));
+        }
         self.for_each_of(client, now, |inode, scope| inode.forget_client(scope, client, Errno::EAGAIN))
     }
 
@@ -113,6 +126,9 @@ impl LockTable {
             Ok(range) => range,
             Err(errno) => return deny(ticket, errno),
         };
+        if mode == Some(Mode::Exclusive) && domain == keys::HANDOVER_DOMAIN && self.posixlk_count(gfid) > 0 {
+            return deny(ticket, Errno::EAGAIN);
+        }
         let domain = inodelk_domain(domain, &flock);
         let mut actions = Vec::with_capacity(1);
         self.with_inode(gfid, now, &mut actions, |inode, scope| match mode {
@@ -181,6 +197,57 @@ impl LockTable {
             posixlk(inode, scope, kind, lock, on_conflict, ticket);
         });
         actions
+    }
+
+    /// A request with [`keys::LOCK_RECLAIM`]. `saw_restart`: [`keys::LOCK_SAW_RESTART`].
+    pub fn handle_reclaim(
+        &mut self,
+        request: Posixlk,
+        saw_restart: bool,
+        ticket: Ticket,
+        now: Duration,
+    ) -> Vec<Action> {
+        let (gfid, kind, mount) = (request.gfid, request.flock.kind, self.mount_of(&request.caller));
+        let lock = match self.check_caller(&request.caller).and_then(|()| posix_lock(request)) {
+            Ok(lock) => PosixLock { is_new: false, ..lock },
+            Err(errno) => return deny(ticket, errno),
+        };
+        if let Some(inode) = self.inodes.get_mut(&gfid) {
+            if inode.posix.rebind(&lock) {
+                return vec![Action::Grant(ticket)];
+            }
+            if inode.posix.conflict(&lock).is_some() {
+                return deny(ticket, Errno::EAGAIN);
+            }
+        }
+        if let Err(errno) = self.lapsed.reclaim(gfid, mount, &lock, saw_restart, now) {
+            return deny(ticket, errno);
+        }
+        let mut actions = Vec::with_capacity(1);
+        self.with_inode(gfid, now, &mut actions, |inode, scope| {
+            posixlk(inode, scope, kind, lock, OnConflict::Fail, ticket)
+        });
+        actions
+    }
+
+    /// Whether a grant would take a lock from a mount that has lost its connection.
+    pub fn would_take_lapsed(&self, request: &Posixlk) -> bool {
+        let mount = self.mount_of(&request.caller);
+        posix_lock(request.clone()).is_ok_and(|lock| self.lapsed.would_take(request.gfid, mount, &lock))
+    }
+
+    /// The holders of the POSIX locks that the request conflicts with.
+    pub fn posix_in_way(&self, request: &Posixlk) -> Vec<Holder> {
+        let (Some(inode), Ok(asked)) = (self.inodes.get(&request.gfid), posix_lock(request.clone())) else {
+            return Vec::new();
+        };
+        inode
+            .posix
+            .granted
+            .iter()
+            .filter(|lock| lock.conflicts(&asked))
+            .map(|lock| lock.caller.holder.clone())
+            .collect()
     }
 
     /// F_GETLK: the first lock in the way, `None` when the lock could be had.
@@ -289,6 +356,10 @@ impl LockTable {
         self.inodes.is_empty()
     }
 
+    fn mount_of(&self, caller: &Caller) -> Option<MountId> {
+        self.mounts.get(&caller.holder.client).copied()
+    }
+
     fn check_caller(&self, caller: &Caller) -> Result<(), Errno> {
         let op_version = self.clients.get(&caller.holder.client).ok_or(Errno::ENOTCONN)?;
         if *op_version >= OP_VERSION_OWNER_REQUIRED && is_null_owner(&caller.holder.owner) {
@@ -306,6 +377,10 @@ impl LockTable {
     ) {
         let inode = self.inodes.entry(gfid).or_default();
         event(inode, &mut EventScope { config: &self.config, now, gfid, actions });
+        for lock in inode.posix.granted.iter_mut().filter(|lock| lock.is_new) {
+            lock.is_new = false;
+            self.lapsed.granted(gfid, self.mounts.get(&lock.caller.holder.client).copied(), lock, now);
+        }
         if cfg!(debug_assertions) {
             inode.assert_invariants();
         }
@@ -348,7 +423,7 @@ fn posix_lock(request: Posixlk) -> Result<PosixLock, Errno> {
     let Posixlk { caller, fd, flock, .. } = request;
     let mode = if flock.kind == LockType::Read { Mode::Shared } else { Mode::Exclusive };
     let range = Range::of_posix(flock.start, flock.len)?;
-    Ok(PosixLock { caller, fd, range, mode, flock_pid: flock.pid })
+    Ok(PosixLock { caller, fd, range, mode, flock_pid: flock.pid, is_new: true })
 }
 
 fn posixlk(
@@ -377,7 +452,9 @@ fn posixlk(
         scope.actions.push(Action::Deny(ticket, Errno::ENOLCK));
         return;
     } else {
-        inode.posix.clear(&lock.caller.holder, &lock.range);
+        if on_conflict == OnConflict::Wait {
+            inode.posix.clear(&lock.caller.holder, &lock.range);
+        }
         inode.posix.waiting.push_back(PosixWaiter { lock, ticket });
     }
     inode.regrant_posix(scope);

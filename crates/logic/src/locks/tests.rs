@@ -438,3 +438,45 @@ fn an_interrupt_ends_the_callers_own_wait() {
     let own = ClearCommand::parse(name, ClientId(1), Pid(100)).unwrap().unwrap();
     assert_eq!(lab.table.handle_clear(FILE, &own, lab.now).1, [deny(2, Errno::EINTR)]);
 }
+
+impl Lab {
+    /// Locks bytes of the file for a client, which is a connection of `mount`, and ends that connection.
+    fn lock_and_leave(&mut self, client: u64, mount: u64, flock: Flock) {
+        self.table.client_identified(ClientId(client), MountId(mount));
+        let request = Posixlk { caller: caller(client, 1), ..posix(1, flock) };
+        assert_eq!(self.table.handle_posixlk(request, OnConflict::Fail, Ticket(0), self.now), [grant(0)]);
+        self.table.client_gone(ClientId(client), self.now);
+    }
+
+    /// Mount 1 reclaims the first ten bytes.
+    fn reclaim(&mut self, kind: LockType, saw_restart: bool) -> Action {
+        self.table.client_identified(ClientId(4), MountId(1));
+        let request = Posixlk { caller: caller(4, 1), ..posix(1, flock(kind, 0, 10)) };
+        self.table.handle_reclaim(request, saw_restart, Ticket(0), self.now).remove(0)
+    }
+}
+
+#[test]
+fn a_lock_is_reclaimed_unless_a_conflicting_one_has_come_and_gone() {
+    use LockType::{Read, Write};
+    for has_restarted in [false, true] {
+        for (own, other, from, is_kept) in
+            [(Write, Read, 9, false), (Read, Write, 0, false), (Read, Read, 0, true), (Write, Write, 10, true)]
+        {
+            let mut lab = Lab::new();
+            if !has_restarted {
+                lab.lock_and_leave(1, 1, flock(own, 0, 10));
+            }
+            lab.lock_and_leave(2, 2, flock(other, from, 5));
+            assert_eq!(lab.reclaim(own, has_restarted), if is_kept { grant(0) } else { deny(0, Errno::EAGAIN) });
+        }
+    }
+}
+
+#[test]
+fn a_brick_does_not_vouch_for_a_time_that_it_knows_nothing_of() {
+    let mut lab = Lab::new();
+    assert_eq!(lab.reclaim(LockType::Write, false), deny(0, Errno::ENOLCK));
+    lab.now = Duration::from_secs(91);
+    assert_eq!(lab.reclaim(LockType::Write, true), deny(0, Errno::ENOLCK));
+}

@@ -23,6 +23,7 @@ pub mod outage;
 pub mod quorum;
 pub mod read_child;
 pub mod readable;
+pub mod reclaim;
 pub mod refusal;
 pub mod unsynced;
 pub mod verdict;

@@ -1,4 +1,4 @@
-//! A host that holds a lock is cut off: the lock must pass to a host that waits for it.
+//! A host that holds a lock is cut off: the lock must pass to a host that waits for it, and the first owner must be told.
 
 use std::time::{Duration, Instant};
 
@@ -9,17 +9,26 @@ use mortar_testkit::wait;
 use crate::cluster::{self, SPOOL, must};
 use crate::script::Script;
 
-/// Bricks give an idle client up after about 20 s. The rest is a margin for a busy machine.
+/// Bricks give the client up after about 6 s. The rest is a margin for a busy machine.
 const PASSES_WITHIN: Duration = Duration::from_secs(60);
 
 const HOLDER: &str = "
-import fcntl, os, signal, sys
+import errno, fcntl, os, sys, time
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 fcntl.lockf(file, fcntl.LOCK_EX)
 os.write(file, b'first ')
 os.fsync(file)
 print('holds', flush=True)
-signal.pause()
+while not os.path.exists(sys.argv[2]):
+    time.sleep(0.05)
+try:
+    os.pwrite(file, b'stale', 0)
+    sys.exit('the owner of a lost lock has written')
+except OSError as error:
+    assert error.errno == errno.EBADFD, error
+fcntl.lockf(file, fcntl.LOCK_UN)
+fcntl.lockf(file, fcntl.LOCK_EX)
+assert os.pread(file, 100, 0) == b'first second'
 ";
 
 const WAITER: &str = "
@@ -55,7 +64,8 @@ fn passes_on() -> Result<()> {
     cluster::both_bricks_written(&lab)?;
     cluster::mount_at(&lab, "gfs2", SPOOL)?;
     let file = format!("{SPOOL}/mbox");
-    let holder = Script::start(&lab, "kolab", "holder", HOLDER, &file)?;
+    let go_on = lab.dir().join("go-on");
+    let holder = Script::start(&lab, "kolab", "holder", HOLDER, &format!("{file} {}", go_on.display()))?;
     says(&holder, "holds")?;
     let waiter = Script::start(&lab, "gfs2", "waiter", WAITER, &file)?;
     says(&waiter, "waits")?;
@@ -64,9 +74,9 @@ fn passes_on() -> Result<()> {
     let cut = Instant::now();
     let said = waiter.finish(PASSES_WITHIN);
     eprintln!("the waiter ends {:?} after the cut", cut.elapsed());
-    // Ends the mount, too: the holder would otherwise wait for the bricks when it closes its file.
-    lab.host("kolab").kill_all();
+    lab.host("kolab").link(true)?;
     let said = said?;
     ensure!(said == "waits\nfirst second\n", "{said}");
-    Ok(())
+    std::fs::write(go_on, "")?;
+    holder.finish(PASSES_WITHIN).map(drop)
 }

@@ -108,6 +108,47 @@ fn an_fsync_does_not_vouch_for_a_write_that_a_power_cut_of_all_servers_has_lost(
     }
 }
 
+/// A mount waits for servers that are silent, and with `hard` also for those that are known to be down.
+fn applications_wait() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (client, servers) = (lab.host("kolab"), ["gfs1", "gfs2"].map(|name| lab.host(name)));
+    for kind in ["soft", "hard"] {
+        let place = format!("/srv/{kind}");
+        cluster::mount_with(&lab, "kolab", &place, kind)?;
+        if kind == "soft" {
+            client.link(false)?
+        } else {
+            servers.iter().for_each(|server| server.kill_all())
+        }
+        let deliver = format!("echo mail >> {place}/tmp && sync {place}/tmp && mv {place}/tmp {place}/{kind}");
+        // The shell prints the status only when the killed process has ended.
+        let killed = client.ok(&format!("cat {place}/other & sleep 5; kill -9 $!; wait $!; echo $?"))?;
+        ensure!(killed.trim() == "137", "{kind}: {killed}");
+        let mut delivery = client.spawn(&deliver)?;
+        std::thread::sleep(Duration::from_secs(2));
+        if kind == "soft" {
+            client.link(true)?
+        } else {
+            servers.iter().try_for_each(|server| cluster::start_daemon(server))?
+        }
+        let is_delivered =
+            wait::until(PATIENCE, || delivery.try_wait().is_ok_and(|end| end.is_some_and(|end| end.success())));
+        ensure!(
+            is_delivered && client.ok(&format!("cat {place}/{kind}"))?.trim() == "mail",
+            "{}",
+            cluster::logs(client)
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn applications_wait_while_no_copy_answers_unless_they_are_killed() {
+    if needs::met("applications_wait_while_no_copy_answers_unless_they_are_killed", &needs::LAB) {
+        cluster::must(applications_wait());
+    }
+}
+
 /// Whether the brick of `gfs1` runs, as that node says.
 fn is_up(lab: &Lab) -> bool {
     let status = lab.host("gfs1").ok("gluster volume status imap0").unwrap_or_default();

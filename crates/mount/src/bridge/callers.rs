@@ -30,6 +30,7 @@ impl Callers {
                 // The kernel sends pid 0 for a process of another pid namespace. A process still waits, so use 1.
                 Pid(header.pid.cast_signed().max(1))
             },
+            thread: (header.pid != 0).then(|| Pid(header.pid.cast_signed())),
             uid: header.uid,
             gid: header.gid,
             groups: self.groups.groups(header.pid, header.uid, header.gid),

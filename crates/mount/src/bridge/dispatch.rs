@@ -23,7 +23,10 @@ impl Bridge {
         trace: TraceId,
     ) -> Result<Response> {
         let (known, memory) = (&self.inodes, &self.memory);
-        let ctx = self.callers.context(header, &operation, trace);
+        let mut ctx = self.callers.context(header, &operation, trace);
+        if let Operation::Unlink { name } | Operation::Rmdir { name } | Operation::Rename { name, .. } = &operation {
+            ctx.subject = known.nodes.leads_to(&NameInDirectory { parent: NodeId(header.node), name: name.clone() });
+        }
         let (call, node) = (self.volume.asked_by(&ctx), NodeId(header.node));
         let thread = Pid(header.pid.cast_signed());
         let gfid = known.nodes.gfid(node).ok_or(Errno::ESTALE);

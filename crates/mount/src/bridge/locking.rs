@@ -7,8 +7,8 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use mortar_types::fop::{Flock, Flush, Lk, LkReply, LockCmd, LockType, Release};
-use mortar_types::{Context, Errno, Gfid, LkOwner, keys};
+use mortar_types::fop::{Flock, Flush, Getxattr, Lk, LkReply, LockCmd, LockType, Release};
+use mortar_types::{Context, Dict, Errno, Gfid, LkOwner, Value, keys};
 use tokio::sync::oneshot;
 
 use super::response::{Response, Result};
@@ -24,6 +24,8 @@ pub type Interrupted = oneshot::Receiver<()>;
 
 /// How often the sweeper looks for kept locks that must be released on the bricks.
 const SWEEP: Duration = Duration::from_millis(100);
+/// How long an interrupted caller waits for the bricks to forget its request.
+const CANCELLED_WITHIN: Duration = Duration::from_millis(250);
 /// The last byte that fcntl(2) locks on a brick.
 const LAST_OF_RANGES: u64 = END - 1;
 
@@ -60,12 +62,15 @@ impl Locks {
         let lock = on_brick(lock);
         self.book.closes_ended(file.gfid).await;
         self.book.asked(file.gfid, &lock);
+        if wait && lock.flock && self.is_upgrade(file, &lock) {
+            // flock(2) gives the old lock up first, so two readers that both upgrade do not deadlock.
+            self.lock(ctx, file, &Lock { kind: LockType::Unlock.raw(), ..lock }, false).await?;
+        }
         let Some(interrupted) = interrupted.filter(|_| wait) else {
             return self.lock(ctx, file, &lock, wait).await;
         };
         let awaited = self.book.awaits(file.gfid, &lock);
-        // The request must outlive an interrupted caller: it cannot be cancelled on the brick, so a later grant has to
-        // be received and unlocked.
+        // The request must outlive an interrupted caller: a grant may be on its way, and has to be received and unlocked.
         let (locks, context, waiting) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
         let mut grant = Box::pin(async move { locks.ask_for(&context, &waiting, &lock, true).await });
         // Most locks are granted immediately, and need no task.
@@ -84,6 +89,7 @@ impl Locks {
             // An error means that the sender is gone: the request ends anyway.
             _ = interrupted => {
                 drop(awaited);
+                self.cancel(ctx, file, &lock).await;
                 let (locks, context, file) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
                 self.volume.background.spawn(async move {
                     if let Ok(Ok(())) = grant.await {
@@ -92,6 +98,22 @@ impl Locks {
                 });
                 Err(Errno::EINTR)
             }
+        }
+    }
+
+    fn is_upgrade(&self, file: &FileHandle, lock: &Lock) -> bool {
+        let is_shared = |held: &Lock| held.kind == LockType::Read.raw();
+        lock.kind == LockType::Write.raw() && self.book.as_held(file.gfid, lock).iter().any(is_shared)
+    }
+
+    /// Takes an interrupted request out of the bricks' queues, where it would count toward a deadlock.
+    async fn cancel(&self, ctx: &Context, file: &FileHandle, lock: &Lock) {
+        // The bricks know the request by its pid, which must be the thread's own.
+        if ctx.thread == Some(ctx.pid) {
+            let name = Some(format!("{}0,{}-{}", keys::INTERRUPT_LOCK, lock.start, length(lock)).into());
+            let cancelled = self.volume.asked_by(ctx).ask(Getxattr { gfid: file.gfid, name, xdata: None });
+            // If this fails, the request is granted in its turn and given back.
+            let _ = tokio::time::timeout(CANCELLED_WITHIN, cancelled).await;
         }
     }
 
@@ -229,10 +251,16 @@ impl Locks {
     async fn ask(&self, ctx: &Context, file: &FileHandle, lock: &Lock, cmd: LockCmd) -> Result<LkReply> {
         let kind = LockType::from_raw(lock.kind).filter(|kind| *kind != LockType::Eol).ok_or(Errno::EINVAL)?;
         let ctx = ctx.with_owner(lock.owner.into());
-        let len = if lock.end >= END { 0 } else { lock.end.saturating_sub(lock.start) + 1 };
-        let flock = Flock { kind, whence: 0, start: lock.start, len, pid: lock.pid, owner: ctx.lk_owner.clone() };
-        self.volume.asked_by(&ctx).ask(Lk { gfid: file.gfid, fd: file.fd, cmd, kind, flock, xdata: None }).await
+        let flock =
+            Flock { kind, whence: 0, start: lock.start, len: length(lock), pid: lock.pid, owner: ctx.lk_owner.clone() };
+        let xdata = (cmd == LockCmd::SetWait && !lock.flock).then(|| Dict::new().with(keys::LOCK_KEEPS, Value::Int(1)));
+        self.volume.asked_by(&ctx).ask(Lk { gfid: file.gfid, fd: file.fd, cmd, kind, flock, xdata }).await
     }
+}
+
+/// The length as the wire has it: 0 up to the end of the file.
+const fn length(lock: &Lock) -> u64 {
+    if lock.end >= END { 0 } else { lock.end.saturating_sub(lock.start) + 1 }
 }
 
 /// Periodically releases kept locks that no process uses. Ends when none is left.

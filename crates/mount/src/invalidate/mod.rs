@@ -157,6 +157,7 @@ impl UpcallSink for Invalidator {
             Upcall::InodelkContention { .. }
             | Upcall::EntrylkContention { .. }
             | Upcall::RecallLease { .. }
+            | Upcall::BricksChanged
             | Upcall::Silent { .. } => {}
         }
     }

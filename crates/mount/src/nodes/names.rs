@@ -190,6 +190,10 @@ impl Table {
         self.names.get(place).is_some_and(|told| now < told.until)
     }
 
+    pub(super) fn leads_to(&self, place: &NameInDirectory) -> Option<NodeId> {
+        self.names.get(place).map(|told| told.node)
+    }
+
     pub(super) fn told_at(&self, place: &NameInDirectory) -> Option<Instant> {
         self.names.get(place).map(|told| told.at)
     }

@@ -52,6 +52,12 @@ impl NodeTable {
         self.table.lock().believes(place, now)
     }
 
+    /// The inode that the kernel has found under the name; `None` if the name is not tracked.
+    pub(crate) fn leads_to(&self, place: &NameInDirectory) -> Option<Gfid> {
+        let node = self.table.lock().leads_to(place)?;
+        self.gfid(node)
+    }
+
     /// When the name was last sent to the kernel; `None` if it is not tracked.
     pub(crate) fn told_at(&self, place: &NameInDirectory) -> Option<Instant> {
         self.table.lock().told_at(place)

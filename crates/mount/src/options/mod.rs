@@ -85,6 +85,8 @@ pub struct Options {
     pub threads: usize,
     /// How long the mount may take to come up.
     pub wait: Duration,
+    /// `hard`: applications wait without a limit while no copy answers.
+    pub is_hard: bool,
     /// How often all servers are asked for the volume before the mount fails.
     pub fetch_attempts: u32,
     /// An fstab line for the time when the network is up (`_netdev`): the servers may be booting, too, and are waited for.
@@ -129,6 +131,7 @@ impl Options {
             foreground: false,
             threads: 1,
             wait: WAIT,
+            is_hard: false,
             fetch_attempts: 1,
             at_boot: false,
             dry_run: false,
@@ -277,6 +280,7 @@ impl Options {
         match word {
             "ro" => self.read_only = true,
             "rw" => {}
+            "hard" | "soft" => self.is_hard = word == "hard",
             "acl" => self.config.acl = true,
             "selinux" => self.config.selinux = true,
             "enable-ino32" => self.config.inode_numbers = InodeNumbers::Folded,

@@ -13,8 +13,10 @@ use mortar_client::getspec::{self, GetspecError, VolfileServer};
 use mortar_rpc::Endpoint;
 use mortar_sys::daemon::{Side, fork};
 use mortar_types::fop::Lookup;
-use mortar_types::{Context, Errno, Fops, Gfid, keys};
+use mortar_types::{Context, Errno, Fops, Gfid, Pid, keys};
 use mortar_volume::graph::{Graph, GraphError, GraphOptions, ReplicaSet, WaitError};
+use mortar_volume::locks::HeldLocks;
+use mortar_volume::patience::Patience;
 use mortar_volume::switch::{Limits, Switch};
 use mortar_volume::write_behind::WriteBehind;
 use mortar_wire::volfile::{ParseError, Volfile};
@@ -22,8 +24,8 @@ use rustix::mount::{MountFlags, mount_remount};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::bridge::AnswersEarly;
-use crate::host::mount_table;
 use crate::host::mountpoint::Attachment;
+use crate::host::{mount_table, signals};
 use crate::options::source::{PORT, Source};
 use crate::options::{Face, Options, TRANSFER_BYTES_MAX};
 use crate::process::control::Control;
@@ -208,10 +210,11 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     tokio::spawn(mortar_observe::follow_signals().map_err(system("handle signals"))?);
     let volume = OpenedVolume::open(options).await?;
     let switch = Arc::clone(&volume.switch);
-    let top = WriteBehind::new(volume.top(), move || switch.window_bytes());
+    let locks = HeldLocks::new(volume.top());
+    let top = WriteBehind::new(Arc::clone(&locks) as Arc<dyn Fops>, move || switch.window_bytes());
     let (attachment, wishes) = (attachment(options), options.wishes());
     let running = Running::start(
-        Arc::clone(&top) as Arc<dyn Fops>,
+        Patience::new(Arc::clone(&top) as Arc<dyn Fops>, locks, goes_on_waiting(&volume.switch, options.is_hard)),
         Gfid::ROOT,
         &options.directory,
         &attachment,
@@ -255,6 +258,16 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     top.all_done().await;
     quiesce(&switch).await;
     Ok(result?)
+}
+
+/// Whether a caller goes on waiting for bricks. The mount's own requests, which have no pid, do not wait.
+fn goes_on_waiting(switch: &Arc<Switch>, is_hard: bool) -> impl Fn(&Context, Duration) -> bool + use<> {
+    let switch = Arc::clone(switch);
+    move |ctx, waited| {
+        ctx.pid != Pid::default()
+            && (is_hard || switch.graph().bricks().iter().any(|brick| brick.is_awaited(waited)))
+            && !ctx.thread.is_some_and(signals::is_killed)
+    }
 }
 
 /// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer. A brick

@@ -2,5 +2,6 @@
 
 mod crash;
 mod fixture;
+mod locks;
 mod moves;
 mod resumed;

@@ -145,7 +145,13 @@ impl AttributeChanges {
         // With no quorum configured, one copy is enough for a change, but it must be a good one.
         let is_on_good = !good.and(targets).is_empty();
         if self.children.is_quorum(targets) && is_on_good {
-            match self.changelogs.fences.fence_all_but(targets.or(gone)).await {
+            match self
+                .changelogs
+                .fences
+                .fence_all_but(targets.or(gone))
+                .await
+                .and_then(|()| self.children.check_locks(ctx))
+            {
                 Ok(()) => return Ok(LockedAttributes { hold, kind, good, targets, refused, marked, gone }),
                 Err(refusal) => refused = Some(refusal.errno),
             }

@@ -125,6 +125,7 @@ impl DataChanges {
         let sent_to = if kind == BurstChange::Flush { targets.all } else { self.without_short(&inode, targets) };
         let removed = hold.grant.gone();
         self.changelogs.fences.fence_all_but(sent_to.or(removed)).await.inspect_err(|_| hold.give_back())?;
+        self.children.check_locks(ctx)?;
         let unstable_before = hold.grant.burst.lock().unstable();
         self.adapt_sync(&mut request, targets.good, sent_to);
         let appends_to = appends_to(&request, fd.as_deref());

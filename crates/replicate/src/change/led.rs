@@ -111,6 +111,7 @@ impl Leads {
     async fn ask(&self, ctx: &Context, request: &mut Request, mut led: Request) -> Option<Outcome<Reply>> {
         // The semaphore is never closed.
         let _call = self.calls.acquire().await.ok()?;
+        self.children.check_locks(ctx).ok()?;
         let once = Value::Ptr(rand::random::<[u8; 16]>().to_vec().into());
         request.xdata_mut().get_or_insert_default().set(keys::ONCE, once.clone());
         let xdata = led.xdata_mut().get_or_insert_default();

@@ -99,6 +99,14 @@ impl Losses {
         records.insert(gfid, Record { loss, told: Vec::new() });
     }
 
+    /// Takes over the unreported losses of a replaced layer. Files have other fds now, so the first sync reports each.
+    pub(crate) fn inherit(&self, before: &Self) {
+        let records = std::mem::take(&mut *before.records.lock());
+        for (gfid, record) in records.into_iter().filter(|(_, record)| record.told.is_empty()) {
+            self.note(gfid, Loss { next_fd: Fd(0), ..record.loss });
+        }
+    }
+
     /// A copy that was away has come back with the changes.
     pub(crate) fn note_kept(&self, gfid: Gfid) {
         let mut records = self.records.lock();

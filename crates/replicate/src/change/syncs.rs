@@ -18,7 +18,7 @@ pub(crate) struct Syncs<'a> {
 impl Syncs<'_> {
     pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
         let (gfid, fd) = (request.gfid, request.fd);
-        let reply = self.data.fsync(ctx, request).await?;
+        let reply = self.data.fsync(ctx, request).await.map_err(|failure| self.data.children.explain(failure))?;
         self.report(gfid, fd).map(|()| reply)
     }
 

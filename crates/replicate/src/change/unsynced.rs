@@ -8,6 +8,8 @@
 //! This module also remembers changes whose outcome is unknown and that no brick was left to mark: some copies may have
 //! them and others not. They are marked dirty when all bricks are up again.
 
+mod inherit;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

@@ -422,8 +422,7 @@ impl KeptLocks {
             self.release_if_unused(inode, kind, state);
         } else if !state.watched {
             state.watched = true;
-            let watch = Self::watch(Arc::downgrade(self), Arc::clone(inode), kind, self.times.idle, self.started);
-            self.runtime.spawn(watch);
+            self.runtime.spawn(Arc::clone(self).watch(Arc::clone(inode), kind));
         }
     }
 
@@ -490,9 +489,10 @@ impl KeptLocks {
         kept.changed.notify_waiters();
     }
 
-    /// Gives an unused lock back when its time is over. Ends when the lock is in use or gone.
-    async fn watch(core: std::sync::Weak<Self>, inode: Arc<Inode>, kind: LockKind, idle: Duration, started: Instant) {
-        let kept = inode.kept(kind);
+    /// Gives an unused lock back when its time is over. Ends when the lock is in use or gone. It outlives a layer that another
+    /// graph replaces, because the connections do, and with them the lock.
+    async fn watch(self: Arc<Self>, inode: Arc<Inode>, kind: LockKind) {
+        let (kept, idle, started) = (inode.kept(kind), self.times.idle, self.started);
         loop {
             let due = {
                 let mut state = kept.state.lock();
@@ -503,10 +503,8 @@ impl KeptLocks {
                 let due = state.last_used + idle;
                 if due <= Instant::now() {
                     state.watched = false;
-                    if let Some(core) = core.upgrade() {
-                        state.give_back = true;
-                        core.release_if_unused(&inode, kind, &mut state);
-                    }
+                    state.give_back = true;
+                    self.release_if_unused(&inode, kind, &mut state);
                     return;
                 }
                 due

@@ -1,269 +1,221 @@
-//! POSIX locks of applications (fcntl, flock), taken on one child after the other.
+//! POSIX locks of applications (fcntl, flock): on all children that are up, or on none.
 //!
-//! A child that comes up is given all locks that applications hold before it is used, including those granted while it was away.
-//! Otherwise the last child that knows a lock could go, and another process could get it, too. An unlock goes to all children,
-//! even to those that are away, because their connections would take the lock again. A child that lacks a locked file is asked
-//! again until a heal has brought it.
+//! This layer remembers no locks. The layer that does (`mortar_volume::locks`) reclaims them whenever a child comes or goes.
+//! A request never waits at one child while it holds another, because the owner may need that one to get its lock back.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use mortar_logic::locks::{Book, BookedLock, Range};
+use mortar_logic::locks::Range;
+use mortar_logic::replicate::reclaim::{Ownership, ReclaimAnswers};
 use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{ChildSet, Context, Errno, Failure, Gfid, Outcome, Reply, SubvolId, keys};
-use parking_lot::Mutex;
+use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 
-use super::{gone, is_gone};
-use crate::all_children::first_success;
+use crate::all_children::{Replies, first_success};
 use crate::children::Children;
-use crate::fds::{Fds, OpenFd, REFUSED_FOR};
+use crate::fds::{Fds, OpenFd};
+use crate::fence::Fences;
 use crate::inode::Inodes;
 
-/// The POSIX locks that processes of this mount hold.
-pub(crate) struct PosixLocks {
-    children: Arc<Children>,
-    fds: Arc<Fds>,
-    inodes: Arc<Inodes>,
-    book: Mutex<Book>,
-    /// Read-locked by unlocks, write-locked while a lock is restored on a child that has come up or after a failed
-    /// request. This keeps a lock that was just released from being restored.
-    order: tokio::sync::RwLock<()>,
-    /// The locked files that a child does not have. A timer runs while there are any.
-    missing: Mutex<BTreeSet<(SubvolId, Gfid)>>,
-}
+/// The pauses after which a child is asked again that refuses what the first one has granted. The last owner's unlock
+/// goes to all children at once, and is usually on its way.
+const UNLOCK_ARRIVES_MS: [u64; 4] = [0, 1, 8, 64];
 
-/// The combined replies to a request that went to one child after the other.
-struct InTurn {
-    /// The children where it succeeded.
-    taken: ChildSet,
-    /// The children that do not have the file.
-    missing: ChildSet,
-    /// The first reply; for F_GETLK the one that shows a conflict, if there is one.
-    answer: Option<LkReply>,
-    /// All of `taken` have answered with [`keys::LOCK_MAY_STAY`].
-    may_stay: bool,
-    /// The last failure of a child.
-    last: Failure,
+pub(crate) struct PosixLocks {
+    pub(crate) children: Arc<Children>,
+    pub(crate) fds: Arc<Fds>,
+    pub(crate) inodes: Arc<Inodes>,
+    pub(crate) fences: Arc<Fences>,
 }
 
 impl PosixLocks {
-    pub(crate) fn new(children: Arc<Children>, fds: Arc<Fds>, inodes: Arc<Inodes>) -> Self {
-        Self {
-            children,
-            fds,
-            inodes,
-            book: Mutex::default(),
-            order: tokio::sync::RwLock::new(()),
-            missing: Mutex::default(),
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.book.lock().is_empty()
-    }
-
-    /// Forgets the locks that were taken through `fd`, which is being closed.
-    pub(crate) fn released(&self, gfid: Gfid, fd: mortar_types::Fd) {
-        let mut book = self.book.lock();
-        if !book.through(gfid, fd).is_empty() {
-            book.release(gfid, fd);
-            // The bricks release these locks when they close the file, so it must not stay open as a spare.
-            self.fds.drop_spare(gfid);
-        }
-    }
-
-    /// Asks the children in order from 0, so that clients queue in the same order everywhere (`afr/afr-common.c` afr_lk_cbk).
     /// `abandoned`: the caller has stopped waiting, so what was granted is given back.
-    pub(crate) async fn lk(self: &Arc<Self>, ctx: &Context, mut request: Lk, abandoned: &AtomicBool) -> Outcome<Reply> {
-        let fd = self.fds.get(request.fd)?;
-        let sets = matches!(request.cmd, LockCmd::Set | LockCmd::SetWait);
-        if sets && request.kind == LockType::Unlock {
-            let _order = self.order.read().await;
-            self.book.lock().set(request.gfid, request.fd, &as_held(&request));
-            let everybody = self.children.everybody();
-            return first_success(self.fds.send(ctx, &request.into(), everybody, fd.as_ref(), None).await);
+    pub(crate) async fn lk(&self, ctx: &Context, request: Lk, abandoned: &AtomicBool) -> Outcome<Reply> {
+        let call = PosixCall { locks: self, ctx, open: self.fds.get(request.fd)?, request: &request };
+        if !matches!(request.cmd, LockCmd::Set | LockCmd::SetWait) {
+            return call.test().await;
         }
-        let up = self.children.up_quorum()?;
-        if sets {
-            self.inodes.get(request.gfid).posix_locked.store(true, Ordering::Release);
+        if request.kind == LockType::Unlock {
+            return first_success(call.set_at(self.children.everybody(), request.kind, &request.flock).await);
         }
-        if request.xdata.as_mut().and_then(|xdata| xdata.remove(keys::LOCK_AGAIN)).is_some() {
-            // The lock is taken again. A child that does not refuse has it already or has it now, and keeps it.
-            let replies = self.fds.send(ctx, &request.clone().into(), up, fd.as_ref(), None).await;
-            let missing = gone(&replies);
-            let reply = first_success(replies)?;
-            self.book.lock().set(request.gfid, request.fd, &as_held(&request));
-            self.lock_when_healed(missing, request.gfid);
-            return Ok(reply);
+        self.inodes.get(request.gfid).posix_locked.store(true, Ordering::Release);
+        if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::LOCK_RECLAIM)) {
+            return call.reclaim().await;
         }
-        let InTurn { taken, missing, answer, may_stay, last } =
-            self.ask_in_turn(ctx, &request, up, fd.as_ref(), abandoned).await?;
-        let failed = if abandoned.load(Ordering::Acquire) {
-            Some(Errno::EINTR.into())
-        } else if !self.children.is_quorum(taken) && sets {
-            Some(last)
-        } else {
-            None
-        };
-        if let Some(failure) = failed {
-            if sets {
-                self.undo(ctx, &request, taken, fd.as_ref()).await;
-            }
-            return Err(failure);
-        }
-        if sets {
-            self.book.lock().set(request.gfid, request.fd, &as_held(&request));
-            self.lock_when_healed(missing, request.gfid);
-            // Also take the locks on children that came up while this request ran.
-            for id in self.children.ids().filter(|id| !up[*id] && self.children.is_up(*id)) {
-                self.lock_again(id).await;
-            }
-        }
-        let mut answer = answer.ok_or(Errno::ENOTCONN)?;
-        if let Some(xdata) = answer.xdata.as_mut().filter(|_| !may_stay) {
-            xdata.remove(keys::LOCK_MAY_STAY);
-        }
-        Ok(answer.into())
-    }
-
-    /// Sends the request to one child of `up` after the other. If one refuses a lock, it is undone on the others, and this fails.
-    async fn ask_in_turn(
-        &self,
-        ctx: &Context,
-        request: &Lk,
-        up: ChildSet,
-        fd: Option<&Arc<OpenFd>>,
-        abandoned: &AtomicBool,
-    ) -> Outcome<InTurn> {
-        let sets = matches!(request.cmd, LockCmd::Set | LockCmd::SetWait);
-        let (mut taken, mut missing) = (ChildSet::NONE, ChildSet::NONE);
-        let (mut answer, mut may_stay) = (None::<LkReply>, true);
-        let mut last = Errno::ENOTCONN.into();
-        for id in up.iter() {
-            match self.fds.send_one(ctx, request.clone().into(), id, fd, None).await {
-                Ok(Reply::LkReply(reply)) => {
-                    taken.insert(id);
-                    may_stay &= reply.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::LOCK_MAY_STAY));
-                    let conflict = !sets && reply.flock.kind != LockType::Unlock;
-                    if answer.is_none() || conflict {
-                        answer = Some(*reply);
-                    }
-                    if conflict || abandoned.load(Ordering::Acquire) {
-                        break;
-                    }
-                }
-                Ok(_) => last = Errno::EPROTO.into(),
-                Err(failure) if sets && matches!(failure.errno, Errno::EAGAIN | Errno::EINTR) => {
-                    self.undo(ctx, request, taken, fd).await;
-                    return Err(failure);
-                }
-                Err(failure) => {
-                    if is_gone(failure.errno) {
-                        missing.insert(id);
-                    }
-                    last = failure;
-                }
-            }
-        }
-        Ok(InTurn { taken, missing, answer, may_stay, last })
-    }
-
-    /// Undoes a failed request on the children that have granted it. A grant has replaced what the owner held in the
-    /// range, which POSIX lets it keep. Those locks are set again, and only the rest of the range is unlocked, so that
-    /// no other process gets in between.
-    async fn undo(&self, ctx: &Context, request: &Lk, taken: ChildSet, fd: Option<&Arc<OpenFd>>) {
-        // A child drops the owner's locks in the range also when it lets the request wait.
-        let changed = if request.cmd == LockCmd::SetWait { self.children.up() } else { taken };
-        if changed.is_empty() || !self.book.lock().has(request.gfid, &request.flock) {
-            return self.unlk(ctx, request.clone(), taken, fd).await;
-        }
-        let Ok(asked) = Range::of_posix(request.flock.start, request.flock.len) else { return };
-        let _order = self.order.write().await;
-        let mut held = self.book.lock().all();
-        held.retain(|lock| lock.gfid == request.gfid && lock.flock.owner == request.flock.owner);
-        let mut unheld = vec![asked];
-        for BookedLock { gfid, fd, flock } in held {
-            let range = Range::of_posix(flock.start, flock.len).ok().filter(|range| range.overlaps(&asked));
-            let (Some(range), Ok(open)) = (range, self.fds.get(fd)) else { continue };
-            unheld = unheld.iter().flat_map(|part| part.without(&range)).collect();
-            let again = Lk { gfid, fd, cmd: LockCmd::Set, kind: flock.kind, flock, xdata: None };
-            // A child refuses if the request has weakened or dropped the lock, and another process has come since.
-            drop(self.fds.send(ctx, &again.into(), changed, open.as_ref(), None).await);
-        }
-        for range in unheld {
-            let flock = Flock { start: range.start, len: range.flock_len(), ..request.flock.clone() };
-            self.unlk(ctx, Lk { flock, ..request.clone() }, taken, fd).await;
-        }
-    }
-
-    async fn unlk(&self, ctx: &Context, mut request: Lk, taken: ChildSet, fd: Option<&Arc<OpenFd>>) {
-        request.cmd = LockCmd::Set;
-        request.kind = LockType::Unlock;
-        request.flock.kind = LockType::Unlock;
-        drop(self.fds.send(ctx, &request.into(), taken, fd, None).await);
+        call.take(abandoned).await
     }
 
     /// FLUSH matters to bricks only for POSIX locks; without any, closing a file costs no round trip.
     pub(crate) async fn flush(&self, ctx: &Context, request: Flush) -> Outcome<Reply> {
         let fd = self.fds.get(request.fd)?;
-        let inode = self.inodes.get(request.gfid);
-        if !inode.posix_locked.load(Ordering::Acquire) {
+        if !self.inodes.get(request.gfid).posix_locked.load(Ordering::Acquire) {
             return Ok(AckReply { xdata: None }.into());
         }
-        let _order = self.order.read().await;
-        self.book.lock().flush(request.gfid, &ctx.lk_owner);
-        let everybody = self.children.everybody();
-        first_success(self.fds.send(ctx, &request.into(), everybody, fd.as_ref(), None).await)
-    }
-
-    /// Takes all locks that applications hold on a child that has come up.
-    pub(crate) async fn lock_again(self: &Arc<Self>, id: SubvolId) {
-        self.restore(id, |_| true).await;
-    }
-
-    /// Takes the locks of the files that are `wanted` on one child.
-    async fn restore(self: &Arc<Self>, id: SubvolId, wanted: impl Fn(Gfid) -> bool) {
-        let mut held = self.book.lock().all();
-        held.retain(|lock| wanted(lock.gfid));
-        for BookedLock { gfid, fd, flock } in held {
-            let _order = self.order.write().await;
-            if !self.book.lock().has(gfid, &flock) {
-                continue;
-            }
-            let ctx = Context::default().with_owner(flock.owner.clone());
-            let Ok(open) = self.fds.get(fd) else { continue };
-            let request = Lk { gfid, fd, cmd: LockCmd::Set, kind: flock.kind, flock, xdata: None };
-            if let Err(failure) = self.fds.send_one(&ctx, request.into(), id, open.as_ref(), None).await {
-                // Another client may hold the lock on this child while it waits for the lock on another child.
-                tracing::debug!(%gfid, child = id.0, errno = %failure.errno, "a lock is not held by a child that came up");
-                if is_gone(failure.errno) {
-                    self.lock_when_healed(ChildSet::only(id), gfid);
-                }
-            }
-        }
-    }
-
-    /// Tries again after a while to take the locks of a file on children that do not have it.
-    fn lock_when_healed(self: &Arc<Self>, children: ChildSet, gfid: Gfid) {
-        let mut missing = self.missing.lock();
-        let has_timer = !missing.is_empty();
-        missing.extend(children.iter().map(|id| (id, gfid)));
-        if has_timer || missing.is_empty() {
-            return;
-        }
-        let locks = Arc::downgrade(self);
-        self.fds.runtime.spawn(async move {
-            tokio::time::sleep(REFUSED_FOR).await;
-            let Some(locks) = locks.upgrade() else { return };
-            let missing = std::mem::take(&mut *locks.missing.lock());
-            for id in locks.children.ids() {
-                locks.restore(id, |gfid| missing.contains(&(id, gfid))).await;
-            }
-        });
+        first_success(self.fds.send(ctx, &request.into(), self.children.everybody(), fd.as_ref(), None).await)
     }
 }
 
-fn as_held(request: &Lk) -> Flock {
-    Flock { kind: request.kind, ..request.flock.clone() }
+/// One LK.
+struct PosixCall<'a> {
+    locks: &'a PosixLocks,
+    ctx: &'a Context,
+    open: Option<Arc<OpenFd>>,
+    request: &'a Lk,
+}
+
+impl PosixCall<'_> {
+    /// F_GETLK: the reply that shows a conflict, if there is one.
+    async fn test(&self) -> Outcome<Reply> {
+        let replies = self.send(self.request.clone(), self.locks.children.up_quorum()?).await;
+        let conflict = grants(&replies).find(|reply| reply.flock.kind != LockType::Unlock).cloned();
+        conflict.map_or_else(|| self.combine(replies), |reply| Ok(reply.into()))
+    }
+
+    /// Takes a new lock. All clients queue at the first child (`afr/afr-common.c` afr_lk_cbk), unless another one refuses.
+    async fn take(&self, abandoned: &AtomicBool) -> Outcome<Reply> {
+        let (children, mut queue) = (&self.locks.children, None);
+        loop {
+            let generation = children.generation();
+            let (replies, refusal) = self.ask_in_turn(queue).await?;
+            let taken = succeeded(&replies);
+            let failure = match refusal {
+                _ if abandoned.load(Ordering::Acquire) => Errno::EINTR.into(),
+                Some((_, errno)) => errno.into(),
+                None if children.is_quorum(taken) => match self.locks.fences.fence_silent(&replies).await {
+                    Ok(()) => return self.combine(replies),
+                    Err(failure) => failure,
+                },
+                None => {
+                    errnos(&replies).min_by_key(|errno| *errno != Errno::ENOTCONN).unwrap_or(Errno::ENOTCONN).into()
+                }
+            };
+            self.undo(taken).await;
+            let has_lost_child = failure.errno == Errno::ENOTCONN && children.generation() != generation;
+            if !(failure.errno == Errno::EAGAIN || has_lost_child) || self.request.cmd != LockCmd::SetWait {
+                return Err(failure);
+            }
+            if taken.is_empty() {
+                // A brick sends waiting requests away with EAGAIN when their connection ends.
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            queue = refusal.map(|(id, _)| id);
+        }
+    }
+
+    /// Asks one child after the other, beginning with `queue`, until one refuses. Returns that one with its errno.
+    async fn ask_in_turn(&self, mut queue: Option<SubvolId>) -> Outcome<(Replies, Option<(SubvolId, Errno)>)> {
+        let children = &self.locks.children;
+        let first = children.up_quorum()?.first();
+        // Of two requests that meet halfway, the one that began at the first child goes on.
+        let is_patient = self.request.cmd == LockCmd::SetWait && (queue.is_none() || queue == first);
+        let mut replies: Replies = SubvolMap::filled(children.len(), None);
+        // Children may come up during a wait.
+        while let Some(id) = queue.into_iter().chain(children.up().iter()).find(|id| replies[*id].is_none()) {
+            let cmd = if succeeded(&replies).is_empty() { self.request.cmd } else { LockCmd::Set };
+            let outcome = self.ask(id, cmd, if is_patient { &UNLOCK_ARRIVES_MS } else { &[] }).await;
+            match outcome {
+                // The wait goes on at another child, and this one is asked again if it is back by then.
+                Err(failure) if failure.errno == Errno::ENOTCONN && !children.is_up(id) => queue = None,
+                Err(failure) if matches!(failure.errno, Errno::EAGAIN | Errno::EINTR | Errno::EDEADLK) => {
+                    return Ok((replies, Some((id, failure.errno))));
+                }
+                outcome => replies[id] = Some(outcome),
+            }
+        }
+        Ok((replies, None))
+    }
+
+    /// Asks one child, and again after each of `pauses_ms` while another owner has the lock.
+    async fn ask(&self, id: SubvolId, cmd: LockCmd, pauses_ms: &[u64]) -> Outcome<Reply> {
+        let mut pauses_ms = pauses_ms.iter();
+        loop {
+            let request = Lk { cmd, ..self.request.clone() }.into();
+            let outcome = self.locks.fds.send_one(self.ctx, request, id, self.open.as_ref(), None).await;
+            match pauses_ms.next().filter(|_| matches!(&outcome, Err(failure) if failure.errno == Errno::EAGAIN)) {
+                Some(0) => {}
+                Some(ms) => tokio::time::sleep(Duration::from_millis(*ms)).await,
+                None => return outcome,
+            }
+        }
+    }
+
+    /// Undoes a failed request on the children that have granted it. A grant has replaced what the owner held in the
+    /// range, which POSIX lets it keep. Those locks are set again, and only the rest of the range is unlocked, so that
+    /// no other process gets in between.
+    async fn undo(&self, taken: ChildSet) {
+        let range_of = |flock: &Flock| Range::of_posix(flock.start, flock.len).ok();
+        let Some(asked) = range_of(&self.request.flock) else { return };
+        let held = self.ctx.held.as_deref().unwrap_or_default();
+        for flock in held {
+            if range_of(flock).is_some_and(|range| range.overlaps(&asked)) {
+                self.set_at(taken, flock.kind, flock).await;
+            }
+        }
+        let unheld = asked.without_all(held.iter().filter_map(range_of));
+        for range in unheld {
+            let flock = Flock { start: range.start, len: range.flock_len(), ..self.request.flock.clone() };
+            self.set_at(taken, LockType::Unlock, &flock).await;
+        }
+    }
+
+    /// Answers [`keys::LOCK_RECLAIM`]. A lock that is kept is then taken on the children that lack it.
+    async fn reclaim(&self) -> Outcome<Reply> {
+        let children = &self.locks.children;
+        let mut replies = self.send(self.request.clone(), children.up_quorum()?).await;
+        self.locks.fences.fence_silent(&replies).await?;
+        let saying = |errno| replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == errno));
+        let answers = ReclaimAnswers {
+            vouching: succeeded(&replies),
+            taken: saying(Errno::EAGAIN),
+            away: saying(Errno::ENOTCONN).or(replies.select(|_, reply| reply.is_none())),
+            unbroken: self.ctx.locked_at.map_or(ChildSet::NONE, |moment| children.up_since(moment)),
+        };
+        match answers.judge(children.quorum, children.len()) {
+            Ownership::Kept => {}
+            Ownership::Lost => return Err(Errno::ENOLCK.into()),
+            Ownership::Undecided => return Err(Errno::ENOTCONN.into()),
+        }
+        let lacking = children.everybody().minus(answers.vouching).minus(answers.away);
+        let mut again = self.set_at(lacking, self.request.kind, &self.request.flock).await;
+        lacking.iter().for_each(|id| replies[id] = again[id].take());
+        self.combine(replies)
+    }
+
+    /// One reply for the caller. It promises only what all children promise, and says whether one lacks the lock.
+    fn combine(&self, replies: Replies) -> Outcome<Reply> {
+        let Some(mut answer) = grants(&replies).next().cloned() else { return first_success(replies) };
+        if let Some(xdata) = &mut answer.xdata {
+            xdata
+                .retain(|key, _| grants(&replies).all(|reply| reply.xdata.as_ref().is_some_and(|it| it.contains(key))));
+        }
+        if !self.locks.children.up().minus(succeeded(&replies)).is_empty() {
+            answer.xdata.get_or_insert_default().set(keys::LOCK_RECLAIM, Value::Int(1));
+        }
+        Ok(answer.into())
+    }
+
+    /// Locks or unlocks a range on `targets`, without waiting.
+    async fn set_at(&self, targets: ChildSet, kind: LockType, flock: &Flock) -> Replies {
+        let flock = Flock { kind, ..flock.clone() };
+        self.send(Lk { cmd: LockCmd::Set, kind, flock, xdata: None, ..*self.request }, targets).await
+    }
+
+    async fn send(&self, request: Lk, targets: ChildSet) -> Replies {
+        self.locks.fds.send(self.ctx, &request.into(), targets, self.open.as_ref(), None).await
+    }
+}
+
+fn succeeded(replies: &Replies) -> ChildSet {
+    replies.select(|_, reply| matches!(reply, Some(Ok(_))))
+}
+
+fn grants(replies: &Replies) -> impl Iterator<Item = &LkReply> {
+    replies
+        .iter()
+        .filter_map(|(_, reply)| if let Some(Ok(Reply::LkReply(reply))) = reply { Some(&**reply) } else { None })
+}
+
+fn errnos(replies: &Replies) -> impl Iterator<Item = Errno> {
+    replies.iter().filter_map(|(_, reply)| Some(reply.as_ref()?.as_ref().err()?.errno))
 }

@@ -66,3 +66,25 @@ async fn the_sync_of_a_directory_fails_only_if_a_name_is_wrong() {
         assert_eq!(sync_root(&client).await, None);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_reported_after_a_change_of_the_graph() {
+    for is_lost_before in [true, false] {
+        let volume = Volume::new(2);
+        let old = volume.client();
+        let file = old.file("a").await;
+        old.write(file, 0, "lost").await.unwrap();
+        old.layer.quiesce().await;
+        if is_lost_before {
+            lose_power(&volume, &[0, 1]).await;
+        }
+        let connections = old.layer.children.ids().map(|id| Arc::clone(old.layer.children.get(id))).collect();
+        let layer = Replicate::new(old.layer.options().clone(), connections);
+        layer.inherit(&old.layer);
+        let new = Client { fops: Arc::clone(&layer) as Arc<dyn Fops>, layer, ctx: Context::default() };
+        if !is_lost_before {
+            lose_power(&volume, &[0, 1]).await;
+        }
+        assert_eq!(errno(new.fsync((file.0, new.open(file.0, 2).await.unwrap())).await), Some(Errno::EIO));
+    }
+}

@@ -109,3 +109,14 @@ async fn an_abandoned_change_is_finished_and_its_locks_go() {
     volume.assert_clean(&[&["a"]]);
     assert_eq!(volume.bricks[1].at(&["a"]).unwrap().data, b"half");
 }
+
+/// Background work of the layers above may take a lock after a change of the graph has given all back.
+#[tokio::test(start_paused = true)]
+async fn a_lock_does_not_outlive_a_layer_that_is_replaced() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    client.write(client.file("f").await, 0, "x").await.unwrap();
+    drop(client);
+    super::idle().await;
+    volume.assert_clean(&[&["f"]]);
+}

@@ -1,7 +1,7 @@
-//! POSIX locks while children go and come back.
+//! POSIX locks on several children. `mortar_volume` tests how they outlive children that go and come back.
 
 use mortar_fakes::Fault;
-use mortar_types::fop::{Flock, Flush, Lk, LockCmd, LockType};
+use mortar_types::fop::{Flock, Lk, LockCmd, LockType};
 use mortar_types::{Errno, Fd, FopKind, Gfid, LkOwner};
 
 use super::{Client, Volume};
@@ -32,72 +32,24 @@ async fn pair(volume: &Volume) -> [(Client, (Gfid, Fd)); 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_child_that_comes_up_knows_the_locks_that_were_granted_without_it() {
+async fn a_request_holds_no_child_while_it_waits_at_another() {
     let volume = Volume::new(2);
     let [(one, file), (two, other)] = pair(&volume).await;
     volume.bricks[0].set_up(false);
     lock(&one, file, LockType::Write).await.unwrap();
     volume.bricks[0].set_up(true);
-    super::idle().await;
-    volume.bricks[1].set_up(false);
-    assert_eq!(lock(&two, other, LockType::Write).await, Err(Errno::EAGAIN));
-    lock(&one, file, LockType::Unlock).await.unwrap();
-    lock(&two, other, LockType::Write).await.unwrap();
+    let owner = async {
+        super::idle().await;
+        let again = lock(&one, file, LockType::Write).await;
+        lock(&one, file, LockType::Unlock).await.and(again)
+    };
+    assert_eq!(
+        tokio::join!(lock_range(&two, other, LockCmd::SetWait, LockType::Write, (0, 0)), owner),
+        (Ok(()), Ok(()))
+    );
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_child_gets_the_locks_and_writes_of_an_open_file_once_a_heal_has_brought_it() {
-    for is_locked_while_away in [true, false] {
-        let volume = Volume::new(3);
-        let (one, two) = (volume.client(), volume.client());
-        let made = one.file("f").await;
-        one.release(made).await;
-        super::idle().await;
-        volume.bricks[0].set_up(false);
-        let file = (made.0, one.open(made.0, 2).await.unwrap());
-        let lacks_it = |kind| if kind == FopKind::Open { Fault::Fail(Errno::ESTALE) } else { Fault::None };
-        volume.bricks[0].set_plan(move |call| lacks_it(call.request.kind()));
-        if is_locked_while_away {
-            lock(&one, file, LockType::Write).await.unwrap();
-        }
-        volume.bricks[0].set_up(true);
-        super::idle().await;
-        if !is_locked_while_away {
-            lock(&one, file, LockType::Write).await.unwrap();
-        }
-        super::idle().await;
-        volume.bricks[0].clear_plan();
-        super::idle().await;
-
-        let other = (file.0, two.open(file.0, 2).await.unwrap());
-        volume.clear_logs();
-        assert_eq!(lock(&two, other, LockType::Write).await, Err(Errno::EAGAIN));
-        assert!(!volume.bricks[1].take_kinds().contains(&FopKind::Lk), "the first child has refused");
-        one.write(file, 0, "new").await.unwrap();
-        assert!(volume.bricks[0].take_kinds().contains(&FopKind::Write));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn what_is_given_back_while_a_child_is_away_is_not_taken_there_again() {
-    for flushes in [false, true] {
-        let volume = Volume::new(2);
-        let [(one, file), (two, other)] = pair(&volume).await;
-        lock(&one, file, LockType::Write).await.unwrap();
-        volume.bricks[0].set_up(false);
-        if flushes {
-            let ctx = one.ctx.with_owner(LkOwner::from_u64(1));
-            one.fops.fop(&ctx, Flush { gfid: file.0, fd: file.1, xdata: None }).await.unwrap();
-        } else {
-            lock(&one, file, LockType::Unlock).await.unwrap();
-        }
-        volume.bricks[0].set_up(true);
-        super::idle().await;
-        lock(&two, other, LockType::Write).await.unwrap();
-    }
-}
-
-/// The unlock must work without a quorum, or the connections would take the lock again when they are back.
+/// The unlock must work without a quorum, or the lock would stay on the children that are up.
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_lock_can_be_given_back() {
     let volume = Volume::new(3);
@@ -121,10 +73,13 @@ async fn a_failed_request_leaves_the_locks_that_its_owner_had() {
     {
         for (had, wanted) in [(Read, Write), (Write, Read), (Write, Write)] {
             let volume = Volume::new(3);
-            let [(one, file), (two, other)] = pair(&volume).await;
-            for range in [(30, 10), (10, 10)] {
+            let [(mut one, file), (two, other)] = pair(&volume).await;
+            let held = [(30, 10), (10, 10)];
+            for range in held {
                 lock_range(&one, file, LockCmd::Set, had, range).await.unwrap();
             }
+            let flock = |(start, len)| Flock { kind: had, whence: 0, start, len, pid: 1, owner: LkOwner::from_u64(1) };
+            one.ctx.held = Some(held.map(flock).into());
             for brick in &volume.bricks[1..] {
                 brick.set_plan(
                     move |call| if call.request.kind() == FopKind::Lk { Fault::Fail(errno) } else { Fault::None },

@@ -81,7 +81,8 @@ impl RuleProcess {
         let (request, stage, name): (Request, _, _) = (request.into(), &self.all.stage, self.name());
         let (ms, kind) = (stage.net.now_ms(), request.kind());
         let time = Timespec::new(1_000_000 + (ms / 1000) as i64, (ms % 1000 * 1_000_000) as u32);
-        let ctx = Context { pid: Pid(1000), time: Some(time), lk_owner: self.owner(), ..Context::default() };
+        let thread = Some(Pid(1000 + self.number as i32));
+        let ctx = Context { pid: Pid(1000), thread, time: Some(time), lk_owner: self.owner(), ..Context::default() };
         let what = format!("{name} {} at {ms} ms", kind.label());
         stage.trace.step(&[36, kind.number().into()], || format!("{ms:>7} {name}: {request:?}"));
         stage.under_way.lock().insert(name.clone(), what.clone());

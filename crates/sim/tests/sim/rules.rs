@@ -129,3 +129,10 @@ fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
 fn a_change_that_a_lead_has_left_half_way_is_healed() {
     check_unlisted(Scenario::Replicate3, Rule::Maildir, 4439);
 }
+
+#[test]
+fn the_owner_of_a_lost_lock_changes_nothing() {
+    for scenario in [Scenario::Witness, Scenario::Replicate3] {
+        check(scenario, Rule::Locks, "kill,partition,outage", 0..30);
+    }
+}

@@ -38,3 +38,8 @@ fn nobody_waits_for_ever_when_a_brick_dies() {
     check(Scenario::TwoByTwo, 0..6, "kill");
     check(Scenario::TwoByThree, 0..4, "kill");
 }
+
+#[test]
+fn copies_with_a_witness_do_not_split_when_both_are_struck() {
+    check(Scenario::Witness, 0..24, "kill,partition");
+}

@@ -211,7 +211,12 @@ impl Builder<'_> {
         if let Some(pool) = witness {
             layer.set_witness(Arc::new(pool));
         }
-        let bricks = below.iter().filter_map(|child| child.brick.clone()).collect();
+        let bricks: Vec<_> = below.iter().filter_map(|child| child.brick.clone()).collect();
+        let shares_a_brick =
+            |set: &&ReplicaSet| set.bricks.iter().any(|old| bricks.iter().any(|new| Arc::ptr_eq(old, new)));
+        if let Some(replaced) = self.before.and_then(|before| before.replica_sets().iter().find(shares_a_brick)) {
+            layer.inherit(&replaced.layer);
+        }
         let set = ReplicaSet { section: section.clone(), layer: Arc::clone(&layer), bricks, returned: Arc::default() };
         Ok(Layer { set: Some(set), ..Layer::new(section, layer) })
     }

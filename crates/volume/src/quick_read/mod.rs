@@ -425,6 +425,7 @@ impl QuickReadCore {
             Upcall::InodelkContention { .. }
             | Upcall::EntrylkContention { .. }
             | Upcall::RecallLease { .. }
+            | Upcall::BricksChanged
             | Upcall::Silent { .. } => {}
         }
         if let Some(above) = &*self.sink.load() {

@@ -1,10 +1,10 @@
-//! Carries POSIX locks over a change of the graph. Held locks are taken again for the same owner before any other
-//! request can run, and waiting lock requests keep waiting.
+//! Carries POSIX locks over a change of the graph. Held locks are bound to the files of the new graph before those
+//! of the old one are closed, and waiting lock requests keep waiting.
 
 use std::sync::Arc;
 
 use mortar_types::fop::{Flock, Lk, LockCmd, LockType};
-use mortar_types::{Context, Errno, Fd, Fops, Outcome, Reply, Value, keys};
+use mortar_types::{Context, Errno, Fd, Fops, Outcome, Reply};
 
 use super::SwitchCore;
 
@@ -16,7 +16,7 @@ impl SwitchCore {
             lk.fd = self.binding(top, own).await?.fd;
         }
         let outcome = top.call(ctx, lk.into()).await;
-        if outcome.is_ok() {
+        if outcome.is_ok() || asked.kind == LockType::Unlock {
             self.note(&asked);
         }
         outcome
@@ -75,13 +75,6 @@ impl SwitchCore {
             self.locks.lock().set(lk.gfid, lk.fd, &flock);
         }
     }
-}
-
-/// Turns the request into one that takes again a lock that its owner already holds.
-pub(super) fn again(mut lk: Lk) -> Lk {
-    lk.cmd = LockCmd::Set;
-    lk.xdata = Some(lk.xdata.unwrap_or_default().with(keys::LOCK_AGAIN, Value::Int(1)));
-    lk
 }
 
 /// Whether the error means that the old graph is gone, rather than that the lock was refused.

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use mortar_types::fop::{Lk, LockCmd};
-use mortar_types::{Context, Fd, Fops, Outcome, Upcall};
+use mortar_types::fop::Lk;
+use mortar_types::{Context, Fd, Fops, Moment, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
-use super::{Switch, SwitchCore, listing, locks, renewal};
+use super::{Switch, SwitchCore, listing, renewal};
 use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
+use crate::locks::reclaim;
 
 /// Files opened in the new graph at a time.
 const OPENS_AT_A_TIME: usize = 64;
@@ -75,6 +76,7 @@ impl Switch {
         let is_new = |set: &&ReplicaSet| !before.replica_sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
         (self.heal)(&after.replica_sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
         core.graph.store(Arc::new(after));
+        core.tell(Upcall::BricksChanged);
         drop(closed);
         match (before.top.is_up(), self.is_up()) {
             (false, true) => core.tell(Upcall::Up),
@@ -126,12 +128,10 @@ impl SwitchCore {
         let new = file.open_at(top).await?;
         let held = self.locks.lock().through(file.gfid, fd);
         for held in held {
-            let ctx = Context::default().with_owner(held.flock.owner.clone());
-            let (gfid, kind) = (held.gfid, held.flock.kind);
-            let lk = Lk { gfid, fd: new.fd, cmd: LockCmd::Set, kind, flock: held.flock, xdata: None };
-            if let Err(failure) = top.call(&ctx, locks::again(lk).into()).await {
-                tracing::error!(%gfid, errno = %failure.errno, "a lock could not be taken in the changed volume");
-            }
+            let ctx =
+                Context { locked_at: Some(Moment::now()), lk_owner: held.flock.owner.clone(), ..Context::default() };
+            // The layer above reclaims the lock once more, and decides whether it is lost.
+            drop(top.fop(&ctx, Lk { fd: new.fd, ..reclaim::request(&held) }).await);
         }
         Ok(file.rebind(new))
     }

@@ -10,20 +10,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use mortar_logic::changes::Change;
-use mortar_types::fop::{AckReply, Create, Lookup, Read, Release, Stat, Write};
+use mortar_types::fop::{AckReply, Create, Release, Write};
 use mortar_types::open_flags::{O_EXCL, O_TRUNC};
 use mortar_types::{Context, Errno, Failure, Fd, Gfid, Outcome, Reply, Request};
 use tokio::time::Instant;
 
 use super::Core;
 use super::numbers::ChangeNumber;
+use crate::effects::{self, Appended};
 
 /// The first pause between two attempts. It doubles up to `PAUSE_LONGEST`, and ends early when a brick comes back.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_LONGEST: Duration = Duration::from_millis(800);
-/// The most bytes that a retried append searches for its own data. Other clients may have appended since the kernel saw
-/// the end of the file.
-const LOOKED_THROUGH_MAX: u32 = 1 << 20;
 /// For this long after a brick went down or came up, EIO and EROFS are retried: the copies may refuse a change that
 /// they accept once they have settled.
 const UNSETTLED_FOR: Duration = Duration::from_secs(10);
@@ -69,7 +67,9 @@ impl Core {
 
     /// Whether the failure is temporary, so that a retry may succeed.
     fn is_for_now(&self, failure: &Failure) -> bool {
-        is_unreachable(failure.errno) || may_pass(failure.errno) && self.is_unsettled()
+        is_unreachable(failure.errno)
+            || mortar_replicate::lacks_a_copy(failure)
+            || may_pass(failure.errno) && self.is_unsettled()
     }
 
     fn is_unsettled(&self) -> bool {
@@ -123,41 +123,14 @@ impl Core {
     }
 
     async fn leads_to(&self, parent: Gfid, name: &Bytes, wanted: Option<Gfid>) -> Outcome<bool> {
-        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
-        match self.child.fop(&Context::default(), lookup).await {
-            Ok(reply) => Ok(Some(reply.stat.gfid) == wanted),
-            Err(failure) if failure.errno == Errno::ENOENT => Ok(false),
-            Err(failure) => Err(failure),
-        }
+        Ok(effects::named(&*self.child, parent, name).await?.is_some_and(|stat| Some(stat.gfid) == wanted))
     }
 
     /// Retries an append. Some copies may have the data already, so it is written to the same offset again, through an
     /// fd without `O_APPEND`.
     async fn append_again(&self, ctx: &Context, write: &Write) -> Outcome<Reply> {
-        let offset = self.place_of_append(write).await?;
+        let (Appended::At(offset) | Appended::Not(offset)) = effects::appended(&*self.child, write).await?;
         self.attempt(ctx, Write { fd: Fd::ANONYMOUS, offset, ..write.clone() }.into(), None).await
-    }
-
-    /// The offset at which the appended data is, or belongs. The write's own offset may be too low, because the file
-    /// may have grown since the kernel saw its size.
-    async fn place_of_append(&self, write: &Write) -> Outcome<u64> {
-        let Write { gfid, offset, ref data, .. } = *write;
-        let size = self.child.fop(&Context::default(), Stat { gfid, xdata: None }).await?.stat.size;
-        if size <= offset {
-            // The data is not there. If the file is shorter than expected, a power cut has lost earlier appends.
-            return Ok(size);
-        }
-        let Some(more) = u32::try_from(size - offset).ok().filter(|more| *more <= LOOKED_THROUGH_MAX) else {
-            // Too much to search, so the write can be neither skipped nor repeated safely. Report an error.
-            return Err(Errno::EIO.into());
-        };
-        let read = Read { gfid, fd: Fd::ANONYMOUS, offset, size: more, flags: 0, xdata: None };
-        let there = self.child.fop(&Context::default(), read).await?.data;
-        if data.starts_with(&there) {
-            return Ok(offset);
-        }
-        let found = there.windows(data.len().max(1)).position(|part| part == data);
-        Ok(found.map_or(size, |after| offset + after as u64))
     }
 }
 

@@ -152,7 +152,7 @@ impl NameChanges {
             }
         };
         // A client that has lost its lead makes the change itself, perhaps without the lead's copy.
-        if abandoned.load(Ordering::Acquire) && is_for_a_client(&request) {
+        if abandoned.load(Ordering::Acquire) && is_for_a_client(&request) || self.children.check_locks(ctx).is_err() {
             self.marks.lower(&plan, &begun.marked).await;
             return Err(Errno::ENOTCONN.into());
         }

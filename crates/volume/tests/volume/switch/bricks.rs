@@ -14,6 +14,7 @@ use mortar_rpc::server::{Listener, Options as RpcOptions, Server};
 use mortar_types::fop::{Create, CreateReply, Fd, Read, Write};
 use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Value, keys};
 use mortar_volume::graph::{Graph, GraphOptions};
+use mortar_volume::locks::HeldLocks;
 use mortar_volume::switch::{Limits, Switch, Taken};
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
@@ -142,7 +143,7 @@ impl Client {
         graph.wait_up(std::time::Duration::from_secs(30)).await.unwrap();
         let limits = Limits { drain: std::time::Duration::from_secs(60), ..Limits::default() };
         let switch = Switch::new(graph, limits, |_| {});
-        Self { top: Arc::clone(&switch) as Arc<dyn Fops>, switch }
+        Self { top: HeldLocks::new(Arc::clone(&switch) as Arc<dyn Fops>), switch }
     }
 
     pub(crate) async fn take(&self, volfile: &Volfile) {

@@ -1,0 +1,118 @@
+//! LK: the POSIX locks of applications (`docs/adr/0028-a-lock-is-reclaimed-or-lost.md`).
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use mortar_logic::distribute::linkto::{self, Phase};
+use mortar_logic::locks::{Holder, MountId, OnConflict, Posixlk, is_deadlock};
+use mortar_types::fop::{Flock, Fstat, Lk, LkReply, LockCmd, LockType};
+use mortar_types::{ClientId, Context, Dict, Errno, Outcome, Pid, Reply, Value, keys};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{LockAnswer, Locks, caller};
+
+/// After an outage of the network, mounts connect within this time of each other. The first one leaves the others their locks.
+const OTHERS_RETURN_WITHIN: Duration = Duration::from_millis(1500);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// What POSIX locks need to know across the tables.
+#[derive(Default)]
+pub(super) struct Applications {
+    /// The requests that may be waiting while their owners keep other locks. Lock this before a table.
+    waits: Mutex<HashMap<Holder, Vec<Posixlk>>>,
+    /// When each mount has connected.
+    pub(super) connected: Mutex<HashMap<ClientId, Instant>>,
+}
+
+/// Keeps a request in [`Applications::waits`] until it is dropped.
+struct PosixWait<'a>(&'a Applications, &'a Posixlk);
+
+impl Drop for PosixWait<'_> {
+    fn drop(&mut self) {
+        let (mut waits, holder) = (self.0.waits.lock(), &self.1.caller.holder);
+        let Some(own) = waits.get_mut(holder) else { return };
+        if let Some(at) = own.iter().position(|request| request == self.1) {
+            own.swap_remove(at);
+        }
+        if own.is_empty() {
+            waits.remove(holder);
+        }
+    }
+}
+
+impl Locks {
+    /// Says which mount a client is, so that it can reclaim its POSIX locks on its next connection.
+    pub fn identify(&self, client: ClientId, mount: MountId) {
+        self.applications.connected.lock().insert(client, Instant::now());
+        for shard in &self.shards {
+            shard.lock().table.client_identified(client, mount);
+        }
+    }
+
+    pub(super) async fn lk(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
+        let Lk { gfid, fd, cmd, kind, flock, xdata } = lk;
+        let has = |key| kind != LockType::Unlock && xdata.as_ref().is_some_and(|xdata| xdata.contains(key));
+        let mut flock = Flock { kind, owner: ctx.lk_owner.clone(), ..flock };
+        let request = Posixlk { gfid, caller: caller(ctx), fd, flock: flock.clone() };
+        match cmd {
+            LockCmd::Get => {
+                let conflict = self.shard(gfid).lock().table.posix_conflict(request.clone())?;
+                flock = conflict.unwrap_or(Flock { kind: LockType::Unlock, ..flock });
+            }
+            LockCmd::Set if has(keys::LOCK_RECLAIM) => {
+                let (request, saw_restart) = (request.clone(), has(keys::LOCK_SAW_RESTART));
+                self.ask(gfid, |table, ticket, now| table.handle_reclaim(request, saw_restart, ticket, now)).await?;
+            }
+            LockCmd::Set => self.set(&request, OnConflict::Fail).await?,
+            LockCmd::SetWait if has(keys::LOCK_KEEPS) => self.set(&request, OnConflict::WaitKeeping).await?,
+            LockCmd::SetWait => self.set(&request, OnConflict::Wait).await?,
+            // Reservations exist in GlusterFS's code, but no client makes them.
+            LockCmd::ReserveSet | LockCmd::ReserveSetWait | LockCmd::ReserveUnset => {
+                return Err(Errno::EOPNOTSUPP.into());
+            }
+        }
+        let is_at_rest = has(keys::LOCK_AT_REST) && self.is_at_rest(ctx, &request).await;
+        Ok(LkReply { flock, xdata: is_at_rest.then(|| Dict::new().with(keys::LOCK_AT_REST, Value::Int(1))) }.into())
+    }
+
+    async fn set(&self, request: &Posixlk, on_conflict: OnConflict) -> LockAnswer {
+        while request.flock.kind != LockType::Unlock && self.should_leave_to_owner(request) {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        let _wait = (on_conflict == OnConflict::WaitKeeping).then(|| self.begin_wait(request)).transpose()?;
+        self.ask(request.gfid, |table, ticket, now| table.handle_posixlk(request.clone(), on_conflict, ticket, now))
+            .await
+    }
+
+    /// Whether the request would take a lock from a mount that may have been cut off together with the caller's.
+    fn should_leave_to_owner(&self, request: &Posixlk) -> bool {
+        let connected = self.applications.connected.lock().get(&request.caller.holder.client).copied();
+        connected.is_some_and(|at| at.elapsed() < OTHERS_RETURN_WITHIN)
+            && self.shard(request.gfid).lock().table.would_take_lapsed(request)
+    }
+
+    /// Registers a request that may wait, unless it would wait for ever.
+    fn begin_wait<'a>(&'a self, request: &'a Posixlk) -> Result<PosixWait<'a>, Errno> {
+        let (mut waits, asker) = (self.applications.waits.lock(), &request.caller.holder);
+        let in_way = |request: &Posixlk| self.shard(request.gfid).lock().table.posix_in_way(request);
+        if is_deadlock(asker, in_way(request), |holder| {
+            waits.get(holder).into_iter().flatten().flat_map(in_way).collect()
+        }) {
+            return Err(Errno::EDEADLK);
+        }
+        waits.entry(asker.clone()).or_default().push(request.clone());
+        Ok(PosixWait(&self.applications, request))
+    }
+
+    /// Answers [`keys::LOCK_AT_REST`]. No later handover can begin while the caller has its lock.
+    async fn is_at_rest(&self, ctx: &Context, request: &Posixlk) -> bool {
+        let Posixlk { gfid, fd, .. } = *request;
+        while self.shard(gfid).lock().table.inodelk_count(gfid, Some(keys::HANDOVER_DOMAIN.as_bytes())) > 0 {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        let root = Context { client: ctx.client, ..Context::internal(Pid(0)) };
+        let found = self.inner.fop(&root, Fstat { gfid, fd, xdata: None }).await;
+        found.is_ok_and(|found| found.stat.nlink > 0 && linkto::phase(&found.stat) == Phase::Resting)
+    }
+}

@@ -1,0 +1,129 @@
+//! Changes that a brick without replicas has answered and may not have on its disk. If its host loses power, the next sync
+//! of these inodes fails, as `replicate` makes it for a replica set.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use mortar_types::open_flags::O_DSYNC;
+use mortar_types::{Errno, Fd, Gfid, Outcome, Reply, Request, keys};
+
+/// After this time every file system has written a change by itself.
+const COMMITTED_AFTER: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Unsynced {
+    /// When each inode was last changed.
+    changed: HashMap<Gfid, Instant>,
+    /// The inodes that may have lost changes, with the fds that were open then and have not been told.
+    lost: HashMap<Gfid, Vec<Fd>>,
+}
+
+/// What a request does to the disk.
+pub(super) struct DiskUse {
+    changes: [Option<Gfid>; 2],
+    /// The file of a sync, or of a write, which may carry one.
+    file: Option<(Gfid, Fd)>,
+    is_sync: bool,
+    began: Instant,
+}
+
+impl DiskUse {
+    /// `None` for a request that neither changes nor syncs.
+    pub(super) fn of(request: &Request) -> Option<Self> {
+        let is_sync = matches!(request, Request::Fsync(_) | Request::Fsyncdir(_));
+        let changes = match request.made_and_removed() {
+            _ if is_sync || matches!(request, Request::Write(write) if write.flags & O_DSYNC != 0) => [None; 2],
+            _ if !request.kind().is_change() => return None,
+            (None, None) => [request.gfid(), None],
+            (made, removed) => [made, removed].map(|name| name.map(|(parent, _)| parent)),
+        };
+        Some(Self { changes, file: request.gfid().zip(request.fd()), is_sync, began: Instant::now() })
+    }
+}
+
+impl Unsynced {
+    /// Notes a request that has succeeded. Fails a sync that would vouch for lost changes.
+    pub(super) fn answered(&mut self, used: &DiskUse, reply: &mut Reply, now: Instant) -> Outcome<()> {
+        let says = |key| reply.xdata().is_some_and(|xdata| xdata.contains(key));
+        if let Some((gfid, fd)) = used.file.filter(|_| used.is_sync || says(keys::THEN_SYNC)) {
+            if self.changed.get(&gfid).is_some_and(|at| *at <= used.began) {
+                self.changed.remove(&gfid);
+            }
+            if used.is_sync {
+                return self.report(gfid, fd);
+            }
+            if let Some(xdata) = reply.xdata_mut().as_mut().filter(|_| self.lost.contains_key(&gfid)) {
+                // The caller then sends the sync by itself.
+                xdata.remove(keys::THEN_SYNC);
+            }
+            return Ok(());
+        }
+        if self.changed.len() == self.changed.capacity() {
+            self.changed.retain(|_, at| now < *at + COMMITTED_AFTER);
+            self.changed.reserve(self.changed.len());
+        }
+        let created = if let Reply::CreateReply(created) = &*reply { Some(created.stat.gfid) } else { None };
+        let changed = used.changes.into_iter().chain([created.filter(|_| !says(keys::FIRST_SYNC))]);
+        self.changed.extend(changed.flatten().map(|gfid| (gfid, now)));
+        Ok(())
+    }
+
+    /// The brick has lost its power after it was last heard at `heard`. `open`: the files that are open.
+    pub(super) fn power_cut(&mut self, heard: Instant, open: impl Iterator<Item = (Gfid, Fd)>) {
+        self.changed.retain(|_, at| heard < *at + COMMITTED_AFTER);
+        let mut lost: HashMap<Gfid, Vec<Fd>> = self.changed.drain().map(|(gfid, _)| (gfid, Vec::new())).collect();
+        for (gfid, fd) in open {
+            lost.entry(gfid).and_modify(|untold| untold.push(fd));
+        }
+        // The anonymous fd stands for whoever syncs first.
+        lost.values_mut().for_each(|untold| untold.push(Fd::ANONYMOUS));
+        self.lost.extend(lost);
+    }
+
+    fn report(&mut self, gfid: Gfid, fd: Fd) -> Outcome<()> {
+        let Some(untold) = self.lost.get_mut(&gfid) else { return Ok(()) };
+        if untold.extract_if(.., |other| *other == fd || other.is_anonymous()).count() == 0 {
+            return Ok(());
+        }
+        if untold.is_empty() {
+            self.lost.remove(&gfid);
+        }
+        tracing::warn!(%gfid, "a sync fails: the server lost power before earlier changes were on its disk");
+        Err(Errno::EIO.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_types::fop::{AckReply, Fsync, Write};
+
+    use super::*;
+
+    const FILE: Gfid = Gfid([7; 16]);
+
+    fn succeeds(unsynced: &mut Unsynced, request: impl Into<Request>) -> bool {
+        let used = DiskUse::of(&request.into()).unwrap();
+        unsynced.answered(&used, &mut AckReply { xdata: None }.into(), Instant::now()).is_ok()
+    }
+
+    fn fsync(fd: i64) -> Fsync {
+        Fsync { gfid: FILE, fd: Fd(fd), datasync: 0, xdata: None }
+    }
+
+    #[test]
+    fn each_open_file_is_told_once_of_writes_that_were_neither_synced_nor_old() {
+        for (is_synced, age, is_safe) in [(false, 1, false), (true, 1, true), (false, 61, true)] {
+            let mut unsynced = Unsynced::default();
+            succeeds(
+                &mut unsynced,
+                Write { gfid: FILE, fd: Fd(1), offset: 0, flags: 0, data: "x".into(), xdata: None },
+            );
+            assert!(!is_synced || succeeds(&mut unsynced, fsync(1)));
+            unsynced.power_cut(Instant::now() + Duration::from_secs(age), [(FILE, Fd(1)), (FILE, Fd(2))].into_iter());
+            assert_eq!(
+                [1, 1, 3, 2, 2].map(|fd| succeeds(&mut unsynced, fsync(fd))),
+                [is_safe, true, true, is_safe, true]
+            );
+        }
+    }
+}

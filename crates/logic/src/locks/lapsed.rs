@@ -1,0 +1,133 @@
+//! POSIX locks that have ended with their connection or with the brick's process, and whether their owners may reclaim them.
+//!
+//! A lapsed lock holds nobody up. It is remembered only to tell its owner whether a conflicting lock was granted since.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use mortar_types::{Errno, Gfid, LkOwner};
+
+use super::posix::PosixLock;
+use super::{Mode, Range};
+
+/// How long after its start a brick gives back the locks of its previous process. Two replicas wait a minute for each other.
+const RECLAIMS_FOR: Duration = Duration::from_secs(90);
+/// Limits each of the two memories. A lock that is forgotten cannot be reclaimed.
+const REMEMBERED_MAX: usize = 16_384;
+
+/// Identifies a mount, with the same number on all of its connections.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct MountId(pub u64);
+
+#[derive(Clone)]
+struct LapsedLock {
+    mount: MountId,
+    owner: LkOwner,
+    range: Range,
+    mode: Mode,
+    /// A conflicting lock has been granted since.
+    is_taken: bool,
+}
+
+impl LapsedLock {
+    fn is_of(&self, mount: Option<MountId>, lock: &PosixLock) -> bool {
+        Some(self.mount) == mount && self.owner == lock.caller.holder.owner
+    }
+
+    fn conflicts(&self, mount: Option<MountId>, lock: &PosixLock) -> bool {
+        !self.is_of(mount, lock) && self.mode.conflicts(lock.mode) && self.range.overlaps(&lock.range)
+    }
+}
+
+pub(super) struct Lapsed {
+    locks: HashMap<Gfid, Vec<LapsedLock>>,
+    /// How many locks have lapsed since `locks` was empty.
+    count: usize,
+    /// The hull of all new locks since the brick's start. `None` once the previous process's locks are given up.
+    since_start: Option<HashMap<(Gfid, Mode), Range>>,
+}
+
+impl Lapsed {
+    pub(super) fn new() -> Self {
+        Self { locks: HashMap::new(), count: 0, since_start: Some(HashMap::new()) }
+    }
+
+    /// Remembers the locks of a connection that ends.
+    pub(super) fn lapse<'a>(&mut self, mount: MountId, locks: impl Iterator<Item = (Gfid, &'a PosixLock)>) {
+        if self.count >= REMEMBERED_MAX {
+            self.locks.values_mut().for_each(|locks| locks.retain(|lock| !lock.is_taken));
+            self.locks.retain(|_, locks| !locks.is_empty());
+            self.count = self.locks.values().map(Vec::len).sum();
+        }
+        if self.count >= REMEMBERED_MAX {
+            (self.locks, self.count) = Default::default();
+        }
+        for (gfid, PosixLock { caller, range, mode, .. }) in locks {
+            let lock =
+                LapsedLock { mount, owner: caller.holder.owner.clone(), range: *range, mode: *mode, is_taken: false };
+            self.locks.entry(gfid).or_default().push(lock);
+            self.count += 1;
+        }
+    }
+
+    /// Notes a new lock. `now`: the time since the brick's start.
+    pub(super) fn granted(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock, now: Duration) {
+        self.since_start.take_if(|hulls| now > RECLAIMS_FOR || hulls.len() >= REMEMBERED_MAX);
+        if let Some(hulls) = &mut self.since_start {
+            let hull = hulls.entry((gfid, lock.mode)).or_insert(lock.range);
+            *hull = hull.hull(&lock.range);
+        }
+        self.supersede(gfid, mount, lock);
+    }
+
+    /// Whether the owner may have its lock back: EAGAIN if another one has had it, ENOLCK if that is not known.
+    pub(super) fn reclaim(
+        &mut self,
+        gfid: Gfid,
+        mount: Option<MountId>,
+        lock: &PosixLock,
+        saw_restart: bool,
+        now: Duration,
+    ) -> Result<(), Errno> {
+        let own = || self.of(gfid).filter(|lapsed| lapsed.is_of(mount, lock) && lapsed.range.overlaps(&lock.range));
+        if own().any(|lapsed| lapsed.is_taken) {
+            return Err(Errno::EAGAIN);
+        }
+        if !lock.is_covered_by(own().map(|lapsed| (lapsed.range, lapsed.mode))) {
+            let hulls = self.since_start.as_ref().filter(|_| now <= RECLAIMS_FOR).ok_or(Errno::ENOLCK)?;
+            let conflicting = [Mode::Shared, Mode::Exclusive].into_iter().filter(|mode| mode.conflicts(lock.mode));
+            if conflicting.filter_map(|mode| hulls.get(&(gfid, mode))).any(|hull| hull.overlaps(&lock.range)) {
+                return Err(Errno::EAGAIN);
+            }
+            if !saw_restart {
+                return Err(Errno::ENOLCK);
+            }
+        }
+        self.supersede(gfid, mount, lock);
+        Ok(())
+    }
+
+    /// Whether granting the lock would take a lapsed one from another mount.
+    pub(super) fn would_take(&self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) -> bool {
+        self.of(gfid).any(|lapsed| !lapsed.is_taken && Some(lapsed.mount) != mount && lapsed.conflicts(mount, lock))
+    }
+
+    fn of(&self, gfid: Gfid) -> impl Iterator<Item = &LapsedLock> {
+        self.locks.get(&gfid).into_iter().flatten()
+    }
+
+    /// A granted lock replaces its owner's lapsed ones, and takes those of others that it conflicts with.
+    fn supersede(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) {
+        let mut left = Vec::new();
+        for lapsed in self.locks.remove(&gfid).unwrap_or_default() {
+            if lapsed.is_of(mount, lock) {
+                left.extend(lapsed.range.without(&lock.range).map(|range| LapsedLock { range, ..lapsed.clone() }));
+            } else {
+                left.push(LapsedLock { is_taken: lapsed.is_taken || lapsed.conflicts(mount, lock), ..lapsed });
+            }
+        }
+        if !left.is_empty() {
+            self.locks.insert(gfid, left);
+        }
+    }
+}

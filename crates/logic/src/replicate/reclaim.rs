@@ -1,0 +1,66 @@
+//! Whether an application still owns a POSIX lock, by what the bricks say when it is reclaimed.
+
+use mortar_types::ChildSet;
+
+use super::quorum::Quorum;
+
+/// The bricks' answers. A brick in none of the sets cannot know, or lacks the file.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ReclaimAnswers {
+    /// These have granted no conflicting lock since they granted this one.
+    pub vouching: ChildSet,
+    /// These have granted a conflicting lock. Its request may still have failed on another brick.
+    pub taken: ChildSet,
+    pub away: ChildSet,
+    /// These were in use without a break since the lock was last known to be held.
+    pub unbroken: ChildSet,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ownership {
+    Kept,
+    Lost,
+    /// It depends on bricks that are away.
+    Undecided,
+}
+
+impl ReclaimAnswers {
+    pub fn judge(self, quorum: Quorum, children: usize) -> Ownership {
+        // Where the bricks that gave the lock away are enough for another owner, only a brick that this client has used
+        // all the time shows that they were not used alone.
+        let counted = if quorum.is_met(self.taken, children) { self.unbroken } else { ChildSet::all(children) };
+        if quorum.is_met(self.vouching.and(counted), children) {
+            Ownership::Kept
+        } else if quorum.is_met(self.vouching.or(self.away).and(counted), children) {
+            Ownership::Undecided
+        } else {
+            Ownership::Lost
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_types::SubvolId;
+
+    use super::*;
+
+    /// A letter for each brick: `U` vouches and is unbroken, `v` vouches, `t` taken, `a` away, `?` cannot know.
+    fn judged(bricks: &str) -> Ownership {
+        let of = |letters: &str| bricks.match_indices(|it| letters.contains(it)).map(|(at, _)| SubvolId(at)).collect();
+        let answers = ReclaimAnswers { vouching: of("Uv"), taken: of("t"), away: of("a"), unbroken: of("U") };
+        answers.judge(Quorum::default_for(bricks.len()), bricks.len())
+    }
+
+    #[test]
+    fn a_lock_is_kept_only_if_no_other_owner_can_have_had_it() {
+        let cases = [
+            (Ownership::Kept, ["vv", "v?", "va", "tU", "vvt"]),
+            (Ownership::Lost, ["tv", "ta", "??", "Utt", "U??"]),
+            (Ownership::Undecided, ["aa", "?a", "vta", "v?a", "Uaa"]),
+        ];
+        for (ownership, cases) in cases {
+            assert_eq!(cases.map(judged), [ownership; 5], "{cases:?}");
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Carries the memory of unsynced changes over a change of the graph, so that a power cut just after it is noticed.
+
+use std::sync::Arc;
+
+use mortar_logic::replicate::unsynced::{InodeChanges, Sessions};
+
+use super::Unsynced;
+
+impl Unsynced {
+    /// Takes over what the layer that this one replaces remembers of the children that both have.
+    pub(crate) fn inherit(&self, before: &Self) {
+        let same = self.children.inherit(&before.children);
+        let renumbered = |sessions: &Sessions| same.map(|_, old| old.and_then(|old| sessions[old]));
+        let mut table = std::mem::take(&mut *before.memory.state.lock());
+        for entry in table.inodes.values_mut() {
+            let InodeChanges { contents, attributes, names, more_names } = &mut entry.changes;
+            for made in
+                [contents, attributes, more_names].into_iter().flatten().chain(names.iter_mut().map(|(_, made)| made))
+            {
+                *made = Arc::new(renumbered(made));
+            }
+            if let Some(grown) = &mut entry.grown {
+                grown.made = renumbered(&grown.made);
+                grown.mended = same.select(|_, old| old.is_some_and(|old| grown.mended[old]));
+            }
+        }
+        table.lost = same.iter().filter_map(|(id, old)| Some((id, *table.lost.get(old.as_ref()?)?))).collect();
+        *self.memory.state.lock() = table;
+        self.losses.inherit(&before.losses);
+    }
+}

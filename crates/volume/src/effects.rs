@@ -1,0 +1,48 @@
+//! Looks for the effects of a change whose connection broke before the reply.
+
+use bytes::Bytes;
+use mortar_types::fop::{Lookup, Read, Stat, Write};
+use mortar_types::{Context, Errno, Fd, Fops, Gfid, Iatt, Outcome};
+
+/// The most bytes that are searched for an append. Other clients may have appended since the kernel saw the end of the file.
+const LOOKED_THROUGH_MAX: u32 = 1 << 20;
+
+/// The inode that a name leads to; `None` if there is no such name.
+pub(crate) async fn named(volume: &dyn Fops, parent: Gfid, name: &Bytes) -> Outcome<Option<Iatt>> {
+    let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+    match volume.fop(&Context::default(), lookup).await {
+        Ok(reply) => Ok(Some(reply.stat)),
+        Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// What became of an append.
+pub(crate) enum Appended {
+    /// Its data begins at this offset, perhaps on some copies only.
+    At(u64),
+    /// It is not in the file, which has this size.
+    Not(u64),
+}
+
+/// Searches the file for the data of an append. The write's own offset may be too low, because the file may have grown
+/// since the kernel saw its size.
+pub(crate) async fn appended(volume: &dyn Fops, write: &Write) -> Outcome<Appended> {
+    let Write { gfid, offset, ref data, .. } = *write;
+    let size = volume.fop(&Context::default(), Stat { gfid, xdata: None }).await?.stat.size;
+    if size <= offset {
+        // If the file is shorter than expected, a power cut has lost earlier appends.
+        return Ok(Appended::Not(size));
+    }
+    let Some(more) = u32::try_from(size - offset).ok().filter(|more| *more <= LOOKED_THROUGH_MAX) else {
+        // Too much to search, so the write can be neither skipped nor repeated safely.
+        return Err(Errno::EIO.into());
+    };
+    let read = Read { gfid, fd: Fd::ANONYMOUS, offset, size: more, flags: 0, xdata: None };
+    let there = volume.fop(&Context::default(), read).await?.data;
+    if data.starts_with(&there) {
+        return Ok(Appended::At(offset));
+    }
+    let found = there.windows(data.len().max(1)).position(|part| part == data);
+    Ok(found.map_or(Appended::Not(size), |after| Appended::At(offset + after as u64)))
+}

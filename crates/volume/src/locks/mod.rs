@@ -1,0 +1,204 @@
+//! The POSIX locks that the applications of a mount own (`docs/adr/0028-a-lock-is-reclaimed-or-lost.md`).
+//!
+//! Whatever happens below, a restart, a reconnect or another graph, arrives here as one event, after which every lock is
+//! reclaimed. A lock that cannot be reclaimed is lost. What relies on a lock waits for that decision, and fails with EBADFD
+//! from the loss until the owner unlocks.
+//!
+//! ```text
+//!   ledger    what is held, in doubt and lost, and which requests rely on it; no I/O
+//!   reclaim   asks the bricks
+//! ```
+
+mod ledger;
+pub(crate) mod reclaim;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use mortar_types::fop::{AckReply, Flock, Lk, LkReply, LockCmd, LockType};
+use mortar_types::{Context, Errno, Exclusivity, Fops, Gfid, Moment, Outcome, Reply, Request, Upcall, UpcallSink};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+
+use ledger::{FileLocks, Ledger};
+
+/// What a request fails with that relies on a lost lock, as on GlusterFS.
+const LOST: Errno = Errno::EBADFD;
+
+/// The layer that keeps applications' locks.
+pub struct HeldLocks {
+    child: Arc<dyn Fops>,
+    ledger: Mutex<Ledger>,
+    /// Wakes the task that reclaims locks.
+    doubted: Arc<Notify>,
+    sink: RwLock<Option<Arc<dyn UpcallSink>>>,
+}
+
+impl HeldLocks {
+    /// Must be called within a tokio runtime.
+    pub fn new(child: Arc<dyn Fops>) -> Arc<Self> {
+        let layer =
+            Arc::new(Self { child, ledger: Mutex::default(), doubted: Arc::default(), sink: RwLock::default() });
+        layer.child.subscribe(Arc::new(LocksBelow(Arc::downgrade(&layer))));
+        tokio::spawn(reclaim::keep(Arc::downgrade(&layer), Arc::clone(&layer.doubted)));
+        layer
+    }
+
+    /// Fails unless all locks that the request relies on are held.
+    pub(crate) async fn check(&self, ctx: &Context, request: &Request) -> Outcome<()> {
+        let doubted = self.ledger.lock().doubted_by(ctx, request);
+        for gfid in doubted {
+            Box::pin(self.settle(gfid)).await?;
+        }
+        if self.ledger.lock().relies_on_lost(ctx, request) { Err(LOST.into()) } else { Ok(()) }
+    }
+
+    async fn lock(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
+        loop {
+            self.check(ctx, &lk.clone().into()).await?;
+            let held = self.ledger.lock().held_by(lk.gfid, &ctx.lk_owner);
+            let (is_first, ctx) = (held.is_none(), &Context { held, ..ctx.clone() });
+            let reply = if is_first { self.ask(ctx, lk.clone()).await? } else { self.convert(ctx, &lk).await? };
+            // A brick may have come or gone meanwhile.
+            match self.check(ctx, &lk.clone().into()).await {
+                Err(failure) if is_first => {
+                    // The application has not had the lock yet, so it has lost nothing.
+                    self.unlock(ctx, unlock_of(lk.clone())).await?;
+                    if failure.errno != LOST {
+                        return Err(failure);
+                    }
+                }
+                Err(failure) if failure.errno == LOST => return Err(failure),
+                _ => return Ok(reply),
+            }
+        }
+    }
+
+    /// A request of an owner that has locks on the file. It may weaken one, which a reclaim must not meet halfway.
+    async fn convert(&self, ctx: &Context, lk: &Lk) -> Outcome<Reply> {
+        let order = self.ledger.lock().order(lk.gfid);
+        let in_order = order.read().await;
+        let outcome = self.ask(ctx, Lk { cmd: LockCmd::Set, ..lk.clone() }).await;
+        drop(in_order);
+        match outcome {
+            Err(failure) if failure.errno == Errno::EAGAIN && lk.cmd == LockCmd::SetWait => {
+                self.ask(ctx, lk.clone()).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn ask(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
+        let asked = Moment::now();
+        let reply = self.child.fop(ctx, lk.clone()).await?;
+        self.ledger.lock().granted(ctx, &lk, asked, reclaim::is_everywhere(&reply));
+        Ok(reply.into())
+    }
+
+    async fn unlock(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
+        let (gfid, fd, flock) =
+            (lk.gfid, lk.fd, Flock { kind: lk.kind, owner: ctx.lk_owner.clone(), ..lk.flock.clone() });
+        let reply = self.give_back(ctx, gfid, lk.into(), |file| file.end(|book| book.set(gfid, fd, &flock))).await?;
+        Ok(reply.unwrap_or_else(|| LkReply { flock, xdata: None }.into()))
+    }
+
+    /// Performs a request that ends locks. `None`: no brick could do it, and none has the locks.
+    async fn give_back(
+        &self,
+        ctx: &Context,
+        gfid: Gfid,
+        request: Request,
+        end: impl FnOnce(&mut FileLocks) + Send,
+    ) -> Outcome<Option<Reply>> {
+        let order = self.ledger.lock().order(gfid);
+        let _in_order = order.read().await;
+        self.ledger.lock().change(gfid, end);
+        match self.child.call(ctx, request).await {
+            Err(failure)
+                if matches!(failure.errno, Errno::ENOTCONN | Errno::EBADFD | Errno::ENOENT | Errno::ESTALE) =>
+            {
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+}
+
+fn unlock_of(lk: Lk) -> Lk {
+    let kind = LockType::Unlock;
+    Lk { cmd: LockCmd::Set, kind, flock: Flock { kind, ..lk.flock }, xdata: None, ..lk }
+}
+
+#[async_trait]
+impl Fops for HeldLocks {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let is_idle = self.ledger.lock().is_empty();
+        let ended = match request {
+            Request::Lk(lk) if matches!(lk.cmd, LockCmd::Set | LockCmd::SetWait) => {
+                return match lk.kind {
+                    LockType::Unlock => Box::pin(self.unlock(ctx, lk)).await,
+                    _ => Box::pin(self.lock(ctx, lk)).await,
+                };
+            }
+            Request::Flush(ref flush) => {
+                let gfid = flush.gfid;
+                self.give_back(ctx, gfid, request, |file| file.end(|book| book.flush(gfid, &ctx.lk_owner))).await
+            }
+            _ if is_idle => return self.child.call(ctx, request).await,
+            Request::Release(ref release) => {
+                let (gfid, fd) = (release.gfid, release.fd);
+                self.give_back(ctx, gfid, request, |file| file.end(|book| book.release(gfid, fd))).await
+            }
+            _ => {
+                self.check(ctx, &request).await?;
+                let locked_at = ledger::changes(&request).then(Moment::now);
+                return self.child.call(&Context { locked_at, ..ctx.clone() }, request).await;
+            }
+        };
+        Ok(ended?.unwrap_or_else(|| AckReply { xdata: None }.into()))
+    }
+
+    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
+        *self.sink.write() = Some(sink);
+    }
+
+    fn is_up(&self) -> bool {
+        self.child.is_up()
+    }
+
+    fn sole(&self) -> Exclusivity {
+        // A change that may rely on a lost lock must not be answered early.
+        let sole = self.child.sole();
+        if self.ledger.lock().is_troubled() { Exclusivity::Nowhere } else { sole }
+    }
+
+    async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {
+        self.child.claim(inodes).await
+    }
+
+    fn promises(&self) -> bool {
+        self.child.promises()
+    }
+
+    fn name(&self) -> &str {
+        self.child.name()
+    }
+}
+
+struct LocksBelow(Weak<HeldLocks>);
+
+impl UpcallSink for LocksBelow {
+    fn upcall(&self, upcall: Upcall) {
+        let Some(layer) = self.0.upgrade() else { return };
+        if matches!(upcall, Upcall::Up | Upcall::Down | Upcall::BricksChanged) {
+            layer.ledger.lock().doubt_all(Moment::now());
+            layer.doubted.notify_one();
+        }
+        let sink = layer.sink.read().clone();
+        if let Some(sink) = sink {
+            sink.upcall(upcall);
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Asks the bricks whether locks are still their owners', which also gives them to bricks that lack them.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use mortar_logic::locks::BookedLock;
+use mortar_types::fop::{Lk, LkReply, LockCmd, Statfs};
+use mortar_types::{Context, Dict, Errno, Gfid, Moment, Outcome, Value, keys};
+use tokio::sync::Notify;
+
+use super::{HeldLocks, unlock_of};
+
+/// How often a mount with locks makes sure of its connections, and offers locks to bricks that lack them.
+const RENEWED_EVERY: Duration = Duration::from_secs(1);
+const FILES_AT_A_TIME: usize = 32;
+
+/// Reclaims locks without waiting for an application to use them, for as long as the layer lives.
+pub(super) async fn keep(layer: Weak<HeldLocks>, doubted: Arc<Notify>) {
+    loop {
+        let is_quiet = tokio::time::timeout(RENEWED_EVERY, doubted.notified()).await.is_err();
+        let Some(layer) = layer.upgrade() else { return };
+        let due = layer.ledger.lock().due();
+        // A failure leaves the file due.
+        let reclaim = |gfid| layer.reclaim(gfid, true);
+        futures::stream::iter(due).map(reclaim).buffer_unordered(FILES_AT_A_TIME).count().await;
+        if is_quiet && !layer.ledger.lock().is_empty() {
+            // An idle mount would not notice that a brick has given it up. The reply does not matter.
+            let (ctx, statfs) = (Context::default(), Statfs { gfid: Gfid::ROOT, xdata: None });
+            tokio::select! {
+                biased;
+                _ = layer.child.fop(&ctx, statfs) => {}
+                () = doubted.notified() => doubted.notify_one(),
+            }
+        }
+    }
+}
+
+/// Whether every brick that is up has the lock.
+pub(super) fn is_everywhere(reply: &LkReply) -> bool {
+    reply.xdata.as_ref().is_none_or(|xdata| !xdata.contains(keys::LOCK_RECLAIM))
+}
+
+impl HeldLocks {
+    /// Returns when each lock on the file is known to be held or lost.
+    pub(super) async fn settle(&self, gfid: Gfid) -> Outcome<()> {
+        while self.ledger.lock().is_doubted(gfid) {
+            self.reclaim(gfid, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Reclaims the locks on a file if they are in doubt or, with `completes`, if a brick lacks them.
+    async fn reclaim(&self, gfid: Gfid, completes: bool) -> Outcome<()> {
+        let order = self.ledger.lock().order(gfid);
+        let _in_order = order.write().await;
+        let began = Moment::now();
+        let (held, locked_at) = {
+            let ledger = self.ledger.lock();
+            // The last lock may have ended during the wait, and a new one has another order.
+            let file = ledger.file(gfid).filter(|_| Arc::ptr_eq(&order, &ledger.order(gfid)));
+            let Some(file) = file.filter(|file| ledger.is_doubted(gfid) || completes && file.is_incomplete) else {
+                return Ok(());
+            };
+            (file.held.all(), file.held_at)
+        };
+        let (mut kept, mut is_complete) = (Vec::new(), true);
+        for lock in held {
+            let ctx = Context { locked_at, lk_owner: lock.flock.owner.clone(), ..Context::default() };
+            match self.child.fop(&ctx, request(&lock)).await {
+                Ok(reply) => {
+                    is_complete &= is_everywhere(&reply);
+                    kept.push(lock);
+                }
+                Err(failure) if failure.errno == Errno::ENOTCONN => {
+                    self.ledger.lock().change(gfid, |file| file.held_at = None);
+                    return Err(failure);
+                }
+                Err(failure) => {
+                    tracing::warn!(%gfid, pid = lock.flock.pid, errno = %failure.errno, "an application has lost a lock");
+                    self.ledger.lock().change(gfid, |file| file.lose(&lock));
+                    // Some brick may still have it. One that cannot be reached has not.
+                    drop(self.child.fop(&ctx, unlock_of(request(&lock))).await);
+                }
+            }
+        }
+        self.ledger.lock().change(gfid, |file| {
+            // A lock that was granted meanwhile needs another round.
+            if file.held.all() == kept {
+                (file.held_at, file.is_incomplete) = (Some(began), !is_complete);
+            }
+        });
+        Ok(())
+    }
+}
+
+/// The request that reclaims a lock.
+pub(crate) fn request(lock: &BookedLock) -> Lk {
+    let (BookedLock { gfid, fd, flock }, xdata) = (lock.clone(), Dict::new().with(keys::LOCK_RECLAIM, Value::Int(1)));
+    Lk { gfid, fd, cmd: LockCmd::Set, kind: flock.kind, flock, xdata: Some(xdata) }
+}

@@ -1,0 +1,299 @@
+//! Lets applications wait while no copy answers (`docs/adr/0029-applications-wait-for-silent-bricks.md`).
+//!
+//! The layers below give a brick up after a second, so that another copy can serve. If there is none, they fail with
+//! ENOTCONN, and this layer repeats the request. The first attempt may have been made, so a change that must not be made
+//! twice is looked for first. If that leaves a doubt, the request fails.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use mortar_types::fop::{ChangeReply, Create, EntryReply, LockType, Rename, RenameReply, Write};
+use mortar_types::open_flags::{O_APPEND, O_EXCL, O_TRUNC};
+use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Iatt, Outcome, Reply, Request, UpcallSink, keys};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::effects::{self, Appended};
+use crate::locks::HeldLocks;
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Whether a caller goes on waiting that has waited for this long.
+type GoesOn = Box<dyn Fn(&Context, Duration) -> bool + Send + Sync>;
+
+/// The layer that repeats requests.
+pub struct Patience {
+    child: Arc<dyn Fops>,
+    locks: Arc<HeldLocks>,
+    goes_on: GoesOn,
+    /// The files that are open with `O_APPEND`.
+    appending: Mutex<HashSet<Fd>>,
+}
+
+impl Patience {
+    /// `locks`: the layer of that kind below `child`. `goes_on` is asked before each further attempt.
+    pub fn new(
+        child: Arc<dyn Fops>,
+        locks: Arc<HeldLocks>,
+        goes_on: impl Fn(&Context, Duration) -> bool + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Arc::new(Self { child, locks, goes_on: Box::new(goes_on), appending: Mutex::default() })
+    }
+
+    /// `is_sent`: an attempt may have reached a brick. `last`: the failure if the wait is in vain.
+    async fn wait(&self, ctx: &Context, request: &Request, mut is_sent: bool, mut last: Failure) -> Outcome<Reply> {
+        let began = Instant::now();
+        while (self.goes_on)(ctx, began.elapsed()) {
+            tokio::time::sleep(PAUSE).await;
+            if !self.child.is_up() {
+                continue;
+            }
+            let outcome = if is_sent { self.repeat(ctx, request).await } else { self.send(ctx, request.clone()).await };
+            match outcome {
+                Err(failure) if lacks_a_brick(&failure) => (is_sent, last) = (true, failure),
+                outcome => return outcome?.ok_or(last),
+            }
+        }
+        Err(last)
+    }
+
+    /// Completes a request that may have been made. `None` if nothing tells whether it was.
+    async fn repeat(&self, ctx: &Context, request: &Request) -> Outcome<Option<Reply>> {
+        // Whoever has had the caller's lock meanwhile may have made the same change.
+        self.locks.check(ctx, request).await?;
+        match (request, request.made_and_removed()) {
+            (Request::Write(write), _) if self.appending.lock().contains(&write.fd) => self.append(ctx, write).await,
+            (Request::Rename(rename), _) => self.rename(ctx, rename).await,
+            (_, (Some((parent, name)), _)) => {
+                self.make(ctx, request, effects::named(&*self.child, parent, name).await?).await
+            }
+            (_, (_, Some((parent, name)))) => match effects::named(&*self.child, parent, name).await? {
+                None => Ok(Some(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into())),
+                Some(there) if Some(there.gfid) == ctx.subject => self.send(ctx, request.clone()).await,
+                Some(_) => Ok(None),
+            },
+            _ => self.send(ctx, request.clone()).await.or_else(|failure| match failure.errno {
+                // The first attempt may have created or removed the xattr.
+                Errno::EEXIST | Errno::ENODATA if request.kind().is_change() => Ok(None),
+                _ => Err(failure),
+            }),
+        }
+    }
+
+    async fn append(&self, ctx: &Context, write: &Write) -> Outcome<Option<Reply>> {
+        let write = match effects::appended(&*self.child, write).await? {
+            // The anonymous fd does not append.
+            Appended::At(offset) => Write { fd: Fd::ANONYMOUS, offset, ..write.clone() },
+            Appended::Not(_) => write.clone(),
+        };
+        self.send(ctx, write.into()).await
+    }
+
+    /// Completes a request for a new name. `there`: the inode that has the name now.
+    async fn make(&self, ctx: &Context, request: &Request, there: Option<Iatt>) -> Outcome<Option<Reply>> {
+        let wanted: Option<Gfid> = match request {
+            Request::Link(link) => Some(link.gfid),
+            _ => request.xdata().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)),
+        };
+        match (there.filter(|there| Some(there.gfid) == wanted), request) {
+            (None, _) => self.send(ctx, request.clone()).await,
+            (Some(_), Request::Create(create)) => {
+                self.send(ctx, Create { flags: create.flags & !(O_EXCL | O_TRUNC), ..create.clone() }.into()).await
+            }
+            (Some(stat), _) => Ok(Some(
+                EntryReply { stat, preparent: Iatt::default(), postparent: Iatt::default(), xdata: None }.into(),
+            )),
+        }
+    }
+
+    async fn rename(&self, ctx: &Context, rename: &Rename) -> Outcome<Option<Reply>> {
+        let subject = |there: Option<Iatt>| there.filter(|there| Some(there.gfid) == ctx.subject);
+        let old = subject(effects::named(&*self.child, rename.old_parent, &rename.old_name).await?);
+        let new = subject(effects::named(&*self.child, rename.new_parent, &rename.new_name).await?);
+        match (old, new) {
+            (Some(_), None) => self.send(ctx, rename.clone().into()).await,
+            (None, Some(stat)) => {
+                let [preoldparent, postoldparent, prenewparent, postnewparent] = [Iatt::default(); 4];
+                Ok(Some(
+                    RenameReply { stat, preoldparent, postoldparent, prenewparent, postnewparent, xdata: None }.into(),
+                ))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    async fn send(&self, ctx: &Context, request: Request) -> Outcome<Option<Reply>> {
+        self.child.call(ctx, request).await.map(Some)
+    }
+
+    fn note_opened(&self, request: &Request, reply: &Reply) {
+        let (flags, fd) = match (request, reply) {
+            (Request::Open(open), Reply::OpenReply(reply)) => (open.flags, reply.fd),
+            (Request::Create(create), Reply::CreateReply(reply)) => (create.flags, reply.fd),
+            _ => return,
+        };
+        if flags & O_APPEND != 0 {
+            self.appending.lock().insert(fd);
+        }
+    }
+}
+
+fn lacks_a_brick(failure: &Failure) -> bool {
+    failure.errno == Errno::ENOTCONN || mortar_replicate::lacks_a_copy(failure)
+}
+
+/// Whether a request waits. A process that ends must be able to close its files, and umount(8) sends a STATFS.
+const fn waits(request: &Request) -> bool {
+    match request {
+        Request::Lk(lk) => !matches!(lk.kind, LockType::Unlock),
+        Request::Flush(_) | Request::Release(_) | Request::Releasedir(_) | Request::Statfs(_) => false,
+        _ => true,
+    }
+}
+
+#[async_trait]
+impl Fops for Patience {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if let Request::Release(release) = &request {
+            self.appending.lock().remove(&release.fd);
+        }
+        if !waits(&request) {
+            return self.child.call(ctx, request).await;
+        }
+        // A change that is not sent into an outage leaves no doubt.
+        let is_sent = !request.kind().is_change() || self.child.is_up();
+        let outcome = if is_sent { self.child.call(ctx, request.clone()).await } else { Err(Errno::ENOTCONN.into()) };
+        let reply = match outcome {
+            Err(failure) if lacks_a_brick(&failure) => Box::pin(self.wait(ctx, &request, is_sent, failure)).await?,
+            outcome => outcome?,
+        };
+        self.note_opened(&request, &reply);
+        Ok(reply)
+    }
+
+    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
+        self.child.subscribe(sink);
+    }
+
+    fn is_up(&self) -> bool {
+        self.child.is_up()
+    }
+
+    fn promises(&self) -> bool {
+        self.child.promises()
+    }
+
+    fn name(&self) -> &str {
+        self.child.name()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_fakes::{Brick, Fault};
+    use mortar_types::fop::{Link, Mkdir, Unlink};
+    use mortar_types::open_flags::{O_CREAT, O_RDWR};
+    use mortar_types::{Dict, Value};
+
+    use super::*;
+
+    const FILE: Gfid = Gfid([7; 16]);
+    const ROOT: Gfid = Gfid::ROOT;
+
+    fn mount(brick: &Arc<Brick>) -> Arc<dyn Fops> {
+        let locks = HeldLocks::new(brick.connect());
+        Patience::new(Arc::clone(&locks) as Arc<dyn Fops>, locks, |_, waited| waited.as_secs() < 42)
+    }
+
+    fn create(name: &'static str, gfid: Gfid) -> Create {
+        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
+        Create {
+            parent: ROOT,
+            flags: O_CREAT | O_EXCL | O_RDWR | O_APPEND,
+            mode: 0o644,
+            umask: 0,
+            name: name.into(),
+            xdata,
+        }
+    }
+
+    fn unlink(name: &'static str) -> Request {
+        Unlink { parent: ROOT, name: name.into(), flags: 0, xdata: None }.into()
+    }
+
+    /// The brick meets `fault` at the request, and is back after 15 s. It then serves `of_others` first.
+    async fn interrupted(
+        brick: &Arc<Brick>,
+        mount: &dyn Fops,
+        fault: Fault,
+        request: Request,
+        of_others: &[Request],
+    ) -> Outcome<Reply> {
+        brick.set_plan(move |_| fault);
+        let ctx = Context { subject: Some(FILE), ..Context::default() };
+        let back = async {
+            tokio::time::sleep(Duration::from_millis(15_050)).await;
+            brick.clear_plan();
+            brick.set_up(true);
+            for request in of_others {
+                brick.connect().call(&ctx, request.clone()).await.unwrap();
+            }
+        };
+        tokio::join!(mount.call(&ctx, request), back).0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_is_made_once_whether_its_request_or_its_reply_is_lost() {
+        for fault in [Fault::Die, Fault::DieAfter] {
+            let brick = Brick::new("b");
+            let mount = mount(&brick);
+            let made = async |request: Request| interrupted(&brick, &*mount, fault, request, &[]).await.unwrap();
+            let Reply::CreateReply(file) = made(create("a", FILE).into()).await else { panic!("not created") };
+            made(Write { gfid: FILE, fd: file.fd, offset: 0, flags: 0, data: "line".into(), xdata: None }.into()).await;
+            made(Link { gfid: FILE, new_parent: ROOT, new_name: "b".into(), xdata: None }.into()).await;
+            made(
+                Rename { old_parent: ROOT, new_parent: ROOT, old_name: "b".into(), new_name: "c".into(), xdata: None }
+                    .into(),
+            )
+            .await;
+            made(unlink("a")).await;
+            made(
+                Mkdir {
+                    parent: ROOT,
+                    mode: 0o755,
+                    umask: 0,
+                    name: "d".into(),
+                    xdata: create("d", Gfid([8; 16])).xdata,
+                }
+                .into(),
+            )
+            .await;
+            assert_eq!(["a", "b", "c", "d"].map(|name| brick.at(&[name]).is_some()), [false, false, true, true]);
+            assert_eq!(brick.at(&["c"]).unwrap().data, b"line");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_file_that_another_host_has_made_meanwhile_is_neither_removed_nor_won() {
+        let brick = Brick::new("b");
+        let mount = mount(&brick);
+        mount.fop(&Context::default(), create("lock", FILE)).await.unwrap();
+        let theirs = [create("lock", Gfid([8; 16])).into()];
+        assert_eq!(
+            interrupted(&brick, &*mount, Fault::DieAfter, unlink("lock"), &theirs).await,
+            Err(Errno::ENOTCONN.into())
+        );
+        let own = create("lock", Gfid([9; 16])).into();
+        assert_eq!(interrupted(&brick, &*mount, Fault::Die, own, &[]).await, Err(Errno::EEXIST.into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_has_an_end() {
+        let (brick, began) = (Brick::new("b"), Instant::now());
+        brick.set_up(false);
+        assert_eq!(mount(&brick).call(&Context::default(), unlink("a")).await, Err(Errno::ENOTCONN.into()));
+        assert_eq!(began.elapsed().as_secs(), 42);
+    }
+}
