@@ -127,6 +127,10 @@ impl Listings {
             let page = without_former_names_in(ctx, set, open.gfid, page.entries).await;
             let mut entries = shown(ctx, &open, &dir, (id, leg), page);
             for entry in &mut entries {
+                let name = &entry.entry.name;
+                if !entry.stat.is_dir() && dir.hashed(name) != Some(id) {
+                    self.lookups.memories.misplaced.insert((gfid, bytes::Bytes::copy_from_slice(name)), ());
+                }
                 entry.entry.offset = offset::encode(entry.entry.offset, SubvolId(leg), legs);
             }
             let ends_all = eof && leg + 1 == legs;
@@ -233,10 +237,10 @@ impl Listings {
             subvol.fop(ctx, Fsyncdir { fd, ..request.clone() }).await.map(drop)
         });
         // Names on a subvolume that is away may not be on its disks, whether or not the directory was open there.
-        for outcome in futures::future::join_all(synced).await {
-            outcome?;
-        }
-        Ok(AckReply { xdata: None }.into())
+        let outcomes = futures::future::join_all(synced).await;
+        let failures: Vec<Errno> = outcomes.into_iter().filter_map(|outcome| Some(outcome.err()?.errno)).collect();
+        // A loss is reported only once, so it must not hide behind ENOTCONN, after which the sync is repeated.
+        if failures.is_empty() { Ok(AckReply { xdata: None }.into()) } else { Err(worst(&failures).into()) }
     }
 
     /// RELEASE and RELEASEDIR, also of fds that were passed through while the layer had only one subvolume.

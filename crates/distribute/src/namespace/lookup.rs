@@ -68,7 +68,12 @@ impl Lookups {
                 let hint = Hint { gfid: entry.reply.stat.gfid, cached: entry.cached.clone() };
                 self.memories.names.insert(name, hint);
             }
-            Err(_) => self.memories.names.remove(&name),
+            Err(failure) => {
+                self.memories.names.remove(&name);
+                if failure.errno == Errno::ENOENT {
+                    self.memories.misplaced.remove(&name);
+                }
+            }
         }
         outcome
     }
@@ -111,7 +116,8 @@ impl Lookups {
                 if now.hashed(&request.name) != hashed || now.set.len() != set.len() {
                     return Box::pin(self.find_everywhere(ctx, request, &now, None)).await;
                 }
-                if elsewhere || is_at_unsigned_hash(ctx, request, &now).await {
+                let was_listed = self.memories.misplaced.get(&(request.parent, request.name.clone())).is_some();
+                if elsewhere || was_listed || is_at_unsigned_hash(ctx, request, &now).await {
                     return self.find_everywhere(ctx, request, &now, Some((at, Err(failure)))).await;
                 }
                 Err(failure)

@@ -131,6 +131,8 @@ pub(crate) struct Memories {
     pub(crate) inodes: Memory<Gfid, Location>,
     pub(crate) names: Memory<Name, Hint>,
     pub(crate) absent: Memory<Name, Absence>,
+    /// Files that a listing has shown outside their hashed subvolume. A power cut may have taken their link files.
+    pub(crate) misplaced: Memory<Name, ()>,
     pub(crate) volume_commit: Mutex<Option<VolumeCommit>>,
 }
 

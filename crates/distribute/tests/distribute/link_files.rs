@@ -50,3 +50,20 @@ async fn a_piece_of_a_sharded_file_is_found_without_its_link_file() {
     client.connections[link].call(&client.ctx, unlink.into()).await.unwrap();
     assert_eq!(volume.client().content(PIECES, &name).await.unwrap(), "new");
 }
+
+/// A power cut can keep the removal of a link file, and undo that of the file.
+#[tokio::test]
+async fn a_listed_file_is_found_and_gets_its_link_file_back() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let dir = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    let (name, link) = misplaced(&volume, dir, "d").await;
+    let unlink = Unlink { parent: dir, name: name.clone().into(), flags: 0, xdata: None };
+    client.connections[link].call(&client.ctx, unlink.into()).await.unwrap();
+    assert!(client.list(dir).await.contains(&name));
+    assert_eq!(client.content(dir, &name).await.unwrap(), "new");
+    assert_eq!(volume.where_is(&format!("d/{name}")).1, [link]);
+}
