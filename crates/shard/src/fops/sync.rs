@@ -28,7 +28,7 @@ pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Rep
     }
     let pieces = stream::iter(plan.pieces).map(|(gfid, piece)| sync_piece(target, root, gfid, piece, datasync));
     // All pieces are synced even if one fails.
-    let pieces = pieces.buffer_unordered(SYNCED_AT_ONCE).fold(Ok(()), |all, one| async { all.and(one) });
+    let pieces = pieces.buffer_unordered(SYNCED_AT_ONCE).fold(Ok(()), |all, one| async { worse(all, one) });
     let base = async {
         if syncs_base {
             target.layer.child.fop(target.ctx, request).await?;
@@ -39,10 +39,17 @@ pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Rep
         Outcome::Ok(())
     };
     let (pieces, base) = tokio::join!(pieces, base);
-    base?;
-    pieces?;
+    worse(base, pieces)?;
     let stat = target.remembered_base().map(|base| target.whole(&base)).unwrap_or_default();
     Ok(ChangeReply { pre: stat, post: stat, xdata: None }.into())
+}
+
+/// A loss is reported only once, so it must not hide behind ENOTCONN, after which the fsync is repeated.
+fn worse(one: Outcome<()>, other: Outcome<()>) -> Outcome<()> {
+    match &one {
+        Err(failure) if failure.errno == Errno::ENOTCONN => other.and(one),
+        _ => one.and(other),
+    }
 }
 
 async fn sync_piece(
