@@ -53,7 +53,12 @@ pub(super) async fn kept(
 ///
 /// `rival`: the other parent of a directory. Two heals that each kept their name would move the directory in opposite
 /// directions, so the parent with the lower gfid keeps it.
-async fn name_stays(session: &Session<'_>, child: SubvolId, gfid: Gfid, rival: Option<Gfid>) -> Result<bool, Error> {
+pub(super) async fn name_stays(
+    session: &Session<'_>,
+    child: SubvolId,
+    gfid: Gfid,
+    rival: Option<Gfid>,
+) -> Result<bool, Error> {
     if is_parked(session, child, gfid).await? {
         return Ok(false);
     }

@@ -113,6 +113,7 @@ impl NameHeal<'_> {
 
     /// Changes the plan to a removal if this is the file's former name. A power cut of all copies can undo a rename on
     /// some of them. The file then has its old name there and its new name on the others, and keeps the new one.
+    /// A name that another heal has parked, or is going to remove, is no new name.
     async fn without_former_name(&self, plan: NamePlan, found: &NameOnCopies) -> Result<NamePlan, Error> {
         let all = self.session.set.all();
         let model = plan.from.and_then(|from| found.inodes[from].as_ref()).map(|inode| inode.stat);
@@ -122,7 +123,9 @@ impl NameHeal<'_> {
         }
         for child in plan.create.iter() {
             let there = self.session.exists(child, model.gfid).await?;
-            if there.is_none_or(|there| there.nlink != 1 || there.ctime <= model.ctime) {
+            if there.is_none_or(|there| there.nlink != 1 || there.ctime <= model.ctime)
+                || !last_name::name_stays(self.session, child, model.gfid, None).await?
+            {
                 return Ok(plan);
             }
         }
