@@ -216,7 +216,7 @@ impl Supervisor {
             match known {
                 Some(entry) => {
                     if written.is_some() {
-                        tokio::spawn(process::reload(spec.control.clone()));
+                        tokio::spawn(process::reload(spec.control.clone(), entry.stop.subscribe()));
                     }
                     entry.configuration = written;
                 }

@@ -82,10 +82,15 @@ pub(super) async fn answers(control: &Path) -> bool {
     tokio::net::UnixStream::connect(control).await.is_ok()
 }
 
-/// Tells a process that its configuration has changed.
-pub(super) async fn reload(control: PathBuf) {
-    if ask(&control, &Request::Reload).await.is_none() {
-        tracing::info!(control = %control.display(), "reload not answered; the process reads its volfile when it starts");
+/// Tells a process that its configuration has changed, until it answers or is stopped. A process that is starting may have
+/// read the old one without listening yet.
+pub(super) async fn reload(control: PathBuf, mut stopped: watch::Receiver<bool>) {
+    let mut pause = START_POLL;
+    while ask(&control, &Request::Reload).await.is_none() {
+        if tokio::time::timeout(pause, told_to_stop(&mut stopped)).await.is_ok() {
+            return;
+        }
+        pause = (pause * 2).min(CONTROL_TIMEOUT);
     }
 }
 
@@ -268,7 +273,9 @@ impl Keeper {
         };
         if fits {
             // The volfile may have changed while no daemon ran.
-            reload(self.spec.control.clone()).await;
+            if ask(&self.spec.control, &Request::Reload).await.is_none() {
+                tokio::spawn(reload(self.spec.control.clone(), self.stopped.clone()));
+            }
             return Some((watched, status));
         }
         stop(&self.spec, &watched, status.pid).await;
@@ -388,5 +395,37 @@ async fn stop(spec: &Spec, watched: &Client, pid: u32) {
         if kill_process(target, signal).is_err() || ended().await.is_ok() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use mortar_api::process::Reply;
+    use mortar_rpc::control::{Handler, serve};
+
+    use super::*;
+
+    struct Reloading(AtomicBool);
+
+    #[async_trait]
+    impl Handler for Reloading {
+        async fn request(&self, request: Request) -> Reply {
+            self.0.fetch_or(matches!(request, Request::Reload), Ordering::Relaxed);
+            Reply::Ok
+        }
+    }
+
+    #[tokio::test]
+    async fn a_process_that_does_not_listen_yet_is_told_to_reload_when_it_does() {
+        let dir = tempfile::tempdir().unwrap();
+        let (control, stop) = (dir.path().join("control"), watch::Sender::new(false));
+        let told = tokio::spawn(reload(control.clone(), stop.subscribe()));
+        tokio::time::sleep(3 * START_POLL).await;
+        let process = Arc::new(Reloading(AtomicBool::new(false)));
+        let _server = serve(&control, Arc::clone(&process) as Arc<dyn Handler>).unwrap();
+        told.await.unwrap();
+        assert!(process.0.load(Ordering::Relaxed));
     }
 }
