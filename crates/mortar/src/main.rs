@@ -20,6 +20,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use mortar_cli::run::Face;
+use mortar_mount::process::watchdog;
 
 #[cfg(target_env = "musl")]
 #[global_allocator]
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
             roles::command_line(Face::Mortar, words)
         }
         "glusterfs" | "glusterfsd" => roles::glusterfs(&words),
+        watchdog::NAME => watchdog::run(),
         _ if name.starts_with("mount.") => roles::mount_helper(&name, &words),
         _ if name.starts_with("umount.") => roles::unmount_helper(&name, &words),
         _ => roles::command_line(Face::Mortar, words),

@@ -149,6 +149,28 @@ fn applications_wait_while_no_copy_answers_unless_they_are_killed() {
     }
 }
 
+/// The mount drops the file's pages when it loses the bricks, which waits in the kernel for the read.
+fn killed_while_waiting() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let client = lab.host("kolab");
+    client.ok("mkdir -p /srv/m && glusterfs -s gfs1 --volfile-id imap0 -p /run/m.pid /srv/m")?;
+    client.ok("dd if=/dev/zero of=/srv/m/f bs=1M count=32 oflag=direct conv=fsync")?;
+    let mut reader = client
+        .spawn("exec < /srv/m/f; head -c 1 > /run/open; until [ -e /run/cut ]; do sleep 0.02; done; cat > /dev/null")?;
+    ensure!(wait::until(PATIENCE, || client.ok("test -s /run/open").is_ok()));
+    client.link(false)?;
+    client.ok("touch /run/cut; sleep 4; kill -9 $(cat /run/m.pid)")?;
+    ensure!(wait::until(PATIENCE, || reader.try_wait().is_ok_and(|end| end.is_some())), "{}", cluster::logs(client));
+    Ok(())
+}
+
+#[test]
+fn a_mount_that_is_killed_while_a_read_waits_lets_the_reader_go() {
+    if needs::met("a_mount_that_is_killed_while_a_read_waits_lets_the_reader_go", &needs::LAB) {
+        cluster::must(killed_while_waiting());
+    }
+}
+
 /// Whether the brick of `gfs1` runs, as that node says.
 fn is_up(lab: &Lab) -> bool {
     let status = lab.host("gfs1").ok("gluster volume status imap0").unwrap_or_default();

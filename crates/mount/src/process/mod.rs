@@ -6,3 +6,4 @@ pub mod run;
 pub mod running;
 mod runtime;
 pub mod session;
+pub mod watchdog;

@@ -30,6 +30,7 @@ use crate::options::source::{PORT, Source};
 use crate::options::{Face, Options, TRANSFER_BYTES_MAX};
 use crate::process::control::Control;
 use crate::process::running::{self, Running};
+use crate::process::watchdog::Watchdog;
 
 /// How long an unmount waits for the bricks to take back locks and marks.
 const QUIESCE_LIMIT: Duration = Duration::from_secs(5);
@@ -89,7 +90,8 @@ fn system(what: &'static str) -> impl FnOnce(io::Error) -> Error {
 }
 
 /// Mounts and serves. In the foreground it returns after the unmount, otherwise as soon as the mount is up: then a
-/// background process serves. Must be called while the process has no other threads.
+/// background process serves. Must be called while the process has no other threads, by a program that also offers
+/// [`watchdog::run`](super::watchdog::run).
 pub fn run(options: &Options) -> Result<(), Error> {
     for warning in &options.warnings {
         eprintln!("{warning}");
@@ -224,6 +226,8 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
     .await?;
     running.bridge().attach_ahead(Arc::clone(&top) as Arc<dyn AnswersEarly>);
     tracing::info!(source = %options.source_text, directory = %options.directory.display(), "mounted");
+    let _watchdog = Watchdog::start(&options.directory)
+        .inspect_err(|error| tracing::info!(%error, "no watchdog; if this process is killed, run umount -f"));
     ready.tell();
     let mounted = running.mounted().clone();
     let switch = Arc::clone(&volume.switch);
