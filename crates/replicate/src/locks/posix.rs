@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mortar_logic::locks::Range;
 use mortar_logic::replicate::reclaim::{Ownership, ReclaimAnswers};
-use mortar_types::fop::{AckReply, Flock, Flush, Lk, LkReply, LockCmd, LockType};
+use mortar_types::fop::{AckReply, Flock, Flush, Getxattr, Lk, LkReply, LockCmd, LockType};
 use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 
 use crate::all_children::{Replies, first_success};
@@ -21,6 +21,8 @@ use crate::inode::Inodes;
 /// The pauses after which a child is asked again that refuses what the first one has granted. The last owner's unlock
 /// goes to all children at once, and is usually on its way.
 const UNLOCK_ARRIVES_MS: [u64; 4] = [0, 1, 8, 64];
+/// How long a request waits at another child than the first one before it begins again.
+const REQUEUED_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct PosixLocks {
     pub(crate) children: Arc<Children>,
@@ -99,7 +101,7 @@ impl PosixCall<'_> {
                 // A brick sends waiting requests away with EAGAIN when their connection ends.
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            queue = refusal.map(|(id, _)| id);
+            queue = refusal.filter(|_| !taken.is_empty()).map(|(id, _)| id);
         }
     }
 
@@ -112,8 +114,11 @@ impl PosixCall<'_> {
         let mut replies: Replies = SubvolMap::filled(children.len(), None);
         // Children may come up during a wait.
         while let Some(id) = queue.into_iter().chain(children.up().iter()).find(|id| replies[*id].is_none()) {
-            let cmd = if succeeded(&replies).is_empty() { self.request.cmd } else { LockCmd::Set };
-            let outcome = self.ask(id, cmd, if is_patient { &UNLOCK_ARRIVES_MS } else { &[] }).await;
+            let outcome = if self.request.cmd == LockCmd::SetWait && succeeded(&replies).is_empty() {
+                self.wait_at(id).await
+            } else {
+                self.ask(id, if is_patient { &UNLOCK_ARRIVES_MS } else { &[] }).await
+            };
             match outcome {
                 // The wait goes on at another child, and this one is asked again if it is back by then.
                 Err(failure) if failure.errno == Errno::ENOTCONN && !children.is_up(id) => queue = None,
@@ -126,11 +131,34 @@ impl PosixCall<'_> {
         Ok((replies, None))
     }
 
+    /// Waits for the lock at one child. A brick sees a deadlock only among its own waiters, so a request leaves any queue
+    /// but the first child's after a while, with EAGAIN.
+    async fn wait_at(&self, id: SubvolId) -> Outcome<Reply> {
+        let (Lk { gfid, flock, .. }, children) = (self.request, &self.locks.children);
+        let request = self.request.clone().into();
+        let mut waiting = std::pin::pin!(self.locks.fds.send_one(self.ctx, request, id, self.open.as_ref(), None));
+        let mut has_left = false;
+        loop {
+            match tokio::time::timeout(REQUEUED_AFTER, &mut waiting).await {
+                Ok(Err(failure)) if has_left && failure.errno == Errno::EINTR => return Err(Errno::EAGAIN.into()),
+                Ok(outcome) => return outcome,
+                // The brick knows the request by its pid, which must be the thread's own.
+                Err(_) if children.up().first() != Some(id) && self.ctx.thread == Some(self.ctx.pid) => {
+                    let name = Some(format!("{}0,{}-{}", keys::INTERRUPT_LOCK, flock.start, flock.len).into());
+                    let leave = Getxattr { gfid: *gfid, name, xdata: None }.into();
+                    children.broadcast(self.ctx, ChildSet::only(id), &leave).await;
+                    has_left = true;
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
     /// Asks one child, and again after each of `pauses_ms` while another owner has the lock.
-    async fn ask(&self, id: SubvolId, cmd: LockCmd, pauses_ms: &[u64]) -> Outcome<Reply> {
+    async fn ask(&self, id: SubvolId, pauses_ms: &[u64]) -> Outcome<Reply> {
         let mut pauses_ms = pauses_ms.iter();
         loop {
-            let request = Lk { cmd, ..self.request.clone() }.into();
+            let request = Lk { cmd: LockCmd::Set, ..self.request.clone() }.into();
             let outcome = self.locks.fds.send_one(self.ctx, request, id, self.open.as_ref(), None).await;
             match pauses_ms.next().filter(|_| matches!(&outcome, Err(failure) if failure.errno == Errno::EAGAIN)) {
                 Some(0) => {}

@@ -23,7 +23,7 @@ impl Application {
             Options::new("v-replicate-0", (0..bricks.len()).map(|at| format!("v-client-{at}")).collect::<Vec<_>>());
         let set = Replicate::new(options, bricks.iter().map(|brick| brick.connect() as Arc<dyn Fops>).collect());
         let mount: Arc<dyn Fops> = HeldLocks::new(set);
-        let ctx = Context { lk_owner: LkOwner::from_u64(1), thread: Some(Pid(7)), ..Context::default() };
+        let ctx = Context { lk_owner: LkOwner::from_u64(1), pid: Pid(7), thread: Some(Pid(7)), ..Context::default() };
         let create = Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name: "f".into(), xdata: None };
         let file = mount.fop(&ctx, create).await.unwrap();
         Self { mount, ctx, gfid: file.stat.gfid, fd: file.fd }
@@ -146,4 +146,26 @@ async fn the_second_of_two_upgrades_is_a_deadlock_and_keeps_its_read_lock() {
     assert!(!first.is_finished());
     two.unlock().await;
     assert_eq!(first.await.unwrap(), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadlock_is_found_though_the_first_brick_returns_between_two_upgrades() {
+    let (bricks, one, two) = volume(3).await;
+    bricks[0].set_up(false);
+    for reader in [&one, &two] {
+        reader.lk(LockCmd::Set, LockType::Read).await.unwrap();
+    }
+    let upgrade = async |reader: &Application| {
+        let outcome = reader.lk(LockCmd::SetWait, LockType::Write).await;
+        reader.unlock().await;
+        outcome
+    };
+    let later = async {
+        pause().await;
+        bricks[0].set_up(true);
+        pause().await;
+        upgrade(&two).await
+    };
+    let both = tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(upgrade(&one), later) });
+    assert_eq!(both.await, Ok((Ok(()), Err(Errno::EDEADLK))));
 }
