@@ -115,7 +115,11 @@ impl Faults {
                 self.later(lasts, move || brick.start());
             }
             3 if self.set.partition => {
-                let links: Vec<Arc<Link>> = self.links.iter().map(|links| Arc::clone(&links[at])).collect();
+                let mut links: Vec<Arc<Link>> = self.links.iter().map(|links| Arc::clone(&links[at])).collect();
+                let copy = at % self.scenario.bricks();
+                if let Some(lead) = self.bricks[at - copy].lead().filter(|_| self.set.isolation) {
+                    links.extend_from_slice(lead.links_across(copy));
+                }
                 self.cut(links, lasts);
             }
             4 | 5 if self.set.partition => {

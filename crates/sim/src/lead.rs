@@ -41,15 +41,19 @@ impl Lead {
         bricks[0].leads(move || {
             let links: Vec<_> =
                 all.iter().map(|brick| Link::new(LEADING, brick, &net, rng.fork(), &trace, options)).collect();
-            let set = Replicate::new(
-                Options { contended_for_max: CONTENDED_FOR, ..replicas.options(&mut rng) },
-                handles(&links),
-            );
-            if let Some(witness) = &witness {
-                set.set_witness(Arc::clone(witness));
+            let options = Options { contended_for_max: CONTENDED_FOR, ..replicas.options(&mut rng) };
+            let witness = witness.clone().or_else(|| mortar_volume::graph::lead::lead_witness(&options));
+            let set = Replicate::new(options, handles(&links));
+            if let Some(witness) = witness.filter(|_| clients.plant != Some(crate::plant::Plant::LoneLead)) {
+                set.set_witness(witness);
             }
             Arc::new(Self { links, set })
         });
+    }
+
+    /// The lead's connections between the server of `copy` and the other servers.
+    pub(crate) fn links_across(&self, copy: usize) -> &[Arc<Link>] {
+        if copy == 0 { &self.links[1..] } else { &self.links[copy..=copy] }
     }
 
     /// Gives back the lead's kept locks.

@@ -32,6 +32,8 @@ pub enum Plant {
     UnaskedLock,
     /// A change that the client makes again, because the lead has not answered, has lost its id.
     ForgottenId,
+    /// A lead goes on without a brick that it has lost, and asks no witness.
+    LoneLead,
 }
 
 impl Plant {
@@ -53,6 +55,7 @@ impl Plant {
             "hidden-refusal" => Self::HiddenRefusal,
             "unasked-lock" => Self::UnaskedLock,
             "forgotten-id" => Self::ForgottenId,
+            "lone-lead" => Self::LoneLead,
             _ => return None,
         })
     }

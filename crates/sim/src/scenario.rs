@@ -127,6 +127,8 @@ pub struct FaultSet {
     pub outage: bool,
     /// A lead makes a change and its reply is lost, so that the client sends the change again.
     pub lost_reply: bool,
+    /// A brick that a partition cuts off from all clients is cut off from the other servers too.
+    pub isolation: bool,
 }
 
 impl FaultSet {
@@ -141,6 +143,7 @@ impl FaultSet {
         blackout: false,
         outage: false,
         lost_reply: false,
+        isolation: false,
     };
     /// All faults that need no lead.
     pub const ALL: Self = Self {
@@ -154,6 +157,7 @@ impl FaultSet {
         blackout: true,
         outage: true,
         lost_reply: false,
+        isolation: false,
     };
 
     pub const fn is_any(self) -> bool {
@@ -187,7 +191,7 @@ impl FaultSet {
         let mut set = Self::NONE;
         for word in text.split(',') {
             match word {
-                "all" => set = Self { lost_reply: set.lost_reply, ..Self::ALL },
+                "all" => set = Self { lost_reply: set.lost_reply, isolation: set.isolation, ..Self::ALL },
                 "none" => {}
                 "kill" => set.kill = true,
                 "power-cut" => set.power_cut = true,
@@ -199,6 +203,7 @@ impl FaultSet {
                 "blackout" => set.blackout = true,
                 "outage" => set.outage = true,
                 "lost-reply" => set.lost_reply = true,
+                "isolation" => (set.partition, set.isolation) = (true, true),
                 _ => return None,
             }
         }

@@ -136,3 +136,17 @@ fn the_owner_of_a_lost_lock_changes_nothing() {
         check(scenario, Rule::Locks, "kill,partition,outage", 0..30);
     }
 }
+
+/// The heal of one directory has parked the file, which gives it a newer change time than the name in the other one.
+#[test]
+fn a_parked_file_is_not_taken_for_a_renamed_one() {
+    check(Scenario::Witness, Rule::Maildir, "kill,partition,pause", 1439..1440);
+}
+
+#[test]
+fn a_lead_whose_server_is_cut_off_does_not_split_two_replicas() {
+    let planted =
+        |seed| Setup { plant: Some(Plant::LoneLead), ..setup(Scenario::Replicate2, Rule::Grows, "isolation", seed) };
+    assert!((0..40).any(|seed| run(&planted(seed)).failure.is_some()), "no seed reaches the case");
+    check(Scenario::Replicate2, Rule::Grows, "isolation", 0..40);
+}

@@ -206,10 +206,14 @@ impl Builder<'_> {
             // Clients that lock for themselves, without the lead, are rare.
             options.contended_for_max = LEAD_CONTENDED_FOR;
         }
-        let witness = options.witness.then(|| self.witness(section, &options)).transpose()?;
+        let witness = if options.witness {
+            Some(Arc::new(self.witness(section, &options)?) as Arc<dyn replicate::Witness>)
+        } else {
+            super::lead::lead_witness(&options).filter(|_| self.plan.options.leads)
+        };
         let layer = Replicate::new(options, below.iter().map(|child| Arc::clone(&child.fops)).collect());
-        if let Some(pool) = witness {
-            layer.set_witness(Arc::new(pool));
+        if let Some(witness) = witness {
+            layer.set_witness(witness);
         }
         let bricks: Vec<_> = below.iter().filter_map(|child| child.brick.clone()).collect();
         let shares_a_brick =

@@ -6,6 +6,7 @@
 
 mod build;
 mod kind;
+pub mod lead;
 mod overrides;
 mod wait;
 
