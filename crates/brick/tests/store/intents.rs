@@ -13,7 +13,7 @@ use crate::index::{PENDING, add, counters};
 use crate::support::{Brick, Scratch, VOLUME, options, xattrs_on_disk};
 
 const DISK_BYTES: u64 = 1 << 30;
-const LOG: &str = ".glusterfs/mortar/intents";
+pub(crate) const LOG: &str = ".glusterfs/mortar/intents";
 const RDWR: u32 = 2;
 const TRUNC: u32 = 0o1000;
 

@@ -1,10 +1,12 @@
 //! Synced writes in the intent log: they survive a power cut, and their replay undoes nothing that came after them.
 
+use std::process::Command;
+
 use mortar_types::fop::{Create, Truncate, Write};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR, O_SYNC, O_TRUNC};
-use mortar_types::{Dict, Fd, Gfid, Value, keys};
+use mortar_types::{Dict, Errno, Fd, Gfid, Value, keys};
 
-use crate::intents::{Random, is_logged, logging, unused_on, wait_for_log};
+use crate::intents::{LOG, Random, is_logged, logging, unused_on, wait_for_log};
 use crate::support::{Brick, bytes, gfid_req, xattrs_on_disk};
 
 /// More synced writes in a row than the log waits for.
@@ -135,6 +137,42 @@ fn more_writes_than_the_log_holds_survive_a_power_cut() {
         table.write(&brick, number * 7919 % OLD_BYTES, &[number as u8; 16_000], Syncs::All);
     }
     assert!(table.is_whole_on(&brick.reopened_with(|_| disk.lose_power().expect("nothing is open"))));
+}
+
+/// The writes overlap, so the log must have them in the order in which the file got them.
+#[test]
+fn writers_at_the_same_moment_lose_nothing_in_a_power_cut() {
+    let Some((disk, brick)) = logging("writers_at_the_same_moment_lose_nothing_in_a_power_cut") else { return };
+    let mut table = Table::new(&brick, "f", OLD_BYTES);
+    table.append_streak(&brick);
+    std::thread::scope(|scope| {
+        for writer in 0..4 {
+            let (brick, gfid) = (&brick, table.gfid);
+            scope.spawn(move || {
+                let fd = brick.open(gfid, O_RDWR | O_SYNC).unwrap();
+                for number in 0..100 {
+                    brick.write(gfid, fd, number * 1000, &[writer; 1500]).unwrap();
+                }
+            });
+        }
+    });
+    table.contents = brick.read_all(table.gfid).unwrap();
+    assert!(table.is_whole_on(&brick.reopened_with(|_| disk.lose_power().expect("nothing is open"))));
+}
+
+/// A replay would put the earlier records over the write.
+#[test]
+fn a_write_is_not_called_synced_while_earlier_records_cannot_be_retracted() {
+    let test = "a_write_is_not_called_synced_while_earlier_records_cannot_be_retracted";
+    let Some((_disk, brick)) = logging(test) else { return };
+    let mut table = Table::new(&brick, "f", OLD_BYTES);
+    table.append_streak(&brick);
+    assert!(Command::new("chattr").arg("+i").arg(brick.root().join(LOG)).status().unwrap().success());
+    let Table { gfid, fd, .. } = table;
+    let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(0)));
+    let write = Write { gfid, fd, offset: table.contents.len() as u64 - 1, flags: 0, data: bytes("x"), xdata };
+    assert!(!brick.call(write).unwrap().xdata.unwrap().contains(keys::THEN_SYNC));
+    assert_eq!(brick.fsync(gfid, fd), Err(Errno::EIO));
 }
 
 /// A streak, another change, and some more synced writes. A killed brick loses nothing, and a power cut nothing that a
