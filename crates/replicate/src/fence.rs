@@ -113,7 +113,7 @@ impl Fences {
         let ruling = match witness.fence(id).await {
             Ok(()) => Ruling { is_fenced: true, until: asked + BELIEVED_FOR },
             Err(errno) => {
-                tracing::warn!(child = id.0, %errno, layer = %self.children.layer, "the pool does not allow work without this brick");
+                tracing::warn!(child = id.0, %errno, layer = %self.children.layer, "work without this brick is not allowed");
                 Ruling { is_fenced: false, until: Instant::now() + REFUSED_FOR }
             }
         };

@@ -202,7 +202,8 @@ impl NameChanges {
                 refused = refused.or(Some(Errno::EIO));
             }
         }
-        if let Err(refusal) = self.marks.changelogs.fences.fence_all_but(targets).await {
+        // A brick may have gone since it granted the locks.
+        if let Err(refusal) = self.marks.changelogs.fences.fence_all_but(targets.and(self.children.up())).await {
             (targets, refused) = (ChildSet::NONE, Some(refusal.errno));
         }
         if self.children.is_quorum(targets) {
