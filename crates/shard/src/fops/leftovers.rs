@@ -1,9 +1,10 @@
 //! *Leftovers* are bytes that pieces have beyond the size of their file. A change that fails half-way leaves them, and so
 //! do a dead client, a power cut and a split-brain. They must not appear when the file grows over them.
 //!
-//! A write that makes a file longer looks the same until it has stored the size, and it takes no lock before that. Two
+//! A write that makes a file longer looks the same until it has stored the size, and it takes no lock before that. Three
 //! rules keep it safe:
 //!
+//! - Nothing is removed while another client has the file open: GlusterFS's clients do not know the last rule.
 //! - Bytes count as leftovers only after they have stayed unchanged beyond the size for [`LEFT_AFTER`].
 //! - A client that removes them keeps the size locked for [`SLOW_AFTER`]. So a change whose bytes were removed has taken
 //!   at least that long, and such a change is made a second time.
@@ -11,7 +12,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use mortar_types::{Gfid, Iatt, Outcome, Timespec};
+use mortar_types::fop::Getxattr;
+use mortar_types::{Gfid, Iatt, Outcome, Timespec, keys};
 use tokio::time::Instant;
 
 use super::truncate::cut;
@@ -52,7 +54,7 @@ pub(super) async fn clear_gap(target: Target<'_>, mut gap: Range<u64>) -> Outcom
     }
     let mut found = excess(target, &gap).await?;
     while let Some(last) = found.last() {
-        if is_reached_soon(target, last.end).await? {
+        if is_reached_soon(target, last.end).await? || is_open_elsewhere(target).await? {
             break;
         }
         let _contents = target.file.contents.write().await;
@@ -96,6 +98,13 @@ async fn is_reached_soon(target: Target<'_>, end: u64) -> Outcome<bool> {
         pause *= 2;
     }
     Ok(true)
+}
+
+async fn is_open_elsewhere(target: Target<'_>) -> Outcome<bool> {
+    let request = Getxattr { gfid: target.file.gfid, name: Some(keys::OPEN_FD_COUNT.into()), xdata: None };
+    let reply = target.layer.child.fop(&as_root(target.ctx), request).await?;
+    let opens = reply.dict.and_then(|dict| dict.get_u64(keys::OPEN_FD_COUNT)).unwrap_or(0);
+    Ok(opens > target.file.memory.lock().opens as u64)
 }
 
 /// Removes all that lies beyond the size, if the last piece in the gap is still as in `seen`. Returns what is there now.

@@ -1,6 +1,7 @@
 //! Bytes that pieces have beyond the size of their file.
 
 use futures::future::join_all;
+use mortar_types::Fd;
 use mortar_types::fop::Fallocate;
 use mortar_types::open_flags::O_RDWR;
 
@@ -30,14 +31,27 @@ async fn they_do_not_appear_however_the_file_grows() {
 
 #[tokio::test]
 async fn a_slow_write_that_was_taken_for_one_is_not_lost() {
+    overtake_a_slow_write(false, &[(3, 3)]).await;
+}
+
+#[tokio::test]
+async fn a_slow_write_is_not_taken_for_one_while_its_client_has_the_file_open() {
+    overtake_a_slow_write(true, &[(1, 4), (3, 3)]).await;
+}
+
+async fn overtake_a_slow_write(is_open: bool, pieces_meanwhile: &[(u64, u64)]) {
     let Some(volume) = Volume::new() else { return };
     let (slow, other) = (volume.client(), volume.client());
-    let file @ (gfid, _) = slow.create("f").await;
+    let mut file @ (gfid, _) = slow.create("f").await;
+    if !is_open {
+        slow.close(file).await;
+        file.1 = Fd::ANONYMOUS;
+    }
     let stall = slow.stall_sizes().await;
     let overtake = async {
         eventually("the write of the piece", || volume.pieces(gfid) == [(1, 4)]).await;
         other.write(other.open(gfid, O_RDWR).await, 3 * PIECE, b"far").await.unwrap();
-        assert_eq!(volume.pieces(gfid), [(3, 3)]);
+        assert_eq!(volume.pieces(gfid), pieces_meanwhile);
         drop(stall);
     };
     tokio::join!(slow.write(file, PIECE, b"slow"), overtake).0.unwrap();
