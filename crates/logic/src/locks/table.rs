@@ -225,7 +225,7 @@ impl LockTable {
         }
         let mut actions = Vec::with_capacity(1);
         self.with_inode(gfid, now, &mut actions, |inode, scope| {
-            posixlk(inode, scope, kind, lock, OnConflict::Fail, ticket)
+            posixlk(inode, scope, kind, lock, OnConflict::Fail, ticket);
         });
         actions
     }

@@ -116,9 +116,9 @@ fn applications_wait() -> Result<()> {
         let place = format!("/srv/{kind}");
         cluster::mount_with(&lab, "kolab", &place, kind)?;
         if kind == "soft" {
-            client.link(false)?
+            client.link(false)?;
         } else {
-            servers.iter().for_each(|server| server.kill_all())
+            servers.iter().for_each(|server| server.kill_all());
         }
         let deliver = format!("echo mail >> {place}/tmp && sync {place}/tmp && mv {place}/tmp {place}/{kind}");
         // The shell prints the status only when the killed process has ended.
@@ -127,9 +127,9 @@ fn applications_wait() -> Result<()> {
         let mut delivery = client.spawn(&deliver)?;
         std::thread::sleep(Duration::from_secs(2));
         if kind == "soft" {
-            client.link(true)?
+            client.link(true)?;
         } else {
-            servers.iter().try_for_each(|server| cluster::start_daemon(server))?
+            servers.iter().try_for_each(|server| cluster::start_daemon(server))?;
         }
         let is_delivered =
             wait::until(PATIENCE, || delivery.try_wait().is_ok_and(|end| end.is_some_and(|end| end.success())));

@@ -37,7 +37,8 @@ async fn a_lock_has_one_owner_whenever_it_meets_a_move() {
     {
         for step in 0.. {
             let volume = layout();
-            let file = volume.stack().create("index", b"data", 0o644).await;
+            let creator = volume.stack();
+            let file = creator.create("index", b"data", 0o644).await;
             volume.until_unmarked("index").await;
             let (mover, owner) = (volume.stack(), open(&volume, file.gfid).await);
             let (locking, (begun, mut task)) = (lock(owner.clone(), file.gfid), oneshot::channel());

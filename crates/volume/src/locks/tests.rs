@@ -110,9 +110,9 @@ async fn what_is_given_back_while_bricks_are_away_is_not_taken_again() {
         one.lock().await.unwrap();
         bricks[..away].iter().for_each(|brick| brick.set_up(false));
         if flushes {
-            one.call(Flush { gfid: one.gfid, fd: one.fd, xdata: None }).await.unwrap()
+            one.call(Flush { gfid: one.gfid, fd: one.fd, xdata: None }).await.unwrap();
         } else {
-            one.unlock().await
+            one.unlock().await;
         }
         restart(&bricks[..away]).await;
         assert_eq!((two.lock().await, one.write().await), (Ok(()), Ok(())));
