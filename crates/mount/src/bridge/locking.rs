@@ -16,7 +16,7 @@ use super::volume::Volume;
 use crate::kernel::reply::Body;
 use crate::kernel::request::{HandleId, Lock, OwnerId};
 use crate::locks::book::{END, LockBook, whole_file};
-use crate::locks::kept::{KeptLocks, LastLock, LockRoute, PendingUnlock};
+use crate::locks::kept::{Asking, KeptLocks, SurplusLocks};
 use crate::nodes::FileHandle;
 
 /// Signals that the caller of a waiting request was interrupted.
@@ -44,8 +44,8 @@ impl Locks {
     /// F_GETLK: answers with the lock that conflicts with the given one, if any.
     pub(super) async fn test(&self, ctx: &Context, file: &FileHandle, lock: &Lock) -> Result<Response> {
         self.book.closes_ended(file.gfid).await;
+        self.settle(self.kept.surplus_of_others(file.gfid, lock.owner)).await;
         self.kept.wait_settled(file.gfid).await;
-        self.settle(self.kept.settle_others(file.gfid, lock.owner)).await;
         let found = self.ask(ctx, file, &on_brick(*lock), LockCmd::Get).await?.flock;
         Ok(Response::body(Body::lock(&from_brick(&found, lock))))
     }
@@ -62,6 +62,10 @@ impl Locks {
         let lock = on_brick(lock);
         self.book.closes_ended(file.gfid).await;
         self.book.asked(file.gfid, &lock);
+        if self.kept.set_alone(file.gfid, &lock, &self.book.as_held(file.gfid, &lock), Instant::now()) {
+            self.book.granted(file.gfid, &lock);
+            return Ok(());
+        }
         if wait && lock.flock && self.is_upgrade(file, &lock) {
             // flock(2) gives the old lock up first, so two readers that both upgrade do not deadlock.
             self.lock(ctx, file, &Lock { kind: LockType::Unlock.raw(), ..lock }, false).await?;
@@ -72,14 +76,8 @@ impl Locks {
         let awaited = self.book.awaits(file.gfid, &lock);
         // The request must outlive an interrupted caller: a grant may be on its way, and has to be received and unlocked.
         let (locks, context, waiting) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
-        let mut grant = Box::pin(async move { locks.ask_for(&context, &waiting, &lock, true).await });
-        // Most locks are granted immediately, and need no task.
-        if let std::task::Poll::Ready(granted) = futures::poll!(grant.as_mut()) {
-            granted?;
-            self.book.granted(file.gfid, &lock);
-            return Ok(());
-        }
-        let mut grant = self.volume.background.spawn(grant);
+        let mut grant =
+            self.volume.background.spawn(async move { locks.ask_for(&context, &waiting, &lock, true).await });
         tokio::select! {
             granted = &mut grant => {
                 granted.map_err(|_| Errno::EIO)??;
@@ -125,9 +123,9 @@ impl Locks {
     /// Answers FLUSH, which every close(2) sends. The bricks need it only if the process has POSIX locks, which it
     /// loses. A file open for writing is otherwise flushed without a lock owner: that request stays in this client, and
     /// reports changes that failed after they were answered.
-    pub(super) async fn flush(&self, ctx: &Context, file: &FileHandle, owner: OwnerId) -> Result<Response> {
+    pub(super) async fn flush(self: &Arc<Self>, ctx: &Context, file: &FileHandle, owner: OwnerId) -> Result<Response> {
         if self.book.take(file.gfid, owner) {
-            self.kept.forget_owner(file.gfid, owner);
+            let _asking = self.begin(file.gfid, &whole_file(LockType::Unlock, owner)).await;
             let ctx = ctx.with_owner(owner.into());
             self.volume.asked_by(&ctx).ask(Flush { gfid: file.gfid, fd: file.fd, xdata: None }).await?;
         } else if file.writes {
@@ -162,9 +160,10 @@ impl Locks {
         });
     }
 
-    /// Releases the kept lock of the inode, because another client asks for a lock on it.
+    /// Releases the kept locks of the inode, because another client asks for a lock on it.
     pub(super) async fn recall(&self, gfid: Gfid) {
         self.settle(self.kept.recall(gfid, Instant::now())).await;
+        self.kept.wait_settled(gfid).await;
     }
 
     /// Releases all kept locks, because a brick may have forgotten that it allowed them to stay.
@@ -179,42 +178,46 @@ impl Locks {
         Ok(())
     }
 
-    /// Answers locally if the bricks still hold the lock, and otherwise asks them.
+    /// Locks or unlocks on the bricks.
     async fn ask_for(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: &Lock, wait: bool) -> Result<()> {
-        let (given_back, asking) = loop {
-            match self.kept.ask(file.gfid, lock, Instant::now()) {
-                LockRoute::Alone => return Ok(()),
-                LockRoute::Bricks(given_back, asking) => break (given_back, asking),
-                LockRoute::Later => self.kept.wait_settled(file.gfid).await,
+        let asking = self.begin(file.gfid, lock).await;
+        let cmd = if wait { LockCmd::SetWait } else { LockCmd::Set };
+        let reply = self.ask(ctx, file, lock, cmd).await?;
+        if reply.xdata.is_some_and(|xdata| xdata.contains(keys::LOCK_MAY_STAY)) {
+            self.kept.granted(&asking, lock, file);
+        }
+        Ok(())
+    }
+
+    /// Takes kept locks out of the way of a request to the bricks.
+    async fn begin(self: &Arc<Self>, gfid: Gfid, lock: &Lock) -> Asking<'_> {
+        let (surplus, asking) = loop {
+            match self.kept.begin(gfid, lock, Instant::now()) {
+                Some(begun) => break begun,
+                None => self.kept.wait_settled(gfid).await,
             }
         };
         // The sweeper also drops the inode's entry when no lock may stay.
         if self.kept.needs_sweeper() {
             tokio::spawn(sweep(Arc::downgrade(self)));
         }
-        self.settle(given_back).await;
-        let cmd = if wait { LockCmd::SetWait } else { LockCmd::Set };
-        let reply = self.ask(ctx, file, lock, cmd).await?;
-        let may_stay = reply.xdata.is_some_and(|xdata| xdata.contains(keys::LOCK_MAY_STAY));
-        if may_stay && lock.kind != LockType::Unlock.raw() {
-            self.kept.granted(&asking, lock, file);
-        }
-        Ok(())
+        self.settle(surplus).await;
+        asking
     }
 
-    async fn settle_due(&self, due: Vec<PendingUnlock<'_>>) {
-        for settling in due {
-            self.settle(Some(settling)).await;
+    /// Releases on the bricks what processes have already released.
+    async fn settle(&self, surplus: Option<SurplusLocks<'_>>) {
+        let Some(surplus) = surplus else { return };
+        for (file, lock) in surplus.requests() {
+            if let Err(errno) = self.ask(&Context::default(), file, lock, LockCmd::Set).await {
+                tracing::warn!(gfid = %file.gfid, %errno, "a lock that no process needs stays on the bricks");
+            }
         }
     }
 
-    /// Unlocks on the bricks a kept lock that its process has already released.
-    async fn settle(&self, pending: Option<PendingUnlock<'_>>) {
-        let Some(pending) = pending else { return };
-        let LastLock { lock, file, .. } = &pending.last;
-        let unlock = Lock { kind: LockType::Unlock.raw(), ..*lock };
-        if let Err(errno) = self.ask(&Context::default(), file, &unlock, LockCmd::Set).await {
-            tracing::warn!(gfid = %file.gfid, %errno, "a lock that no process needs stays on the bricks");
+    async fn settle_due(&self, due: Vec<SurplusLocks<'_>>) {
+        for surplus in due {
+            self.settle(Some(surplus)).await;
         }
     }
 

@@ -145,7 +145,7 @@ impl Bridge {
         }
     }
 
-    /// Releases the kept lock of the inode, because another client asks for a lock on it.
+    /// Releases the kept locks of the inode, because another client asks for a lock on it.
     pub(crate) async fn recall_lock(&self, gfid: Gfid) {
         self.locks.recall(gfid).await;
     }

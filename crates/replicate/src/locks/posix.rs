@@ -176,8 +176,11 @@ impl PosixCall<'_> {
         let Some(asked) = range_of(&self.request.flock) else { return };
         let held = self.ctx.held.as_deref().unwrap_or_default();
         for flock in held {
-            if range_of(flock).is_some_and(|range| range.overlaps(&asked)) {
-                self.set_at(taken, flock.kind, flock).await;
+            if let Some(range) = range_of(flock).filter(|range| range.overlaps(&asked)) {
+                // The owner may have released the rest meanwhile.
+                let part = Range { start: range.start.max(asked.start), end: range.end.min(asked.end) };
+                self.set_at(taken, flock.kind, &Flock { start: part.start, len: part.flock_len(), ..flock.clone() })
+                    .await;
             }
         }
         let unheld = asked.without_all(held.iter().filter_map(range_of));
