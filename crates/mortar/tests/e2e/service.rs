@@ -25,7 +25,7 @@ fn every_process_takes_a_hangup_and_begins_its_log_anew() {
         ("gfs1", "/var/log/mortar/mortard.log", 3),
         ("gfs1", "/var/log/mortar/heald.log", 3),
         ("gfs1", "/var/log/mortar/bricks/srv-gfs-brick.log", 3),
-        ("kolab", "/var/log/glusterfs/var-spool-imap.log", 1),
+        ("kolab", "/var/log/glusterfs/var-spool-imap.log", 2),
     ];
     for (host, log, count) in logs {
         let host = lab.host(host);

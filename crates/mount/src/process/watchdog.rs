@@ -13,6 +13,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The name under which the program must call [`run`].
 pub const NAME: &str = "fuse-watchdog";
@@ -48,8 +49,18 @@ fn abort_file(directory: &Path) -> rustix::io::Result<OwnedFd> {
     rustix::fs::openat(root, format!("{connection}/abort"), OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())
 }
 
+/// Admins send these signals to all processes of the program at once. Tokio never removes a handler.
+fn ignore_log_signals() -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _entered = runtime.enter();
+    let kinds = [SignalKind::hangup(), SignalKind::user_defined1(), SignalKind::user_defined2()];
+    kinds.into_iter().try_for_each(|kind| signal(kind).map(drop))
+}
+
 /// The watchdog's life. Its input is a pipe that closes when the mount's process ends, and its output is the abort file.
 pub fn run() -> ExitCode {
+    // Without that, the watchdog still works until such a signal comes.
+    drop(ignore_log_signals());
     let (input, status) = (io::stdin(), format!("/proc/{}/status", std::os::unix::process::parent_id()));
     while !poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&CHECKED_EVERY)).is_ok_and(|ready| ready > 0) {
         // The state is that of the main thread, which never waits in the device.
