@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use mortar_logic::heal::Resolve;
 use mortar_logic::heal::name::Conflict;
 use mortar_replicate::{HealHook, SplitBrain};
-use mortar_types::{ChildSet, Errno, Fops, Gfid, SubvolId};
+use mortar_types::{ChildSet, Errno, Gfid, SubvolId};
 use mortar_volume::graph;
 use mortar_volume::pace::Slots;
 use parking_lot::Mutex;
@@ -82,8 +82,7 @@ impl Healer {
 /// Gives every replica layer of a running graph a healer over the same bricks.
 pub fn attach(sets: &[graph::ReplicaSet]) -> Result<(), volfile::VolfileError> {
     for set in sets {
-        let children: Vec<Arc<dyn Fops>> = set.bricks.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();
-        let healed = volfile::replica_set(&set.section, children.into())?;
+        let healed = volfile::replica_set(&set.section, set.children.clone().into())?;
         let slots = Slots::beside_an_application();
         set.layer.set_heal_hook(Healer::spawn(ReplicaSet { slots, returned: Arc::clone(&set.returned), ..healed }));
     }

@@ -72,7 +72,7 @@ impl Volume {
             let set = graph.replica_sets().iter().find(|set| set.section.name == fops.name());
             let writers = set.map(|set| WriterLock {
                 domain: Bytes::copy_from_slice(set.section.name.as_bytes()),
-                bricks: set.bricks.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect(),
+                bricks: set.children.clone(),
             });
             Subvolume { fops, writers }
         });

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 
 use mortar_client::section::{self, BadValue, Reader};
+use mortar_types::Gfid;
 use mortar_wire::volfile::VolfileVolume;
 
 const BLOCK_SIZE: &str = "shard-block-size";
@@ -11,7 +12,7 @@ const BLOCK_SIZE: &str = "shard-block-size";
 const BLOCK_BYTES: NonZeroU64 = NonZeroU64::new(64 << 20).expect("not zero");
 const BLOCK_BYTES_ALLOWED: RangeInclusive<u64> = 4 << 20..=4 << 40;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Options {
     /// The section's name, which is also the domain of the layer's locks.
     pub name: String,
@@ -19,6 +20,8 @@ pub struct Options {
     pub block_bytes: NonZeroU64,
     /// The client's root is a directory below the volume's, so `/.shard` cannot be reached by its name.
     pub is_subdir: bool,
+    /// Makes the gfids of pieces and markers. A simulation draws them from its seed.
+    pub new_gfid: fn() -> Gfid,
 }
 
 impl Options {
@@ -30,7 +33,7 @@ impl Options {
                 .ok_or_else(|| Reader { section }.bad(BLOCK_SIZE, "a size from 4MB to 4TB"))?,
             None => BLOCK_BYTES,
         };
-        Ok(Self { name: section.name.clone(), block_bytes, is_subdir: false })
+        Ok(Self { name: section.name.clone(), block_bytes, is_subdir: false, new_gfid: Gfid::random })
     }
 }
 

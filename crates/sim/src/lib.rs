@@ -18,6 +18,7 @@ pub mod history;
 mod kernel;
 pub mod lead;
 pub mod link;
+mod managed;
 pub mod net;
 pub mod plant;
 mod replicas;

@@ -23,7 +23,7 @@ use crate::link::{Link, LinkHandle};
 use crate::scenario::Scenario;
 
 const HEAL_ROUNDS_MAX: usize = 30;
-const VOLUME_ID: [u8; 16] = [0x42; 16];
+pub(crate) const VOLUME_ID: [u8; 16] = [0x42; 16];
 
 /// The replica set `number` of the volume; its bricks are numbered one after the other.
 #[derive(Clone, Copy)]

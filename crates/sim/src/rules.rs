@@ -86,7 +86,9 @@ pub(crate) struct Together {
 impl Together {
     pub(crate) fn new(rule: Rule, setup: &Setup, stage: &Stage, rng: &mut Rng) -> Arc<Self> {
         let (all_write, writes_in_place, flocks) = (rng.chance(60), rng.chance(50), rng.chance(50));
-        let writes_in_place = writes_in_place && rule != Rule::Replace;
+        // A write that fails may have reached only some of its pieces.
+        let may_tear = setup.sharded && setup.faults.may_lose_copies();
+        let writes_in_place = writes_in_place && rule != Rule::Replace && !may_tear;
         let (setup, stage) = (*setup, stage.clone());
         Arc::new(Self { rule, setup, stage, all_write, writes_in_place, flocks, ledger: Mutex::default() })
     }

@@ -72,7 +72,7 @@ pub fn run(setup: &Setup) -> Report {
             match setup.scenario {
                 Scenario::Distribute => growth::play(setup, &trace).await,
                 Scenario::Witness | Scenario::TwoByTwo | Scenario::TwoByThree => sets::play(setup, &trace).await,
-                _ if setup.rule.is_some() => sets::play(setup, &trace).await,
+                _ if setup.rule.is_some() || setup.managed => sets::play(setup, &trace).await,
                 _ => {
                     let play = Play::new(setup, &trace);
                     let bricks = play.bricks.clone();

@@ -105,6 +105,10 @@ pub struct Setup {
     pub leads: bool,
     /// Bricks keep no list of lately changed directories, like GlusterFS's.
     pub unlisted: bool,
+    /// Clients run the pool's volfiles, and an admin changes the volume meanwhile.
+    pub managed: bool,
+    /// The volume has `features.shard`. Needs `managed`.
+    pub sharded: bool,
     /// Clients play this rule instead of the scenario's own work.
     pub rule: Option<Rule>,
     pub with_text: bool,

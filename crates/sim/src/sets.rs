@@ -20,9 +20,12 @@ use mortar_distribute::{Distribute, Options};
 use mortar_fakes::disk::{Disk, Tree};
 use mortar_fakes::rng::Rng;
 use mortar_heal::ReplicaSet;
+use mortar_logic::pool::fence;
+use mortar_logic::shard::{MARKERS, PIECES};
 use mortar_replicate::Replicate;
 use mortar_types::{Fops, Gfid};
 use mortar_volume::locks::HeldLocks;
+use mortar_volume::switch::Switch;
 use tokio::task::JoinHandle;
 
 use crate::actor::{Actor, Stage};
@@ -32,13 +35,14 @@ use crate::growth::check::{self, Side};
 use crate::kernel::Kernel;
 use crate::lead::{LEADING, Lead};
 use crate::link::{Link, LinkOptions};
+use crate::managed::{MOVING, ManagedVolume, VolumeAdmin};
 use crate::net::Net;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
 use crate::rules::{Host, Rule, Together};
 use crate::scenario::{Scenario, Setup};
 use crate::trace::Trace;
 use crate::walk::{self, walk};
-use crate::witness::Pool;
+use crate::witness::{Pool, member};
 
 /// How long faults happen.
 const FAULTS_MS: u64 = 8_000;
@@ -51,6 +55,8 @@ const OPERATION_MS_MAX: u64 = 10_000;
 const WORK_MS_MAX: u64 = 60_000;
 /// How long all clients may take to remove everything.
 const REMOVAL_MS_MAX: u64 = 30_000;
+/// For what `shard` does in the background: storing times, and removing the pieces of removed files.
+const SWEPT_MS: u64 = 15_000;
 /// How long a client caches which copies of a file are good (`replicate`'s `BELIEVED_AT_MOST`).
 const STALE_MS: u64 = 2_000;
 /// The number in the trace of the first healer; `ASKING` is that of the client that checks the volume at the end.
@@ -60,13 +66,28 @@ const ASKING: usize = 8;
 struct SetsClient {
     host: faults::Client,
     links: Vec<Arc<Link>>,
-    sets: Vec<Arc<Replicate>>,
+    layers: ClientLayers,
     volume: Arc<dyn Fops>,
     /// The kernel and mount above the client's layers, in runs with caches.
     mount: Option<Arc<Kernel>>,
 }
 
+enum ClientLayers {
+    /// Built once, with random options.
+    Fixed(Vec<Arc<Replicate>>),
+    Managed(Arc<Switch>),
+}
+
 impl SetsClient {
+    fn sets(&self) -> Vec<Arc<Replicate>> {
+        match &self.layers {
+            ClientLayers::Fixed(sets) => sets.clone(),
+            ClientLayers::Managed(switch) => {
+                switch.graph().replica_sets().iter().map(|set| Arc::clone(&set.layer)).collect()
+            }
+        }
+    }
+
     fn as_host(&self) -> Host {
         Host { volume: Arc::clone(&self.volume), links: self.links.clone() }
     }
@@ -85,6 +106,7 @@ struct SetsPlay {
     bricks: Vec<Arc<Brick>>,
     /// The pool, when it is the sets' witness.
     pool: Option<Arc<Pool>>,
+    managed: Option<Arc<ManagedVolume>>,
     options: Options,
     link_options: LinkOptions,
     rng: Rng,
@@ -105,7 +127,16 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     };
     let bricks: Vec<Arc<Brick>> = (0..count).map(brick).collect();
     let is_witnessed = setup.scenario == Scenario::Witness || setup.scenario == Scenario::TwoByTwo && rng.chance(50);
-    let pool = is_witnessed.then(|| Pool::new(count, &net, trace)).transpose().map_err(|error| error.to_string())?;
+    let sets = if setup.managed { 1 } else { setup.scenario.sets() };
+    let pool = Pool::new(setup.scenario, sets, &net, trace).map_err(|error| error.to_string())?;
+    if setup.scenario.bricks() == 2 {
+        pool.set(fence::OPTION, if is_witnessed { fence::WITNESS } else { "none" })?;
+    }
+    let managed = setup.managed.then(|| ManagedVolume::new(setup, Arc::clone(&pool))).transpose()?;
+    for brick in bricks.iter().filter(|_| setup.managed) {
+        brick.disk.set_node(member(brick.id % setup.scenario.bricks()).to_string());
+    }
+    let pool = is_witnessed.then_some(pool);
     let stale_ms = if setup.faults.may_lose_copies() { STALE_MS } else { 0 };
     let options = Options { by_gfid: rng.chance(50), lookup_optimize: rng.chance(80), ..Options::default() };
     let link_options = LinkOptions {
@@ -118,7 +149,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
         plant: setup.plant,
     };
     let stage = Stage::new(&net, trace, stale_ms);
-    let mut play = SetsPlay { setup: *setup, stage, bricks: bricks.clone(), pool, options, link_options, rng };
+    let mut play = SetsPlay { setup: *setup, stage, bricks: bricks.clone(), pool, managed, options, link_options, rng };
     for replicas in play.sets().filter(|_| setup.leads) {
         let witness = play.pool.as_ref().map(|pool| pool.of(replicas, LEADING));
         Lead::install(replicas, &bricks[replicas.bricks()], (&net, trace), play.rng.fork(), link_options, witness);
@@ -146,6 +177,22 @@ impl SetsPlay {
 
     fn client(&mut self, number: usize) -> SetsClient {
         let links = self.connect(number, self.link_options);
+        let (volume, layers) = match &self.managed {
+            Some(managed) => {
+                let switch = managed.mount(number, &links, self.rng.fork());
+                (Arc::clone(&switch) as Arc<dyn Fops>, ClientLayers::Managed(switch))
+            }
+            None => self.fixed_layers(number, &links),
+        };
+        let volume = if self.setup.rule == Some(Rule::Locks) { HeldLocks::new(volume) } else { volume };
+        let mount = self.setup.caches.then(|| Kernel::above(Arc::clone(&volume)));
+        let volume = mount.clone().map_or(volume, |mount| mount as Arc<dyn Fops>);
+        let host = faults::Client::new(number, &links);
+        let volume = host.applications(volume);
+        SetsClient { host, links, volume, mount, layers }
+    }
+
+    fn fixed_layers(&mut self, number: usize, links: &[Arc<Link>]) -> (Arc<dyn Fops>, ClientLayers) {
         let mut sets = Vec::new();
         for replicas in self.sets() {
             let options = mortar_replicate::Options {
@@ -164,12 +211,7 @@ impl SetsPlay {
             [only] => Arc::clone(only),
             _ => Distribute::new("v-dht", subvolumes, self.options.clone()),
         };
-        let volume = if self.setup.rule == Some(Rule::Locks) { HeldLocks::new(volume) } else { volume };
-        let mount = self.setup.caches.then(|| Kernel::above(Arc::clone(&volume)));
-        let volume = mount.clone().map_or(volume, |mount| mount as Arc<dyn Fops>);
-        let host = faults::Client::new(number, &links);
-        let volume = host.applications(volume);
-        SetsClient { host, links, volume, mount, sets }
+        (volume, ClientLayers::Fixed(sets))
     }
 
     fn healer(&mut self, replicas: Replicas) -> Healer {
@@ -189,7 +231,8 @@ impl SetsPlay {
         actor.clock_skew = self.rng.below(20) as i64 - 10;
         actor.grows_trees = thread > 0;
         // A listing must be complete even while bricks are away.
-        actor.steadiness = Some(Arc::new(|| Some(0)));
+        let managed = self.managed.clone();
+        actor.steadiness = Some(Arc::new(move || Some(managed.as_ref().map_or(0, |volume| volume.sets() as u64))));
         actor
     }
 
@@ -199,7 +242,7 @@ impl SetsPlay {
         let over = Arc::new(AtomicBool::new(false));
         let healing = self.heal_meanwhile(&healers, &over);
         let links = all_links(&clients, &healers);
-        let faults = self.faults(&clients, &links);
+        let events = self.events(&clients, &links);
         let pause = 2 * (FAULTS_MS + RECOVERY_MS) / self.setup.operations.max(1) as u64;
         let mut actors = Vec::new();
         for (at, client) in clients.iter().enumerate() {
@@ -208,7 +251,7 @@ impl SetsPlay {
                 actors.push(tokio::spawn(self.actor(client, at, thread).run(self.setup.operations, pause)));
             }
         }
-        faults.run(FAULTS_MS).await;
+        events.await?;
         *self.stage.bounded_from.lock() = Some(self.stage.net.now_ms() + RECOVERY_MS);
         self.within(WORK_MS_MAX, async {
             for actor in actors {
@@ -253,7 +296,7 @@ impl SetsPlay {
         let together = Together::new(rule, &self.setup, &self.stage, &mut self.rng);
         let hosts: Vec<Host> = clients.iter().map(SetsClient::as_host).collect();
         let work = together.begin(&hosts, &mut self.rng).await?;
-        self.faults(&clients, &links).run(FAULTS_MS).await;
+        self.events(&clients, &links).await?;
         self.within(WORK_MS_MAX, work).await?;
         together.check()?;
         self.check_calm()?;
@@ -281,15 +324,36 @@ impl SetsPlay {
         healing
     }
 
-    fn faults(&mut self, clients: &[SetsClient], links: &[Vec<Arc<Link>>]) -> Faults {
-        Faults {
-            scenario: self.setup.scenario,
+    /// The faults, and beside them the admin's work on a managed volume.
+    fn events(
+        &mut self,
+        clients: &[SetsClient],
+        links: &[Vec<Arc<Link>>],
+    ) -> impl Future<Output = Result<(), String>> + use<> {
+        let (mut links, scenario) = (links.to_vec(), self.setup.scenario);
+        let admin = self.managed.clone().map(|volume| {
+            let options = LinkOptions { promises: false, ..self.link_options };
+            let members = if scenario.sets() > 1 { scenario.bricks() } else { 0 };
+            let movers: Vec<_> = (0..members).map(|number| self.connect(MOVING + number, options)).collect();
+            links.extend(movers.clone());
+            tokio::spawn(VolumeAdmin { volume, bricks: self.bricks.clone(), movers }.run(self.rng.fork()))
+        });
+        let faults = Faults {
+            scenario,
             set: self.setup.faults,
             bricks: self.bricks.clone(),
-            links: links.to_vec(),
+            links,
             clients: clients.iter().map(|client| client.host.clone()).collect(),
             stage: self.stage.clone(),
             rng: self.rng.fork(),
+        };
+        async move {
+            faults.run(FAULTS_MS).await;
+            let Some(admin) = admin else { return Ok(()) };
+            admin.await.map_err(|error| format!("panic: a job did not come to its end: {error}"))??;
+            // Clients take up the last volfile.
+            tokio::time::sleep(Duration::from_millis(STALE_MS)).await;
+            Ok(())
         }
     }
 
@@ -324,7 +388,10 @@ impl SetsPlay {
     /// equal.
     async fn settle(&self, clients: &[SetsClient], healers: &[Healer]) -> Result<(), String> {
         join_all(clients.iter().filter_map(|client| client.mount.as_ref()).map(|mount| mount.all_done())).await;
-        join_all(clients.iter().flat_map(|client| &client.sets).map(|set| set.quiesce())).await;
+        if self.setup.sharded {
+            tokio::time::sleep(Duration::from_millis(SWEPT_MS)).await;
+        }
+        join_all(clients.iter().flat_map(SetsClient::sets).map(async |set| set.quiesce().await)).await;
         for lead in self.bricks.iter().filter_map(|brick| brick.lead()) {
             lead.quiesce().await;
         }
@@ -347,9 +414,13 @@ impl SetsPlay {
         self.stage.history.check().map_err(|text| format!("history: {text}"))
     }
 
-    /// The first copy of each set.
+    /// The first copy of each set, without pieces and markers.
     fn sides(&self) -> Vec<Side> {
-        let tree = |replicas: &Replicas| self.bricks[replicas.bricks().start].disk.tree();
+        let tree = |replicas: &Replicas| {
+            let mut tree = self.bricks[replicas.bricks().start].disk.tree();
+            tree.nodes.retain(|gfid, _| ![PIECES, MARKERS].contains(gfid));
+            tree
+        };
         self.sets().map(|replicas| Side { name: format!("set {}", replicas.number), tree: tree(&replicas) }).collect()
     }
 
@@ -365,10 +436,10 @@ impl SetsPlay {
     }
 
     fn check_nothing_is_left(&self, healers: &[Healer]) -> Result<(), String> {
-        for healer in healers {
-            let parking = healer.set.parking_gfid();
+        for healer in healers.iter().take(self.managed.as_ref().map_or(healers.len(), |volume| volume.sets())) {
+            let stay = [Gfid::ROOT, healer.set.parking_gfid(), PIECES, MARKERS];
             let tree = healer.bricks[0].disk.tree();
-            if let Some(node) = tree.nodes.values().find(|node| node.gfid != Gfid::ROOT && node.gfid != parking) {
+            if let Some(node) = tree.nodes.values().find(|node| !stay.contains(&node.gfid)) {
                 return Err(format!("rm -rf: leaves {} on set {}: {node:?}", node.gfid, healer.replicas.number));
             }
         }

@@ -1,10 +1,12 @@
-//! The pool as the witness of pairs of replicas (`cluster.quorum-type witness`), by its own rules of fencing.
+//! The pool, by its own rules. It is also the witness of pairs of replicas (`cluster.quorum-type witness`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mortar_logic::pool::{Command, Member, NewBrick, NewVolume, PoolConfig, Refusal, VolumeLayout, apply, fence};
+use mortar_logic::pool::{
+    Command, Member, NewBrick, NewVolume, PoolConfig, Refusal, Volume, VolumeLayout, apply, fence,
+};
 use mortar_replicate::Witness;
 use mortar_types::{Errno, SubvolId};
 use parking_lot::Mutex;
@@ -12,10 +14,11 @@ use uuid::Uuid;
 
 use crate::brick::Brick;
 use crate::net::Net;
-use crate::replicas::Replicas;
+use crate::replicas::{Replicas, VOLUME_ID};
+use crate::scenario::Scenario;
 use crate::trace::Trace;
 
-const VOLUME: &str = "v";
+pub(crate) const VOLUME: &str = "v";
 /// How long a member takes to answer: the log's round trip and its disks.
 const ANSWER_MS: u64 = 5;
 /// Between the two steps of lifting a fence: longer than clients believe in one.
@@ -29,37 +32,58 @@ pub(crate) struct Pool {
     first_asked: Mutex<Option<String>>,
 }
 
+/// The member that has the copy `number` of each replica set.
+pub(crate) const fn member(number: usize) -> Uuid {
+    Uuid::from_u128(number as u128 + 1)
+}
+
+/// The bricks of a replica set, as an admin names them.
+pub(crate) fn bricks_of(replicas: Replicas) -> Vec<NewBrick> {
+    let path = format!("/b{}", replicas.number);
+    let brick = |copy| NewBrick { host: format!("gfs{copy}"), node: Some(member(copy)), path: path.clone() };
+    (0..replicas.scenario.bricks()).map(brick).collect()
+}
+
 impl Pool {
-    /// A pool of as many members as there are bricks, three at least.
+    /// A pool of three members with a started volume of `sets` replica sets.
     ///
     /// # Errors
     /// The pool's own reason why there cannot be such a volume.
-    pub(crate) fn new(bricks: usize, net: &Net, trace: &Trace) -> Result<Arc<Self>, Refusal> {
+    pub(crate) fn new(scenario: Scenario, sets: usize, net: &Net, trace: &Trace) -> Result<Arc<Self>, Refusal> {
         let mut state = PoolConfig::default();
-        let mut homes = Vec::new();
-        for number in 0..bricks.max(fence::MEMBERS_MIN) {
-            let (uuid, hostname) = (Uuid::from_u128(number as u128 + 1), format!("gfs{number}"));
-            if number < bricks {
-                homes.push(NewBrick { host: hostname.clone(), node: Some(uuid), path: "/b".to_owned() });
-            }
+        for number in 0..fence::MEMBERS_MIN {
+            let (uuid, hostname) = (member(number), format!("gfs{number}"));
             let member = Member { uuid, hostname, other_names: Vec::new(), peer_port: 1, port: 2 };
             apply(&mut state, Command::AddMember { member })?;
         }
+        let (replica, arbiter) = (scenario.bricks() as u32, scenario.arbiter().is_some().into());
         let volume = NewVolume {
             name: VOLUME.to_owned(),
-            id: Uuid::from_u128(7),
-            layout: VolumeLayout::Replicate { replica: 2, arbiter: 0 },
-            bricks: homes,
+            id: Uuid::from_bytes(VOLUME_ID),
+            layout: VolumeLayout::Replicate { replica, arbiter },
+            bricks: (0..sets).flat_map(|number| bricks_of(Replicas { number, scenario })).collect(),
             force: false,
             username: Uuid::nil(),
             password: Uuid::nil(),
             created_ms: 0,
         };
         apply(&mut state, Command::CreateVolume(volume))?;
-        let options = vec![(fence::OPTION.to_owned(), fence::WITNESS.to_owned())];
-        apply(&mut state, Command::SetOptions { volume: VOLUME.to_owned(), options })?;
+        apply(&mut state, Command::StartVolume { name: VOLUME.to_owned(), force: false })?;
         let (net, trace) = (net.clone(), trace.clone());
         Ok(Arc::new(Self { state: Mutex::new(state), net, trace, first_asked: Mutex::new(None) }))
+    }
+
+    pub(crate) fn apply(&self, command: Command) -> Result<(), String> {
+        apply(&mut self.state.lock(), command).map(drop).map_err(|refusal| format!("pool: {refusal}"))
+    }
+
+    /// `volume set`.
+    pub(crate) fn set(&self, key: &str, value: &str) -> Result<(), String> {
+        self.apply(Command::SetOptions { volume: VOLUME.to_owned(), options: vec![(key.to_owned(), value.to_owned())] })
+    }
+
+    pub(crate) fn volume(&self) -> Volume {
+        self.state.lock().volumes[VOLUME].clone()
     }
 
     /// The witness of one pair, as a client asks it.
@@ -73,7 +97,7 @@ impl Pool {
     }
 
     fn agree(&self, command: Command) -> Result<(), Errno> {
-        apply(&mut self.state.lock(), command).map(drop).map_err(|_| Errno::EROFS)
+        self.apply(command).map_err(|_| Errno::EROFS)
     }
 
     /// Lifts the fences of `bricks` once they are healed, as the healer does.
@@ -100,7 +124,7 @@ impl Pool {
         }
     }
 
-    fn note(&self, fact: u64, text: impl FnOnce() -> String) {
+    pub(crate) fn note(&self, fact: u64, text: impl FnOnce() -> String) {
         self.trace.step(&[fact], || format!("{:>7} pool: {}", self.net.now_ms(), text()));
     }
 }

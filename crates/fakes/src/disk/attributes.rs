@@ -125,6 +125,10 @@ impl DiskState {
                     dict.set(key.clone(), Value::Ptr(value.clone()));
                 }
             }
+            Some(name) if name == keys::OPEN_FD_COUNT => dict.set(name, Value::Uint(self.open_count(gfid))),
+            Some(name) if name == keys::NODE_UUID => {
+                dict.set(name, Value::str(self.node.clone().ok_or(Errno::ENODATA)?));
+            }
             Some(name) if name == keys::PATHINFO => {
                 dict.set(name, Value::str(format!("<POSIX(/{brick}):host-{brick}:/{brick}/x>")));
             }
@@ -154,10 +158,35 @@ impl DiskState {
         dict: Option<Dict>,
         xdata: Option<&Dict>,
     ) -> Result<Reply, Errno> {
-        if op != XattropOp::AddArray {
-            return Err(Errno::EOPNOTSUPP);
+        let dict = dict.ok_or(Errno::EINVAL)?;
+        let dict = match op {
+            XattropOp::AddArray => self.add_arrays(gfid, &dict, xdata)?,
+            XattropOp::AddArray64 | XattropOp::GetAndSet => self.add_or_swap(gfid, op, &dict)?,
+            _ => return Err(Errno::EOPNOTSUPP),
+        };
+        let asked = self.tree.get(gfid).ok().filter(|_| xdata.is_some_and(|xdata| xdata.contains(keys::MODE_IN_XATTR)));
+        let xdata = asked.map(|node| Dict::new().with(keys::MODE_IN_XATTR, Value::Int(node.mode.into())));
+        Ok(DictReply { len: 0, dict: Some(dict), xdata }.into())
+    }
+
+    /// ADD_ARRAY64, which returns the sums, or GET_AND_SET, which returns the old values.
+    fn add_or_swap(&mut self, gfid: Gfid, op: XattropOp, dict: &Dict) -> Result<Dict, Errno> {
+        self.tree.get(gfid)?;
+        self.remember();
+        let (node, mut answer) = (self.tree.get_mut(gfid)?, Dict::new());
+        for (key, value) in dict.iter() {
+            let given = value.as_bytes().ok_or(Errno::EINVAL)?;
+            let stored = node.xattrs.entry(key.to_owned()).or_insert_with(|| vec![0; given.len()].into());
+            let told = if op == XattropOp::GetAndSet {
+                std::mem::replace(stored, given.clone())
+            } else {
+                let pairs = stored.as_chunks().0.iter().zip(given.as_chunks().0);
+                let sums = pairs.map(|(old, more)| i64::from_be_bytes(*old).wrapping_add(i64::from_be_bytes(*more)));
+                *stored = sums.flat_map(i64::to_be_bytes).collect();
+                stored.clone()
+            };
+            answer.set(key.to_owned(), Value::Ptr(told));
         }
-        let dict = self.add_arrays(gfid, &dict.ok_or(Errno::EINVAL)?, xdata)?;
-        Ok(DictReply { len: 0, dict: Some(dict), xdata: None }.into())
+        Ok(answer)
     }
 }

@@ -48,11 +48,15 @@ impl DiskState {
         }
     }
 
-    /// Stores the keys of distribute that a request gives its new entry.
+    /// Stores the keys of distribute and shard that a request gives its new entry.
     pub(super) fn bear(node: &mut Node, xdata: Option<&Dict>) {
         let Some(xdata) = xdata else { return };
         let guard = xdata.get_str(keys::PREOP_PARENT_KEY);
-        for (key, value) in xdata.iter().filter(|(key, _)| key.starts_with(keys::XATTR_DHT) && Some(*key) != guard) {
+        let is_stored = |key: &str| {
+            key.starts_with(keys::XATTR_DHT)
+                || [keys::XATTR_SHARD_BLOCK_SIZE, keys::XATTR_SHARD_FILE_SIZE].contains(&key)
+        };
+        for (key, value) in xdata.iter().filter(|(key, _)| is_stored(key) && Some(*key) != guard) {
             if let Some(bytes) = value.as_bytes() {
                 node.xattrs.insert(key.to_owned(), bytes.clone());
             }

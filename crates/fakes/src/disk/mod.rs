@@ -82,6 +82,8 @@ struct DiskState {
     repeats: u64,
     /// See [`Disk::open_for_repeats`].
     opens_for_repeats: bool,
+    /// See [`Disk::set_node`].
+    node: Option<String>,
 }
 
 impl Disk {
@@ -104,8 +106,14 @@ impl Disk {
             session: 0,
             repeats: 0,
             opens_for_repeats: false,
+            node: None,
         };
         Arc::new(Self { name, state: Mutex::new(state), done: Mutex::default() })
+    }
+
+    /// Sets the uuid of the brick's host, by which movers share their work.
+    pub fn set_node(&self, uuid: String) {
+        self.state.lock().node = Some(uuid);
     }
 
     pub fn set_sickness(&self, sickness: Sickness) {

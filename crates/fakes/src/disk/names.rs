@@ -19,7 +19,11 @@ const ENTRY_PLUS_BYTES: usize = 200;
 impl DiskState {
     pub(super) fn lookup(&self, gfid: Gfid, parent: Gfid, name: &Bytes, xdata: Option<&Dict>) -> Result<Reply, Errno> {
         if name.is_empty() {
-            let node = self.tree.get(gfid).ok().filter(|node| node.nlink > 0).ok_or(Errno::ENOENT)?;
+            let finds_unlinked = xdata.is_some_and(|xdata| xdata.contains(keys::UNLINKED_LOOKUP));
+            let is_found = |node: &&Node| {
+                node.nlink > 0 || finds_unlinked && node.xattrs.contains_key(keys::XATTR_SHARD_FILE_SIZE)
+            };
+            let node = self.tree.get(gfid).ok().filter(is_found).ok_or(Errno::ENOENT)?;
             let xdata = Some(self.answers(node, xdata));
             return Ok(LookupReply { stat: node.iatt(), postparent: Iatt::default(), xdata }.into());
         }

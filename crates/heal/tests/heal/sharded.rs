@@ -7,7 +7,7 @@ use mortar_heal::resolve::{Failure, Target, settle, sharded};
 use mortar_heal::sweep::{Progress, index_sweep};
 use mortar_logic::heal::Resolve;
 use mortar_shard::{Options, Shard};
-use mortar_types::{ChildSet, Fops, SubvolId};
+use mortar_types::{ChildSet, Fops, Gfid, SubvolId};
 use mortar_volume::utime::Utime;
 
 use crate::bricks::{Client, Cluster};
@@ -15,7 +15,8 @@ use crate::files::Files;
 use crate::scenarios::heal;
 
 fn with_shards(client: &Client) -> Arc<dyn Fops> {
-    let options = Options { name: "v-shard".to_owned(), block_bytes: NonZeroU64::MIN, is_subdir: false };
+    let options =
+        Options { name: "v-shard".to_owned(), block_bytes: NonZeroU64::MIN, is_subdir: false, new_gfid: Gfid::random };
     Utime::new("v-utime", false, Shard::new(options, Arc::clone(&client.replicate) as Arc<dyn Fops>, None))
 }
 

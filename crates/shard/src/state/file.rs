@@ -1,6 +1,6 @@
 //! What is remembered of one sharded file.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ pub(crate) struct FileMemory {
     /// When the base last changed. Replies to earlier requests are not remembered.
     pub(super) changed: Tick,
     /// The gfids of pieces by their index. An entry may be stale; the request that uses it finds that out.
-    pub(super) pieces: HashMap<u64, Gfid>,
+    pub(super) pieces: BTreeMap<u64, Gfid>,
     pub(crate) opens: usize,
     pub(crate) owed: Owed,
     /// A timer will pay what is owed.
@@ -96,7 +96,7 @@ pub(crate) struct FileMemory {
     pub(crate) extensions: Vec<u64>,
     /// The ends of the writes that wait for the file to grow.
     pub(crate) wanted_ends: Vec<u64>,
-    unsynced_pieces: HashMap<Gfid, UnsyncedPiece>,
+    unsynced_pieces: BTreeMap<Gfid, UnsyncedPiece>,
     /// The number of the last change of the size, if no sync has followed.
     unsynced_size: Option<u64>,
     /// The number of the last change of the base's contents.

@@ -21,7 +21,7 @@ pub(crate) struct Marker {
 pub(crate) async fn write(layer: &Layer, root: &Context, marker: Marker) -> Outcome<()> {
     layer.directories.ensure(root, Directory::Markers).await?;
     let totals = Totals { size: i64::try_from(marker.size).unwrap_or(i64::MAX), blocks: 0 };
-    let (name, mut xdata) = (format::marker_name(marker.base), own_xdata(Gfid::random()));
+    let (name, mut xdata) = (format::marker_name(marker.base), own_xdata((layer.options.new_gfid)()));
     format::give(&mut xdata, marker.geometry.0, totals);
     let mode = FileType::Regular.mode_bits();
     let mknod = Mknod { parent: MARKERS, dev: 0, mode, umask: 0, name: name.clone(), xdata: Some(xdata) };

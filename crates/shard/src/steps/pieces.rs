@@ -90,7 +90,7 @@ impl Target<'_> {
             return Ok(piece);
         }
         layer.directories.ensure(root, Directory::Pieces).await?;
-        let mut xdata = Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random()));
+        let mut xdata = Dict::new().with(keys::GFID_REQ, Value::Gfid((layer.options.new_gfid)()));
         if root.answered.is_some() {
             xdata.set(keys::ANSWERED, Value::Int(1));
         }

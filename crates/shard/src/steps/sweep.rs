@@ -4,7 +4,7 @@
 //! last, so the next client to sweep finishes what a dead one has begun. A marker alone never removes a piece: the
 //! bricks must also say that the base has no name and is not open.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) struct Sweeper {
     is_started: AtomicBool,
     wanted: Arc<Notify>,
     /// Files whose marker could not be written, as on a full disk.
-    unmarked: Mutex<HashMap<Gfid, Marker>>,
+    unmarked: Mutex<BTreeMap<Gfid, Marker>>,
 }
 
 impl Sweeper {

@@ -264,7 +264,7 @@ pub(crate) struct Client {
 impl Client {
     fn over(below: Arc<dyn Fops>, line: Arc<Line>, links: Vec<Arc<Link>>, piece: u64, before: Option<&Shard>) -> Self {
         let block_bytes = NonZeroU64::new(piece).unwrap();
-        let options = Options { name: "v-shard".to_owned(), block_bytes, is_subdir: false };
+        let options = Options { name: "v-shard".to_owned(), block_bytes, is_subdir: false, new_gfid: Gfid::random };
         let (shard, caches) = (Shard::new(options, Arc::clone(&below), before), Arc::<Caches>::default());
         shard.subscribe(Arc::clone(&caches) as Arc<dyn UpcallSink>);
         Self { shard, below, caches, line, links }

@@ -98,12 +98,17 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     }
     let plant = std::env::args().skip_while(|word| word != "--plant").nth(1);
     let plant = plant.map(|plant| format!(" --plant {plant}")).unwrap_or_default();
-    let plant = if setup.contended { format!("{plant} --contended") } else { plant };
-    let plant = if setup.caches { format!("{plant} --caches") } else { plant };
-    let plant = if setup.busy { format!("{plant} --busy") } else { plant };
-    let plant = if setup.folders { format!("{plant} --folders") } else { plant };
-    let plant = if setup.leads { format!("{plant} --leads") } else { plant };
-    let plant = if setup.unlisted { format!("{plant} --unlisted") } else { plant };
+    let flags = [
+        (setup.contended, " --contended"),
+        (setup.caches, " --caches"),
+        (setup.busy, " --busy"),
+        (setup.folders, " --folders"),
+        (setup.leads, " --leads"),
+        (setup.unlisted, " --unlisted"),
+        (setup.managed, " --managed"),
+        (setup.sharded, " --sharded"),
+    ];
+    let plant = flags.iter().filter(|(is_set, _)| *is_set).fold(plant, |text, (_, flag)| text + flag);
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
     println!("seed {seed}: {failure}");
     println!(
@@ -131,6 +136,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             folders: false,
             leads: false,
             unlisted: false,
+            managed: false,
+            sharded: false,
             rule: None,
             with_text: false,
         },
@@ -170,15 +177,17 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--busy" => arguments.setup.busy = true,
             "--folders" => arguments.setup.folders = true,
             "--unlisted" => arguments.setup.unlisted = true,
+            "--managed" => arguments.setup.managed = true,
+            "--sharded" => (arguments.setup.managed, arguments.setup.sharded) = (true, true),
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),
         }
     }
-    let Setup { scenario, faults, caches, rule, .. } = arguments.setup;
-    if rule.is_some() && scenario == Scenario::Distribute {
-        bail!("--rule needs a scenario with replica sets");
+    let Setup { scenario, faults, caches, rule, managed, .. } = arguments.setup;
+    if (rule.is_some() || managed) && scenario == Scenario::Distribute {
+        bail!("--rule, --managed and --sharded need a scenario with replica sets");
     }
     if rule.is_some() && (faults.cuts_power() || caches && faults.may_refuse()) {
         bail!("--rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause");

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use mortar_distribute::{Distribute, Options};
 use mortar_fakes::disk::Disk;
 use mortar_fakes::rng::Rng;
-use mortar_types::{Fops, Gfid, keys};
+use mortar_types::Fops;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -74,7 +74,7 @@ impl World {
     pub(super) fn make_bricks(rng: &mut Rng, keeps_earlier: bool) -> Vec<Arc<Brick>> {
         let brick = |id| {
             let disk = Disk::new(format!("brick{id}"), rng.fork(), keeps_earlier, false);
-            disk.plant_xattr(Gfid::ROOT, keys::NODE_UUID, node_uuid(node_of(id)).to_string());
+            disk.set_node(node_uuid(node_of(id)).to_string());
             Brick::new(id, disk, false)
         };
         (0..BRICKS_MAX).map(brick).collect()

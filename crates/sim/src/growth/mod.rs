@@ -15,6 +15,6 @@ mod config;
 mod faults;
 mod mount;
 mod play;
-mod process;
+pub(crate) mod process;
 
 pub use play::play;

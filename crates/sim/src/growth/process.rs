@@ -22,7 +22,7 @@ const OWNER: usize = 20;
 
 /// A node's checkpoint, on a disk that loses nothing.
 #[derive(Default, Debug)]
-pub(super) struct Shelf(Mutex<Option<Bytes>>);
+pub(crate) struct Shelf(Mutex<Option<Bytes>>);
 
 #[async_trait]
 impl CheckpointStore for Shelf {

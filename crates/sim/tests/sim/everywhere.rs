@@ -16,6 +16,8 @@ const ALONE: Setup = Setup {
     folders: false,
     leads: false,
     unlisted: false,
+    managed: false,
+    sharded: false,
     rule: None,
     with_text: false,
 };

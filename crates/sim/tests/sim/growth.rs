@@ -18,6 +18,8 @@ fn check(seeds: impl IntoIterator<Item = u64>, faults: &str) {
             folders: false,
             leads: false,
             unlisted: false,
+            managed: false,
+            sharded: false,
             rule: None,
             with_text: false,
         };

@@ -23,6 +23,8 @@ fn setup(scenario: Scenario, rule: Rule, faults: &str, seed: u64) -> Setup {
         folders: false,
         leads: true,
         unlisted: false,
+        managed: false,
+        sharded: false,
         rule: Some(rule),
         with_text: false,
     }

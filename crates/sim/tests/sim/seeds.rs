@@ -17,6 +17,8 @@ fn setup(scenario: Scenario, seed: u64, faults: FaultSet) -> Setup {
         folders: false,
         leads: false,
         unlisted: false,
+        managed: false,
+        sharded: false,
         rule: None,
         with_text: false,
     }

@@ -19,6 +19,8 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
             folders: false,
             leads: seed % 4 == 3,
             unlisted: false,
+            managed: false,
+            sharded: false,
             rule: None,
             with_text: false,
         };

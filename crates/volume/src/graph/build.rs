@@ -19,7 +19,7 @@ use mortar_types::Fops;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
 use super::kind::Kind;
-use super::{Graph, GraphError, GraphOptions, ReplicaSet, overrides, wait};
+use super::{Graph, GraphError, GraphOptions, ReplicaSet, Wiring, overrides, wait};
 use crate::quick_read::{self, QuickRead};
 use crate::read_only::ReadOnly;
 use crate::utime::Utime;
@@ -28,6 +28,7 @@ use crate::utime::Utime;
 pub struct Plan {
     volfile: Volfile,
     options: GraphOptions,
+    wiring: Option<Arc<dyn Wiring>>,
     identity: Identity,
     /// The brick connections, by section name.
     bricks: HashMap<String, Arc<BrickClient>>,
@@ -37,14 +38,23 @@ pub struct Plan {
 
 impl Plan {
     /// Checks the whole volfile before the first brick is contacted. Must be called within a tokio runtime.
-    pub(super) fn new(volfile: &Volfile, options: GraphOptions, before: Option<&Graph>) -> Result<Self, GraphError> {
+    pub(super) fn new(
+        volfile: &Volfile,
+        options: GraphOptions,
+        wiring: Option<Arc<dyn Wiring>>,
+        before: Option<&Graph>,
+    ) -> Result<Self, GraphError> {
         let volfile = &overrides::applied(&options.layer_options, volfile);
         let identity = Identity::of_process(hostname());
         check_all(volfile, &options, &identity)?;
         let mut known = before.map(Graph::bricks).unwrap_or_default().to_vec();
         // A volume that is deleted and created again keeps its name, but has other files.
         let volume_id = known.iter().find_map(|brick| brick.volume_id());
-        let mut plan = Self { volfile: volfile.clone(), options, identity, bricks: HashMap::new(), fresh: Vec::new() };
+        let mut plan =
+            Self { volfile: volfile.clone(), options, wiring, identity, bricks: HashMap::new(), fresh: Vec::new() };
+        if plan.wiring.is_some() {
+            return Ok(plan);
+        }
         for section in volfile.volumes.iter().filter(|section| Kind::of(section) == Kind::Client) {
             let mut options = client_options(section, &plan.options, &plan.identity)?;
             options.keeps_times = volfile.volumes.iter().any(|section| section.kind == "features/utime");
@@ -100,9 +110,9 @@ impl Plan {
         let Builder { layers, sets, bricks, .. } = builder;
         let top = self.volfile.top().and_then(|section| layers.get(&section.name)).ok_or(GraphError::Empty)?;
         let top = Arc::clone(&top.fops);
-        let Self { volfile, options, .. } = self;
+        let Self { volfile, options, wiring, .. } = self;
         let window_bytes = window_bytes(&volfile);
-        Ok(Graph { top, volfile, window_bytes, options, bricks, sets, layers })
+        Ok(Graph { top, volfile, window_bytes, options, wiring, bricks, sets, layers })
     }
 }
 
@@ -207,41 +217,61 @@ impl Builder<'_> {
             options.contended_for_max = LEAD_CONTENDED_FOR;
         }
         let witness = if options.witness {
-            Some(Arc::new(self.witness(section, &options)?) as Arc<dyn replicate::Witness>)
+            Some(self.witness(section, &options)?)
         } else {
             super::lead::lead_witness(&options).filter(|_| self.plan.options.leads)
         };
-        let layer = Replicate::new(options, below.iter().map(|child| Arc::clone(&child.fops)).collect());
+        let children: Vec<_> = below.iter().map(|child| Arc::clone(&child.fops)).collect();
+        let layer = Replicate::new(options, children.clone());
         if let Some(witness) = witness {
             layer.set_witness(witness);
         }
         let bricks: Vec<_> = below.iter().filter_map(|child| child.brick.clone()).collect();
         let shares_a_brick =
-            |set: &&ReplicaSet| set.bricks.iter().any(|old| bricks.iter().any(|new| Arc::ptr_eq(old, new)));
+            |set: &&ReplicaSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));
         if let Some(replaced) = self.before.and_then(|before| before.replica_sets().iter().find(shares_a_brick)) {
             layer.inherit(&replaced.layer);
         }
-        let set = ReplicaSet { section: section.clone(), layer: Arc::clone(&layer), bricks, returned: Arc::default() };
+        let set = ReplicaSet {
+            section: section.clone(),
+            layer: Arc::clone(&layer),
+            children,
+            bricks,
+            returned: Arc::default(),
+        };
         Ok(Layer { set: Some(set), ..Layer::new(section, layer) })
     }
 
     fn shard(&self, section: &VolfileVolume, child: Arc<dyn Fops>) -> Result<Layer, GraphError> {
         let is_subdir = self.plan.options.subdir.as_deref().is_some_and(|path| !path.trim_matches('/').is_empty());
-        let options = shard::Options { is_subdir, ..shard::Options::from_volfile(section)? };
+        let mut options = shard::Options { is_subdir, ..shard::Options::from_volfile(section)? };
+        if let Some(wiring) = &self.plan.wiring {
+            wiring.adjust_shard(&mut options);
+        }
         let before = self.before.and_then(|before| before.layers.get(&section.name)?.shard.as_deref());
         let layer = Shard::new(options, child, before);
         Ok(Layer { shard: Some(Arc::clone(&layer)), ..Layer::new(section, layer) })
     }
 
-    fn witness(&self, section: &VolfileVolume, options: &replicate::Options) -> Result<witness::Pool, GraphError> {
+    fn witness(
+        &self,
+        section: &VolfileVolume,
+        options: &replicate::Options,
+    ) -> Result<Arc<dyn replicate::Witness>, GraphError> {
+        if let Some(wiring) = &self.plan.wiring {
+            return Ok(wiring.witness(&section.subvolumes));
+        }
         let bricks = section.subvolumes.iter().filter_map(|name| self.plan.volfile.volume(name));
         let bricks: Vec<ClientOptions> = bricks
             .map(|brick| client_options(brick, &self.plan.options, &self.plan.identity))
             .collect::<Result<_, _>>()?;
-        Ok(witness::Pool::of(options, &bricks))
+        Ok(Arc::new(witness::Pool::of(options, &bricks)))
     }
 
     fn brick(&self, section: &VolfileVolume) -> Result<Layer, GraphError> {
+        if let Some(wiring) = &self.plan.wiring {
+            return Ok(Layer::new(section, wiring.brick(&section.name).ok_or(GraphError::Empty)?));
+        }
         let brick = self.plan.bricks.get(&section.name).ok_or(GraphError::Empty)?;
         let fops = Arc::clone(brick) as Arc<dyn Fops>;
         Ok(Layer { brick: Some(Arc::clone(brick)), ..Layer::new(section, fops) })

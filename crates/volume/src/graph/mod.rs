@@ -9,6 +9,7 @@ mod kind;
 pub mod lead;
 mod overrides;
 mod wait;
+mod wiring;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub use build::Plan;
 pub(crate) use build::is_same;
 pub use overrides::{BadLayerOption, LayerOption};
 pub use wait::WaitError;
+pub use wiring::Wiring;
 
 /// Options of a graph that come from the process instead of the volfile.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,7 +93,9 @@ pub enum GraphError {
 pub struct ReplicaSet {
     pub section: VolfileVolume,
     pub layer: Arc<Replicate>,
-    /// The brick connections, in the order of the section's subvolumes.
+    /// The layers below, in the order of the section's subvolumes.
+    pub children: Vec<Arc<dyn Fops>>,
+    /// The same as connections over the network. Empty with a [`Wiring`].
     pub bricks: Vec<Arc<BrickClient>>,
     /// Which bricks are back after a power cut. Used by heals over these connections.
     pub returned: Arc<replicate::Returned>,
@@ -105,6 +109,7 @@ pub struct Graph {
     volfile: Volfile,
     window_bytes: usize,
     options: GraphOptions,
+    wiring: Option<Arc<dyn Wiring>>,
     bricks: Vec<Arc<BrickClient>>,
     sets: Vec<ReplicaSet>,
     /// The layers by section name, so that the next graph can reuse them.
@@ -120,13 +125,18 @@ impl std::fmt::Debug for Graph {
 impl Graph {
     /// Builds the layers; the bricks begin to connect. Must be called within a tokio runtime.
     pub fn build(volfile: &Volfile, options: GraphOptions) -> Result<Self, GraphError> {
-        Plan::new(volfile, options, None)?.finish(None)
+        Plan::new(volfile, options, None, None)?.finish(None)
+    }
+
+    /// Like [`Self::build`], but this graph and those that take its place make no connections of their own.
+    pub fn build_with(volfile: &Volfile, options: GraphOptions, wiring: Arc<dyn Wiring>) -> Result<Self, GraphError> {
+        Plan::new(volfile, options, Some(wiring), None)?.finish(None)
     }
 
     /// Begins the graph that is to take this one's place: bricks that both have are shared from now on, with the new
     /// volfile's options, and new ones begin to connect.
     pub fn plan(&self, volfile: &Volfile) -> Result<Plan, GraphError> {
-        Plan::new(volfile, self.options.clone(), Some(self))
+        Plan::new(volfile, self.options.clone(), self.wiring.clone(), Some(self))
     }
 
     /// All brick connections, in the volfile's order.

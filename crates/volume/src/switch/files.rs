@@ -1,6 +1,6 @@
 //! The files and directories that applications have open, and the graph in which each is open.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -116,7 +116,7 @@ fn bind(top: &Arc<dyn Fops>, gfid: Gfid, flags: Option<u32>, fd: Fd) -> Arc<Bind
 #[derive(Default)]
 pub(super) struct Files {
     last: AtomicI64,
-    open: RwLock<HashMap<Fd, Arc<File>>>,
+    open: RwLock<BTreeMap<Fd, Arc<File>>>,
 }
 
 impl Files {

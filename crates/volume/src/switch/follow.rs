@@ -7,7 +7,7 @@ use mortar_client::getspec::VolfileServer;
 use mortar_types::fop::DictReply;
 use mortar_types::{Dict, Errno, Outcome, Reply, Value, keys};
 use mortar_wire::volfile::{ParseError, Volfile};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Switch, SwitchCore, TakeError, Taken};
@@ -32,20 +32,29 @@ enum Error {
 impl Switch {
     /// Takes up every change of the volfile, for as long as this is polled.
     pub async fn follow(self: Arc<Self>, server: VolfileServer) {
+        self.follow_texts(server.volfile(), || server.refresh()).await;
+    }
+
+    /// Like [`Self::follow`], for any source. When `fetch` has ended, `volfile` has the newest text.
+    pub async fn follow_texts<F: Future<Output = ()> + Send>(
+        &self,
+        mut volfile: watch::Receiver<Arc<str>>,
+        fetch: impl Fn() -> F + Send,
+    ) {
         let (asking, mut asked) = mpsc::channel(REFRESHES_MAX);
         self.core.refreshes.store(Some(Arc::new(asking)));
-        let mut volfile = server.volfile();
         let mut waiting: Vec<Refresh> = Vec::new();
         let mut retry: Option<(Instant, Duration)> = None;
         loop {
             let at = retry.map_or_else(Instant::now, |(at, _)| at);
             tokio::select! {
+                biased;
                 changed = volfile.changed() => if changed.is_err() {
                     // The server's task never ends by itself.
                     std::future::pending::<()>().await;
                 },
                 Some(refresh) = asked.recv() => {
-                    server.refresh().await;
+                    fetch().await;
                     waiting.push(refresh);
                 }
                 () = tokio::time::sleep_until(at), if retry.is_some() => {}

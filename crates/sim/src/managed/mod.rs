@@ -1,0 +1,90 @@
+//! A volume as users run it: the pool writes volfiles, and each process builds its layers from them.
+//!
+//! ```text
+//!  applications → HeldLocks → Switch → [shard → distribute → replicate] → Link
+//!  admin → pool → volfiles ─────┘      movers → [distribute → replicate] → Link
+//! ```
+
+mod admin;
+mod wiring;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mortar_fakes::rng::Rng;
+use mortar_pool::volgen::{self, Trust};
+use mortar_volume::graph::{Graph, GraphOptions, ReplicaSet};
+use mortar_volume::switch::{Limits, Switch};
+use mortar_wire::volfile::Volfile;
+use tokio::sync::watch;
+
+use crate::link::Link;
+use crate::replicas::handles;
+use crate::scenario::{Scenario, Setup};
+use crate::witness::Pool;
+pub(crate) use admin::{MOVING, VolumeAdmin};
+use wiring::Links;
+
+/// The longest delay before a client learns of a new volfile. It ends before a rebalance begins to change layouts.
+const HEARS_MS_MAX: u64 = 900;
+/// These need the machine's clock or name, or are part of [`crate::kernel`].
+const TURNED_OFF: [&str; 4] =
+    ["features.ctime", "cluster.choose-local", "performance.quick-read", "performance.open-behind"];
+
+pub(crate) struct ManagedVolume {
+    scenario: Scenario,
+    pool: Arc<Pool>,
+    /// The clients' volfile.
+    volfile: watch::Sender<Arc<str>>,
+}
+
+impl ManagedVolume {
+    pub(crate) fn new(setup: &Setup, pool: Arc<Pool>) -> Result<Arc<Self>, String> {
+        TURNED_OFF.iter().try_for_each(|key| pool.set(key, "off"))?;
+        if setup.sharded {
+            pool.set("features.shard", "on")?;
+        }
+        wiring::seed_gfids(setup.seed);
+        let volume = Self { scenario: setup.scenario, pool, volfile: watch::Sender::new("".into()) };
+        volume.publish();
+        Ok(Arc::new(volume))
+    }
+
+    /// The number of replica sets that the volume has now.
+    pub(crate) fn sets(&self) -> usize {
+        self.pool.volume().bricks.len() / self.scenario.bricks()
+    }
+
+    /// A client's layers, which follow the volume for the rest of the run.
+    pub(crate) fn mount(&self, client: usize, links: &[Arc<Link>], mut rng: Rng) -> Arc<Switch> {
+        let (mut announced, newest) = (self.volfile.subscribe(), self.volfile.subscribe());
+        let (hear, heard) = watch::channel(Arc::clone(&newest.borrow()));
+        let switch = Switch::new(self.graph(&newest.borrow(), client, links), Limits::default(), heal_on_access);
+        let following = Arc::clone(&switch);
+        tokio::spawn(async move {
+            let fetch = || async { drop(hear.send_replace(Arc::clone(&newest.borrow()))) };
+            let listen = async {
+                while announced.changed().await.is_ok() {
+                    tokio::time::sleep(Duration::from_millis(rng.below(HEARS_MS_MAX))).await;
+                    fetch().await;
+                }
+            };
+            futures::join!(listen, following.follow_texts(heard, fetch));
+        });
+        switch
+    }
+
+    fn graph(&self, text: &str, client: usize, links: &[Arc<Link>]) -> Graph {
+        let links = Links { client, bricks: handles(links), scenario: self.scenario, pool: Arc::clone(&self.pool) };
+        let volfile = Volfile::parse(text).expect("the pool writes volfiles");
+        Graph::build_with(&volfile, GraphOptions::new("sim", "/v"), Arc::new(links)).expect("the pool's volfiles run")
+    }
+
+    fn publish(&self) {
+        self.volfile.send_replace(volgen::client(&self.pool.volume(), Trust::Trusted).into());
+    }
+}
+
+fn heal_on_access(sets: &[ReplicaSet]) {
+    mortar_heal::hook::attach(sets).expect("the pool's replica sets can be healed");
+}
