@@ -11,13 +11,10 @@ use crate::fops::attempts::Attempts;
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::subvols::{Subvol, Subvols};
-use crate::steps::ask::{ask, look_at, nameless};
+use crate::steps::ask::{LIST_BYTES, ask, first_page, look_at, nameless};
 use crate::steps::links;
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata};
-
-/// The reply size of one READDIRP of an emptiness check, in bytes.
-const LIST_BYTES: u32 = 64 * 1024;
 
 /// Checks that directories are empty, and removes entries that no client sees.
 pub(crate) struct Empties {
@@ -192,20 +189,6 @@ pub(crate) async fn has_files(root: &Context, set: &Subvols, dir: Gfid) -> bool 
 
 fn is_missing(found: &Outcome<LookupReply>) -> bool {
     found.as_ref().is_err_and(|failure| failure.errno == Errno::ENOENT)
-}
-
-/// The first entries that a subvolume lists in a directory; none where the directory is missing.
-async fn first_page(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<Vec<DirentPlus>> {
-    let fd = match at.fop(root, Opendir { gfid, xdata: None }).await {
-        Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Ok(Vec::new()),
-        opened => opened?.fd,
-    };
-    let xdata = Some(Dict::new().with(keys::XATTR_DHT_LINKTO, Value::Uint(256)));
-    let page = at.fop(root, Readdirp { gfid, fd, offset: 0, size: LIST_BYTES, xdata }).await;
-    drop(at.fop(root, Releasedir { gfid, fd, xdata: None }).await);
-    let mut entries = page?.entries;
-    entries.retain(|entry| !matches!(&entry.entry.name[..], b"." | b".."));
-    Ok(entries)
 }
 
 /// Looks up the attributes of an entry that was listed without a gfid, as a replica set does when it does not know

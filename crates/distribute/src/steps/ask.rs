@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_types::fop::{Lookup, LookupReply};
-use mortar_types::{Context, Dict, Gfid, Outcome, SubvolId, Value, keys};
+use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Releasedir};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolId, Value, keys};
 
 use crate::state::subvols::{Replies, Subvol, Subvols};
+
+/// The reply size of one READDIRP of an emptiness check, in bytes.
+pub(crate) const LIST_BYTES: u32 = 64 * 1024;
 
 /// Adds the keys that this layer needs to a lookup's xdata. Removes the gfid proposed for an inode without one: only a
 /// heal may assign it.
@@ -45,4 +48,18 @@ pub(crate) async fn look_everywhere(
         replies[id] = Some(reply);
     }
     replies
+}
+
+/// The first entries that a subvolume lists in a directory; none where the directory is missing.
+pub(crate) async fn first_page(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<Vec<DirentPlus>> {
+    let fd = match at.fop(root, Opendir { gfid, xdata: None }).await {
+        Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Ok(Vec::new()),
+        opened => opened?.fd,
+    };
+    let xdata = Some(Dict::new().with(keys::XATTR_DHT_LINKTO, Value::Uint(256)));
+    let page = at.fop(root, Readdirp { gfid, fd, offset: 0, size: LIST_BYTES, xdata }).await;
+    drop(at.fop(root, Releasedir { gfid, fd, xdata: None }).await);
+    let mut entries = page?.entries;
+    entries.retain(|entry| !matches!(&entry.entry.name[..], b"." | b".."));
+    Ok(entries)
 }

@@ -13,7 +13,7 @@ use crate::namespace::heal;
 use crate::namespace::heal::{layout_locks, view_commit};
 use crate::namespace::view::{View, directory_in};
 use crate::state::subvols::{Replies, Subvols};
-use crate::steps::ask::{look_everywhere, nameless};
+use crate::steps::ask::{first_page, look_everywhere, nameless};
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata, new_directory_xdata};
 
@@ -230,7 +230,10 @@ impl Directories {
         if !found.is_certain() {
             return Ok(Some(view));
         }
-        let parts: SubvolMap<Option<Part>> = if found.is_torn() {
+        let parts: SubvolMap<Option<Part>> = if was_only_on_first(root, set, &view).await? {
+            let (whole, empty) = (Part::new(COMMIT_INVALID, 0, u32::MAX), Part::empty(COMMIT_INVALID));
+            view.layout.slots().map(|id, _| Some(if id == SubvolId(0) { whole } else { empty }))
+        } else if found.is_torn() {
             let mut members = heal::members(set).await;
             for (id, member) in members.iter_mut() {
                 member.usable &= view.reply(id).is_some();
@@ -250,4 +253,12 @@ impl Directories {
         view.layout = Layout::new(slots);
         Ok(Some(view))
     }
+}
+
+/// Whether this is the root of a volume that has grown from one subvolume, where it needed no layout. Its names must stay
+/// there until a rebalance, because other clients may not know the new subvolumes yet.
+async fn was_only_on_first(root: &Context, set: &Subvols, view: &View) -> Outcome<bool> {
+    // A client that has begun to write this layout may have left empty parts.
+    let has_none = view.layout.slots().iter().all(|(_, slot)| slot.part().is_none_or(Part::is_empty));
+    Ok(view.gfid.is_root() && has_none && !first_page(root, set.get(SubvolId(0)), view.gfid).await?.is_empty())
 }
