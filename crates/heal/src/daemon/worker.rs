@@ -41,8 +41,8 @@ const WALKS_MAX: u8 = 5;
 /// process, and then no event reports what the brick missed.
 const INDEX_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// While a brick is down, the worker rests this many times as long as the sweep took. A brick that comes up ends the
-/// rest.
+/// While a brick is down, the worker rests this many times as long as the sweep took. A brick that comes or goes ends
+/// the rest.
 const RESTS_PER_SWEEP: u32 = 20;
 
 /// The wait before a fence is lifted. GlusterFS's clients retry a lost brick every 3 s, and must use the brick from the
@@ -69,12 +69,12 @@ pub(super) struct Worker {
     walks_left: AtomicU8,
 }
 
-/// Wakes the worker when a brick comes up.
+/// Wakes the worker when a brick comes or goes. A server that goes takes its healer along, perhaps in the middle of a file.
 struct Wake(Notify);
 
 impl UpcallSink for Wake {
     fn upcall(&self, upcall: Upcall) {
-        if matches!(upcall, Upcall::Up) {
+        if matches!(upcall, Upcall::Up | Upcall::Down) {
             self.0.notify_one();
         }
     }
@@ -170,7 +170,7 @@ impl Worker {
             let wait = wait.max(rest.min(self.heal_timeout));
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = self.wake.0.notified() => {}
+                () = self.wake.0.notified() => retry = RETRY_FIRST,
             }
         }
     }
