@@ -276,6 +276,7 @@ impl NameChanges {
             _ => None,
         };
         let mut opened = OpenedByCreate::new(&self.fds, ctx, &replies);
+        self.undo.take_back_if_misplaced(ctx, &request, &mut replies).await;
         let good = self.informed.after(plan, &request, &replies, begun.informed, know_file).await;
         // If no copy is informed, a set with a quorum keeps that result and refuses the change; a set without one goes
         // on.

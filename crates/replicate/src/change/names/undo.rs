@@ -37,15 +37,15 @@ enum Fate {
 impl Undo {
     /// Removes the new name that `request` has made on the copies in `strayed`, while the name is still locked. These
     /// copies stay accused: they lack the entry that made the others refuse. Renames, and failures here, are left to
-    /// the heal.
+    /// the heal. Returns the copies that have removed the name.
     pub(crate) async fn take_back_refused(
         &self,
         ctx: &Context,
         request: &Request,
         replies: &Replies,
         strayed: ChildSet,
-    ) {
-        let (Some((parent, name)), None) = request.made_and_removed() else { return };
+    ) -> ChildSet {
+        let (Some((parent, name)), None) = request.made_and_removed() else { return ChildSet::NONE };
         // Undo only where the reply has the requested gfid: a CREATE may have opened an existing file, perhaps its only
         // copy.
         let wanted = match request {
@@ -66,7 +66,25 @@ impl Undo {
             }
             _ => Unlink { parent, name, flags: 0, xdata: None }.into(),
         };
-        self.take_back(ctx, parent, made, &undo).await;
+        self.take_back(ctx, parent, made, &undo).await.select(|_, reply| matches!(reply, Some(Ok(_))))
+    }
+
+    /// Undoes a new name that a good copy has refused because the directory's layout has changed, and changes `replies`
+    /// to match. The others made it only because they lack the new layout, so they must not accuse that copy.
+    pub(crate) async fn take_back_if_misplaced(&self, ctx: &Context, request: &Request, replies: &mut Replies) {
+        let is_guard = |xdata: &Dict| xdata.contains(keys::PREOP_CHECK_FAILED);
+        let refusing = replies
+            .select(|_, reply| matches!(reply, Some(Err(failure)) if failure.xdata.as_ref().is_some_and(is_guard)));
+        let made = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
+        let (Some(first), false) = (refusing.first(), made.is_empty()) else { return };
+        let (Some((parent, _)), _) = request.made_and_removed() else { return };
+        let known = Box::pin(self.copies.refresh(ctx, &self.copies.inodes.get(parent), None)).await;
+        if known.is_ok_and(|known| known.readable.metadata.and(refusing).is_empty()) {
+            return;
+        }
+        for id in Box::pin(self.take_back_refused(ctx, request, replies, made)).await.iter() {
+            replies[id] = replies[first].clone();
+        }
     }
 
     /// Removes a name and syncs its directory. Without the sync, a power cut could keep the name and lose its removal, although the
