@@ -209,11 +209,25 @@ impl Dispatch {
             Request::Release(r) => self.close(r.fd),
             Request::Releasedir(r) => self.close(r.fd),
             Request::Inodelk(_) | Request::Finodelk(_) | Request::Entrylk(_) | Request::Fentrylk(_) => {
-                pass_lock(&self.children, &self.fds, ctx, request).await
+                self.pass_lock(ctx, request).await
             }
             // GlusterFS's AFR does not implement the remaining fops either (ICREATE, NAMELINK, PUT).
             _ => Err(Errno::ENOSYS.into()),
         }
+    }
+
+    /// The last holder of a sharded file's size may have changed it on some copies only. Mortar's bricks recall what this
+    /// client knows of the copies then; others do not.
+    async fn pass_lock(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let sized = match &request {
+            Request::Entrylk(lock) if lock.name.as_deref() == Some(keys::SHARD_SIZE_LOCK.as_bytes()) => Some(lock.gfid),
+            _ => None,
+        };
+        let reply = pass_lock(&self.children, &self.fds, ctx, request).await?;
+        if let Some(gfid) = sized.filter(|_| self.children.up().iter().any(|id| !self.children.get(id).promises())) {
+            self.reader.copies.inodes.get(gfid).recall();
+        }
+        Ok(reply)
     }
 
     /// LK. `abandoned` becomes true when the caller has stopped waiting.

@@ -293,7 +293,7 @@ impl Upcalls {
                 let changed = |recalled: &&Recalled| !recalled.is_everything() && recalled.flags & concerns_copies != 0;
                 for recalled in what.iter().filter(changed) {
                     if let Some(inode) = self.inodes.peek(recalled.gfid) {
-                        inode.forget();
+                        inode.recall();
                     }
                 }
                 self.upwards.tell(upcall);

@@ -26,6 +26,8 @@ const EVICTION_STEPS: usize = 2;
 pub(crate) struct Inode {
     pub(crate) gfid: Gfid,
     known: Mutex<Option<LastLookup>>,
+    /// When a brick has last said that `known` is stale. Lock this before `known`.
+    recalled: Mutex<Option<Instant>>,
     pub(crate) told_size: ToldSize,
     pub(crate) last_miss: LastMiss,
     pub(crate) data: KeptLock,
@@ -67,6 +69,7 @@ impl Inode {
         Self {
             gfid,
             known: Mutex::new(None),
+            recalled: Mutex::new(None),
             told_size: ToldSize::default(),
             last_miss: LastMiss::default(),
             data: KeptLock::new(),
@@ -99,7 +102,16 @@ impl Inode {
     }
 
     pub(crate) fn learn(&self, known: LastLookup) {
-        *self.known.lock() = Some(known);
+        let recalled = self.recalled.lock();
+        if recalled.is_none_or(|at| at <= known.learnt) {
+            *self.known.lock() = Some(known);
+        }
+    }
+
+    /// Like [`Self::forget`], and lookups that are under way are not cached either.
+    pub(crate) fn recall(&self) {
+        *self.recalled.lock() = Some(Instant::now());
+        self.forget();
     }
 
     /// Makes the next reader ask the bricks again.
