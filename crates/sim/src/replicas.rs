@@ -157,7 +157,8 @@ fn is_named(node: &Node) -> bool {
 }
 
 fn facts(node: &Node, with_data: bool) -> String {
-    let xattrs: BTreeMap<_, _> = node.xattrs.iter().filter(|(key, _)| !key.starts_with("trusted.afr.")).collect();
+    let is_healed = |key: &str| !key.starts_with("trusted.afr.") && !key.starts_with("trusted.mortar.");
+    let xattrs: BTreeMap<_, _> = node.xattrs.iter().filter(|(key, _)| is_healed(key)).collect();
     let entries: BTreeMap<_, _> =
         node.entries.iter().filter(|(name, _)| !name.starts_with(b".glusterfs-anonymous-inode-")).collect();
     let data = if with_data { numbers(&node.data) } else { Vec::new() };

@@ -20,10 +20,7 @@ impl DiskState {
     pub(super) fn lookup(&self, gfid: Gfid, parent: Gfid, name: &Bytes, xdata: Option<&Dict>) -> Result<Reply, Errno> {
         if name.is_empty() {
             let finds_unlinked = xdata.is_some_and(|xdata| xdata.contains(keys::UNLINKED_LOOKUP));
-            let is_found = |node: &&Node| {
-                node.nlink > 0 || finds_unlinked && node.xattrs.contains_key(keys::XATTR_SHARD_FILE_SIZE)
-            };
-            let node = self.tree.get(gfid).ok().filter(is_found).ok_or(Errno::ENOENT)?;
+            let node = self.tree.get(gfid).ok().filter(|node| node.nlink > 0 || finds_unlinked).ok_or(Errno::ENOENT)?;
             let xdata = Some(self.answers(node, xdata));
             return Ok(LookupReply { stat: node.iatt(), postparent: Iatt::default(), xdata }.into());
         }
@@ -161,8 +158,9 @@ impl DiskState {
     }
 
     pub(super) fn readdirp(&self, gfid: Gfid, offset: u64, size: u32, xdata: Option<&Dict>) -> Result<Reply, Errno> {
-        // Only distribute, which asks for the linkto xattr, and a full heal need xattrs in a listing.
-        let xdata = xdata.filter(|xdata| xdata.contains(keys::XATTR_DHT_LINKTO) || xdata.contains(keys::LIST_XATTR));
+        // Only distribute, shard and a full heal need xattrs in a listing.
+        let asking = [keys::XATTR_DHT_LINKTO, keys::XATTR_SHARD_FILE_SIZE, keys::LIST_XATTR];
+        let xdata = xdata.filter(|xdata| asking.iter().any(|key| xdata.contains(key)));
         let answers = |stat: &Iatt| {
             let mut answers = self.answers(self.tree.get(stat.gfid).ok()?, xdata);
             // Like Mortar's bricks, leave out the linkto xattr of a file that is not being migrated.

@@ -65,7 +65,10 @@ impl ManagedVolume {
             let fetch = || async { drop(hear.send_replace(Arc::clone(&newest.borrow()))) };
             let listen = async {
                 while announced.changed().await.is_ok() {
-                    tokio::time::sleep(Duration::from_millis(rng.below(HEARS_MS_MAX))).await;
+                    // A daemon stops the bricks that are removed. Here they run on, so no client may go on using them.
+                    let used = following.graph().replica_sets().len();
+                    let shrunk = announced.wait_for(|text| text.matches("type cluster/replicate").count() < used);
+                    drop(tokio::time::timeout(Duration::from_millis(rng.below(HEARS_MS_MAX)), shrunk).await);
                     fetch().await;
                 }
             };
