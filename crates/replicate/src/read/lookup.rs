@@ -206,6 +206,11 @@ impl Lookups {
                 let said = self.copies.changelogs.reports(&survey.replies);
                 let informed = self.copies.changelogs.find_informed(request.gfid, &said).await;
                 survey.parent_readable = Some(informed).filter(|informed| !informed.is_empty());
+                // A heal may have removed the inode meanwhile, and with it the evidence that its copy was stale.
+                if informed.is_empty() || informed.iter().any(|id| matches!(survey.replies[id], Some(Ok(_)))) {
+                    survey.replies = self.ask_all(ctx, survey.up, request, survey.bearers).await;
+                    survey.reports = survey.replies.map(|_, reply| report(reply.as_ref()));
+                }
             }
             None => {}
         }
