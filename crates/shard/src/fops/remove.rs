@@ -13,7 +13,7 @@ use mortar_types::{Context, Errno, Failure, Fd, Gfid, Iatt, Outcome, Reply, Requ
 use super::attributes::resized;
 use crate::format::{self, Form};
 use crate::geometry::Geometry;
-use crate::layer::{Layer, as_root};
+use crate::layer::{Layer, as_root, is_gone};
 use crate::steps::directories::Directory;
 use crate::steps::locks::HeldLock;
 use crate::steps::markers::{self, Marker};
@@ -82,7 +82,7 @@ async fn with_marker(
     };
     let removal = async {
         // Two clients may each remove one of the last two names. The second to get the lock sees that it is the last.
-        if names > 1 && layer.child.fop(&root, Stat { gfid, xdata: None }).await?.stat.nlink > 1 {
+        if names > 1 && has_several_names(layer, &root, gfid).await? {
             return layer.child.call(ctx, request).await;
         }
         let is_marked = match markers::write(layer, &root, marker).await {
@@ -101,6 +101,14 @@ async fn with_marker(
     }
     sweep::wake(layer);
     outcome
+}
+
+async fn has_several_names(layer: &Layer, root: &Context, gfid: Gfid) -> Outcome<bool> {
+    match layer.child.fop(root, Stat { gfid, xdata: None }).await {
+        // Another client has removed or replaced the file, which must not fail a rename over its name.
+        Err(failure) if is_gone(&failure) => Ok(false),
+        found => Ok(found?.stat.nlink > 1),
+    }
 }
 
 /// Whether a file is removed although its marker could not be written. A full volume must let files go.
