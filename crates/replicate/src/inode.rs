@@ -105,6 +105,8 @@ impl Inode {
         let recalled = self.recalled.lock();
         if recalled.is_none_or(|at| at <= known.learnt) {
             *self.known.lock() = Some(known);
+        } else {
+            cov_mark::hit!(recall_has_overtaken_a_lookup);
         }
     }
 

@@ -210,6 +210,9 @@ impl Lookups {
                 if informed.is_empty() || informed.iter().any(|id| matches!(survey.replies[id], Some(Ok(_)))) {
                     survey.replies = self.ask_all(ctx, survey.up, request, survey.bearers).await;
                     survey.reports = survey.replies.map(|_, reply| report(reply.as_ref()));
+                    if !survey.replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_)))) {
+                        cov_mark::hit!(stale_copy_has_gone_during_a_lookup);
+                    }
                 }
             }
             None => {}

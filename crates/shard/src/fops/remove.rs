@@ -106,7 +106,10 @@ async fn with_marker(
 async fn has_several_names(layer: &Layer, root: &Context, gfid: Gfid) -> Outcome<bool> {
     match layer.child.fop(root, Stat { gfid, xdata: None }).await {
         // Another client has removed or replaced the file, which must not fail a rename over its name.
-        Err(failure) if is_gone(&failure) => Ok(false),
+        Err(failure) if is_gone(&failure) => {
+            cov_mark::hit!(victim_has_gone);
+            Ok(false)
+        }
         found => Ok(found?.stat.nlink > 1),
     }
 }

@@ -1,7 +1,6 @@
 //! Runs seeds of a scenario in one process and says which failed, and how to see one again.
 //!
-//! `mortar-sim --seeds 0..1000 --scenario replicate3 [--faults all] [--plant dropped-pre-op] [--operations 40]
-//! [--contended] [--caches] [--busy] [--folders] [--leads] [--unlisted] [--rule maildir] [--shrink] [--jobs 2] [--trace]`
+//! `crates/sim/README.md` has the options.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -25,6 +24,7 @@ struct Arguments {
     faults: String,
     jobs: u64,
     shrink: bool,
+    marks: bool,
 }
 
 fn main() -> Result<ExitCode> {
@@ -43,7 +43,9 @@ fn main() -> Result<ExitCode> {
                     if seed >= arguments.to {
                         return;
                     }
+                    let survey = arguments.marks.then(cov_mark::survey).inspect(|_| eprintln!("marks of seed {seed}"));
                     let report = run(&Setup { seed, ..arguments.setup });
+                    drop(survey);
                     for line in &report.lines {
                         println!("{line}");
                     }
@@ -144,6 +146,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         faults: "kill,partition,disk,spikes".to_owned(),
         jobs: 1,
         shrink: false,
+        marks: false,
     };
     while let Some(word) = words.next() {
         let mut value = || words.next().with_context(|| format!("{word} needs a value"));
@@ -181,6 +184,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--sharded" => (arguments.setup.managed, arguments.setup.sharded) = (true, true),
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
+            "--marks" => arguments.marks = true,
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),
         }
@@ -188,6 +192,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
     let Setup { scenario, faults, caches, rule, managed, .. } = arguments.setup;
     if (rule.is_some() || managed) && scenario == Scenario::Distribute {
         bail!("--rule, --managed and --sharded need a scenario with replica sets");
+    }
+    if arguments.marks && arguments.jobs > 1 {
+        bail!("--marks counts one seed at a time: leave out --jobs");
     }
     if rule.is_some() && (faults.cuts_power() || caches && faults.may_refuse()) {
         bail!("--rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause");

@@ -231,6 +231,7 @@ impl Directories {
             return Ok(Some(view));
         }
         let parts: SubvolMap<Option<Part>> = if was_only_on_first(root, set, &view).await? {
+            cov_mark::hit!(root_stays_on_the_first_subvolume);
             let (whole, empty) = (Part::new(COMMIT_INVALID, 0, u32::MAX), Part::empty(COMMIT_INVALID));
             view.layout.slots().map(|id, _| Some(if id == SubvolId(0) { whole } else { empty }))
         } else if found.is_torn() {

@@ -83,6 +83,7 @@ impl Undo {
             return;
         }
         for id in Box::pin(self.take_back_refused(ctx, request, replies, made)).await.iter() {
+            cov_mark::hit!(misplaced_name_is_taken_back);
             replies[id] = replies[first].clone();
         }
     }
