@@ -147,7 +147,11 @@ impl<'a> DataHeal<'a> {
         let size_of = |child| looks.get(child).map_or(0, |look| look.stat.size);
         let size = size_of(self.plan.source);
         let unfit = self.full_sinks().filter(|child| size_of(child) != size);
-        self.mark(accuse_short(&self.read, self.session.there, unfit.filter(|child| size_of(child) < size))).await?;
+        let short = unfit.filter(|child| size_of(child) < size);
+        if short.iter().any(|child| self.read.accusers(child) == 0) {
+            cov_mark::hit!(heal_accuses_a_short_copy);
+        }
+        self.mark(accuse_short(&self.read, self.session.there, short)).await?;
         debug_assert!(unfit.and(self.plan.sources).is_empty(), "a heal never changes the size of a good copy");
         let request = |_| Truncate { gfid: self.gfid, offset: size, xdata: None };
         let failed = self.session.failures(unfit, request).await;

@@ -499,6 +499,7 @@ impl<'a> Move<'a> {
     async fn point_to_others(&self) -> Result<(), Error> {
         let Some(layer) = self.migration.layer else { return Ok(()) };
         for name in &self.others {
+            cov_mark::hit!(other_name_gets_its_link_file);
             match layer.point_to(&Mover::new().ctx, name.parent, &name.name).await {
                 Err(failure) if !super::is_absent(failure.errno) => {
                     return Err(lock_error(self.target(), failure.errno));
@@ -518,6 +519,9 @@ impl<'a> Move<'a> {
         let facts = |look: &FileState| (look.mode(), look.stat.uid, look.stat.gid, look.stat.atime, look.stat.mtime);
         if last.is_link() || facts(&last) == facts(look) {
             return Ok(());
+        }
+        if last.mode() != look.mode() {
+            cov_mark::hit!(new_mode_follows_a_moved_file);
         }
         self.flip_to(&Iatt { mode: last.mode(), ..last.stat }).await
     }

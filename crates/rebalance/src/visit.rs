@@ -352,6 +352,9 @@ impl OneDirectory<'_> {
             }
             listing.close().await;
             if is_moving || misplaced.len() > MISPLACED_MAX {
+                if is_moving {
+                    cov_mark::hit!(moving_file_keeps_its_directory_unsettled);
+                }
                 return Ok(false);
             }
         }
@@ -375,6 +378,9 @@ impl OneDirectory<'_> {
     async fn forget_move(&self, entry: Entry, at: SubvolId, layout: &Layout) -> bool {
         let hashed = layout.search(self.crawl.volume.layer.options().names.of(&entry.name)).unwrap_or(at);
         let forgotten = self.one_file(entry, at, hashed, &Arc::default()).migrate(at, Duration::ZERO).await;
+        if matches!(forgotten, Ok(Moved::Link)) {
+            cov_mark::hit!(pointer_of_an_interrupted_move_is_removed);
+        }
         matches!(forgotten, Ok(Moved::Link | Moved::Skipped(SkipReason::HardLinks | SkipReason::Gone)))
     }
 

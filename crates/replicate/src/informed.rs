@@ -67,6 +67,9 @@ impl Changelogs {
         let mut found = Vec::new();
         for above in self.ancestries(has_it, gfid).await {
             let informed = self.informed_above(&above.directories, reports).await;
+            if informed.is_none() && above.is_parked {
+                cov_mark::hit!(parked_file_counts_as_removed);
+            }
             found.extend(informed.or_else(|| above.is_parked.then_some(lacking)));
         }
         // Different names of the file may give different results. "Removed" takes precedence over "new".
@@ -132,6 +135,9 @@ impl Changelogs {
         for path in path::paths(&ctx, child, gfid).await.into_iter().take(PATHS_MAX) {
             let steps = path::steps(&ctx, child, gfid, &path).await.ok().flatten().unwrap_or_default();
             let is_parked = path.strip_prefix(b"/").is_some_and(|path| path.starts_with(ANONYMOUS_INODE_PREFIX));
+            if !steps.is_empty() && !self.children.root_gfid().is_root() {
+                cov_mark::hit!(path_begins_above_the_mounted_folder);
+            }
             let left_out = if is_parked { 2 } else { 0 };
             let directories = steps.into_iter().skip(left_out).rev().map(|(dir, _)| dir).collect();
             found.push(Ancestry { directories, is_parked });

@@ -104,6 +104,7 @@ pub(crate) async fn check(
     }
     let made = children.everybody().minus(miss.by);
     if made.iter().all(|id| matches!(errno(id), Some(Errno::ENOENT | Errno::ESTALE | Errno::EBADF | Errno::EBADFD))) {
+        cov_mark::hit!(own_write_has_gone_with_the_file);
         return Err(Errno::ESTALE.into());
     }
     if made.iter().any(|id| errno(id) == Some(Errno::ENOTCONN)) {
@@ -112,6 +113,7 @@ pub(crate) async fn check(
     let away = made.minus(children.up());
     let Some(lost) = away.iter().filter_map(|id| children.went_down(id)).max() else { return Ok(None) };
     if lost.elapsed() < AWAITED_FOR {
+        cov_mark::hit!(copy_with_own_write_is_awaited);
         return Ok(Some(lost + AWAITED_FOR));
     }
     tracing::warn!(gfid = %inode.gfid, layer = %children.layer, "a copy that lacks the last change serves alone");

@@ -312,13 +312,19 @@ fn leave_nameless_inode(
 ) -> Outcome<Option<Arc<Subvol>>> {
     match (open, &now) {
         (Some(open), Ok(None)) => open.is_nameless.store(true, Ordering::Relaxed),
-        (Some(open), Ok(Some(_))) => open.leave(at),
+        (Some(open), Ok(Some(_))) => {
+            cov_mark::hit!(open_file_has_left_its_brick);
+            open.leave(at);
+        }
         _ => {}
     }
     match now {
         Ok(now) => Ok(now),
         // The file is on a subvolume that does not answer.
-        Err(failure) if stat_of(reply).is_some_and(linkto::may_be_link) => Err(failure),
+        Err(failure) if stat_of(reply).is_some_and(linkto::may_be_link) => {
+            cov_mark::hit!(file_has_left_for_a_silent_brick);
+            Err(failure)
+        }
         Err(_) => Ok(None),
     }
 }

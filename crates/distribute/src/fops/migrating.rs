@@ -152,6 +152,7 @@ impl Moves {
         let Ok(here) = look_at(root, at, change.gfid).await else { return Ok(()) };
         let set = self.members.set();
         let Some(target) = has_come_to(root, &set, &here.stat, here.xdata.as_ref()).await else { return Ok(()) };
+        cov_mark::hit!(attributes_are_set_at_the_target_too);
         set.get(target).fop(root, change).await.map(drop)
     }
 

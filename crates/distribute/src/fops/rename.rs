@@ -413,6 +413,7 @@ async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Re
     if !is_pointer || renamed.as_ref().err().is_none_or(|failure| failure.errno != Errno::ENOENT) {
         return renamed;
     }
+    cov_mark::hit!(rename_makes_its_missing_link_file);
     let old = (request.old_parent, &request.old_name);
     links::make_link(&internal(ctx), at, old, &sides.source.stat, &sides.source_cached).await?;
     at.fop(ctx, request.clone()).await

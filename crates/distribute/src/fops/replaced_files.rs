@@ -94,6 +94,7 @@ impl Replacements {
         if here.stat.gfid != *gfid || linkto::target(&here.stat, here.xdata.as_ref()).is_some() {
             return Ok(());
         }
+        cov_mark::hit!(replaced_file_loses_its_name_later);
         links::unlink_part(root, at, *parent, name).await.map(drop)
     }
 }

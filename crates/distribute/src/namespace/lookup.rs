@@ -379,7 +379,10 @@ impl Lookups {
         }
         let lookup = Lookup { parent: dir.gfid, name: name.clone(), ..nameless(Gfid::NULL) };
         match self.find_everywhere(&internal(ctx), &lookup, dir, None).await {
-            Ok(_) => Ok(true),
+            Ok(_) => {
+                cov_mark::hit!(new_name_is_found_by_asking_everywhere);
+                Ok(true)
+            }
             Err(failure) if failure.errno == Errno::ENOENT => Ok(false),
             Err(failure) => Err(failure),
         }

@@ -45,6 +45,7 @@ async fn redirect(root: &Context, at: &Arc<Subvol>, made: &Iatt, target: &Arc<Su
     let (gfid, is_link) = (made.gfid, linkto::may_be_link(made));
     // The file is at the target already, so a mark that says "being copied" is stale.
     if !is_link && (made.nlink == 1 || linkto::phase(made) == Phase::Copying) {
+        cov_mark::hit!(remains_get_the_mode_of_a_link_file);
         make_mode_of_link(root, at, gfid).await?;
     }
     if made.nlink > 1 || made.size > 0 || !is_link {

@@ -110,6 +110,9 @@ impl Maker<'_> {
         let (gfid, children) = (self.model.stat.gfid, self.session.set.children.len());
         let copies = self.session.look_asking(gfid, ChildSet::only(sink), Dict::new()).await;
         let Some(copy) = copies.get(sink) else { return Ok(()) };
+        if copy.stat.size > 0 {
+            cov_mark::hit!(heal_names_a_file_that_was_only_open);
+        }
         let withdrawal =
             Correction { pending: SubvolMap::from_fn(children, |child| -i32::from(child == sink)), dirty: 0 };
         let corrections = |slot| {

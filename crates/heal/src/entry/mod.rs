@@ -388,6 +388,7 @@ impl<'a> EntryHeal<'a> {
         for (child, names) in names.iter() {
             let (Some(names), Some(crawl)) = (names, &mut crawl[child]) else { continue };
             if begun.leaves_sources_uncompared() {
+                cov_mark::hit!(mark_of_a_crash_stays_for_the_sources);
                 crawl.dirty = 0;
             }
             // A copy that accuses anew does not have the changed names in its index, so all names are to be compared.

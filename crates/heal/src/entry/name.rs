@@ -90,7 +90,11 @@ impl NameHeal<'_> {
                 let failures = plan.delete.iter().map(|sink| (sink, Error::NotAllUp)).collect();
                 return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
             }
-            kept => kept.unwrap_or(plan),
+            Some(kept) => {
+                cov_mark::hit!(heal_keeps_a_last_name);
+                kept
+            }
+            None => plan,
         };
         let plan = self.without_lost_contents(plan, &found.seen).await?;
         let plan = self.without_former_name(plan, found).await?;
@@ -123,9 +127,11 @@ impl NameHeal<'_> {
         }
         for child in plan.create.iter() {
             let there = self.session.exists(child, model.gfid).await?;
-            if there.is_none_or(|there| there.nlink != 1 || there.ctime <= model.ctime)
-                || !last_name::name_stays(self.session, child, model.gfid, None).await?
-            {
+            if there.is_none_or(|there| there.nlink != 1 || there.ctime <= model.ctime) {
+                return Ok(plan);
+            }
+            if !last_name::name_stays(self.session, child, model.gfid, None).await? {
+                cov_mark::hit!(name_that_will_go_is_no_new_name);
                 return Ok(plan);
             }
         }

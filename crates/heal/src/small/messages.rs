@@ -190,6 +190,9 @@ async fn copy(session: &Session<'_>, files: &[&Planned<'_>]) -> bool {
     let copies = session.there.iter().map(async |sink| {
         let files =
             files.iter().filter(|planned| planned.copy_to(sink).is_some() || planned.plan.marks.is_dirty_on(sink));
+        if files.clone().any(|planned| planned.copy_to(sink).is_none()) {
+            cov_mark::hit!(dirty_source_is_synced);
+        }
         let gfids: Vec<Gfid> = files.clone().map(|planned| planned.file.gfid).collect();
         let before = files.clone().flat_map(|planned| planned.requests(sink)).collect();
         let unlocked = files.filter(|planned| planned.unlocked_early().contains(sink));

@@ -43,6 +43,9 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Option<Healed>
     }
     let sinks = copy.map_or(ChildSet::NONE, |copy| copy.sinks);
     let synced = sinks.or(session.there.filter(|child| marks.is_dirty_on(child)));
+    if synced != sinks {
+        cov_mark::hit!(dirty_source_is_synced);
+    }
     all_done(session.sync(gfid, FileType::Regular, synced).await)?;
     if !marks.are_none {
         session.correct(gfid, FileType::Regular, &marks.corrections, None).await?;

@@ -17,6 +17,9 @@ impl Move<'_> {
         let there = by_name(self.migration.subvolumes, name);
         let there = there.ok_or_else(|| Error::UnknownTarget(name.to_owned()))?;
         if let Some((place, copy)) = self.find_elsewhere(there).await? {
+            if place != there {
+                cov_mark::hit!(file_has_moved_on_from_its_target);
+            }
             self.migration.target = place;
             tracing::info!(gfid = %self.file().gfid, target = self.target().name(), "finishing a move that was cut off");
             return self.finish_cut_off(look, &copy).await.map(Some);
@@ -113,7 +116,10 @@ impl Move<'_> {
     pub(super) async fn adopt_link(&self) -> Result<FileState, Error> {
         let (mover, file, target) = (self.mover, self.file(), self.target());
         match mover.look_at_inode(file.gfid, target).await? {
-            Some(there) if there.is_link() => links::link(mover, file, target).await?,
+            Some(there) if there.is_link() => {
+                cov_mark::hit!(link_file_of_another_name_is_adopted);
+                links::link(mover, file, target).await?;
+            }
             Some(_) => return Err(Error::TwoFiles { subvolume: target.name().to_owned() }),
             None => {}
         }
@@ -126,6 +132,7 @@ impl Move<'_> {
     pub(super) async fn forget_other_names(&self, count: u32) -> Result<(), Error> {
         let others = links::other_names(self.mover, self.file(), self.target(), count).await?;
         for other in others.ok_or_else(|| lock_error(self.target(), Errno::EAGAIN))? {
+            cov_mark::hit!(link_file_loses_an_old_name);
             unlink(self.mover, &other, self.target(), only_if_link()).await?;
         }
         Ok(())
@@ -149,6 +156,7 @@ impl Move<'_> {
                 if let Some(last) = self.mover.look(self.file(), source, false).await?
                     && linkto::phase(&last.stat) == Phase::Copying
                 {
+                    cov_mark::hit!(restored_marks_of_a_move_are_removed);
                     self.set_mode(source, last.unmarked_mode()).await?;
                 }
                 self.remove_xattr(source, XATTR_MODE).await?;

@@ -88,6 +88,9 @@ impl AttributeChanges {
             }
             Mark::Accuse(missed) => {
                 inode.distrust_metadata(*missed);
+                if kind == FileType::Regular && !missed.and(gone).is_empty() {
+                    cov_mark::hit!(attributes_change_on_a_file_that_a_copy_lacks);
+                }
                 let pending = verdict::attribute_accusations(*missed, gone, self.children.len(), kind);
                 let recorded = self.changelogs.record(inode.gfid, verdict.done, &pending, lower, None).await;
                 give_back(hold.as_ref());

@@ -136,6 +136,9 @@ impl DataChanges {
         let terms = Terms { slot: Slot::Data, quorum: self.children.quorum, good: Some(targets.good), refused };
         let short =
             if was_alone { verdict::found_short(&sizes_before(&replies), targets.good) } else { ChildSet::NONE };
+        if !short.is_empty() {
+            cov_mark::hit!(change_finds_a_short_copy);
+        }
         let verdict = verdict::judge(&outcomes(&replies), &terms).with_stale(short, targets.good);
         let verdict = self.changelogs.fences.confirm(verdict, &replies, removed.or(gone(&replies))).await;
         let is_synced = keep_sync_of_all(&mut replies, &verdict);

@@ -532,6 +532,9 @@ impl KeptLocks {
             Some(first @ NameLock::Own(_)) => first.valid(),
             _ => self.children.everybody(),
         };
+        if first.is_some() && !self.children.up().minus(among).is_empty() {
+            cov_mark::hit!(second_name_is_not_locked_on_a_returned_brick);
+        }
         self.lock_once(call, among).await.map(NameLock::Own)
     }
 

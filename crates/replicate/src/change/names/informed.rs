@@ -97,6 +97,9 @@ impl Informed {
                 return None;
             }
             if self.children.is_quorum(informed.and(targets)) {
+                if !targets.minus(informed).is_empty() && !self.children.is_quorum(know_both.and(targets)) {
+                    cov_mark::hit!(stale_copy_is_left_out_of_rmdir);
+                }
                 // A copy that has missed names may take the victim for empty, and remove what the others refuse to.
                 targets = targets.and(informed);
             }
@@ -142,7 +145,12 @@ impl Informed {
             return targets;
         }
         let informed = self.copies.changelogs.informed_of(parent).await;
-        if targets.minus(informed).is_empty() { having } else { targets }
+        if targets.minus(informed).is_empty() {
+            cov_mark::hit!(name_on_one_copy_is_taken);
+            having
+        } else {
+            targets
+        }
     }
 
     /// Turns EEXIST into a plain failure where a change that is repeated has met its own new name. The lead made that
@@ -155,6 +163,7 @@ impl Informed {
         let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
         let found = self.children.broadcast(&Context::internal(Context::default().pid), refusing, &lookup.into()).await;
         for id in refusing.iter().filter(|id| named(found[*id].as_ref()).is_some_and(|(gfid, _)| gfid == made)) {
+            cov_mark::hit!(repeat_meets_its_own_name);
             replies[id] = Some(Err(Errno::EIO.into()));
         }
     }

@@ -108,6 +108,7 @@ impl LastNames {
         };
         let mut is_recorded = true;
         if !emptied.is_empty() && !keeping.is_empty() {
+            cov_mark::hit!(copy_that_lost_its_last_name_is_accused);
             tracing::info!(%gfid, "some copies have removed a file that has other names on the rest");
             let pending = verdict::new_inode_accusations(emptied, replies.len(), NewInode::Regular);
             let marked = self.changelogs.mark_with(gfid, keeping, &pending, Changelog::CLEAN, None).await;

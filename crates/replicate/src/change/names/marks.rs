@@ -131,8 +131,11 @@ impl NameMarks {
                 }
                 // The new name of a rename comes first, and no failure skips a directory. With an accusation in the old
                 // directory alone, a heal could remove the file from both.
-                let mut outcome = Ok(());
+                let mut outcome: Outcome<()> = Ok(());
                 for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE).into_iter().rev() {
+                    if outcome.is_err() {
+                        cov_mark::hit!(missed_rename_is_recorded_after_a_failure);
+                    }
                     self.inodes.get(parent).distrust_data(*missed);
                     let recorded = self.changelogs.mark(parent, verdict.done, *missed, Slot::Entry, lower, xdata).await;
                     let checked = self.changelogs.must_be_recorded(&recorded);

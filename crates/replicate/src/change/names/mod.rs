@@ -173,17 +173,24 @@ impl NameChanges {
         }
         let mut refused = locks.iter().find_map(|(_, lock)| lock.refused());
         if self.informed.is_removed(plan, targets, refused).await {
+            cov_mark::hit!(directory_is_left_only_on_stale_copies);
             targets = ChildSet::NONE;
         }
         let (quorum, takes_away) = (self.children.quorum, takes_away(request));
         let informed = if takes_away { self.informed.lately(plan).await } else { self.informed.remembered(plan) };
         let others = targets.minus(self.last_names.that_keep_contents(plan, request, targets).await);
         if informed.is_none_or(|informed| !informed.and(others).is_empty()) {
+            if others != targets {
+                cov_mark::hit!(only_good_contents_keep_their_name);
+            }
             targets = others;
         }
         let mut raised = Raised { at: Vec::new(), informed: Vec::new(), witnesses: targets };
         let needs_mark = Start { targets, children: self.children.len(), quorum, takes_away }.needs_mark(informed);
         if !self.is_optimistic || needs_mark {
+            if informed.is_none() && needs_mark && targets == self.children.everybody() {
+                cov_mark::hit!(unknown_copies_are_doubted);
+            }
             refused = refused.or(self.marks.raise(plan, &mut targets, &mut raised).await);
         }
         let Raised { at: marked, informed, witnesses } = raised;
@@ -198,7 +205,11 @@ impl NameChanges {
                 refused = refused.or(Some(Errno::EIO));
             }
             NameChangeStep::Compare(models) => {
-                targets = self.informed.with_same_names(plan, targets, models).await;
+                let same = self.informed.with_same_names(plan, targets, models).await;
+                if same != targets && informed.iter().copied().fold(targets, ChildSet::and).is_empty() {
+                    cov_mark::hit!(names_differ_and_no_copy_can_judge);
+                }
+                targets = same;
                 refused = refused.or(Some(Errno::EIO));
             }
         }
@@ -217,6 +228,8 @@ impl NameChanges {
         // A lead that was lost may have made the change on some copies, and only these marks tell a heal of that.
         if !is_repeat(request) {
             self.marks.lower(plan, &marked).await;
+        } else if marked.iter().any(|at| !at.is_empty()) {
+            cov_mark::hit!(refused_repeat_leaves_its_dirty_marks);
         }
         for (_, lock) in &locks {
             lock.give_back();
@@ -287,6 +300,9 @@ impl NameChanges {
         let can_undo = matches!(request.made_and_removed(), (Some(_), None));
         let refusal = refusal::find(&outcomes(&replies), informed, self.children.quorum);
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_certain || can_undo) {
+            if informed.is_empty() {
+                cov_mark::hit!(quorum_of_accused_copies_has_the_name);
+            }
             self.record_refusal(ctx, &request, plan, begun, &refusal, &replies).await?;
             return answer(replies, Answer::Error(refusal.errno));
         }

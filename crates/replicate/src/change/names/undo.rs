@@ -95,6 +95,9 @@ impl Undo {
         let mut replies = self.children.broadcast(&ctx, made, removal).await;
         // Only Mortar's bricks sync a directory that is not open.
         let removed = replies.select(|id, reply| matches!(reply, Some(Ok(_))) && self.children.get(id).compounds());
+        if !removed.is_empty() {
+            cov_mark::hit!(name_that_is_taken_back_is_synced);
+        }
         let sync = Fsyncdir { gfid: parent, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
         for (id, reply) in self.children.broadcast(&ctx, removed, &sync.into()).await.iter() {
             if let Some(Err(failure)) = reply {
@@ -115,7 +118,10 @@ impl Undo {
         let replies = self.look(ctx, link.gfid, targets).await;
         let having = named(&replies);
         match self.fate(ctx, link.gfid, having, lacking(&replies)).await {
-            Fate::Gone | Fate::KnownBy(_) => having,
+            Fate::Gone | Fate::KnownBy(_) => {
+                cov_mark::hit!(link_is_refused_before_it_is_made);
+                having
+            }
             Fate::Stays => ChildSet::NONE,
         }
     }
@@ -148,7 +154,10 @@ impl Undo {
         for id in taken.select(|_, reply| matches!(reply, Some(Ok(_)))).iter() {
             replies[id] = Some(Err(Errno::ENOENT.into()));
         }
-        taken.iter().any(|(_, reply)| matches!(reply, Some(Err(_)))).then(|| lacking(replies))
+        taken.iter().any(|(_, reply)| matches!(reply, Some(Err(_)))).then(|| {
+            cov_mark::hit!(link_cannot_be_taken_back);
+            lacking(replies)
+        })
     }
 
     /// What became of the file that the copies in `made` still have, and those in `gone` do not.
@@ -177,6 +186,9 @@ impl Undo {
         let have_missed_it = gone.minus(changelogs.missed_by(gfid, &as_answered).await).is_empty();
         let is_uneven = self.children.may_be_uneven() && made.minus(informed).is_empty();
         if have_missed_it || is_uneven || !named(&self.look(ctx, gfid, gone).await).is_empty() {
+            if gone.iter().any(|id| reports[id] != PresenceReport::Absent) {
+                cov_mark::hit!(copy_has_died_or_healed_since_it_refused_a_link);
+            }
             return Fate::Stays;
         }
         Fate::Gone

@@ -42,6 +42,7 @@ impl KeptLocks {
         if refused == Some(Belief::FENCED) {
             return Err(Belief::FENCED.into());
         }
+        cov_mark::hit!(lock_waits_for_all_after_an_outage);
         self.children.wait_for_all().await;
         Ok(())
     }
