@@ -12,7 +12,7 @@ use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::last_contents::{NamedFile, must_keep_name};
 use mortar_logic::replicate::verdict::{self, NewInode};
 use mortar_types::fop::{Lookup, LookupReply};
-use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Pid, Reply, Request, Value, keys};
 
 use super::Plan;
 use crate::all_children::Replies;
@@ -82,7 +82,7 @@ impl LastNames {
     /// Accuses the copies on which the file `removed` lost its last name while other copies still have a name for it.
     /// The accusation is recorded on those other copies before the caller gets its reply. It is made under the data
     /// lock, so that writers check the copies again.
-    pub(crate) async fn accuse_emptied(&self, removed: Option<Hint>, replies: &Replies) -> Outcome<()> {
+    pub(crate) async fn accuse_emptied(&self, ctx: &Context, removed: Option<Hint>, replies: &Replies) -> Outcome<()> {
         let names = replies.map(|_, reply| match reply {
             Some(Ok(reply)) => reply.xdata()?.get_u64(keys::GET_LINK_COUNT),
             _ => None,
@@ -95,7 +95,13 @@ impl LastNames {
         let Some(Hint { gfid, kind: FileType::Regular }) = removed else { return Ok(()) };
         let inode = self.inodes.get(gfid);
         // If locking fails because a brick was just lost, go on: the mark still informs every later client.
-        let hold = self.locks.hold_inode(&inode, LockKind::Data, None).await;
+        let hold = if ctx.pid == Pid::REBALANCE {
+            // A mover has taken that lock itself, past this layer.
+            cov_mark::hit!(mover_does_not_wait_for_its_own_lock);
+            None
+        } else {
+            self.locks.hold_inode(&inode, LockKind::Data, None).await.ok()
+        };
         // The hint may be stale, so check which copies have the file.
         let reports = self.changelogs.reports_of(gfid).await;
         let emptied = emptied.filter(|id| reports[id] == PresenceReport::Absent);
@@ -115,7 +121,7 @@ impl LastNames {
             is_recorded = marked.is_recorded();
             inode.forget();
         }
-        if let Ok(hold) = hold {
+        if let Some(hold) = hold {
             hold.give_back();
         }
         if is_recorded { Ok(()) } else { Err(Errno::EIO.into()) }

@@ -323,7 +323,7 @@ impl NameChanges {
         if verdict.done != self.children.everybody() {
             self.last_names.doubt_link_count(&request, removed);
         }
-        let accused = self.last_names.accuse_emptied(removed, &replies).await;
+        let accused = self.last_names.accuse_emptied(ctx, removed, &replies).await;
         self.marks.settle(plan, &verdict, &begun.marked, &replies).await?;
         accused?;
         if verdict.mark != Mark::StayDirty {
