@@ -76,6 +76,7 @@ impl Dispatch {
         let hints = Arc::new(Hints::default());
         let leads = Arc::new(Leads::new(children(), options.asks_leads));
         let data = Arc::new(DataChanges {
+            copies: Arc::clone(&reader.copies),
             children: children(),
             fds: fds(),
             inodes: inodes(),

@@ -13,9 +13,9 @@ use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
 
-use super::Tries;
 use super::led::{Leads, stay_if_shared};
 use super::unsynced::Unsynced;
+use super::{Tries, stale_stat};
 use crate::all_children::{Replies, answer, outcomes};
 use crate::changelogs::Changelogs;
 use crate::children::Children;
@@ -25,7 +25,7 @@ use crate::locks::gate::Range;
 use crate::locks::kept::{Hold, KeptLocks, LockKind};
 use crate::locks::{gone, is_gone};
 use crate::missed::{self, GoodCopies};
-use crate::read::copies::BELIEVED_FOR;
+use crate::read::copies::{BELIEVED_FOR, Copies};
 
 /// One change of contents.
 pub(crate) struct Change {
@@ -59,6 +59,7 @@ pub(crate) struct DataChanges {
     pub(crate) children: Arc<Children>,
     pub(crate) fds: Arc<Fds>,
     pub(crate) inodes: Arc<Inodes>,
+    pub(crate) copies: Arc<Copies>,
     pub(crate) changelogs: Arc<Changelogs>,
     pub(crate) locks: Arc<KeptLocks>,
     pub(crate) unsynced: Arc<Unsynced>,
@@ -140,7 +141,9 @@ impl DataChanges {
             cov_mark::hit!(change_finds_a_short_copy);
         }
         let verdict = verdict::judge(&outcomes(&replies), &terms).with_stale(short, targets.good);
-        let verdict = self.changelogs.fences.confirm(verdict, &replies, removed.or(gone(&replies))).await;
+        let lacking = removed.or(gone(&replies));
+        let verdict = self.changelogs.fences.confirm(verdict, &replies, lacking).await;
+        let corrected = stale_stat::correct(&self.copies, ctx, &inode, &mut replies, lacking).await;
         let is_synced = keep_sync_of_all(&mut replies, &verdict);
         let kind = if is_synced { BurstChange::Write { durable: true } } else { kind };
         if replies.iter().any(|(_, reply)| wants_lock(reply.as_ref())) {
@@ -173,7 +176,7 @@ impl DataChanges {
                 self.unsynced.note(inode.gfid, ChangedAspect::Contents, verdict.done, &sessions).await;
             }
         }
-        answer(replies, verdict.answer)
+        answer(replies, verdict.answer).and_then(|reply| corrected.map(|()| reply))
     }
 
     /// Adapts an FSYNC, or the sync that follows a WRITE, to the `good` copies and to those that it is sent to.
@@ -339,6 +342,7 @@ impl DataChanges {
             let alone = Request::from(Fsync { datasync, ..request.clone() });
             let mut replies = self.fds.send(ctx, &alone, up, fd.as_ref(), None).await;
             if replies.iter().all(|(_, reply)| matches!(reply, Some(Ok(_)))) {
+                stale_stat::correct(&self.copies, ctx, &inode, &mut replies, ChildSet::NONE).await?;
                 self.unsynced.note_synced(inode.gfid, up).await;
                 return replies.iter_mut().find_map(|(_, reply)| reply.take()).unwrap_or(Err(Errno::ENOTCONN.into()));
             }

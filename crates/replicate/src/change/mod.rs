@@ -6,6 +6,7 @@
 //! * [`led`]: writes that a brick makes, because other clients write to the same file;
 //! * [`lost`]: changes that a power cut may have taken from every copy;
 //! * [`open`]: opening and syncing directories;
+//! * [`stale_stat`]: attributes in the replies of copies that have missed a change of them;
 //! * [`syncs`]: syncs, which report such a loss;
 //! * [`torn`]: appends of which a power cut has left the size and not the contents;
 //! * [`unsynced`]: what a brick may have forgotten when it comes back after a power cut.
@@ -16,6 +17,7 @@ pub(crate) mod led;
 pub(crate) mod lost;
 pub(crate) mod names;
 pub(crate) mod open;
+mod stale_stat;
 pub(crate) mod syncs;
 pub(crate) mod torn;
 pub(crate) mod unsynced;

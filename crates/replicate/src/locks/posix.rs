@@ -219,6 +219,10 @@ impl PosixCall<'_> {
         if let Some(xdata) = &mut answer.xdata {
             xdata
                 .retain(|key, _| grants(&replies).all(|reply| reply.xdata.as_ref().is_some_and(|it| it.contains(key))));
+            if !super::gone(&replies).is_empty() {
+                // The others may have missed that the file has moved away.
+                xdata.remove(keys::LOCK_AT_REST);
+            }
         }
         if !self.locks.children.up().minus(succeeded(&replies)).is_empty() {
             answer.xdata.get_or_insert_default().set(keys::LOCK_RECLAIM, Value::Int(1));

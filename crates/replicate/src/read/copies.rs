@@ -144,12 +144,14 @@ impl Copies {
             }));
             return Err(failure_with(replies, errno));
         };
-        if kind == FileType::Directory
-            && !has_lost.is_empty()
-            && self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await.and(among).is_empty()
-        {
-            // The directory was removed. A stale copy would go on showing names in it.
-            return Err(Errno::ESTALE.into());
+        let is_dir = kind == FileType::Directory;
+        if !has_lost.is_empty() && (is_dir || fd.is_none() && has_a_name(&replies)) {
+            let informed = self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await;
+            if informed.and(among).is_empty() && (is_dir || !informed.is_empty()) {
+                // It was removed. A stale copy would go on showing names in a directory, or stand in for a file that
+                // has moved to another replica set.
+                return Err(Errno::ESTALE.into());
+            }
         }
         let known = self.interpret(
             &replies,
@@ -263,4 +265,8 @@ impl Copies {
 /// Whether a child says that it does not have the inode.
 fn is_missing(reply: Option<&Outcome<LookupReply>>) -> bool {
     matches!(reply, Some(Err(failure)) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE))
+}
+
+fn has_a_name(replies: &LookupReplies) -> bool {
+    replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(reply)) if reply.stat.nlink > 0))
 }
