@@ -352,9 +352,6 @@ impl OneDirectory<'_> {
             }
             listing.close().await;
             if is_moving || misplaced.len() > MISPLACED_MAX {
-                if is_moving {
-                    cov_mark::hit!(moving_file_keeps_its_directory_unsettled);
-                }
                 return Ok(false);
             }
         }

@@ -76,14 +76,7 @@ impl OpenFd {
         // The caller may give up before the brick answers. A separate task makes sure that the fd is still closed
         // there.
         let open = Arc::clone(self);
-        let opening = async move {
-            let opened = open.open_late(child, epoch).await;
-            if opened.is_ok() && Arc::strong_count(&open) == 1 {
-                cov_mark::hit!(file_is_opened_for_nobody);
-            }
-            opened
-        };
-        fds.runtime.spawn(opening).await.unwrap_or(Err(Errno::EIO.into()))
+        fds.runtime.spawn(async move { open.open_late(child, epoch).await }).await.unwrap_or(Err(Errno::EIO.into()))
     }
 
     async fn open_late(&self, child: SubvolId, epoch: u64) -> Outcome<Fd> {

@@ -113,7 +113,6 @@ pub(crate) async fn check(
     let away = made.minus(children.up());
     let Some(lost) = away.iter().filter_map(|id| children.went_down(id)).max() else { return Ok(None) };
     if lost.elapsed() < AWAITED_FOR {
-        cov_mark::hit!(copy_with_own_write_is_awaited);
         return Ok(Some(lost + AWAITED_FOR));
     }
     tracing::warn!(gfid = %inode.gfid, layer = %children.layer, "a copy that lacks the last change serves alone");

@@ -379,10 +379,7 @@ impl Lookups {
         }
         let lookup = Lookup { parent: dir.gfid, name: name.clone(), ..nameless(Gfid::NULL) };
         match self.find_everywhere(&internal(ctx), &lookup, dir, None).await {
-            Ok(_) => {
-                cov_mark::hit!(new_name_is_found_by_asking_everywhere);
-                Ok(true)
-            }
+            Ok(_) => Ok(true),
             Err(failure) if failure.errno == Errno::ENOENT => Ok(false),
             Err(failure) => Err(failure),
         }

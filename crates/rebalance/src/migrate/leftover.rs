@@ -17,9 +17,6 @@ impl Move<'_> {
         let there = by_name(self.migration.subvolumes, name);
         let there = there.ok_or_else(|| Error::UnknownTarget(name.to_owned()))?;
         if let Some((place, copy)) = self.find_elsewhere(there).await? {
-            if place != there {
-                cov_mark::hit!(file_has_moved_on_from_its_target);
-            }
             self.migration.target = place;
             tracing::info!(gfid = %self.file().gfid, target = self.target().name(), "finishing a move that was cut off");
             return self.finish_cut_off(look, &copy).await.map(Some);
@@ -156,7 +153,6 @@ impl Move<'_> {
                 if let Some(last) = self.mover.look(self.file(), source, false).await?
                     && linkto::phase(&last.stat) == Phase::Copying
                 {
-                    cov_mark::hit!(restored_marks_of_a_move_are_removed);
                     self.set_mode(source, last.unmarked_mode()).await?;
                 }
                 self.remove_xattr(source, XATTR_MODE).await?;

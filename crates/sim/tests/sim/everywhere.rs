@@ -23,7 +23,7 @@ const ALONE: Setup = Setup {
 };
 const MOUNTS: Setup = Setup { caches: true, ..ALONE };
 
-fn check(seeds: std::ops::Range<u64>, setup: Setup, faults: &str) {
+fn check(seeds: impl IntoIterator<Item = u64>, setup: Setup, faults: &str) {
     let faults = FaultSet::parse(faults).expect("a list of faults");
     for seed in seeds {
         assert_eq!(
@@ -83,39 +83,41 @@ fn many_writes_in_a_row_and_a_log_of_all_hosts() {
 /// A single write, or a heal, meets a copy that is shorter although it is not accused.
 #[test]
 fn a_copy_that_a_power_cut_has_shortened_gets_no_zeros() {
-    let three = Setup { scenario: Scenario::Replicate3, ..MOUNTS };
-    check(200_076..200_077, three, "blackout");
-    for seed in [30_491, 100_018] {
-        check(seed..seed + 1, Setup { busy: true, ..three }, "blackout");
-    }
+    cov_mark::check!(change_finds_a_short_copy);
+    cov_mark::check!(heal_accuses_a_short_copy);
+    check([30_491, 100_018], Setup { scenario: Scenario::Replicate3, busy: true, ..MOUNTS }, "blackout");
+    check([20, 225, 255], Setup { scenario: Scenario::Replicate3, ..MOUNTS }, "blackout");
 }
 
 /// No mark says which of two copies has the right names.
 #[test]
 fn a_name_that_a_power_cut_has_left_on_one_copy_is_taken() {
-    for seed in [100_011, 200_285] {
-        check(seed..seed + 1, MOUNTS, "blackout");
-    }
-    check(200_448..200_449, ALONE, "blackout");
+    cov_mark::check!(name_on_one_copy_is_taken);
+    check([200_285], MOUNTS, "blackout");
+    check([200_448, 18], ALONE, "blackout");
 }
 
 /// One host loses only the first brick, and another host only the second one.
 #[test]
 fn a_short_outage_of_the_network_splits_nothing() {
-    check(30_832..30_833, MOUNTS, "outage");
-    check(30_726..30_727, Setup { busy: true, folders: true, ..MOUNTS }, "pause,outage");
+    cov_mark::check!(lock_waits_for_all_after_an_outage);
+    check([30_832, 2], MOUNTS, "outage");
+    check([30_726], Setup { busy: true, folders: true, ..MOUNTS }, "pause,outage");
 }
 
 /// A client loses its connections after a write, and a heal takes the dirty mark away before the power goes.
 #[test]
 fn a_source_is_synced_before_it_loses_its_dirty_mark() {
-    check(1_002_198..1_002_199, MOUNTS, "blackout");
+    cov_mark::check!(dirty_source_is_synced);
+    check([1_002_198, 0], MOUNTS, "blackout");
 }
 
-/// A client writes while a brick is away and then stands still. Another host removes the file meanwhile.
+/// A client writes while a brick is away, and another host removes the file before the client uses it again.
 #[test]
 fn a_removed_file_is_not_read_from_the_copy_that_has_missed_the_readers_write() {
-    check(1_002_280..1_002_281, MOUNTS, "pause,kill,power-cut");
+    cov_mark::check!(own_write_has_gone_with_the_file);
+    check([1_002_280], MOUNTS, "pause,kill,power-cut");
+    check([386], ALONE, "kill");
 }
 
 /// A client has written on one brick alone, and the next outage begins while it connects to the other one.
@@ -127,5 +129,6 @@ fn outages_in_a_row_split_nothing() {
 /// A power cut has left a file on one copy, and its client links it while another client lists the directory.
 #[test]
 fn a_link_that_is_refused_is_never_listed() {
-    check(1_009_048..1_009_049, Setup { scenario: Scenario::Replicate3, ..MOUNTS }, "blackout");
+    cov_mark::check!(link_is_refused_before_it_is_made);
+    check([1_009_048, 25, 37], Setup { scenario: Scenario::Replicate3, ..MOUNTS }, "blackout");
 }

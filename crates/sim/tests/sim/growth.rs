@@ -32,37 +32,94 @@ fn a_volume_grows_and_shrinks_while_clients_work() {
     check(0..8, "none");
 }
 
-/// What each seed guards against:
+/// What each seed once found. No mark shows that it still meets that case.
 /// * 12, 14, 33: a name is created again while its file is on another brick.
-/// * 19, 101: a link file's old names come back as names of the file.
 /// * 67: an old layout leads to link files in wrong places.
-/// * 111: an open file is read on the brick that it has left.
-/// * 201: a new mode is lost in a migration.
-/// * 188, 787: the open remains of a migrated file become a link file that looks like a file.
-/// * 346, 485: a rename finds no link file to move, and its new name stays hidden or still leads to the replaced file.
 /// * 1131: a file that is not migrated keeps the marks of a migration.
-/// * 1861: a second name is not found on the brick that its file has left.
 #[test]
 fn what_was_broken_once() {
-    check([12, 14, 19, 33, 67, 101, 111, 201, 188, 346, 485, 787, 1131, 1861], "none");
+    check([12, 14, 33, 67, 1131], "none");
 }
 
-/// What each seed guards against:
+/// What each seed once found. No mark shows that it still meets that case.
 /// * 19: a removed file comes back from an interrupted migration.
-/// * 28: a write is acknowledged by the brick that the file has left.
-/// * 74: a link file from an interrupted rename keeps the file from migrating.
-/// * 318: a second name is not found on the brick that its file has left.
-/// * 1163: a new mode is set on the brick that the file has left.
 /// * 2347: a name that a dead mover left is not looked for, and the removed file comes back.
-/// * 2959: a renamed file keeps the pointer of an interrupted migration.
 /// * 5242: a file that others have migrated further is copied again from its remains.
-/// * 5837: a file that a rename replaced while its brick was away comes back under its name.
 #[test]
 fn what_was_broken_once_when_something_died() {
-    check([19, 28, 74, 318, 1163, 2347, 2959, 5242, 5837], "kill");
+    check([19, 2347, 5242], "kill");
 }
 
-/// Seed 1387 guards against a renamed file that keeps the pointer of an interrupted migration.
+#[test]
+fn old_names_of_a_link_file_do_not_become_names_of_the_file() {
+    cov_mark::check!(link_file_loses_an_old_name);
+    check([65, 265], "none");
+}
+
+#[test]
+fn an_open_file_is_not_read_on_the_brick_that_it_has_left() {
+    cov_mark::check!(open_file_has_left_its_brick);
+    check([111, 12], "none");
+}
+
+#[test]
+fn a_new_mode_is_not_lost_in_a_migration() {
+    cov_mark::check!(new_mode_follows_a_moved_file);
+    check([201], "none");
+    check([422, 620], "kill");
+}
+
+#[test]
+fn the_remains_of_a_migrated_file_do_not_look_like_a_file() {
+    cov_mark::check!(remains_get_the_mode_of_a_link_file);
+    check([190, 311, 499], "kill");
+}
+
+#[test]
+fn a_rename_that_finds_no_link_file_to_move_hides_no_name() {
+    cov_mark::check!(rename_makes_its_missing_link_file);
+    check([485], "none");
+    check([266], "kill");
+}
+
+#[test]
+fn a_second_name_is_found_after_its_file_has_migrated() {
+    cov_mark::check!(other_name_gets_its_link_file);
+    check([318, 65], "kill");
+    check([1861], "none");
+}
+
+#[test]
+fn a_write_is_not_acknowledged_by_the_brick_that_the_file_has_left() {
+    cov_mark::check!(file_has_left_for_a_silent_brick);
+    check([45, 242, 250], "kill");
+}
+
+#[test]
+fn a_link_file_from_an_interrupted_rename_stops_no_migration() {
+    cov_mark::check!(link_file_of_another_name_is_adopted);
+    check([74, 65], "kill");
+}
+
+#[test]
+fn a_new_mode_is_not_set_only_on_the_brick_that_the_file_leaves() {
+    cov_mark::check!(attributes_are_set_at_the_target_too);
+    check([166, 422, 620], "kill");
+}
+
+#[test]
+fn a_file_does_not_keep_the_pointer_of_an_interrupted_migration() {
+    cov_mark::check!(pointer_of_an_interrupted_move_is_removed);
+    check([520], "kill");
+}
+
+#[test]
+fn a_file_that_was_replaced_while_its_brick_was_away_does_not_come_back() {
+    cov_mark::check!(replaced_file_loses_its_name_later);
+    check([5837], "kill");
+}
+
+/// Seed 1387 once found a renamed file that kept the pointer of an interrupted migration. It no longer meets that case.
 #[test]
 fn what_was_broken_once_when_something_was_cut_off() {
     check([1387], "partition");

@@ -1,8 +1,6 @@
 //! Seeds of the rules for hosts that work in one directory at the same moment; `crates/sim/README.md` says how to run
 //! more.
 
-use std::ops::Range;
-
 use mortar_sim::plant::Plant;
 use mortar_sim::rules::Rule;
 use mortar_sim::run::run;
@@ -31,13 +29,13 @@ fn setup(scenario: Scenario, rule: Rule, faults: &str, seed: u64) -> Setup {
 }
 
 /// Returns the number of repeats that bricks have recognised.
-fn check(scenario: Scenario, rule: Rule, faults: &str, seeds: Range<u64>) -> u64 {
+fn check(scenario: Scenario, rule: Rule, faults: &str, seeds: impl IntoIterator<Item = u64>) -> u64 {
     let one = |seed| {
         let report = run(&setup(scenario, rule, faults, seed));
         assert_eq!(report.failure, None, "{} {} seed {seed}", scenario.name(), rule.name());
         report.repeats
     };
-    seeds.map(one).sum()
+    seeds.into_iter().map(one).sum()
 }
 
 /// Replays a seed with bricks that raise no dirty marks when they restart: such marks would change the course of the run.
@@ -95,41 +93,51 @@ fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_o
 
 #[test]
 fn a_lead_does_not_make_a_change_whose_repeat_was_refused() {
-    check(Scenario::Replicate2, Rule::Crowd, "lost-reply", 4..5);
+    cov_mark::check!(lead_is_refused_like_the_repeat);
+    check(Scenario::Replicate2, Rule::Crowd, "lost-reply", [4, 2, 20]);
 }
 
 /// A copy that has missed the file refuses its link, and dies or is healed before the client has asked it why.
 #[test]
 fn a_link_stays_when_a_copy_has_only_missed_the_file() {
-    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 201..202);
-    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", 340..341);
-    check(Scenario::Replicate3, Rule::Dotlock, "kill,lost-reply", 125..126);
+    cov_mark::check!(copy_has_died_or_healed_since_it_refused_a_link);
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [289]);
 }
 
 /// The lead makes a link on the one good copy, its reply is lost, and the other copy is healed before the repeat.
 #[test]
 fn a_repeat_is_not_refused_for_its_own_name() {
-    check_unlisted(Scenario::Replicate2, Rule::Dotlock, 2076);
+    cov_mark::check!(repeat_meets_its_own_name);
+    for seed in [18, 23, 31] {
+        check_unlisted(Scenario::Replicate2, Rule::Dotlock, seed);
+    }
 }
 
 /// A brick dies while the client records that a third copy has missed a rename.
 #[test]
 fn a_missed_rename_is_recorded_in_both_directories() {
-    check_unlisted(Scenario::Replicate3, Rule::Maildir, 3512);
+    cov_mark::check!(missed_rename_is_recorded_after_a_failure);
+    for seed in [3512, 14] {
+        check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
+    }
 }
 
 /// Bricks die during a rename, and its two directories are healed from different copies.
 #[test]
 fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
+    cov_mark::check!(heal_keeps_a_last_name);
     for seed in [3676, 4447] {
         check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
     }
 }
 
-/// The lead dies when its rename has reached one of the two other copies.
+/// The lead is lost when its rename may have reached some copies, and the client's repeat cannot begin.
 #[test]
 fn a_change_that_a_lead_has_left_half_way_is_healed() {
-    check_unlisted(Scenario::Replicate3, Rule::Maildir, 4439);
+    cov_mark::check!(refused_repeat_leaves_its_dirty_marks);
+    for seed in [3, 5, 3512] {
+        check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
+    }
 }
 
 #[test]
@@ -142,7 +150,8 @@ fn the_owner_of_a_lost_lock_changes_nothing() {
 /// The heal of one directory has parked the file, which gives it a newer change time than the name in the other one.
 #[test]
 fn a_parked_file_is_not_taken_for_a_renamed_one() {
-    check(Scenario::Witness, Rule::Maildir, "kill,partition,pause", 1439..1440);
+    cov_mark::check!(name_that_will_go_is_no_new_name);
+    check(Scenario::Witness, Rule::Maildir, "kill,partition,pause", [1439]);
 }
 
 #[test]

@@ -1,4 +1,6 @@
 //! Seeds that every `cargo test` runs: the same seed is the same run, and promises hold.
+//!
+//! `cov_mark::check!` fails a test if none of its seeds reaches the marked branch. `mortar-sim --marks` finds new ones.
 
 use mortar_sim::plant::Plant;
 use mortar_sim::run::run;
@@ -119,76 +121,94 @@ fn three_copies_with_sick_disks() {
     }
 }
 
-/// Runs a regression seed.
-fn check_found(scenario: Scenario, seed: u64, faults: &str) {
+/// Runs regression seeds.
+fn check_found(scenario: Scenario, seeds: &[u64], faults: &str) {
+    check_found_with(scenario, seeds, faults, |setup| setup);
+}
+
+fn check_found_with(scenario: Scenario, seeds: &[u64], faults: &str, options: fn(Setup) -> Setup) {
     let faults = FaultSet::parse(faults).expect("a list of faults");
-    assert_eq!(run(&Setup { operations: 40, ..setup(scenario, seed, faults) }).failure, None);
+    for &seed in seeds {
+        let setup = options(Setup { operations: 40, ..setup(scenario, seed, faults) });
+        assert_eq!(run(&setup).failure, None, "{} seed {seed}", scenario.name());
+    }
+}
+
+const fn caches(setup: Setup) -> Setup {
+    Setup { caches: true, ..setup }
 }
 
 /// One copy lacks the target directory, another the file that is to be moved there. The third must not rename alone:
 /// the contents that it would replace are nowhere else.
 #[test]
 fn a_rename_that_only_one_copy_can_do_replaces_nothing() {
-    check_found(Scenario::Arbiter, 302_051, "kill");
+    cov_mark::check!(unknown_copies_are_doubted);
+    check_found(Scenario::Arbiter, &[302_051, 4, 5], "kill");
 }
 
 /// Only one copy is ever away. It still has a directory that was removed meanwhile, and must not allow files to be
 /// created there.
 #[test]
 fn one_copy_that_was_away_splits_nothing() {
-    check_found(Scenario::Replicate2, 404_132, "kill");
+    check_found(Scenario::Replicate2, &[404_132], "kill");
 }
 
 /// A copy that missed a link loses the file with the last name that it knows, while the file is open there. Writes must
 /// not go on to that copy.
 #[test]
 fn contents_do_not_go_with_a_name_that_is_the_last_one_on_one_copy() {
-    check_found(Scenario::Arbiter, 422_601, "kill");
+    cov_mark::check!(copy_that_lost_its_last_name_is_accused);
+    check_found(Scenario::Arbiter, &[1162], "kill");
+    check_found(Scenario::Replicate2, &[176, 221], "partition");
 }
 
 /// A file loses its last name on one copy while it is open there, and a heal creates it again. Writes must go to the
 /// new file.
 #[test]
 fn who_has_a_file_open_writes_to_the_healed_one() {
-    check_found(Scenario::Replicate2, 523_509, "partition");
+    cov_mark::check!(heal_names_a_file_that_was_only_open);
+    check_found(Scenario::Replicate2, &[176, 1661, 1665], "partition");
 }
 
 /// A reader has already moved on to another copy when the brick opens the file for it.
 #[test]
 fn a_removed_file_is_not_kept_open_for_nobody() {
-    check_found(Scenario::Replicate2, 400_880, "partition");
+    check_found(Scenario::Replicate2, &[400_880], "partition");
 }
 
 /// Each copy has missed a change in one of a rename's two directories. A stale copy must not move a different file.
 #[test]
 fn a_rename_that_no_copy_can_judge_moves_nothing_else() {
-    check_found(Scenario::Arbiter, 423_094, "kill");
+    cov_mark::check!(names_differ_and_no_copy_can_judge);
+    check_found_with(Scenario::Replicate3, &[5, 166, 304], "kill,partition,disk,spikes", caches);
 }
 
 /// A rename must not lock its second name on a brick that has just come back: another client may hold it there while it
 /// waits for the first name on another brick.
 #[test]
 fn two_names_are_not_waited_for_in_a_circle() {
-    check_found(Scenario::Replicate3, 200, "partition");
+    cov_mark::check!(second_name_is_not_locked_on_a_returned_brick);
+    check_found(Scenario::Replicate3, &[65], "partition");
+    check_found(Scenario::Arbiter, &[167, 219], "kill");
 }
 
 /// The path of a file begins above the folder that is mounted.
 #[test]
 fn a_mount_of_a_folder_finds_the_directories_above_a_file() {
-    let setup =
-        setup(Scenario::Replicate2, 200_188, FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults"));
-    assert_eq!(run(&Setup { operations: 40, caches: true, folders: true, ..setup }).failure, None);
+    cov_mark::check!(path_begins_above_the_mounted_folder);
+    check_found_with(Scenario::Replicate2, &[0, 7, 21], "kill,partition,disk,spikes", |setup| Setup {
+        folders: true,
+        ..caches(setup)
+    });
 }
 
-/// In the first seed every copy of a directory is accused, and a quorum has the name. In the second one a heal makes a short copy longer.
+/// In the first seed every copy of a directory is accused, and a quorum has the name. In the others a heal makes a short
+/// copy longer.
 #[test]
 fn copies_that_are_all_accused_keep_their_names_and_lines() {
-    for seed in [200_159, 200_147] {
-        let setup =
-            setup(Scenario::Replicate3, seed, FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults"));
-        let setup = Setup { operations: 40, caches: true, busy: true, leads: true, ..setup };
-        assert_eq!(run(&setup).failure, None, "seed {seed}");
-    }
+    cov_mark::check!(quorum_of_accused_copies_has_the_name);
+    cov_mark::check!(heal_accuses_a_short_copy);
+    check_found_with(Scenario::Replicate3, &[275, 342, 354, 421], "kill,partition,disk,spikes", caches);
 }
 
 /// Checks that the seed passes without the planted bug, and with it fails the check named by `promise`.
@@ -226,63 +246,66 @@ fn a_skipped_lock_leaves_different_replicas() {
 /// One copy has missed the names in a directory, and another one those of its parent.
 #[test]
 fn a_copy_that_takes_a_directory_for_empty_does_not_remove_it() {
-    let faults = FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults");
-    let setup = Setup { operations: 40, caches: true, busy: true, ..setup(Scenario::Arbiter, 37, faults) };
-    assert_eq!(run(&setup).failure, None);
+    cov_mark::check!(stale_copy_is_left_out_of_rmdir);
+    check_found_with(Scenario::Arbiter, &[37], "kill,partition,disk,spikes", |setup| Setup {
+        busy: true,
+        ..caches(setup)
+    });
+    check_found(Scenario::Arbiter, &[18, 35], "kill");
 }
 
 /// A LINK meets the removal of the file's last name and is taken back. Then both bricks lose their power.
 #[test]
 fn a_name_that_was_taken_back_does_not_return_after_a_power_cut() {
-    check_found(Scenario::Replicate2, 1_004_335, "blackout");
+    cov_mark::check!(name_that_is_taken_back_is_synced);
+    check_found(Scenario::Replicate2, &[1_004_335], "blackout");
 }
 
 /// The client answers the recall of a file that it has locked, and then stands still while a rename waits for that lock.
 #[test]
 fn a_removal_does_not_wait_for_the_lock_of_a_client_that_stands_still() {
-    let faults = FaultSet::parse("pause").expect("a list of faults");
-    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate2, 1_002_125, faults) };
-    assert_eq!(run(&setup).failure, None);
+    cov_mark::check!(removal_has_waited_for_a_probe);
+    check_found_with(Scenario::Replicate2, &[1_002_125], "pause", caches);
 }
 
 /// A heal parks the stale copy of a file, the file is removed on the good copy, and a client links it by its gfid.
 #[test]
 fn a_parked_copy_of_a_removed_file_gets_no_name() {
-    check_found(Scenario::Replicate2, 2_031_823, "kill,partition,disk,spikes");
+    cov_mark::check!(parked_file_counts_as_removed);
+    check_found(Scenario::Replicate2, &[2_031_823], "kill,partition,disk,spikes");
 }
 
 /// A power cut takes a name from one of two unaccused copies, and the third copy follows that one.
 #[test]
 fn two_sources_are_compared_with_each_other_after_a_power_cut() {
-    let faults = FaultSet::parse("blackout").expect("a list of faults");
-    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate3, 2_050_670, faults) };
-    assert_eq!(run(&setup).failure, None);
+    cov_mark::check!(mark_of_a_crash_stays_for_the_sources);
+    check_found_with(Scenario::Replicate3, &[2_050_670, 4, 6], "blackout", caches);
 }
 
 /// Only a stale copy makes the link to a removed file, and its disk fails when the link is taken back.
 #[test]
 fn a_refused_link_that_a_copy_cannot_take_back_is_removed_by_the_heal() {
-    let faults = FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults");
-    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate3, 2_053_033, faults) };
-    assert_eq!(run(&setup).failure, None);
+    cov_mark::check!(link_cannot_be_taken_back);
+    check_found_with(Scenario::Replicate3, &[2_053_033], "kill,partition,disk,spikes", caches);
 }
 
 /// A power cut leaves a second name only on the copy that then misses a write. The first name is removed.
 #[test]
 fn the_only_good_contents_do_not_go_with_their_last_name() {
-    check_found(Scenario::Replicate2, 2_040_193, "blackout");
+    cov_mark::check!(only_good_contents_keep_their_name);
+    check_found(Scenario::Replicate2, &[2_040_193], "blackout");
 }
 
 /// One brick waits for the client during a rename, and the other two would during the next create.
 #[test]
 fn bricks_do_not_wait_for_a_stalled_client_in_turn() {
-    let faults = FaultSet::parse("pause").expect("a list of faults");
-    let setup = Setup { operations: 40, caches: true, ..setup(Scenario::Replicate3, 2_049_075, faults) };
-    assert_eq!(run(&setup).failure, None);
+    cov_mark::check!(reported_client_is_fenced);
+    check_found_with(Scenario::Replicate3, &[2_049_075, 14, 29], "pause", caches);
 }
 
 /// Attributes and contents of a removed file are changed on the stale copy that still has it.
 #[test]
 fn changes_of_a_removed_file_do_not_look_like_its_creation() {
-    check_found(Scenario::Replicate2, 2_101_592, "kill,partition,disk,spikes");
+    cov_mark::check!(attributes_change_on_a_file_that_a_copy_lacks);
+    check_found(Scenario::Replicate2, &[2_101_592, 0, 1], "kill,partition,disk,spikes");
 }

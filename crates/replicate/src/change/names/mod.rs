@@ -173,7 +173,6 @@ impl NameChanges {
         }
         let mut refused = locks.iter().find_map(|(_, lock)| lock.refused());
         if self.informed.is_removed(plan, targets, refused).await {
-            cov_mark::hit!(directory_is_left_only_on_stale_copies);
             targets = ChildSet::NONE;
         }
         let (quorum, takes_away) = (self.children.quorum, takes_away(request));
