@@ -4,25 +4,28 @@
 //! the server calls FETCHSPEC when a volume has changed, and the volfile is fetched again. When the connection breaks,
 //! the next server is tried, round and round, without end; bricks are separate connections, so nothing stops meanwhile.
 
+mod contact;
 mod trust;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use mortar_logic::guard::of_list;
 use mortar_logic::pool::access::plain_name;
 use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
 use mortar_rpc::tls::{self, ClientTls, Encryption, HostKey, UnknownServer};
-use mortar_rpc::{AuthKind, Endpoint, Procedure};
+use mortar_rpc::{AuthKind, Endpoint, Procedure, dump};
 use mortar_types::{Context, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{GetspecReply, GetspecRequest};
 use mortar_wire::message::Message as _;
 use mortar_wire::programs;
 use mortar_wire::xdr::{DecodeError, Writer};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::Instant;
 
+pub use contact::Contact;
 use trust::ServerTrust;
 
 /// The GETSPEC flag that asks for the list of other volfile servers (`glusterfsd-mgmt.c: glusterfs_volfile_fetch_one`).
@@ -30,6 +33,12 @@ const WANT_SERVERS: u32 = 1;
 
 /// Servers named by other servers are added only until the list has this length.
 const SERVERS_MAX: usize = 64;
+
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(300);
+/// With a heartbeat, a server is given up as soon as a brick is.
+const SILENT_AT_MOST: Duration = Duration::from_secs(1);
+/// With a heartbeat, the time for each server in the first rounds, for which applications may be waiting.
+const HURRIED_ROUNDS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 const BACKOFF_LONGEST: Duration = Duration::from_secs(3);
@@ -47,6 +56,8 @@ pub struct GetspecOptions {
     pub timeout: Duration,
     /// If a server is silent for this long during a request, the next one is tried.
     pub ping_timeout: Duration,
+    /// Pings the server all the time, so that its loss is noticed without a request ([`VolfileServer::contact`]).
+    pub heartbeat: bool,
     /// The keys of both ends, if the caller knows them. Otherwise they are the host's own and its known servers'.
     pub tls: Option<ClientTls>,
     /// The secret of an invitation. It is sent only over TLS.
@@ -61,6 +72,7 @@ impl GetspecOptions {
             op_version: 100_000,
             timeout: Duration::from_secs(10),
             ping_timeout: Duration::from_secs(10),
+            heartbeat: false,
             tls: None,
             invitation: None,
         }
@@ -137,6 +149,7 @@ impl GetspecError {
 pub struct VolfileServer {
     volfile: watch::Receiver<Arc<str>>,
     refreshes: mpsc::Sender<oneshot::Sender<()>>,
+    contact: Option<Arc<Contact>>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -159,8 +172,9 @@ impl VolfileServer {
                 Ok((session, text)) => {
                     let (sender, volfile) = watch::channel(text);
                     let (refreshes, asked) = mpsc::channel(1);
-                    let task = tokio::spawn(follower.follow(session, sender, asked));
-                    return Ok(Self { volfile, refreshes, task });
+                    let contact = follower.options.heartbeat.then(Arc::default);
+                    let task = tokio::spawn(follower.follow(session, sender, asked, contact.clone()));
+                    return Ok(Self { volfile, refreshes, contact, task });
                 }
                 Err(error) if worst.is_an_answer() => {
                     tracing::info!(%error, "no volfile");
@@ -179,13 +193,15 @@ impl VolfileServer {
         self.volfile.clone()
     }
 
-    /// Fetches the volfile anew, from the next server if this one is gone, and returns when that is done.
-    pub async fn refresh(&self) {
+    /// `None` without [`GetspecOptions::heartbeat`].
+    pub fn contact(&self) -> Option<Arc<Contact>> {
+        self.contact.clone()
+    }
+
+    /// Fetches the volfile anew, from the next server if this one is gone. Returns false if none gives it in two rounds.
+    pub async fn refresh(&self) -> bool {
         let (done, fetched) = oneshot::channel();
-        if self.refreshes.send(done).await.is_ok() {
-            // An error means that the task has ended, so no volfile will come.
-            let _ = fetched.await;
-        }
+        self.refreshes.send(done).await.is_ok() && fetched.await.is_ok()
     }
 }
 
@@ -199,6 +215,21 @@ struct Session {
 }
 
 impl Session {
+    /// Renews `contact` until the connection ends. Without a contact, never returns.
+    async fn beat(&self, contact: Option<&Contact>) {
+        let Some(contact) = contact else { return std::future::pending().await };
+        self.connection.set_ping_timeout(SILENT_AT_MOST);
+        loop {
+            let (asked, context) = (Instant::now(), Context::default());
+            let ping = self.connection.call(dump::PING, AuthKind::V2, &context, BytesMut::new(), None);
+            if matches!(ping.await, Err(CallError::Disconnected)) {
+                return;
+            }
+            contact.renew(asked);
+            tokio::time::sleep(HEARTBEAT_EVERY).await;
+        }
+    }
+
     /// Whether this host has rotated its key since. The pool learns of the new one by a new connection.
     fn has_old_key(&self) -> bool {
         self.key.as_ref().is_some_and(|key| key.newest() != *key)
@@ -239,11 +270,14 @@ impl Follower {
         mut session: Session,
         volfile: watch::Sender<Arc<str>>,
         mut refreshes: mpsc::Receiver<oneshot::Sender<()>>,
+        contact: Option<Arc<Contact>>,
     ) {
         loop {
-            let asked = tokio::select! {
-                () = session.news.something.notified() => None,
-                asked = refreshes.recv() => asked,
+            let mut asked = tokio::select! {
+                biased;
+                () = session.news.something.notified() => Vec::new(),
+                asked = refreshes.recv() => Vec::from_iter(asked),
+                () = session.beat(contact.as_deref()) => Vec::new(),
             };
             let fetched = if session.connection.is_closed() || session.has_old_key() {
                 None
@@ -259,7 +293,13 @@ impl Follower {
                         self.at += self.servers.len() - 1;
                     }
                     drop(session);
-                    let (next, text) = self.reconnect().await;
+                    let (next, text) = loop {
+                        tokio::select! {
+                            found = self.reconnect(&mut asked) => break found,
+                            // The network may be back, so the rounds begin anew, without their pauses.
+                            Some(refresh) = refreshes.recv() => asked.push(refresh),
+                        }
+                    };
                     tracing::info!(server = %next.server, "connected to a volfile server");
                     session = next;
                     text
@@ -272,23 +312,28 @@ impl Follower {
                 }
                 changed
             });
-            if let Some(asked) = asked {
+            for asked in asked {
                 // The caller may have given up.
                 let _ = asked.send(());
             }
         }
     }
 
-    /// Goes round the servers until one gives the volfile.
-    async fn reconnect(&mut self) -> (Session, Arc<str>) {
-        let mut wait = BACKOFF_FIRST;
+    /// Goes round the servers until one gives the volfile. Those who have `asked` are refused after the second round.
+    async fn reconnect(&mut self, asked: &mut Vec<oneshot::Sender<()>>) -> (Session, Arc<str>) {
+        let (mut wait, mut hurried) = (BACKOFF_FIRST, HURRIED_ROUNDS.into_iter());
         loop {
+            let limit = hurried.next().filter(|_| self.options.heartbeat).unwrap_or(Duration::MAX);
             for _ in 0..self.servers.len() {
                 self.at = (self.at + 1) % self.servers.len();
-                match self.fetch_anew().await {
-                    Ok(found) => return found,
-                    Err(error) => tracing::debug!(%error, "no volfile"),
+                match tokio::time::timeout(limit, self.fetch_anew()).await {
+                    Ok(Ok(found)) => return found,
+                    Ok(Err(error)) => tracing::debug!(%error, "no volfile"),
+                    Err(_) => tracing::debug!(?limit, "no volfile in time"),
                 }
+            }
+            if hurried.as_slice().is_empty() {
+                asked.clear();
             }
             tokio::time::sleep(wait).await;
             wait = (wait * 2).min(BACKOFF_LONGEST);

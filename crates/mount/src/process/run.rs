@@ -327,6 +327,7 @@ impl OpenedVolume {
                 let servers = servers.iter().map(endpoint).collect();
                 let asked = getspec::GetspecOptions {
                     timeout: options.wait.min(Duration::from_secs(10)),
+                    heartbeat: true,
                     ..getspec::GetspecOptions::new(servers, volfile_id)
                 };
                 let server = volfile_server(&asked, options, begun).await?;

@@ -62,7 +62,7 @@ impl ManagedVolume {
         let switch = Switch::new(self.graph(&newest.borrow(), client, links), Limits::default(), heal_on_access);
         let following = Arc::clone(&switch);
         tokio::spawn(async move {
-            let fetch = || async { drop(hear.send_replace(Arc::clone(&newest.borrow()))) };
+            let fetch = || async { hear.send(Arc::clone(&newest.borrow())).is_ok() };
             let listen = async {
                 while announced.changed().await.is_ok() {
                     // A daemon stops the bricks that are removed. Here they run on, so no client may go on using them.

@@ -32,11 +32,14 @@ enum Error {
 impl Switch {
     /// Takes up every change of the volfile, for as long as this is polled.
     pub async fn follow(self: Arc<Self>, server: VolfileServer) {
+        if let Some(contact) = server.contact() {
+            self.core.absences.contact.get_or_init(|| contact);
+        }
         self.follow_texts(server.volfile(), || server.refresh()).await;
     }
 
-    /// Like [`Self::follow`], for any source. When `fetch` has ended, `volfile` has the newest text.
-    pub async fn follow_texts<F: Future<Output = ()> + Send>(
+    /// Like [`Self::follow`], for any source. `fetch` gives `volfile` the newest text, and says whether it could.
+    pub async fn follow_texts<F: Future<Output = bool> + Send>(
         &self,
         mut volfile: watch::Receiver<Arc<str>>,
         fetch: impl Fn() -> F + Send,
@@ -54,7 +57,11 @@ impl Switch {
                     std::future::pending::<()>().await;
                 },
                 Some(refresh) = asked.recv() => {
-                    fetch().await;
+                    if !fetch().await {
+                        // The caller may have given up.
+                        let _ = refresh.send(Err(Errno::EHOSTUNREACH));
+                        continue;
+                    }
                     waiting.push(refresh);
                 }
                 () = tokio::time::sleep_until(at), if retry.is_some() => {}

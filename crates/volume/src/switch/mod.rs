@@ -7,6 +7,7 @@
 //!
 //! Callers must not drop an operation's future before it has ended: its remaining work would run outside the gate.
 
+mod absence;
 mod files;
 mod follow;
 mod gate;
@@ -24,7 +25,7 @@ use async_trait::async_trait;
 use mortar_logic::locks::Book;
 use mortar_types::fop::{AckReply, Getxattr, LockCmd, LockType};
 use mortar_types::{
-    Context, Errno, Exclusivity, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys,
+    Context, Effect, Errno, Exclusivity, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys,
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -54,6 +55,7 @@ struct SwitchCore {
     name: String,
     graph: ArcSwap<Graph>,
     gate: Gate,
+    absences: absence::Absences,
     files: Files,
     /// The POSIX locks that applications hold, by the fds of this layer.
     locks: Mutex<Book>,
@@ -74,6 +76,7 @@ impl Switch {
             name: graph.top.name().to_owned(),
             graph: ArcSwap::from_pointee(graph),
             gate: Gate::default(),
+            absences: absence::Absences::default(),
             files: Files::default(),
             locks: Mutex::default(),
             sink: ArcSwapOption::empty(),
@@ -98,6 +101,9 @@ impl Switch {
 #[async_trait]
 impl Fops for Switch {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if self.must_catch_up(&request) {
+            Box::pin(self.catch_up()).await;
+        }
         match request {
             Request::Lk(lk) if lk.cmd == LockCmd::SetWait && lk.kind != LockType::Unlock => {
                 self.core.wait_for_lock(ctx, lk).await
@@ -116,6 +122,7 @@ impl Fops for Switch {
                     outcome => outcome,
                 }
             }
+            request if request.effect() == Effect::Contents => self.change_contents(ctx, request).await,
             request => self.core.pass(ctx, request).await,
         }
     }
@@ -263,6 +270,9 @@ impl SwitchCore {
     }
 
     fn tell(&self, upcall: Upcall) {
+        if matches!(upcall, Upcall::Down) {
+            self.absences.note();
+        }
         if let Some(above) = &*self.sink.load() {
             above.0.upcall(upcall);
         }

@@ -1,0 +1,153 @@
+//! A mount that was cut off or stood still may have missed a new volfile, and a rebalance may have followed. With the old
+//! graph it would not find the files that have moved, and create them anew. So its requests wait for the newest volfile.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use mortar_client::getspec::Contact;
+use mortar_logic::distribute::linkto;
+use mortar_types::fop::LockType;
+use mortar_types::{Context, Fops as _, Outcome, Reply, Request, keys};
+
+use super::Switch;
+use crate::graph::Graph;
+
+/// If no volfile has come in this time, the mount goes on with the one that it has.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(8);
+
+#[derive(Default)]
+pub(super) struct Absences {
+    /// Set once the switch follows a volfile server.
+    pub(super) contact: OnceLock<Arc<Contact>>,
+    /// Counts the absences that the bricks have shown.
+    seen: AtomicU64,
+    /// The number of the latest absence after which the volfile was asked for.
+    caught_up: AtomicU64,
+    /// Held by the request that fetches the volfile for all.
+    catching_up: tokio::sync::Mutex<()>,
+}
+
+impl Absences {
+    pub(super) fn note(&self) {
+        self.seen.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// The number of the latest absence, unless the mount has caught up since.
+    fn latest(&self) -> Option<u64> {
+        let number = self.seen.load(Ordering::Acquire) + self.contact.get().map_or(0, |contact| contact.lapses());
+        (number > self.caught_up.load(Ordering::Acquire)).then_some(number)
+    }
+}
+
+impl Switch {
+    pub(super) fn must_catch_up(&self, request: &Request) -> bool {
+        self.core.absences.latest().is_some() && !is_urgent(request) && self.is_up()
+    }
+
+    pub(super) async fn catch_up(&self) {
+        let absences = &self.core.absences;
+        let _one = absences.catching_up.lock().await;
+        let Some(number) = absences.latest() else { return };
+        if tokio::time::timeout(CAUGHT_UP_WITHIN, self.core.refresh()).await.is_err() {
+            // The volfile may be here, and its new bricks slow to connect.
+            drop(self.taking.lock().await);
+        }
+        absences.caught_up.store(number, Ordering::Release);
+    }
+
+    /// Changes a file's contents. The request may have been under way during an absence. If it has then met what a move
+    /// left behind, it is made again in the graph that knows the file's new place.
+    pub(super) async fn change_contents(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let (graph, reply) = {
+            let _pass = self.core.gate.enter().await;
+            (self.graph(), self.core.perform(ctx, request.clone()).await?)
+        };
+        let is_left_behind = match &reply {
+            Reply::WriteReply(reply) => reply.post.nlink == 0 && linkto::may_be_link(&reply.post),
+            Reply::ChangeReply(reply) => reply.post.nlink == 0 && linkto::may_be_link(&reply.post),
+            _ => false,
+        };
+        if !is_left_behind {
+            return Ok(reply);
+        }
+        self.core.absences.note();
+        Box::pin(self.catch_up()).await;
+        let subvolumes = |graph: &Graph| graph.distribute().map(|layer| layer.subvolumes().len());
+        // Otherwise the file was removed after its move.
+        let has_grown = subvolumes(&self.graph()) > subvolumes(&graph);
+        if has_grown { Box::pin(self.core.pass(ctx, request)).await } else { Ok(reply) }
+    }
+}
+
+/// Whether other hosts may be waiting for the request, or about to take its lock.
+fn is_urgent(request: &Request) -> bool {
+    match request {
+        Request::Lk(lk) => {
+            lk.kind == LockType::Unlock || lk.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::LOCK_RECLAIM))
+        }
+        _ => matches!(request, Request::Flush(_) | Request::Release(_) | Request::Releasedir(_)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_fakes::Brick;
+    use mortar_replicate::Witness;
+    use mortar_types::fop::Stat;
+    use mortar_types::{Fops, Gfid};
+    use mortar_wire::volfile::Volfile;
+
+    use super::*;
+    use crate::graph::{GraphOptions, Wiring};
+    use crate::switch::Limits;
+
+    const OLD: &str =
+        "volume c\n type protocol/client\n option remote-host h\n option remote-subvolume /b\nend-volume\n";
+    const ADDED: &str = "volume d\n type cluster/distribute\n subvolumes c\nend-volume\n";
+
+    struct OneBrick(Arc<dyn Fops>);
+
+    impl Wiring for OneBrick {
+        fn brick(&self, _: &str) -> Option<Arc<dyn Fops>> {
+            Some(Arc::clone(&self.0))
+        }
+
+        fn witness(&self, _: &[String]) -> Arc<dyn Witness> {
+            unreachable!("there is no replica set")
+        }
+
+        fn adjust_shard(&self, _: &mut mortar_shard::Options) {}
+    }
+
+    /// Whether the first request after `event` uses a volfile that was never announced, and takes `fetching` to come.
+    async fn has_newest_after(fetching: Duration, event: impl AsyncFnOnce(&Brick)) -> bool {
+        let brick = Brick::new("c");
+        let (options, wiring) = (GraphOptions::new("fuse", "/v"), Arc::new(OneBrick(brick.connect())));
+        let graph = Graph::build_with(&Volfile::parse(OLD).unwrap(), options, wiring).unwrap();
+        let switch = Switch::new(graph, Limits::default(), |_| {});
+        switch.core.absences.contact.set(Arc::default()).unwrap();
+        let (following, (send, texts)) = (Arc::clone(&switch), tokio::sync::watch::channel(OLD.into()));
+        tokio::spawn(async move {
+            let fetch = || async {
+                tokio::time::sleep(fetching).await;
+                send.send([OLD, ADDED].concat().into()).is_ok()
+            };
+            following.follow_texts(texts, fetch).await;
+        });
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        event(&brick).await;
+        switch.call(&Context::default(), Stat { gfid: Gfid::ROOT, xdata: None }.into()).await.unwrap();
+        switch.graph().distribute().is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_for_the_volfile_after_an_absence_only_and_not_for_ever() {
+        let second = Duration::from_secs(1);
+        let cut = async |brick: &Brick| [false, true].into_iter().for_each(|is_up| brick.set_up(is_up));
+        assert!(has_newest_after(second, async |_: &Brick| tokio::time::sleep(second * 2).await).await);
+        assert!(has_newest_after(second, cut).await);
+        assert!(!has_newest_after(second, async |_: &Brick| {}).await);
+        assert!(!has_newest_after(CAUGHT_UP_WITHIN * 2, cut).await);
+    }
+}
