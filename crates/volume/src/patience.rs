@@ -30,6 +30,8 @@ pub struct Patience {
     goes_on: GoesOn,
     /// The files that are open with `O_APPEND`.
     appending: Mutex<HashSet<Fd>>,
+    /// The last reply to a STAT of the root.
+    root: Mutex<Option<Reply>>,
 }
 
 impl Patience {
@@ -39,7 +41,7 @@ impl Patience {
         locks: Arc<HeldLocks>,
         goes_on: impl Fn(&Context, Duration) -> bool + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self { child, locks, goes_on: Box::new(goes_on), appending: Mutex::default() })
+        Arc::new(Self { child, locks, goes_on: Box::new(goes_on), appending: Mutex::default(), root: Mutex::default() })
     }
 
     /// `is_sent`: an attempt may have reached a brick. `last`: the failure if the wait is in vain.
@@ -128,6 +130,15 @@ impl Patience {
         self.child.call(ctx, request).await.map(Some)
     }
 
+    /// Does not wait, because umount(8) and df(1) ask for these attributes. Does not fail either, because the kernel
+    /// needs them for every path.
+    async fn stat_root(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        match self.child.call(ctx, request).await {
+            Err(failure) if lacks_a_brick(&failure) => self.root.lock().clone().ok_or(failure),
+            outcome => outcome.inspect(|reply| *self.root.lock() = Some(reply.clone())),
+        }
+    }
+
     fn note_opened(&self, request: &Request, reply: &Reply) {
         let (flags, fd) = match (request, reply) {
             (Request::Open(open), Reply::OpenReply(reply)) => (open.flags, reply.fd),
@@ -158,6 +169,12 @@ impl Fops for Patience {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         if let Request::Release(release) = &request {
             self.appending.lock().remove(&release.fd);
+        }
+        if matches!(&request, Request::Stat(stat) if stat.gfid.is_root()) {
+            match self.stat_root(ctx, request.clone()).await {
+                Err(failure) if lacks_a_brick(&failure) => {}
+                outcome => return outcome,
+            }
         }
         if !waits(&request) {
             return self.child.call(ctx, request).await;
@@ -193,7 +210,7 @@ impl Fops for Patience {
 #[cfg(test)]
 mod tests {
     use mortar_fakes::{Brick, Fault};
-    use mortar_types::fop::{Link, Mkdir, Unlink};
+    use mortar_types::fop::{Link, Mkdir, Stat, Unlink};
     use mortar_types::open_flags::{O_CREAT, O_RDWR};
     use mortar_types::{Dict, Value};
 
@@ -287,6 +304,15 @@ mod tests {
         );
         let own = create("lock", Gfid([9; 16])).into();
         assert_eq!(interrupted(&brick, &*mount, Fault::Die, own, &[]).await, Err(Errno::EEXIST.into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_root_shows_its_last_attributes_at_once() {
+        let (brick, began, ctx) = (Brick::new("b"), Instant::now(), Context::default());
+        let (mount, stat) = (mount(&brick), Stat { gfid: ROOT, xdata: None });
+        let before = mount.fop(&ctx, stat.clone()).await.unwrap();
+        brick.set_up(false);
+        assert_eq!((mount.fop(&ctx, stat).await, began.elapsed().as_secs()), (Ok(before), 0));
     }
 
     #[tokio::test(start_paused = true)]
