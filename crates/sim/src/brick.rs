@@ -244,6 +244,7 @@ impl Brick {
             }
             (Arc::clone(&process.locks), Arc::clone(&process.promises))
         };
+        locks.hold_for_return(client);
         locks.disconnect(client);
         promises.disconnect(client);
         self.disk.close_all_of(client);

@@ -1,6 +1,7 @@
 //! LK: the POSIX locks of applications (`docs/adr/0028-a-lock-is-reclaimed-or-lost.md`).
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_logic::distribute::linkto::{self, Phase};
@@ -14,6 +15,8 @@ use super::{LockAnswer, Locks, caller};
 
 /// After an outage of the network, mounts connect within this time of each other. The first one leaves the others their locks.
 const OTHERS_RETURN_WITHIN: Duration = Duration::from_millis(1500);
+/// A brick learns that a mount has given it up only when the network is back. The mount then reclaims within this time.
+const RETURNS_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// What POSIX locks need to know across the tables.
@@ -48,6 +51,18 @@ impl Locks {
         for shard in &self.shards {
             shard.lock().table.client_identified(client, mount);
         }
+    }
+
+    /// Keeps waiters from the POSIX locks of a client that is about to [`Self::disconnect`], in case its mount comes back.
+    pub fn hold_for_return(self: &Arc<Self>, client: ClientId) {
+        let (locks, stand_in) = (Arc::clone(self), ClientId(!client.0));
+        for shard in &self.shards {
+            self.run(shard, None, |table, now| table.client_lost(client, stand_in, now));
+        }
+        tokio::spawn(async move {
+            tokio::time::sleep(RETURNS_WITHIN).await;
+            locks.disconnect(stand_in);
+        });
     }
 
     pub(super) async fn lk(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {

@@ -556,6 +556,7 @@ impl Session for ClientSession {
             self.brick.stack.locks.hand_over(self.id(), *heir);
         } else if !self.connection.was_left() {
             self.brick.stack.upcall.lose(self.id());
+            self.brick.stack.locks.hold_for_return(self.id());
         }
         self.brick.stack.upcall.disconnect(self.id());
         // Locks first: other clients wait for them, and closing files may take time.

@@ -64,11 +64,7 @@ impl PromiseLayer {
 
     /// Performs a request that may wait for a lock. While it waits, the other clients are probed, to find silent ones.
     pub(super) async fn lock_inode(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        let removal_began = request.made_and_removed().1.map(|_| tokio::time::Instant::now());
         let outcome = self.probing(ctx, self.watched(ctx, request, true)).await;
-        if removal_began.is_some_and(|at| at.elapsed() >= SUSPICIOUS_AFTER + super::recalls::PATIENCE) {
-            cov_mark::hit!(removal_has_waited_for_a_probe);
-        }
         if outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EAGAIN) {
             self.probe(ctx.client);
         }

@@ -82,6 +82,18 @@ impl PosixLocks {
         is_held
     }
 
+    /// Takes the range of `lock` from a stand-in that holds all of it for the same owner. Returns whether there was one.
+    pub(super) fn take_from_stand_in(&mut self, lock: &PosixLock, is_stand_in: impl Fn(ClientId) -> bool) -> bool {
+        let is_part = |held: &&PosixLock| {
+            let holder = &held.caller.holder;
+            holder.owner == lock.caller.holder.owner && is_stand_in(holder.client) && held.range.overlaps(&lock.range)
+        };
+        let parts: Vec<PosixLock> = self.granted.iter().filter(is_part).cloned().collect();
+        let is_held = lock.is_covered_by(parts.iter().map(|part| (part.range, part.mode)));
+        parts.iter().filter(|_| is_held).for_each(|part| self.clear(&part.caller.holder, &lock.range));
+        is_held
+    }
+
     /// Sets the lock: replaces what its holder has in the range, joined with overlapping ranges of the same mode.
     pub(super) fn set(&mut self, mut lock: PosixLock) {
         let holder = lock.caller.holder.clone();

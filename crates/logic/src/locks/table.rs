@@ -75,6 +75,14 @@ impl LockTable {
         })
     }
 
+    /// Has `stand_in`, which is no connection, hold the POSIX locks of a client that is about to go. The same mount can
+    /// reclaim them from it. The rest lapse when the stand-in is gone too.
+    pub fn client_lost(&mut self, client: ClientId, stand_in: ClientId, now: Duration) -> Vec<Action> {
+        let Some(mount) = self.mounts.remove(&client) else { return Vec::new() };
+        self.mounts.insert(stand_in, mount);
+        self.client_replaced(client, stand_in, Fd::ANONYMOUS, now)
+    }
+
     /// As [`Self::handle_release`], on every inode.
     pub fn release_everywhere(&mut self, client: ClientId, fd: Fd, now: Duration) -> Vec<Action> {
         self.for_each_of(client, now, |inode, scope| {
@@ -212,15 +220,19 @@ impl LockTable {
             Ok(lock) => PosixLock { is_new: false, ..lock },
             Err(errno) => return deny(ticket, errno),
         };
+        let mut was_held = false;
         if let Some(inode) = self.inodes.get_mut(&gfid) {
             if inode.posix.rebind(&lock) {
                 return vec![Action::Grant(ticket)];
             }
+            was_held = inode.posix.take_from_stand_in(&lock, |client| {
+                !self.clients.contains_key(&client) && self.mounts.get(&client).is_some_and(|its| Some(*its) == mount)
+            });
             if inode.posix.conflict(&lock).is_some() {
                 return deny(ticket, Errno::EAGAIN);
             }
         }
-        if let Err(errno) = self.lapsed.reclaim(gfid, mount, &lock, saw_restart, now) {
+        if !was_held && let Err(errno) = self.lapsed.reclaim(gfid, mount, &lock, saw_restart, now) {
             return deny(ticket, errno);
         }
         let mut actions = Vec::with_capacity(1);

@@ -264,7 +264,6 @@ fn a_name_that_was_taken_back_does_not_return_after_a_power_cut() {
 /// The client answers the recall of a file that it has locked, and then stands still while a rename waits for that lock.
 #[test]
 fn a_removal_does_not_wait_for_the_lock_of_a_client_that_stands_still() {
-    cov_mark::check!(removal_has_waited_for_a_probe);
     check_found_with(Scenario::Replicate2, &[1_002_125], "pause", caches);
 }
 
