@@ -110,7 +110,7 @@ impl Listings {
                 (leg, place) = (leg + 1, 0);
                 continue;
             }
-            let page = match page(ctx, &open, set.get(id), place, size, &xdata).await {
+            let mut page = match page(ctx, &open, set.get(id), place, size, &xdata).await {
                 Ok(page) => page,
                 // Retry in the second round. That needs a real fd, which remembers the subvolumes that were skipped.
                 Err(failure)
@@ -124,6 +124,7 @@ impl Listings {
             };
             let next = page.entries.last().map(|entry| entry.entry.offset);
             let eof = page.eof || next.is_none();
+            check_doubted_links(ctx, set.get(id), open.gfid, &mut page.entries).await?;
             let page = without_former_names_in(ctx, set, open.gfid, page.entries).await;
             let mut entries = shown(ctx, &open, &dir, (id, leg), page);
             for entry in &mut entries {
@@ -253,6 +254,25 @@ impl Listings {
         }
         Ok(AckReply { xdata: None }.into())
     }
+}
+
+/// Looks up the link files that a replica set has listed without a gfid, because their copy may be stale. If that copy has
+/// missed the end of a move, the entry is the file itself and must be shown.
+async fn check_doubted_links(ctx: &Context, at: &Arc<Subvol>, parent: Gfid, entries: &mut [DirentPlus]) -> Outcome<()> {
+    let doubted = entries.iter_mut().filter(|entry| entry.stat.gfid.is_null() && linkto::may_be_link(&entry.stat));
+    let checks = doubted.map(|entry| async move {
+        let lookup = Lookup { parent, name: entry.entry.name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
+        match at.fop(&Context::internal(ctx.pid), lookup).await {
+            Ok(found) if !linkto::may_be_link(&found.stat) => {
+                cov_mark::hit!(stale_link_file_is_listed_as_the_file);
+                (entry.stat.mode, entry.xdata) = (found.stat.mode, None);
+                Ok(())
+            }
+            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            _ => Ok(()),
+        }
+    });
+    futures::future::join_all(checks.collect::<Vec<_>>()).await.into_iter().collect()
 }
 
 /// The leg with which a listing goes on after the caller's offset, and the place in that leg.
