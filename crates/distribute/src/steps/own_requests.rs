@@ -1,12 +1,14 @@
 //! What the layer puts into the requests that it sends, and takes out of the replies: its identity and its xattrs.
 
-use mortar_types::{Context, Dict, Errno, Failure, Gfid, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Moment, SubvolId, Value, keys};
 
 use crate::state::memory::Dir;
 
 /// The context of the layer's own requests, which run as root regardless of the user who caused them.
 pub(crate) fn internal(ctx: &Context) -> Context {
-    Context { time: ctx.time, time_flags: ctx.time_flags, ..Context::internal(ctx.pid) }
+    // A step of a change that was answered early must not go to a lead, which would wait for that change.
+    let answered = ctx.answered.map(|_| Moment::now());
+    Context { time: ctx.time, time_flags: ctx.time_flags, answered, ..Context::internal(ctx.pid) }
 }
 
 /// Whether an xattr is the layer's own.
