@@ -307,6 +307,19 @@ impl<'a> Move<'a> {
             },
         };
         let look = look.map_err(Failed::Before)?;
+        if self.others.is_empty() {
+            return self.hand_over(look).await;
+        }
+        // The lock of this name does not keep a mover from taking the file on under another one.
+        let locked = self.mover.lock_file(self.file(), self.target()).await;
+        locked.map_err(|failure| Failed::Before(lock_error(self.target(), failure.errno)))?;
+        let moved = self.hand_over(look).await;
+        self.mover.unlock_file(self.file(), self.target()).await;
+        moved
+    }
+
+    /// Makes the complete copy the file, and removes the source.
+    async fn hand_over(&mut self, look: FileState) -> Result<Moved, Failed> {
         let (mover, source, gfid) = (self.mover, self.source(), self.file().gfid);
         mover.must(source, handover(gfid, Step::Try)).await.map_err(Failed::Before)?;
         let flipped = self.flip(&look).await;
