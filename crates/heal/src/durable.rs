@@ -6,7 +6,7 @@
 //! earlier changes. (A brick's intent log stores only the inode itself, but never one that is accused or accuses.)
 
 use futures::future::join_all;
-use mortar_types::fop::{Fsync, Fsyncdir, Opendir, Releasedir};
+use mortar_types::fop::{Fsync, Fsyncdir, Opendir};
 use mortar_types::{ChildSet, Dict, Errno, Fd, FileType, Gfid, SubvolId, Value, keys};
 
 use crate::Error;
@@ -49,8 +49,7 @@ impl Session<'_> {
             Err(error) => return Err(error),
         };
         let synced = self.must(child, Fsyncdir { gfid, fd, datasync: 0, xdata: None }).await;
-        // A failed close does not affect the sync.
-        let _closed = self.call(child, Releasedir { gfid, fd, xdata: None }).await;
+        self.close_directory(child, gfid, fd).await;
         synced.map(drop)
     }
 }

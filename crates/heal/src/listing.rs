@@ -1,7 +1,7 @@
 //! Reading a directory of one child to its end.
 
 use bytes::Bytes;
-use mortar_types::fop::{DirentPlus, Opendir, Readdir, Readdirp, Releasedir};
+use mortar_types::fop::{DirentPlus, Opendir, Readdir, Readdirp};
 use mortar_types::{Dict, Errno, Fd, Gfid, SubvolId};
 
 use crate::Error;
@@ -42,8 +42,7 @@ async fn open(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Optio
 
 async fn close(session: &Session<'_>, child: SubvolId, dir: Gfid, fd: Fd) {
     if fd != Fd::ANONYMOUS {
-        // A failed close does not affect the names that were read.
-        let _closed = session.call(child, Releasedir { gfid: dir, fd, xdata: None }).await;
+        session.close_directory(child, dir, fd).await;
     }
 }
 

@@ -10,8 +10,9 @@ use mortar_logic::heal::Resolve;
 use mortar_logic::heal::blocks::Algorithm;
 use mortar_logic::replicate::changelog::Keys;
 use mortar_replicate::Returned;
+use mortar_types::fop::Releasedir;
 use mortar_types::{
-    ChildSet, Context, Errno, Fop, FopKind, Fops, Gfid, LkOwner, Outcome, Pid, Reply, Request, SubvolId, SubvolMap,
+    ChildSet, Context, Errno, Fd, Fop, FopKind, Fops, Gfid, LkOwner, Outcome, Pid, Reply, Request, SubvolId, SubvolMap,
     keys,
 };
 use mortar_volume::pace::Slots;
@@ -156,6 +157,11 @@ impl<'a> Session<'a> {
     /// One call to one child.
     pub async fn call<F: Fop>(&self, child: SubvolId, request: F) -> Outcome<F::Reply> {
         self.child(child)?.fop(&self.ctx, request).await
+    }
+
+    /// Closes a directory, also on a child that was lost: its connection would open it again. A failure does not matter.
+    pub(super) async fn close_directory(&self, child: SubvolId, gfid: Gfid, fd: Fd) {
+        drop(self.set.children[child].fop(&self.ctx, Releasedir { gfid, fd, xdata: None }).await);
     }
 
     /// Sends a request with a sequence of others before and after it, in one message. Only for Mortar's bricks.
