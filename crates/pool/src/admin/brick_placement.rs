@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mortar_api::volume::BrickRef;
 use mortar_api::{Error, ErrorKind};
+use mortar_logic::pool::change::ChangeRefusal;
 use mortar_logic::pool::{NewBrick, PoolConfig, Refusal, Volume};
 use mortar_logic::terminal_text::visible;
 use uuid::Uuid;
@@ -64,6 +65,15 @@ pub(super) async fn as_listed(node: &Node, state: &PoolConfig, volume: &Volume, 
 /// message names the member.
 pub(super) fn change_error(node: &Node, state: &PoolConfig, bricks: &[NewBrick], refusal: &Refusal) -> Error {
     let error = refusal_error(refusal);
+    if let Refusal::Change(
+        ChangeRefusal::MigrationRuns | ChangeRefusal::MigrationFailed | ChangeRefusal::MigrationSkipped,
+    ) = refusal
+    {
+        return error.with_hint(
+            "'force' drops the files that are still on these bricks. See them with 'status' in place of 'commit'. \
+             Wait, or run 'stop' and 'start' to move them again.",
+        );
+    }
     let Refusal::BrickOverlaps { host, path } = refusal else { return error };
     let owner = bricks.iter().find(|brick| brick.host == *host && brick.path == *path).and_then(|brick| brick.node);
     match owner.filter(|owner| *owner != node.uuid()).and_then(|owner| state.members.get(&owner)) {
