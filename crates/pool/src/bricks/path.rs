@@ -96,8 +96,15 @@ pub(crate) fn check_overlap<'a>(
     bricks: impl IntoIterator<Item = &'a Path>,
 ) -> Result<(), Refusal> {
     let path = real_path(path);
-    let overlaps = bricks.into_iter().map(real_path).any(|brick| path.starts_with(&brick) || brick.starts_with(&path));
+    let overlaps = bricks.into_iter().map(real_path).any(|brick| lies_in(&path, &brick) || lies_in(&brick, &path));
     if overlaps { Err(Refusal::Overlaps { host: host.to_owned(), path }) } else { Ok(()) }
+}
+
+/// Whether `path` is `directory` or lies below it, also under another name that a bind mount gives it.
+fn lies_in(path: &Path, directory: &Path) -> bool {
+    let inode = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    path.starts_with(directory)
+        || inode(directory).is_some_and(|it| path.ancestors().any(|above| inode(above) == Some(it)))
 }
 
 /// The path without symbolic links, as far as it exists.
