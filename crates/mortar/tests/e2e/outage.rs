@@ -171,6 +171,50 @@ fn a_mount_that_is_killed_while_a_read_waits_lets_the_reader_go() {
     }
 }
 
+/// The mount is idle during the cut, so only its volfile server's silence can tell it.
+fn cut_off_during_a_growth() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (client, gfs1) = (lab.host("kolab"), lab.host("gfs1"));
+    cluster::mount_with(&lab, "kolab", "/srv/m", "soft")?;
+    let append = |word| client.ok(&format!("cd /srv/m/d && for n in $(seq 20); do echo {word} >> $n; done && sync *"));
+    client.ok("mkdir /srv/m/d")?;
+    append("old")?;
+    client.ok(
+        "sleep 4; nft 'add table ip cut; add chain ip cut in { type filter hook input priority 0; policy drop; }'",
+    )?;
+    gfs1.ok("gluster --mode=script volume add-brick imap0 gfs1:/srv/gfs/more gfs2:/srv/gfs/more force")?;
+    gfs1.ok("gluster volume rebalance imap0 start force")?;
+    let status = || gfs1.ok("gluster volume rebalance imap0 status").unwrap_or_default();
+    ensure!(wait::until(PATIENCE, || status().matches("completed").count() == 2), "{}", status());
+    ensure!(!gfs1.ok("ls /srv/gfs/more/d")?.is_empty(), "no file has moved");
+    client.ok("nft delete table ip cut")?;
+    append("new")?;
+    let stored = gfs1.ok("cat /srv/gfs/*/d/*")?;
+    ensure!(stored == "old\nnew\n".repeat(20), "{stored}\n{}", cluster::logs(client));
+    Ok(())
+}
+
+#[test]
+fn a_mount_that_has_missed_a_growth_finds_the_files_that_have_moved() {
+    if needs::met("a_mount_that_has_missed_a_growth_finds_the_files_that_have_moved", &needs::LAB) {
+        cluster::must(cut_off_during_a_growth());
+    }
+}
+
+#[test]
+fn a_brick_is_not_replaced_by_another_name_of_the_one_that_stays() {
+    if !needs::met("a_brick_is_not_replaced_by_another_name_of_the_one_that_stays", &needs::LAB) {
+        return;
+    }
+    let lab = cluster::imap0().unwrap();
+    let gfs2 = lab.host("gfs2");
+    gfs2.ok("mkdir /srv/alias && mount --bind /srv/gfs /srv/alias").unwrap();
+    let replace =
+        "gluster volume replace-brick imap0 gfs1:/srv/gfs/brick gfs2:/srv/alias/brick commit force accept-loss";
+    let said = gfs2.ok(&format!("! {replace} 2>&1")).unwrap();
+    assert!(said.contains("contained by an existing brick"), "{said}");
+}
+
 /// Whether the brick of `gfs1` runs, as that node says.
 fn is_up(lab: &Lab) -> bool {
     let status = lab.host("gfs1").ok("gluster volume status imap0").unwrap_or_default();
