@@ -196,11 +196,17 @@ impl<'a> DataHeal<'a> {
     async fn copy_block(&mut self, offset: u64, len: u64, before: &CopyStates, locking: Locking) -> Result<(), Error> {
         let old_size = |child| before.get(child).map_or(0, |look| look.stat.size);
         let step = |child| blocks::step(self.session.set.algorithm, offset, old_size(child));
-        let source = before.get(self.plan.source);
-        let is_sparse = source.is_some_and(|look| blocks::is_sparse(look.stat.size, look.stat.blocks));
-        let holes = if is_sparse { self.find_common_holes(offset, len).await } else { ChildSet::NONE };
-        let sinks = self.full_sinks().minus(holes);
-        let compared = sinks.filter(|child| step(child) == BlockStep::Compare);
+        let has_holes =
+            |child| before.get(child).is_some_and(|look| blocks::is_sparse(look.stat.size, look.stat.blocks));
+        let (source, is_sparse) = (self.plan.source, has_holes(self.plan.source));
+        let sought = match is_sparse {
+            true => self.full_sinks().or(ChildSet::only(source)),
+            // An interrupted heal leaves a hole where it has not been, which needs no checksums.
+            false => self.full_sinks().filter(|child| has_holes(child) && step(child) == BlockStep::Compare),
+        };
+        let holes = self.find_holes(sought, offset, len).await;
+        let sinks = if holes[source] { self.full_sinks().minus(holes) } else { self.full_sinks() };
+        let compared = sinks.filter(|child| step(child) == BlockStep::Compare && (is_sparse || !holes[child]));
         let empty = sinks.filter(|child| step(child) == BlockStep::Fill);
         let unequal = sinks.minus(self.find_equal(compared, offset, len).await);
         if unequal.is_empty() {
@@ -276,20 +282,20 @@ impl<'a> DataHeal<'a> {
         children.filter(|child| matches!(answers[child], Some(Ok(_))))
     }
 
-    /// The sinks on which the whole block is a hole, if it is one on the source.
-    async fn find_common_holes(&self, offset: u64, len: u64) -> ChildSet {
+    /// Those of `children` on which the whole block is a hole.
+    async fn find_holes(&self, children: ChildSet, offset: u64, len: u64) -> ChildSet {
         // GlusterFS's clients do not use SEEK in a heal, so its bricks are not relied on for it.
         if len < BLOCK_BYTES || !self.session.all_compound() {
             return ChildSet::NONE;
         }
         let request = |_| Seek { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, what: SeekWhat::Data, xdata: None };
-        let answers = self.session.each(self.full_sinks().or(ChildSet::only(self.plan.source)), request).await;
+        let answers = self.session.each(children, request).await;
         let is_hole = |child: SubvolId| match &answers[child] {
             Some(Ok(data)) => data.offset >= offset + len,
             Some(Err(failure)) => failure.errno == Errno::ENXIO,
             None => false,
         };
-        self.full_sinks().filter(|child| is_hole(self.plan.source) && is_hole(child))
+        children.filter(is_hole)
     }
 
     /// The offsets and lengths of the parts of a block in which any of `sinks` differs.

@@ -31,6 +31,8 @@ use crate::volfile::Section;
 
 /// A sweep that left entries which may heal automatically is repeated after this time, then after twice that, and so on.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
+/// The same if other healers were at work on all of them. One that fails must be relieved before the next copy does.
+const RETRY_BUSY: Duration = Duration::from_millis(400);
 /// The longest time until it is repeated (or the volume's heal timeout, if that is shorter).
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
@@ -153,6 +155,7 @@ impl Worker {
                     probe.listen().await;
                     INDEX_INTERVAL_MAX.min(self.heal_timeout)
                 }
+                Ok(summary) if summary.left.iter().all(|(_, error)| *error == Error::Busy) => RETRY_BUSY,
                 Ok(_) => {
                     let wait = retry.min(self.heal_timeout);
                     retry = (retry * 2).min(RETRY_MAX);
@@ -304,7 +307,7 @@ impl Worker {
 
     fn log(&self, kind: &str, summary: Option<&Summary>) {
         let Some(summary) = summary else { return };
-        if summary.healed > 0 || !summary.left.is_empty() {
+        if summary.healed > 0 || summary.left.iter().any(|(_, error)| *error != Error::Busy) {
             let (healed, left) = (summary.healed, summary.left.len());
             tracing::info!(volume = %self.set.name, kind, healed, left, "sweep");
         }
