@@ -130,7 +130,7 @@ impl Patience {
         self.child.call(ctx, request).await.map(Some)
     }
 
-    /// Does not wait, because umount(8) and df(1) ask for these attributes. Does not fail either, because the kernel
+    /// Does not wait, because umount(8) asks for these attributes. Does not fail either, because the kernel
     /// needs them for every path.
     async fn stat_root(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         match self.child.call(ctx, request).await {
