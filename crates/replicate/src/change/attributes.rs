@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
-use mortar_types::{ChildSet, Context, Errno, FileType, Outcome, Reply, Request, Timespec, keys};
+use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Outcome, Reply, Request, Timespec, keys};
 
 use super::Tries;
 use super::unsynced::Unsynced;
@@ -73,7 +74,7 @@ impl AttributeChanges {
             inode.last_miss.set_time(mtime);
         }
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
-        let gone = gone_before.or(gone(&replies));
+        let gone = self.still_lacking(inode.gfid, gone_before.or(gone(&replies)), fd.is_some()).await;
         let verdict = self.changelogs.fences.confirm(verdict::judge(&outcomes(&replies), &terms), &replies, gone).await;
         debug_assert!(
             verdict.accounts_for_all(replies.len()),
@@ -116,6 +117,20 @@ impl AttributeChanges {
             self.unsynced.note(inode.gfid, ChangedAspect::Attributes, verdict.done, &sessions).await;
         }
         answer(replies, verdict.answer)
+    }
+
+    /// Those of `gone` that lack the inode now. An open file remembers for a while where it could not be opened, and a heal
+    /// may have made it there since. Such a copy has missed the attributes like any other.
+    async fn still_lacking(&self, gfid: Gfid, gone: ChildSet, is_open: bool) -> ChildSet {
+        if gone.is_empty() || !is_open {
+            return gone;
+        }
+        let reports = Box::pin(self.changelogs.reports_of(gfid)).await;
+        let healed = gone.filter(|id| matches!(reports[id], PresenceReport::Present(_)));
+        if !healed.is_empty() {
+            cov_mark::hit!(healed_copy_misses_attributes);
+        }
+        gone.minus(healed)
     }
 
     /// Locks the inode, marks it where that is needed, and finds the copies that the change goes to.
