@@ -2,6 +2,7 @@
 
 mod everywhere;
 mod growth;
+mod managed;
 mod rules;
 mod seeds;
 mod sets;

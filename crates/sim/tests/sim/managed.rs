@@ -1,0 +1,98 @@
+//! Seeds of volumes that run the pool's volfiles while an admin changes them; `crates/sim/README.md` says how to run more.
+
+use mortar_sim::rules::Rule;
+use mortar_sim::run::run;
+use mortar_sim::scenario::{FaultSet, Scenario, Setup};
+
+const GROWING: Setup = Setup {
+    scenario: Scenario::TwoByTwo,
+    seed: 0,
+    plant: None,
+    faults: FaultSet { kill: true, partition: true, ..FaultSet::NONE },
+    operations: 15,
+    contended: false,
+    caches: true,
+    busy: false,
+    folders: false,
+    leads: true,
+    unlisted: false,
+    managed: true,
+    sharded: false,
+    rule: None,
+    with_text: false,
+};
+const SHARDED_LOG: Setup = Setup { sharded: true, caches: false, leads: false, ..with(Rule::Grows) };
+
+const fn with(rule: Rule) -> Setup {
+    Setup { rule: Some(rule), operations: 20, ..GROWING }
+}
+
+fn check(setup: Setup, seeds: impl IntoIterator<Item = u64>) {
+    for setup in seeds.into_iter().map(|seed| Setup { seed, ..setup }) {
+        assert_eq!(run(&setup).failure, None, "{setup:?}");
+    }
+}
+
+#[test]
+fn the_rules_hold_while_the_volume_grows_and_shrinks() {
+    for rule in [Rule::Locks, Rule::Maildir, Rule::Replace, Rule::Grows] {
+        check(with(rule), 0..3);
+        check(Setup { sharded: true, ..with(rule) }, 0..2);
+    }
+}
+
+#[test]
+fn the_same_seed_is_the_same_run() {
+    assert_eq!(run(&SHARDED_LOG).hash, run(&SHARDED_LOG).hash);
+}
+
+#[test]
+fn a_lock_file_in_the_root_has_one_owner_when_the_second_set_is_added() {
+    cov_mark::check!(root_stays_on_the_first_subvolume);
+    check(Setup { caches: false, leads: false, operations: 40, ..with(Rule::Dotlock) }, [0, 7, 8]);
+}
+
+#[test]
+fn a_copy_with_an_old_layout_does_not_accuse_the_good_one() {
+    cov_mark::check!(misplaced_name_is_taken_back);
+    check(Setup { leads: false, ..with(Rule::Maildir) }, [28]);
+    check(with(Rule::Maildir), [320, 353, 389]);
+}
+
+#[test]
+fn a_copy_that_has_missed_a_move_swallows_no_write() {
+    cov_mark::check!(stale_mode_is_corrected);
+    check(with(Rule::Grows), [320, 411]);
+    check(GROWING, [274]);
+}
+
+#[test]
+fn a_copy_that_has_missed_a_move_hides_no_name() {
+    cov_mark::check!(stale_link_file_is_listed_as_the_file);
+    check(GROWING, [334, 410]);
+}
+
+#[test]
+fn a_mover_ends_although_the_copies_have_different_names() {
+    cov_mark::check!(mover_does_not_wait_for_its_own_lock);
+    check(with(Rule::Maildir), [382, 454]);
+}
+
+#[test]
+fn no_line_is_appended_by_the_size_of_a_stale_copy() {
+    cov_mark::check!(recall_has_overtaken_a_lookup);
+    cov_mark::check!(stale_copy_has_gone_during_a_lookup);
+    check(SHARDED_LOG, [0, 13, 24, 59]);
+}
+
+#[test]
+fn a_copy_that_is_healed_while_the_file_is_open_gets_its_size() {
+    cov_mark::check!(healed_copy_misses_attributes);
+    check(SHARDED_LOG, [17]);
+}
+
+#[test]
+fn two_hosts_replace_a_sharded_file_at_once() {
+    cov_mark::check!(victim_has_gone);
+    check(Setup { scenario: Scenario::Witness, sharded: true, leads: false, ..with(Rule::Replace) }, [54, 55, 62]);
+}
