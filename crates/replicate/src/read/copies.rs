@@ -103,6 +103,22 @@ impl Copies {
         inode: &Arc<Inode>,
         fd: Option<&Arc<OpenFd>>,
     ) -> Outcome<LastLookup> {
+        self.ask_all(ctx, inode, fd, fd.is_some()).await
+    }
+
+    /// As [`Self::refresh`], for a caller that finds out itself whether the file was removed.
+    pub(crate) async fn refresh_even_if_removed(&self, ctx: &Context, inode: &Arc<Inode>) -> Outcome<LastLookup> {
+        self.ask_all(ctx, inode, None, true).await
+    }
+
+    /// `takes_removed`: a file that only stale copies still have is no error.
+    async fn ask_all(
+        &self,
+        ctx: &Context,
+        inode: &Arc<Inode>,
+        fd: Option<&Arc<OpenFd>>,
+        takes_removed: bool,
+    ) -> Outcome<LastLookup> {
         let ctx = &Context::internal(ctx.pid);
         let up = self.children.up_quorum()?;
         let generation = self.children.generation();
@@ -145,7 +161,7 @@ impl Copies {
             return Err(failure_with(replies, errno));
         };
         let is_dir = kind == FileType::Directory;
-        if !has_lost.is_empty() && (is_dir || fd.is_none() && has_a_name(&replies)) {
+        if !has_lost.is_empty() && (is_dir || !takes_removed && has_a_name(&replies)) {
             let informed = self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await;
             if informed.and(among).is_empty() && (is_dir || !informed.is_empty()) {
                 // It was removed. A stale copy would go on showing names in a directory, or stand in for a file that

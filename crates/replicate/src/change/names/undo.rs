@@ -169,7 +169,7 @@ impl Undo {
         if is_quorum(gone) {
             return Fate::Gone;
         }
-        let Ok(known) = self.copies.refresh(ctx, &self.copies.inodes.get(gfid), None).await else {
+        let Ok(known) = self.copies.refresh_even_if_removed(ctx, &self.copies.inodes.get(gfid)).await else {
             return Fate::Stays;
         };
         if known.readable.data.and(made).is_empty() {
