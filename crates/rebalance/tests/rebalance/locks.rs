@@ -9,11 +9,10 @@ use mortar_types::fop::{Flock, Lk, LockCmd, LockType, Open};
 use mortar_types::{Errno, Fd, Fops, Gfid, LkOwner};
 use tokio::sync::oneshot;
 
-use crate::fixture::{SOURCE, TARGET, Volume, user};
+use crate::fixture::{SOURCE, Stack, TARGET, Volume, user};
 
-/// A new client, with the file open.
-async fn open(volume: &Volume, gfid: Gfid) -> (Arc<dyn Fops>, Fd) {
-    let stack = volume.stack();
+/// A client with the file open. Its connections end with `stack`.
+async fn open(stack: &Stack, gfid: Gfid) -> (Arc<dyn Fops>, Fd) {
     let subvolumes = [SOURCE, TARGET].map(|at| Arc::clone(stack.fops(at)));
     let client: Arc<dyn Fops> = Distribute::new("v-dht", subvolumes.into(), Options::default());
     let fd = client.fop(&user(1002), Open { gfid, flags: 2, xdata: None }).await.unwrap().fd;
@@ -40,7 +39,7 @@ async fn a_lock_has_one_owner_whenever_it_meets_a_move() {
             let creator = volume.stack();
             let file = creator.create("index", b"data", 0o644).await;
             volume.until_unmarked("index").await;
-            let (mover, owner) = (volume.stack(), open(&volume, file.gfid).await);
+            let (mover, owner) = (volume.stack(), open(&creator, file.gfid).await);
             let (locking, (begun, mut task)) = (lock(owner.clone(), file.gfid), oneshot::channel());
             mover.connections[end.0][0].interpose(step, async move {
                 drop(begun.send(tokio::spawn(locking)));
@@ -50,12 +49,16 @@ async fn a_lock_has_one_owner_whenever_it_meets_a_move() {
             let moved = mover.migrate(&file).await.unwrap();
             let Ok(task) = task.try_recv() else {
                 assert_eq!((moved, lock(owner.clone(), file.gfid).await), (Moved::Moved(4), Ok(())));
-                assert_eq!(lock(open(&volume, file.gfid).await, file.gfid).await, Err(Errno::EAGAIN), "after the move");
+                assert_eq!(
+                    lock(open(&volume.stack(), file.gfid).await, file.gfid).await,
+                    Err(Errno::EAGAIN),
+                    "after the move"
+                );
                 break;
             };
             assert_eq!(task.await.unwrap(), Ok(()));
             assert_eq!(
-                lock(open(&volume, file.gfid).await, file.gfid).await,
+                lock(open(&volume.stack(), file.gfid).await, file.gfid).await,
                 Err(Errno::EAGAIN),
                 "step {step} at {end:?}"
             );

@@ -562,3 +562,25 @@ async fn the_number_of_names_is_read_from_a_copy_that_saw_the_last_change() {
         assert_eq!(stat.stat.nlink, 2);
     }
 }
+
+/// The copies then have different numbers of names, which is recorded under the data lock.
+#[tokio::test(start_paused = true)]
+async fn a_mover_removes_a_name_under_its_own_data_lock() {
+    use mortar_types::fop::{Flock, Inodelk, LockCmd, LockType};
+    use mortar_types::{LkOwner, Pid};
+
+    cov_mark::check!(mover_does_not_wait_for_its_own_lock);
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let (gfid, fd) = client.file("a").await;
+    client.release((gfid, fd)).await;
+    client.layer.quiesce().await;
+    let (brick, kind) = (volume.bricks[1].connect() as Arc<dyn Fops>, LockType::Write);
+    let mover = Context::internal(Pid::REBALANCE).with_owner(LkOwner::from_u64(7));
+    brick.fop(&mover, Link { gfid, new_parent: Gfid::ROOT, new_name: "l".into(), xdata: None }).await.unwrap();
+    let flock = Flock { kind, whence: 0, start: 0, len: 0, pid: 0, owner: LkOwner::default() };
+    let domain = client.layer.name().to_owned().into();
+    brick.fop(&mover, Inodelk { gfid, cmd: LockCmd::Set, kind, flock, domain, xdata: None }).await.unwrap();
+    let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None }.into();
+    tokio::time::timeout(Duration::from_secs(1), client.layer.call(&mover, unlink)).await.unwrap().unwrap();
+}

@@ -73,12 +73,6 @@ fn a_copy_that_has_missed_a_move_hides_no_name() {
 }
 
 #[test]
-fn a_mover_ends_although_the_copies_have_different_names() {
-    cov_mark::check!(mover_does_not_wait_for_its_own_lock);
-    check(with(Rule::Maildir), [382, 454]);
-}
-
-#[test]
 fn no_line_is_appended_by_the_size_of_a_stale_copy() {
     cov_mark::check!(recall_has_overtaken_a_lookup);
     cov_mark::check!(stale_copy_has_gone_during_a_lookup);

@@ -100,7 +100,9 @@ async fn a_lock_is_taken_again_on_the_next_connection() {
     assert_eq!(lock(&other, gfid, theirs, 2, LockCmd::Set, LockType::Write).await, BUSY);
     lock(&holder, gfid, fd, 1, LockCmd::Set, LockType::Unlock).await.unwrap();
     reconnect(&holder).await;
-    lock(&other, gfid, theirs, 2, LockCmd::Set, LockType::Write).await.unwrap();
+    // If the unlock came before the reclaim, the brick holds the lock for a moment longer.
+    let granted = lock(&other, gfid, theirs, 2, LockCmd::SetWait, LockType::Write);
+    tokio::time::timeout(Duration::from_secs(30), granted).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,9 +116,11 @@ async fn a_lock_that_another_got_meanwhile_is_lost_and_the_file_with_it_until_it
     lock(&holder, gfid, fd, 1, LockCmd::Set, LockType::Write).await.unwrap();
     let waiting = Arc::clone(&other);
     let granted = tokio::spawn(async move { lock(&waiting, gfid, theirs, 2, LockCmd::SetWait, LockType::Write).await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    reconnect(&holder).await;
+    // The brick lets the lock go without the holder's knowledge, as after a long absence.
+    let below = Client { top: Arc::clone(&holder.switch) as _, switch: Arc::clone(&holder.switch) };
+    lock(&below, gfid, fd, 1, LockCmd::Set, LockType::Unlock).await.unwrap();
     granted.await.unwrap().unwrap();
+    reconnect(&holder).await;
     let refused = holder.write(gfid, fd, 0, b"as if it were locked").await;
     assert_eq!(refused, Err(Errno::EBADFD.into()));
     other.write(gfid, theirs, 0, b"theirs").await.unwrap();
