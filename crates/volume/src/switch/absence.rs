@@ -1,14 +1,14 @@
 //! A mount that was cut off or stood still may have missed a new volfile, and a rebalance may have followed. With the old
 //! graph it would not find the files that have moved, and create them anew. So its requests wait for the newest volfile.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_client::getspec::Contact;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::LockType;
-use mortar_types::{Context, Fops as _, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Errno, Fops as _, Outcome, Reply, Request, keys};
 
 use super::Switch;
 use crate::graph::Graph;
@@ -24,6 +24,8 @@ pub(super) struct Absences {
     seen: AtomicU64,
     /// The number of the latest absence after which the volfile was asked for.
     caught_up: AtomicU64,
+    /// No volfile came then.
+    has_failed: AtomicBool,
     /// Held by the request that fetches the volfile for all.
     catching_up: tokio::sync::Mutex<()>,
 }
@@ -49,7 +51,9 @@ impl Switch {
         let absences = &self.core.absences;
         let _one = absences.catching_up.lock().await;
         let Some(number) = absences.latest() else { return };
-        if tokio::time::timeout(CAUGHT_UP_WITHIN, self.core.refresh()).await.is_err() {
+        let refreshed = tokio::time::timeout(CAUGHT_UP_WITHIN, self.core.refresh()).await;
+        absences.has_failed.store(!matches!(refreshed, Ok(Ok(_))), Ordering::Release);
+        if refreshed.is_err() {
             // The volfile may be here, and its new bricks slow to connect.
             drop(self.taking.lock().await);
         }
@@ -74,9 +78,11 @@ impl Switch {
         self.core.absences.note();
         Box::pin(self.catch_up()).await;
         let subvolumes = |graph: &Graph| graph.distribute().map(|layer| layer.subvolumes().len());
-        // Otherwise the file was removed after its move.
-        let has_grown = subvolumes(&self.graph()) > subvolumes(&graph);
-        if has_grown { Box::pin(self.core.pass(ctx, request)).await } else { Ok(reply) }
+        if subvolumes(&self.graph()) > subvolumes(&graph) {
+            return Box::pin(self.core.pass(ctx, request)).await;
+        }
+        // Only the newest graph can tell that the file was removed after its move, so that the change is not lost.
+        if self.core.absences.has_failed.load(Ordering::Acquire) { Err(Errno::ESTALE.into()) } else { Ok(reply) }
     }
 }
 
@@ -94,8 +100,8 @@ fn is_urgent(request: &Request) -> bool {
 mod tests {
     use mortar_fakes::Brick;
     use mortar_replicate::Witness;
-    use mortar_types::fop::Stat;
-    use mortar_types::{Fops, Gfid};
+    use mortar_types::fop::{Create, Stat, Unlink, Write};
+    use mortar_types::{Dict, Fops, Gfid, Value};
     use mortar_wire::volfile::Volfile;
 
     use super::*;
@@ -120,12 +126,30 @@ mod tests {
         fn adjust_shard(&self, _: &mut mortar_shard::Options) {}
     }
 
+    fn switch_over(brick: &Arc<Brick>) -> Arc<Switch> {
+        let (options, wiring) = (GraphOptions::new("fuse", "/v"), Arc::new(OneBrick(brick.connect())));
+        let graph = Graph::build_with(&Volfile::parse(OLD).unwrap(), options, wiring).unwrap();
+        Switch::new(graph, Limits::default(), |_| {})
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_to_what_a_move_has_left_fails_if_no_volfile_comes() {
+        for (mode, refusal) in [(linkto::MODE, Some(Errno::ESTALE)), (0o644, None)] {
+            let (brick, ctx, gfid, parent) = (Brick::new("c"), Context::default(), Gfid([7; 16]), Gfid::ROOT);
+            let mount: Arc<dyn Fops> = switch_over(&brick);
+            let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
+            let create = Create { parent, flags: 2, mode, umask: 0, name: "f".into(), xdata };
+            let fd = mount.fop(&ctx, create).await.unwrap().fd;
+            mount.fop(&ctx, Unlink { parent, name: "f".into(), flags: 0, xdata: None }).await.unwrap();
+            let write = Write { gfid, fd, offset: 0, flags: 0, data: "x".into(), xdata: None };
+            assert_eq!(mount.fop(&ctx, write).await.err().map(|failure| failure.errno), refusal);
+        }
+    }
+
     /// Whether the first request after `event` uses a volfile that was never announced, and takes `fetching` to come.
     async fn has_newest_after(fetching: Duration, event: impl AsyncFnOnce(&Brick)) -> bool {
         let brick = Brick::new("c");
-        let (options, wiring) = (GraphOptions::new("fuse", "/v"), Arc::new(OneBrick(brick.connect())));
-        let graph = Graph::build_with(&Volfile::parse(OLD).unwrap(), options, wiring).unwrap();
-        let switch = Switch::new(graph, Limits::default(), |_| {});
+        let switch = switch_over(&brick);
         switch.core.absences.contact.set(Arc::default()).unwrap();
         let (following, (send, texts)) = (Arc::clone(&switch), tokio::sync::watch::channel(OLD.into()));
         tokio::spawn(async move {
