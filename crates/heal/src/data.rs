@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  heal lock ┬─ range lock 0..: read marks, decide, cut or extend sinks ─┐
-//!            ├─ per block: range lock, compare, check the source, copy   ├─ a small file does all of it under
+//!            ├─ per window: compare, range lock, check the source, copy  ├─ a small file does all of it under
 //!            ├─ fsync                                                    │  the one range lock
 //!            └─ range lock 0..: check the source, times, take back marks ┘
 //! ```
@@ -10,15 +10,17 @@
 //! write to every brick that is up, the sinks included, so a block copied under its lock stays equal. But the source may
 //! miss a write between two locks, and a sink then has the only copy of it. The marks say so before the client unlocks, so
 //! they are read again before a block is overwritten and before they are taken back (GlusterFS does neither).
+//!
+//! Comparing needs no lock: a byte that a client writes meanwhile becomes equal anyway, and any other stays as it is.
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use mortar_logic::heal::blocks::{self, BLOCK_BYTES, BlockStep, PART_BYTES, Refinement};
 use mortar_logic::heal::data::{DataDecision, DataPlan, decide};
-use mortar_logic::heal::undo::{accuse_short, drop_accusations};
+use mortar_logic::heal::undo::{accuse_short, drop_accusations, drop_outdated};
 use mortar_logic::heal::{Correction, Matrix};
 use mortar_logic::replicate::changelog::Slot;
-use mortar_types::fop::{Discard, Rchecksum, RchecksumReply, Read, Seek, SeekWhat, Truncate, Write};
+use mortar_types::fop::{Discard, Rchecksum, RchecksumReply, Read, ReadReply, Seek, SeekWhat, Truncate, Write};
 use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId, SubvolMap};
 
 use crate::error::SplitBrain;
@@ -26,6 +28,9 @@ use crate::look::CopyStates;
 use crate::progress::Progress;
 use crate::set::Session;
 use crate::{Error, Healed, small};
+
+/// So many blocks are compared at a time, and copied under one lock. Each lock costs a writer of the file a sync.
+const WINDOW_BLOCKS: usize = 4;
 
 pub async fn heal(session: &Session<'_>, gfid: Gfid, progress: Option<&Progress>) -> Result<Healed, Error> {
     let heal_lock = session.heal_lock(gfid);
@@ -49,12 +54,24 @@ struct DataHeal<'a> {
     refinement: Refinement,
 }
 
+/// A range that some sinks must get.
+#[derive(Clone, Copy)]
+struct Difference {
+    offset: u64,
+    len: u64,
+    unequal: ChildSet,
+    /// The sinks that have a hole there.
+    empty: ChildSet,
+    /// Checksums have shown it, so parts of the range may be equal.
+    is_compared: bool,
+}
+
 /// How clients are kept from the blocks that are copied.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Locking {
     /// The caller holds the lock under which the source was chosen.
     Whole,
-    ByBlock,
+    ByWindow,
 }
 
 /// The result of the first lookup under the lock.
@@ -91,7 +108,7 @@ impl<'a> DataHeal<'a> {
             return result;
         }
         session.unlock(&whole).await;
-        heal.copy_all(&looks, size, Locking::ByBlock, progress).await?;
+        heal.copy_all(&looks, size, Locking::ByWindow, progress).await?;
         session.lock(&whole).await?;
         let result = heal.finish().await;
         session.unlock(&whole).await;
@@ -122,6 +139,10 @@ impl<'a> DataHeal<'a> {
         let mut heal = Self { session, gfid, plan, read, sinks: plan.sinks, failed, bytes: 0, refinement };
         if plan.resolved_split_brain {
             heal.mark(drop_accusations(&heal.read, plan.source, plan.sinks)).await?;
+        } else {
+            let size_of = |child| looks.get(child).map(|look| look.stat.size);
+            let whole = session.there.filter(|child| size_of(child) == size_of(plan.source));
+            heal.mark(drop_outdated(&heal.read, &direction, whole)).await?;
         }
         heal.fit_sinks(&looks).await?;
         Ok(DataStart::ToCopy(Box::new(heal), looks))
@@ -165,21 +186,25 @@ impl<'a> DataHeal<'a> {
         locking: Locking,
         progress: Option<&Progress>,
     ) -> Result<(), Error> {
-        for (offset, len) in blocks::blocks(size) {
-            if self.full_sinks().is_empty() {
-                break;
+        let mut blocks = blocks::blocks(size);
+        while !self.full_sinks().is_empty() {
+            let window: Vec<(u64, u64)> = blocks.by_ref().take(WINDOW_BLOCKS).collect();
+            let Some(end) = window.last().map(|(offset, len)| offset + len) else { break };
+            let differences = self.differences(&window, looks).await;
+            if let Some(&Difference { offset, .. }) = differences.first() {
+                let lock =
+                    (locking == Locking::ByWindow).then(|| self.session.range_lock(self.gfid, offset, end - offset));
+                if let Some(lock) = &lock {
+                    self.session.lock(lock).await?;
+                }
+                let result = self.copy(&differences, has_holes(looks, self.plan.source), locking).await;
+                if let Some(lock) = &lock {
+                    self.session.unlock(lock).await;
+                }
+                result?;
             }
-            let lock = (locking == Locking::ByBlock).then(|| self.session.range_lock(self.gfid, offset, len));
-            if let Some(lock) = &lock {
-                self.session.lock(lock).await?;
-            }
-            let result = self.copy_block(offset, len, looks, locking).await;
-            if let Some(lock) = &lock {
-                self.session.unlock(lock).await;
-            }
-            result?;
             if let Some(progress) = progress {
-                progress.copied(self.gfid, offset + len, size);
+                progress.copied(self.gfid, end, size);
             }
         }
         // Sync the source, too. Its accusations are synced again, under the lock, when they are taken back, and by then
@@ -192,12 +217,28 @@ impl<'a> DataHeal<'a> {
         self.lose(failed)
     }
 
-    /// Copies what differs in one block. `before`: the copies before the sinks were truncated or extended.
-    async fn copy_block(&mut self, offset: u64, len: u64, before: &CopyStates, locking: Locking) -> Result<(), Error> {
+    /// What differs in some blocks, in order. `before`: the copies before the sinks were truncated or extended.
+    async fn differences(&mut self, window: &[(u64, u64)], before: &CopyStates) -> Vec<Difference> {
+        let blocks = join_all(window.iter().map(|(offset, len)| self.compare(*offset, *len, before))).await;
+        let mut differences = Vec::new();
+        for block in blocks {
+            if block.unequal.is_empty() {
+                continue;
+            }
+            if block.is_compared && block.len > PART_BYTES as u64 && self.refinement.is_due() {
+                let parts = self.find_unequal_parts(block.unequal, block.offset, block.len).await;
+                differences.extend(parts.into_iter().map(|(offset, len)| Difference { offset, len, ..block }));
+            } else {
+                differences.push(block);
+            }
+        }
+        differences
+    }
+
+    async fn compare(&self, offset: u64, len: u64, before: &CopyStates) -> Difference {
         let old_size = |child| before.get(child).map_or(0, |look| look.stat.size);
         let step = |child| blocks::step(self.session.set.algorithm, offset, old_size(child));
-        let has_holes =
-            |child| before.get(child).is_some_and(|look| blocks::is_sparse(look.stat.size, look.stat.blocks));
+        let has_holes = |child| has_holes(before, child);
         let (source, is_sparse) = (self.plan.source, has_holes(self.plan.source));
         let sought = match is_sparse {
             true => self.full_sinks().or(ChildSet::only(source)),
@@ -209,21 +250,23 @@ impl<'a> DataHeal<'a> {
         let compared = sinks.filter(|child| step(child) == BlockStep::Compare && (is_sparse || !holes[child]));
         let empty = sinks.filter(|child| step(child) == BlockStep::Fill);
         let unequal = sinks.minus(self.find_equal(compared, offset, len).await);
-        if unequal.is_empty() {
-            return Ok(());
-        }
-        let is_refined = unequal.minus(compared).is_empty() && len > PART_BYTES as u64 && self.refinement.is_due();
-        let ranges = if is_refined { self.find_unequal_parts(unequal, offset, len).await } else { vec![(offset, len)] };
-        let mut parts = Vec::with_capacity(ranges.len());
-        for (offset, len) in ranges {
+        Difference { offset, len, unequal, empty, is_compared: unequal.minus(compared).is_empty() }
+    }
+
+    /// Copies ranges that are locked.
+    async fn copy(&mut self, differences: &[Difference], is_sparse: bool, locking: Locking) -> Result<(), Error> {
+        let reads = differences.iter().map(|&Difference { offset, len, .. }| {
             let size = u32::try_from(len).unwrap_or(u32::MAX);
-            let read = Read { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, size, flags: 0, xdata: None };
-            parts.push((offset, self.session.must(self.plan.source, read).await?.data));
-        }
-        if locking == Locking::ByBlock {
+            self.session.must(
+                self.plan.source,
+                Read { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, size, flags: 0, xdata: None },
+            )
+        });
+        let replies = try_join_all(reads).await?;
+        if locking == Locking::ByWindow {
             self.check_source().await?;
         }
-        for (offset, data) in parts {
+        for (&Difference { offset, unequal, empty, .. }, ReadReply { data, .. }) in differences.iter().zip(replies) {
             if is_sparse {
                 self.write_sparse(unequal, empty, offset, &data).await?;
             } else {
@@ -371,4 +414,8 @@ impl<'a> DataHeal<'a> {
             _ => Ok(()),
         }
     }
+}
+
+fn has_holes(looks: &CopyStates, child: SubvolId) -> bool {
+    looks.get(child).is_some_and(|look| blocks::is_sparse(look.stat.size, look.stat.blocks))
 }

@@ -5,7 +5,7 @@
 
 use mortar_types::{ChildSet, SubvolId, SubvolMap};
 
-use crate::heal::Matrix;
+use crate::heal::{Direction, Matrix};
 
 /// What to add to one child's counters, in xattrop's ADD_ARRAY.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -66,6 +66,20 @@ pub fn accuse_short(read: &Matrix, witnesses: ChildSet, short: ChildSet) -> Subv
     })
 }
 
+/// The corrections that drop what stale copies hold against one that was healed while they were away. Until then the
+/// two accuse each other, and clients depend on the source alone. `whole`: the copies that have the source's size.
+///
+/// A dirty mark takes the place of the accusation, so that an interrupted heal still compares all copies.
+pub fn drop_outdated(read: &Matrix, direction: &Direction, whole: ChildSet) -> SubvolMap<Option<Correction>> {
+    let is_certain = direction.sources.iter().all(|source| direction.witness[source] == 0);
+    let healed = direction.acknowledged.and(whole).minus(direction.sinks);
+    SubvolMap::from_fn(read.len(), |child| {
+        let outdated = healed.filter(|against| is_certain && direction.sinks[child] && read.count(child, against) != 0);
+        let delta = |against| if outdated[against] { read.count(child, against).wrapping_neg() as i32 } else { 0 };
+        (!outdated.is_empty()).then(|| Correction { pending: SubvolMap::from_fn(read.len(), delta), dirty: 1 })
+    })
+}
+
 /// The corrections that drop what `losers` hold against others, before a settled split-brain is healed: the winner's
 /// accusations stand, so that an interrupted heal goes on in the same direction.
 pub fn drop_accusations(read: &Matrix, winner: SubvolId, losers: ChildSet) -> SubvolMap<Option<Correction>> {
@@ -87,6 +101,8 @@ pub fn drop_accusations(read: &Matrix, winner: SubvolId, losers: ChildSet) -> Su
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::heal::direction::find_direction;
+    use crate::replicate::changelog::Slot;
 
     fn applied(mut matrix: Matrix, corrections: &SubvolMap<Option<Correction>>) -> Matrix {
         for (child, correction) in corrections.iter() {
@@ -120,6 +136,17 @@ mod tests {
         assert_eq!(corrections[SubvolId(2)], None);
         let after = applied(read, &corrections);
         assert_eq!(after, Matrix::from_rows(&[&[0, 0, 1], &[0, 0, 1], &[0, 0, 0]], &[0, 0, 0]));
+    }
+
+    #[test]
+    fn a_copy_that_was_away_stops_accusing_one_that_was_healed_meanwhile() {
+        let is_accused = |of_source: u32, dirty: u32| {
+            let read = Matrix::from_rows(&[&[0, 0, 8], &[3, 0, of_source], &[3, 0, 0]], &[0, dirty, 0]);
+            let direction = find_direction(Slot::Data, &read, read.children(), Some(2));
+            let corrections = drop_outdated(&read, &direction, read.children());
+            applied(read, &corrections).count(SubvolId(0), SubvolId(2)) != 0
+        };
+        assert_eq!([is_accused(0, 0), is_accused(8, 0), is_accused(0, 1)], [false, true, true]);
     }
 
     #[test]
