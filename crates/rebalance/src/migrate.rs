@@ -24,6 +24,7 @@
 //! flip, the source must still exist); and the source is not truncated before its name is removed, so a client with an
 //! old fd never reads zeros.
 
+mod handover;
 mod leftover;
 
 use std::collections::BTreeMap;
@@ -33,11 +34,10 @@ use mortar_api::rebalance::SkipReason;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
 use mortar_types::fop::{Create, EntrylkCmd, Fsync, Release, Removexattr, Setattr, Setxattr, Truncate, setattr_valid};
 use mortar_types::{Dict, Errno, Fd, FopKind, Iatt, Value, key, keys};
-use tokio::time::Instant;
 
 pub use super::Migration;
 use super::copy::Copies;
-use super::lock::{Step, handover, size_lock};
+use super::lock::size_lock;
 use super::look::{FileState, is_acl};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{Error, File, Moved, Mover, Subvolume, links, quick};
@@ -318,18 +318,6 @@ impl<'a> Move<'a> {
         moved
     }
 
-    /// Makes the complete copy the file, and removes the source.
-    async fn hand_over(&mut self, look: FileState) -> Result<Moved, Failed> {
-        let (mover, source, gfid) = (self.mover, self.source(), self.file().gfid);
-        mover.must(source, handover(gfid, Step::Try)).await.map_err(Failed::Before)?;
-        let flipped = self.flip(&look).await;
-        // Whoever gets a lock from now on finds the file at the target. A brick that went away has dropped this one.
-        let _ = mover.must(source, handover(gfid, Step::Unlock)).await;
-        flipped?;
-        self.finish(&look, &BTreeMap::new()).await.map_err(Failed::After)?;
-        Ok(Moved::Moved(look.stat.size))
-    }
-
     /// Copies contents and xattrs to the target, while concurrently marking the source and looking it up again.
     async fn copy_small(&self, look: FileState, content: &Bytes) -> Result<FileState, Error> {
         let copied = async {
@@ -445,98 +433,6 @@ impl<'a> Move<'a> {
             wanted = now;
         }
         Err(lock_error(self.source(), Errno::EBUSY))
-    }
-
-    /// Makes the target the real file, by giving it the file's mode, owner and times.
-    async fn flip(&self, look: &FileState) -> Result<(), Failed> {
-        let stat = Iatt { mode: look.mode(), ..look.stat };
-        let Err(error) = self.flip_to(&stat).await else { return Ok(()) };
-        // The request may have succeeded on the brick despite the error.
-        match self.mover.look(self.file(), self.target(), false).await {
-            Ok(Some(there)) if there.is_link() => Err(Failed::Before(error)),
-            Ok(None) => Err(Failed::Before(error)),
-            _ => Err(Failed::After(error)),
-        }
-    }
-
-    /// Sets mode, owner and times on all bricks of the target. A mover that finds this step done repeats it with the
-    /// attributes that are there: a mover that died during the step may have reached only one brick, and neither brick
-    /// accuses the other.
-    async fn flip_to(&self, stat: &Iatt) -> Result<(), Error> {
-        let valid =
-            setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
-        let request = Setattr { gfid: self.file().gfid, stat: *stat, valid, xdata: None };
-        self.mover.must(self.target(), request).await.map(drop)
-    }
-
-    /// Everything after the flip; can be repeated. `there`: the xattrs that the target has.
-    async fn finish(&mut self, look: &FileState, there: &BTreeMap<String, Bytes>) -> Result<(), Error> {
-        let mut acls = Dict::new();
-        for (key, value) in look.xattrs.iter().filter(|(key, _)| is_acl(key) && !there.contains_key(*key)) {
-            acls.set(key.clone(), Value::Ptr(value.clone()));
-        }
-        let come = Instant::now();
-        self.set_xattrs(self.target(), acls).await?;
-        // In this order: while the source's name is there, a later run finds what is left to clean.
-        tokio::try_join!(self.sync(), self.remove_xattr(self.target(), keys::XATTR_DHT_LINKTO))?;
-        tokio::time::sleep_until(come + self.migration.overlap).await;
-        self.point_to_others().await?;
-        match self.leave(look).await {
-            // A client has removed the file, and removes the target, too.
-            Err(error) if error.errno().is_some_and(super::is_absent) => return Ok(()),
-            outcome => outcome?,
-        }
-        // GlusterFS's bricks refuse an unlock when the file has no name.
-        self.unlock_size().await;
-        for name in &self.others {
-            if !self.is_found_by(name).await? {
-                super::unlink(self.mover, name, self.source(), only_if_link()).await?;
-            }
-        }
-        self.unlink_link(self.source()).await
-    }
-
-    /// Whether lookups of another name begin at the source. Then the link file that is left there shows them the way and
-    /// must stay.
-    async fn is_found_by(&self, name: &File) -> Result<bool, Error> {
-        let Some(layer) = self.migration.layer else { return Ok(false) };
-        match layer.locate(&Mover::new().ctx, name.parent, &name.name).await {
-            Ok(located) => Ok(located.hashed.is_some_and(|hashed| hashed.name() == self.source().name())),
-            Err(failure) if super::is_absent(failure.errno) => Ok(false),
-            Err(failure) => Err(lock_error(self.source(), failure.errno)),
-        }
-    }
-
-    /// The other names belong on other subvolumes, perhaps in settled directories, where lookups find them only by their
-    /// link files.
-    async fn point_to_others(&self) -> Result<(), Error> {
-        let Some(layer) = self.migration.layer else { return Ok(()) };
-        for name in &self.others {
-            cov_mark::hit!(other_name_gets_its_link_file);
-            match layer.point_to(&Mover::new().ctx, name.parent, &name.name).await {
-                Err(failure) if !super::is_absent(failure.errno) => {
-                    return Err(lock_error(self.target(), failure.errno));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Turns the source into a link file. If clients have changed its attributes since they were copied, copies them
-    /// again.
-    async fn leave(&self, look: &FileState) -> Result<(), Error> {
-        let stat = Iatt { mode: linkto::MODE, ..Iatt::default() };
-        let request = Setattr { gfid: self.file().gfid, stat, valid: setattr_valid::MODE, xdata: None };
-        let last = look.with_stat(self.mover.must(self.source(), request).await?.pre);
-        let facts = |look: &FileState| (look.mode(), look.stat.uid, look.stat.gid, look.stat.atime, look.stat.mtime);
-        if last.is_link() || facts(&last) == facts(look) {
-            return Ok(());
-        }
-        if last.mode() != look.mode() {
-            cov_mark::hit!(new_mode_follows_a_moved_file);
-        }
-        self.flip_to(&Iatt { mode: last.mode(), ..last.stat }).await
     }
 
     async fn sync(&self) -> Result<(), Error> {
