@@ -71,6 +71,8 @@ impl Record {
 #[derive(Default)]
 pub(crate) struct Losses {
     records: Mutex<HashMap<Gfid, Record>>,
+    /// The directory and the name that each inode of the records' names should have. Lock this after `records`.
+    places: Mutex<HashMap<Gfid, (Gfid, Bytes)>>,
     /// A loss has been reported since a full table was last searched for such records. Changed under the lock.
     has_told: AtomicBool,
 }
@@ -96,6 +98,11 @@ impl Losses {
             }
             _ => {}
         }
+        let mut places = self.places.lock();
+        if places.len() >= INODES_MAX {
+            places.clear();
+        }
+        places.extend(loss.names.iter().flatten().filter_map(|(name, inode)| Some(((*inode)?, (gfid, name.clone())))));
         records.insert(gfid, Record { loss, told: Vec::new() });
     }
 
@@ -132,9 +139,20 @@ impl Losses {
             .unwrap_or_default()
     }
 
+    /// The directory and the name to look up before a sync of the file.
+    pub(crate) fn place(&self, gfid: Gfid) -> Option<(Gfid, Bytes)> {
+        let records = self.records.lock();
+        let (dir, name) = self.places.lock().get(&gfid)?.clone();
+        records.get(&dir)?.loss.names.as_ref()?.contains(&(name.clone(), Some(gfid))).then_some((dir, name))
+    }
+
+    pub(crate) fn forget_place(&self, gfid: Gfid) {
+        self.places.lock().remove(&gfid);
+    }
+
     /// Whether a sync through `fd` would have to fail.
     pub(crate) fn concerns(&self, gfid: Gfid, fd: Fd) -> bool {
-        self.records.lock().get(&gfid).is_some_and(|record| record.concerns(fd))
+        self.place(gfid).is_some() || self.records.lock().get(&gfid).is_some_and(|record| record.concerns(fd))
     }
 
     /// Whether this sync must fail. It does so once.

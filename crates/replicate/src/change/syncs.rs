@@ -1,10 +1,11 @@
 //! Syncs, which must not vouch for changes that a power cut has taken from every copy ([`super::lost`]).
 
+use bytes::Bytes;
 use mortar_types::fop::{Fsync, Fsyncdir, Lookup};
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
 
 use super::data::DataChanges;
-use super::lost::Losses;
+use super::lost::{Loss, Losses};
 use super::open::Opens;
 use crate::read::lookup::Lookups;
 
@@ -19,6 +20,12 @@ impl Syncs<'_> {
     pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
         let (gfid, fd) = (request.gfid, request.fd);
         let reply = self.data.fsync(ctx, request).await.map_err(|failure| self.data.children.explain(failure))?;
+        if let Some((dir, name)) = self.losses.place(gfid) {
+            if !Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await? {
+                self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
+            }
+            self.losses.forget_place(gfid);
+        }
         self.report(gfid, fd).map(|()| reply)
     }
 
@@ -26,18 +33,22 @@ impl Syncs<'_> {
         let (dir, fd) = (request.gfid, request.fd);
         // The lookups come first: one may heal its name, and the sync must cover that.
         for (name, wanted) in self.losses.names(dir, fd) {
-            let lookup = Lookup { gfid: Gfid::NULL, parent: dir, flags: 0, name: name.clone(), xdata: None };
-            let is_right = match self.lookups.lookup(&Context { pid: ctx.pid, ..Context::default() }, lookup).await {
-                Ok(reply) => matches!(reply, Reply::LookupReply(reply) if Some(reply.stat.gfid) == wanted),
-                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
-                Err(failure) => failure.errno == Errno::ENOENT && wanted.is_none(),
-            };
-            if is_right {
+            if self.is_right(ctx, dir, &name, wanted).await? {
                 self.losses.forget_name(dir, &name);
             }
         }
         let reply = self.opens.fsyncdir(ctx, request).await?;
         self.report(dir, fd).map(|()| reply)
+    }
+
+    /// Whether a name leads to the `wanted` inode, or to none if none is wanted.
+    async fn is_right(&self, ctx: &Context, dir: Gfid, name: &Bytes, wanted: Option<Gfid>) -> Outcome<bool> {
+        let lookup = Lookup { gfid: Gfid::NULL, parent: dir, flags: 0, name: name.clone(), xdata: None };
+        match self.lookups.lookup(&Context { pid: ctx.pid, ..Context::default() }, lookup).await {
+            Ok(reply) => Ok(matches!(reply, Reply::LookupReply(reply) if Some(reply.stat.gfid) == wanted)),
+            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            Err(failure) => Ok(failure.errno == Errno::ENOENT && wanted.is_none()),
+        }
     }
 
     /// A WRITE that may carry an fsync. If there is a loss to report, the caller is made to send the fsync by itself.

@@ -88,3 +88,28 @@ async fn a_loss_is_reported_after_a_change_of_the_graph() {
         assert_eq!(errno(new.fsync((file.0, new.open(file.0, 2).await.unwrap())).await), Some(Errno::EIO));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_sync_of_a_file_fails_once_if_its_rename_is_lost() {
+    let rename = |old: &'static str, new: &'static str| Rename {
+        old_parent: Gfid::ROOT,
+        new_parent: Gfid::ROOT,
+        old_name: old.into(),
+        new_name: new.into(),
+        xdata: None,
+    };
+    for is_lost in [false, true] {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        let file = client.file("tmp").await;
+        client.fsync(file).await.unwrap();
+        client.fop(rename("tmp", "new")).await.unwrap();
+        client.layer.quiesce().await;
+        for brick in volume.bricks.iter().filter(|_| is_lost) {
+            (brick.connect() as Arc<dyn Fops>).fop(&Context::default(), rename("new", "tmp")).await.unwrap();
+        }
+        lose_power(&volume, &[0, 1]).await;
+        assert_eq!(errno(client.fsync(file).await), is_lost.then_some(Errno::EIO));
+        assert_eq!(errno(client.fsync(file).await), None);
+    }
+}
