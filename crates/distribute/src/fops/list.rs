@@ -29,8 +29,8 @@ use crate::state::members::{Members, is_own};
 use crate::state::memory::Dir;
 use crate::state::subvols::{Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{ask, nameless};
-use crate::steps::former_names;
 use crate::steps::own_requests::strip_own_keys;
+use crate::steps::{former_names, replaced};
 
 /// Lists directories.
 pub(crate) struct Listings {
@@ -96,6 +96,7 @@ impl Listings {
         let (mut leg, mut place) = resume_at(&open, request.offset, legs);
         let mut xdata = request.xdata.unwrap_or_default();
         xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
+        xdata.set(replaced::XATTR, Value::Uint(512));
         while leg < legs {
             let id = SubvolId(leg % set.len());
             let is_second_round = leg >= set.len();
@@ -268,7 +269,7 @@ async fn check_doubted_links(ctx: &Context, at: &Arc<Subvol>, parent: Gfid, entr
                 (entry.stat.mode, entry.xdata) = (found.stat.mode, None);
                 Ok(())
             }
-            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Err(failure),
             _ => Ok(()),
         }
     });
@@ -360,6 +361,10 @@ fn shown(
         if entry.stat.is_dir() && !is_internal {
             // A directory's times are the latest of all subvolumes, which only a lookup knows. Programs that see other
             // times in a listing take the directory for changed (tar).
+            entry.stat = Iatt { gfid: entry.stat.gfid, ..Iatt::default() };
+        }
+        if !is_internal && replaced::marked(entry.xdata.as_ref(), (dir.gfid, name)).is_some() {
+            // Only a lookup can tell which file has the name, and it removes the other one.
             entry.stat = Iatt { gfid: entry.stat.gfid, ..Iatt::default() };
         }
         strip_own_keys(&mut entry.xdata);

@@ -20,9 +20,9 @@ use crate::namespace::lookup::Lookups;
 use crate::state::memory::{Dir, Entry, Memories};
 use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::ask::{ask, look_at, nameless};
-use crate::steps::links;
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, outdated};
+use crate::steps::{links, replaced};
 
 /// Both names of a rename, resolved.
 struct RenameNames {
@@ -244,7 +244,8 @@ impl Renames {
                 }
                 Err(failure) => {
                     tracing::debug!(?step, errno = %failure.errno, "a step of a rename is left to a later lookup");
-                    if let Some((file, at)) = run.replaced_by(step) {
+                    // A file with other names may get this one back.
+                    if let Some((file, at)) = run.replaced_by(step).filter(|(file, _)| file.stat.nlink == 1) {
                         let (parent, name) = pair.new.clone();
                         let (gfid, at) = (file.stat.gfid, Arc::clone(at));
                         self.replacements.remove_later(&root, Replaced { parent, name, gfid, at });
@@ -310,6 +311,12 @@ impl Run<'_> {
                 self.linked = Some(set.get(at).fop(ctx, link).await?);
             }
             RenameStep::Rename { at } => {
+                if let Some((old, old_at)) = &sides.target
+                    && [set.get(at), &sides.source_cached].iter().all(|near| !Arc::ptr_eq(near, old_at))
+                {
+                    let mark = |at, gfid| replaced::mark(root, at, gfid, old.stat.gfid, (pair.new.0, &pair.new.1));
+                    futures::future::join(mark(set.get(at), sides.source.stat.gfid), mark(old_at, old.stat.gfid)).await;
+                }
                 let reply = rename_at(ctx, set.get(at), request, sides).await?;
                 // The first reply counts: it comes from where the data is.
                 self.renamed.get_or_insert(reply);

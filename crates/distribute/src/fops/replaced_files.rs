@@ -1,8 +1,7 @@
 //! Files that a rename has replaced while their subvolume did not answer.
 //!
-//! Such a file keeps the name on its subvolume, beside the new file's on another one. Lookups follow the link file and do
-//! not see it, until a new layout places the name on the old file's subvolume. So the client that made the rename removes
-//! the old name when the subvolume is back. If that client has ended by then, the old name stays.
+//! The client that made the rename removes such a file when the subvolume is back. A lookup would do so too
+//! ([`crate::steps::replaced`]), but only as long as the new file has the name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +32,6 @@ pub(crate) struct Replaced {
 /// Removes replaced files when their subvolume is back.
 pub(crate) struct Replacements {
     pub(crate) locker: Arc<Locker>,
-    pub(crate) lookups: Arc<Lookups>,
     pub(crate) directories: Arc<Directories>,
     pub(crate) runtime: tokio::runtime::Handle,
 }
@@ -42,7 +40,6 @@ impl Replacements {
     pub(crate) fn new(lookups: &Arc<Lookups>, runtime: &tokio::runtime::Handle) -> Self {
         Self {
             locker: Arc::clone(&lookups.locker),
-            lookups: Arc::clone(lookups),
             directories: Arc::clone(&lookups.directories),
             runtime: runtime.clone(),
         }
@@ -71,26 +68,16 @@ impl Replacements {
         });
     }
 
-    /// Removes the old name only if it now belongs to another file: the replaced file may have got the name back.
     async fn remove_replaced(&self, root: &Context, replaced: &Replaced) -> Outcome<()> {
         let Replaced { parent, name, gfid, at } = replaced;
         let lookup = Lookup { parent: *parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
-        let now = self.lookups.find(root, &lookup).await?.reply.stat.gfid;
         let dir = self.directories.get(root, *parent).await?;
         let hashed = dir.set.get(dir.hashed(name).ok_or(Errno::EAGAIN)?);
-        if now == *gfid || Arc::ptr_eq(hashed, at) {
-            return Ok(());
-        }
         let asks = [LockRequest::migrate(Arc::clone(at), *gfid)]
             .into_iter()
             .chain(LockRequest::namespace(hashed, *parent, name));
         let _held = self.locker.lock(asks).await?;
-        let (here, there) = tokio::join!(at.fop(root, lookup.clone()), hashed.fop(root, lookup));
-        let here = here?;
-        // If the link file was missing, the lookup above has made it, so a retry can succeed.
-        if !there.is_ok_and(|there| there.stat.gfid == now) {
-            return Err(Errno::EAGAIN.into());
-        }
+        let here = at.fop(root, lookup).await?;
         if here.stat.gfid != *gfid || linkto::target(&here.stat, here.xdata.as_ref()).is_some() {
             return Ok(());
         }

@@ -19,7 +19,7 @@ use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{ask, look_everywhere, nameless};
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, internal_xdata, strip_own_keys};
-use crate::steps::{former_names, links};
+use crate::steps::{former_names, links, replaced};
 
 /// Whether an old client of GlusterFS on ARM has made the name at another subvolume than its hashed one. A subvolume
 /// that is away counts as without the name, so that the others can still make it.
@@ -87,7 +87,15 @@ impl Lookups {
             return self.find_everywhere(ctx, request, dir, None).await;
         };
         let asked = Lookup { xdata: ask(request.xdata.clone()), ..request.clone() };
-        match set.get(at).fop(ctx, asked).await {
+        let mut found = set.get(at).fop(ctx, asked).await;
+        if found.as_ref().is_ok_and(|reply| replaced::marked(reply.xdata.as_ref(), place).is_some()) {
+            let mut replies = Box::pin(look_everywhere(ctx, &set, request, Some((at, found)))).await;
+            if replaced::left_at(&replies, place).is_some() {
+                return Box::pin(self.tidy(ctx, request, dir)).await;
+            }
+            found = replies[at].take().ok_or(Errno::EIO)?;
+        }
+        match found {
             Ok(reply) if reply.stat.is_dir() => self.find_everywhere(ctx, request, dir, Some((at, Ok(reply)))).await,
             Ok(reply) => match linkto::target(&reply.stat, reply.xdata.as_ref()).map(str::to_owned) {
                 None => match linkto::copied_to(&reply.stat, reply.xdata.as_ref()).map(str::to_owned) {
@@ -165,6 +173,9 @@ impl Lookups {
         let replies = look_everywhere(ctx, &set, request, known).await;
         let replies = self.adopt(ctx, request, dir, replies).await;
         let replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
+        if hashed.is_some() && replaced::left_at(&replies, (request.parent, &request.name)).is_some() {
+            return self.tidy(ctx, request, dir).await;
+        }
         let findings = everywhere(&answers(&set, &replies), hashed);
         match findings.found {
             NameKind::Directory => {
@@ -241,6 +252,13 @@ impl Lookups {
         }
         let replies = look_everywhere(ctx, set, request, None).await;
         let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
+        if let Some(at) = replaced::left_at(&replies, (parent, name)) {
+            if held.is_some() && links::unlink_part(&root, set.get(at), parent, name).await.is_err() {
+                // The link file with the proof must stay as it is.
+                held = None;
+            }
+            replies[at] = Some(Err(Errno::ENOENT.into()));
+        }
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
         if held.is_some() && findings.found == NameKind::FileAndDirectory {
             let moved = part(&root, dir, name, &replies).await;

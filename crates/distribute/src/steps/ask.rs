@@ -7,6 +7,7 @@ use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Rele
 use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolId, Value, keys};
 
 use crate::state::subvols::{Replies, Subvol, Subvols};
+use crate::steps::replaced;
 
 /// The reply size of one READDIRP of an emptiness check, in bytes.
 pub(crate) const LIST_BYTES: u32 = 64 * 1024;
@@ -17,6 +18,7 @@ pub(crate) fn ask(xdata: Option<Dict>) -> Option<Dict> {
     let mut xdata = xdata.unwrap_or_default();
     xdata.remove(keys::GFID_REQ);
     xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
+    xdata.set(replaced::XATTR, Value::Uint(512));
     xdata.set(keys::XATTR_DHT, Value::Uint(16));
     xdata.set(keys::XATTR_DHT_MDS, Value::Uint(4));
     xdata.set(keys::OPEN_FD_COUNT, Value::Uint(4));

@@ -5,3 +5,4 @@ pub(crate) mod former_names;
 pub(crate) mod links;
 pub(crate) mod lock;
 pub(crate) mod own_requests;
+pub(crate) mod replaced;

@@ -416,3 +416,32 @@ async fn a_directory_goes_while_another_client_removes_what_was_left_in_it() {
         assert!(volume.bricks.iter().all(|brick| brick.mode("outer").is_none()));
     }
 }
+
+/// The client loses the old file's subvolume at each step of the rename, and never comes back.
+#[tokio::test]
+async fn a_replaced_file_does_not_return_when_the_new_one_is_removed() {
+    if !can_run() {
+        return;
+    }
+    let (volume, mut interrupted) = (Volume::new(2), 0);
+    for fops in 0..12 {
+        let (client, other, folder) = (volume.client(), volume.client(), format!("d{fops}"));
+        let dir = client.mkdir(ROOT, &folder).await.unwrap();
+        let files = |name: &str| volume.where_is(&format!("{folder}/{name}")).0;
+        for name in many(12) {
+            client.put(dir, &name).await;
+        }
+        let [here, there] =
+            [0, 1].map(|at| many(12).into_iter().filter(|name| files(name) == [at]).collect::<Vec<_>>());
+        let (name, new, old) = (&here[0], &here[1], &there[0]);
+        client.rename((dir, old), (dir, name)).await.unwrap();
+        client.connections[1].cut_after(fops);
+        let wanted = if client.rename((dir, new), (dir, name)).await.is_ok() { new } else { old };
+        client.connections[1].cut();
+        interrupted += files(name).len() - 1;
+        assert_eq!(&other.content(dir, name).await.unwrap(), wanted, "after {fops} fops");
+        other.unlink(dir, name).await.unwrap();
+        assert!(!other.list(dir).await.contains(name), "after {fops} fops");
+    }
+    assert!(interrupted > 0, "no rename has left two files");
+}
