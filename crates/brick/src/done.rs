@@ -1,11 +1,15 @@
 //! Recognises changes that are sent again. A client that has lost its lead does not know whether its changes were done
-//! ([`mortar_types::keys::ONCE`]).
+//! ([`mortar_types::keys::ONCE`]), and neither does one that has lost all copies ([`mortar_logic::receipts`]).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
-use mortar_types::{Outcome, Reply, Request, keys};
+use mortar_logic::receipts::{Receipt, Receipts};
+use mortar_types::fop::AckReply;
+use mortar_types::{Errno, Outcome, Reply, Request, keys};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// Changes remembered, some 500 bytes each. A client repeats one within seconds.
 const DONE_MAX: usize = 16_384;
@@ -20,9 +24,18 @@ pub struct ReplySlot {
     is_repeat: bool,
 }
 
-/// The replies to the latest changes that carry an id.
-#[derive(Default)]
-pub struct Done(Mutex<RecentReplies>);
+/// What a brick's process remembers of its latest changes.
+pub struct Done {
+    replies: Mutex<RecentReplies>,
+    receipts: Mutex<Receipts>,
+    started: Instant,
+}
+
+impl Default for Done {
+    fn default() -> Self {
+        Self { replies: Mutex::default(), receipts: Mutex::default(), started: Instant::now() }
+    }
+}
 
 #[derive(Default)]
 struct RecentReplies {
@@ -32,12 +45,30 @@ struct RecentReplies {
 }
 
 impl Done {
+    /// Performs a request and keeps its receipt, or answers [`keys::IPC_RECEIPT`].
+    pub fn with_receipt(
+        &self,
+        mut request: Request,
+        perform: impl FnOnce(Request) -> Outcome<Reply>,
+    ) -> Outcome<Reply> {
+        let Some(receipt) = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::RECEIPT)) else {
+            return perform(request);
+        };
+        let receipt = receipt.as_bytes().and_then(|bytes| Receipt::parse(bytes)).ok_or(Errno::EINVAL)?;
+        if matches!(&request, Request::Ipc(ipc) if ipc.op == keys::IPC_RECEIPT) {
+            let age = request.xdata().and_then(|xdata| xdata.get_u64(keys::AGE_MS)).ok_or(Errno::EINVAL)?;
+            let answer = self.receipts.lock().answer(receipt, Duration::from_millis(age), self.started.elapsed());
+            return Ok(AckReply::with_answers([answer]).into());
+        }
+        perform(request).inspect(|_| self.receipts.lock().keep(receipt, self.started.elapsed()))
+    }
+
     /// Takes the change's id out of the request and returns the slot for its reply. `None` if the request has no id.
     pub fn of(&self, request: &mut Request) -> Option<ReplySlot> {
         let xdata = request.xdata_mut().as_mut()?;
         let (is_repeat, once) = (xdata.remove(keys::REPEAT).is_some(), xdata.remove(keys::ONCE)?);
         let once: [u8; 16] = once.as_bytes()?.as_ref().try_into().ok()?;
-        let mut answers = self.0.lock();
+        let mut answers = self.replies.lock();
         if let Some(answer) = answers.by_change.get(&once) {
             return Some(ReplySlot { outcome: Arc::clone(answer), is_repeat });
         }

@@ -199,7 +199,7 @@ impl Admin {
     pub(super) async fn ipc(&self, ctx: &Context, request: &Ipc) -> Outcome<Reply> {
         let replies = self.members.set().broadcast(ctx, |_| true, request).await;
         if replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_)))) {
-            return Ok(AckReply { xdata: None }.into());
+            return Ok(AckReply::join(replies.iter().filter_map(|(_, reply)| reply.as_ref()?.as_ref().ok())).into());
         }
         Err(worst(&errnos(&replies)).into())
     }

@@ -16,6 +16,7 @@ pub mod pace;
 pub mod pool;
 pub mod protection;
 pub mod rebalance;
+pub mod receipts;
 pub mod recent;
 pub mod replicate;
 pub mod shard;

@@ -3,7 +3,7 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_logic::replicate::verdict::{self, Answer};
-use mortar_types::fop::DictReply;
+use mortar_types::fop::{AckReply, DictReply};
 use mortar_types::{Context, Dict, Errno, Outcome, Reply, Request, SubvolMap, Value, keys};
 
 use crate::children::Children;
@@ -12,6 +12,13 @@ use crate::children::Children;
 pub(crate) type Replies<T = Reply> = SubvolMap<Option<Outcome<T>>>;
 
 impl Children {
+    pub(crate) async fn ipc(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
+        let replies = self.broadcast(ctx, self.up(), request).await;
+        let acks: Vec<AckReply> =
+            replies.iter().filter_map(|(_, reply)| reply.clone()?.ok()?.try_into().ok()).collect();
+        first_success(replies).map(|_| AckReply::join(acks.iter()).into())
+    }
+
     /// The child with the least space decides what can still be written (`afr/afr-common.c` afr_statfs_cbk).
     pub(crate) async fn statfs(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
         let up = self.up();

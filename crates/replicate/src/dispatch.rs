@@ -156,7 +156,7 @@ impl Dispatch {
             Request::Readdirp(ref r) => self.listings.list(ctx, r.gfid, r.fd, r.offset, request).await,
             Request::Flush(request) => self.posix_locks.flush(ctx, request).await,
             Request::Statfs(_) => self.children.statfs(ctx, &request).await,
-            Request::Ipc(_) => self.children.tell_all(ctx, &request).await,
+            Request::Ipc(_) => self.children.ipc(ctx, &request).await,
             _ => Err(Errno::ENOSYS.into()),
         }
     }

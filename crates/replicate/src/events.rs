@@ -256,6 +256,7 @@ impl Upcalls {
         match upcall {
             Upcall::Up => self.connections.child_event(id, true),
             Upcall::Down => self.connections.child_event(id, false),
+            Upcall::InodelkContention { ref domain, .. } if domain == keys::DELEGATIONS => self.upwards.tell(upcall),
             Upcall::InodelkContention { gfid, flock, domain } => {
                 let is_metadata = flock.start == METADATA_START;
                 let ours = domain == self.locks.locker.domain

@@ -8,7 +8,7 @@ use mortar_types::{Iatt, Recalled, Upcall, UpcallSink};
 use crate::layer::Layer;
 
 /// Recalls that come before a change, or without one.
-const NO_CHANGE: u32 = Recalled::NAME_GOES | Recalled::LOCKS | Recalled::SOLE;
+const NO_CHANGE: u32 = Recalled::NAME_GOES | Recalled::SOLE;
 
 pub(crate) fn listen(layer: &Arc<Layer>) {
     layer.child.subscribe(Arc::new(Below(Arc::downgrade(layer))));

@@ -14,9 +14,24 @@ pub struct LkOwner(pub SmallVec<[u8; 16]>);
 impl LkOwner {
     /// The longest that `gf_lkowner_t` holds.
     pub const BYTES_MAX: usize = 1024;
+    const DELEGATION: [u8; 8] = *b"delegate";
 
     pub fn from_u64(owner: u64) -> Self {
         Self(SmallVec::from_slice(&owner.to_le_bytes()))
+    }
+
+    /// The inverse of [`Self::from_u64`].
+    pub fn as_u64(&self) -> Option<u64> {
+        self.0[..].try_into().ok().map(u64::from_le_bytes)
+    }
+
+    /// The owner of a delegation: a POSIX lock that conflicts only with the locks of other mounts.
+    pub fn of_delegation(number: u64) -> Self {
+        Self(Self::DELEGATION.into_iter().chain(number.to_le_bytes()).collect())
+    }
+
+    pub fn is_delegation(&self) -> bool {
+        self.0.len() == 16 && self.0.starts_with(&Self::DELEGATION)
     }
 
     pub fn from_slice(bytes: &[u8]) -> Self {

@@ -124,9 +124,6 @@ impl Recalled {
     /// the bricks now.
     pub const NAME_GOES: u32 = 0x8000_0000;
 
-    /// Another client asks for a lock on the inode: locks that no process needs any more are given back.
-    pub const LOCKS: u32 = 0x2000_0000;
-
     /// Another client needs the inode. The client must send the changes that it has answered early before the brick
     /// serves the other one ([`Exclusivity`]).
     pub const SOLE: u32 = 0x1000_0000;
@@ -246,6 +243,11 @@ pub trait Fops: Send + Sync + 'static {
 
     /// Whether the brick behind this layer can act as a lead now ([`crate::keys::LEAD`]).
     fn leads(&self) -> bool {
+        false
+    }
+
+    /// Whether this layer has a delegation for the file, and so answers most requests for POSIX locks on it by itself.
+    fn has_delegation(&self, _gfid: Gfid) -> bool {
         false
     }
 

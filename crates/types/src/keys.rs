@@ -96,6 +96,15 @@ pub const HELD_MS: &str = "mortar.held-ms";
 /// a gfid and a client's number.
 pub const IPC_LOCKERS: i32 = 0x6d6f_0006;
 pub const LOCKERS: &str = "mortar.lockers";
+/// In the reply to an IPC that asks all bricks: their answers, one behind the other.
+pub const ANSWERS: &str = "mortar.answers";
+/// IPC's `op` that asks which owners of POSIX locks wait for which. [`ANSWERS`] holds `mortar_logic`'s `LockWait`s.
+pub const IPC_LOCK_WAITS: i32 = 0x6d6f_0009;
+/// On a change that another mount could make in the same way: `mortar_logic`'s `Receipt`.
+pub const RECEIPT: &str = "mortar.receipt";
+/// IPC's `op` that asks about the [`RECEIPT`] of a change that was first sent [`AGE_MS`] ago. [`ANSWERS`] holds a byte.
+pub const IPC_RECEIPT: i32 = 0x6d6f_000a;
+pub const AGE_MS: &str = "mortar.age-ms";
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";
@@ -201,9 +210,11 @@ pub const KEEP_LAST_NAME: &str = "mortar.keep-last-name";
 /// connection does not go on over the next one.
 pub const ANSWERS_GREETINGS: &str = "mortar.answers-greetings";
 
-/// In the reply of LK by our own bricks: they recall the lock before they decide on another client's lock request. So
-/// after its process has unlocked, the client may keep the lock for as long as it may cache replies.
-pub const LOCK_MAY_STAY: &str = "mortar.lock-may-stay";
+/// On LK: asks whether the brick grants delegations. Our own repeats the key in its reply if it does. Also the domain of
+/// the notice of contention by which it recalls one.
+pub const DELEGATIONS: &str = "mortar.delegations";
+/// Beside [`LOCK_RECLAIM`]: the mount itself has granted the lock, under its delegation with this number.
+pub const LOCK_DELEGATED: &str = "mortar.lock-delegated";
 
 /// On LK: the owner was granted this lock earlier. Our own brick grants it only if no conflicting lock was granted since. It
 /// answers EAGAIN if one was, and ENOLCK if it cannot know. In the reply, within a client: some brick still lacks the lock.
@@ -211,6 +222,7 @@ pub const LOCK_RECLAIM: &str = "mortar.lock-reclaim";
 /// Beside [`LOCK_RECLAIM`]: the client was in touch with the brick's previous process until that ended.
 pub const LOCK_SAW_RESTART: &str = "mortar.lock-saw-restart";
 /// On an LK that waits: as fcntl(2) on Linux, the owner keeps its locks meanwhile, and a deadlock fails with EDEADLK.
+/// The value is the time at which the wait began, in nanoseconds.
 pub const LOCK_KEEPS: &str = "mortar.lock-keeps";
 /// On LK: reply when no mover holds [`HANDOVER_DOMAIN`]. The reply has the key if the file is neither moving nor moved.
 pub const LOCK_AT_REST: &str = "mortar.lock-at-rest";
@@ -219,6 +231,11 @@ pub const LOCK_AT_REST: &str = "mortar.lock-at-rest";
 pub const HANDOVER_DOMAIN: &str = "mortar.file.handover";
 /// The prefix of a virtual xattr. Reading it ends the caller's waits for the POSIX lock `WHENCE,START-LEN` that follows.
 pub const INTERRUPT_LOCK: &str = "glusterfs.intrlk.tposix.kblocked.";
+
+/// The [`INTERRUPT_LOCK`] for one range.
+pub fn interrupt_lock(start: u64, len: u64) -> bytes::Bytes {
+    format!("{INTERRUPT_LOCK}0,{start}-{len}").into()
+}
 
 /// An xattr of our own bricks' root that tells work in the background whether applications are at work: the milliseconds
 /// since the last request that an application's process has made, as text; [`u64::MAX`] when no connected client has made
@@ -319,7 +336,8 @@ const KNOWN: &[&str] = &[
     LOCK_DATA,
     UNLOCK_DATA,
     LOCKED,
-    LOCK_MAY_STAY,
+    DELEGATIONS,
+    RECEIPT,
     SEQUENCE,
     SYNC_ALSO,
     FIRST_CONTENTS,

@@ -3,6 +3,7 @@
 //! Nothing here does I/O or knows an encoding. The wire forms are in `mortar-wire`, the disk forms in `mortar-brick`.
 #![forbid(unsafe_code)]
 
+mod answers;
 pub mod belief;
 pub mod calendar;
 pub mod child_set;

@@ -1,8 +1,11 @@
 //! Looks for the effects of a change whose connection broke before the reply.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use mortar_types::fop::{Lookup, Read, Stat, Write};
-use mortar_types::{Context, Errno, Fd, Fops, Gfid, Iatt, Outcome};
+use mortar_logic::receipts::Maker;
+use mortar_types::fop::{Ipc, Lookup, Read, Stat, Write};
+use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Outcome, Request, Value, keys};
 
 /// The most bytes that are searched for an append. Other clients may have appended since the kernel saw the end of the file.
 const LOOKED_THROUGH_MAX: u32 = 1 << 20;
@@ -14,6 +17,19 @@ pub(crate) async fn named(volume: &dyn Fops, parent: Gfid, name: &Bytes) -> Outc
         Ok(reply) => Ok(Some(reply.stat)),
         Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
         Err(failure) => Err(failure),
+    }
+}
+
+/// Who has caused the effect that was found of a request, which was first sent `age` ago.
+pub(crate) async fn maker(volume: &dyn Fops, request: &Request, age: Duration) -> Outcome<Maker> {
+    let Some(receipt) = request.xdata().and_then(|xdata| xdata.get(keys::RECEIPT)) else { return Ok(Maker::ThisMount) };
+    let xdata =
+        Dict::new().with(keys::RECEIPT, receipt.clone()).with(keys::AGE_MS, Value::Uint(age.as_millis() as u64));
+    match volume.fop(&Context::default(), Ipc { op: keys::IPC_RECEIPT, xdata: Some(xdata) }).await {
+        Ok(reply) => Ok(Maker::of(reply.answers())),
+        Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+        // These bricks keep no receipts.
+        Err(_) => Ok(Maker::ThisMount),
     }
 }
 

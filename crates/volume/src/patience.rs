@@ -5,13 +5,16 @@
 //! twice is looked for first. If that leaves a doubt, the request fails.
 
 use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use mortar_logic::receipts::{Maker, Receipt};
 use mortar_types::fop::{ChangeReply, Create, EntryReply, LockType, Rename, RenameReply, Write};
 use mortar_types::open_flags::{O_APPEND, O_EXCL, O_TRUNC};
-use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Iatt, Outcome, Reply, Request, UpcallSink, keys};
+use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Iatt, Outcome, Reply, Request, UpcallSink, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,11 +26,25 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Whether a caller goes on waiting that has waited for this long.
 type GoesOn = Box<dyn Fn(&Context, Duration) -> bool + Send + Sync>;
 
+/// What the volume shows of a request that may have been made.
+enum Trace {
+    /// Nothing speaks against sending it again.
+    None,
+    /// Its effect is there, and this is its reply.
+    Made(Reply),
+    /// Its effect is there, and this request completes it.
+    Begun(Box<Request>),
+    /// Other changes hide whether it was made.
+    Hidden,
+}
+
 /// The layer that repeats requests.
 pub struct Patience {
     child: Arc<dyn Fops>,
     locks: Arc<HeldLocks>,
     goes_on: GoesOn,
+    /// The random id of this mount in receipts, and how many it has made.
+    receipts: (u64, AtomicU64),
     /// The files that are open with `O_APPEND`.
     appending: Mutex<HashSet<Fd>>,
     /// The last reply to a STAT of the root.
@@ -41,20 +58,38 @@ impl Patience {
         locks: Arc<HeldLocks>,
         goes_on: impl Fn(&Context, Duration) -> bool + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Arc::new(Self { child, locks, goes_on: Box::new(goes_on), appending: Mutex::default(), root: Mutex::default() })
+        let receipts = (RandomState::new().hash_one(()), AtomicU64::new(0));
+        Arc::new(Self {
+            child,
+            locks,
+            receipts,
+            goes_on: Box::new(goes_on),
+            appending: Mutex::default(),
+            root: Mutex::default(),
+        })
     }
 
-    /// `is_sent`: an attempt may have reached a brick. `last`: the failure if the wait is in vain.
-    async fn wait(&self, ctx: &Context, request: &Request, mut is_sent: bool, mut last: Failure) -> Outcome<Reply> {
+    /// `sent`: since when an attempt may have reached a brick. `last`: the failure if the wait is in vain.
+    async fn wait(
+        &self,
+        ctx: &Context,
+        request: &Request,
+        mut sent: Option<Instant>,
+        mut last: Failure,
+    ) -> Outcome<Reply> {
         let began = Instant::now();
         while (self.goes_on)(ctx, began.elapsed()) {
             tokio::time::sleep(PAUSE).await;
             if !self.child.is_up() {
                 continue;
             }
-            let outcome = if is_sent { self.repeat(ctx, request).await } else { self.send(ctx, request.clone()).await };
+            let now = Instant::now();
+            let outcome = match sent {
+                Some(sent) => self.repeat(ctx, request, sent).await,
+                None => self.send(ctx, request.clone()).await,
+            };
             match outcome {
-                Err(failure) if lacks_a_brick(&failure) => (is_sent, last) = (true, failure),
+                Err(failure) if lacks_a_brick(&failure) => (sent, last) = (sent.or(Some(now)), failure),
                 outcome => return outcome?.ok_or(last),
             }
         }
@@ -62,68 +97,79 @@ impl Patience {
     }
 
     /// Completes a request that may have been made. `None` if nothing tells whether it was.
-    async fn repeat(&self, ctx: &Context, request: &Request) -> Outcome<Option<Reply>> {
+    async fn repeat(&self, ctx: &Context, request: &Request, sent: Instant) -> Outcome<Option<Reply>> {
         // Whoever has had the caller's lock meanwhile may have made the same change.
         self.locks.check(ctx, request).await?;
-        match (request, request.made_and_removed()) {
-            (Request::Write(write), _) if self.appending.lock().contains(&write.fd) => self.append(ctx, write).await,
-            (Request::Rename(rename), _) => self.rename(ctx, rename).await,
+        let trace = match (request, request.made_and_removed()) {
+            (Request::Write(write), _) if self.appends(write) => self.trace_append(write).await?,
+            (Request::Rename(rename), _) => self.trace_rename(ctx, rename).await?,
             (_, (Some((parent, name)), _)) => {
-                self.make(ctx, request, effects::named(&*self.child, parent, name).await?).await
+                trace_new_name(request, effects::named(&*self.child, parent, name).await?)
             }
             (_, (_, Some((parent, name)))) => match effects::named(&*self.child, parent, name).await? {
-                None => Ok(Some(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into())),
-                Some(there) if Some(there.gfid) == ctx.subject => self.send(ctx, request.clone()).await,
-                Some(_) => Ok(None),
+                None => Trace::Made(ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into()),
+                Some(there) if Some(there.gfid) == ctx.subject => Trace::None,
+                Some(_) => Trace::Hidden,
             },
-            _ => self.send(ctx, request.clone()).await.or_else(|failure| match failure.errno {
-                // The first attempt may have created or removed the xattr.
-                Errno::EEXIST | Errno::ENODATA if request.kind().is_change() => Ok(None),
-                _ => Err(failure),
-            }),
-        }
-    }
-
-    async fn append(&self, ctx: &Context, write: &Write) -> Outcome<Option<Reply>> {
-        let write = match effects::appended(&*self.child, write).await? {
-            // The anonymous fd does not append.
-            Appended::At(offset) => Write { fd: Fd::ANONYMOUS, offset, ..write.clone() },
-            Appended::Not(_) => write.clone(),
-        };
-        self.send(ctx, write.into()).await
-    }
-
-    /// Completes a request for a new name. `there`: the inode that has the name now.
-    async fn make(&self, ctx: &Context, request: &Request, there: Option<Iatt>) -> Outcome<Option<Reply>> {
-        let wanted: Option<Gfid> = match request {
-            Request::Link(link) => Some(link.gfid),
-            _ => request.xdata().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)),
-        };
-        match (there.filter(|there| Some(there.gfid) == wanted), request) {
-            (None, _) => self.send(ctx, request.clone()).await,
-            (Some(_), Request::Create(create)) => {
-                self.send(ctx, Create { flags: create.flags & !(O_EXCL | O_TRUNC), ..create.clone() }.into()).await
+            _ => {
+                return self.send(ctx, request.clone()).await.or_else(|failure| match failure.errno {
+                    // The first attempt may have created or removed the xattr.
+                    Errno::EEXIST | Errno::ENODATA if request.kind().is_change() => Ok(None),
+                    _ => Err(failure),
+                });
             }
-            (Some(stat), _) => Ok(Some(
-                EntryReply { stat, preparent: Iatt::default(), postparent: Iatt::default(), xdata: None }.into(),
-            )),
+        };
+        if matches!(trace, Trace::None) {
+            return self.send(ctx, request.clone()).await;
+        }
+        match (effects::maker(&*self.child, request, sent.elapsed()).await?, trace) {
+            // The other mount has taken the name from the inode that the caller meant.
+            (Maker::AnotherMount, _) if request.made_and_removed().1.is_some() => Err(Errno::ENOENT.into()),
+            (Maker::AnotherMount, _) => self.send(ctx, request.clone()).await,
+            (Maker::ThisMount, Trace::Made(reply)) => Ok(Some(reply)),
+            (Maker::ThisMount, Trace::Begun(rest)) => self.send(ctx, *rest).await,
+            _ => Ok(None),
         }
     }
 
-    async fn rename(&self, ctx: &Context, rename: &Rename) -> Outcome<Option<Reply>> {
+    fn appends(&self, write: &Write) -> bool {
+        self.appending.lock().contains(&write.fd)
+    }
+
+    /// Gives a receipt to a change whose effect does not show which mount has made it.
+    fn add_receipt(&self, ctx: &Context, request: &mut Request) {
+        let is_append = matches!(request, Request::Write(write) if self.appends(write));
+        if is_append
+            || matches!(request, Request::Link(_) | Request::Rename(_) | Request::Unlink(_) | Request::Rmdir(_))
+        {
+            let (mount, count) = &self.receipts;
+            let receipt = Receipt::new(*mount, count.fetch_add(1, Ordering::Relaxed), request, ctx.subject);
+            request.xdata_mut().get_or_insert_default().set(keys::RECEIPT, Value::Ptr(receipt.to_bytes()));
+        }
+    }
+
+    async fn trace_append(&self, write: &Write) -> Outcome<Trace> {
+        Ok(match effects::appended(&*self.child, write).await? {
+            // The anonymous fd does not append.
+            Appended::At(offset) => Trace::Begun(Box::new(Write { fd: Fd::ANONYMOUS, offset, ..write.clone() }.into())),
+            Appended::Not(_) => Trace::None,
+        })
+    }
+
+    async fn trace_rename(&self, ctx: &Context, rename: &Rename) -> Outcome<Trace> {
         let subject = |there: Option<Iatt>| there.filter(|there| Some(there.gfid) == ctx.subject);
         let old = subject(effects::named(&*self.child, rename.old_parent, &rename.old_name).await?);
         let new = subject(effects::named(&*self.child, rename.new_parent, &rename.new_name).await?);
-        match (old, new) {
-            (Some(_), None) => self.send(ctx, rename.clone().into()).await,
+        Ok(match (old, new) {
+            (Some(_), None) => Trace::None,
             (None, Some(stat)) => {
                 let [preoldparent, postoldparent, prenewparent, postnewparent] = [Iatt::default(); 4];
-                Ok(Some(
+                Trace::Made(
                     RenameReply { stat, preoldparent, postoldparent, prenewparent, postnewparent, xdata: None }.into(),
-                ))
+                )
             }
-            _ => Ok(None),
-        }
+            _ => Trace::Hidden,
+        })
     }
 
     async fn send(&self, ctx: &Context, request: Request) -> Outcome<Option<Reply>> {
@@ -151,6 +197,23 @@ impl Patience {
     }
 }
 
+/// `there`: the inode that has the name now.
+fn trace_new_name(request: &Request, there: Option<Iatt>) -> Trace {
+    let wanted: Option<Gfid> = match request {
+        Request::Link(link) => Some(link.gfid),
+        _ => request.xdata().and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)),
+    };
+    match (there.filter(|there| Some(there.gfid) == wanted), request) {
+        (None, _) => Trace::None,
+        (Some(_), Request::Create(create)) => {
+            Trace::Begun(Box::new(Create { flags: create.flags & !(O_EXCL | O_TRUNC), ..create.clone() }.into()))
+        }
+        (Some(stat), _) => Trace::Made(
+            EntryReply { stat, preparent: Iatt::default(), postparent: Iatt::default(), xdata: None }.into(),
+        ),
+    }
+}
+
 fn lacks_a_brick(failure: &Failure) -> bool {
     failure.errno == Errno::ENOTCONN || mortar_replicate::lacks_a_copy(failure)
 }
@@ -166,7 +229,7 @@ const fn waits(request: &Request) -> bool {
 
 #[async_trait]
 impl Fops for Patience {
-    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         if let Request::Release(release) = &request {
             self.appending.lock().remove(&release.fd);
         }
@@ -179,11 +242,13 @@ impl Fops for Patience {
         if !waits(&request) {
             return self.child.call(ctx, request).await;
         }
+        self.add_receipt(ctx, &mut request);
         // A change that is not sent into an outage leaves no doubt.
-        let is_sent = !request.kind().is_change() || self.child.is_up();
-        let outcome = if is_sent { self.child.call(ctx, request.clone()).await } else { Err(Errno::ENOTCONN.into()) };
+        let sent = (!request.kind().is_change() || self.child.is_up()).then(Instant::now);
+        let outcome =
+            if sent.is_some() { self.child.call(ctx, request.clone()).await } else { Err(Errno::ENOTCONN.into()) };
         let reply = match outcome {
-            Err(failure) if lacks_a_brick(&failure) => Box::pin(self.wait(ctx, &request, is_sent, failure)).await?,
+            Err(failure) if lacks_a_brick(&failure) => Box::pin(self.wait(ctx, &request, sent, failure)).await?,
             outcome => outcome?,
         };
         self.note_opened(&request, &reply);
@@ -210,9 +275,9 @@ impl Fops for Patience {
 #[cfg(test)]
 mod tests {
     use mortar_fakes::{Brick, Fault};
+    use mortar_types::Dict;
     use mortar_types::fop::{Link, Mkdir, Stat, Unlink};
     use mortar_types::open_flags::{O_CREAT, O_RDWR};
-    use mortar_types::{Dict, Value};
 
     use super::*;
 
@@ -304,6 +369,29 @@ mod tests {
         );
         let own = create("lock", Gfid([9; 16])).into();
         assert_eq!(interrupted(&brick, &*mount, Fault::Die, own, &[]).await, Err(Errno::EEXIST.into()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_equal_change_of_another_host_is_not_taken_for_the_own() {
+        let brick = Brick::new("b");
+        let (mounts, ctx) = ([mount(&brick), mount(&brick)], Context { subject: Some(FILE), ..Context::default() });
+        let in_outage = async |[one, two]: [Request; 2]| {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            brick.set_plan(|_| Fault::Fail(Errno::ENOTCONN));
+            let back = async {
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                brick.clear_plan();
+                mounts[1].call(&ctx, two).await.unwrap();
+            };
+            tokio::join!(biased; back, mounts[0].call(&ctx, one)).1.map(drop)
+        };
+        let open = Create { flags: O_CREAT | O_RDWR | O_APPEND, ..create("log", FILE) };
+        let files = [mounts[0].fop(&ctx, open.clone()).await.unwrap(), mounts[1].fop(&ctx, open).await.unwrap()];
+        let lines = files
+            .map(|file| Write { gfid: FILE, fd: file.fd, offset: 0, flags: 0, data: "x".into(), xdata: None }.into());
+        assert_eq!(in_outage(lines).await, Ok(()));
+        assert_eq!(brick.at(&["log"]).unwrap().data, b"xx");
+        assert_eq!(in_outage([unlink("log"), unlink("log")]).await, Err(Errno::ENOENT.into()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,15 +5,17 @@
 //! their connection's number: [`Locks::connect`] before their first fop, [`Locks::disconnect`] after their last.
 //!
 //! ```text
-//! barrier   holds a removal back while another client has an inodelk
-//! compound  a lock and a mark in one request
-//! counts    numbers of locks in the replies to other requests
-//! posix     the locks of applications
+//! barrier      holds a removal back while another client has an inodelk
+//! compound     a lock and a mark in one request
+//! counts       numbers of locks in the replies to other requests
+//! delegations  lets a mount grant the locks of its applications
+//! posix        the locks of applications
 //! ```
 
 mod barrier;
 mod compound;
 mod counts;
+mod delegations;
 mod posix;
 
 use std::collections::HashMap;
@@ -28,7 +30,8 @@ use mortar_logic::locks::{
 };
 use mortar_types::fop::{AckReply, DictReply, EntrylkCmd, EntrylkType, Flock, Flush, LockCmd, LockType, Release};
 use mortar_types::{
-    Belief, ClientId, Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys,
+    Belief, ClientId, Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Pid, Reply, Request, Upcall, UpcallSink, Value,
+    keys,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
@@ -37,6 +40,7 @@ use tokio::time::Instant;
 use barrier::Gate;
 use compound::Compound;
 use counts::WantedCounts;
+use delegations::Delegations;
 use posix::Applications;
 
 /// The number of tables that inodes are spread over, so that clients rarely wait for the same mutex.
@@ -69,6 +73,7 @@ pub struct Locks {
     names: RwLock<HashMap<ClientId, String>>,
     gate: Gate,
     applications: Applications,
+    delegations: Delegations,
     next_ticket: AtomicU64,
     started: Instant,
 }
@@ -84,6 +89,7 @@ impl Locks {
             names: RwLock::default(),
             gate: Gate::default(),
             applications: Applications::default(),
+            delegations: Delegations::default(),
             next_ticket: AtomicU64::new(1),
             started: Instant::now(),
         })
@@ -122,6 +128,7 @@ impl Locks {
         for shard in &self.shards {
             self.run(shard, None, |table, now| table.client_gone(client, now));
         }
+        self.delegations.returned.notify_waiters();
         self.gate.leave(client);
     }
 
@@ -346,6 +353,9 @@ impl Locks {
             return self.pass_removal(ctx, request).await;
         };
         let mut reply = self.pass_removal(ctx, request).await?;
+        if let (Pid::REBALANCE, Reply::LookupReply(found)) = (ctx.pid, &reply) {
+            Box::pin(self.recall_for_mover(ctx, found.stat.gfid)).await;
+        }
         wanted.answer(self, &mut reply);
         Ok(reply)
     }
@@ -369,6 +379,7 @@ impl Fops for Locks {
                 Ok(acknowledge())
             }
             Request::Ipc(r) if r.op == keys::IPC_LOCKERS => Ok(self.lockers(ctx.client, r.xdata.as_ref())),
+            Request::Ipc(r) if r.op == keys::IPC_LOCK_WAITS => Ok(self.lock_waits()),
             Request::Release(r) => self.release_fop(ctx, r).await,
             Request::Getxattr(ref r) => match clear_command(ctx, r.name.as_ref()) {
                 Some((name, command)) => self.clear(r.gfid, name, &command?),

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_logic::locks::{Holder, MountId, OnConflict, Posixlk, is_deadlock};
-use mortar_types::fop::{Flock, Fstat, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{ClientId, Context, Dict, Errno, Outcome, Pid, Reply, Value, keys};
+use mortar_logic::locks::{Grounds, Holder, LockWait, MountId, OnConflict, Posixlk, is_deadlock};
+use mortar_types::fop::{AckReply, Flock, Fstat, Lk, LkReply, LockCmd, LockType};
+use mortar_types::{ClientId, Context, Dict, Errno, LkOwner, Outcome, Pid, Reply, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -22,8 +22,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// What POSIX locks need to know across the tables.
 #[derive(Default)]
 pub(super) struct Applications {
-    /// The requests that may be waiting while their owners keep other locks. Lock this before a table.
-    waits: Mutex<HashMap<Holder, Vec<Posixlk>>>,
+    /// The requests that may be waiting while their owners keep other locks, each with its [`keys::LOCK_KEEPS`]. Lock
+    /// this before a table.
+    waits: Mutex<HashMap<Holder, Vec<(Posixlk, u64)>>>,
     /// When each mount has connected.
     pub(super) connected: Mutex<HashMap<ClientId, Instant>>,
 }
@@ -35,7 +36,7 @@ impl Drop for PosixWait<'_> {
     fn drop(&mut self) {
         let (mut waits, holder) = (self.0.waits.lock(), &self.1.caller.holder);
         let Some(own) = waits.get_mut(holder) else { return };
-        if let Some(at) = own.iter().position(|request| request == self.1) {
+        if let Some(at) = own.iter().position(|(request, _)| request == self.1) {
             own.swap_remove(at);
         }
         if own.is_empty() {
@@ -70,32 +71,65 @@ impl Locks {
         let has = |key| kind != LockType::Unlock && xdata.as_ref().is_some_and(|xdata| xdata.contains(key));
         let mut flock = Flock { kind, owner: ctx.lk_owner.clone(), ..flock };
         let request = Posixlk { gfid, caller: caller(ctx), fd, flock: flock.clone() };
+        let number = |key| xdata.as_ref().and_then(|xdata| xdata.get_u64(key));
         match cmd {
+            LockCmd::Set | LockCmd::SetWait if kind == LockType::Unlock => {
+                self.ask(gfid, |table, ticket, now| {
+                    table.handle_posixlk(request.clone(), OnConflict::Fail, ticket, now)
+                })
+                .await?;
+                if ctx.lk_owner.is_delegation() {
+                    self.delegations.returned.notify_waiters();
+                }
+            }
             LockCmd::Get => {
+                let _undelegated = self.recall_delegations(&request).await;
                 let conflict = self.shard(gfid).lock().table.posix_conflict(request.clone())?;
                 flock = conflict.unwrap_or(Flock { kind: LockType::Unlock, ..flock });
             }
             LockCmd::Set if has(keys::LOCK_RECLAIM) => {
-                let (request, saw_restart) = (request.clone(), has(keys::LOCK_SAW_RESTART));
-                self.ask(gfid, |table, ticket, now| table.handle_reclaim(request, saw_restart, ticket, now)).await?;
+                let delegation = number(keys::LOCK_DELEGATED).map(LkOwner::of_delegation);
+                let grounds = Grounds { saw_restart: has(keys::LOCK_SAW_RESTART), delegation };
+                self.ask(gfid, |table, ticket, now| table.handle_reclaim(request.clone(), &grounds, ticket, now))
+                    .await?;
             }
-            LockCmd::Set => self.set(&request, OnConflict::Fail).await?,
-            LockCmd::SetWait if has(keys::LOCK_KEEPS) => self.set(&request, OnConflict::WaitKeeping).await?,
-            LockCmd::SetWait => self.set(&request, OnConflict::Wait).await?,
+            LockCmd::Set if ctx.lk_owner.is_delegation() => self.delegate(&request).await?,
+            LockCmd::Set => self.set(&request, OnConflict::Fail, None).await?,
+            LockCmd::SetWait if has(keys::LOCK_KEEPS) => {
+                self.set(&request, OnConflict::WaitKeeping, number(keys::LOCK_KEEPS)).await?;
+            }
+            LockCmd::SetWait => self.set(&request, OnConflict::Wait, None).await?,
             // Reservations exist in GlusterFS's code, but no client makes them.
             LockCmd::ReserveSet | LockCmd::ReserveSetWait | LockCmd::ReserveUnset => {
                 return Err(Errno::EOPNOTSUPP.into());
             }
         }
         let is_at_rest = has(keys::LOCK_AT_REST) && self.is_at_rest(ctx, &request).await;
-        Ok(LkReply { flock, xdata: is_at_rest.then(|| Dict::new().with(keys::LOCK_AT_REST, Value::Int(1))) }.into())
+        let mut xdata = is_at_rest.then(|| Dict::new().with(keys::LOCK_AT_REST, Value::Int(1)));
+        if has(keys::DELEGATIONS) && self.offers_delegations() {
+            xdata.get_or_insert_default().set(keys::DELEGATIONS, Value::Int(1));
+        }
+        Ok(LkReply { flock, xdata }.into())
     }
 
-    async fn set(&self, request: &Posixlk, on_conflict: OnConflict) -> LockAnswer {
-        while request.flock.kind != LockType::Unlock && self.should_leave_to_owner(request) {
+    /// Answers [`keys::IPC_LOCK_WAITS`].
+    pub(super) fn lock_waits(&self) -> Reply {
+        let mut waits = Vec::new();
+        for (request, since) in self.applications.waits.lock().values().flatten() {
+            let in_way = self.shard(request.gfid).lock().table.posix_in_way(request);
+            let owners = in_way.iter().filter_map(|holder| request.flock.owner.as_u64().zip(holder.owner.as_u64()));
+            waits.extend(owners.flat_map(|(waiter, holder)| LockWait { since: *since, waiter, holder }.to_bytes()));
+        }
+        AckReply::with_answers(waits).into()
+    }
+
+    /// `since`: the request's [`keys::LOCK_KEEPS`].
+    async fn set(&self, request: &Posixlk, on_conflict: OnConflict, since: Option<u64>) -> LockAnswer {
+        while self.should_leave_to_owner(request) {
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        let _wait = (on_conflict == OnConflict::WaitKeeping).then(|| self.begin_wait(request)).transpose()?;
+        let _undelegated = self.recall_delegations(request).await;
+        let _wait = since.map(|since| self.begin_wait(request, since)).transpose()?;
         self.ask(request.gfid, |table, ticket, now| table.handle_posixlk(request.clone(), on_conflict, ticket, now))
             .await
     }
@@ -108,15 +142,15 @@ impl Locks {
     }
 
     /// Registers a request that may wait, unless it would wait for ever.
-    fn begin_wait<'a>(&'a self, request: &'a Posixlk) -> Result<PosixWait<'a>, Errno> {
+    fn begin_wait<'a>(&'a self, request: &'a Posixlk, since: u64) -> Result<PosixWait<'a>, Errno> {
         let (mut waits, asker) = (self.applications.waits.lock(), &request.caller.holder);
         let in_way = |request: &Posixlk| self.shard(request.gfid).lock().table.posix_in_way(request);
         if is_deadlock(asker, in_way(request), |holder| {
-            waits.get(holder).into_iter().flatten().flat_map(in_way).collect()
+            waits.get(holder).into_iter().flatten().flat_map(|(request, _)| in_way(request)).collect()
         }) {
             return Err(Errno::EDEADLK);
         }
-        waits.entry(asker.clone()).or_default().push(request.clone());
+        waits.entry(asker.clone()).or_default().push((request.clone(), since));
         Ok(PosixWait(&self.applications, request))
     }
 

@@ -94,7 +94,11 @@ impl StoreParts {
     }
 
     /// Performs a fop to its end, unless it is a repetition of a change that was done.
-    pub(crate) fn perform(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    pub(crate) fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        self.done.with_receipt(request, |request| self.perform_unless_done(ctx, request))
+    }
+
+    fn perform_unless_done(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         self.note_changed_dirs(&request);
         let is_other_change = request.kind().is_change() && !matches!(request, Request::Write(_));
         let _changing = request.gfid().filter(|_| is_other_change).map(|gfid| self.tree.inodes.get(gfid).changing());

@@ -6,7 +6,9 @@ use mortar_types::fop::setattr_valid;
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Dict, Gfid, Iatt, Recalled, Reply, Request, Value, keys};
 
-use super::flags::{ACCUSED, FORGET, MODE, NLINK, OWN, PARENT_TIMES, PERM, RENAME, SIZE, TIMES, XATTR, XATTR_REMOVED};
+use super::flags::{
+    ACCUSED, EXPLICIT_LOOKUP, FORGET, MODE, NLINK, OWN, PARENT_TIMES, PERM, RENAME, SIZE, TIMES, XATTR, XATTR_REMOVED,
+};
 use super::memory::Interest;
 
 /// A change of one inode.
@@ -86,6 +88,10 @@ impl Effects {
             // The file may have been there, and have been truncated.
             R::Create(r) if r.flags & O_TRUNC != 0 => effects.object_flags = SIZE | TIMES,
             R::Link(r) => effects.change(r.gfid, NLINK | TIMES),
+            // A heal catches up with a rename that mounts know already. They must not drop the inode's new name.
+            R::Rename(r) if r.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP)) => {
+                effects.object_flags = EXPLICIT_LOOKUP | TIMES;
+            }
             R::Rename(_) => effects.object_flags = RENAME | TIMES,
             R::Xattrop(r) => effects.counters(r.gfid, r.dict.as_ref()),
             R::Fxattrop(r) => effects.counters(r.gfid, r.dict.as_ref()),

@@ -205,7 +205,6 @@ impl PromiseLayer {
         // Fence first, so that no change of the client is admitted between the following steps.
         let fence = self.fences.fence(&known.touch);
         self.lose(client);
-        self.lockers.forget_client(client);
         self.claims.forget_client(client);
         self.sole.end(client);
         if fence.is_some() {

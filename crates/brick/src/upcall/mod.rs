@@ -25,14 +25,12 @@
 //! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
 //! sole, claims   the only client of the brick; the only client of an inode
 //! fences         clients that are silent or away, and the changes that they may no longer make
-//! lockers        clients that may keep a POSIX lock which no process needs
 //! removed_files  asks the store to keep removed files that a client may still open
 //! ```
 
 mod claims;
 mod effects;
 mod fences;
-mod lockers;
 mod memory;
 mod recalls;
 mod removed_files;
@@ -50,7 +48,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::changes::{Changes, Watch};
 use mortar_logic::locks::MountId;
-use mortar_types::fop::{AckReply, Lk, LockCmd, LockType, Lookup};
+use mortar_types::fop::{AckReply, LockType, Lookup};
 use mortar_types::{
     ClientId, Context, Dict, Errno, Exclusivity, FopKind, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, Pid, Recalled,
     Reply, Request, Upcall, UpcallSink, Value, keys,
@@ -61,7 +59,6 @@ use tokio::time::Instant;
 use claims::Claims;
 use effects::{Effect, Effects};
 use fences::{ClientFence, Fences};
-use lockers::Lockers;
 use memory::{Interest, ViewerTable};
 use recalls::{RecallId, Recalls};
 pub use sole::RulesChange;
@@ -81,6 +78,7 @@ pub mod flags {
     pub const PARENT_TIMES: u32 = 0x200;
     pub const XATTR: u32 = 0x400;
     pub const XATTR_REMOVED: u32 = 0x800;
+    pub const EXPLICIT_LOOKUP: u32 = 0x1000;
     pub const ACCUSED: u32 = mortar_types::Recalled::ACCUSED;
 }
 
@@ -182,7 +180,6 @@ pub struct PromiseLayer {
     clients: RwLock<BTreeMap<ClientId, Client>>,
     recalls: Recalls,
     /// The clients that may keep locks which no process needs.
-    lockers: Lockers,
     sole: SoleClient,
     claims: Claims,
     fences: Fences,
@@ -202,7 +199,6 @@ impl PromiseLayer {
             memory: Mutex::new(ViewerTable::new(options.inodes_max)),
             clients: RwLock::new(BTreeMap::new()),
             recalls: Recalls::default(),
-            lockers: Lockers::new(options.inodes_max.min(KEPT_MAX)),
             sole: SoleClient::default(),
             claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
             fences: Fences::default(),
@@ -258,7 +254,6 @@ impl PromiseLayer {
             self.fences.disconnect(&known.touch);
             self.clients.write().remove(&client);
             self.memory.lock().forget_client(client);
-            self.lockers.forget_client(client);
             self.recalls.give_up(client);
             self.sole.end(client);
             self.claims.forget_client(client);
@@ -274,35 +269,6 @@ impl PromiseLayer {
     fn believes(&self, client: ClientId) -> Option<Duration> {
         let promised = self.clients.read().get(&client)?.promised;
         promised.or_else(|| self.enabled.load(Ordering::Relaxed).then(|| self.options.read().timeout))
-    }
-
-    /// Performs a request for a POSIX lock. Other clients first release the locks that none of their processes needs
-    /// any longer. The reply says whether this client may keep the lock in the same way: not while clients take turns,
-    /// and not while another client waits, because that waiter would send no further recall.
-    async fn lock(&self, ctx: &Context, request: Lk) -> Outcome<Reply> {
-        let (gfid, sets) = (request.gfid, request.cmd != LockCmd::Get);
-        let waits = request.cmd == LockCmd::SetWait;
-        let promised = self.clients.read().get(&ctx.client).and_then(|client| client.promised).filter(|_| sets);
-        let _waiting = waits.then(|| self.lockers.wait(gfid, ctx.client));
-        let now = self.started.elapsed();
-        let noted = promised.map(|promised| self.lockers.note(gfid, ctx.client, now, promised));
-        let (may_stay, forgotten) = noted.unwrap_or_default();
-        if let Some((gfid, clients)) = forgotten {
-            self.tell_clients(&clients, &[Effect::new(gfid, Recalled::LOCKS)]).await;
-        }
-        let others = self.lockers.others(gfid, ctx.client, now);
-        if !others.is_empty() {
-            self.tell_clients(&others, &[Effect::new(gfid, Recalled::LOCKS)]).await;
-            for client in others {
-                let promised = self.clients.read().get(&client).and_then(|client| client.promised);
-                self.lockers.released(gfid, client, now + promised.unwrap_or_default());
-            }
-        }
-        let mut reply = self.probing(ctx, self.inner.fop(ctx, request)).await?;
-        if may_stay && !self.lockers.is_awaited(gfid, ctx.client) {
-            reply.xdata.get_or_insert_default().set(keys::LOCK_MAY_STAY, Value::Int(1));
-        }
-        Ok(reply.into())
     }
 
     async fn watched(&self, ctx: &Context, mut request: Request, is_at_work: bool) -> Outcome<Reply> {
@@ -486,7 +452,9 @@ impl Fops for PromiseLayer {
             // A client registers the xattrs that it caches. Changes of all xattrs are reported, so there is nothing to
             // remember.
             Request::Ipc(ipc) if ipc.op == IPC_TARGET_UPCALL => Ok(AckReply { xdata: None }.into()),
-            Request::Lk(request) if request.kind != LockType::Unlock => self.lock(ctx, request).await,
+            Request::Lk(ref lk) if lk.kind != LockType::Unlock => {
+                self.probing(ctx, self.inner.call(ctx, request)).await
+            }
             request if working.is_some() && may_wait_for_locks(&request) => self.lock_inode(ctx, request).await,
             request => self.watched(ctx, request, working.is_some()).await,
         }

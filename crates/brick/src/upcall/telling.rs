@@ -95,9 +95,9 @@ impl PromiseLayer {
             let is_for_changes = changes.iter().any(|change| change.flags & Recalled::SOLE != 0);
             return Some(PendingRecall { recall, forgotten, before, is_greeting: changes.is_empty(), is_for_changes });
         }
-        for change in changes.iter().filter(|change| {
-            change.flags & (Recalled::NAME_GOES | Recalled::LOCKS | Recalled::SOLE | flags::ACCUSED) == 0
-        }) {
+        for change in
+            changes.iter().filter(|change| change.flags & (Recalled::NAME_GOES | Recalled::SOLE | flags::ACCUSED) == 0)
+        {
             sink.upcall(Upcall::CacheInvalidation {
                 gfid: change.gfid,
                 flags: change.flags,
@@ -166,7 +166,6 @@ impl PromiseLayer {
     fn promise_nothing(&self, client: ClientId) {
         tracing::warn!(client = client.0, "a client does not answer a recall; it is promised nothing any more");
         self.lose(client);
-        self.lockers.forget_client(client);
         if let Some(client) = self.clients.read().get(&client) {
             let what = [Recalled::everything()].into();
             client.sink.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() });

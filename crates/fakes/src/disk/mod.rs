@@ -214,7 +214,8 @@ impl Disk {
 #[async_trait]
 impl Fops for Disk {
     async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-        let done = Arc::clone(&self.done.lock()).of(&mut request);
+        let memory = Arc::clone(&self.done.lock());
+        let done = memory.of(&mut request);
         let (wait, process) = {
             let mut state = self.state.lock();
             let slow = state.sickness.slow_ms;
@@ -231,12 +232,13 @@ impl Fops for Disk {
         state.check_health(&request)?;
         let time = ctx.time.unwrap_or_else(|| state.now());
         state.client = ctx.client;
-        let Some(done) = done else { return state.perform(request, time, &self.name) };
+        let mut perform = |request| memory.with_receipt(request, |request| state.perform(request, time, &self.name));
+        let Some(done) = done else { return perform(request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_repeat = true;
         let mut reply = once(&done, || {
             is_repeat = false;
-            state.perform(request, time, &self.name)
+            perform(request)
         })?;
         state.repeats += u64::from(is_repeat);
         if let (Reply::CreateReply(reply), Some(flags), true) =

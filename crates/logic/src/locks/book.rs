@@ -39,7 +39,7 @@ impl Book {
             LockType::Eol => return,
         };
         let caller = Caller { holder, pid: Pid::default() };
-        let lock = PosixLock { caller, fd, range, mode, flock_pid: flock.pid, is_new: false };
+        let lock = PosixLock { caller, mount: None, fd, range, mode, flock_pid: flock.pid, is_new: false };
         self.inodes.entry(gfid).or_default().set(lock);
     }
 
@@ -49,6 +49,16 @@ impl Book {
         let holder = holder(&flock.owner);
         let locks = self.inodes.get(&gfid).into_iter().flat_map(|locks| &locks.granted);
         locks.into_iter().any(|lock| lock.caller.holder == holder && lock.range.overlaps(&range))
+    }
+
+    /// The first lock of another owner that conflicts with `flock`.
+    pub fn conflict(&self, gfid: Gfid, flock: &Flock) -> Option<Flock> {
+        let range = Range::of_posix(flock.start, flock.len).ok()?;
+        let conflicts = |lock: &&PosixLock| {
+            let excludes = lock.mode == Mode::Exclusive || flock.kind == LockType::Write;
+            excludes && lock.caller.holder.owner != flock.owner && lock.range.overlaps(&range)
+        };
+        self.inodes.get(&gfid)?.granted.iter().find(conflicts).map(PosixLock::to_flock)
     }
 
     /// A FLUSH: all locks of the owner on the inode are gone.
@@ -70,6 +80,10 @@ impl Book {
     /// Everything that is held.
     pub fn all(&self) -> Vec<BookedLock> {
         self.inodes.iter().flat_map(|(gfid, locks)| locks.granted.iter().map(|lock| held(*gfid, lock))).collect()
+    }
+
+    pub fn len(&self) -> usize {
+        self.inodes.values().map(PosixLocks::len).sum()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -19,6 +19,15 @@ const REMEMBERED_MAX: usize = 16_384;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct MountId(pub u64);
 
+/// Why a brick may vouch for a reclaimed lock that it has never granted.
+#[derive(Clone, Default, Debug)]
+pub struct Grounds {
+    /// The client was in touch with the brick's previous process until that ended.
+    pub saw_restart: bool,
+    /// The owner of the delegation under which the mount has granted the lock.
+    pub delegation: Option<LkOwner>,
+}
+
 #[derive(Clone)]
 struct LapsedLock {
     mount: MountId,
@@ -35,7 +44,8 @@ impl LapsedLock {
     }
 
     fn conflicts(&self, mount: Option<MountId>, lock: &PosixLock) -> bool {
-        !self.is_of(mount, lock) && self.mode.conflicts(lock.mode) && self.range.overlaps(&lock.range)
+        let is_delegated = Some(self.mount) == mount && (self.owner.is_delegation() || lock.is_delegation());
+        !is_delegated && !self.is_of(mount, lock) && self.mode.conflicts(lock.mode) && self.range.overlaps(&lock.range)
     }
 }
 
@@ -86,20 +96,30 @@ impl Lapsed {
         gfid: Gfid,
         mount: Option<MountId>,
         lock: &PosixLock,
-        saw_restart: bool,
+        grounds: &Grounds,
         now: Duration,
     ) -> Result<(), Errno> {
+        let is_named =
+            |lapsed: &&LapsedLock| Some(lapsed.mount) == mount && Some(&lapsed.owner) == grounds.delegation.as_ref();
+        let delegation = self.of(gfid).find(is_named).cloned();
+        if lock.is_covered_by(delegation.iter().filter(|it| !it.is_taken).map(|it| (it.range, it.mode))) {
+            self.supersede(gfid, mount, lock);
+            return Ok(());
+        }
         let own = || self.of(gfid).filter(|lapsed| lapsed.is_of(mount, lock) && lapsed.range.overlaps(&lock.range));
         if own().any(|lapsed| lapsed.is_taken) {
             return Err(Errno::EAGAIN);
         }
         if !lock.is_covered_by(own().map(|lapsed| (lapsed.range, lapsed.mode))) {
+            if delegation.is_some() {
+                return Err(Errno::EAGAIN);
+            }
             let hulls = self.since_start.as_ref().filter(|_| now <= RECLAIMS_FOR).ok_or(Errno::ENOLCK)?;
             let conflicting = [Mode::Shared, Mode::Exclusive].into_iter().filter(|mode| mode.conflicts(lock.mode));
             if conflicting.filter_map(|mode| hulls.get(&(gfid, mode))).any(|hull| hull.overlaps(&lock.range)) {
                 return Err(Errno::EAGAIN);
             }
-            if !saw_restart {
+            if !grounds.saw_restart {
                 return Err(Errno::ENOLCK);
             }
         }
@@ -117,7 +137,7 @@ impl Lapsed {
     }
 
     /// A granted lock replaces its owner's lapsed ones, and takes those of others that it conflicts with.
-    fn supersede(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) {
+    pub(super) fn supersede(&mut self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) {
         let mut left = Vec::new();
         for lapsed in self.locks.remove(&gfid).unwrap_or_default() {
             if lapsed.is_of(mount, lock) {

@@ -32,8 +32,8 @@ use mortar_types::{ClientId, Errno, Fd, Gfid, LkOwner, Pid};
 
 pub use book::{Book, BookedLock};
 pub use clear::{ClearCommand, ClearFilter, ClearKind, ClearType, Cleared, InvalidClearCommand};
-pub use deadlock::is_deadlock;
-pub use lapsed::MountId;
+pub use deadlock::{LockWait, is_deadlock};
+pub use lapsed::{Grounds, MountId};
 pub use range::Range;
 pub use table::LockTable;
 

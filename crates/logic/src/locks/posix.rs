@@ -5,14 +5,15 @@
 use std::collections::VecDeque;
 
 use mortar_types::fop::{Flock, LockType};
-use mortar_types::{ClientId, Fd, Pid};
+use mortar_types::{ClientId, Fd, LkOwner, Pid};
 
 use super::waiters::{Waiter, take_waiters};
-use super::{Caller, Holder, Mode, Range, Ticket};
+use super::{Caller, Holder, Mode, MountId, Range, Ticket};
 
 #[derive(Clone)]
 pub(super) struct PosixLock {
     pub(super) caller: Caller,
+    pub(super) mount: Option<MountId>,
     pub(super) fd: Fd,
     pub(super) range: Range,
     pub(super) mode: Mode,
@@ -47,6 +48,15 @@ impl PosixLock {
         self.caller.holder != other.caller.holder
             && self.mode.conflicts(other.mode)
             && self.range.overlaps(&other.range)
+            && !(self.is_of_same_mount(other) && (self.is_delegation() || other.is_delegation()))
+    }
+
+    pub(super) fn is_of_same_mount(&self, other: &Self) -> bool {
+        self.caller.holder.client == other.caller.holder.client || self.mount.is_some() && self.mount == other.mount
+    }
+
+    pub(super) fn is_delegation(&self) -> bool {
+        self.caller.holder.owner.is_delegation()
     }
 }
 
@@ -82,16 +92,11 @@ impl PosixLocks {
         is_held
     }
 
-    /// Takes the range of `lock` from a stand-in that holds all of it for the same owner. Returns whether there was one.
-    pub(super) fn take_from_stand_in(&mut self, lock: &PosixLock, is_stand_in: impl Fn(ClientId) -> bool) -> bool {
-        let is_part = |held: &&PosixLock| {
-            let holder = &held.caller.holder;
-            holder.owner == lock.caller.holder.owner && is_stand_in(holder.client) && held.range.overlaps(&lock.range)
-        };
-        let parts: Vec<PosixLock> = self.granted.iter().filter(is_part).cloned().collect();
-        let is_held = lock.is_covered_by(parts.iter().map(|part| (part.range, part.mode)));
-        parts.iter().filter(|_| is_held).for_each(|part| self.clear(&part.caller.holder, &lock.range));
-        is_held
+    /// Whether `owner`, on any connection of the lock's mount, holds all of `lock`.
+    pub(super) fn is_held_by(&self, owner: &LkOwner, lock: &PosixLock) -> bool {
+        let parts =
+            self.granted.iter().filter(|held| held.caller.holder.owner == *owner && held.is_of_same_mount(lock));
+        lock.is_covered_by(parts.map(|part| (part.range, part.mode)))
     }
 
     /// Sets the lock: replaces what its holder has in the range, joined with overlapping ranges of the same mode.

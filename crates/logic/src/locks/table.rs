@@ -9,7 +9,7 @@ use mortar_types::{ClientId, Errno, Fd, Gfid, keys};
 
 use super::clear::{ClearCommand, ClearFilter, ClearType, Cleared};
 use super::inode::{EntryClaim, EventScope, Inode, InodeClaim};
-use super::lapsed::{Lapsed, MountId};
+use super::lapsed::{Grounds, Lapsed, MountId};
 use super::posix::{PosixLock, PosixWaiter, is_interrupted};
 use super::queue::{Claim, Queue, Waiting};
 use super::waiters::take_waiters;
@@ -196,61 +196,87 @@ impl LockTable {
     ) -> Vec<Action> {
         let gfid = request.gfid;
         let kind = request.flock.kind;
-        let lock = match self.check_caller(&request.caller).and_then(|()| posix_lock(request)) {
+        let lock = match self.check_caller(&request.caller).and_then(|()| self.posix_lock(request)) {
             Ok(lock) => lock,
             Err(errno) => return deny(ticket, errno),
         };
+        if kind != LockType::Unlock && lock.is_delegation() && self.lapsed.would_take(gfid, lock.mount, &lock) {
+            return deny(ticket, Errno::EAGAIN);
+        }
+        let stand_ins = if kind == LockType::Unlock { self.stand_ins(gfid, &lock.caller) } else { Vec::new() };
         let mut actions = Vec::with_capacity(1);
         self.with_inode(gfid, now, &mut actions, |inode, scope| {
+            stand_ins.iter().for_each(|stand_in| inode.posix.clear(stand_in, &lock.range));
             posixlk(inode, scope, kind, lock, on_conflict, ticket);
         });
         actions
     }
 
-    /// A request with [`keys::LOCK_RECLAIM`]. `saw_restart`: [`keys::LOCK_SAW_RESTART`].
+    /// A request with [`keys::LOCK_RECLAIM`].
     pub fn handle_reclaim(
         &mut self,
         request: Posixlk,
-        saw_restart: bool,
+        grounds: &Grounds,
         ticket: Ticket,
         now: Duration,
     ) -> Vec<Action> {
         let (gfid, kind, mount) = (request.gfid, request.flock.kind, self.mount_of(&request.caller));
-        let lock = match self.check_caller(&request.caller).and_then(|()| posix_lock(request)) {
+        let lock = match self.check_caller(&request.caller).and_then(|()| self.posix_lock(request)) {
             Ok(lock) => PosixLock { is_new: false, ..lock },
             Err(errno) => return deny(ticket, errno),
         };
-        let mut was_held = false;
+        let (mut was_held, stand_ins) = (false, self.stand_ins(gfid, &lock.caller));
         if let Some(inode) = self.inodes.get_mut(&gfid) {
             if inode.posix.rebind(&lock) {
                 return vec![Action::Grant(ticket)];
             }
-            was_held = inode.posix.take_from_stand_in(&lock, |client| {
-                !self.clients.contains_key(&client) && self.mounts.get(&client).is_some_and(|its| Some(*its) == mount)
-            });
-            if inode.posix.conflict(&lock).is_some() {
+            let mut owners = grounds.delegation.iter().chain([&lock.caller.holder.owner]);
+            was_held = owners.any(|owner| inode.posix.is_held_by(owner, &lock));
+            if inode.posix.granted.iter().any(|held| held.conflicts(&lock) && !stand_ins.contains(&held.caller.holder))
+            {
                 return deny(ticket, Errno::EAGAIN);
             }
         }
-        if !was_held && let Err(errno) = self.lapsed.reclaim(gfid, mount, &lock, saw_restart, now) {
+        if was_held {
+            self.lapsed.supersede(gfid, mount, &lock);
+        } else if let Err(errno) = self.lapsed.reclaim(gfid, mount, &lock, grounds, now) {
             return deny(ticket, errno);
         }
         let mut actions = Vec::with_capacity(1);
         self.with_inode(gfid, now, &mut actions, |inode, scope| {
+            stand_ins.iter().for_each(|stand_in| inode.posix.clear(stand_in, &lock.range));
             posixlk(inode, scope, kind, lock, OnConflict::Fail, ticket);
         });
         actions
     }
 
+    /// The stand-ins that hold locks on the inode for the caller; see [`Self::client_lost`].
+    fn stand_ins(&self, gfid: Gfid, caller: &Caller) -> Vec<Holder> {
+        let (Some(inode), Some(mount)) = (self.inodes.get(&gfid), self.mount_of(caller)) else { return Vec::new() };
+        let holders =
+            inode.posix.granted.iter().filter(|lock| lock.mount == Some(mount)).map(|lock| &lock.caller.holder);
+        holders
+            .filter(|it| it.owner == caller.holder.owner && !self.clients.contains_key(&it.client))
+            .cloned()
+            .collect()
+    }
+
+    fn posix_lock(&self, request: Posixlk) -> Result<PosixLock, Errno> {
+        let Posixlk { caller, fd, flock, .. } = request;
+        let mode = if flock.kind == LockType::Read { Mode::Shared } else { Mode::Exclusive };
+        let range = Range::of_posix(flock.start, flock.len)?;
+        Ok(PosixLock { mount: self.mount_of(&caller), caller, fd, range, mode, flock_pid: flock.pid, is_new: true })
+    }
+
     /// Whether a grant would take a lock from a mount that has lost its connection.
     pub fn would_take_lapsed(&self, request: &Posixlk) -> bool {
         let mount = self.mount_of(&request.caller);
-        posix_lock(request.clone()).is_ok_and(|lock| self.lapsed.would_take(request.gfid, mount, &lock))
+        self.posix_lock(request.clone()).is_ok_and(|lock| self.lapsed.would_take(request.gfid, mount, &lock))
     }
 
     /// The holders of the POSIX locks that the request conflicts with.
     pub fn posix_in_way(&self, request: &Posixlk) -> Vec<Holder> {
-        let (Some(inode), Ok(asked)) = (self.inodes.get(&request.gfid), posix_lock(request.clone())) else {
+        let (Some(inode), Ok(asked)) = (self.inodes.get(&request.gfid), self.posix_lock(request.clone())) else {
             return Vec::new();
         };
         inode
@@ -266,14 +292,15 @@ impl LockTable {
     pub fn posix_conflict(&self, request: Posixlk) -> Result<Option<Flock>, Errno> {
         self.check_caller(&request.caller)?;
         let inode = self.inodes.get(&request.gfid);
-        let asked = posix_lock(request)?;
+        let asked = self.posix_lock(request)?;
         Ok(inode.and_then(|inode| inode.posix.conflict(&asked)).map(PosixLock::to_flock))
     }
 
     /// FLUSH: the caller's POSIX locks on the inode are dropped. There is no ticket: it cannot fail.
     pub fn handle_flush(&mut self, gfid: Gfid, caller: &Caller, now: Duration) -> Vec<Action> {
+        let stand_ins = self.stand_ins(gfid, caller);
         self.with_known_inode(gfid, now, |inode, scope| {
-            inode.posix.release_owner(&caller.holder);
+            stand_ins.iter().chain([&caller.holder]).for_each(|holder| inode.posix.release_owner(holder));
             inode.regrant_posix(scope);
         })
     }
@@ -429,13 +456,6 @@ fn inodelk_domain(domain: Bytes, flock: &Flock) -> Bytes {
     moved.extend_from_slice(&domain);
     moved.extend_from_slice(METADATA_SUFFIX);
     moved.freeze()
-}
-
-fn posix_lock(request: Posixlk) -> Result<PosixLock, Errno> {
-    let Posixlk { caller, fd, flock, .. } = request;
-    let mode = if flock.kind == LockType::Read { Mode::Shared } else { Mode::Exclusive };
-    let range = Range::of_posix(flock.start, flock.len)?;
-    Ok(PosixLock { caller, fd, range, mode, flock_pid: flock.pid, is_new: true })
 }
 
 fn posixlk(

@@ -452,7 +452,7 @@ impl Lab {
     fn reclaim(&mut self, kind: LockType, saw_restart: bool) -> Action {
         self.table.client_identified(ClientId(4), MountId(1));
         let request = Posixlk { caller: caller(4, 1), ..posix(1, flock(kind, 0, 10)) };
-        self.table.handle_reclaim(request, saw_restart, Ticket(0), self.now).remove(0)
+        self.table.handle_reclaim(request, &Grounds { saw_restart, delegation: None }, Ticket(0), self.now).remove(0)
     }
 }
 
@@ -479,4 +479,35 @@ fn a_brick_does_not_vouch_for_a_time_that_it_knows_nothing_of() {
     assert_eq!(lab.reclaim(LockType::Write, false), deny(0, Errno::ENOLCK));
     lab.now = Duration::from_secs(91);
     assert_eq!(lab.reclaim(LockType::Write, true), deny(0, Errno::ENOLCK));
+}
+
+#[test]
+fn a_delegation_vouches_for_its_mounts_locks_until_another_mount_has_had_one() {
+    let owner = LkOwner::of_delegation(5);
+    for (named, is_taken, answer) in
+        [(5, false, grant(0)), (5, true, deny(0, Errno::EAGAIN)), (6, false, deny(0, Errno::EAGAIN))]
+    {
+        let (mut lab, mut delegation) = (Lab::new(), posix(1, flock(LockType::Write, 0, 0)));
+        delegation.caller.holder = Holder { client: ClientId(1), owner: owner.clone() };
+        [1, 4].into_iter().for_each(|client| lab.table.client_identified(ClientId(client), MountId(1)));
+        assert_eq!(lab.table.handle_posixlk(delegation, OnConflict::Fail, Ticket(0), lab.now), [grant(0)]);
+        lab.table.client_gone(ClientId(1), lab.now);
+        if is_taken {
+            lab.lock_and_leave(2, 2, flock(LockType::Read, 0, 1));
+        }
+        let grounds = Grounds { saw_restart: false, delegation: Some(LkOwner::of_delegation(named)) };
+        let request = Posixlk { caller: caller(4, 1), ..posix(1, flock(LockType::Write, 0, 10)) };
+        assert_eq!(lab.table.handle_reclaim(request, &grounds, Ticket(0), lab.now), [answer]);
+    }
+}
+
+#[test]
+fn an_unlock_on_the_next_connection_frees_what_the_stand_in_holds() {
+    let mut lab = Lab::new();
+    [1, 4].into_iter().for_each(|client| lab.table.client_identified(ClientId(client), MountId(1)));
+    for (client, kind) in [(1, LockType::Write), (4, LockType::Unlock), (2, LockType::Write)] {
+        let request = Posixlk { caller: caller(client, 1), ..posix(1, flock(kind, 0, 10)) };
+        assert_eq!(lab.table.handle_posixlk(request, OnConflict::Fail, Ticket(0), lab.now), [grant(0)]);
+        lab.table.client_lost(ClientId(1), ClientId(99), lab.now);
+    }
 }

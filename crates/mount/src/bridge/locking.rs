@@ -4,8 +4,8 @@
 //! know only ranges, so a flock is sent as a lock of the last byte that a file could have, and ranges of fcntl end
 //! before that byte. A whole-file lock of another client still conflicts with both kinds.
 
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use mortar_types::fop::{Flock, Flush, Getxattr, Lk, LkReply, LockCmd, LockType, Release};
 use mortar_types::{Context, Dict, Errno, Gfid, LkOwner, Value, keys};
@@ -15,15 +15,12 @@ use super::response::{Response, Result};
 use super::volume::Volume;
 use crate::kernel::reply::Body;
 use crate::kernel::request::{HandleId, Lock, OwnerId};
-use crate::locks::book::{END, LockBook, whole_file};
-use crate::locks::kept::{Asking, KeptLocks, SurplusLocks};
+use crate::locks::{END, LockBook, whole_file};
 use crate::nodes::FileHandle;
 
 /// Signals that the caller of a waiting request was interrupted.
 pub type Interrupted = oneshot::Receiver<()>;
 
-/// How often the sweeper looks for kept locks that must be released on the bricks.
-const SWEEP: Duration = Duration::from_millis(100);
 /// How long an interrupted caller waits for the bricks to forget its request.
 const CANCELLED_WITHIN: Duration = Duration::from_millis(250);
 /// The last byte that fcntl(2) locks on a brick.
@@ -33,19 +30,16 @@ const LAST_OF_RANGES: u64 = END - 1;
 pub(super) struct Locks {
     volume: Volume,
     book: LockBook,
-    kept: KeptLocks,
 }
 
 impl Locks {
     pub(super) fn new(volume: Volume) -> Arc<Self> {
-        Arc::new(Self { volume, book: LockBook::default(), kept: KeptLocks::default() })
+        Arc::new(Self { volume, book: LockBook::default() })
     }
 
     /// F_GETLK: answers with the lock that conflicts with the given one, if any.
     pub(super) async fn test(&self, ctx: &Context, file: &FileHandle, lock: &Lock) -> Result<Response> {
         self.book.closes_ended(file.gfid).await;
-        self.settle(self.kept.surplus_of_others(file.gfid, lock.owner)).await;
-        self.kept.wait_settled(file.gfid).await;
         let found = self.ask(ctx, file, &on_brick(*lock), LockCmd::Get).await?.flock;
         Ok(Response::body(Body::lock(&from_brick(&found, lock))))
     }
@@ -62,10 +56,6 @@ impl Locks {
         let lock = on_brick(lock);
         self.book.closes_ended(file.gfid).await;
         self.book.asked(file.gfid, &lock);
-        if self.kept.set_alone(file.gfid, &lock, &self.book.as_held(file.gfid, &lock), Instant::now()) {
-            self.book.granted(file.gfid, &lock);
-            return Ok(());
-        }
         if wait && lock.flock && self.is_upgrade(file, &lock) {
             // flock(2) gives the old lock up first, so two readers that both upgrade do not deadlock.
             self.lock(ctx, file, &Lock { kind: LockType::Unlock.raw(), ..lock }, false).await?;
@@ -108,7 +98,7 @@ impl Locks {
     async fn cancel(&self, ctx: &Context, file: &FileHandle, lock: &Lock) {
         // The bricks know the request by its pid, which must be the thread's own.
         if ctx.thread == Some(ctx.pid) {
-            let name = Some(format!("{}0,{}-{}", keys::INTERRUPT_LOCK, lock.start, length(lock)).into());
+            let name = Some(keys::interrupt_lock(lock.start, length(lock)));
             let cancelled = self.volume.asked_by(ctx).ask(Getxattr { gfid: file.gfid, name, xdata: None });
             // If this fails, the request is granted in its turn and given back.
             let _ = tokio::time::timeout(CANCELLED_WITHIN, cancelled).await;
@@ -123,9 +113,8 @@ impl Locks {
     /// Answers FLUSH, which every close(2) sends. The bricks need it only if the process has POSIX locks, which it
     /// loses. A file open for writing is otherwise flushed without a lock owner: that request stays in this client, and
     /// reports changes that failed after they were answered.
-    pub(super) async fn flush(self: &Arc<Self>, ctx: &Context, file: &FileHandle, owner: OwnerId) -> Result<Response> {
+    pub(super) async fn flush(&self, ctx: &Context, file: &FileHandle, owner: OwnerId) -> Result<Response> {
         if self.book.take(file.gfid, owner) {
-            let _asking = self.begin(file.gfid, &whole_file(LockType::Unlock, owner)).await;
             let ctx = ctx.with_owner(owner.into());
             self.volume.asked_by(&ctx).ask(Flush { gfid: file.gfid, fd: file.fd, xdata: None }).await?;
         } else if file.writes {
@@ -160,70 +149,21 @@ impl Locks {
         });
     }
 
-    /// Releases the kept locks of the inode, because another client asks for a lock on it.
-    pub(super) async fn recall(&self, gfid: Gfid) {
-        self.settle(self.kept.recall(gfid, Instant::now())).await;
-        self.kept.wait_settled(gfid).await;
-    }
-
-    /// Releases all kept locks, because a brick may have forgotten that it allowed them to stay.
-    pub(super) async fn recall_all(&self) {
-        self.settle_due(self.kept.sweep(Instant::now(), true).0).await;
-    }
-
     /// Locks or unlocks, and records the result in the lock book.
-    async fn lock(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: &Lock, wait: bool) -> Result<()> {
+    async fn lock(&self, ctx: &Context, file: &FileHandle, lock: &Lock, wait: bool) -> Result<()> {
         self.ask_for(ctx, file, lock, wait).await?;
         self.book.granted(file.gfid, lock);
         Ok(())
     }
 
     /// Locks or unlocks on the bricks.
-    async fn ask_for(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: &Lock, wait: bool) -> Result<()> {
-        let asking = self.begin(file.gfid, lock).await;
-        let cmd = if wait { LockCmd::SetWait } else { LockCmd::Set };
-        let reply = self.ask(ctx, file, lock, cmd).await?;
-        if reply.xdata.is_some_and(|xdata| xdata.contains(keys::LOCK_MAY_STAY)) {
-            self.kept.granted(&asking, lock, file);
-        }
-        Ok(())
-    }
-
-    /// Takes kept locks out of the way of a request to the bricks.
-    async fn begin(self: &Arc<Self>, gfid: Gfid, lock: &Lock) -> Asking<'_> {
-        let (surplus, asking) = loop {
-            match self.kept.begin(gfid, lock, Instant::now()) {
-                Some(begun) => break begun,
-                None => self.kept.wait_settled(gfid).await,
-            }
-        };
-        // The sweeper also drops the inode's entry when no lock may stay.
-        if self.kept.needs_sweeper() {
-            tokio::spawn(sweep(Arc::downgrade(self)));
-        }
-        self.settle(surplus).await;
-        asking
-    }
-
-    /// Releases on the bricks what processes have already released.
-    async fn settle(&self, surplus: Option<SurplusLocks<'_>>) {
-        let Some(surplus) = surplus else { return };
-        for (file, lock) in surplus.requests() {
-            if let Err(errno) = self.ask(&Context::default(), file, lock, LockCmd::Set).await {
-                tracing::warn!(gfid = %file.gfid, %errno, "a lock that no process needs stays on the bricks");
-            }
-        }
-    }
-
-    async fn settle_due(&self, due: Vec<SurplusLocks<'_>>) {
-        for surplus in due {
-            self.settle(Some(surplus)).await;
-        }
+    async fn ask_for(&self, ctx: &Context, file: &FileHandle, lock: &Lock, wait: bool) -> Result<()> {
+        self.ask(ctx, file, lock, if wait { LockCmd::SetWait } else { LockCmd::Set }).await.map(drop)
     }
 
     /// Undoes a lock that was granted after its caller was interrupted: each part of its range gets back the lock that
     /// the owner holds there, or none.
-    async fn give_back(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, lock: Lock) {
+    async fn give_back(&self, ctx: &Context, file: &FileHandle, lock: Lock) {
         // New lock requests wait, or these requests would overwrite them.
         self.book.begin_close(file.gfid);
         // A caller that has repeated its request gets the lock, or gives it back if it is interrupted again.
@@ -235,7 +175,7 @@ impl Locks {
 
     /// Makes the bricks agree with the lock book about the range of `granted`. Repeats that if a close or a request in
     /// flight has changed the book meanwhile.
-    async fn restore(self: &Arc<Self>, ctx: &Context, file: &Arc<FileHandle>, granted: Lock) {
+    async fn restore(&self, ctx: &Context, file: &FileHandle, granted: Lock) {
         let mut sent = vec![granted];
         loop {
             let parts = self.book.as_held(file.gfid, &granted);
@@ -256,7 +196,8 @@ impl Locks {
         let ctx = ctx.with_owner(lock.owner.into());
         let flock =
             Flock { kind, whence: 0, start: lock.start, len: length(lock), pid: lock.pid, owner: ctx.lk_owner.clone() };
-        let xdata = (cmd == LockCmd::SetWait && !lock.flock).then(|| Dict::new().with(keys::LOCK_KEEPS, Value::Int(1)));
+        let now = || Value::Uint(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64);
+        let xdata = (cmd == LockCmd::SetWait && !lock.flock).then(|| Dict::new().with(keys::LOCK_KEEPS, now()));
         self.volume.asked_by(&ctx).ask(Lk { gfid: file.gfid, fd: file.fd, cmd, kind, flock, xdata }).await
     }
 }
@@ -264,19 +205,6 @@ impl Locks {
 /// The length as the wire has it: 0 up to the end of the file.
 const fn length(lock: &Lock) -> u64 {
     if lock.end >= END { 0 } else { lock.end.saturating_sub(lock.start) + 1 }
-}
-
-/// Periodically releases kept locks that no process uses. Ends when none is left.
-async fn sweep(locks: Weak<Locks>) {
-    loop {
-        tokio::time::sleep(SWEEP).await;
-        let Some(locks) = locks.upgrade() else { return };
-        let (due, more) = locks.kept.sweep(Instant::now(), false);
-        locks.settle_due(due).await;
-        if !more {
-            return;
-        }
-    }
 }
 
 /// Maps a lock to the byte range that it takes on a brick.

@@ -145,16 +145,6 @@ impl Bridge {
         }
     }
 
-    /// Releases the kept locks of the inode, because another client asks for a lock on it.
-    pub(crate) async fn recall_lock(&self, gfid: Gfid) {
-        self.locks.recall(gfid).await;
-    }
-
-    /// Releases all kept locks, because a brick may have forgotten that it allowed them to stay.
-    pub(crate) async fn recall_locks(&self) {
-        self.locks.recall_all().await;
-    }
-
     /// What the mount has counted since it began.
     pub fn counted(&self) -> Counted {
         self.counters.read(self.known_inodes())

@@ -106,15 +106,6 @@ impl Invalidator {
     fn forget(&self, what: Arc<[Recalled]>, release: RecallGuard) {
         let Some(bridge) = self.bridge.upgrade() else { return };
         what.iter().for_each(|recalled| bridge.memory().recall(recalled));
-        let wants_lock = |recalled: &&Recalled| recalled.flags & Recalled::LOCKS != 0;
-        if let Some(recalled) = what.iter().find(wants_lock) {
-            let gfid = recalled.gfid;
-            self.runtime.spawn(async move {
-                bridge.recall_lock(gfid).await;
-                drop(release);
-            });
-            return;
-        }
         for recalled in what.iter().filter(|recalled| recalled.flags & up::NLINK != 0) {
             self.lock_files.follow(&bridge, recalled.gfid);
         }
@@ -124,9 +115,6 @@ impl Invalidator {
         let (device, load, threads) = (Arc::clone(&self.device), Arc::clone(&self.load), Arc::clone(&self.threads));
         let expires = self.expires;
         self.runtime.spawn(async move {
-            if what.iter().any(Recalled::is_everything) {
-                bridge.recall_locks().await;
-            }
             let order = Order::new(&device, &bridge, &what, expires);
             order.perform(&device, &bridge, &threads).await;
             order.leave_behind(&bridge, &what);
@@ -254,7 +242,11 @@ impl Order {
         let becomes_shared = recalled.name.is_some() && nodes.share(node, now);
         if let Some(name) = &recalled.name {
             let place = NameInDirectory { parent: node, name: name.clone() };
-            if nodes.believes(&place, now) || missing.contains(&place) {
+            if let Some(told) = nodes.directory_told_at(&place).filter(|_| !missing.contains(&place)) {
+                // A heal or a growth makes the directory on one more brick. One that goes is recalled by itself too.
+                let way = NameInvalidation::of(Doubt::Unwatched, now.saturating_duration_since(told), expires);
+                steps.push(Step { inode: recalled.gfid, node, name: Some((place.name, way)) });
+            } else if nodes.believes(&place, now) || missing.contains(&place) {
                 steps.push(Step::drop_name(recalled.gfid, node, place.name));
             }
         }

@@ -63,6 +63,12 @@ impl NodeTable {
         self.table.lock().told_at(place)
     }
 
+    /// As [`Self::told_at`], if the name leads to a directory.
+    pub(crate) fn directory_told_at(&self, place: &NameInDirectory) -> Option<Instant> {
+        let node = self.table.lock().leads_to(place)?;
+        self.told_at(place).filter(|_| super::is_directory(self.mode(node)))
+    }
+
     /// Records that this mount has removed a name.
     pub fn removed(&self, parent: NodeId, name: &Bytes) {
         self.table.lock().forget_name(parent, name);

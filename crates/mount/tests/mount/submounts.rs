@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 
-use mortar_types::Recalled;
+use mortar_types::{Gfid, Recalled};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
 use crate::support::TestMount;
@@ -18,7 +18,7 @@ impl Drop for Bound {
 }
 
 #[test]
-fn a_lost_connection_leaves_mounts_where_they_are_and_shows_what_has_changed() {
+fn a_heal_and_a_lost_connection_leave_mounts_where_they_are_and_show_what_has_changed() {
     let Some(mount) = TestMount::new() else { return };
     mount.volume.promise();
     let outside = tempfile::tempdir().unwrap();
@@ -36,6 +36,8 @@ fn a_lost_connection_leaves_mounts_where_they_are_and_shows_what_has_changed() {
     mount.volume.rename("counter", "former");
     mount.volume.make_file("counter", b"new");
 
+    // A heal makes the directory on a new brick.
+    mount.volume.recall(Recalled { gfid: Gfid::ROOT, flags: 0, name: Some("site".into()) });
     mount.volume.recall(Recalled::everything());
 
     let shown = fs::read_link(format!("/proc/self/fd/{}", working_directory.as_raw_fd())).unwrap();

@@ -84,6 +84,14 @@ impl PosixCall<'_> {
             let failure = match refusal {
                 _ if abandoned.load(Ordering::Acquire) => Errno::EINTR.into(),
                 Some((_, errno)) => errno.into(),
+                // Another host may have kept its connection to just the other copy.
+                None if children.are_awaited(away(&replies)) => {
+                    cov_mark::hit!(posix_lock_waits_for_the_network);
+                    self.undo(taken).await;
+                    children.wait_for_all().await;
+                    queue = None;
+                    continue;
+                }
                 None if children.is_quorum(taken) => match self.locks.fences.fence_silent(&replies).await {
                     Ok(()) => return self.combine(replies),
                     Err(failure) => failure,
@@ -144,7 +152,7 @@ impl PosixCall<'_> {
                 Ok(outcome) => return outcome,
                 // The brick knows the request by its pid, which must be the thread's own.
                 Err(_) if children.up().first() != Some(id) && self.ctx.thread == Some(self.ctx.pid) => {
-                    let name = Some(format!("{}0,{}-{}", keys::INTERRUPT_LOCK, flock.start, flock.len).into());
+                    let name = Some(keys::interrupt_lock(flock.start, flock.len));
                     let leave = Getxattr { gfid: *gfid, name, xdata: None }.into();
                     children.broadcast(self.ctx, ChildSet::only(id), &leave).await;
                     has_left = true;
@@ -194,12 +202,16 @@ impl PosixCall<'_> {
     async fn reclaim(&self) -> Outcome<Reply> {
         let children = &self.locks.children;
         let mut replies = self.send(self.request.clone(), children.up_quorum()?).await;
+        while children.are_awaited(away(&replies)) {
+            children.wait_for_all().await;
+            replies = self.send(self.request.clone(), children.up_quorum()?).await;
+        }
         self.locks.fences.fence_silent(&replies).await?;
         let saying = |errno| replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == errno));
         let answers = ReclaimAnswers {
             vouching: succeeded(&replies),
             taken: saying(Errno::EAGAIN),
-            away: saying(Errno::ENOTCONN).or(replies.select(|_, reply| reply.is_none())),
+            away: away(&replies),
             unbroken: self.ctx.locked_at.map_or(ChildSet::NONE, |moment| children.up_since(moment)),
         };
         match answers.judge(children.quorum, children.len()) {
@@ -239,6 +251,12 @@ impl PosixCall<'_> {
     async fn send(&self, request: Lk, targets: ChildSet) -> Replies {
         self.locks.fds.send(self.ctx, &request.into(), targets, self.open.as_ref(), None).await
     }
+}
+
+fn away(replies: &Replies) -> ChildSet {
+    replies.select(|_, reply| {
+        reply.as_ref().is_none_or(|reply| matches!(reply, Err(failure) if failure.errno == Errno::ENOTCONN))
+    })
 }
 
 fn succeeded(replies: &Replies) -> ChildSet {

@@ -91,6 +91,10 @@ impl RuleProcess {
                 (_, RuleFiles::Maildir(dirs)) => self.take_and_deliver(dirs, writes).await,
                 (Rule::Grows, RuleFiles::Open(file)) if writes => self.append(file).await,
                 (Rule::Grows, RuleFiles::Open(file)) => self.measure(file).await,
+                // A second turn may be taken under a delegation.
+                (_, RuleFiles::Open(file)) if self.rng.chance(50) => {
+                    self.turn_with_lock(file).await.and(self.turn_with_lock(file).await)
+                }
                 (_, RuleFiles::Open(file)) => self.turn_with_lock(file).await,
                 (Rule::Replace, _) if writes => self.replace().await,
                 (Rule::Replace, _) => self.read_version().await,

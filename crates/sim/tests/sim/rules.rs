@@ -161,3 +161,10 @@ fn a_lead_whose_server_is_cut_off_does_not_split_two_replicas() {
     assert!((0..40).any(|seed| run(&planted(seed)).failure.is_some()), "no seed reaches the case");
     check(Scenario::Replicate2, Rule::Grows, "isolation", 0..40);
 }
+
+#[test]
+fn a_lock_has_one_owner_when_an_outage_leaves_two_hosts_different_copies() {
+    cov_mark::check!(posix_lock_waits_for_the_network);
+    cov_mark::check!(lock_granted_under_delegation);
+    check(Scenario::Replicate2, Rule::Locks, "outage", 0..50);
+}

@@ -1,5 +1,7 @@
 //! Which locks are held, in doubt or lost, and which requests rely on them.
 
+pub(super) mod delegation;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -8,6 +10,8 @@ use mortar_types::fop::{Flock, Lk, LockType};
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Context, Effect, Gfid, LkOwner, Moment, Pid, Request};
 use tokio::sync::RwLock;
+
+use delegation::{Delegation, Demand};
 
 /// The locks on one file.
 #[derive(Default)]
@@ -21,11 +25,16 @@ pub(super) struct FileLocks {
     pub(super) held_at: Option<Moment>,
     /// A brick that is up lacks a lock.
     pub(super) is_incomplete: bool,
+    pub(super) delegation: Option<Delegation>,
     /// Write-locked by a reclaim and read-locked by requests that end locks, so that no ended lock is taken again.
     order: Arc<RwLock<()>>,
 }
 
 impl FileLocks {
+    fn holds_any(&self) -> bool {
+        !self.held.is_empty() || self.delegation.is_some()
+    }
+
     /// Ends locks, whether they are held or lost.
     pub(super) fn end(&mut self, end: impl Fn(&mut Book)) {
         end(&mut self.held);
@@ -50,6 +59,11 @@ impl FileLocks {
     }
 }
 
+/// The lock that a request is about.
+pub(super) fn flock_of(ctx: &Context, lk: &Lk) -> Flock {
+    Flock { kind: lk.kind, owner: ctx.lk_owner.clone(), ..lk.flock.clone() }
+}
+
 pub(super) const fn changes(request: &Request) -> bool {
     request.kind().is_change() || matches!(request, Request::Open(open) if open.flags & O_TRUNC != 0)
 }
@@ -61,6 +75,9 @@ pub(super) struct Ledger {
     troubled: BTreeSet<Gfid>,
     /// When a brick has last come or gone.
     bricks_changed: Option<Moment>,
+    demands: HashMap<Gfid, Demand>,
+    /// How many delegations have been asked for.
+    delegations: u64,
 }
 
 impl Ledger {
@@ -87,9 +104,13 @@ impl Ledger {
         Some(all.filter(|flock| flock.owner == *owner).collect::<Arc<[_]>>()).filter(|own| !own.is_empty())
     }
 
+    pub(super) fn has_locks_of(&self, owner: &LkOwner) -> bool {
+        self.files.keys().any(|gfid| self.held_by(*gfid, owner).is_some())
+    }
+
     pub(super) fn is_doubted(&self, gfid: Gfid) -> bool {
         let is_old = |at| Some(at) < self.bricks_changed;
-        self.file(gfid).is_some_and(|file| !file.held.is_empty() && file.held_at.is_none_or(is_old))
+        self.file(gfid).is_some_and(|file| file.holds_any() && file.held_at.is_none_or(is_old))
     }
 
     /// The files whose locks must be reclaimed.
@@ -124,7 +145,7 @@ impl Ledger {
         self.change(lk.gfid, |file| {
             file.held_at = if file.held.is_empty() { Some(asked) } else { file.held_at.min(Some(asked)) };
             file.is_incomplete |= !is_everywhere;
-            file.held.set(lk.gfid, lk.fd, &Flock { kind: lk.kind, owner: ctx.lk_owner.clone(), ..lk.flock.clone() });
+            file.held.set(lk.gfid, lk.fd, &flock_of(ctx, lk));
             if let (Some(thread), LockType::Write) = (ctx.thread, lk.kind) {
                 file.threads.insert(ctx.lk_owner.clone(), thread);
             }
@@ -141,7 +162,7 @@ impl Ledger {
             held.has(gfid, &all) || lost.has(gfid, &all)
         });
         let has_lost = !lost.is_empty();
-        if held.is_empty() && !has_lost {
+        if !file.holds_any() && !has_lost {
             self.files.remove(&gfid);
         }
         if has_lost || self.is_doubted(gfid) {

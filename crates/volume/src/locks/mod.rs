@@ -4,11 +4,18 @@
 //! reclaimed. A lock that cannot be reclaimed is lost. What relies on a lock waits for that decision, and fails with EBADFD
 //! from the loss until the owner unlocks.
 //!
+//! A mount that locks a file again and again takes a *delegation*: one lock on the bricks, under which it answers its
+//! applications itself. It returns the delegation by reclaiming their locks.
+//!
 //! ```text
 //!   ledger    what is held, in doubt and lost, and which requests rely on it; no I/O
 //!   reclaim   asks the bricks
+//!   delegate  takes and returns delegations
+//!   deadlock  finds deadlocks across replica sets
 //! ```
 
+mod deadlock;
+mod delegate;
 mod ledger;
 pub(crate) mod reclaim;
 #[cfg(test)]
@@ -18,11 +25,15 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use mortar_types::fop::{AckReply, Flock, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{Context, Errno, Exclusivity, Fops, Gfid, Moment, Outcome, Reply, Request, Upcall, UpcallSink};
+use mortar_types::{
+    Context, Errno, Exclusivity, Fops, Gfid, Moment, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys,
+};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use ledger::{FileLocks, Ledger};
+use delegate::{Decider, InFlight};
+use ledger::{FileLocks, Ledger, flock_of};
 
 /// What a request fails with that relies on a lost lock, as on GlusterFS.
 const LOST: Errno = Errno::EBADFD;
@@ -33,14 +44,23 @@ pub struct HeldLocks {
     ledger: Mutex<Ledger>,
     /// Wakes the task that reclaims locks.
     doubted: Arc<Notify>,
+    /// Wakes the requests that wait under a delegation.
+    unlocked: Notify,
+    me: Weak<Self>,
     sink: RwLock<Option<Arc<dyn UpcallSink>>>,
 }
 
 impl HeldLocks {
     /// Must be called within a tokio runtime.
     pub fn new(child: Arc<dyn Fops>) -> Arc<Self> {
-        let layer =
-            Arc::new(Self { child, ledger: Mutex::default(), doubted: Arc::default(), sink: RwLock::default() });
+        let layer = Arc::new_cyclic(|me| Self {
+            child,
+            ledger: Mutex::default(),
+            doubted: Arc::default(),
+            unlocked: Notify::new(),
+            me: Weak::clone(me),
+            sink: RwLock::default(),
+        });
         layer.child.subscribe(Arc::new(LocksBelow(Arc::downgrade(&layer))));
         tokio::spawn(reclaim::keep(Arc::downgrade(&layer), Arc::clone(&layer.doubted)));
         layer
@@ -57,7 +77,13 @@ impl HeldLocks {
 
     async fn lock(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
         loop {
-            self.check(ctx, &lk.clone().into()).await?;
+            let _in_flight = match self.decider(ctx, &lk).await? {
+                Decider::Mount(reply) => return Ok(reply.into()),
+                Decider::Bricks(in_flight) => in_flight,
+            };
+            if lk.cmd == LockCmd::Get {
+                return self.child.call(ctx, lk.into()).await;
+            }
             let held = self.ledger.lock().held_by(lk.gfid, &ctx.lk_owner);
             let (is_first, ctx) = (held.is_none(), &Context { held, ..ctx.clone() });
             let reply = if is_first { self.ask(ctx, lk.clone()).await? } else { self.convert(ctx, &lk).await? };
@@ -90,21 +116,25 @@ impl HeldLocks {
         }
     }
 
-    async fn ask(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
+    async fn ask(&self, ctx: &Context, mut lk: Lk) -> Outcome<Reply> {
+        lk.xdata.get_or_insert_default().set(keys::DELEGATIONS, Value::Int(1));
         let asked = Moment::now();
-        let reply = self.child.fop(ctx, lk.clone()).await?;
-        self.ledger.lock().granted(ctx, &lk, asked, reclaim::is_everywhere(&reply));
+        let reply = self.send_watched(ctx, &lk).await?;
+        let mut ledger = self.ledger.lock();
+        ledger.granted(ctx, &lk, asked, reclaim::is_everywhere(&reply));
+        if delegate::is_offered(&reply) {
+            ledger.offered(lk.gfid, flock_of(ctx, &lk), Instant::now());
+        }
         Ok(reply.into())
     }
 
     async fn unlock(&self, ctx: &Context, lk: Lk) -> Outcome<Reply> {
-        let (gfid, fd, flock) =
-            (lk.gfid, lk.fd, Flock { kind: lk.kind, owner: ctx.lk_owner.clone(), ..lk.flock.clone() });
+        let (gfid, fd, flock) = (lk.gfid, lk.fd, flock_of(ctx, &lk));
         let reply = self.give_back(ctx, gfid, lk.into(), |file| file.end(|book| book.set(gfid, fd, &flock))).await?;
         Ok(reply.unwrap_or_else(|| LkReply { flock, xdata: None }.into()))
     }
 
-    /// Performs a request that ends locks. `None`: no brick could do it, and none has the locks.
+    /// Performs a request that ends locks. `None`: no brick had to do it, or none could and none has the locks.
     async fn give_back(
         &self,
         ctx: &Context,
@@ -112,9 +142,22 @@ impl HeldLocks {
         request: Request,
         end: impl FnOnce(&mut FileLocks) + Send,
     ) -> Outcome<Option<Reply>> {
-        let order = self.ledger.lock().order(gfid);
-        let _in_order = order.read().await;
-        self.ledger.lock().change(gfid, end);
+        let (_in_order, _in_flight) = loop {
+            let order = self.ledger.lock().order(gfid);
+            let in_order = Arc::clone(&order).read_owned().await;
+            let mut ledger = self.ledger.lock();
+            // The file's last lock may have ended during the wait, and a new one has another order.
+            if ledger.file(gfid).is_some() && !Arc::ptr_eq(&order, &ledger.order(gfid)) {
+                continue;
+            }
+            let had_locks = ledger.file(gfid).is_some();
+            ledger.change(gfid, end);
+            if ledger.absorbs(gfid, &request) {
+                self.unlocked.notify_waiters();
+                return Ok(None);
+            }
+            break (in_order, had_locks.then(|| InFlight::begin(self, &mut ledger, gfid)));
+        };
         match self.child.call(ctx, request).await {
             Err(failure)
                 if matches!(failure.errno, Errno::ENOTCONN | Errno::EBADFD | Errno::ENOENT | Errno::ESTALE) =>
@@ -142,6 +185,7 @@ impl Fops for HeldLocks {
                     _ => Box::pin(self.lock(ctx, lk)).await,
                 };
             }
+            Request::Lk(lk) if lk.cmd == LockCmd::Get => return Box::pin(self.lock(ctx, lk)).await,
             Request::Flush(ref flush) => {
                 let gfid = flush.gfid;
                 self.give_back(ctx, gfid, request, |file| file.end(|book| book.flush(gfid, &ctx.lk_owner))).await
@@ -178,6 +222,10 @@ impl Fops for HeldLocks {
         self.child.claim(inodes).await
     }
 
+    fn has_delegation(&self, gfid: Gfid) -> bool {
+        self.ledger.lock().in_use(gfid).is_some()
+    }
+
     fn promises(&self) -> bool {
         self.child.promises()
     }
@@ -195,6 +243,11 @@ impl UpcallSink for LocksBelow {
         if matches!(upcall, Upcall::Up | Upcall::Down | Upcall::BricksChanged) {
             layer.ledger.lock().doubt_all(Moment::now());
             layer.doubted.notify_one();
+        }
+        if let Upcall::InodelkContention { gfid, domain, .. } = &upcall
+            && domain == keys::DELEGATIONS
+        {
+            layer.ledger.lock().recall(*gfid, Instant::now());
         }
         let sink = layer.sink.read().clone();
         if let Some(sink) = sink {

@@ -8,7 +8,9 @@ use mortar_logic::locks::BookedLock;
 use mortar_types::fop::{Lk, LkReply, LockCmd, Statfs};
 use mortar_types::{Context, Dict, Errno, Gfid, Moment, Outcome, Value, keys};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use super::ledger::delegation::Stage;
 use super::{HeldLocks, unlock_of};
 
 /// How often a mount with locks makes sure of its connections, and offers locks to bricks that lack them.
@@ -20,6 +22,7 @@ pub(super) async fn keep(layer: Weak<HeldLocks>, doubted: Arc<Notify>) {
     loop {
         let is_quiet = tokio::time::timeout(RENEWED_EVERY, doubted.notified()).await.is_err();
         let Some(layer) = layer.upgrade() else { return };
+        layer.ledger.lock().forget_old_demands(Instant::now());
         let due = layer.ledger.lock().due();
         // A failure leaves the file due.
         let reclaim = |gfid| layer.reclaim(gfid, true);
@@ -50,24 +53,38 @@ impl HeldLocks {
         Ok(())
     }
 
-    /// Reclaims the locks on a file if they are in doubt or, with `completes`, if a brick lacks them.
-    async fn reclaim(&self, gfid: Gfid, completes: bool) -> Outcome<()> {
+    /// Reclaims the locks on a file if they are in doubt or, with `completes`, if a brick lacks them. That also
+    /// returns the file's delegation, and is done for one that is not in use.
+    pub(super) async fn reclaim(&self, gfid: Gfid, completes: bool) -> Outcome<()> {
         let order = self.ledger.lock().order(gfid);
         let _in_order = order.write().await;
         let began = Moment::now();
-        let (held, locked_at) = {
-            let ledger = self.ledger.lock();
+        let (held, locked_at, delegation) = {
+            let mut ledger = self.ledger.lock();
             // The last lock may have ended during the wait, and a new one has another order.
-            let file = ledger.file(gfid).filter(|_| Arc::ptr_eq(&order, &ledger.order(gfid)));
-            let Some(file) = file.filter(|file| ledger.is_doubted(gfid) || completes && file.is_incomplete) else {
+            let Some(file) = ledger.file(gfid).filter(|_| Arc::ptr_eq(&order, &ledger.order(gfid))) else {
                 return Ok(());
             };
-            (file.held.all(), file.held_at)
+            let must_return = file.delegation.as_ref().is_some_and(|delegation| delegation.stage != Stage::InUse);
+            if !(must_return || ledger.is_doubted(gfid) || completes && file.is_incomplete) {
+                return Ok(());
+            }
+            let (held, held_at) = (file.held.all(), file.held_at);
+            ledger.in_use(gfid).into_iter().for_each(|delegation| delegation.stage = Stage::Ending);
+            (held, held_at, ledger.delegation(gfid).cloned())
         };
+        let used = delegation.as_ref().filter(|delegation| delegation.stage == Stage::Ending);
+        if let Some(delegation) = used {
+            self.withdraw_changed(delegation, &held).await;
+        }
         let (mut kept, mut is_complete) = (Vec::new(), true);
         for lock in held {
             let ctx = Context { locked_at, lk_owner: lock.flock.owner.clone(), ..Context::default() };
-            match self.child.fop(&ctx, request(&lock)).await {
+            let mut request = request(&lock);
+            if let Some(delegation) = used {
+                request.xdata.get_or_insert_default().set(keys::LOCK_DELEGATED, Value::Uint(delegation.number));
+            }
+            match self.child.fop(&ctx, request).await {
                 Ok(reply) => {
                     is_complete &= is_everywhere(&reply);
                     kept.push(lock);
@@ -79,8 +96,7 @@ impl HeldLocks {
                 Err(failure) => {
                     tracing::warn!(%gfid, pid = lock.flock.pid, errno = %failure.errno, "an application has lost a lock");
                     self.ledger.lock().change(gfid, |file| file.lose(&lock));
-                    // Some brick may still have it. One that cannot be reached has not.
-                    drop(self.child.fop(&ctx, unlock_of(request(&lock))).await);
+                    self.withdraw(&lock).await;
                 }
             }
         }
@@ -90,7 +106,16 @@ impl HeldLocks {
                 (file.held_at, file.is_incomplete) = (Some(began), !is_complete);
             }
         });
+        if let Some(delegation) = &delegation {
+            self.end_delegation(delegation).await;
+        }
         Ok(())
+    }
+
+    /// Takes a lock from the bricks that may have it. One that cannot be reached has not.
+    pub(super) async fn withdraw(&self, lock: &BookedLock) {
+        let ctx = Context { lk_owner: lock.flock.owner.clone(), ..Context::default() };
+        drop(self.child.fop(&ctx, unlock_of(request(lock))).await);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mortar_distribute::Distribute;
 use mortar_fakes::{Brick, Fault};
 use mortar_replicate::{Options, Replicate};
 use mortar_types::fop::{Create, Flush, Mkdir, Write};
@@ -168,4 +169,122 @@ async fn a_deadlock_is_found_though_the_first_brick_returns_between_two_upgrades
     };
     let both = tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(upgrade(&one), later) });
     assert_eq!(both.await, Ok((Ok(()), Err(Errno::EDEADLK))));
+}
+
+impl Application {
+    /// Another process on the same mount.
+    fn fork(&self) -> Self {
+        let ctx = Context { lk_owner: LkOwner::from_u64(2), pid: Pid(8), thread: Some(Pid(8)), ..Context::default() };
+        Self { mount: Arc::clone(&self.mount), ctx, ..*self }
+    }
+
+    async fn set(&self, kind: LockType, start: u64, len: u64) -> bool {
+        let flock = Flock { kind, whence: 0, start, len, pid: 7, owner: self.ctx.lk_owner.clone() };
+        let outcome = self.call(Lk { gfid: self.gfid, fd: self.fd, cmd: LockCmd::Set, kind, flock, xdata: None }).await;
+        assert!(matches!(outcome, Ok(()) | Err(Errno::EAGAIN)), "{outcome:?}");
+        outcome.is_ok()
+    }
+
+    /// Locks the file under a delegation.
+    async fn lock_again(&self) {
+        cov_mark::check!(lock_granted_under_delegation);
+        self.lock().await.unwrap();
+        self.unlock().await;
+        self.lock().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_processes_of_a_lone_host_lock_any_range_without_a_message() {
+    let (bricks, one, _two) = volume(2).await;
+    let other = one.fork();
+    assert!(one.set(LockType::Write, 0, 1).await && one.set(LockType::Read, 1, 1).await);
+    bricks[0].set_plan(|call| panic!("{:?} is sent", call.request));
+    for at in 2..1000 {
+        assert!(one.set(LockType::Write, at, 1).await && !other.set(LockType::Read, at, 1).await);
+        one.unlock().await;
+        assert!(other.set(LockType::Read, at, 1).await);
+        other.unlock().await;
+    }
+    bricks[0].clear_plan();
+    pause().await;
+    assert_eq!(bricks[0].locks_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delegated_lock_outlives_one_brick_and_is_lost_with_both() {
+    for (away, write, others) in [(1, Ok(()), Err(Errno::EAGAIN)), (2, Err(LOST), Ok(()))] {
+        let (bricks, one, two) = volume(2).await;
+        one.lock_again().await;
+        restart(&bricks[..away]).await;
+        assert_eq!((two.lock().await, one.write().await), (others, write));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_process_waits_for_a_delegated_lock_however_long_it_is_held() {
+    for ms in [1, 5000] {
+        let (_bricks, one, _two) = volume(2).await;
+        one.lock_again().await;
+        let other = one.fork();
+        let waiting = tokio::spawn(async move { other.lk(LockCmd::SetWait, LockType::Write).await });
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+        assert!(!waiting.is_finished());
+        one.unlock().await;
+        assert_eq!((waiting.await.unwrap(), one.lock().await), (Ok(()), Err(Errno::EAGAIN)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_two_hosts_that_wait_for_each_other_on_different_sets_gets_edeadlk() {
+    let bricks = [Brick::new("a"), Brick::new("b")];
+    let host = async |owner| {
+        let subvolumes = bricks.iter().map(|brick| brick.connect() as Arc<dyn Fops>).collect();
+        let mount: Arc<dyn Fops> =
+            HeldLocks::new(Distribute::new("v", subvolumes, mortar_distribute::Options::default()));
+        let ctx =
+            Context { lk_owner: LkOwner::from_u64(owner), pid: Pid(7), thread: Some(Pid(7)), ..Context::default() };
+        let mut on_each = [None, None];
+        for name in ["c", "d", "e", "f", "g", "h", "i", "j"] {
+            let create = Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name: name.into(), xdata: None };
+            let (file, mount, ctx) = (mount.fop(&ctx, create).await.unwrap(), Arc::clone(&mount), ctx.clone());
+            on_each[usize::from(bricks[1].at(&[name]).is_some())] =
+                Some(Application { mount, ctx, gfid: file.stat.gfid, fd: file.fd });
+        }
+        on_each.map(Option::unwrap)
+    };
+    let (one, two) = (host(1).await, host(2).await);
+    let in_turn = async |first: &Application, second: &Application| {
+        first.lock().await.unwrap();
+        pause().await;
+        let outcome = second.lk(LockCmd::SetWait, LockType::Write).await;
+        first.unlock().await;
+        outcome
+    };
+    let both = async { tokio::join!(in_turn(&one[0], &one[1]), in_turn(&two[1], &two[0])) };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(30), both).await, Ok((Ok(()), Err(Errno::EDEADLK))));
+}
+
+proptest::proptest! {
+    /// Two processes of one host lock six bytes, and now and then one of another host does.
+    #[test]
+    fn applications_cannot_tell_that_locks_are_delegated(
+        steps in proptest::collection::vec((0..13usize, 0..3usize, 0..6usize, 0..6usize, 0..60u64), 0..80),
+    ) {
+        use LockType::{Read, Unlock, Write};
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
+            let (_bricks, one, two) = volume(2).await;
+            let (owners, mut model) = ([one.fork(), one, two], [[Unlock; 6]; 3]);
+            for (owner, kind, a, b, ms) in steps {
+                let (owner, kind, bytes) = (owner / 6, [Read, Write, Unlock][kind], a.min(b)..a.max(b) + 1);
+                let mut others = (0..3).filter(|other| *other != owner).flat_map(|other| &model[other][bytes.clone()]);
+                let is_free = kind == Unlock || others.all(|held| *held == Unlock || [*held, kind] == [Read; 2]);
+                assert_eq!(owners[owner].set(kind, bytes.start as u64, bytes.len() as u64).await, is_free);
+                if is_free {
+                    model[owner][bytes].fill(kind);
+                }
+                tokio::time::sleep(Duration::from_millis(if ms < 5 { 3000 } else { ms })).await;
+            }
+        });
+    }
 }

@@ -392,7 +392,7 @@ impl QuickReadCore {
             return self.open_before(None, release);
         }
         self.cache.forget(recalled.gfid, Instant::now());
-        if recalled.flags & !(Recalled::LOCKS | Recalled::SOLE) != 0 {
+        if recalled.flags & !Recalled::SOLE != 0 {
             // The brick sends no further recalls for the file, and the next change may remove it.
             self.open_before(Some(recalled.gfid), release);
         }

@@ -63,6 +63,10 @@ impl EarlyFds {
         }
     }
 
+    pub(super) fn is_open_below(&self, fd: Fd) -> bool {
+        self.own.get(&fd).is_none_or(Option::is_some)
+    }
+
     /// Replaces early fds with those of the layer below. Call it only after the request has waited for its
     /// dependencies.
     pub(super) fn translate(&mut self, request: &mut Request) -> Outcome<()> {

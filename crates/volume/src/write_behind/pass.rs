@@ -60,6 +60,11 @@ impl Core {
     /// Waits for the queued changes that the request depends on. For an fsync that can travel with a CREATE or
     /// WRITE of its file, returns a channel that tells whether the bricks have synced the file.
     async fn wait_for_dependencies(&self, request: &Request) -> Outcome<Option<oneshot::Receiver<bool>>> {
+        // The lock stays on this host. Another host gets the queued changes when it asks for the file.
+        if matches!(request, Request::Lk(lk) if self.child.has_delegation(lk.gfid) && self.state.lock().files.is_open_below(lk.fd))
+        {
+            return Ok(None);
+        }
         let overlaps = matches!(request, Request::Write(write) if self.state.lock().queue.overlaps(write));
         let synced = match request {
             Request::Fsync(fsync) => self.state.lock().queue.sync_along(fsync, Instant::now()),

@@ -100,9 +100,7 @@ async fn a_lock_is_taken_again_on_the_next_connection() {
     assert_eq!(lock(&other, gfid, theirs, 2, LockCmd::Set, LockType::Write).await, BUSY);
     lock(&holder, gfid, fd, 1, LockCmd::Set, LockType::Unlock).await.unwrap();
     reconnect(&holder).await;
-    // If the unlock came before the reclaim, the brick holds the lock for a moment longer.
-    let granted = lock(&other, gfid, theirs, 2, LockCmd::SetWait, LockType::Write);
-    tokio::time::timeout(Duration::from_secs(30), granted).await.unwrap().unwrap();
+    lock(&other, gfid, theirs, 2, LockCmd::Set, LockType::Write).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

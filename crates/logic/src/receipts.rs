@@ -1,0 +1,123 @@
+//! Tells a mount's own change from an equal one of another mount.
+//!
+//! A mount that gets no reply looks for the effect of its change before it sends it again. But another host may have
+//! appended an equal line, or removed the same name. So such changes carry a receipt, and bricks keep the latest ones.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mortar_types::{Gfid, Request};
+use xxhash_rust::xxh64::Xxh64;
+
+/// Receipts that a brick keeps, 40 bytes each.
+const KEPT_MAX: usize = 65_536;
+/// Appends count as equal if they begin with so many equal bytes.
+const COMPARED_BYTES: usize = 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Receipt {
+    mount: u64,
+    number: u64,
+    /// The same for changes with the same effect.
+    effect: u64,
+}
+
+impl Receipt {
+    /// `subject`: the inode that a change of names is about.
+    pub fn new(mount: u64, number: u64, request: &Request, subject: Option<Gfid>) -> Self {
+        let (mut hash, (made, removed)) = (Xxh64::new(0), request.made_and_removed());
+        if let Request::Write(write) = request {
+            hash.update(&write.gfid.0);
+            hash.update(&write.data[..write.data.len().min(COMPARED_BYTES)]);
+        } else if let Some((parent, name)) = removed.or(made) {
+            let inode = if let Request::Link(link) = request { Some(link.gfid) } else { subject };
+            for part in [&[u8::from(removed.is_some())][..], &inode.unwrap_or(Gfid::NULL).0, &parent.0, name] {
+                hash.update(part);
+            }
+        }
+        Self { mount, number, effect: hash.digest() }
+    }
+
+    pub fn to_bytes(self) -> Bytes {
+        [self.mount, self.number, self.effect].into_iter().flat_map(u64::to_be_bytes).collect()
+    }
+
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let [mount, number, effect] = <[[u8; 8]; 3]>::try_from(bytes.as_chunks().0).ok()?.map(u64::from_be_bytes);
+        Some(Self { mount, number, effect })
+    }
+}
+
+/// The bits of a brick's answer.
+const HAS_OWN: u8 = 1;
+const HAS_EQUAL: u8 = 2;
+const MAY_HAVE_FORGOTTEN: u8 = 4;
+
+/// The receipts of the changes that a brick has made. Times count from its start.
+#[derive(Default)]
+pub struct Receipts {
+    kept: VecDeque<(Receipt, Duration)>,
+    complete_since: Duration,
+}
+
+impl Receipts {
+    pub fn keep(&mut self, receipt: Receipt, now: Duration) {
+        if self.kept.len() >= KEPT_MAX
+            && let Some((_, at)) = self.kept.pop_front()
+        {
+            self.complete_since = at;
+        }
+        self.kept.push_back((receipt, now));
+    }
+
+    /// What the brick knows of a change that was first sent `age` ago.
+    pub fn answer(&self, asked: Receipt, age: Duration, now: Duration) -> u8 {
+        let is_equal = |kept: &Receipt| kept.effect == asked.effect && kept.mount != asked.mount;
+        let bit = |kept: &Receipt| if *kept == asked { HAS_OWN } else { HAS_EQUAL * u8::from(is_equal(kept)) };
+        let gap = MAY_HAVE_FORGOTTEN * u8::from(now.saturating_sub(self.complete_since) < age);
+        self.kept.iter().fold(gap, |bits, (kept, _)| bits | bit(kept))
+    }
+}
+
+/// Who has caused the effect that a mount has found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Maker {
+    ThisMount,
+    AnotherMount,
+    /// Another mount has made such a change, and this one may have too.
+    Unknown,
+}
+
+impl Maker {
+    /// Judges the [`Receipts::answer`] of each brick.
+    pub fn of(answers: &[u8]) -> Self {
+        let any = |bit| answers.iter().any(|answer| answer & bit != 0);
+        match (any(HAS_EQUAL) && !any(HAS_OWN), any(MAY_HAVE_FORGOTTEN)) {
+            (false, _) => Self::ThisMount,
+            (true, false) => Self::AnotherMount,
+            (true, true) => Self::Unknown,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_denied_only_by_a_brick_that_would_remember_it() {
+        let (own, at) = (Receipt { mount: 1, number: 1, effect: 7 }, Duration::from_secs);
+        assert_eq!(Receipt::parse(&own.to_bytes()), Some(own));
+        let (mut receipts, maker) =
+            (Receipts::default(), |kept: &Receipts, age| Maker::of(&[kept.answer(own, at(age), at(10))]));
+        receipts.keep(Receipt { number: 0, ..own }, at(1));
+        assert_eq!(maker(&receipts, 20), Maker::ThisMount);
+        receipts.keep(Receipt { mount: 2, ..own }, at(2));
+        assert_eq!([5, 20].map(|age| maker(&receipts, age)), [Maker::AnotherMount, Maker::Unknown]);
+        receipts.keep(own, at(6));
+        assert_eq!(maker(&receipts, 5), Maker::ThisMount);
+        (0..KEPT_MAX).for_each(|_| receipts.keep(Receipt { mount: 2, ..own }, at(7)));
+        assert_eq!(maker(&receipts, 5), Maker::Unknown);
+    }
+}
