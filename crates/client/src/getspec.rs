@@ -2,7 +2,7 @@
 //!
 //! At first the servers are tried in order, and if none answers that is an error. Afterwards one connection is kept:
 //! the server calls FETCHSPEC when a volume has changed, and the volfile is fetched again. When the connection breaks,
-//! the next server is tried, round and round, without end; bricks are separate connections, so nothing stops meanwhile.
+//! the next server is tried, round and round, without end. [`Contact`] tells a mount that it may have missed a change.
 
 mod contact;
 mod trust;

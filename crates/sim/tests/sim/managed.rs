@@ -90,3 +90,9 @@ fn two_hosts_replace_a_sharded_file_at_once() {
     cov_mark::check!(victim_has_gone);
     check(Setup { scenario: Scenario::Witness, sharded: true, leads: false, ..with(Rule::Replace) }, [54, 55, 62]);
 }
+
+#[test]
+fn no_mount_misses_a_directory_on_the_new_set() {
+    cov_mark::check!(new_directory_waits_for_other_mounts);
+    check(GROWING, [217, 452]);
+}

@@ -9,9 +9,10 @@ use mortar_client::getspec::Contact;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::LockType;
 use mortar_types::{Context, Errno, Fops as _, Outcome, Reply, Request, keys};
+use mortar_wire::volfile::Volfile;
+use tokio::time::Instant;
 
 use super::Switch;
-use crate::graph::Graph;
 
 /// If no volfile has come in this time, the mount goes on with the one that it has.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(8);
@@ -26,11 +27,20 @@ pub(super) struct Absences {
     caught_up: AtomicU64,
     /// No volfile came then.
     has_failed: AtomicBool,
+    /// When this mount has last taken up new subvolumes.
+    pub(super) grown_at: parking_lot::Mutex<Option<Instant>>,
     /// Held by the request that fetches the volfile for all.
     catching_up: tokio::sync::Mutex<()>,
 }
 
 impl Absences {
+    /// Until when a request waits for other mounts to know all subvolumes. They would miss the names that a new
+    /// directory places on new ones.
+    pub(super) fn delays(&self, request: &Request) -> Option<Instant> {
+        let Request::Mkdir(_) = request else { return None };
+        self.grown_at.lock().map(|at| at + OTHERS_FOLLOW_WITHIN).filter(|until| *until > Instant::now())
+    }
+
     pub(super) fn note(&self) {
         self.seen.fetch_add(1, Ordering::AcqRel);
     }
@@ -40,6 +50,19 @@ impl Absences {
         let number = self.seen.load(Ordering::Acquire) + self.contact.get().map_or(0, |contact| contact.lapses());
         (number > self.caught_up.load(Ordering::Acquire)).then_some(number)
     }
+}
+
+/// A mount that is not absent takes up new subvolumes within this time.
+const OTHERS_FOLLOW_WITHIN: Duration = Duration::from_millis(1500);
+
+/// The longest wait for the bricks of new subvolumes. The old graph serves meanwhile.
+pub(super) const NEW_SUBVOLUMES_WITHIN: Duration = Duration::from_millis(750);
+
+pub(super) fn has_grown(before: &Volfile, after: &Volfile) -> bool {
+    let subvolumes = |volfile: &Volfile| {
+        volfile.volumes.iter().find(|section| section.kind == "cluster/distribute").map(|it| it.subvolumes.len())
+    };
+    subvolumes(after) > subvolumes(before)
 }
 
 impl Switch {
@@ -77,8 +100,7 @@ impl Switch {
         }
         self.core.absences.note();
         Box::pin(self.catch_up()).await;
-        let subvolumes = |graph: &Graph| graph.distribute().map(|layer| layer.subvolumes().len());
-        if subvolumes(&self.graph()) > subvolumes(&graph) {
+        if has_grown(graph.volfile(), self.graph().volfile()) {
             return Box::pin(self.core.pass(ctx, request)).await;
         }
         // Only the newest graph can tell that the file was removed after its move, so that the change is not lost.
@@ -102,10 +124,9 @@ mod tests {
     use mortar_replicate::Witness;
     use mortar_types::fop::{Create, Stat, Unlink, Write};
     use mortar_types::{Dict, Fops, Gfid, Value};
-    use mortar_wire::volfile::Volfile;
 
     use super::*;
-    use crate::graph::{GraphOptions, Wiring};
+    use crate::graph::{Graph, GraphOptions, Wiring};
     use crate::switch::Limits;
 
     const OLD: &str =

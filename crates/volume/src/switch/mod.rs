@@ -165,8 +165,13 @@ fn is_outdated(failure: &Failure) -> bool {
 impl SwitchCore {
     /// Passes the gate and performs one operation in the current graph.
     async fn pass(self: &Arc<Self>, ctx: &Context, request: Request) -> Outcome<Reply> {
-        let _pass = self.gate.enter().await;
-        self.perform(ctx, request).await
+        loop {
+            let pass = self.gate.enter().await;
+            let Some(until) = self.absences.delays(&request) else { return self.perform(ctx, request).await };
+            cov_mark::hit!(new_directory_waits_for_other_mounts);
+            drop(pass);
+            tokio::time::sleep_until(until).await;
+        }
     }
 
     fn top(&self) -> Arc<dyn Fops> {

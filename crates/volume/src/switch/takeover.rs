@@ -11,7 +11,7 @@ use mortar_types::{Context, Fd, Fops, Moment, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
-use super::{Switch, SwitchCore, listing, renewal};
+use super::{Switch, SwitchCore, absence, listing, renewal};
 use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
 use crate::locks::reclaim;
 
@@ -62,7 +62,8 @@ impl Switch {
             return Ok(Taken::Unchanged);
         }
         let plan = before.plan(volfile)?;
-        if !plan.wait_new_up(self.limits.connect).await {
+        let has_grown = absence::has_grown(before.volfile(), volfile);
+        if !plan.wait_new_up(if has_grown { absence::NEW_SUBVOLUMES_WITHIN } else { self.limits.connect }).await {
             tracing::warn!("not all new bricks can be reached; the changed volume is used without them until they can");
         }
         renewal::wait_until_safe(&before).await;
@@ -75,6 +76,9 @@ impl Switch {
         let after = core.change(&before, plan, self.limits.migrate).await?;
         let is_new = |set: &&ReplicaSet| !before.replica_sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
         (self.heal)(&after.replica_sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
+        if has_grown {
+            *core.absences.grown_at.lock() = Some(tokio::time::Instant::now());
+        }
         core.graph.store(Arc::new(after));
         core.tell(Upcall::BricksChanged);
         drop(closed);
