@@ -41,6 +41,22 @@ pub(super) const LONG: Work = Work {
     ..SHORT
 };
 
+pub(super) const LONE: Work = Work {
+    name: "lone-locks",
+    about: "Counters that one host locks without pause, under a delegation, and another one seldom",
+    share: 0.4,
+    run: run_lone,
+    ..SHORT
+};
+
+pub(super) const CROSSED: Work = Work {
+    name: "crossed-locks",
+    about: "Two files that hosts lock in any order, so that they deadlock",
+    share: 0.2,
+    run: run_crossed,
+    ..SHORT
+};
+
 const COUNTERS: u64 = 6;
 
 fn name(index: u64) -> String {
@@ -62,6 +78,25 @@ fn run_short(worker: &Worker) {
 fn run_upgrades(worker: &Worker) {
     let mut counter = Counter::new(worker, 0);
     worker.repeat(0, 0.2, |_, _| counter.count(&[LockShared, LockExclusive], || ()));
+}
+
+fn run_lone(worker: &Worker) {
+    worker.lanes(2, |index| {
+        let mut counter = Counter::new(worker, index);
+        let is_own = worker.job.hosts[index as usize % worker.job.hosts.len()] == worker.job.host;
+        worker.repeat(index, if is_own { 0.05 } else { 5.0 }, |_, _| counter.count(&[LockExclusive], || ()));
+    });
+}
+
+fn run_crossed(worker: &Worker) {
+    worker.repeat(0, 0.2, |_, chance| {
+        let index = chance.random_range(0..2);
+        let mut other = Counter::new(worker, 1 - index);
+        Counter::new(worker, index).count(&[LockExclusive], || {
+            sleep(0.1);
+            other.count(&[LockExclusive], || ());
+        });
+    });
 }
 
 fn run_long(worker: &Worker) {

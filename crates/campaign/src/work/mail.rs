@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rand::RngExt as _;
 
 use super::files::{change_names, create_synced, page};
 use super::{Trait, Work};
 use crate::ledger::{Answer, Call};
+use crate::setup::GLUSTERFS_CLIENT;
 use crate::worker::Worker;
 
 pub(super) const WORK: Work = Work {
@@ -46,7 +47,7 @@ fn run(worker: &Worker) {
                 let (name, value) = mails.swap_remove(chance.random_range(0..mails.len()));
                 (name, if value == IN_NEW { IN_CUR } else { 0 })
             };
-            let done = worker.ledger.record(Call::Write(name.clone(), value), || change(mailbox, &name, value));
+            let done = worker.ledger.record(Call::Write(name.clone(), value), || change(worker, mailbox, &name, value));
             if done && value != 0 {
                 mails.push((name, value));
             } else if value == IN_CUR {
@@ -58,16 +59,25 @@ fn run(worker: &Worker) {
     });
 }
 
-fn change(mailbox: u64, name: &str, value: u64) -> Result<Answer> {
+fn change(worker: &Worker, mailbox: u64, name: &str, value: u64) -> Result<Answer> {
     let [tmp, new, cur] = ["tmp", "new", "cur"].map(|folder| format!("{folder}{mailbox}"));
     let path = |folder: &str| format!("{folder}/{name}");
+    let take = |from: &str, to: Option<&str>| {
+        match to {
+            Some(to) => fs::rename(path(from), path(to)).context("rename")?,
+            None => fs::remove_file(path(from)).context("unlink")?,
+        }
+        // While GlusterFS's client changes its graph, it may log "resolution failed", send nothing, and report success.
+        ensure!(worker.job.host != GLUSTERFS_CLIENT || !fs::exists(path(from))?, "the old name is still there");
+        Ok(())
+    };
     match value {
         IN_NEW => {
             create_synced(&path(&tmp), &page(name, 1))?;
-            change_names(&[&new], || fs::rename(path(&tmp), path(&new)).context("rename"))
+            change_names(&[&new], || take(&tmp, Some(&new)))
         }
-        IN_CUR => change_names(&[&cur, &new], || fs::rename(path(&new), path(&cur)).context("rename")),
-        _ => change_names(&[&cur], || fs::remove_file(path(&cur)).context("unlink")),
+        IN_CUR => change_names(&[&cur, &new], || take(&new, Some(&cur))),
+        _ => change_names(&[&cur], || take(&cur, None)),
     }
 }
 

@@ -5,6 +5,7 @@ mod files;
 mod log;
 mod mail;
 mod pages;
+pub(crate) mod regrow;
 mod replace;
 mod sqlite;
 mod thin;
@@ -25,6 +26,9 @@ pub(crate) static WORKS: &[Work] = &[
     counters::UPGRADES,
     counters::LONG,
     sqlite::WORK,
+    counters::LONE,
+    counters::CROSSED,
+    regrow::WORK,
 ];
 
 #[derive(Debug)]
