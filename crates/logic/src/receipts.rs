@@ -1,6 +1,6 @@
-//! Tells a mount's own change from an equal one of another mount.
+//! Tells a change from an equal one.
 //!
-//! A mount that gets no reply looks for the effect of its change before it sends it again. But another host may have
+//! A mount that gets no reply looks for the effect of its change before it sends it again. But any host may have
 //! appended an equal line, or removed the same name. So such changes carry a receipt, and bricks keep the latest ones.
 
 use std::collections::VecDeque;
@@ -73,29 +73,29 @@ impl Receipts {
 
     /// What the brick knows of a change that was first sent `age` ago.
     pub fn answer(&self, asked: Receipt, age: Duration, now: Duration) -> u8 {
-        let is_equal = |kept: &Receipt| kept.effect == asked.effect && kept.mount != asked.mount;
+        let is_equal = |kept: &Receipt| kept.effect == asked.effect;
         let bit = |kept: &Receipt| if *kept == asked { HAS_OWN } else { HAS_EQUAL * u8::from(is_equal(kept)) };
         let gap = MAY_HAVE_FORGOTTEN * u8::from(now.saturating_sub(self.complete_since) < age);
         self.kept.iter().fold(gap, |bits, (kept, _)| bits | bit(kept))
     }
 }
 
-/// Who has caused the effect that a mount has found.
+/// What has caused the effect that a mount has found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Maker {
-    ThisMount,
-    AnotherMount,
-    /// Another mount has made such a change, and this one may have too.
+pub enum Cause {
+    ThisChange,
+    EqualChange,
+    /// An equal change was made, and this one may have been too.
     Unknown,
 }
 
-impl Maker {
+impl Cause {
     /// Judges the [`Receipts::answer`] of each brick.
     pub fn of(answers: &[u8]) -> Self {
         let any = |bit| answers.iter().any(|answer| answer & bit != 0);
         match (any(HAS_EQUAL) && !any(HAS_OWN), any(MAY_HAVE_FORGOTTEN)) {
-            (false, _) => Self::ThisMount,
-            (true, false) => Self::AnotherMount,
+            (false, _) => Self::ThisChange,
+            (true, false) => Self::EqualChange,
             (true, true) => Self::Unknown,
         }
     }
@@ -109,15 +109,15 @@ mod tests {
     fn a_change_is_denied_only_by_a_brick_that_would_remember_it() {
         let (own, at) = (Receipt { mount: 1, number: 1, effect: 7 }, Duration::from_secs);
         assert_eq!(Receipt::parse(&own.to_bytes()), Some(own));
-        let (mut receipts, maker) =
-            (Receipts::default(), |kept: &Receipts, age| Maker::of(&[kept.answer(own, at(age), at(10))]));
-        receipts.keep(Receipt { number: 0, ..own }, at(1));
-        assert_eq!(maker(&receipts, 20), Maker::ThisMount);
-        receipts.keep(Receipt { mount: 2, ..own }, at(2));
-        assert_eq!([5, 20].map(|age| maker(&receipts, age)), [Maker::AnotherMount, Maker::Unknown]);
+        let (mut receipts, cause) =
+            (Receipts::default(), |kept: &Receipts, age| Cause::of(&[kept.answer(own, at(age), at(10))]));
+        receipts.keep(Receipt { number: 0, effect: 8, ..own }, at(1));
+        assert_eq!(cause(&receipts, 20), Cause::ThisChange);
+        receipts.keep(Receipt { number: 2, ..own }, at(2));
+        assert_eq!([5, 20].map(|age| cause(&receipts, age)), [Cause::EqualChange, Cause::Unknown]);
         receipts.keep(own, at(6));
-        assert_eq!(maker(&receipts, 5), Maker::ThisMount);
+        assert_eq!(cause(&receipts, 5), Cause::ThisChange);
         (0..KEPT_MAX).for_each(|_| receipts.keep(Receipt { mount: 2, ..own }, at(7)));
-        assert_eq!(maker(&receipts, 5), Maker::Unknown);
+        assert_eq!(cause(&receipts, 5), Cause::Unknown);
     }
 }

@@ -7,8 +7,18 @@ use std::path::Path;
 /// Crates without I/O.
 const PURE: [&str; 4] = ["types", "wire", "logic", "api"];
 /// The external crates that crates without I/O may depend on.
-const PURE_DEPENDENCIES: [&str; 9] =
-    ["async-trait", "bytes", "parking_lot", "regex", "serde", "serde_json", "smallvec", "thiserror", "uuid"];
+const PURE_DEPENDENCIES: [&str; 10] = [
+    "async-trait",
+    "bytes",
+    "parking_lot",
+    "regex",
+    "serde",
+    "serde_json",
+    "smallvec",
+    "thiserror",
+    "uuid",
+    "xxhash-rust",
+];
 /// Crates for tests, which nothing that ships depends on.
 const FOR_TESTS: [&str; 5] = ["fakes", "testkit", "campaign", "stranger", "sim"];
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_logic::receipts::Maker;
+use mortar_logic::receipts::Cause;
 use mortar_types::fop::{Ipc, Lookup, Read, Stat, Write};
 use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Outcome, Request, Value, keys};
 
@@ -20,16 +20,18 @@ pub(crate) async fn named(volume: &dyn Fops, parent: Gfid, name: &Bytes) -> Outc
     }
 }
 
-/// Who has caused the effect that was found of a request, which was first sent `age` ago.
-pub(crate) async fn maker(volume: &dyn Fops, request: &Request, age: Duration) -> Outcome<Maker> {
-    let Some(receipt) = request.xdata().and_then(|xdata| xdata.get(keys::RECEIPT)) else { return Ok(Maker::ThisMount) };
+/// What has caused the effect that was found of a request, which was first sent `age` ago.
+pub(crate) async fn cause(volume: &dyn Fops, request: &Request, age: Duration) -> Outcome<Cause> {
+    let Some(receipt) = request.xdata().and_then(|xdata| xdata.get(keys::RECEIPT)) else {
+        return Ok(Cause::ThisChange);
+    };
     let xdata =
         Dict::new().with(keys::RECEIPT, receipt.clone()).with(keys::AGE_MS, Value::Uint(age.as_millis() as u64));
     match volume.fop(&Context::default(), Ipc { op: keys::IPC_RECEIPT, xdata: Some(xdata) }).await {
-        Ok(reply) => Ok(Maker::of(reply.answers())),
+        Ok(reply) => Ok(Cause::of(reply.answers())),
         Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
         // These bricks keep no receipts.
-        Err(_) => Ok(Maker::ThisMount),
+        Err(_) => Ok(Cause::ThisChange),
     }
 }
 
@@ -42,10 +44,12 @@ pub(crate) enum Appended {
 }
 
 /// Searches the file for the data of an append. The write's own offset may be too low, because the file may have grown
-/// since the kernel saw its size.
-pub(crate) async fn appended(volume: &dyn Fops, write: &Write) -> Outcome<Appended> {
+/// since the kernel saw its size. `own_end`: the end of this mount's earlier appends, which may be equal.
+pub(crate) async fn appended(volume: &dyn Fops, write: &Write, own_end: Option<u64>) -> Outcome<Appended> {
     let Write { gfid, offset, ref data, .. } = *write;
     let size = volume.fop(&Context::default(), Stat { gfid, xdata: None }).await?.stat.size;
+    // An end beyond the size is from before a truncation.
+    let offset = own_end.filter(|end| (offset..=size).contains(end)).unwrap_or(offset);
     if size <= offset {
         // If the file is shorter than expected, a power cut has lost earlier appends.
         return Ok(Appended::Not(size));

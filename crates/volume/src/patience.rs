@@ -4,14 +4,14 @@
 //! ENOTCONN, and this layer repeats the request. The first attempt may have been made, so a change that must not be made
 //! twice is looked for first. If that leaves a doubt, the request fails.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use mortar_logic::receipts::{Maker, Receipt};
+use mortar_logic::receipts::{Cause, Receipt};
 use mortar_types::fop::{ChangeReply, Create, EntryReply, LockType, Rename, RenameReply, Write};
 use mortar_types::open_flags::{O_APPEND, O_EXCL, O_TRUNC};
 use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Iatt, Outcome, Reply, Request, UpcallSink, Value, keys};
@@ -45,8 +45,8 @@ pub struct Patience {
     goes_on: GoesOn,
     /// The random id of this mount in receipts, and how many it has made.
     receipts: (u64, AtomicU64),
-    /// The files that are open with `O_APPEND`.
-    appending: Mutex<HashSet<Fd>>,
+    /// The files that are open with `O_APPEND`, each with the end of its last append.
+    appending: Mutex<HashMap<Fd, (Gfid, u64)>>,
     /// The last reply to a STAT of the root.
     root: Mutex<Option<Reply>>,
 }
@@ -122,18 +122,18 @@ impl Patience {
         if matches!(trace, Trace::None) {
             return self.send(ctx, request.clone()).await;
         }
-        match (effects::maker(&*self.child, request, sent.elapsed()).await?, trace) {
-            // The other mount has taken the name from the inode that the caller meant.
-            (Maker::AnotherMount, _) if request.made_and_removed().1.is_some() => Err(Errno::ENOENT.into()),
-            (Maker::AnotherMount, _) => self.send(ctx, request.clone()).await,
-            (Maker::ThisMount, Trace::Made(reply)) => Ok(Some(reply)),
-            (Maker::ThisMount, Trace::Begun(rest)) => self.send(ctx, *rest).await,
+        match (effects::cause(&*self.child, request, sent.elapsed()).await?, trace) {
+            // That change has taken the name from the inode that the caller meant.
+            (Cause::EqualChange, _) if request.made_and_removed().1.is_some() => Err(Errno::ENOENT.into()),
+            (Cause::EqualChange, _) => self.send(ctx, request.clone()).await,
+            (Cause::ThisChange, Trace::Made(reply)) => Ok(Some(reply)),
+            (Cause::ThisChange, Trace::Begun(rest)) => self.send(ctx, *rest).await,
             _ => Ok(None),
         }
     }
 
     fn appends(&self, write: &Write) -> bool {
-        self.appending.lock().contains(&write.fd)
+        self.appending.lock().contains_key(&write.fd)
     }
 
     /// Gives a receipt to a change whose effect does not show which mount has made it.
@@ -149,7 +149,8 @@ impl Patience {
     }
 
     async fn trace_append(&self, write: &Write) -> Outcome<Trace> {
-        Ok(match effects::appended(&*self.child, write).await? {
+        let own_end = self.appending.lock().values().filter(|(gfid, _)| *gfid == write.gfid).map(|(_, end)| *end).max();
+        Ok(match effects::appended(&*self.child, write, own_end).await? {
             // The anonymous fd does not append.
             Appended::At(offset) => Trace::Begun(Box::new(Write { fd: Fd::ANONYMOUS, offset, ..write.clone() }.into())),
             Appended::Not(_) => Trace::None,
@@ -185,14 +186,18 @@ impl Patience {
         }
     }
 
-    fn note_opened(&self, request: &Request, reply: &Reply) {
-        let (flags, fd) = match (request, reply) {
-            (Request::Open(open), Reply::OpenReply(reply)) => (open.flags, reply.fd),
-            (Request::Create(create), Reply::CreateReply(reply)) => (create.flags, reply.fd),
+    fn note_appending(&self, request: &Request, reply: &Reply) {
+        let (flags, gfid, fd) = match (request, reply) {
+            (Request::Open(open), Reply::OpenReply(reply)) => (open.flags, open.gfid, reply.fd),
+            (Request::Create(create), Reply::CreateReply(reply)) => (create.flags, reply.stat.gfid, reply.fd),
+            (Request::Write(write), Reply::WriteReply(reply)) => {
+                self.appending.lock().entry(write.fd).and_modify(|(_, end)| *end = reply.post.size);
+                return;
+            }
             _ => return,
         };
         if flags & O_APPEND != 0 {
-            self.appending.lock().insert(fd);
+            self.appending.lock().insert(fd, (gfid, 0));
         }
     }
 }
@@ -251,7 +256,7 @@ impl Fops for Patience {
             Err(failure) if lacks_a_brick(&failure) => Box::pin(self.wait(ctx, &request, sent, failure)).await?,
             outcome => outcome?,
         };
-        self.note_opened(&request, &reply);
+        self.note_appending(&request, &reply);
         Ok(reply)
     }
 
@@ -392,6 +397,18 @@ mod tests {
         assert_eq!(in_outage(lines).await, Ok(()));
         assert_eq!(brick.at(&["log"]).unwrap().data, b"xx");
         assert_eq!(in_outage([unlink("log"), unlink("log")]).await, Err(Errno::ENOENT.into()));
+    }
+
+    /// The kernel's offset is too low if another host has appended.
+    #[tokio::test(start_paused = true)]
+    async fn the_last_line_of_the_same_mount_is_not_taken_for_the_next() {
+        let (brick, ctx) = (Brick::new("b"), Context::default());
+        let mount = mount(&brick);
+        let fd = mount.fop(&ctx, create("log", FILE)).await.unwrap().fd;
+        let line = Write { gfid: FILE, fd, offset: 0, flags: 0, data: "x".into(), xdata: None };
+        mount.fop(&ctx, line.clone()).await.unwrap();
+        interrupted(&brick, &*mount, Fault::Die, line.into(), &[]).await.unwrap();
+        assert_eq!(brick.at(&["log"]).unwrap().data, b"xx");
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mortar_types::fop::{Fsync, Release, Truncate, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
-use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -155,7 +155,9 @@ fn by_gfid(request: &Request, fd: Option<&OpenFd>) -> Option<Request> {
     match request {
         Request::Write(write) if write.data.len() <= LED_BYTES_MAX => {
             let flags = write.flags | fd.map_or(0, |open| open.flags & (O_APPEND | O_DSYNC));
-            Some(Write { fd: Fd::ANONYMOUS, flags, xdata: None, ..write.clone() }.into())
+            let receipt = write.xdata.as_ref().and_then(|xdata| xdata.get(keys::RECEIPT));
+            let xdata = receipt.map(|receipt| Dict::new().with(keys::RECEIPT, receipt.clone()));
+            Some(Write { fd: Fd::ANONYMOUS, flags, xdata, ..write.clone() }.into())
         }
         Request::Truncate(truncate) => Some(truncate.clone().into()),
         Request::Ftruncate(truncate) => {
@@ -169,4 +171,16 @@ fn by_gfid(request: &Request, fd: Option<&OpenFd>) -> Option<Request> {
 /// Whether this error from the lead leaves the outcome of the change unknown.
 const fn is_undecided(errno: Errno) -> bool {
     matches!(errno, Errno::ENOTCONN | Errno::EOPNOTSUPP | Errno::ESHUTDOWN | Errno::ETIMEDOUT | Errno::EROFS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_append_takes_its_receipt_to_the_lead() {
+        let xdata = Some(Dict::new().with(keys::RECEIPT, Value::Int(1)));
+        let write = Write { gfid: Gfid::ROOT, fd: Fd(1), offset: 0, flags: O_APPEND, data: "x".into(), xdata };
+        assert_eq!(by_gfid(&write.clone().into(), None).unwrap().xdata(), write.xdata.as_ref());
+    }
 }

@@ -129,7 +129,7 @@ impl Core {
     /// Retries an append. Some copies may have the data already, so it is written to the same offset again, through an
     /// fd without `O_APPEND`.
     async fn append_again(&self, ctx: &Context, write: &Write) -> Outcome<Reply> {
-        let (Appended::At(offset) | Appended::Not(offset)) = effects::appended(&*self.child, write).await?;
+        let (Appended::At(offset) | Appended::Not(offset)) = effects::appended(&*self.child, write, None).await?;
         self.attempt(ctx, Write { fd: Fd::ANONYMOUS, offset, ..write.clone() }.into(), None).await
     }
 }
