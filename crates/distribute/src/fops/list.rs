@@ -30,6 +30,7 @@ use crate::state::memory::Dir;
 use crate::state::subvols::{Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{ask, nameless};
 use crate::steps::own_requests::strip_own_keys;
+use crate::steps::replaced::Mark;
 use crate::steps::{former_names, replaced};
 
 /// Lists directories.
@@ -88,6 +89,8 @@ impl Listings {
         }
         if request.offset == 0 {
             open.listing.lock().restart();
+        } else {
+            open.listing.lock().rewind(request.offset);
         }
         let dir = self.listed_dir(ctx, gfid, &open).await?;
         let set = &dir.set;
@@ -96,7 +99,7 @@ impl Listings {
         let (mut leg, mut place) = resume_at(&open, request.offset, legs);
         let mut xdata = request.xdata.unwrap_or_default();
         xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
-        xdata.set(replaced::XATTR, Value::Uint(512));
+        xdata.set(replaced::XATTR, Value::Uint(1024));
         while leg < legs {
             let id = SubvolId(leg % set.len());
             let is_second_round = leg >= set.len();
@@ -127,13 +130,12 @@ impl Listings {
             let eof = page.eof || next.is_none();
             check_doubted_links(ctx, set.get(id), open.gfid, &mut page.entries).await?;
             let page = without_former_names_in(ctx, set, open.gfid, page.entries).await;
-            let mut entries = shown(ctx, &open, &dir, (id, leg), page);
-            for entry in &mut entries {
+            let entries = shown(ctx, &open, &dir, (id, leg), page);
+            for entry in &entries {
                 let name = &entry.entry.name;
                 if !entry.stat.is_dir() && dir.hashed(name) != Some(id) {
                     self.lookups.memories.misplaced.insert((gfid, bytes::Bytes::copy_from_slice(name)), ());
                 }
-                entry.entry.offset = offset::encode(entry.entry.offset, SubvolId(leg), legs);
             }
             let ends_all = eof && leg + 1 == legs;
             if let Some(last) = entries.last() {
@@ -340,9 +342,10 @@ fn shown(
     };
     let mut shown = Vec::with_capacity(page.len());
     for mut entry in page {
+        entry.entry.offset = offset::encode(entry.entry.offset, SubvolId(leg), 2 * dir.set.len());
         let name = &entry.entry.name;
         if matches!(&name[..], b"." | b"..") {
-            if leg == 0 {
+            if leg == 0 && listing.is_new(leg, &entry.entry) {
                 shown.push(entry);
             }
             continue;
@@ -354,7 +357,7 @@ fn shown(
             listing.awaits(name);
             continue;
         }
-        if !listing.is_new(leg, name) {
+        if !listing.is_new(leg, &entry.entry) {
             continue;
         }
         linkto::strip(&mut entry.stat);
@@ -363,7 +366,7 @@ fn shown(
             // times in a listing take the directory for changed (tar).
             entry.stat = Iatt { gfid: entry.stat.gfid, ..Iatt::default() };
         }
-        if !is_internal && replaced::marked(entry.xdata.as_ref(), (dir.gfid, name)).is_some() {
+        if !is_internal && Mark::of(entry.xdata.as_ref()).is_some_and(|mark| mark.is_about((dir.gfid, name))) {
             // Only a lookup can tell which file has the name, and it removes the other one.
             entry.stat = Iatt { gfid: entry.stat.gfid, ..Iatt::default() };
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mortar_logic::distribute::rename::{Name, Places, RenameStep, steps};
 use mortar_logic::distribute::{linkto, merge};
 use mortar_types::fop::{ChangeReply, EntryReply, Link, Lookup, LookupReply, Rename, RenameReply};
-use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, Reply, Value, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, Reply, SubvolId, Value, keys};
 
 use crate::fops::attempts::Attempts;
 use crate::fops::directory_changes::DirectoryChanges;
@@ -19,10 +19,11 @@ use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::memory::{Dir, Entry, Memories};
 use crate::state::subvols::{Subvol, Subvols};
-use crate::steps::ask::{ask, look_at, nameless};
+use crate::steps::ask::{ask, gfid_of, look_at, nameless};
+use crate::steps::links;
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, outdated};
-use crate::steps::{links, replaced};
+use crate::steps::replaced::Mark;
 
 /// Both names of a rename, resolved.
 struct RenameNames {
@@ -236,7 +237,7 @@ impl Renames {
                     return Err(failure);
                 }
                 Err(failure) if fatal => {
-                    undo(&root, pair, &done, &failure).await;
+                    undo(&root, pair, sides.source.stat.gfid, &done, &failure).await;
                     // A file that the lookup did not see has the new name. Either it is new, or it has no link file
                     // because an unlink is running or was interrupted.
                     let unseen = matches!(failure.errno, Errno::EEXIST | Errno::EBUSY);
@@ -252,6 +253,9 @@ impl Renames {
                     }
                 }
             }
+        }
+        if run.linked.is_some() {
+            Mark::clear(&root, &sides.source_cached, sides.source.stat.gfid).await;
         }
         run.answer().await.map(Some)
     }
@@ -302,6 +306,7 @@ impl Run<'_> {
                 links::force_link(root, set.get(at), (*parent, name), &sides.source.stat, &sides.source_cached).await?;
             }
             RenameStep::HardLink { at } => {
+                self.mark(at, Some(pair.old.clone()), self.places.target_hashed).await;
                 let xdata = Dict::new()
                     .with(keys::FORCE_REPLACE, Value::str("yes"))
                     .with(keys::INTERNAL_FOP, Value::str("yes"))
@@ -311,11 +316,9 @@ impl Run<'_> {
                 self.linked = Some(set.get(at).fop(ctx, link).await?);
             }
             RenameStep::Rename { at } => {
-                if let Some((old, old_at)) = &sides.target
-                    && [set.get(at), &sides.source_cached].iter().all(|near| !Arc::ptr_eq(near, old_at))
-                {
-                    let mark = |at, gfid| replaced::mark(root, at, gfid, old.stat.gfid, (pair.new.0, &pair.new.1));
-                    futures::future::join(mark(set.get(at), sides.source.stat.gfid), mark(old_at, old.stat.gfid)).await;
+                let Places { target_cached, source_cached, .. } = *self.places;
+                if let Some(apart) = target_cached.filter(|cached| ![at, source_cached].contains(cached)) {
+                    self.mark(at, None, apart).await;
                 }
                 let reply = rename_at(ctx, set.get(at), request, sides).await?;
                 // The first reply counts: it comes from where the data is.
@@ -323,6 +326,16 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Marks the renamed file and the replaced one, or their link files.
+    async fn mark(&self, renamed_at: SubvolId, old: Option<(Gfid, Bytes)>, replaced_at: SubvolId) {
+        let Self { root, pair, sides, .. } = *self;
+        let Some((target, _)) = &sides.target else { return };
+        let (set, replaced) = (&pair.old_dir.set, target.stat.gfid);
+        let [proof, doubt] = [old, None].map(|old| Mark { replaced, new: pair.new.clone(), old });
+        let proof = proof.put(root, set.get(renamed_at), sides.source.stat.gfid);
+        futures::future::join(proof, doubt.put(root, set.get(replaced_at), replaced)).await;
     }
 
     /// The file's attributes as they are now, with those of the directories from the steps.
@@ -427,7 +440,7 @@ async fn rename_at(ctx: &Context, at: &Arc<Subvol>, request: &Rename, sides: &Re
 }
 
 /// Undoes the steps in `done` after a later step of the rename has failed.
-async fn undo(root: &Context, pair: &RenameNames, done: &[RenameStep], failure: &Failure) {
+async fn undo(root: &Context, pair: &RenameNames, source: Gfid, done: &[RenameStep], failure: &Failure) {
     let set = &pair.old_dir.set;
     for step in done.iter().rev() {
         match *step {
@@ -436,7 +449,10 @@ async fn undo(root: &Context, pair: &RenameNames, done: &[RenameStep], failure: 
                 links::take_back(root, set.get(at), *parent, name, failure).await;
             }
             RenameStep::HardLink { at } => {
-                drop(links::unlink_part(root, set.get(at), pair.new.0, &pair.new.1).await);
+                // The replaced file may be gone, or another client may have finished the rename.
+                if !links::may_be_made(failure) && gfid_of(root, set.get(at), &pair.old).await == Ok(Some(source)) {
+                    drop(links::unlink_part(root, set.get(at), pair.new.0, &pair.new.1).await);
+                }
             }
             // Only a link file was removed, and a lookup makes it again.
             RenameStep::Unlink { .. } | RenameStep::Rename { .. } => {}

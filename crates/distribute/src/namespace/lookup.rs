@@ -12,6 +12,7 @@ use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, V
 use tokio::time::Instant;
 
 use crate::namespace::directory::{Directories, Heals, name_apart, own_name};
+use crate::namespace::interrupted;
 use crate::namespace::view::View;
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Entry, Hint, Location, Memories, Name};
@@ -61,6 +62,7 @@ impl Lookups {
                 let dir = self.directories.read(ctx, request.parent).await?;
                 self.find_in(ctx, request, &dir).await
             }
+            Ok(found) if self.finish_rename(ctx, &found).await => Box::pin(self.find_in(ctx, request, &dir)).await,
             outcome => outcome,
         };
         match &outcome {
@@ -253,11 +255,12 @@ impl Lookups {
         let replies = look_everywhere(ctx, set, request, None).await;
         let mut replies = former_names::without_former_names(ctx, set, (request.parent, &request.name), replies).await;
         if let Some(at) = replaced::left_at(&replies, (parent, name)) {
-            if held.is_some() && links::unlink_part(&root, set.get(at), parent, name).await.is_err() {
+            if held.is_some() && Box::pin(interrupted::remove_replaced(&root, dir, name, &replies, at)).await.is_ok() {
+                replies = look_everywhere(ctx, set, request, None).await;
+            } else {
                 // The link file with the proof must stay as it is.
-                held = None;
+                (held, replies[at.0]) = (None, Some(Err(Errno::ENOENT.into())));
             }
-            replies[at] = Some(Err(Errno::ENOENT.into()));
         }
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
         if held.is_some() && findings.found == NameKind::FileAndDirectory {

@@ -2,5 +2,6 @@
 
 pub(crate) mod directory;
 pub(crate) mod heal;
+mod interrupted;
 pub(crate) mod lookup;
 pub(crate) mod view;

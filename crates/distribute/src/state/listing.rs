@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_types::SubvolId;
+use mortar_types::fop::Dirent;
 
 use crate::state::memory::Dir;
 
-/// The most names remembered per open directory, 16 bytes each. Beyond that, a file that moves may be listed twice.
+/// The most names remembered per open directory, 32 bytes each. Beyond that, a file that moves may be listed twice.
 const SEEN_MAX: usize = 500_000;
 
 /// The most directory names that are remembered until their hashed subvolumes have been listed.
@@ -23,6 +24,8 @@ pub(crate) struct Listing {
     pub(crate) dir: Option<Arc<Dir>>,
     /// The leg (one pass over one subvolume) that listed each name, by the name's hash.
     seen: HashMap<u64, usize>,
+    /// The keys of `seen` in the order of the listing, each after its offset.
+    order: Vec<(u64, u64)>,
     /// Directories that were seen on another subvolume, and not yet on their hashed one.
     awaited: HashMap<u64, Bytes>,
     /// The last offset of the leg that has just ended, and the number of the next leg.
@@ -61,14 +64,23 @@ impl Listing {
         awaited.into_iter().filter(|(hash, _)| !self.seen.contains_key(hash)).map(|(_, name)| name).collect()
     }
 
+    /// Forgets the names behind `offset`. A caller that goes back there has dropped them, and they may have moved since.
+    pub(crate) fn rewind(&mut self, offset: u64) {
+        let Some(at) = self.order.iter().rposition(|(behind, _)| *behind == offset) else { return };
+        for (_, hash) in self.order.drain(at + 1..) {
+            self.seen.remove(&hash);
+        }
+    }
+
     /// Whether no other leg has given the name.
-    pub(crate) fn is_new(&mut self, leg: usize, name: &[u8]) -> bool {
-        let hash = hash_of(name);
+    pub(crate) fn is_new(&mut self, leg: usize, entry: &Dirent) -> bool {
+        let hash = hash_of(&entry.name);
         match self.seen.get(&hash) {
             Some(first) => *first == leg,
             None => {
                 if self.seen.len() < SEEN_MAX {
                     self.seen.insert(hash, leg);
+                    self.order.push((entry.offset, hash));
                 }
                 true
             }

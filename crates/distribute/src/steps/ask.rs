@@ -18,7 +18,7 @@ pub(crate) fn ask(xdata: Option<Dict>) -> Option<Dict> {
     let mut xdata = xdata.unwrap_or_default();
     xdata.remove(keys::GFID_REQ);
     xdata.set(keys::XATTR_DHT_LINKTO, Value::Uint(256));
-    xdata.set(replaced::XATTR, Value::Uint(512));
+    xdata.set(replaced::XATTR, Value::Uint(1024));
     xdata.set(keys::XATTR_DHT, Value::Uint(16));
     xdata.set(keys::XATTR_DHT_MDS, Value::Uint(4));
     xdata.set(keys::OPEN_FD_COUNT, Value::Uint(4));
@@ -34,6 +34,14 @@ pub(crate) fn nameless(gfid: Gfid) -> Lookup {
 /// Looks up a gfid on one subvolume.
 pub(crate) async fn look_at(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<mortar_types::fop::LookupReply> {
     at.fop(root, Lookup { xdata: ask(None), ..nameless(gfid) }).await
+}
+
+/// The inode that has a name on one subvolume.
+pub(crate) async fn gfid_of(root: &Context, at: &Arc<Subvol>, (parent, name): &(Gfid, Bytes)) -> Outcome<Option<Gfid>> {
+    match at.fop(root, Lookup { parent: *parent, name: name.clone(), ..nameless(Gfid::NULL) }).await {
+        Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
+        found => Ok(Some(found?.stat.gfid)),
+    }
 }
 
 /// A lookup at every subvolume of which `known` has no reply yet.

@@ -112,9 +112,13 @@ pub(crate) async fn unlink_link(
 /// Removes the link file of a name whose creation failed with `refusal`. Keeps it if the errno leaves open whether the
 /// name was made: a link file that leads nowhere is cleaned up later, but a file without one is not found.
 pub(crate) async fn take_back(root: &Context, at: &Arc<Subvol>, parent: Gfid, name: &Bytes, refusal: &Failure) {
-    if !matches!(refusal.errno, Errno::ENOTCONN | Errno::EIO | Errno::ETIMEDOUT) {
+    if !may_be_made(refusal) {
         drop(unlink_link(root, at, parent, name, false).await);
     }
+}
+
+pub(crate) const fn may_be_made(failure: &Failure) -> bool {
+    matches!(failure.errno, Errno::ENOTCONN | Errno::EIO | Errno::ETIMEDOUT)
 }
 
 /// Removes a name of a real file, as an internal step of a rename or an unlink.

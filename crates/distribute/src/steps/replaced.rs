@@ -1,43 +1,73 @@
 //! The marks by which any client can finish a rename that replaces a file on another subvolume.
 //!
-//! Such a rename takes effect at the name's hashed subvolume, and then removes the old file. If it ends in between, two
-//! files have the name. So it first gives the same [`XATTR`] to the old file, where it only raises a
-//! doubt, and to the inode that gets the name at the hashed subvolume, where it is the proof. The mark stays, because a
-//! power cut can undo the removal later.
+//! Such a rename gives the file its new name, then removes the replaced file and the old name. If it ends in between,
+//! two files have one name, and one file has two. So it first gives a [`Mark`] to the replaced file, where it only raises
+//! a doubt, and to the renamed file, where it is the proof. A mark without an old name stays, because a power cut can
+//! undo the removal later.
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_types::fop::{LookupReply, Setxattr};
+use mortar_types::fop::{LookupReply, Removexattr, Setxattr};
 use mortar_types::{Context, Dict, Gfid, SubvolId, Value};
 
+use crate::state::memory::Name;
 use crate::state::subvols::{Replies, Subvol};
 use crate::steps::own_requests::internal_xdata;
 
-/// Holds the gfid of the old file, the gfid of its directory, and its name.
+/// Holds the fields of a [`Mark`] in their order, with a slash before the last one.
 pub(crate) const XATTR: &str = "trusted.glusterfs.dht.replaced";
 
-/// Notes on the inode `gfid` that the file `old` is about to lose the name `place`.
-pub(crate) async fn mark(root: &Context, at: &Subvol, gfid: Gfid, old: Gfid, place: (Gfid, &Bytes)) {
-    let dict = Some(Dict::new().with(XATTR, Value::ptr([&old.0[..], &place.0.0, place.1].concat())));
-    // An inode without room for another xattr must still be renamed.
-    drop(at.fop(root, Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() }).await);
+pub(crate) struct Mark {
+    pub(crate) replaced: Gfid,
+    pub(crate) new: Name,
+    /// Only on a renamed file that may have both names.
+    pub(crate) old: Option<Name>,
 }
 
-/// The old file that the mark of an inode names, if the mark is about `place`.
+impl Mark {
+    pub(crate) fn of(xdata: Option<&Dict>) -> Option<Self> {
+        let (replaced, rest) = xdata?.get_bytes(XATTR)?.split_first_chunk()?;
+        let (parent, rest) = rest.split_first_chunk()?;
+        let mut parts = rest.splitn(2, |byte| *byte == b'/');
+        let name = |(parent, name): (&[u8; 16], &[u8])| (Gfid(*parent), Bytes::copy_from_slice(name));
+        let new = name((parent, parts.next()?));
+        Some(Self { replaced: Gfid(*replaced), new, old: parts.next().and_then(<[u8]>::split_first_chunk).map(name) })
+    }
+
+    pub(crate) fn is_about(&self, place: (Gfid, &Bytes)) -> bool {
+        self.old.iter().chain([&self.new]).any(|(parent, name)| (*parent, name) == place)
+    }
+
+    pub(crate) async fn put(&self, root: &Context, at: &Subvol, gfid: Gfid) {
+        let mut value = [&self.replaced.0[..], &self.new.0.0, &self.new.1].concat();
+        if let Some((parent, name)) = &self.old {
+            value.extend([&b"/"[..], &parent.0, name].concat());
+        }
+        let dict = Some(Dict::new().with(XATTR, Value::ptr(value)));
+        // An inode without room for another xattr must still be renamed.
+        drop(at.fop(root, Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() }).await);
+    }
+
+    pub(crate) async fn clear(root: &Context, at: &Subvol, gfid: Gfid) {
+        // The next lookup tries again.
+        drop(at.fop(root, Removexattr { gfid, name: XATTR.into(), xdata: internal_xdata() }).await);
+    }
+}
+
+/// The file that is to lose the name `place`, by the mark of an inode.
 pub(crate) fn marked(xdata: Option<&Dict>, place: (Gfid, &Bytes)) -> Option<Gfid> {
-    let (old, rest) = xdata?.get_bytes(XATTR)?.split_first_chunk()?;
-    (rest.strip_prefix(&place.0.0)? == place.1).then_some(Gfid(*old))
+    Mark::of(xdata).filter(|mark| (mark.new.0, &mark.new.1) == place).map(|mark| mark.replaced)
 }
 
-/// The subvolume on which a replaced file still has the name.
-pub(crate) fn left_at(replies: &Replies<LookupReply>, place: (Gfid, &Bytes)) -> Option<SubvolId> {
+/// The subvolumes of a replaced file that still has the name, and of the file that has replaced it.
+pub(crate) fn left_at(replies: &Replies<LookupReply>, place: (Gfid, &Bytes)) -> Option<(SubvolId, SubvolId)> {
     let found = || replies.iter().filter_map(|(id, reply)| Some((id, reply.as_ref()?.as_ref().ok()?)));
     let is_file =
         |reply: &LookupReply| !reply.stat.is_dir() && linkto::target(&reply.stat, reply.xdata.as_ref()).is_none();
     let file = |gfid| found().find(|(_, reply)| reply.stat.gfid == gfid && is_file(reply)).map(|(id, _)| id);
     let mut proven = found().filter_map(|(_, new)| {
         let old = marked(new.xdata.as_ref(), place).filter(|old| *old != new.stat.gfid)?;
-        file(new.stat.gfid).and_then(|_| file(old))
+        file(old).zip(file(new.stat.gfid))
     });
     // Two files that have each replaced the other prove nothing.
     proven.next().filter(|first| proven.all(|other| other == *first))

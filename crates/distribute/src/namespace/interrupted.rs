@@ -1,0 +1,93 @@
+//! Finishes the renames that a client has left half-way, by their marks ([`crate::steps::replaced`]).
+//!
+//! They are never taken back: their client may only stand still, and remove the old name later.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mortar_types::fop::{Lookup, LookupReply, Rename};
+use mortar_types::{Context, Errno, Gfid, Outcome, SubvolId};
+
+use crate::namespace::lookup::Lookups;
+use crate::state::memory::{Dir, Entry, Name};
+use crate::state::subvols::{Replies, Subvol};
+use crate::steps::ask::{gfid_of, look_at, nameless};
+use crate::steps::links;
+use crate::steps::lock::LockRequest;
+use crate::steps::own_requests::{internal, internal_xdata};
+use crate::steps::replaced::Mark;
+
+/// Takes the name from a replaced file, so that it leads to the renamed one. The caller holds the name's lock.
+pub(super) async fn remove_replaced(
+    root: &Context,
+    dir: &Dir,
+    name: &Bytes,
+    replies: &Replies<LookupReply>,
+    (replaced_at, renamed_at): (SubvolId, SubvolId),
+) -> Outcome<()> {
+    let (parent, home) = (dir.gfid, dir.home_of(name)?);
+    let stat = |at: SubvolId| Some(replies[at].as_ref()?.as_ref().ok()?.stat);
+    let (replaced, renamed) = stat(replaced_at).zip(stat(renamed_at)).ok_or(Errno::EIO)?;
+    if stat(home).is_some_and(|there| there.gfid == replaced.gfid) {
+        // By a rename, so that other clients find the name at any time.
+        let (at, old_name, new_name) = (dir.set.get(home), Bytes::from(format!(".{}", renamed.gfid)), name.clone());
+        links::force_link(root, at, (parent, &old_name), &renamed, dir.set.get(renamed_at)).await?;
+        let rename = Rename { old_parent: parent, new_parent: parent, old_name, new_name, xdata: internal_xdata() };
+        at.fop(root, rename).await?;
+    }
+    if replaced_at != home {
+        links::unlink_part(root, dir.set.get(replaced_at), parent, name).await?;
+    }
+    Ok(())
+}
+
+impl Lookups {
+    /// Ends the rename that a file is marked with, or waits for its end. Returns whether the file may have lost a name.
+    pub(super) async fn finish_rename(&self, ctx: &Context, found: &Entry) -> bool {
+        let (Some(Mark { new, old: Some(old), .. }), Some(at)) = (Mark::of(found.reply.xdata.as_ref()), &found.cached)
+        else {
+            return false;
+        };
+        let (root, gfid) = (internal(ctx), found.reply.stat.gfid);
+        match Box::pin(self.remove_old_name(&root, gfid, at, &old, &new)).await {
+            // One of the directories is gone, and with it one of the names.
+            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
+                Mark::clear(&root, at, gfid).await;
+            }
+            Err(failure) => tracing::debug!(%gfid, errno = %failure.errno, "a rename is left to a later lookup"),
+            Ok(()) => {}
+        }
+        true
+    }
+
+    async fn remove_old_name(
+        &self,
+        root: &Context,
+        gfid: Gfid,
+        at: &Arc<Subvol>,
+        old: &Name,
+        new: &Name,
+    ) -> Outcome<()> {
+        let (old_dir, new_dir) = (self.directories.get(root, old.0).await?, self.directories.get(root, new.0).await?);
+        let (old_home, new_home) =
+            (old_dir.set.get(old_dir.home_of(&old.1)?), new_dir.set.get(new_dir.home_of(&new.1)?));
+        // This removes the replaced file.
+        let lookup = Lookup { parent: new.0, name: new.1.clone(), ..nameless(Gfid::NULL) };
+        self.find_everywhere(root, &lookup, &new_dir, None).await?;
+        let asks = [LockRequest::namespace(old_home, old.0, &old.1), LockRequest::namespace(new_home, new.0, &new.1)];
+        let _held = self.locker.lock(asks.into_iter().flatten().collect::<Vec<_>>()).await?;
+        let mark = Mark::of(look_at(root, at, gfid).await?.xdata.as_ref());
+        if mark.is_none_or(|mark| (mark.old.as_ref(), &mark.new) != (Some(old), new)) {
+            return Ok(());
+        }
+        if gfid_of(root, at, new).await? == Some(gfid) && gfid_of(root, at, old).await? == Some(gfid) {
+            if gfid_of(root, new_home, new).await? != Some(gfid) {
+                return Err(Errno::EAGAIN.into());
+            }
+            cov_mark::hit!(lookup_removes_the_old_name);
+            links::unlink_part(root, at, old.0, &old.1).await?;
+        }
+        Mark::clear(root, at, gfid).await;
+        Ok(())
+    }
+}
