@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mortar_logic::changes::{Changes, Watch};
+use mortar_logic::listed::Listed;
 use mortar_types::fop::{Fsyncdir, Opendir, Releasedir};
 use mortar_types::{Context, Errno, Fd};
 
@@ -35,7 +36,7 @@ pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response
         nodes.opened_for(node, caller);
         Some(reply.fd)
     };
-    let handle = known.handles.insert_dir(gfid, fd, recalls, flags & fopen::CACHE_DIR != 0);
+    let handle = known.handles.insert_dir(gfid, fd, recalls, flags & fopen::CACHE_DIR != 0, nodes.cached_listing(node));
     Ok(Response { answer: Answer::Body(Body::opened(handle, flags)), grant: Grant::Dir(handle) })
 }
 
@@ -108,14 +109,13 @@ pub(super) async fn readdir(
     wanted: ReaddirWindow,
 ) -> Result<Response> {
     if dir.is_cached {
-        dir.filling.get_or_init(|| inode.known.nodes.fill_listing(inode.node));
+        let from_start = (wanted.offset == 0).then_some(&dir.listed);
+        dir.filling.get_or_init(|| inode.known.nodes.fill_listing(inode.node, from_start));
+        take_over_from_cache(inode, dir, wanted.offset);
     }
     // Taken, not borrowed: a concurrent reader of the same open directory fetches its own entries.
     let mut listing = std::mem::take(&mut *dir.listing.lock());
-    let result = match dir_fd(call, dir).await {
-        Ok(fd) => give(call, inode, fd, changes, &mut listing, wanted).await,
-        Err(errno) => Err(errno),
-    };
+    let result = give(call, inode, dir, changes, &mut listing, wanted).await;
     *dir.listing.lock() = listing;
     let page = result?;
     if !page.plus && page.stretch.entries > 0 {
@@ -126,16 +126,32 @@ pub(super) async fn readdir(
     Ok(Response { answer: Answer::Body(page.body), grant })
 }
 
+/// A reader that loses the kernel's cached listing half-way comes with the offset of another open directory. The volume
+/// cannot go on there if files move, because it would not know which names the reader has.
+fn take_over_from_cache(inode: Inode<'_>, dir: &DirHandle, offset: u64) {
+    if offset == 0 || dir.listed.lock().has_offset(offset) {
+        return;
+    }
+    let latest = inode.known.nodes.cached_listing(inode.node);
+    if let Some(cached) = dir.cached.iter().chain(&latest).find(|cached| cached.lock().has_offset(offset)) {
+        let mut listed = cached.lock().clone();
+        listed.outdate();
+        *dir.listed.lock() = listed;
+    }
+}
+
 /// Fills an answer with the entries that have arrived from `offset` on, and prefetches the next ones. Waits for the
 /// volume only if no entry has arrived.
 async fn give(
     call: Call<'_>,
     inode: Inode<'_>,
-    fd: Fd,
+    dir: &DirHandle,
     changes: &Arc<Changes>,
     listing: &mut Listing,
     ReaddirWindow { offset, size, plus }: ReaddirWindow,
 ) -> Result<Page> {
+    let fd = dir_fd(call, dir).await?;
+    let offset = dir.listed.lock().resume(offset);
     let (volume, timeout) = (call.volume, inode.known.trust.now().attributes);
     let question = |offset| Question { ctx: call.ctx.clone(), gfid: inode.gfid, fd, offset, plus };
     // With a timeout of zero, prefetched attributes would be stale before they are used.
@@ -153,12 +169,18 @@ async fn give(
         if ahead {
             listing.ask_ahead(&portion, question(offset), volume, changes).await;
         }
-        page.fill(inode, &mut portion);
-        if !portion.entries.is_empty() || portion.eof || !listing.has_arrived(portion.offset) {
+        let is_last = portion.eof || portion.entries.is_empty();
+        page.fill(inode, &mut portion, &mut dir.listed.lock());
+        // An empty answer would be taken for the end.
+        let must_go_on = page.body.0.is_empty();
+        if !portion.entries.is_empty() || is_last || !(must_go_on || listing.has_arrived(portion.offset)) {
             break;
         }
         match listing.take_coming(portion.offset, plus, timeout).await {
             Some(next) => portion = next,
+            None if must_go_on => {
+                portion = question(portion.offset).ask(Arc::clone(&volume.fops), Arc::clone(changes)).await?;
+            }
             None => break,
         }
     }
@@ -188,12 +210,17 @@ impl Page {
 
     /// Moves as many entries as fit from the portion to the answer. An entry that may have changed since the portion
     /// was requested goes without attributes, so that the kernel looks it up.
-    fn fill(&mut self, Inode { node, gfid: dir, known }: Inode<'_>, portion: &mut Portion) {
+    fn fill(&mut self, Inode { node, gfid: dir, known }: Inode<'_>, portion: &mut Portion, listed: &mut Listed) {
         let Portion { entries, offset: at, watch, asked, .. } = portion;
         let look = watch.as_ref().filter(|_| self.plus).map(Watch::look).filter(|look| !look.is_quiet());
         let left = known.trust.now().after(asked.elapsed());
         while let Some(next) = entries.front() {
             let name = &next.entry.name;
+            if listed.skips(name) {
+                *at = next.entry.offset;
+                entries.pop_front();
+                continue;
+            }
             let ino = match next.stat.gfid.is_null() {
                 true => known.numbers.shown(next.entry.ino),
                 false => known.numbers.of(&next.stat.gfid),
@@ -215,6 +242,7 @@ impl Page {
                 break;
             }
             *at = offset;
+            listed.note(&next.entry);
             (self.stretch.until, self.stretch.entries) = (offset, self.stretch.entries + 1);
             entries.pop_front();
         }

@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 
 use super::listing::Listing;
 use crate::kernel::request::HandleId;
-use crate::nodes::{FileHandle, Filling};
+use crate::nodes::{FileHandle, Filling, SharedListed};
 
 /// An open directory.
 #[derive(Debug)]
@@ -26,6 +26,9 @@ pub struct DirHandle {
     pub filling: OnceLock<Arc<Filling>>,
     /// Entries that were fetched and that the kernel has not read yet.
     pub listing: Mutex<Listing>,
+    pub listed: SharedListed,
+    /// The kernel's cached listing at the time of the open.
+    pub cached: Option<SharedListed>,
 }
 
 /// What a handle number stands for.
@@ -47,7 +50,14 @@ impl HandleTable {
         self.insert(Handle::File(Arc::new(handle)))
     }
 
-    pub fn insert_dir(&self, gfid: Gfid, fd: Option<Fd>, recalls: u32, is_cached: bool) -> HandleId {
+    pub fn insert_dir(
+        &self,
+        gfid: Gfid,
+        fd: Option<Fd>,
+        recalls: u32,
+        is_cached: bool,
+        cached: Option<SharedListed>,
+    ) -> HandleId {
         self.insert(Handle::Dir(Arc::new(DirHandle {
             gfid,
             fd: OnceCell::new_with(fd),
@@ -55,6 +65,8 @@ impl HandleTable {
             is_cached,
             filling: OnceLock::new(),
             listing: Mutex::default(),
+            listed: Arc::default(),
+            cached,
         })))
     }
 
@@ -118,15 +130,15 @@ mod tests {
     #[test]
     fn numbers_are_not_used_again() {
         let handles = HandleTable::default();
-        let first = handles.insert_dir(Gfid::ROOT, None, 0, false);
+        let first = handles.insert_dir(Gfid::ROOT, None, 0, false, None);
         assert!(handles.remove_dir(first).is_some());
-        assert_ne!(handles.insert_dir(Gfid::ROOT, None, 0, false), first);
+        assert_ne!(handles.insert_dir(Gfid::ROOT, None, 0, false, None), first);
     }
 
     #[test]
     fn a_directory_is_no_file() {
         let handles = HandleTable::default();
-        let number = handles.insert_dir(Gfid::ROOT, None, 0, false);
+        let number = handles.insert_dir(Gfid::ROOT, None, 0, false, None);
         assert!(handles.file(number).is_none());
         assert!(handles.dir(number).is_some());
     }

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mortar_logic::listed::Listed;
+use parking_lot::Mutex;
+
 use super::{NodeId, NodeTable};
 
 /// How long a directory counts as shared after another client has changed names in it. The kernel caches none of its
@@ -12,6 +15,9 @@ pub(super) const SHARED_FOR: Duration = Duration::from_secs(3);
 /// Held by the open directories that add entries to the kernel's cached listing.
 #[derive(Debug)]
 pub struct Filling;
+
+/// The entries that one open directory has given the kernel, which may pass them on to the readers of others.
+pub type SharedListed = Arc<Mutex<Listed>>;
 
 impl NodeTable {
     /// Marks the directory as shared, because another client has changed names in it. Returns true if it was not
@@ -40,12 +46,18 @@ impl NodeTable {
     }
 
     /// Records that an open directory adds entries to the kernel's listing, until the result is dropped.
-    pub fn fill_listing(&self, id: NodeId) -> Arc<Filling> {
+    pub fn fill_listing(&self, id: NodeId, from_start: Option<&SharedListed>) -> Arc<Filling> {
         let mut table = self.table.lock();
         let Some(node) = table.node(id) else { return Arc::new(Filling) };
         let filling = node.filling.upgrade().unwrap_or_else(|| Arc::new(Filling));
         node.filling = Arc::downgrade(&filling);
+        node.filled = from_start.cloned().or_else(|| node.filled.take());
         filling
+    }
+
+    /// The entries of the kernel's cached listing.
+    pub fn cached_listing(&self, id: NodeId) -> Option<SharedListed> {
+        self.table.lock().node(id)?.filled.clone()
     }
 
     pub fn is_listing_being_filled(&self, id: NodeId) -> bool {

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use mortar_types::{FileType, Gfid, Pid};
 use parking_lot::Mutex;
 
-pub use self::directories::Filling;
+pub use self::directories::{Filling, SharedListed};
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
@@ -73,6 +73,8 @@ struct Node {
     listed: Option<Instant>,
     /// For a directory: alive while an open directory adds entries to that listing.
     filling: Weak<Filling>,
+    /// For a directory: the entries of that listing.
+    filled: Option<SharedListed>,
     /// For a directory: the user and group for which the volume last opened it.
     opened_for: Option<(u32, u32)>,
     /// How often the volume said that the directory had changed.
@@ -99,6 +101,7 @@ impl Node {
             size: None,
             listed: None,
             filling: Weak::new(),
+            filled: None,
             opened_for: None,
             recalls: 0,
             shared: None,

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use mortar_logic::listed::Listed;
 use mortar_types::fop::{Open, Opendir, Release, Releasedir};
 use mortar_types::{Context, Fd, Fops, Gfid, Outcome, Request};
 use parking_lot::{Mutex, RwLock};
 
-use super::listing::Listing;
 use crate::graph::is_same;
 
 /// Linux open flags that create or truncate: not repeated when a file is opened again.
@@ -20,8 +20,7 @@ pub(super) struct File {
     /// The open flags; `None` for a directory.
     flags: Option<u32>,
     bound: Mutex<Arc<Binding>>,
-    /// The position of a directory's listing.
-    pub(super) listing: Mutex<Listing>,
+    pub(super) listed: Mutex<Listed>,
 }
 
 /// A file's fd in one graph. It is closed there when the last reference is dropped.
@@ -73,15 +72,11 @@ impl File {
     /// A file that has just been opened in the graph of `top`. `flags` is `None` for a directory.
     pub(super) fn opened(top: &Arc<dyn Fops>, gfid: Gfid, flags: Option<u32>, fd: Fd) -> Self {
         let binding = bind(top, gfid, flags, fd);
-        Self { gfid, flags, bound: Mutex::new(binding), listing: Mutex::default() }
+        Self { gfid, flags, bound: Mutex::new(binding), listed: Mutex::default() }
     }
 
     pub(super) fn binding(&self) -> Arc<Binding> {
         Arc::clone(&self.bound.lock())
-    }
-
-    pub(super) const fn is_directory(&self) -> bool {
-        self.flags.is_none()
     }
 
     /// Opens the file in the graph of `top` as well. It does so as root, like a reopen after a reconnect, because the

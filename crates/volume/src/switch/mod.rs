@@ -248,7 +248,7 @@ impl SwitchCore {
     ) -> Outcome<Reply> {
         self.translate(top, &mut request).await?;
         match self.files.get(fd) {
-            Some(file) => listing::list(&file.listing, top, ctx, request).await,
+            Some(file) => listing::list(&file.listed, top, ctx, request).await,
             None => top.call(ctx, request).await,
         }
     }

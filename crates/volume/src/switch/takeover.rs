@@ -11,12 +11,14 @@ use mortar_types::{Context, Fd, Fops, Moment, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
-use super::{Switch, SwitchCore, absence, listing, renewal};
+use super::{Switch, SwitchCore, absence, renewal};
 use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
 use crate::locks::reclaim;
 
 /// Files opened in the new graph at a time.
 const OPENS_AT_A_TIME: usize = 64;
+/// After a growth, new operations are held back for so many times [`Limits::drain`].
+const GROWTH_DRAINS: u32 = 4;
 
 /// How long the steps of a change may take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,8 +71,10 @@ impl Switch {
         renewal::wait_until_safe(&before).await;
         let core = &self.core;
         let closed = core.gate.close();
-        if !closed.drained(self.limits.drain).await {
-            return Err(TakeError::Busy(self.limits.drain));
+        // Other hosts are about to use the new subvolumes, and the old graph would miss their names.
+        let drain = if has_grown { GROWTH_DRAINS * self.limits.drain } else { self.limits.drain };
+        if !closed.drained(drain).await {
+            return Err(TakeError::Busy(drain));
         }
         let is_renewed = renewal::renew(&before, self.limits).await;
         let after = core.change(&before, plan, self.limits.migrate).await?;
@@ -98,6 +102,7 @@ impl SwitchCore {
         debug_assert!(self.gate.is_closed(), "the graph changes only behind the closed gate");
         join_all(plan.replaced(before).map(|set| quiesce(set, limit))).await;
         let after = plan.finish(Some(before))?;
+        self.files.all().iter().for_each(|(_, file)| file.listed.lock().outdate());
         if !is_same(&before.top, &after.top) {
             self.listen_to(&after.top);
             let files = futures::stream::iter(self.files.all());
@@ -117,18 +122,13 @@ impl SwitchCore {
         Ok(after)
     }
 
-    /// Moves an open file to the graph of `top`, with its locks and its listing position. It is closed in the old
-    /// graph.
+    /// Moves an open file to the graph of `top`, with its locks. It is closed in the old graph.
     pub(super) async fn take_over(
         self: &Arc<Self>,
         top: &Arc<dyn Fops>,
         fd: Fd,
         file: &Arc<File>,
     ) -> Outcome<Arc<Binding>> {
-        let old = file.binding();
-        if file.is_directory() && file.listing.lock().is_under_way() {
-            listing::remember(&file.listing, old.top(), file.gfid, old.fd).await?;
-        }
         let new = file.open_at(top).await?;
         let held = self.locks.lock().through(file.gfid, fd);
         for held in held {
