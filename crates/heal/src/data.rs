@@ -56,7 +56,7 @@ struct DataHeal<'a> {
 
 /// A range that some sinks must get.
 #[derive(Clone, Copy)]
-struct Difference {
+struct UnequalRange {
     offset: u64,
     len: u64,
     unequal: ChildSet,
@@ -191,7 +191,7 @@ impl<'a> DataHeal<'a> {
             let window: Vec<(u64, u64)> = blocks.by_ref().take(WINDOW_BLOCKS).collect();
             let Some(end) = window.last().map(|(offset, len)| offset + len) else { break };
             let differences = self.differences(&window, looks).await;
-            if let Some(&Difference { offset, .. }) = differences.first() {
+            if let Some(&UnequalRange { offset, .. }) = differences.first() {
                 let lock =
                     (locking == Locking::ByWindow).then(|| self.session.range_lock(self.gfid, offset, end - offset));
                 if let Some(lock) = &lock {
@@ -218,7 +218,7 @@ impl<'a> DataHeal<'a> {
     }
 
     /// What differs in some blocks, in order. `before`: the copies before the sinks were truncated or extended.
-    async fn differences(&mut self, window: &[(u64, u64)], before: &CopyStates) -> Vec<Difference> {
+    async fn differences(&mut self, window: &[(u64, u64)], before: &CopyStates) -> Vec<UnequalRange> {
         let blocks = join_all(window.iter().map(|(offset, len)| self.compare(*offset, *len, before))).await;
         let mut differences = Vec::new();
         for block in blocks {
@@ -227,7 +227,7 @@ impl<'a> DataHeal<'a> {
             }
             if block.is_compared && block.len > PART_BYTES as u64 && self.refinement.is_due() {
                 let parts = self.find_unequal_parts(block.unequal, block.offset, block.len).await;
-                differences.extend(parts.into_iter().map(|(offset, len)| Difference { offset, len, ..block }));
+                differences.extend(parts.into_iter().map(|(offset, len)| UnequalRange { offset, len, ..block }));
             } else {
                 differences.push(block);
             }
@@ -235,7 +235,7 @@ impl<'a> DataHeal<'a> {
         differences
     }
 
-    async fn compare(&self, offset: u64, len: u64, before: &CopyStates) -> Difference {
+    async fn compare(&self, offset: u64, len: u64, before: &CopyStates) -> UnequalRange {
         let old_size = |child| before.get(child).map_or(0, |look| look.stat.size);
         let step = |child| blocks::step(self.session.set.algorithm, offset, old_size(child));
         let has_holes = |child| has_holes(before, child);
@@ -250,12 +250,12 @@ impl<'a> DataHeal<'a> {
         let compared = sinks.filter(|child| step(child) == BlockStep::Compare && (is_sparse || !holes[child]));
         let empty = sinks.filter(|child| step(child) == BlockStep::Fill);
         let unequal = sinks.minus(self.find_equal(compared, offset, len).await);
-        Difference { offset, len, unequal, empty, is_compared: unequal.minus(compared).is_empty() }
+        UnequalRange { offset, len, unequal, empty, is_compared: unequal.minus(compared).is_empty() }
     }
 
     /// Copies ranges that are locked.
-    async fn copy(&mut self, differences: &[Difference], is_sparse: bool, locking: Locking) -> Result<(), Error> {
-        let reads = differences.iter().map(|&Difference { offset, len, .. }| {
+    async fn copy(&mut self, differences: &[UnequalRange], is_sparse: bool, locking: Locking) -> Result<(), Error> {
+        let reads = differences.iter().map(|&UnequalRange { offset, len, .. }| {
             let size = u32::try_from(len).unwrap_or(u32::MAX);
             self.session.must(
                 self.plan.source,
@@ -266,7 +266,7 @@ impl<'a> DataHeal<'a> {
         if locking == Locking::ByWindow {
             self.check_source().await?;
         }
-        for (&Difference { offset, unequal, empty, .. }, ReadReply { data, .. }) in differences.iter().zip(replies) {
+        for (&UnequalRange { offset, unequal, empty, .. }, ReadReply { data, .. }) in differences.iter().zip(replies) {
             if is_sparse {
                 self.write_sparse(unequal, empty, offset, &data).await?;
             } else {

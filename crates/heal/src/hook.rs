@@ -1,6 +1,6 @@
 //! Heal on access: inodes whose copies a client's replicate layer finds different are healed in the background, a few
-//! at a time. An application waits only for a missing gfid, for a split-brain that the volume's policy settles, and
-//! for names while the volume has no healer.
+//! at a time. An application waits only for a missing gfid, for a name on which good copies differ, for a split-brain
+//! that the volume's policy settles, and for names while the volume has no healer.
 
 use std::collections::HashMap;
 use std::sync::Arc;

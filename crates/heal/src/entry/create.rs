@@ -28,7 +28,7 @@ pub(super) struct Created {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Made {
-    /// The child had the directory under another name, and it was moved.
+    /// The child had the inode under its former name, and it was moved.
     Moved,
     /// The child had the inode, and got the name as a hard link.
     Linked,
@@ -45,6 +45,8 @@ pub(super) struct Maker<'a> {
     pub(super) from: SubvolId,
     pub(super) model: Inode,
     pub(super) witnesses: ChildSet,
+    /// No copy of the directory has missed a change, so no mark leads to the other name of a half-made rename.
+    pub(super) is_among_equals: bool,
 }
 
 impl Maker<'_> {
@@ -79,6 +81,12 @@ impl Maker<'_> {
                     self.move_here(sink).await?;
                     return Ok(Made::Moved);
                 }
+                if self.is_renamed(&theirs) && self.move_here(sink).await.is_ok() {
+                    cov_mark::hit!(heal_completes_a_rename);
+                    // Not earlier: the heal of the former name knows it by the older time.
+                    self.session.raise_ctime(sink, &theirs, self.model.stat.ctime).await?;
+                    return Ok(Made::Moved);
+                }
                 self.link(sink, &theirs).await?;
                 // Only an inode's last name is ever parked, so an inode with another name in this batch is not parked.
                 if beside.is_none() {
@@ -101,6 +109,11 @@ impl Maker<'_> {
                 Ok(Made::New)
             }
         }
+    }
+
+    /// Whether the one name that a sink has for the file is the former one.
+    fn is_renamed(&self, theirs: &Iatt) -> bool {
+        self.is_among_equals && [theirs.nlink, self.model.stat.nlink] == [1, 1] && theirs.ctime < self.model.stat.ctime
     }
 
     /// Withdraws the accusation of being empty if the sink's file is not new and is ahead of a witness; otherwise the two
@@ -129,7 +142,7 @@ impl Maker<'_> {
         self.session.raise_ctime_and(sink, theirs, self.model.stat.ctime, request).await.map(drop)
     }
 
-    /// Moves the directory to this name on a sink that has it parked, or still under its old name.
+    /// Moves the inode to this name on a sink that has it parked, or still under its old name.
     async fn move_here(&self, sink: SubvolId) -> Result<(), Error> {
         let gfid = self.model.stat.gfid;
         let (old_parent, old_name) = if is_parked(self.session, sink, gfid).await? {

@@ -187,7 +187,8 @@ impl NameHeal<'_> {
         let sinks = plan.create.filter(|sink| !healed.failures.iter().any(|(child, _)| *child == sink));
         let witnesses = witnesses(self.direction, from, &found.seen);
         let NameHeal { session, dir, name, beside, .. } = self;
-        let maker = create::Maker { session, dir, name, beside, from, model, witnesses };
+        let is_among_equals = self.direction.is_among_equals(session.set.all());
+        let maker = create::Maker { session, dir, name, beside, from, model, witnesses, is_among_equals };
         let created = maker.create(sinks, plan.assign).await;
         healed.failures.extend(created.failures);
         healed.changed |= created.any;

@@ -92,3 +92,19 @@ async fn what_could_not_be_healed_is_tried_again_as_soon_as_the_brick_is_back() 
     }
     panic!("not healed by access");
 }
+
+#[tokio::test]
+async fn a_rename_that_a_dying_client_has_sent_to_one_copy_is_completed_by_a_lookup() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.create("f", b"old").await.unwrap();
+    files.create("draft", b"new").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    Files(&(std::sync::Arc::clone(&cluster.healer[0]) as _)).rename("draft", "f").await.unwrap();
+    attach(&cluster, Resolve::Leave);
+    assert_eq!(files.read("f").await.as_deref(), Ok(&b"new"[..]));
+    assert_eq!(look(&cluster, "draft").await, Err(Errno::ENOENT));
+}

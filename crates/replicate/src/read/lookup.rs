@@ -47,6 +47,8 @@ struct Flaws {
     lacks_gfid: bool,
     /// The copies differ about the name, and no change of it is under way.
     differs: bool,
+    /// They are equally good, as after a client's death in a rename. Only the heal can tell what the name leads to.
+    is_ambiguous: bool,
     /// The inode, if it has no good copy.
     split: Option<Gfid>,
 }
@@ -84,7 +86,8 @@ impl Lookups {
     /// Waits for the heal of what a lookup has met. A copy without the gfid would fail every operation on the inode, and
     /// so would an inode without a good copy. Returns whether the copies may have changed.
     async fn mend(&self, request: &Lookup, flaws: &Flaws, is_found: bool) -> Outcome<bool> {
-        if (is_found && flaws.lacks_gfid || self.awaits_name_heals && flaws.differs) && !request.name.is_empty() {
+        let must_wait = is_found && flaws.lacks_gfid || self.awaits_name_heals && flaws.differs || flaws.is_ambiguous;
+        if must_wait && !request.name.is_empty() {
             self.copies.healer.heal_name(request.parent, &request.name).await?;
             return Ok(true);
         }
@@ -147,6 +150,7 @@ impl Lookups {
         if judged.suspect && judged.decision != LookupDecision::Fail(Errno::ENODATA) {
             self.copies.healer.suspect(request.gfid, request.parent, &request.name);
             flaws.differs = !entry_locked;
+            flaws.is_ambiguous = flaws.differs && survey.parent_readable == Some(self.children.everybody());
         }
         match judged.decision {
             LookupDecision::Found { among } => {
