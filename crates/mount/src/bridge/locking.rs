@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use mortar_types::fop::{Flock, Flush, Getxattr, Lk, LkReply, LockCmd, LockType, Release};
 use mortar_types::{Context, Dict, Errno, Gfid, LkOwner, Value, keys};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::response::{Response, Result};
 use super::volume::Volume;
@@ -23,6 +24,7 @@ pub type Interrupted = oneshot::Receiver<()>;
 
 /// How long an interrupted caller waits for the bricks to forget its request.
 const CANCELLED_WITHIN: Duration = Duration::from_millis(250);
+const CANCELLED_EVERY: Duration = Duration::from_millis(10);
 /// The last byte that fcntl(2) locks on a brick.
 const LAST_OF_RANGES: u64 = END - 1;
 
@@ -68,25 +70,24 @@ impl Locks {
         let (locks, context, waiting) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
         let mut grant =
             self.volume.background.spawn(async move { locks.ask_for(&context, &waiting, &lock, true).await });
-        tokio::select! {
-            granted = &mut grant => {
-                granted.map_err(|_| Errno::EIO)??;
-                self.book.granted(file.gfid, &lock);
-                Ok(())
-            }
+        let ended = tokio::select! {
+            ended = &mut grant => Some(ended),
             // An error means that the sender is gone: the request ends anyway.
-            _ = interrupted => {
-                drop(awaited);
-                self.cancel(ctx, file, &lock).await;
-                let (locks, context, file) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
-                self.volume.background.spawn(async move {
-                    if let Ok(Ok(())) = grant.await {
-                        locks.give_back(&context, &file, lock).await;
-                    }
-                });
-                Err(Errno::EINTR)
-            }
+            _ = interrupted => timeout(CANCELLED_WITHIN, self.cancel(ctx, file, &lock, &mut grant)).await.ok().flatten(),
+        };
+        if let Some(ended) = ended {
+            ended.map_err(|_| Errno::EIO)??;
+            self.book.granted(file.gfid, &lock);
+            return Ok(());
         }
+        drop(awaited);
+        let (locks, context, file) = (Arc::clone(self), ctx.clone(), Arc::clone(file));
+        self.volume.background.spawn(async move {
+            if let Ok(Ok(())) = grant.await {
+                locks.give_back(&context, &file, lock).await;
+            }
+        });
+        Err(Errno::EINTR)
     }
 
     fn is_upgrade(&self, file: &FileHandle, lock: &Lock) -> bool {
@@ -94,14 +95,24 @@ impl Locks {
         lock.kind == LockType::Write.raw() && self.book.as_held(file.gfid, lock).iter().any(is_shared)
     }
 
-    /// Takes an interrupted request out of the bricks' queues, where it would count toward a deadlock.
-    async fn cancel(&self, ctx: &Context, file: &FileHandle, lock: &Lock) {
+    /// Takes an interrupted request out of the bricks' queues, where it would count toward a deadlock, and returns its
+    /// end. `None` if the bricks cannot be told.
+    async fn cancel<R: Future + Unpin + Send>(
+        &self,
+        ctx: &Context,
+        file: &FileHandle,
+        lock: &Lock,
+        mut request: R,
+    ) -> Option<R::Output> {
         // The bricks know the request by its pid, which must be the thread's own.
-        if ctx.thread == Some(ctx.pid) {
+        ctx.thread.filter(|thread| *thread == ctx.pid)?;
+        loop {
             let name = Some(keys::interrupt_lock(lock.start, length(lock)));
-            let cancelled = self.volume.asked_by(ctx).ask(Getxattr { gfid: file.gfid, name, xdata: None });
-            // If this fails, the request is granted in its turn and given back.
-            let _ = tokio::time::timeout(CANCELLED_WITHIN, cancelled).await;
+            // Only the request's end tells whether it had reached the bricks.
+            let _ = self.volume.asked_by(ctx).ask(Getxattr { gfid: file.gfid, name, xdata: None }).await;
+            if let Ok(ended) = timeout(CANCELLED_EVERY, &mut request).await {
+                return Some(ended);
+            }
         }
     }
 
@@ -307,6 +318,28 @@ mod tests {
         owner.locks.volume.finish().await;
         again.await.unwrap();
         assert_eq!(*owner.bytes.kinds.lock(), [LockType::Write; 10]);
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_request_is_cancelled_until_it_has_reached_the_bricks() {
+        /// Misses the first cancellation.
+        struct LateQueue(Semaphore);
+        #[async_trait::async_trait]
+        impl Fops for LateQueue {
+            async fn call(&self, _: &Context, request: Request) -> Outcome<Reply> {
+                match request {
+                    Request::Lk(_) => self.0.acquire_many(2).await.map(|_| self.0.close()).unwrap(),
+                    _ => self.0.add_permits(1),
+                }
+                Err(Errno::EINTR.into())
+            }
+        }
+        let queue = Arc::new(LateQueue(Semaphore::new(0)));
+        let locks = Locks::new(Volume::new(Arc::clone(&queue) as Arc<dyn Fops>));
+        let ctx = Context { thread: Some(Context::default().pid), ..Context::default() };
+        let (_, interrupted) = oneshot::channel();
+        let outcome = locks.set(&ctx, &LockOwner::new().file, lock(0, 9, false), true, Some(interrupted)).await;
+        assert_eq!((outcome, queue.0.is_closed()), (Err(Errno::EINTR), true));
     }
 
     fn lock(start: u64, end: u64, flock: bool) -> Lock {

@@ -1,6 +1,7 @@
 //! Takes and returns delegations. `ledger::delegation` decides when.
 
-use std::sync::Weak;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mortar_logic::locks::BookedLock;
@@ -11,9 +12,11 @@ use tokio::time::Instant;
 use super::ledger::delegation::{Delegation, Stage, Step, UNUSED_FOR};
 use super::{HeldLocks, Ledger, reclaim};
 
-/// How long a request waits in the mount for another process. Then it waits at the bricks, which keep the waiters in
-/// order and find their deadlocks.
+/// How long a request waits in the mount for another process. Then it waits at the bricks, which find deadlocks.
 const WAITS_HERE_FOR: Duration = Duration::from_millis(50);
+
+/// Keeps the requests in order that wait in the mount, by file, start and length. One that starved would end the delegation.
+pub(super) type Queues = HashMap<(Gfid, u64, u64), Arc<tokio::sync::Mutex<()>>>;
 
 /// Who answers a request that takes or tests a lock.
 pub(super) enum Decider<'a> {
@@ -34,6 +37,7 @@ impl<'a> InFlight<'a> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         self.0.ledger.lock().answered(self.1);
+        self.0.unlocked.notify_waiters();
     }
 }
 
@@ -45,6 +49,7 @@ impl HeldLocks {
     pub(super) async fn decider(&self, ctx: &Context, lk: &Lk) -> Outcome<Decider<'_>> {
         let (gfid, deadline) = (lk.gfid, Instant::now() + WAITS_HERE_FOR);
         let answer = |flock| Ok(Decider::Mount(LkReply { flock, xdata: None }));
+        let mut turn = None;
         loop {
             self.check(ctx, &lk.clone().into()).await?;
             let unlocked = self.unlocked.notified();
@@ -54,15 +59,28 @@ impl HeldLocks {
                 (Step::Free, LockCmd::Get) => return answer(Flock { kind: LockType::Unlock, ..lk.flock.clone() }),
                 (Step::Free, _) => return answer(lk.flock.clone()),
                 (Step::Conflict(flock), LockCmd::Get) => return answer(flock),
-                (Step::Conflict(_), LockCmd::SetWait) if Instant::now() < deadline => {
-                    let _ = tokio::time::timeout_at(deadline, unlocked).await;
+                (Step::Conflict(_), LockCmd::SetWait) | (Step::Drain, _) if Instant::now() < deadline => {
+                    match turn.is_none().then(|| self.queue(ctx, lk)).flatten() {
+                        Some(queue) => turn = tokio::time::timeout_at(deadline, queue.lock_owned()).await.ok(),
+                        None => _ = tokio::time::timeout_at(deadline, unlocked).await,
+                    }
                 }
-                (Step::Conflict(_), LockCmd::SetWait) => self.ledger.lock().recall(gfid, Instant::now()),
+                (Step::Conflict(_), LockCmd::SetWait) | (Step::Drain, _) => {
+                    self.ledger.lock().recall(gfid, Instant::now());
+                }
                 (Step::Conflict(_), _) => return Err(Errno::EAGAIN.into()),
                 (Step::Delegate(delegation, _in_order), _) => Box::pin(self.delegate(ctx, *delegation)).await,
                 (Step::Settle, _) => Box::pin(self.reclaim(gfid, false)).await?,
             }
         }
+    }
+
+    /// The queue of those that wait for the same range. `None` for an owner whose locks they may be waiting for.
+    fn queue(&self, ctx: &Context, lk: &Lk) -> Option<Arc<tokio::sync::Mutex<()>>> {
+        let is_first = self.ledger.lock().held_by(lk.gfid, &ctx.lk_owner).is_none();
+        let mut queues = self.queues.lock();
+        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        is_first.then(|| Arc::clone(queues.entry((lk.gfid, lk.flock.start, lk.flock.len)).or_default()))
     }
 
     async fn delegate(&self, ctx: &Context, delegation: Delegation) {

@@ -44,8 +44,9 @@ pub struct HeldLocks {
     ledger: Mutex<Ledger>,
     /// Wakes the task that reclaims locks.
     doubted: Arc<Notify>,
-    /// Wakes the requests that wait under a delegation.
+    /// Wakes the requests that wait in the mount.
     unlocked: Notify,
+    queues: Mutex<delegate::Queues>,
     me: Weak<Self>,
     sink: RwLock<Option<Arc<dyn UpcallSink>>>,
 }
@@ -58,6 +59,7 @@ impl HeldLocks {
             ledger: Mutex::default(),
             doubted: Arc::default(),
             unlocked: Notify::new(),
+            queues: Mutex::default(),
             me: Weak::clone(me),
             sink: RwLock::default(),
         });

@@ -19,12 +19,13 @@ struct Application {
 }
 
 impl Application {
-    async fn on(bricks: &[Arc<Brick>]) -> Self {
+    async fn on(bricks: &[Arc<Brick>], owner: u64) -> Self {
         let options =
             Options::new("v-replicate-0", (0..bricks.len()).map(|at| format!("v-client-{at}")).collect::<Vec<_>>());
         let set = Replicate::new(options, bricks.iter().map(|brick| brick.connect() as Arc<dyn Fops>).collect());
         let mount: Arc<dyn Fops> = HeldLocks::new(set);
-        let ctx = Context { lk_owner: LkOwner::from_u64(1), pid: Pid(7), thread: Some(Pid(7)), ..Context::default() };
+        let ctx =
+            Context { lk_owner: LkOwner::from_u64(owner), pid: Pid(7), thread: Some(Pid(7)), ..Context::default() };
         let create = Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name: "f".into(), xdata: None };
         let file = mount.fop(&ctx, create).await.unwrap();
         Self { mount, ctx, gfid: file.stat.gfid, fd: file.fd }
@@ -55,7 +56,7 @@ impl Application {
 
 async fn volume(replicas: usize) -> (Vec<Arc<Brick>>, Application, Application) {
     let bricks: Vec<_> = (0..replicas).map(|at| Brick::new(format!("v-client-{at}"))).collect();
-    let (one, two) = (Application::on(&bricks).await, Application::on(&bricks).await);
+    let (one, two) = (Application::on(&bricks, 1).await, Application::on(&bricks, 100).await);
     pause().await;
     (bricks, one, two)
 }
@@ -209,6 +210,22 @@ async fn the_processes_of_a_lone_host_lock_any_range_without_a_message() {
     bricks[0].clear_plan();
     pause().await;
     assert_eq!(bricks[0].locks_count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn processes_that_always_wait_for_each_other_get_a_delegation() {
+    cov_mark::check!(lock_granted_under_delegation);
+    let (_bricks, one, _two) = volume(2).await;
+    let work = async |owner| {
+        let mut process = one.fork();
+        process.ctx.lk_owner = LkOwner::from_u64(owner);
+        for _ in 0..20 {
+            process.lk(LockCmd::SetWait, LockType::Write).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            process.unlock().await;
+        }
+    };
+    tokio::join!(work(2), work(3), work(4));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Requests that are not answered early. Each waits for the changes that it depends on, and then goes to the layer below.
 
 use mortar_logic::changes::Change;
-use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Truncate};
+use mortar_types::fop::{AckReply, ChangeReply, Ftruncate, Lk, LockType, Truncate};
 use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Context, Errno, Exclusivity, Fd, Gfid, Iatt, Outcome, Reply, Request};
 use tokio::sync::oneshot;
@@ -31,6 +31,12 @@ impl Core {
             let mut state = self.state.lock();
             state.forget_what_changes(&request, effects.change.as_ref());
             let earlier_failure = state.take_failure(&request);
+            if ends_locks(&request)
+                && let Some(fd) = request.fd_mut().filter(|fd| !state.files.is_open_below(**fd))
+            {
+                // The open waits for the bricks, and the process may have locks through another fd.
+                *fd = Fd::ANONYMOUS;
+            }
             match state.files.translate(&mut request) {
                 // The bricks never opened the file, so there is nothing to close.
                 Err(_) if matches!(request, Request::Release(_)) => return Ok(AckReply { xdata: None }.into()),
@@ -81,7 +87,7 @@ impl Core {
         };
         match waited {
             // A close or an unlock must reach the layers below even if the wait failed.
-            Err(_) if matches!(request, Request::Flush(_) | Request::Release(_) | Request::Lk(_)) => Ok(synced),
+            Err(_) if ends_locks(request) || matches!(request, Request::Release(_)) => Ok(synced),
             waited => waited.map(|()| synced),
         }
     }
@@ -173,6 +179,10 @@ impl Opens {
         };
         Some(Self { gfid: request.gfid(), flags })
     }
+}
+
+const fn ends_locks(request: &Request) -> bool {
+    matches!(request, Request::Flush(_) | Request::Lk(Lk { kind: LockType::Unlock, .. }))
 }
 
 pub(super) fn opened_fd(reply: &Reply) -> Option<Fd> {

@@ -71,6 +71,8 @@ pub(crate) enum Step {
     Send,
     /// Ask for this delegation, and then call [`Ledger::delegated`].
     Delegate(Box<Delegation>, OwnedRwLockWriteGuard<()>),
+    /// Wait until the bricks have answered the other requests, which stand in the way of a delegation.
+    Drain,
     /// Wait until the file's delegation is in use or returned.
     Settle,
 }
@@ -111,11 +113,16 @@ impl Ledger {
     }
 
     fn ask_for_delegation(&mut self, lk: &Lk, flock: &Flock, now: Instant) -> Option<Step> {
-        let demand = self.demands.get(&lk.gfid).filter(|demand| demand.in_flight == 0 && !demand.rests(now))?;
+        let demand = self.demands.get(&lk.gfid).filter(|demand| !demand.rests(now))?;
         let wanted = cover(demand.recent(now)?.clone(), flock);
         let is_unfit = |file: &FileLocks| file.is_incomplete || file.held.len() >= LOCKS_MAX / 2;
-        if lk.cmd == LockCmd::Get || self.troubled.contains(&lk.gfid) || self.file(lk.gfid).is_some_and(is_unfit) {
+        if self.troubled.contains(&lk.gfid) || self.file(lk.gfid).is_some_and(is_unfit) {
             return None;
+        }
+        if demand.in_flight > 0 {
+            // The other requests may be waiting for this owner's locks.
+            let may_wait = lk.cmd == LockCmd::SetWait && self.held_by(lk.gfid, &flock.owner).is_none();
+            return may_wait.then_some(Step::Drain);
         }
         let file = self.files.entry(lk.gfid).or_default();
         let in_order = Arc::clone(&file.order).try_write_owned().ok()?;

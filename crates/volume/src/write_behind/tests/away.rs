@@ -1,5 +1,6 @@
 //! Changes that meet a broken connection, or a disk that does not answer.
 
+use mortar_types::fop::{Flock, Lk, LockCmd, LockType};
 use mortar_types::open_flags::O_APPEND;
 
 use super::*;
@@ -162,4 +163,19 @@ async fn an_fsync_waits_for_no_other_file() {
     setting.slow.flows.notify_waiters();
     setting.behind.all_done().await;
     assert_eq!(&setting.contents("a").await[..], b"somewhere else");
+}
+
+/// The layer above waits after ENOTCONN, and would pass EBADF on to the application.
+#[tokio::test]
+async fn the_fd_of_an_open_that_waits_for_the_bricks_is_no_bad_fd() {
+    let setting = Setting::new();
+    setting.warm_up().await;
+    setting.slow.connection.cut_before_answer_to(FopKind::Create);
+    let (gfid, fd) = setting.create("a").await.unwrap();
+    setting.loses_connection().await;
+    for kind in [LockType::Write, LockType::Unlock] {
+        let flock = Flock { kind, whence: 0, start: 0, len: 0, pid: 7, owner: ctx().lk_owner };
+        let lock = Lk { gfid, fd, cmd: LockCmd::Set, kind, flock, xdata: None };
+        assert_eq!(setting.layer.fop(&ctx(), lock).await, Err(Errno::ENOTCONN.into()));
+    }
 }
