@@ -92,7 +92,11 @@ impl Plan {
             !is_among(&settings.without) && if settings.work.is_empty() { drawn } else { is_among(&settings.work) }
         };
         let works = WORKS.iter().filter(|work| setup.sharded || !work.has(Trait::Sharded)).filter(is_chosen).collect();
-        Self { round, setup, blows, timing, delay, works, hosts, seed }
+        let mut plan = Self { round, setup, blows, timing, delay, works, hosts, seed };
+        if plan.starts_older() {
+            plan.works.retain(|work| !work.has(Trait::Deadlocks));
+        }
+        plan
     }
 
     pub(crate) fn has(&self, mark: Mark) -> bool {

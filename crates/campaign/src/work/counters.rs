@@ -28,6 +28,7 @@ pub(super) const UPGRADES: Work = Work {
     name: "lock-upgrades",
     about: "A counter whose hosts turn a read lock into a write lock",
     share: 0.2,
+    traits: &[Trait::Locks, Trait::Deadlocks],
     run: run_upgrades,
     ..SHORT
 };
@@ -54,7 +55,7 @@ pub(super) const CROSSED: Work = Work {
     about: "Two files that hosts lock in any order, so that they deadlock",
     share: 0.2,
     run: run_crossed,
-    ..SHORT
+    ..UPGRADES
 };
 
 const COUNTERS: u64 = 6;

@@ -1,5 +1,6 @@
-//! All hosts append to one log, whose lines are a set.
+//! All hosts append to one log, whose lines are a set. If each host repeats one line, their numbers are registers.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 
@@ -20,15 +21,37 @@ pub(super) const WORK: Work = Work {
     audit,
 };
 
+pub(super) const EQUAL_LINES: Work = Work {
+    name: "equal-lines",
+    about: "A shared log to which each host appends the same line again and again",
+    share: 0.3,
+    run: run_equal,
+    audit: audit_equal,
+    ..WORK
+};
+
 const LOG: &str = "log";
 
 fn run(worker: &Worker) {
     let mut log = KeptOpen::default();
-    let open = || File::options().append(true).open(LOG).context("open");
     worker.repeat(0, 0.06, |number, _| {
         let line = format!("{}-{number}", worker.job.host);
         worker.ledger.record(Call::Add(line.clone()), || log.with(open, |file| append(file, &line)));
     });
+}
+
+fn run_equal(worker: &Worker) {
+    let (host, mut log, mut knows_count) = (&worker.job.host, KeptOpen::default(), true);
+    worker.repeat(0, 0.06, |count, _| {
+        if knows_count {
+            let appended = || log.with(open, |file| append(file, host)).inspect_err(|_| knows_count = false);
+            worker.ledger.record(Call::Write(host.clone(), count), appended);
+        }
+    });
+}
+
+fn open() -> Result<File> {
+    File::options().append(true).open(LOG).context("open")
 }
 
 fn append(mut file: &File, line: &str) -> Result<Answer> {
@@ -38,7 +61,17 @@ fn append(mut file: &File, line: &str) -> Result<Answer> {
 }
 
 fn audit(_: &Worker) -> Result<Answer> {
+    lines().map(Answer::Items)
+}
+
+fn audit_equal(_: &Worker) -> Result<Answer> {
+    let mut counts = BTreeMap::new();
+    lines()?.into_iter().for_each(|host| *counts.entry(host).or_default() += 1);
+    Ok(Answer::Registers(counts))
+}
+
+fn lines() -> Result<Vec<String>> {
     // A power cut may leave zeros in the place of an append that was not synced.
     let text = String::from_utf8_lossy(&fs::read(LOG).context("read")?).replace('\0', "");
-    Ok(Answer::Items(text.lines().map(str::to_owned).collect()))
+    Ok(text.lines().map(str::to_owned).collect())
 }

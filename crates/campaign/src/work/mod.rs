@@ -2,6 +2,7 @@
 
 mod counters;
 mod files;
+mod listings;
 mod log;
 mod mail;
 mod pages;
@@ -29,6 +30,8 @@ pub(crate) static WORKS: &[Work] = &[
     counters::LONE,
     counters::CROSSED,
     regrow::WORK,
+    log::EQUAL_LINES,
+    listings::WORK,
 ];
 
 #[derive(Debug)]
@@ -51,6 +54,8 @@ pub(crate) struct Work {
 pub(crate) enum Trait {
     /// It takes locks, which a host may lose when it is cut off.
     Locks,
+    /// Its hosts wait for each other until one gets EDEADLK, which older bricks do not give.
+    Deadlocks,
     /// Its operations take long on purpose.
     Lingers,
     /// It runs only on sharded volumes.

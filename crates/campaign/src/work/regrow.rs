@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use super::files::{create_synced, open, write_synced};
 use super::{Trait, Work};
-use crate::ledger::Answer;
+use crate::ledger::{Answer, Call};
 use crate::worker::Worker;
 
 pub(super) const WORK: Work = Work {
@@ -16,7 +16,7 @@ pub(super) const WORK: Work = Work {
     share: 1.0,
     traits: &[Trait::Sharded],
     prepare,
-    run: |_| (),
+    run,
     audit,
 };
 
@@ -27,6 +27,15 @@ const LAST_BYTE: u64 = 5 << 20;
 fn prepare(_: &Worker) -> Result<()> {
     create_synced(IMAGE, b"")?;
     write_synced(&open(IMAGE)?, b"x", LAST_BYTE).map(drop)
+}
+
+/// Reads the first byte, which lies in a hole.
+fn run(worker: &Worker) {
+    worker.ledger.record(Call::Read(IMAGE.to_owned()), || {
+        let mut byte = [0];
+        open(IMAGE)?.read_at(&mut byte, 0).context("read")?;
+        Ok(Answer::Value(byte[0].into()))
+    });
 }
 
 fn audit(_: &Worker) -> Result<Answer> {
