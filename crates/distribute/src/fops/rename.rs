@@ -306,7 +306,7 @@ impl Run<'_> {
                 links::force_link(root, set.get(at), (*parent, name), &sides.source.stat, &sides.source_cached).await?;
             }
             RenameStep::HardLink { at } => {
-                self.mark(at, Some(pair.old.clone()), self.places.target_hashed).await;
+                self.mark(at, Some(pair.old.clone()), self.places.target_hashed).await?;
                 let xdata = Dict::new()
                     .with(keys::FORCE_REPLACE, Value::str("yes"))
                     .with(keys::INTERNAL_FOP, Value::str("yes"))
@@ -318,7 +318,8 @@ impl Run<'_> {
             RenameStep::Rename { at } => {
                 let Places { target_cached, source_cached, .. } = *self.places;
                 if let Some(apart) = target_cached.filter(|cached| ![at, source_cached].contains(cached)) {
-                    self.mark(at, None, apart).await;
+                    // A lookup needs only the proof, which lies where the rename is sent.
+                    drop(self.mark(at, None, apart).await);
                 }
                 let reply = rename_at(ctx, set.get(at), request, sides).await?;
                 // The first reply counts: it comes from where the data is.
@@ -329,13 +330,14 @@ impl Run<'_> {
     }
 
     /// Marks the renamed file and the replaced one, or their link files.
-    async fn mark(&self, renamed_at: SubvolId, old: Option<(Gfid, Bytes)>, replaced_at: SubvolId) {
+    async fn mark(&self, renamed_at: SubvolId, old: Option<(Gfid, Bytes)>, replaced_at: SubvolId) -> Outcome<()> {
         let Self { root, pair, sides, .. } = *self;
-        let Some((target, _)) = &sides.target else { return };
+        let Some((target, _)) = &sides.target else { return Ok(()) };
         let (set, replaced) = (&pair.old_dir.set, target.stat.gfid);
         let [proof, doubt] = [old, None].map(|old| Mark { replaced, new: pair.new.clone(), old });
         let proof = proof.put(root, set.get(renamed_at), sides.source.stat.gfid);
-        futures::future::join(proof, doubt.put(root, set.get(replaced_at), replaced)).await;
+        let (proof, doubt) = futures::future::join(proof, doubt.put(root, set.get(replaced_at), replaced)).await;
+        proof.and(doubt)
     }
 
     /// The file's attributes as they are now, with those of the directories from the steps.

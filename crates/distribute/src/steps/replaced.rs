@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::{LookupReply, Removexattr, Setxattr};
-use mortar_types::{Context, Dict, Gfid, SubvolId, Value};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolId, Value};
 
 use crate::state::memory::Name;
 use crate::state::subvols::{Replies, Subvol};
@@ -38,14 +38,17 @@ impl Mark {
         self.old.iter().chain([&self.new]).any(|(parent, name)| (*parent, name) == place)
     }
 
-    pub(crate) async fn put(&self, root: &Context, at: &Subvol, gfid: Gfid) {
+    pub(crate) async fn put(&self, root: &Context, at: &Subvol, gfid: Gfid) -> Outcome<()> {
         let mut value = [&self.replaced.0[..], &self.new.0.0, &self.new.1].concat();
         if let Some((parent, name)) = &self.old {
             value.extend([&b"/"[..], &parent.0, name].concat());
         }
         let dict = Some(Dict::new().with(XATTR, Value::ptr(value)));
-        // An inode without room for another xattr must still be renamed.
-        drop(at.fop(root, Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() }).await);
+        match at.fop(root, Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() }).await {
+            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            // An inode without room for another xattr must still be renamed.
+            _ => Ok(()),
+        }
     }
 
     pub(crate) async fn clear(root: &Context, at: &Subvol, gfid: Gfid) {

@@ -82,7 +82,6 @@ impl Maker<'_> {
                     return Ok(Made::Moved);
                 }
                 if self.is_renamed(&theirs) && self.move_here(sink).await.is_ok() {
-                    cov_mark::hit!(heal_completes_a_rename);
                     // Not earlier: the heal of the former name knows it by the older time.
                     self.session.raise_ctime(sink, &theirs, self.model.stat.ctime).await?;
                     return Ok(Made::Moved);

@@ -1,12 +1,14 @@
 //! The heals that a mount makes when an application meets unequal copies.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_heal::ReplicaSet;
 use mortar_heal::hook::Healer;
 use mortar_logic::heal::Resolve;
 use mortar_types::fop::Lookup;
-use mortar_types::{Context, Dict, Errno, Gfid, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fops, Gfid, Value, keys};
+use mortar_volume::utime::Utime;
 
 use crate::bricks::Cluster;
 use crate::files::Files;
@@ -103,7 +105,9 @@ async fn a_rename_that_a_dying_client_has_sent_to_one_copy_is_completed_by_a_loo
     files.create("f", b"old").await.unwrap();
     files.create("draft", b"new").await.unwrap();
     cluster.client.replicate.quiesce().await;
-    Files(&(std::sync::Arc::clone(&cluster.healer[0]) as _)).rename("draft", "f").await.unwrap();
+    let one_copy: Arc<dyn Fops> =
+        Utime::new("utime".to_owned(), false, Arc::clone(&cluster.healer[0]) as Arc<dyn Fops>);
+    Files(&one_copy).rename("draft", "f").await.unwrap();
     attach(&cluster, Resolve::Leave);
     assert_eq!(files.read("f").await.as_deref(), Ok(&b"new"[..]));
     assert_eq!(look(&cluster, "draft").await, Err(Errno::ENOENT));
