@@ -43,6 +43,11 @@ impl Attributes {
         (self.uid, self.gid, self.mode) == (other.uid, other.gid, other.mode) && self.xattrs == other.xattrs
     }
 
+    fn sharded_size(&self) -> Option<i64> {
+        let (_, value) = self.xattrs.iter().find(|(name, _)| name == keys::XATTR_SHARD_FILE_SIZE)?;
+        value.first_chunk().copied().map(i64::from_be_bytes)
+    }
+
     /// The attributes without distribute's xattrs of a directory.
     fn without_layout(&self) -> Self {
         let mut rest = self.clone();
@@ -104,7 +109,11 @@ pub fn decide(
         return settle(locked, copies, resolve);
     }
     let witnesses = sources.filter(|child| direction.witness[child] != 0);
-    let Some(source) = witnesses.first().or_else(|| sources.first()) else { return MetadataDecision::SplitBrain };
+    // A client that has read a size which reached one copy only has not stored it again after its own writes.
+    let longest = sources.with_max(|child| copies[child].as_ref().and_then(Attributes::sharded_size));
+    let Some(source) = witnesses.and(longest).first().or_else(|| longest.first()) else {
+        return MetadataDecision::SplitBrain;
+    };
     let is_like_source = |child: SubvolId| match (&copies[child], &copies[source]) {
         (Some(copy), Some(model)) => copy.is_like(model),
         _ => false,
@@ -200,6 +209,19 @@ mod tests {
         let matrix = Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 0]);
         let MetadataDecision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
         assert_eq!((plan.source, plan.sinks, plan.unmarked_sinks), (SubvolId(0), only(1), only(1)));
+    }
+
+    #[test]
+    fn the_larger_size_of_a_sharded_file_wins_unless_its_copy_is_accused() {
+        let copies = [0_i64, 4096].map(|size| {
+            let xattrs = vec![(keys::XATTR_SHARD_FILE_SIZE.to_owned(), size.to_be_bytes().to_vec().into())];
+            Some(Attributes { xattrs, ..Attributes::default() })
+        });
+        for (accusations, source) in [(0, 1), (1, 0)] {
+            let matrix = Matrix::from_rows(&[&[0, accusations], &[0, 0]], &[1, 1]);
+            let MetadataDecision::Heal(plan) = check(&matrix, &copies) else { panic!("must heal") };
+            assert_eq!(plan.source, SubvolId(source));
+        }
     }
 
     #[test]

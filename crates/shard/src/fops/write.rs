@@ -77,6 +77,7 @@ async fn append(
     if let Some(range) = earlier.filter(|range| range.end <= start)
         && is_stored(target, &range, &request.data).await?
     {
+        turn.grow_to(range.end).await?;
         return Ok((range, turn.base));
     }
     *in_doubt.lock() = None;

@@ -88,6 +88,8 @@ pub(crate) struct FileMemory {
     pub(crate) is_payment_due: bool,
     /// The caches above may hold contents of pieces, and a timer will recall them.
     pub(crate) is_shown: bool,
+    /// The last change of the size has failed. It may have reached only the copy that this client reads.
+    pub(crate) is_size_in_doubt: bool,
     /// This client has tried to correct the count of blocks.
     pub(crate) is_recounted: bool,
     /// When this client made the file, if none of its changes has failed since.

@@ -79,7 +79,8 @@ impl<'a> Target<'a> {
     }
 
     async fn grow_once(self, end: u64, has_new_piece: bool) -> Outcome<Base> {
-        let is_enough = || self.remembered_base().filter(|base| base.size() >= end && !has_new_piece);
+        let must_store = || has_new_piece || self.file.memory.lock().is_size_in_doubt;
+        let is_enough = || self.remembered_base().filter(|base| base.size() >= end && !must_store());
         if let Some(base) = is_enough() {
             return Ok(base);
         }
@@ -99,7 +100,7 @@ impl<'a> Target<'a> {
             Ok(turn) => turn?,
             Err(base) => return Ok(base),
         };
-        if wanted > turn.base.size() || has_new_piece {
+        if wanted > turn.base.size() || must_store() {
             turn.grow_to(wanted).await?;
         }
         Ok(turn.base)
@@ -187,6 +188,7 @@ impl SizeTurn<'_> {
             if !replaced.as_ref().is_err_and(|failure| failure.errno == Belief::FENCED) {
                 memory.owed.blocks -= owed;
             }
+            memory.is_size_in_doubt = replaced.is_err();
             memory.size_changed();
         }
         let missed = sizing.missed(before, replaced?, totals);

@@ -43,3 +43,16 @@ async fn a_refused_size_loses_no_blocks() {
     let other = volume.client();
     assert_eq!(other.stat(file.0).await.blocks, other.stat(plain).await.blocks);
 }
+
+/// The first change may have reached only the copy that the client reads.
+#[tokio::test]
+async fn a_size_whose_reply_was_lost_is_stored_again() {
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    for flags in [O_RDWR, O_RDWR | O_APPEND] {
+        let file = client.open(client.put(&format!("f{flags}"), 0).await, flags).await;
+        client.take_kinds();
+        client.despite(&[After(Fxattrop)], client.write(file, 0, b"x")).await.unwrap();
+        assert_eq!(client.take_kinds().into_iter().filter(|kind| *kind == Fxattrop).count(), 2);
+    }
+}
