@@ -30,6 +30,11 @@ pub trait Witness: Send + Sync {
     /// Fences a child: from now on no client may work with it alone. Fails with EROFS when it has changes that the other child
     /// misses.
     async fn fence(&self, child: SubvolId) -> Result<(), Errno>;
+
+    /// Whether it refuses every fence, so that a refusal says nothing about the copies.
+    fn abstains(&self) -> bool {
+        false
+    }
 }
 
 /// What the witness has last said about a child.
@@ -56,6 +61,11 @@ impl Fences {
     pub(crate) fn set_witness(&self, witness: Arc<dyn Witness>) {
         // The first witness stays: a layer belongs to one pool.
         let _ = self.witness.set(witness);
+    }
+
+    /// See [`Witness::abstains`].
+    pub(crate) fn abstains(&self) -> bool {
+        self.witness.get().is_some_and(|witness| witness.abstains())
     }
 
     /// Before an operation: fences the children that cannot take part.

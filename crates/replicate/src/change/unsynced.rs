@@ -431,6 +431,8 @@ impl Unsynced {
         if forgotten.is_kept() && self.changelogs.fences.fence(forgotten.by()).await.is_err() {
             // Only the fenced copy is sure to have the changes, and its word does not count.
             forgotten.keep_nowhere();
+            // A lead's clients remember the same changes, and accuse in its place.
+            evidence.is_handed_on |= self.changelogs.fences.abstains();
         }
         match evidence.loss(&forgotten, witnesses, self.fds.next_fd()) {
             Some(loss) => self.losses.note(gfid, loss),

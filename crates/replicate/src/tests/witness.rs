@@ -130,3 +130,27 @@ async fn a_fenced_brick_does_not_answer_a_lookup_that_has_lost_the_other_one() {
     volume.bricks[1].set_plan(|_| Fault::Die);
     assert_eq!(client.lookup(Gfid::ROOT, "removed").await.unwrap_err().errno, Quorum::ERRNO);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lead_that_may_fence_nothing_reports_no_loss_while_one_copy_has_the_change() {
+    struct Abstaining;
+    #[async_trait]
+    impl Witness for Abstaining {
+        async fn fence(&self, _child: SubvolId) -> Result<(), Errno> {
+            Err(Errno::EROFS)
+        }
+
+        fn abstains(&self) -> bool {
+            true
+        }
+    }
+    for (witness, is_synced) in [(Arc::new(Abstaining) as Arc<dyn Witness>, true), (Arc::new(Refusing), false)] {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        client.layer.set_witness(witness);
+        let file = client.file("f").await;
+        client.write(file, 0, "x").await.unwrap();
+        super::lost::lose_power(&volume, &[1]).await;
+        assert_eq!(client.fsync(file).await.is_ok(), is_synced);
+    }
+}

@@ -22,4 +22,8 @@ impl Witness for FencesNothing {
     async fn fence(&self, _: SubvolId) -> Result<(), Errno> {
         Err(Errno::EROFS)
     }
+
+    fn abstains(&self) -> bool {
+        true
+    }
 }
