@@ -254,10 +254,15 @@ impl Order {
             let missing = missing.names_in(node).into_iter();
             steps.extend(missing.map(|name| Step::drop_name(recalled.gfid, node, name)));
         }
+        let is_directory =
+            || nodes.believed_names(node, now).iter().any(|place| nodes.directory_told_at(place).is_some());
         // `is_unknown`: the kernel has dropped the node, or is about to create it from an answer that it has just
         // received. In that case it holds the directory's lock, and dropping the name waits for it.
         let doubt = match recalled.flags {
-            flags if is_unknown || flags & up::RENAME != 0 => Doubt::Gone,
+            flags if flags & up::RENAME != 0 => Doubt::Gone,
+            // A process may be entering the directory, and getcwd(3) fails below a dropped name.
+            flags if is_unknown && expires && is_directory() && flags & up::NLINK == 0 => Doubt::Unwatched,
+            _ if is_unknown => Doubt::Gone,
             flags if flags & up::NLINK != 0 => Doubt::Links,
             flags if flags & (Recalled::FORGET | up::EXPLICIT_LOOKUP) != 0 => Doubt::Unwatched,
             _ => return,
