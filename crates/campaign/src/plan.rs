@@ -94,7 +94,10 @@ impl Plan {
         let works = WORKS.iter().filter(|work| setup.sharded || !work.has(Trait::Sharded)).filter(is_chosen).collect();
         let mut plan = Self { round, setup, blows, timing, delay, works, hosts, seed };
         if plan.starts_older() {
-            plan.works.retain(|work| !work.has(Trait::Deadlocks));
+            // Older bricks cannot tell a host that its lock has had another owner meanwhile.
+            let is_harmless = |event: &&Event| event.has(Mark::NeedsOlder) || event.harm == Harm::Nothing;
+            let unfit = if pair.iter().all(is_harmless) { Trait::Deadlocks } else { Trait::Locks };
+            plan.works.retain(|work| !work.has(unfit));
         }
         plan
     }

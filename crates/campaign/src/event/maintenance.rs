@@ -35,7 +35,8 @@ pub(super) fn upgrade(stage: &Stage) -> Result<()> {
         cluster.bring_up(server)?;
     }
     stage.under_way();
-    insist(cluster.settings.patience(), || cluster.admin("mortar --mode=script pool upgrade")).map(drop)
+    // It waits for a heal after each brick, and goes on where it was when it is run again.
+    insist(3 * cluster.settings.patience(), || cluster.admin("mortar --mode=script pool upgrade")).map(drop)
 }
 
 pub(super) fn full_heal(stage: &Stage) -> Result<()> {
