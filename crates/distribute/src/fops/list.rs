@@ -267,7 +267,6 @@ async fn check_doubted_links(ctx: &Context, at: &Arc<Subvol>, parent: Gfid, entr
         let lookup = Lookup { parent, name: entry.entry.name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
         match at.fop(&Context::internal(ctx.pid), lookup).await {
             Ok(found) if !linkto::may_be_link(&found.stat) => {
-                cov_mark::hit!(stale_link_file_is_listed_as_the_file);
                 (entry.stat.mode, entry.xdata) = (found.stat.mode, None);
                 Ok(())
             }

@@ -471,3 +471,31 @@ async fn a_rename_over_a_file_on_another_subvolume_is_made_wholly_or_not_at_all(
         assert_eq!(other.content(dir, &new).await.unwrap(), if is_made { old } else { new }, "case {case}");
     }
 }
+
+/// Power cuts can leave a directory so that the subvolume of each of its two names has the other one.
+#[tokio::test]
+async fn a_directory_whose_names_point_to_each_other_keeps_one_with_all_files() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let mut homes = [None, None];
+    for name in many(16) {
+        client.mkdir(ROOT, &name).await.unwrap();
+        let home = usize::from(volume.bricks[1].xattr(&name, keys::XATTR_DHT_MDS).is_some());
+        client.rmdir(ROOT, &name).await.unwrap();
+        homes[home] = Some(name);
+    }
+    let [first, second] = homes.map(Option::unwrap);
+    let dir = client.mkdir(ROOT, &first).await.unwrap();
+    for name in many(9) {
+        client.put(dir, &name).await;
+    }
+    let (old_name, new_name) = (first.clone().into(), second.into());
+    let rename = Rename { old_parent: ROOT, new_parent: ROOT, old_name, new_name, xdata: None };
+    (&*client.connections[0] as &dyn Fops).fop(&client.ctx, rename).await.unwrap();
+    let other = volume.client_with(mortar_distribute::Options { lookup_optimize: false, ..Default::default() });
+    assert_eq!(other.lookup(ROOT, &first).await.unwrap().stat.gfid, dir);
+    assert_eq!((other.list(ROOT).await, other.list(dir).await.len()), (vec![first], 9));
+}

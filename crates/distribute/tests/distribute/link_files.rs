@@ -1,8 +1,11 @@
 //! Files that are found only through a link file.
 
+use std::sync::Arc;
+
+use mortar_logic::distribute::linkto;
 use mortar_logic::shard::{PIECES, PIECES_NAME};
 use mortar_types::fop::{Mkdir, Unlink};
-use mortar_types::{Dict, Fops as _, Gfid, Value, keys};
+use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Reply, Request, Value, keys};
 
 use crate::bricks::{Volume, many};
 use crate::can_run;
@@ -66,4 +69,47 @@ async fn a_listed_file_is_found_and_gets_its_link_file_back() {
     assert!(client.list(dir).await.contains(&name));
     assert_eq!(client.content(dir, &name).await.unwrap(), "new");
     assert_eq!(volume.where_is(&format!("d/{name}")).1, [link]);
+}
+
+/// Lists files as a replica set does from a doubted copy that has missed the end of their moves.
+struct StaleListing(Arc<dyn Fops>);
+
+#[async_trait::async_trait]
+impl Fops for StaleListing {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let mut reply = self.0.call(ctx, request).await?;
+        if let Reply::ReaddirpReply(page) = &mut reply {
+            for entry in page.entries.iter_mut().filter(|entry| entry.stat.is_regular()) {
+                (entry.stat.gfid, entry.stat.mode) = (Gfid::NULL, entry.stat.mode & !0o7777 | linkto::MODE);
+                entry.xdata = Some(Dict::new().with(keys::XATTR_DHT_LINKTO, linkto::value("v-client-0")));
+            }
+        }
+        Ok(reply)
+    }
+
+    fn is_up(&self) -> bool {
+        self.0.is_up()
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+}
+
+#[tokio::test]
+async fn a_copy_that_has_missed_a_move_hides_no_name() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let dir = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    for name in many(16) {
+        client.put(dir, &name).await;
+    }
+    assert!(many(16).iter().any(|name| volume.where_is(&format!("d/{name}")).0 == [1]));
+    let mut subvolumes = client.layer.subvolumes();
+    subvolumes[1] = Arc::new(StaleListing(Arc::clone(&subvolumes[1])));
+    client.layer.reconfigure(subvolumes, client.layer.options());
+    assert_eq!(client.list(dir).await.len(), 16);
 }

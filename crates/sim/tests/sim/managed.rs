@@ -67,12 +67,6 @@ fn a_copy_that_has_missed_a_move_swallows_no_write() {
 }
 
 #[test]
-fn a_copy_that_has_missed_a_move_hides_no_name() {
-    cov_mark::check!(stale_link_file_is_listed_as_the_file);
-    check(GROWING, [334, 410]);
-}
-
-#[test]
 fn no_line_is_appended_by_the_size_of_a_stale_copy() {
     cov_mark::check!(recall_has_overtaken_a_lookup);
     cov_mark::check!(stale_copy_has_gone_during_a_lookup);

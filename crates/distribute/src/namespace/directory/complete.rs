@@ -181,7 +181,9 @@ impl Directories {
         let missing = |id: SubvolId| matches!(view.layout.slots()[id], LayoutSlot::Missing);
         let elsewhere = set.each(missing, |_, subvol| async move { place_on(root, &subvol, gfid).await }).await;
         let elsewhere = elsewhere.map(|_, place| place.clone().flatten());
-        if let Some((parent, name)) = &elsewhere[hashed] {
+        if let Some((parent, name)) = &elsewhere[hashed]
+            && !self.is_disowned(root, (*parent, name), &view).await
+        {
             // The directory was renamed, and the subvolumes that still have it under this name missed the rename.
             drop(held);
             return match heals {
@@ -218,6 +220,13 @@ impl Directories {
         heal::copy_xattrs(timeless, set, gfid, keeper, missing).await;
         let replies = look_everywhere(root, set, &nameless(gfid), None).await;
         Ok(View::new(replies, None))
+    }
+
+    /// Whether the subvolume to which another name of a directory hashes has it under the name of `view` instead. After a
+    /// power cut each of two names can point to the other one in this way.
+    async fn is_disowned(&self, root: &Context, (parent, name): (Gfid, &Bytes), view: &View) -> bool {
+        let home = self.read_locked(root, parent).await.and_then(|dir| dir.home_of(name));
+        home.is_ok_and(|home| view.reply(home).is_some())
     }
 
     /// Writes a layout where there is none or a torn one, with the layout locked on every subvolume. `None`: the
