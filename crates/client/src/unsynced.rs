@@ -14,6 +14,8 @@ const COMMITTED_AFTER: Duration = Duration::from_secs(60);
 pub(super) struct Unsynced {
     /// When each inode was last changed.
     changed: HashMap<Gfid, Instant>,
+    /// The directory in which a link or a rename has given each file a name, and when. A sync of either one stores it.
+    named: HashMap<Gfid, (Gfid, Instant)>,
     /// The inodes that may have lost changes, with the fds that were open then and have not been told.
     lost: HashMap<Gfid, Vec<Fd>>,
 }
@@ -49,6 +51,9 @@ impl Unsynced {
             if self.changed.get(&gfid).is_some_and(|at| *at <= used.began) {
                 self.changed.remove(&gfid);
             }
+            if self.named.get(&gfid).is_some_and(|(_, at)| *at <= used.began) {
+                self.named.remove(&gfid);
+            }
             if used.is_sync {
                 return self.report(gfid, fd);
             }
@@ -58,10 +63,14 @@ impl Unsynced {
             }
             return Ok(());
         }
-        if self.changed.len() == self.changed.capacity() {
-            self.changed.retain(|_, at| now < *at + COMMITTED_AFTER);
-            self.changed.reserve(self.changed.len());
-        }
+        drop_committed(&mut self.changed, now, |at| *at);
+        drop_committed(&mut self.named, now, |(_, at)| *at);
+        let named = match &*reply {
+            Reply::EntryReply(made) => Some(made.stat.gfid),
+            Reply::RenameReply(renamed) => Some(renamed.stat.gfid),
+            _ => None,
+        };
+        self.named.extend(named.zip(used.changes[0]).map(|(gfid, dir)| (gfid, (dir, now))));
         let created = if let Reply::CreateReply(created) = &*reply { Some(created.stat.gfid) } else { None };
         let changed = used.changes.into_iter().chain([created.filter(|_| !says(keys::FIRST_SYNC))]);
         self.changed.extend(changed.flatten().map(|gfid| (gfid, now)));
@@ -72,6 +81,8 @@ impl Unsynced {
     pub(super) fn power_cut(&mut self, heard: Instant, open: impl Iterator<Item = (Gfid, Fd)>) {
         self.changed.retain(|_, at| heard < *at + COMMITTED_AFTER);
         let mut lost: HashMap<Gfid, Vec<Fd>> = self.changed.drain().map(|(gfid, _)| (gfid, Vec::new())).collect();
+        self.named.retain(|_, (dir, at)| lost.contains_key(dir) && heard < *at + COMMITTED_AFTER);
+        lost.extend(self.named.drain().map(|(gfid, _)| (gfid, Vec::new())));
         for (gfid, fd) in open {
             lost.entry(gfid).and_modify(|untold| untold.push(fd));
         }
@@ -93,9 +104,17 @@ impl Unsynced {
     }
 }
 
+/// Drops the old changes of a table that would have to grow.
+fn drop_committed<T>(changes: &mut HashMap<Gfid, T>, now: Instant, made_at: fn(&T) -> Instant) {
+    if changes.len() == changes.capacity() {
+        changes.retain(|_, change| now < made_at(change) + COMMITTED_AFTER);
+        changes.reserve(changes.len());
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use mortar_types::fop::{AckReply, Fsync, Write};
+    use mortar_types::fop::{AckReply, EntryReply, Fsync, Fsyncdir, Link, Write};
 
     use super::*;
 
@@ -108,6 +127,20 @@ mod tests {
 
     fn fsync(fd: i64) -> Fsync {
         Fsync { gfid: FILE, fd: Fd(fd), datasync: 0, xdata: None }
+    }
+
+    #[test]
+    fn a_file_is_told_of_a_new_name_unless_its_directory_was_synced() {
+        for is_synced in [false, true] {
+            let (mut unsynced, stat) = (Unsynced::default(), mortar_types::Iatt { gfid: FILE, ..Default::default() });
+            let link = Link { gfid: FILE, new_parent: Gfid::ROOT, new_name: "new".into(), xdata: None };
+            let reply = EntryReply { stat, preparent: stat, postparent: stat, xdata: None };
+            unsynced.answered(&DiskUse::of(&link.into()).unwrap(), &mut reply.into(), Instant::now()).unwrap();
+            let sync = Fsyncdir { gfid: Gfid::ROOT, fd: Fd(2), datasync: 0, xdata: None };
+            assert!(!is_synced || succeeds(&mut unsynced, sync));
+            unsynced.power_cut(Instant::now(), [(FILE, Fd(1))].into_iter());
+            assert_eq!(succeeds(&mut unsynced, fsync(1)), is_synced);
+        }
     }
 
     #[test]

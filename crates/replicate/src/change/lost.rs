@@ -11,6 +11,12 @@ use bytes::Bytes;
 use mortar_logic::replicate::unsynced::{Forgotten, Lost};
 use mortar_types::{ChildSet, Fd, Gfid};
 use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::unsynced::COMMITTED_AFTER;
+
+/// Stands for the inodes for which there was no room. Their loss concerns the sync of every file.
+pub(super) const ANY_INODE: Gfid = Gfid::NULL;
 
 /// Limits the inodes whose loss is remembered. Beyond it, those that were reported make room.
 const INODES_MAX: usize = 131_072;
@@ -57,6 +63,7 @@ impl Evidence {
 
 struct Record {
     loss: Loss,
+    at: Instant,
     told: Vec<Fd>,
 }
 
@@ -68,23 +75,30 @@ impl Record {
     }
 }
 
+/// The name that a link or a rename has given a file.
+struct NewName {
+    dir: Gfid,
+    name: Bytes,
+    at: Instant,
+}
+
 #[derive(Default)]
 pub(crate) struct Losses {
     records: Mutex<HashMap<Gfid, Record>>,
-    /// The directory and the name that each inode of the records' names should have. Lock this after `records`.
-    places: Mutex<HashMap<Gfid, (Gfid, Bytes)>>,
+    /// The new names of files that have not been synced since. Lock this after `records`.
+    places: Mutex<HashMap<Gfid, NewName>>,
     /// A loss has been reported since a full table was last searched for such records. Changed under the lock.
     has_told: AtomicBool,
 }
 
 impl Losses {
-    pub(crate) fn note(&self, gfid: Gfid, mut loss: Loss) {
+    pub(crate) fn note(&self, mut gfid: Gfid, mut loss: Loss) {
         let mut records = self.records.lock();
         if records.len() >= INODES_MAX && self.has_told.swap(false, Ordering::Relaxed) {
             records.retain(|_, record| record.told.is_empty());
         }
         match records.remove(&gfid) {
-            Some(Record { loss: earlier, told }) if told.is_empty() => {
+            Some(Record { loss: earlier, told, .. }) if told.is_empty() => {
                 loss.is_everywhere |= earlier.is_everywhere;
                 loss.names = loss.names.zip(earlier.names).map(|(mut names, mut earlier)| {
                     earlier.retain(|(name, _)| names.iter().all(|(newer, _)| newer != name));
@@ -92,22 +106,26 @@ impl Losses {
                     names
                 });
             }
-            None if records.len() >= INODES_MAX => {
-                tracing::error!(%gfid, "unsynced changes may be lost, and no fsync will report it: too many losses are unreported");
-                return;
-            }
+            None if records.len() >= INODES_MAX => (gfid, loss.names) = (ANY_INODE, None),
             _ => {}
         }
-        let mut places = self.places.lock();
-        if places.len() >= INODES_MAX {
-            places.clear();
+        records.insert(gfid, Record { loss, at: Instant::now(), told: Vec::new() });
+    }
+
+    pub(super) fn note_place(&self, gfid: Gfid, dir: Gfid, name: &Bytes) {
+        let (records, mut places, at) = (self.records.lock(), self.places.lock(), Instant::now());
+        if places.len() == places.capacity() {
+            let is_doubted = |place: &NewName| records.get(&place.dir).is_some_and(|record| place.at < record.at);
+            places.retain(|_, place| at < place.at + COMMITTED_AFTER || is_doubted(place));
+            let left = places.len();
+            places.reserve(left);
         }
-        places.extend(loss.names.iter().flatten().filter_map(|(name, inode)| Some(((*inode)?, (gfid, name.clone())))));
-        records.insert(gfid, Record { loss, told: Vec::new() });
+        places.insert(gfid, NewName { dir, name: name.clone(), at });
     }
 
     /// Takes over the unreported losses of a replaced layer. Files have other fds now, so the first sync reports each.
     pub(crate) fn inherit(&self, before: &Self) {
+        *self.places.lock() = std::mem::take(&mut *before.places.lock());
         let records = std::mem::take(&mut *before.records.lock());
         for (gfid, record) in records.into_iter().filter(|(_, record)| record.told.is_empty()) {
             self.note(gfid, Loss { next_fd: Fd(0), ..record.loss });
@@ -141,9 +159,11 @@ impl Losses {
 
     /// The directory and the name to look up before a sync of the file.
     pub(crate) fn place(&self, gfid: Gfid) -> Option<(Gfid, Bytes)> {
-        let records = self.records.lock();
-        let (dir, name) = self.places.lock().get(&gfid)?.clone();
-        records.get(&dir)?.loss.names.as_ref()?.contains(&(name.clone(), Some(gfid))).then_some((dir, name))
+        let (records, places) = (self.records.lock(), self.places.lock());
+        let NewName { dir, name, at } = places.get(&gfid)?;
+        let record = records.get(dir).filter(|record| *at <= record.at)?;
+        let is_doubted = record.loss.names.as_ref().is_none_or(|names| names.contains(&(name.clone(), Some(gfid))));
+        is_doubted.then(|| (*dir, name.clone()))
     }
 
     pub(crate) fn forget_place(&self, gfid: Gfid) {
@@ -152,11 +172,16 @@ impl Losses {
 
     /// Whether a sync through `fd` would have to fail.
     pub(crate) fn concerns(&self, gfid: Gfid, fd: Fd) -> bool {
-        self.place(gfid).is_some() || self.records.lock().get(&gfid).is_some_and(|record| record.concerns(fd))
+        let is_concerned = |gfid| self.records.lock().get(&gfid).is_some_and(|record| record.concerns(fd));
+        self.place(gfid).is_some() || is_concerned(gfid) || is_concerned(ANY_INODE)
     }
 
     /// Whether this sync must fail. It does so once.
     pub(crate) fn tell(&self, gfid: Gfid, fd: Fd) -> bool {
+        self.tell_of(gfid, fd) | self.tell_of(ANY_INODE, fd)
+    }
+
+    fn tell_of(&self, gfid: Gfid, fd: Fd) -> bool {
         let mut records = self.records.lock();
         let Some(record) = records.get_mut(&gfid).filter(|record| record.concerns(fd)) else { return false };
         record.told.push(fd);
@@ -172,11 +197,12 @@ mod tests {
     #[test]
     fn a_full_table_keeps_what_is_unreported_and_makes_room_from_what_was_reported() {
         let (losses, fd) = (Losses::default(), Fd(0));
-        let gfid = |number: usize| Gfid((number as u128).to_be_bytes());
+        let gfid = |number: usize| Gfid((number as u128 + 1).to_be_bytes());
         let note = |number| losses.note(gfid(number), Loss { names: None, is_everywhere: true, next_fd: Fd(0) });
         // A search of the table for each loss beyond the limit would take minutes.
         (0..2 * INODES_MAX).for_each(note);
-        assert_eq!(losses.records.lock().len(), INODES_MAX);
+        assert_eq!(losses.records.lock().len(), INODES_MAX + 1);
+        assert!(losses.tell(gfid(INODES_MAX), fd), "a loss without a record of its own");
         assert!(losses.tell(gfid(0), fd));
         note(INODES_MAX);
         assert!(losses.concerns(gfid(1), fd) && losses.concerns(gfid(INODES_MAX), fd));

@@ -20,12 +20,12 @@ impl Syncs<'_> {
     pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
         let (gfid, fd) = (request.gfid, request.fd);
         let reply = self.data.fsync(ctx, request).await.map_err(|failure| self.data.children.explain(failure))?;
-        if let Some((dir, name)) = self.losses.place(gfid) {
-            if !Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await? {
-                self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
-            }
-            self.losses.forget_place(gfid);
+        if let Some((dir, name)) = self.losses.place(gfid)
+            && !Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await?
+        {
+            self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
         }
+        self.losses.forget_place(gfid);
         self.report(gfid, fd).map(|()| reply)
     }
 

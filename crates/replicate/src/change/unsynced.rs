@@ -22,7 +22,7 @@ use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::lost::{Evidence, Losses, NameResult};
+use super::lost::{ANY_INODE, Evidence, Losses, NameResult};
 use super::torn::{Grown, Mender};
 use crate::all_children::{Replies, first_success};
 use crate::changelogs::Changelogs;
@@ -31,9 +31,9 @@ use crate::fds::{Fds, OpenFd};
 
 /// After this time every file system has committed by itself: ext4 after 5 s (`commit=`), XFS after 30 s (`xfssyncd_centisecs`),
 /// and dirty pages have been written (`vm.dirty_expire_centisecs`).
-const COMMITTED_AFTER: Duration = Duration::from_secs(60);
+pub(super) const COMMITTED_AFTER: Duration = Duration::from_secs(60);
 
-/// Limits the number of remembered inodes, about 200 bytes each.
+/// Limits the number of remembered inodes, about 200 bytes each. Further ones are remembered together, as [`ANY_INODE`].
 const INODES_MAX: usize = 65_536;
 
 /// Remembered inodes that are checked whenever a change is noted.
@@ -104,8 +104,13 @@ impl UnsyncedTable {
         for _ in 0..LOOKS {
             let Some(gfid) = self.order.pop_front() else { return };
             let is_old = self.inodes.get(&gfid).is_none_or(|entry| entry.is_done(now, &self.lost));
-            if is_old || self.inodes.len() > INODES_MAX {
+            if is_old {
                 self.inodes.remove(&gfid);
+            } else if self.inodes.len() > INODES_MAX && gfid != ANY_INODE {
+                self.inodes.remove(&gfid);
+                let by = self.sessions.clone();
+                let rest = self.entry(ANY_INODE, now);
+                (rest.changes.contents, rest.last) = (by, now);
             } else {
                 self.order.push_back(gfid);
             }
@@ -280,6 +285,9 @@ impl Unsynced {
     /// Notes what the names of a request lead to after its success. `made`: the inode that has its new name.
     pub(crate) fn note_results(&self, request: &Request, made: Option<Gfid>) {
         let (new, old) = request.made_and_removed();
+        if let (Request::Link(_) | Request::Rename(_), Some((dir, name)), Some(gfid)) = (request, new, made) {
+            self.losses.note_place(gfid, dir, name);
+        }
         let results = old.map(|old| (old, None)).into_iter().chain(new.zip(made).map(|(new, gfid)| (new, Some(gfid))));
         for ((dir, name), gfid) in results {
             self.losses.forget_name(dir, name);
@@ -320,6 +328,7 @@ impl Unsynced {
     /// The inode was removed: no copy may be accused of lacking it.
     pub(crate) fn forget(&self, gfid: Gfid) {
         self.memory.forget(gfid);
+        self.losses.forget_place(gfid);
     }
 
     pub(crate) fn has_doubts(&self) -> bool {
@@ -439,7 +448,12 @@ impl Unsynced {
             None if !forgotten.is_nothing() => self.losses.note_kept(gfid),
             None => {}
         }
-        if self.accuse_forgetful(gfid, &forgotten, witnesses).await {
+        if gfid == ANY_INODE {
+            // There is nothing to mark.
+            changes.drop_forgetful(&sessions);
+            evidence.is_handed_on |= !forgotten.contents.kept.and(witnesses).is_empty();
+            self.memory.put_back_with(gfid, changes, evidence);
+        } else if self.accuse_forgetful(gfid, &forgotten, witnesses).await {
             evidence.is_handed_on |= !forgotten.is_nothing();
             // The copies that still have the change may yet forget it.
             changes.drop_forgetful(&sessions);
@@ -625,9 +639,10 @@ mod tests {
         tokio::time::advance(COMMITTED_AFTER + Duration::from_secs(1)).await;
         memory.note(Gfid::TRASH, ChangedAspect::Contents, sessions([Some(0), Some(0)]));
         assert_eq!(memory.take_all().len(), 1);
-        for number in 0..2 * INODES_MAX as u128 {
+        for number in 1..2 * INODES_MAX as u128 {
             memory.note(Gfid(number.to_be_bytes()), ChangedAspect::Contents, sessions([Some(0), Some(0)]));
         }
+        assert!(memory.take(ANY_INODE).is_some_and(|dropped| dropped.contents.is_some()));
         assert!(memory.take_all().len() <= INODES_MAX + 1);
     }
 }

@@ -98,9 +98,14 @@ async fn the_sync_of_a_file_fails_once_if_its_rename_is_lost() {
         new_name: new.into(),
         xdata: None,
     };
-    for is_lost in [false, true] {
+    // The directory remembers 256 names.
+    for (is_lost, other_names) in [(false, 0), (true, 0), (false, 300), (true, 300)] {
         let volume = Volume::new(2);
         let client = volume.client();
+        for _ in 0..other_names / 2 {
+            client.file("other").await;
+            client.unlink(Gfid::ROOT, "other").await.unwrap();
+        }
         let file = client.file("tmp").await;
         client.fsync(file).await.unwrap();
         client.fop(rename("tmp", "new")).await.unwrap();
