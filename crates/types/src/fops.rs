@@ -133,6 +133,9 @@ impl Recalled {
     /// number of this recall.
     pub const FENCED: u32 = 0x0800_0000;
 
+    /// The file has moved to another subvolume. A client that has it open must open it there, while it has a name.
+    pub const MOVED: u32 = 0x0400_0000;
+
     /// A copy is known to have missed a change of the inode.
     pub const ACCUSED: u32 = 0x4000_0000;
 

@@ -25,6 +25,7 @@
 //! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
 //! sole, claims   the only client of the brick; the only client of an inode
 //! fences         clients that are silent or away, and the changes that they may no longer make
+//! moved_files    tells mounts that an open file has moved to another subvolume
 //! removed_files  asks the store to keep removed files that a client may still open
 //! ```
 
@@ -32,6 +33,7 @@ mod claims;
 mod effects;
 mod fences;
 mod memory;
+mod moved_files;
 mod recalls;
 mod removed_files;
 mod silence;
@@ -285,6 +287,7 @@ impl PromiseLayer {
         if effects.changes.is_empty() {
             return self.look(ctx, request, believes, is_at_work).await;
         }
+        let moved = moved_files::leaving(ctx, &request);
         let reply = self.inner.call(ctx, request).await?;
         let effects = effects.completed(&reply);
         if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {
@@ -293,6 +296,9 @@ impl PromiseLayer {
         self.note(ctx.client, &effects.seen, Interest::Caches, believes).await;
         effects.notes().for_each(|change| self.changes.note(change));
         self.tell(by, &effects.changes).await;
+        if let Some(gfid) = moved {
+            Box::pin(self.tell_of_move(ctx.client, gfid)).await;
+        }
         Ok(reply)
     }
 

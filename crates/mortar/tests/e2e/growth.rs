@@ -3,6 +3,7 @@
 pub(crate) mod job;
 mod kills;
 mod old_client;
+mod open_files;
 mod taken_over;
 mod tree;
 

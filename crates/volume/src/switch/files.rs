@@ -129,6 +129,10 @@ impl Files {
         self.open.write().remove(&fd)
     }
 
+    pub(super) fn fds_of(&self, gfid: Gfid) -> Vec<Fd> {
+        self.open.read().iter().filter(|(_, file)| file.gfid == gfid).map(|(fd, _)| *fd).collect()
+    }
+
     pub(super) fn all(&self) -> Vec<(Fd, Arc<File>)> {
         self.open.read().iter().map(|(fd, file)| (*fd, Arc::clone(file))).collect()
     }

@@ -13,6 +13,7 @@ mod follow;
 mod gate;
 mod listing;
 mod locks;
+mod moved;
 mod renewal;
 mod takeover;
 
@@ -274,10 +275,11 @@ impl SwitchCore {
         top.subscribe(Arc::new(SwitchBelow { core: Arc::downgrade(self), serial }));
     }
 
-    fn tell(&self, upcall: Upcall) {
+    fn tell(self: &Arc<Self>, upcall: Upcall) {
         if matches!(upcall, Upcall::Down) {
             self.absences.note();
         }
+        self.follow_moved_files(&upcall);
         if let Some(above) = &*self.sink.load() {
             above.0.upcall(upcall);
         }
