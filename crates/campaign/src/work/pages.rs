@@ -1,6 +1,7 @@
 //! Each host writes and syncs pages of its sparse image, and reads the images of all hosts. A page is a register.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::Result;
@@ -45,14 +46,30 @@ fn run(worker: &Worker) {
     });
 }
 
+/// Reads all pages side by side, as a guest does, so that several requests meet at the first lookup of a piece.
+fn read_at_once(file: &File, image: &str) -> Result<Vec<(String, Answer)>> {
+    let read = |at: u64| {
+        let key = format!("{image}:{at}");
+        read_page(file, &key, at * STRIDE).map(|answer| (key, answer))
+    };
+    std::thread::scope(|scope| {
+        let mut readers = Vec::new();
+        for at in 0..PAGES {
+            readers.push(scope.spawn(move || read(at)));
+        }
+        readers
+            .into_iter()
+            .map(|reader| reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
+
 fn audit(worker: &Worker) -> Result<Answer> {
     let mut reads = Vec::new();
     for image in &worker.job.hosts {
         let file = open(image)?;
         let stat = file.metadata()?;
-        for at in 0..PAGES {
-            let key = format!("{image}:{at}");
-            let answer = read_page(&file, &key, at * STRIDE)?;
+        for (key, answer) in read_at_once(&file, image)? {
             // `tar --sparse` takes a file without blocks for a hole.
             if stat.len() != PAGES * STRIDE || (stat.blocks() == 0 && answer != Answer::Value(0)) {
                 return Ok(Answer::Damaged(format!("{image} has {} bytes in {} blocks", stat.len(), stat.blocks())));
