@@ -2,7 +2,7 @@
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Stat, Timestamps};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat, Timestamps};
 use rustix::fs::{Gid, Uid};
 
 use crate::{Loc, Result, errno};
@@ -78,11 +78,6 @@ pub fn link_fd(file: BorrowedFd<'_>, new_dir: BorrowedFd<'_>, new: &[u8]) -> Res
 
 pub fn rename(old_dir: BorrowedFd<'_>, old: &[u8], new_dir: BorrowedFd<'_>, new: &[u8]) -> Result<()> {
     rustix::fs::renameat(old_dir, old, new_dir, new).map_err(errno)
-}
-
-/// Renames, but fails with EEXIST if the new name exists.
-pub fn rename_noreplace(old_dir: BorrowedFd<'_>, old: &[u8], new_dir: BorrowedFd<'_>, new: &[u8]) -> Result<()> {
-    rustix::fs::renameat_with(old_dir, old, new_dir, new, RenameFlags::NOREPLACE).map_err(errno)
 }
 
 pub fn unlink(dir: BorrowedFd<'_>, path: &[u8]) -> Result<()> {

@@ -26,8 +26,8 @@ pub fn read_once(file: BorrowedFd<'_>, offset: u64, size: usize) -> Result<Vec<u
     Ok(data)
 }
 
-/// Like [`read_once`], but answers `None` where the data would have to come from the disk: `RWF_NOWAIT` of preadv2(2). A file
-/// system that cannot tell (EOPNOTSUPP) is read all the same.
+/// Like [`read_once`], but answers `None` where the data may have to come from the disk: `RWF_NOWAIT` of preadv2(2). ZFS
+/// cannot tell, so there it always does.
 pub fn read_cached(file: BorrowedFd<'_>, offset: u64, size: usize) -> Result<Option<Vec<u8>>> {
     let Ok(at) = libc::off_t::try_from(offset) else {
         return Err(Errno::EINVAL);
@@ -44,8 +44,7 @@ pub fn read_cached(file: BorrowedFd<'_>, offset: u64, size: usize) -> Result<Opt
         }
         match std::io::Error::last_os_error().raw_os_error() {
             Some(libc::EINTR) => {}
-            Some(libc::EAGAIN) => return Ok(None),
-            Some(libc::EOPNOTSUPP) => return read_once(file, offset, size).map(Some),
+            Some(libc::EAGAIN | libc::EOPNOTSUPP) => return Ok(None),
             other => return Err(Errno(other.unwrap_or(libc::EIO))),
         }
     }
@@ -200,7 +199,7 @@ mod tests {
         assert_eq!(read_at(file.as_fd(), 5, 100), Ok(b"cdef".to_vec()));
         assert_eq!(read_at(file.as_fd(), 100, 10), Ok(Vec::new()));
         assert_eq!(read_at(file.as_fd(), 0, 4), Ok(b"\0\0\0a".to_vec()));
-        assert_eq!(read_cached(file.as_fd(), 5, 100), Ok(Some(b"cdef".to_vec())));
+        assert!(read_cached(file.as_fd(), 5, 100).is_ok_and(|cached| cached.is_none_or(|data| data == b"cdef")));
         assert_eq!(read_cached(file.as_fd(), u64::MAX, 1), Err(Errno::EINVAL));
         truncate(file.as_fd(), 4).expect("a regular file");
         assert_eq!(seek_hole(file.as_fd(), 0), Ok(4));

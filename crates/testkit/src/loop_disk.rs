@@ -73,6 +73,27 @@ impl LoopDisk {
         self.mount_new("mkfs.xfs", &[])
     }
 
+    /// Puts a btrfs on the disk and mounts that.
+    ///
+    /// # Errors
+    /// When a program is missing or fails.
+    pub fn mount_btrfs(&self) -> Result<()> {
+        self.mount_new("mkfs.btrfs", &[])
+    }
+
+    /// As [`Self::lose_power`], for an idle file system that cannot be shut down: the disk gets back what it has now.
+    ///
+    /// # Errors
+    /// When something on it is open.
+    pub fn lose_power_by_copy(&self) -> Result<()> {
+        let [image, copy] = ["disk", "copy"].map(|name| self.folder.path().join(name));
+        run("cp", &[&image, &copy])?;
+        run("umount", &[&self.mount_point()])?;
+        run("cp", &[&copy, &image])?;
+        run("blockdev", &[Path::new("--flushbufs"), &self.device])?;
+        self.mount()
+    }
+
     fn mount_new(&self, mkfs: &str, options: &[&Path]) -> Result<()> {
         run(mkfs, &[options, &[Path::new("-q"), &self.device]].concat())?;
         std::fs::create_dir_all(self.mount_point())?;

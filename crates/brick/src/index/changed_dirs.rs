@@ -5,8 +5,8 @@
 //! directory that has changed in the last minute, and a brick that finds entries at its start asks for a comparison of
 //! these directories (ADR 20).
 //!
-//! Invariant: the entry is made before the change. File systems commit changes of names in their order, so a change
-//! that survives a power cut has its entry.
+//! Invariant: the entry is made before the change. A change
+//! that survives a power cut has its entry, by the file system's order or by [`ChangedDirs::sync`].
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -14,6 +14,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use mortar_sys::file_system::Order;
 use mortar_sys::{Result, at, dirents};
 use mortar_types::{Errno, Gfid};
 use parking_lot::Mutex;
@@ -41,10 +42,10 @@ pub(crate) struct Expiry {
 
 impl ChangedDirs {
     /// Opens the list below a brick's `.glusterfs`. A brick is served without the list, too.
-    pub(crate) fn open_at(hidden: BorrowedFd<'_>) -> Self {
+    pub(crate) fn open_at(hidden: BorrowedFd<'_>, order: Order) -> Self {
         let folder =
             at::open_dir(hidden, b"mortar").and_then(|own| match at::mkdir(own.as_fd(), NAME.as_bytes(), 0o700) {
-                Ok(()) | Err(Errno::EEXIST) => Folder::open(own.as_fd(), NAME),
+                Ok(()) | Err(Errno::EEXIST) => Folder::open(own.as_fd(), NAME, order),
                 Err(errno) => Err(errno),
             });
         let folder = folder.inspect_err(|errno| {
@@ -64,6 +65,11 @@ impl ChangedDirs {
             return;
         }
         last_change.insert(dir, Instant::now());
+    }
+
+    /// To be called before a sync of a file or directory.
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.folder.as_ref().map_or(Ok(()), Folder::sync)
     }
 
     /// Hands each listed directory to `take`, and removes its entry if that succeeds. Returns how many were taken. To be
@@ -128,7 +134,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("the temporary directory is writable");
         std::fs::create_dir(dir.path().join("mortar")).expect("it is new");
         let hidden = std::fs::File::open(dir.path()).expect("it opens");
-        let list = ChangedDirs::open_at(hidden.as_fd());
+        let list = ChangedDirs::open_at(hidden.as_fd(), Order::Kept);
         let (quiet, busy, age) = (Gfid([1; 16]), Gfid([2; 16]), Duration::from_secs(2));
         for dir in [quiet, busy] {
             list.note(dir);

@@ -6,7 +6,8 @@
 //! every start.
 //!
 //! Invariant: an entry is made before the xattr that it stands for is set, and removed after that xattr is cleared. A
-//! crash may leave a needless entry, which heal removes, but never a marked inode without an entry.
+//! crash may leave a needless entry, which heal removes, but never a marked inode without an entry. Where a sync of the
+//! inode could overtake the entry, [`Index::sync`] comes first.
 //!
 //! Source: GlusterFS `xlators/features/index/src/index.c`.
 //!
@@ -21,6 +22,7 @@ mod folder;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use mortar_sys::file_system::Order;
 use mortar_sys::{Result, at, dirents};
 use mortar_types::keys::{XATTROP_ENTRY_CREATE, XATTROP_ENTRY_DELETE, XATTROP_PURGE_INDEX};
 use mortar_types::{Dict, EntryName, Errno, Gfid, InvalidName};
@@ -52,7 +54,12 @@ pub(crate) struct Index {
 
 impl Index {
     /// Opens the index below a brick's `.glusterfs`, making what is missing.
-    pub(crate) fn open_at(hidden: BorrowedFd<'_>, pending: Vec<String>, dirty: Vec<String>) -> Result<Self> {
+    pub(crate) fn open_at(
+        hidden: BorrowedFd<'_>,
+        order: Order,
+        pending: Vec<String>,
+        dirty: Vec<String>,
+    ) -> Result<Self> {
         for path in ["indices", "indices/xattrop", "indices/dirty", "indices/entry-changes"] {
             match at::mkdir(hidden, path.as_bytes(), 0o600) {
                 Ok(()) | Err(Errno::EEXIST) => {}
@@ -60,7 +67,7 @@ impl Index {
             }
         }
         let indices = at::open_dir(hidden, b"indices")?;
-        let folder = |name: &'static str| Folder::open(indices.as_fd(), name);
+        let folder = |name: &'static str| Folder::open(indices.as_fd(), name, order);
         let index = Self {
             folders: [folder("xattrop")?, folder("dirty")?],
             entry_changes: folder("entry-changes")?,
@@ -73,6 +80,11 @@ impl Index {
         index.pending.store(index.folders[PENDING].count()?, Ordering::Release);
         index.changed_dirs.store(index.entry_changes.count()?, Ordering::Release);
         Ok(index)
+    }
+
+    /// To be called before a sync of a file or directory.
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.folders.iter().chain([&self.entry_changes]).try_for_each(Folder::sync)
     }
 
     /// Inodes with something pending.

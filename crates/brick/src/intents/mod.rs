@@ -8,7 +8,7 @@
 //! record is no longer needed.
 //!
 //! Why a replay never undoes what came after a record (file systems bring changes of names and xattrs to disk in their order,
-//! [`mortar_sys::disk_order`]; on others there is no log):
+//! [`mortar_sys::file_system`]; on others there is no log):
 //! * *The file was removed.* When a file gets a record, and at the latest before any name is removed, the number of the
 //!   last record is set as an xattr of the log's folder, the *witness*. A file that is missing was removed if the witness
 //!   has its record's number, and else its creation was lost.
@@ -44,8 +44,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use mortar_sys::file_system::Order;
 use mortar_sys::xattr::{self, SetMode};
-use mortar_sys::{Loc, Result, at, disk_order, file};
+use mortar_sys::{Loc, Result, at, file};
 use mortar_types::{EntryName, Errno, Gfid};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
@@ -101,10 +102,10 @@ pub(crate) struct Intents {
 
 impl Intents {
     /// Opens what is there; nothing is made until a file is synced.
-    pub(crate) fn open(root: Arc<OwnedFd>) -> Result<Self> {
+    pub(crate) fn open(root: Arc<OwnedFd>, order: Order) -> Result<Self> {
         let folder = at::open_dir(root.as_fd(), FOLDER)?;
         let witness = xattr::get_array::<8>(Loc::Fd(folder.as_fd()), WITNESS)?.map_or(0, u64::from_be_bytes);
-        let size = if disk_order::is_kept(root.as_fd())? { Log::size_for(root.as_fd())? } else { None };
+        let size = if order == Order::Kept { Log::size_for(root.as_fd())? } else { None };
         Ok(Self {
             root,
             folder,

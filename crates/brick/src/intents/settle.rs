@@ -34,7 +34,7 @@ fn open(root: BorrowedFd<'_>, gfid: Gfid) -> Result<Option<OwnedFd>> {
 }
 
 /// Brings all changes of names, attributes and xattrs to the disk, on a file system that does so in their order
-/// ([`mortar_sys::disk_order`]): this function makes one more change and syncs it, which implies all earlier ones.
+/// ([`mortar_sys::file_system`]): this function makes one more change and syncs it, which implies all earlier ones.
 pub(super) fn changes_so_far(folder: BorrowedFd<'_>) -> Result<()> {
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     at::set_times(Loc::Fd(folder), &Timestamps { last_access: now, last_modification: now })?;

@@ -297,7 +297,13 @@ impl StoreParts {
     }
 
     pub(super) fn syncing(&self) -> Syncing<'_> {
-        Syncing { tree: &self.tree, index: &self.index, intents: &self.intents, shared_sync: &self.shared_sync }
+        Syncing {
+            tree: &self.tree,
+            index: &self.index,
+            changed_dirs: &self.changed_dirs,
+            intents: &self.intents,
+            shared_sync: &self.shared_sync,
+        }
     }
 
     fn answers(&self) -> XdataAnswers<'_> {

@@ -169,6 +169,7 @@ impl Store {
                     || write.flags & open_flags::O_DSYNC != 0
                     || self.brick.tree.fds.is_synced(write.fd)
             }
+            Request::Seek(_) => self.brick.tree.file_system.waits_for_pool,
             Request::Put(put) => put.data.len() > INLINE_IO_BYTES,
             _ => false,
         }

@@ -4,8 +4,9 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_sys::file_system::FileSystem;
 use mortar_sys::xattr::{self, SetMode};
-use mortar_sys::{Loc, Result, at, change_time, dirents, file};
+use mortar_sys::{Loc, Result, at, dirents, file};
 use mortar_types::fop::{Xattrop, XattropOp};
 use mortar_types::keys::{XATTR_AFR_DIRTY, XATTR_GFID, XATTR_VOLUME_ID};
 use mortar_types::{Dict, Errno, Gfid, Value};
@@ -105,17 +106,17 @@ fn prepare_hidden(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::
 fn open_parts(root: Arc<OwnedFd>, options: StoreOptions) -> std::result::Result<OpenedBrick, OpenError> {
     let hidden = at::open_dir(root.as_fd(), HIDDEN_DIR).map_err(failed(&options, ""))?;
     let hidden_stat = Loc::Fd(hidden.as_fd()).stat().map_err(failed(&options, ""))?;
-    let index = Index::open_at(hidden.as_fd(), options.pending_watchlist.clone(), options.dirty_watchlist.clone())
-        .map_err(failed(&options, "indices"))?;
-    let changed_dirs = ChangedDirs::open_at(hidden.as_fd());
+    let file_system = FileSystem::of(hidden.as_fd()).map_err(failed(&options, ""))?;
+    let (pending, dirty) = (options.pending_watchlist.clone(), options.dirty_watchlist.clone());
+    let index =
+        Index::open_at(hidden.as_fd(), file_system.order, pending, dirty).map_err(failed(&options, "indices"))?;
+    let changed_dirs = ChangedDirs::open_at(hidden.as_fd(), file_system.order);
     let descriptors = file::raise_open_files_limit().unwrap_or(1024) / DESCRIPTORS_FOR_CACHE_SHARE;
     let inodes_max = options.inode_cache_max.min(usize::try_from(descriptors).unwrap_or(usize::MAX));
-    let intents = Intents::open(Arc::clone(&root)).map_err(failed(&options, "mortar"))?;
+    let intents = Intents::open(Arc::clone(&root), file_system.order).map_err(failed(&options, "mortar"))?;
     let aside = Aside::open(root.as_fd()).map_err(failed(&options, "mortar/aside"))?;
-    // If the test fails, assume coarse change times.
-    let are_times_exact = change_time::is_exact(hidden.as_fd()).unwrap_or(false);
-    let known = IdentityTable::new(hidden_stat.st_dev, are_times_exact);
-    let tree = Tree::new(root, options, InodeTable::new(inodes_max), known);
+    let known = IdentityTable::new(hidden_stat.st_dev, file_system.has_exact_change_times);
+    let tree = Tree::new(root, file_system, options, InodeTable::new(inodes_max), known);
     Ok(OpenedBrick { tree, hidden: (hidden_stat.st_dev, hidden_stat.st_ino), index, changed_dirs, intents, aside })
 }
 

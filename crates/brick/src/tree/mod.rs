@@ -41,6 +41,8 @@ pub(crate) mod streak;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use mortar_sys::file_system::FileSystem;
+
 use fds::FdTable;
 use held_files::HeldFiles;
 use identities::IdentityTable;
@@ -55,6 +57,7 @@ use settings::Settings;
 pub(crate) struct Tree {
     /// Held open, so that its file system cannot be unmounted.
     pub(crate) root: Arc<OwnedFd>,
+    pub(crate) file_system: FileSystem,
     pub(crate) settings: Settings,
     pub(crate) inodes: InodeTable,
     /// Gfids and times of files that have not changed since these were read.
@@ -67,9 +70,16 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    pub(crate) fn new(root: Arc<OwnedFd>, options: StoreOptions, inodes: InodeTable, known: IdentityTable) -> Self {
+    pub(crate) fn new(
+        root: Arc<OwnedFd>,
+        file_system: FileSystem,
+        options: StoreOptions,
+        inodes: InodeTable,
+        known: IdentityTable,
+    ) -> Self {
         Self {
             root,
+            file_system,
             settings: Settings::new(options),
             inodes,
             known,

@@ -1,11 +1,12 @@
 //! The index around xattrop, and its virtual directories.
 
-use mortar_types::fop::{Getxattr, Lookup, Opendir, Readdir, Rmdir, Unlink, Xattrop, XattropOp};
+use mortar_testkit::loop_disk::LoopDisk;
+use mortar_types::fop::{Fsyncdir, Getxattr, Lookup, Opendir, Readdir, Rmdir, Unlink, Xattrop, XattropOp};
 use mortar_types::keys::{
     GET_GFID_TYPE, INDEX_TYPE_REQUEST, INDEX_TYPE_RESPONSE, LINK_COUNT, XATTROP_DIRTY_GFID, XATTROP_ENTRY_CHANGES_GFID,
     XATTROP_ENTRY_CREATE, XATTROP_ENTRY_DELETE, XATTROP_INDEX_GFID, XATTROP_PURGE_INDEX,
 };
-use mortar_types::{Dict, Errno, Gfid, Value};
+use mortar_types::{Dict, Errno, Fd, Gfid, Value};
 
 use crate::support::{Brick, bytes, xattrs_on_disk};
 
@@ -37,6 +38,25 @@ fn listed(brick: &Brick, gfid: Gfid) -> Vec<(String, u32)> {
     let xdata = Some(Dict::new().with(GET_GFID_TYPE, Value::str("yes")));
     let reply = brick.call(Readdir { gfid, fd, offset: 0, size: 65_536, xdata }).expect("it lists");
     reply.entries.iter().map(|entry| (String::from_utf8_lossy(&entry.name).into_owned(), entry.kind)).collect()
+}
+
+/// An fsync there logs one inode, and leaves the other changes to the next commit.
+#[test]
+fn a_synced_accusation_is_in_the_index_after_a_power_cut_of_btrfs() {
+    let (mkfs, mount) = (("mkfs.btrfs", "btrfs-progs"), |disk: &LoopDisk| disk.mount_btrfs().expect("a btrfs"));
+    let Some((disk, brick)) = crate::intents::unused_on("a_synced_accusation", mkfs, mount) else { return };
+    let (file, dir) = (brick.create(Gfid::ROOT, "f", b"").unwrap(), brick.mkdir(Gfid::ROOT, "d").unwrap());
+    let brick = brick.reopened_with(|_| disk.remount().expect("nothing is open"));
+    add(&brick, file, &[(PENDING, counters(1, 0, 0))], None).unwrap();
+    brick.fsync(file, Fd::ANONYMOUS).unwrap();
+    let name = Some(Dict::new().with(XATTROP_ENTRY_CREATE, Value::str("mail")));
+    add(&brick, dir, &[(PENDING, counters(0, 0, 1))], name).unwrap();
+    let fd = brick.call(Opendir { gfid: dir, xdata: None }).unwrap().fd;
+    brick.call(Fsyncdir { gfid: dir, fd, datasync: 0, xdata: None }).unwrap();
+    let brick = brick.reopened_with(|_| disk.lose_power_by_copy().expect("nothing is open"));
+    for entry in [format!("xattrop/{file}"), format!("xattrop/{dir}"), format!("entry-changes/{dir}/mail")] {
+        assert!(brick.root().join(".glusterfs/indices").join(&entry).exists(), "{entry}");
+    }
 }
 
 #[test]

@@ -73,6 +73,9 @@ impl NewFiles<'_> {
     /// name is taken.
     fn create_file(&self, creation: &Creation<'_>, flags: u32, mode: u32) -> Result<(OwnedFd, Iatt)> {
         let open = (open_flags::of_client(flags) - OpenFlags::TRUNC - OpenFlags::ACCMODE) | OpenFlags::RDWR;
+        if self.tree.file_system.waits_for_pool {
+            return self.create_named(creation, open, mode);
+        }
         let file = match at::open_unnamed(creation.parent.fd.as_fd(), open, mode) {
             Ok(file) => file,
             Err(Errno::EOPNOTSUPP | Errno::EISDIR | Errno::EINVAL) => return self.create_named(creation, open, mode),
@@ -85,7 +88,7 @@ impl NewFiles<'_> {
         Ok((file, stat))
     }
 
-    /// For file systems without unnamed files: the name comes first. After a crash the file may lack its gfid, which a lookup
+    /// Where unnamed files are missing or slow: the name comes first. After a crash the file may lack its gfid, which a lookup
     /// with `gfid-req` gives it, or its handle, which any lookup by name makes.
     fn create_named(&self, creation: &Creation<'_>, flags: OpenFlags, mode: u32) -> Result<(OwnedFd, Iatt)> {
         let flags = flags | OpenFlags::CREATE | OpenFlags::EXCL;

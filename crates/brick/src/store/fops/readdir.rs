@@ -127,7 +127,7 @@ impl Listings<'_> {
             return Ok(AckReply { xdata: None });
         }
         match self.open_dir_of(request.gfid, request.fd)? {
-            Open::Dir(open) => file::fsync(open.dir.as_fd())?,
+            Open::Dir(open) => self.syncing.sync_directory(open.dir.as_fd())?,
             Open::Index(open) => file::fsync(open.fd.as_fd())?,
             Open::File(_) => return Err(Errno::ENOTDIR.into()),
         }

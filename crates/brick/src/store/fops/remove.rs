@@ -179,11 +179,11 @@ impl Removals<'_> {
     fn throw_away(&self, parent: &Parent, name: &EntryName, gfid: Option<Gfid>) -> Result<()> {
         let into = |gfid: Gfid| {
             let path = hidden_path("landfill", &gfid_text(gfid));
-            at::rename_noreplace(parent.fd.as_fd(), name.as_bytes(), self.tree.root_fd(), &path)
+            at::rename(parent.fd.as_fd(), name.as_bytes(), self.tree.root_fd(), &path)
         };
         match into(gfid.unwrap_or_else(Gfid::random)) {
             // An earlier tree of the same gfid waits there.
-            Err(Errno::EEXIST) => into(Gfid::random()),
+            Err(Errno::EEXIST | Errno::ENOTEMPTY) => into(Gfid::random()),
             result => result,
         }
     }

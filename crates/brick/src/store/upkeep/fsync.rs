@@ -10,6 +10,7 @@ use parking_lot::MutexGuard;
 use rustix::fs::Stat;
 
 use crate::index::Index;
+use crate::index::changed_dirs::ChangedDirs;
 use crate::intents::{CONTENTS_BYTES_MAX, Haste, Intents, Synced};
 use crate::store::upkeep::shared_sync::SharedSync;
 use crate::tree::Tree;
@@ -24,6 +25,7 @@ const SYNCED_EACH_MAX: usize = 16;
 pub(crate) struct Syncing<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
+    pub(crate) changed_dirs: &'a ChangedDirs,
     pub(crate) intents: &'a Intents,
     pub(crate) shared_sync: &'a SharedSync,
 }
@@ -87,12 +89,22 @@ impl Syncing<'_> {
     /// Brings a file's data to the disk. After a failure the kernel may have dropped dirty pages and would report
     /// success the next time; so the inode remembers the failure.
     pub(crate) fn sync_file(&self, open: &OpenFile, data_only: bool) -> Result<()> {
+        self.sync_indices()?;
         let result = if data_only { file::fdatasync(open.fd()) } else { file::fsync(open.fd()) };
         match result {
             Ok(()) => self.note_synced(open),
             Err(errno) => latch_failure(&open.inode, errno),
         }
         result
+    }
+
+    pub(crate) fn sync_directory(&self, dir: BorrowedFd<'_>) -> Result<()> {
+        self.sync_indices().and_then(|()| file::fsync(dir))
+    }
+
+    /// A change that survived a power cut without its entry would never be healed.
+    fn sync_indices(&self) -> Result<()> {
+        self.index.sync().and_then(|()| self.changed_dirs.sync())
     }
 
     /// Brings several files to the disk. Many are brought by one sync of the file system, although that may have much

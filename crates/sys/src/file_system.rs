@@ -1,30 +1,57 @@
-//! Whether a file system's changes of names and xattrs reach its disk in the order in which they were made.
-//!
-//! If so, any change that survives a power cut proves that all earlier changes survived too.
+//! What a brick's file system can do, and what it keeps in order.
 
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 use crate::disk_session::disk_name;
-use crate::{Loc, Result, errno};
+use crate::{Loc, Result, change_time, errno};
 
 /// `statfs` magic numbers (`linux/magic.h`).
 const EXT4: u64 = 0xEF53;
 const XFS: u64 = 0x5846_5342;
+const ZFS: u64 = 0x2FC1_2FC1;
 
-/// True for XFS, and for ext4 whose journal keeps changes in order and writes contents before the names that lead to
-/// them. False for ext4 without a journal or with `data=writeback` or `fast_commit`, and when it is unknown.
-pub fn is_kept(file: BorrowedFd<'_>) -> Result<bool> {
-    let kind = rustix::fs::fstatfs(file).map_err(errno)?.f_type;
-    match u64::try_from(kind) {
-        Ok(XFS) => Ok(true),
-        Ok(EXT4) => {
-            let device = Loc::Fd(file).stat()?.st_dev;
-            Ok(ext4_options(device).is_some_and(|options| is_ordered(&options))
-                && has_fast_commits(device) == Some(false))
-        }
-        _ => Ok(false),
+/// In which order changes of names and xattrs reach the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// A change that survives a power cut proves that all earlier ones have, and contents come before their names.
+    Kept,
+    /// An ext4 without a journal, with `data=writeback`, or whose superblock cannot be read.
+    Unproven,
+    /// A sync may store its inode ahead of earlier changes of others: btrfs, ZFS, ext4 with `fast_commit`, and any
+    /// file system that is not known.
+    ByInode,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileSystem {
+    pub order: Order,
+    /// See [`change_time::is_exact`].
+    pub has_exact_change_times: bool,
+    /// Linking an unnamed file, and seeking a hole in a changed one, wait until the whole pool has synced.
+    pub waits_for_pool: bool,
+}
+
+impl FileSystem {
+    /// The file system of a directory.
+    pub fn of(dir: BorrowedFd<'_>) -> Result<Self> {
+        let kind = u64::try_from(rustix::fs::fstatfs(dir).map_err(errno)?.f_type);
+        let order = match kind {
+            Ok(XFS) => Order::Kept,
+            Ok(EXT4) => ext4_order(Loc::Fd(dir).stat()?.st_dev),
+            _ => Order::ByInode,
+        };
+        let has_exact_change_times = change_time::is_exact(dir).unwrap_or(false);
+        Ok(Self { order, has_exact_change_times, waits_for_pool: kind == Ok(ZFS) })
+    }
+}
+
+fn ext4_order(device: u64) -> Order {
+    match has_fast_commits(device) {
+        Some(true) => Order::ByInode,
+        Some(false) if ext4_options(device).is_some_and(|options| is_ordered(&options)) => Order::Kept,
+        _ => Order::Unproven,
     }
 }
 
@@ -88,7 +115,7 @@ mod tests {
 
     #[test]
     fn other_file_systems_promise_nothing() {
-        let file = std::fs::File::open("/proc/version").expect("Linux has it");
-        assert_eq!(is_kept(file.as_fd()), Ok(false));
+        let file = std::fs::File::open("/proc").expect("Linux has it");
+        assert_eq!(FileSystem::of(file.as_fd()).map(|found| found.order), Ok(Order::ByInode));
     }
 }
