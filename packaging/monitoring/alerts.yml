@@ -117,6 +117,11 @@ groups:
         annotations:
           summary: 'A client reaches some bricks of a volume and not others that run.'
           description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain client-cut-off'
+      - alert: MortarKeyCloned
+        expr: max without (instance, job) (mortar_finding{code="key-cloned"}) > 0
+        annotations:
+          summary: 'Several hosts use one key.'
+          description: '{{ $labels.subject }}. What to do: mortar status. More: mortar explain key-cloned'
       - alert: MortarVolumeOpen
         expr: max without (instance, job) (mortar_finding{code="volume-open"}) > 0
         annotations:

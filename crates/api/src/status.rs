@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::access::PublicKey;
 use crate::metrics::Counted;
 use crate::operation;
 use crate::pool::Outdated;
@@ -172,6 +173,9 @@ pub struct Client {
     pub process: String,
     /// `fuse`, `gfapi.smbd`, …
     pub kind: String,
+    /// The key that it has connected with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PublicKey>,
     /// For how long it has been connected.
     pub connected_ms: u64,
     /// How many requests the client has sent since it connected.

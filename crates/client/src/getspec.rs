@@ -118,8 +118,11 @@ pub enum GetspecError {
     Protocol { server: String, reason: String },
     #[error("volfile server {server} gives {key} only over TLS")]
     NeedsTls { server: String, key: String },
-    #[error("this host is not let into volume {volume} yet. On a server, run: mortar client admit {name} {code}")]
-    AwaitsAdmission { volume: String, name: String, code: String },
+    /// `caveat`: a sentence on why the admission will not last, or nothing.
+    #[error(
+        "this host is not let into volume {volume} yet. {caveat}On a server, run: mortar client admit {name} {code}"
+    )]
+    AwaitsAdmission { volume: String, name: String, code: String, caveat: String },
     /// `files`: those that hold the expected keys.
     #[error(
         "volfile server {server} has a key that this host does not know, so another machine may answer in its place{}",
@@ -414,7 +417,8 @@ impl Follower {
             if let (Some(name), Some(server_key)) = (xdata.get_str(keys::WAITS_AS), connection.server_key()) {
                 let code = tls::code(self.trust.tls()?.key.public(), server_key);
                 let volume = asked.trim_start_matches('/').to_owned();
-                return Err(GetspecError::AwaitsAdmission { volume, name: plain_name(name), code });
+                let caveat = crate::host_key::why_fleeting().map(|why| format!("{why} ")).unwrap_or_default();
+                return Err(GetspecError::AwaitsAdmission { volume, name: plain_name(name), code, caveat });
             }
             return Err(match Errno(reply.op_errno) {
                 Errno::ENOENT => GetspecError::UnknownVolume { server: server(), key: key() },

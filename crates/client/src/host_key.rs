@@ -32,6 +32,13 @@ pub fn stored() -> Result<HostKey, KeyError> {
     HostKey::load_or_create(&folder().join(HostKey::FILE))
 }
 
+static WHY_FLEETING: OnceLock<String> = OnceLock::new();
+
+/// A sentence for the user if [`own`] could not store its key. Such a host may have no log either.
+pub(crate) fn why_fleeting() -> Option<&'static String> {
+    WHY_FLEETING.get()
+}
+
 /// As [`stored`]. Where no key can be stored, as on a read-only root, the process gets a key of its own.
 ///
 /// # Errors
@@ -43,7 +50,10 @@ pub fn own() -> Result<HostKey, KeyError> {
     }
     let key = match stored() {
         Err(error @ KeyError::File { .. }) => {
-            tracing::warn!(%error, "this process uses a key that ends with it; {FOLDER_VARIABLE} names another folder");
+            let why = WHY_FLEETING.get_or_init(|| {
+                format!("This host's key ends with the mount ({error}); set {FOLDER_VARIABLE} to a writable folder.")
+            });
+            tracing::warn!("{why}");
             HostKey::generate()
         }
         loaded => loaded?,

@@ -119,6 +119,7 @@ impl ClientSession {
             address,
             process,
             kind,
+            key: bound.visitor.key(),
             connected_ms,
             calls: self.calls.load(Ordering::Relaxed),
             received: self.bytes_sent.load(Ordering::Relaxed),

@@ -1,7 +1,8 @@
-//! Clients that are refused or reach only some bricks, and volumes that any host may use.
+//! Clients that are refused, share a key or reach only some bricks, and volumes that any host may use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use mortar_api::access::{Credential, PublicKey};
 use mortar_api::status::{BrickProcess, Client, Finding, Severity};
 
 use super::{Snapshot, at, faults, finding, listed, remedy, remedy_on};
@@ -19,7 +20,34 @@ pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
         findings.extend(open(snapshot, volume));
         findings
     };
-    snapshot.started().flat_map(of_volume).collect()
+    snapshot.started().flat_map(of_volume).chain(cloned(snapshot)).collect()
+}
+
+/// Findings for keys that one server sees at several addresses. Different servers may see one host at different ones.
+fn cloned(snapshot: &Snapshot<'_>) -> Vec<Finding> {
+    let mut clones: BTreeMap<PublicKey, BTreeSet<&str>> = BTreeMap::new();
+    let mut first_seen = BTreeMap::new();
+    for volume in snapshot.started() {
+        for brick in &volume.bricks {
+            for client in snapshot.brick_report(volume, brick).into_iter().flat_map(|report| &report.clients) {
+                let Some(key) = client.key else { continue };
+                let first = *first_seen.entry((&brick.host, key)).or_insert(&*client.address);
+                if first != client.address {
+                    clones.entry(key).or_default().extend([first, &client.address]);
+                }
+            }
+        }
+    }
+    let told = clones.into_iter().filter_map(|(key, addresses)| {
+        let name = snapshot.state.access.name_of(Credential::Key(key))?;
+        let hosts = listed(&addresses.into_iter().map(str::to_owned).collect::<Vec<_>>());
+        Some(Finding {
+            effect: Some("When keys are next replaced, all but one of these hosts are shut out".to_owned()),
+            remedies: vec![remedy(&["mortar", "explain", "key-cloned"], "tells how a clone gets a key of its own")],
+            ..finding(&faults::KEY_CLONED, name, format!("{hosts} use the same key, that of client {name}"))
+        })
+    });
+    told.collect()
 }
 
 fn refused(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
@@ -164,7 +192,16 @@ mod tests {
         move |report| {
             let (address, process) = ("10.0.0.9".to_owned(), "kolab:77".to_owned());
             let (kind, calls) = ("fuse".to_owned(), 7);
-            report.bricks[0].clients.push(Client { address, process, kind, connected_ms, calls, received: 0, sent: 0 });
+            report.bricks[0].clients.push(Client {
+                address,
+                process,
+                kind,
+                key: None,
+                connected_ms,
+                calls,
+                received: 0,
+                sent: 0,
+            });
         }
     }
 

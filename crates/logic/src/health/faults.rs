@@ -140,6 +140,11 @@ faults! {
          copies are old. Usually a firewall lets it to the daemon's port 24007 and not to the bricks' ports (49152 and up), or a \
          route is missing.\n\
          'mortar doctor HOST' on the client tries the ways to a server.";
+    KEY_CLONED = Warning "key-cloned", "Several hosts use one key.",
+        "They were cloned from one machine or image, with its /var/lib/mortar/host.key. That works until keys are next replaced. Then \
+         only the first of them stays in, and the others are refused when they connect again.\n\
+         On all but one: unmount, remove that file, and mount again; the mount shows how to let the host in. Containers that share \
+         the file itself, not a copy, are not affected.";
     VOLUME_OPEN = Note "volume-open", "Every host that reaches the bricks may use a volume, as root.",
         "GlusterFS's default is auth.allow *, and Mortar keeps it: whoever reaches the servers' ports can read and change everything. \
          That is right in a network of your own. It is a warning when a server has a public address.\n\

@@ -119,7 +119,7 @@ pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option
 
 /// Whether `brick` is new in a `set` whose other bricks have files. Unless they accuse it, it passes for a good copy.
 pub fn must_be_filled(brick: &EarlierUse, set: &[EarlierUse]) -> bool {
-    brick.volume.is_none() && !brick.has_files && set.iter().any(|other| other.volume.is_some() && other.has_files)
+    brick.volume.is_none() && !brick.has_files && set.iter().any(|other| other.has_files)
 }
 
 #[cfg(test)]

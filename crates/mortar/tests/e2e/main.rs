@@ -31,6 +31,7 @@ mod mail;
 mod old_contents;
 mod outage;
 mod rotation;
+mod routines;
 mod script;
 mod service;
 mod sharding;

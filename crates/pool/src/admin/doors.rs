@@ -15,6 +15,7 @@ use mortar_rpc::control::Client;
 use mortar_sys::clock::now_ms;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use uuid::Uuid;
 
 use super::routing::route;
 use super::volume::owners;
@@ -22,6 +23,7 @@ use crate::members::ask::ask;
 use crate::members::node::Node;
 use crate::members::peers::messages::internal_operation;
 use crate::mortard::Mortard;
+use crate::observe::look;
 use crate::options::DoorMode;
 use crate::supervisor::Key;
 
@@ -129,6 +131,21 @@ async fn shut(node: &Node, volume: &Volume, hosts: &BTreeSet<ServedHost>) -> Res
         }
     }
     set_door(node, &volume.name, None).await
+}
+
+/// Makes a member that is about to be detached a client of the secured volumes that it has mounted.
+pub(super) async fn keep_mounts_of(mortard: &Mortard, member: Uuid) -> Result<(), Error> {
+    let (node, state) = (&mortard.node, &mortard.node.view().state);
+    let (Some(key), Some(member)) = (state.access.valid_key(member), state.members.get(&member)) else { return Ok(()) };
+    let keys: Vec<_> = state.access.rotation.former_of(key).chain([key]).map(Some).collect();
+    for seen in look(node, &mortard.observer).await.volumes {
+        let is_secured = state.volumes.get(&seen.name).is_some_and(|volume| state.access.is_secured(volume));
+        if is_secured && seen.clients.iter().any(|client| keys.contains(&client.key)) {
+            let (wish, credential) = (plain_name(&member.hostname), Credential::Key(key));
+            node.change_access(AccessChange::Welcome { wish, credential, volume: seen.name }).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn secure(node: &Node, request: &Secure) -> Result<Vec<ServedHost>, Error> {

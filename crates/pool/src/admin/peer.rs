@@ -25,7 +25,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
     let router = route(router, |mortard, request: Probe| async move { probe(&mortard.node, &request.host).await });
-    let router = route(router, |mortard, request: Detach| async move { detach(&mortard.node, &request).await });
+    let router = route(router, |mortard, request: Detach| async move { detach(&mortard, &request).await });
     let router = route(router, |mortard, _: List| async move { Ok(list(&mortard.node)) });
     let router = route(router, |mortard, AcceptProbe { host }| async move { join::accept(&mortard.node, &host).await });
     let router = route(router, |mortard, RevokeMember { host }| async move { revoke(&mortard.node, &host).await });
@@ -285,8 +285,8 @@ async fn known_already(node: &Node, uuid: Uuid, host: &str) -> Result<Probed, Er
     Ok(Probed::AlreadyMember)
 }
 
-async fn detach(node: &Arc<Node>, request: &Detach) -> Result<(), Error> {
-    let host = &request.host;
+async fn detach(mortard: &Mortard, request: &Detach) -> Result<(), Error> {
+    let (node, host) = (&mortard.node, &request.host);
     let Ok(_permit) = node.membership.try_acquire() else {
         return Err(Error::new(ErrorKind::Conflict, "Another member is being taken in or out just now. Try again."));
     };
@@ -308,6 +308,7 @@ async fn detach(node: &Arc<Node>, request: &Detach) -> Result<(), Error> {
     if !connected && !request.force {
         return Err(Error::new(ErrorKind::Unreachable, "One of the peers is probably down. Check with 'peer status'"));
     }
+    super::doors::keep_mounts_of(mortard, uuid).await?;
     let channel = node.channel(uuid);
     node.write(command).await?;
     if connected {

@@ -4,6 +4,7 @@
 //! of its material; a certificate that was checked under an earlier generation is no longer accepted.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -11,6 +12,7 @@ use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 
 use crate::members::identity::Identity;
@@ -87,11 +89,11 @@ fn material(identity: &Identity, generation: u64) -> Result<Material, TlsError> 
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
         .allow_unauthenticated()
         .build()?;
-    let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+    let server = ServerConfig::builder_with_details(Arc::clone(&provider), Arc::new(Timeless))
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain.clone(), key.clone_key())?;
-    let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+    let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(Timeless))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?;
@@ -101,6 +103,16 @@ fn material(identity: &Identity, generation: u64) -> Result<Material, TlsError> 
         .with_custom_certificate_verifier(Arc::new(TrustOnFirstUse(provider)))
         .with_no_client_auth();
     Ok(Material { generation, server: Arc::new(server), client: Arc::new(client), stranger: Arc::new(stranger) })
+}
+
+/// The members' certificates are valid from 1975 to 4096. A host without a battery boots in 1970, so its clock is not asked.
+#[derive(Debug)]
+struct Timeless;
+
+impl TimeProvider for Timeless {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(1_000_000_000)))
+    }
 }
 
 /// Accepts any certificate whose key the peer holds: the admin named the host, nothing else is known of it yet.

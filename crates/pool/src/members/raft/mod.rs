@@ -49,12 +49,16 @@ const SNAPSHOT_CHUNK_BYTES: u64 = 256 << 10;
 /// openraft starts again.
 const SNAPSHOT_CHUNK_MS: u64 = 10_000;
 
+/// A batch must be answered within one heartbeat, also by a far member whose TCP window is still small.
+const BATCH_ENTRIES: u64 = 16;
+
 fn config() -> Config {
     Config {
         cluster_name: "mortar".to_owned(),
         heartbeat_interval: HEARTBEAT_MS,
         election_timeout_min: election::TIMEOUT_MS.start,
         election_timeout_max: election::TIMEOUT_MS.end,
+        max_payload_entries: BATCH_ENTRIES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
         max_in_snapshot_log_to_keep: SNAPSHOT_ENTRIES,
         snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
