@@ -129,7 +129,10 @@ sub mount_command {
     my ($first, $second) = map { /:/ ? "[$_]" : $_ } servers($storage);
     my @options = ($second ? "backup-volfile-servers=$second" : (), $storage->{options} // ());
     my @flags = @options ? ('-o', join(',', @options)) : ();
-    return ('mount', '-t', 'glusterfs', @flags, "$first:/$storage->{volume}", $storage->{path});
+    # A mount in the control group of pvestatd or pvedaemon would end with it, and take the disks of running guests.
+    # Without the default dependencies, a shutdown ends it only after the guests.
+    my @scope = qw(systemd-run --quiet --scope --collect --property=DefaultDependencies=no);
+    return (@scope, 'mount', '-t', 'glusterfs', @flags, "$first:/$storage->{volume}", $storage->{path});
 }
 
 # Whether the volume is mounted at the storage's path, from whichever server.
