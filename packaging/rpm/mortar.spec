@@ -21,7 +21,8 @@ over GlusterFS's bricks in place and answers its commands.
 %package client
 Summary: Distributed, replicated file system - client and command line
 Provides: glusterfs = 10.3, glusterfs-fuse = 10.3, glusterfs-cli = 10.3
-Obsoletes: glusterfs < 99, glusterfs-fuse < 99, glusterfs-cli < 99
+# The package glusterfs stays: libgfapi loads its transport and translators.
+Obsoletes: glusterfs-fuse < 99, glusterfs-cli < 99
 Requires: util-linux, logrotate
 
 %description client
@@ -56,6 +57,8 @@ sed -i 's|/etc/default/mortar|/etc/sysconfig/mortar|' .%{unitdir}/*.service
 # Here GlusterFS's logrotate rule is removed with its package, so Mortar's rule is always installed.
 cat etc/logrotate.d/a-mortar usr/share/mortar/logrotate/glusterfs >etc/logrotate.d/mortar-client
 rm -r etc/logrotate.d/a-mortar usr/share/mortar/logrotate
+# The package glusterfs owns pages of these names.
+rm usr/share/man/man8/gluster[fd]* usr/share/man/man8/mount.glusterfs.*
 rm -r lib sbin etc/default usr/share/zsh/vendor-completions
 
 %files client
@@ -74,7 +77,6 @@ rm -r lib sbin etc/default usr/share/zsh/vendor-completions
 /usr/share/fish/vendor_completions.d/*
 /usr/share/man/man1/*
 /usr/share/man/man8/gluster.8.gz
-/usr/share/man/man8/glusterfs.8.gz
 /usr/share/man/man8/mount.*
 /usr/share/man/man8/umount.*
 %doc /usr/share/doc/mortar-client
@@ -89,8 +91,6 @@ rm -r lib sbin etc/default usr/share/zsh/vendor-completions
 %{unitdir}/glusterd.service
 %config(noreplace) /etc/sysconfig/mortar
 /usr/share/mortar
-/usr/share/man/man8/glusterd.8.gz
-/usr/share/man/man8/glusterfsd.8.gz
 /usr/share/man/man8/mortard.8.gz
 %doc /usr/share/doc/mortar-server
 

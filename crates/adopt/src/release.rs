@@ -157,7 +157,9 @@ fn edits(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Edit> {
 
 fn next_steps(state: &PoolConfig, node: Uuid) -> String {
     let mut text =
-        "This host is given back, and its bricks are down. Install GlusterFS's packages and start glusterd.".to_owned();
+        "This host is given back, and its bricks are down. Install GlusterFS's packages and start glusterd.\n\
+         With apt: apt install --reinstall glusterfs-server glusterfs-common"
+            .to_owned();
     let started = state.volumes.values().filter(|volume| volume.state == VolumeState::Started);
     let own = started.filter(|volume| volume.bricks.iter().any(|brick| brick.node == node));
     let commands: String = own.map(|volume| format!("\n    gluster volume start {} force", volume.name)).collect();
