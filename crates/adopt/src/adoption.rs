@@ -202,6 +202,7 @@ fn configuration(site: &Site) -> PoolConfig {
 /// The findings about the configuration, and about what runs on this host.
 async fn unserved(site: &Site) -> Result<Vec<Finding>, Error> {
     let mut found = judge::site::findings(site);
+    found.extend(site.volumes.iter().filter_map(|it| host::certificates::unusable(&it.volume, site.node)));
     // GlusterFS records a rebalance some time after it has started the process.
     for volume in glusterfs::rebalanced(site.node)? {
         let stored = site.volumes.iter().find(|it| it.volume.name == volume);

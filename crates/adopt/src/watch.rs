@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::Error;
+use crate::host::glusterfs;
 use crate::judge::bricks::{self, BrickSight};
 use crate::report::{Finding, Topic, Verdict, worst};
 
@@ -126,6 +127,11 @@ impl Watch {
                 found.extend(bricks::owed(volume, self.node, &sights, &answering));
             }
             sights.retain(|sight| answering.get(sight.index) != Some(&true));
+            for brick in sights.iter().filter(|_| replicas.is_some()).map(|sight| &volume.bricks[sight.index]) {
+                if glusterfs::serves(self.node, Path::new(&brick.path))? {
+                    found.push(bricks::silent(brick));
+                }
+            }
             found.extend(bricks::resting_marks(volume, &sights));
         }
         Ok(found)

@@ -27,6 +27,12 @@ pub(crate) fn runs(node: Uuid) -> Result<bool, Error> {
     Ok(!servers(node)?.is_empty())
 }
 
+/// Whether one of them serves a brick. The command line names only the first brick of a process, but it keeps the
+/// directories of all open.
+pub(crate) fn serves(node: Uuid, brick: &Path) -> Result<bool, Error> {
+    Ok(servers(node)?.iter().any(|(role, process)| *role == Role::Worker && process.has_open(brick)))
+}
+
 /// The volumes whose files this host is moving.
 pub(crate) fn rebalanced(node: Uuid) -> Result<Vec<String>, Error> {
     let volume = |(role, _)| if let Role::Rebalance(volume) = role { Some(volume) } else { None };

@@ -1,11 +1,13 @@
-//! The processes of this host.
+//! The processes and certificates of this host.
 //!
 //! | module | job |
 //! |---|---|
 //! | `glusterfs` | GlusterFS's servers: found and ended |
 //! | `daemon` | Mortar's daemon: asked, started and stopped, through systemd where it runs the daemon |
+//! | `certificates` | whether Mortar can use the files of GlusterFS's TLS |
 //! | `process` | one process, and the wait for its end |
 
+pub(crate) mod certificates;
 pub(crate) mod daemon;
 pub(crate) mod glusterfs;
 mod process;

@@ -1,7 +1,8 @@
 //! A process that is not our child, and the wait for its end.
 
-use std::io;
 use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::{fs, io};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -28,6 +29,12 @@ impl Process {
             Err(Errno::SRCH) => Ok(None),
             Err(errno) => Err(Error::Process { name: name.to_owned(), pid: pid.as_raw_pid(), error: errno.into() }),
         }
+    }
+
+    pub(super) fn has_open(&self, path: &Path) -> bool {
+        let Ok(path) = path.canonicalize() else { return false };
+        let mut fds = fs::read_dir(format!("/proc/{}/fd", self.pid.as_raw_pid())).into_iter().flatten().flatten();
+        fds.any(|fd| fs::read_link(fd.path()).is_ok_and(|open| open == path))
     }
 
     /// Asks the processes to end, kills those that do not, and returns when all are gone with their ports and locks.

@@ -66,6 +66,13 @@ pub fn absent(volume: &Volume, node: Uuid, answering: &[bool]) -> Vec<Finding> {
     judged.collect()
 }
 
+/// The finding for a brick of this host whose process runs and does not answer. Clients may depend on it all the same.
+pub fn silent(brick: &Brick) -> Finding {
+    let text = "Its process runs but does not answer this command, so it may have the only good copy.";
+    Finding::new(Verdict::Wait, Topic::Brick, format!("brick {}", address(brick)), text)
+        .advise("Look at the brick's log, and check that GlusterFS's daemon runs here.")
+}
+
 /// This host's serving bricks that have changes which a brick of another host lacks.
 pub fn owed(volume: &Volume, node: Uuid, sights: &[BrickSight], answering: &[bool]) -> Vec<Finding> {
     let advice = match volume.option("cluster.self-heal-daemon").is_none_or(is_on) {

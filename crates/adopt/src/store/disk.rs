@@ -29,10 +29,18 @@ const IN_TRANSIT: &str = "mortar-in-transit";
 /// # Errors
 /// When the file cannot be read.
 pub(crate) fn settings() -> Result<Settings, Error> {
-    match fs::read(Settings::PATH) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Settings::default()),
-        read => Ok(Settings::parse(&String::from_utf8_lossy(&read.map_err(Error::at(Path::new(Settings::PATH)))?))),
+    settings_at(Path::new(Settings::PATH))
+}
+
+/// rpm renames a changed file when it removes the package.
+fn settings_at(path: &Path) -> Result<Settings, Error> {
+    for path in [path, &path.with_extension("vol.rpmsave")] {
+        match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            read => return Ok(Settings::parse(&String::from_utf8_lossy(&read.map_err(Error::at(path))?))),
+        }
     }
+    Ok(Settings::default())
 }
 
 /// The files below `dir`; none if it is missing.
@@ -144,4 +152,18 @@ fn remove(path: &Path) -> io::Result<()> {
 fn sync_folders(dir: &Path, target: &Path) -> io::Result<()> {
     let folders = target.ancestors().skip(1).take_while(|folder| folder.starts_with(dir));
     folders.filter(|folder| folder.exists()).try_for_each(|folder| File::open(folder)?.sync_all())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_settings_that_rpm_has_saved_count_unless_there_are_newer_ones() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, folder) in [("glusterd.vol.rpmsave", "/saved"), ("glusterd.vol", "/newer")] {
+            fs::write(dir.path().join(name), format!("option working-directory {folder}\n")).unwrap();
+            assert_eq!(settings_at(&dir.path().join("glusterd.vol")).unwrap().dir(), Path::new(folder));
+        }
+    }
 }

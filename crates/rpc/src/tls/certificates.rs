@@ -16,6 +16,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+    SupportedCipherSuite,
 };
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate, X509Version};
@@ -50,6 +51,30 @@ impl CertificateFiles {
         self.load().map(drop)
     }
 
+    /// As [`Self::check`], for files that GlusterFS has used. Also fails if a peer with the same authorities would refuse
+    /// the certificate, or if GlusterFS may have read other files.
+    pub fn check_adopted(&self) -> io::Result<()> {
+        let (_, authorities) = self.load()?;
+        for (given, extension) in [(&self.own, "pem"), (&self.key, "key"), (&self.authorities, "ca")] {
+            let path = path_of(given.as_deref(), extension);
+            let used = read(&path)?;
+            let differs = |other: &PathBuf| given.is_none() && read(other).is_ok_and(|other| other != used);
+            if let Some(other) = usual_paths(extension).into_iter().find(differs) {
+                return Err(unusable(&path, format!("{} differs from it; remove the outdated one", other.display())));
+            }
+        }
+        let path = path_of(self.own.as_deref(), "pem");
+        let chain = certificates_in(&path)?;
+        let is_self_signed = parse(&chain[0]).is_ok_and(|own| own.subject().as_raw() == own.issuer().as_raw());
+        match authorities.verify(&chain[0], &chain[1..], UnixTime::now()) {
+            Ok(()) => Ok(()),
+            // It is enough that the peers list it.
+            Err(CertificateError::UnknownIssuer) if is_self_signed => Ok(()),
+            Err(CertificateError::Expired) => Err(unusable(&path, "it is not valid today")),
+            Err(_) => Err(unusable(&path, "no listed authority has signed it in a way that Mortar can verify")),
+        }
+    }
+
     pub(super) fn server_config(&self) -> io::Result<ServerConfig> {
         let (own, authorities) = self.load()?;
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&authorities.provider))
@@ -58,6 +83,7 @@ impl CertificateFiles {
             .with_client_cert_verifier(authorities)
             .with_cert_resolver(own);
         config.send_tls13_tickets = 0;
+        config.ignore_client_order = true;
         Ok(config)
     }
 
@@ -72,7 +98,7 @@ impl CertificateFiles {
     }
 
     fn load(&self) -> io::Result<(Arc<SingleCertAndKey>, Arc<Authorities>)> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(provider());
         let chain = certificates_in(&path_of(self.own.as_deref(), "pem"))?;
         let listed = certificates_in(&path_of(self.authorities.as_deref(), "ca"))?;
         let path = path_of(self.key.as_deref(), "key");
@@ -88,8 +114,21 @@ impl CertificateFiles {
     }
 }
 
+/// Prefers ChaCha20 for TLS 1.2. That version cannot renew keys, so rustls ends a connection after 2^24 records of AES.
+fn provider() -> CryptoProvider {
+    let mut provider = ring::default_provider();
+    provider.cipher_suites.sort_by_key(
+        |suite| matches!(suite, SupportedCipherSuite::Tls12(old) if old.common.confidentiality_limit < u64::MAX),
+    );
+    provider
+}
+
+fn usual_paths(extension: &str) -> [PathBuf; 3] {
+    FOLDERS.map(|folder| Path::new(folder).join("glusterfs").with_extension(extension))
+}
+
 fn path_of(given: Option<&Path>, extension: &str) -> PathBuf {
-    let usual = FOLDERS.map(|folder| Path::new(folder).join("glusterfs").with_extension(extension));
+    let usual = usual_paths(extension);
     given.unwrap_or_else(|| usual.iter().find(|path| path.exists()).unwrap_or(&usual[0])).to_owned()
 }
 
@@ -341,6 +380,12 @@ mod tests {
             Ok(())
         };
         assert_eq!([host.issuer.key(), &thief].map(shakes_hands), [Ok(()), Err(CertificateError::BadSignature.into())]);
+    }
+
+    #[test]
+    fn the_first_cipher_of_tls_1_2_has_no_limit_of_records() {
+        let first = provider().cipher_suites.into_iter().find(|suite| suite.tls13().is_none()).unwrap();
+        assert_eq!(first.suite(), rustls::CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256);
     }
 
     #[test]

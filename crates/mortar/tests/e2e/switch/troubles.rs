@@ -59,6 +59,35 @@ fn troubled() -> Result<()> {
     site.healed("gfs1", &["pair"])
 }
 
+fn with_certificates() -> Result<()> {
+    let site = Site::start(&["gfs1", "gfs2"], &[CREATE, "start pair"])?;
+    let gfs1 = site.host("gfs1");
+    site.healed("gfs1", &["pair"])?;
+    ensure!(gfs1.signal("--brick-name", Signal::STOP) == 1, "GlusterFS's brick does not run");
+    says(&site, "gfs1", "adopt --check", 1, "runs but does not answer")?;
+    gfs1.signal("--brick-name", Signal::CONT);
+
+    let new = "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-384 -nodes";
+    gfs1.ok(&format!(
+        "set -e; cd /run; {new} -x509 -keyout ca.key -subj /CN=ca -out ca.pem; {new} -keyout own.key -subj /CN=gfs1 -out own.csr
+         {GLUSTER} volume stop pair
+         {GLUSTER} volume set pair ssl.own-cert /run/own.pem ssl.private-key /run/own.key ssl.ca-list /run/ca.pem server.ssl on"
+    ))?;
+    for (hash, code, wanted) in [("sha512", 2, "own.pem cannot be used"), ("sha384", 0, "")] {
+        gfs1.ok(&format!("cd /run; openssl x509 -req -in own.csr -{hash} -CA ca.pem -CAkey ca.key -out own.pem"))?;
+        says(&site, "gfs1", "adopt --check", code, wanted)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_silent_brick_and_an_unusable_certificate_are_in_the_way() {
+    let wanted = cluster::with_glusterfs(&[&needs::LAB[..], &[needs::Need::Program("openssl", "openssl")]].concat());
+    if needs::met("a_silent_brick_and_an_unusable_certificate_are_in_the_way", &wanted) {
+        cluster::must(with_certificates());
+    }
+}
+
 #[test]
 fn a_switch_is_refused_cut_off_repeated_and_undone() {
     if needs::met("a_switch_is_refused_cut_off_repeated_and_undone", &cluster::with_glusterfs(&needs::LAB)) {
