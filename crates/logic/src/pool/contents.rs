@@ -96,10 +96,20 @@ pub enum Misfit {
     WereCopies(usize, usize),
     /// Its empty files would be read as good copies.
     WasArbiter(usize),
+    /// It alone has the contents of its set's files, and an arbiter serves none.
+    WouldBeArbiter(usize),
 }
 
 /// Checks the bricks of a new volume with sets of `group` bricks. `has_arbiters`: the last one of each is an arbiter.
 pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
+    for (number, set) in bricks.chunks(group).enumerate().filter(|_| has_arbiters) {
+        if let [copies @ .., arbiter] = set
+            && arbiter.has_contents
+            && !copies.iter().any(|copy| copy.has_contents && copy.volume == arbiter.volume)
+        {
+            return Some(Misfit::WouldBeArbiter(number * group + copies.len()));
+        }
+    }
     let used = || bricks.iter().enumerate().filter(|(_, brick)| brick.volume.is_some() && !brick.gfids.is_empty());
     let mut pairs = used().flat_map(|one| used().map(move |other| (one, other)));
     pairs.find_map(|((at, one), (other_at, other))| {
@@ -164,6 +174,16 @@ mod tests {
         assert_eq!(judged(|set| said(&mut set[2]).is_partial = true), Some(Shortfall::Unchecked { by: 2 }));
         let by_arbiter = judged(|set| said(&mut set[2]).accused = [("1".to_owned(), None)].into());
         assert_eq!(by_arbiter, Some(Shortfall::Accused { by: 2, example: None }));
+    }
+
+    #[test]
+    fn a_folder_with_files_may_be_any_brick_but_the_arbiter() {
+        for at in 0..3 {
+            let mut set: [EarlierUse; 3] = Default::default();
+            (set[at].has_files, set[at].has_contents) = (true, true);
+            assert_eq!(misfit(&set, 3, true), (at == 2).then_some(Misfit::WouldBeArbiter(2)));
+            assert_eq!(set.each_ref().map(|brick| must_be_filled(brick, &set)), [0, 1, 2].map(|other| other != at));
+        }
     }
 
     #[test]

@@ -76,6 +76,11 @@ pub(super) async fn check_places(node: &Node, new: &NewVolume) -> Result<Vec<New
         Some(Misfit::WereCopies(one, other)) => {
             format!("{} and {} are copies of each other, and would not be in one replica set", name(one), name(other))
         }
+        Some(Misfit::WouldBeArbiter(at)) => {
+            let what =
+                "holds files and would be an arbiter, which keeps no contents. Name it first in its replica set.";
+            return Err(Error::new(ErrorKind::Conflict, format!("{} {what}", name(at))));
+        }
         Some(Misfit::WasArbiter(at)) => {
             format!("{} holds an arbiter's empty files, and would serve them as data", name(at))
         }
