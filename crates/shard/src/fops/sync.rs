@@ -60,9 +60,19 @@ async fn sync_piece(
     datasync: u32,
 ) -> Outcome<()> {
     let datasync = if piece.is_new { 0 } else { datasync };
-    let is_lost = match target.layer.child.fop(root, Fsync { gfid, fd: Fd::ANONYMOUS, datasync, xdata: None }).await {
+    let sync = || target.layer.child.fop(root, Fsync { gfid, fd: Fd::ANONYMOUS, datasync, xdata: None });
+    let is_lost = match sync().await {
         Ok(_) => false,
-        Err(failure) if is_gone(&failure) => !piece.has_lost_name && is_lost(target, root, piece.index).await?,
+        Err(failure) if is_gone(&failure) && piece.has_lost_name => false,
+        Err(failure) if is_gone(&failure) => match target.find_piece(root, piece.index).await? {
+            // The error was that of a copy which has missed the piece, and nothing is synced yet.
+            Some(found) if found == gfid => match sync().await {
+                Ok(_) => false,
+                Err(failure) if is_gone(&failure) => return Err(Errno::ENOTCONN.into()),
+                Err(failure) => return Err(failure),
+            },
+            _ => is_lost(target, root, piece.index).await?,
+        },
         Err(failure) => return Err(failure),
     };
     target.file.memory.lock().piece_synced(gfid, piece);

@@ -56,3 +56,18 @@ async fn a_size_whose_reply_was_lost_is_stored_again() {
         assert_eq!(client.take_kinds().into_iter().filter(|kind| *kind == Fxattrop).count(), 2);
     }
 }
+
+#[tokio::test]
+async fn a_piece_that_only_a_stale_copy_calls_gone_is_synced_again() {
+    use mortar_types::fop::{FopKind, Fsync};
+    let Some(volume) = Volume::new() else { return };
+    let client = volume.client();
+    let file = client.open(client.put("f", 0).await, O_RDWR).await;
+    client.write(file, PIECE, b"old").await.unwrap();
+    client.fsync(file).await.unwrap();
+    client.write(file, PIECE, b"new").await.unwrap();
+    client.take_kinds();
+    let sync = client.fop(Fsync { gfid: file.0, fd: file.1, datasync: 1, xdata: None });
+    client.despite(&[Loss::Stale(FopKind::Fsync)], sync).await.unwrap();
+    assert_eq!(client.take_kinds().last(), Some(&FopKind::Fsync));
+}

@@ -119,6 +119,8 @@ pub(crate) enum Loss {
     Before(FopKind),
     /// The request is done, and its reply is lost.
     After(FopKind),
+    /// The request reaches only a copy that lacks the inode.
+    Stale(FopKind),
 }
 
 /// What a client's connections share.
@@ -193,6 +195,9 @@ impl Fops for Link {
         let is_late = kind.is_change() && ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended);
         if is_late || self.suffers(Loss::Before(kind)) {
             return Err(Belief::FENCED.into());
+        }
+        if self.suffers(Loss::Stale(kind)) {
+            return Err(Errno::ESTALE.into());
         }
         self.line.log.lock().push(request.clone());
         let outcome = self.top.call(&self.ctx(ctx), request).await;
