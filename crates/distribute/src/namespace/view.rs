@@ -60,9 +60,13 @@ impl View {
         if mds.is_some() && !self.gfid.is_root() {
             return mds;
         }
-        // The root of a subvolume that was just added has the latest ctime, but none of the attributes that count. It has
-        // no layout yet.
-        let laid = |id: SubvolId| self.layout.part(id).is_some();
+        // A copy that was just made has the latest ctime, but none of the attributes that count. A new root has no layout
+        // yet, and any other new directory has an empty part.
+        let laid = |id: SubvolId| match self.layout.part(id) {
+            Some(part) if part.is_empty() && !self.gfid.is_root() => 0,
+            None => 1,
+            Some(_) => 2,
+        };
         let rank = |(id, reply): &(SubvolId, &LookupReply)| (laid(*id), reply.stat.ctime, std::cmp::Reverse(*id));
         self.has().max_by_key(rank).map(|(id, reply)| (id, reply.stat))
     }

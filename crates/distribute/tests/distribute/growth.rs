@@ -334,3 +334,23 @@ async fn a_client_with_an_old_layout_locks_a_directory_s_name_where_it_belongs_n
         assert!(old.connections[home].take_kinds().contains(&FopKind::Entrylk), "{name}");
     }
 }
+
+/// Two movers meet at a directory: one has made it on the new subvolume, and has yet to give it its owner.
+#[tokio::test]
+async fn a_directory_keeps_its_owner_whenever_two_heals_of_it_meet() {
+    if !can_run() {
+        return;
+    }
+    for step in 0..16 {
+        let mut volume = Volume::new(1);
+        let old = volume.client();
+        let gfid = old.mkdir(ROOT, "user").await.unwrap();
+        let stat = Iatt { uid: 96, ..Iatt::default() };
+        old.fop(Setattr { gfid, stat, valid: setattr_valid::UID, xdata: None }).await.unwrap();
+        volume.bricks.push(Brick::new(1));
+        let first = volume.client();
+        first.connections[1].cut_after(step);
+        drop(first.lookup(ROOT, "user").await);
+        assert_eq!(volume.client().lookup(ROOT, "user").await.unwrap().stat.uid, 96, "after step {step}");
+    }
+}

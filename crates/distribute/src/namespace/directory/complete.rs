@@ -202,10 +202,8 @@ impl Directories {
                 xdata.set(key, value.clone());
             }
         }
-        if !view.layout.anomalies().is_torn() {
-            let part = Part::empty(view_commit(&view.layout));
-            xdata.set(keys::XATTR_DHT, Value::ptr(part.encode().to_vec()));
-        }
+        // Until the new copies have their owner and mode, the empty part keeps other clients from spreading theirs.
+        xdata.set(keys::XATTR_DHT, Value::ptr(Part::empty(view_commit(&view.layout)).encode().to_vec()));
         let mkdir = Mkdir { parent, mode: stat.mode & 0o7777, umask: 0, name: name.clone(), xdata: Some(xdata) };
         set.broadcast(timeless, |id| missing(id) && elsewhere[id].is_none(), &mkdir).await;
         let moves = elsewhere.iter().filter_map(|(id, place)| {
