@@ -28,6 +28,7 @@ mod handover;
 mod leftover;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
@@ -47,6 +48,9 @@ const PASSES_MAX: u32 = 4;
 
 /// Up to this many bytes are compared while writers are stopped, so that even a busy file can move.
 const MEND_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Writers wait no longer than this for the removal of a link file.
+const UNLINKED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Moves the file. Must run to its end: a dropped future leaves what a crash leaves.
 pub async fn migrate_file(migration: Migration<'_>) -> Result<Moved, Error> {
@@ -495,7 +499,17 @@ impl<'a> Move<'a> {
 
     /// Removes the file's name at `at`, only if it is a link file there.
     async fn unlink_link(&self, at: &Subvolume) -> Result<(), Error> {
-        super::unlink(self.mover, self.file(), at, only_if_link()).await
+        let mut unlink = std::pin::pin!(super::unlink(self.mover, self.file(), at, only_if_link()));
+        // A removal waits for the file's locks. A writer may have one on a brick that has dropped the mover's, and be
+        // waiting for the mover's on another.
+        if let Some(writers) = self.source().writers.as_ref().filter(|_| self.stopped) {
+            if let Ok(unlinked) = tokio::time::timeout(UNLINKED_WITHIN, &mut unlink).await {
+                return unlinked;
+            }
+            cov_mark::hit!(writers_go_on_before_a_late_unlink);
+            self.mover.let_write(self.file().gfid, writers).await;
+        }
+        unlink.await
     }
 
     /// Removes all of the file's names at `at` that are link files. The name by which the file was found is removed

@@ -55,7 +55,11 @@ async fn make(
         mover.must(target, Symlink { parent, name, umask: 0, target: link, xdata }).await?;
     } else {
         let dev = look.stat.encoded_rdev().into();
-        mover.must(target, Mknod { parent, dev, mode: look.stat.mode, umask: 0, name, xdata }).await?;
+        let made = mover.must(target, Mknod { parent, dev, mode: look.stat.mode, umask: 0, name, xdata }).await?;
+        // A brick that still has the link file links that instead.
+        if made.stat.file_type() != look.stat.file_type() {
+            return Err(Error::OtherFile { subvolume: target.name().to_owned() });
+        }
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ mod index;
 mod intents;
 mod logged_writes;
 mod model;
+mod moved_fifo;
 mod page_cache;
 mod permission;
 mod stress;

@@ -90,3 +90,10 @@ fn no_mount_misses_a_directory_on_the_new_set() {
     cov_mark::check!(new_directory_waits_for_other_mounts);
     check(GROWING, [217, 452]);
 }
+
+#[test]
+fn a_mover_that_has_lost_one_lock_does_not_wait_for_a_writer_that_waits_for_it() {
+    cov_mark::check!(writers_go_on_before_a_late_unlink);
+    check(Setup { operations: 15, ..with(Rule::Locks) }, [130_005]);
+    check(Setup { operations: 15, ..with(Rule::Grows) }, [101_001]);
+}

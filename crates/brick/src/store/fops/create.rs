@@ -3,6 +3,7 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
+use mortar_logic::distribute::linkto;
 use mortar_sys::at::OpenFlags;
 use mortar_sys::xattr::SetMode;
 use mortar_sys::{Loc, Result, at, file};
@@ -18,7 +19,7 @@ use crate::store::fops::xattrs::Xattrs;
 use crate::store::upkeep::fsync::Syncing;
 use crate::store::upkeep::space::Room;
 use crate::tree::Tree;
-use crate::tree::handle_path::HandlePath;
+use crate::tree::handle_path::{HandlePath, unlinked_path};
 use crate::tree::open_flags::O_TRUNC;
 use crate::tree::permission::Want;
 use crate::tree::resolve::{InodePath, Parent, S_IFMT, S_IFREG};
@@ -146,6 +147,9 @@ impl NewFiles<'_> {
         )?;
         let _entries = creation.parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
+        if creation.is_internal() && kind != S_IFREG {
+            self.drop_parked_link_file(&creation)?;
+        }
         if creation.is_internal()
             && let Some(stat) = self.link_living(&creation)?
         {
@@ -174,6 +178,17 @@ impl NewFiles<'_> {
             self.make_special(&creation, kind | mode, request.dev)?
         };
         Ok(self.creations.finish(&creation, stat)?)
+    }
+
+    /// A fifo or device that moves here takes the gfid of its link file, which may be kept for a while after its removal.
+    fn drop_parked_link_file(&self, creation: &Creation<'_>) -> Result<()> {
+        let (root, path) = (self.tree.root_fd(), unlinked_path(creation.gfid()));
+        if at::stat(root, &path).is_ok_and(|stat| stat.st_mode == S_IFREG | linkto::MODE) {
+            at::unlink(root, &path)?;
+            creation.inode.forget();
+            creation.inode.memory().parked = false;
+        }
+        Ok(())
     }
 
     /// Heal makes a hard link by an internal MKNOD with the gfid of a file that is here under another name, or parked
