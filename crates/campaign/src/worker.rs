@@ -100,6 +100,8 @@ fn perform(job: &str) -> Result<()> {
     std::env::set_current_dir(&worker.job.directory).context("enter the work's directory")?;
     match worker.job.phase {
         Phase::Prepare => {
+            // The volume's root may still have to report what a power cut of an earlier round has taken.
+            drop(std::fs::File::open("../..")?.sync_all());
             (work.prepare)(&worker)?;
             for directory in [".", "..", "../.."] {
                 std::fs::File::open(directory)?.sync_all()?;
