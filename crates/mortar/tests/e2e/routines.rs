@@ -63,6 +63,8 @@ fn files_were_there(host: &str) -> Result<()> {
          for n in $(seq 80); do seq $((n * n * 9)) >user/a/$n.; done
          ln user/a/1. user/b/1.; ln -s ../a/2. user/b/2.; chown -R 8 user/a; {LIST}"
     ))?;
+    // A brick gives no gfid to a younger inode.
+    std::thread::sleep(Duration::from_secs(2));
     cluster::create_imap0(&lab, System::Mortar)?;
     cluster::mount_spool(&lab)?;
     says(&lab.host("kolab").ok(&format!("cd {SPOOL}; {LIST}"))?, &before)?;
