@@ -6,6 +6,7 @@
 pub mod sharded;
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::heal::data::Copy;
@@ -20,6 +21,9 @@ use crate::inode::{self, HealOutcome};
 use crate::look::CopyStates;
 use crate::set::{ReplicaSet, Session};
 use crate::{Error, index, info};
+
+const BUSY_RETRIES: usize = 30;
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What is to be settled.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -178,7 +182,18 @@ fn tie(rule: Resolve, copies: &SubvolMap<Option<Copy>>) -> Option<Failure> {
     }
 }
 
+/// Heals the inode, and waits for a daemon that is just looking at it: that one will leave a split-brain as it is.
 async fn heal(session: &Session<'_>, gfid: Gfid) -> Result<(), Failure> {
+    for _ in 0..BUSY_RETRIES {
+        match heal_once(session, gfid).await {
+            Err(Failure::Heal(Error::Busy)) => tokio::time::sleep(BUSY_PAUSE).await,
+            outcome => return outcome,
+        }
+    }
+    heal_once(session, gfid).await
+}
+
+async fn heal_once(session: &Session<'_>, gfid: Gfid) -> Result<(), Failure> {
     let state = inode::heal(session.set, gfid, Scope::Changed).await.map_err(Failure::Heal)?;
     match state {
         HealOutcome::Healed(healed) => healed.left.map_or(Ok(()), |error| Err(Failure::Heal(error))),
