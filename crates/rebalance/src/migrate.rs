@@ -501,8 +501,9 @@ impl<'a> Move<'a> {
     async fn unlink_link(&self, at: &Subvolume) -> Result<(), Error> {
         let mut unlink = std::pin::pin!(super::unlink(self.mover, self.file(), at, only_if_link()));
         // A removal waits for the file's locks. A writer may have one on a brick that has dropped the mover's, and be
-        // waiting for the mover's on another.
-        if let Some(writers) = self.source().writers.as_ref().filter(|_| self.stopped) {
+        // waiting for the mover's on another. Only the source's removal ends the move: after any other, a copy may follow.
+        let is_last_step = at.name() == self.source().name();
+        if let Some(writers) = at.writers.as_ref().filter(|_| self.stopped && is_last_step) {
             if let Ok(unlinked) = tokio::time::timeout(UNLINKED_WITHIN, &mut unlink).await {
                 return unlinked;
             }
