@@ -166,8 +166,12 @@ impl Losses {
         is_doubted.then(|| (*dir, name.clone()))
     }
 
-    pub(crate) fn forget_place(&self, gfid: Gfid) {
-        self.places.lock().remove(&gfid);
+    /// Forgets a name that the file has got by `until`. A sync does not cover one that came while it was under way.
+    pub(crate) fn forget_place(&self, gfid: Gfid, until: Instant) {
+        let mut places = self.places.lock();
+        if places.get(&gfid).is_some_and(|place| place.at <= until) {
+            places.remove(&gfid);
+        }
     }
 
     /// Whether a sync through `fd` would have to fail.
@@ -193,6 +197,16 @@ impl Losses {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sync_does_not_cover_a_rename_that_came_after_its_beginning() {
+        let (losses, file, began) = (Losses::default(), Gfid([7; 16]), Instant::now());
+        tokio::time::advance(std::time::Duration::from_millis(1)).await;
+        losses.note_place(file, Gfid::ROOT, &"new".into());
+        losses.forget_place(file, began);
+        losses.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, next_fd: Fd(0) });
+        assert_eq!(losses.place(file), Some((Gfid::ROOT, "new".into())));
+    }
 
     #[test]
     fn a_full_table_keeps_what_is_unreported_and_makes_room_from_what_was_reported() {

@@ -18,14 +18,14 @@ pub(crate) struct Syncs<'a> {
 
 impl Syncs<'_> {
     pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
-        let (gfid, fd) = (request.gfid, request.fd);
+        let (gfid, fd, began) = (request.gfid, request.fd, tokio::time::Instant::now());
         let reply = self.data.fsync(ctx, request).await.map_err(|failure| self.data.children.explain(failure))?;
         if let Some((dir, name)) = self.losses.place(gfid)
             && !Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await?
         {
             self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
         }
-        self.losses.forget_place(gfid);
+        self.losses.forget_place(gfid, began);
         self.report(gfid, fd).map(|()| reply)
     }
 

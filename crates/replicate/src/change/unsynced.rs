@@ -328,7 +328,7 @@ impl Unsynced {
     /// The inode was removed: no copy may be accused of lacking it.
     pub(crate) fn forget(&self, gfid: Gfid) {
         self.memory.forget(gfid);
-        self.losses.forget_place(gfid);
+        self.losses.forget_place(gfid, Instant::now());
     }
 
     pub(crate) fn has_doubts(&self) -> bool {
