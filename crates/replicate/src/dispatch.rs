@@ -8,6 +8,7 @@ use mortar_types::{Context, Dict, Errno, Fd, Outcome, Reply, Request, keys};
 
 use crate::all_children::pathinfo_key;
 use crate::change::attributes::AttributeChanges;
+use crate::change::confirm::confirm;
 use crate::change::data::DataChanges;
 use crate::change::led::Leads;
 use crate::change::names::NameChanges;
@@ -45,8 +46,9 @@ pub(crate) struct Dispatch {
 }
 
 /// Whether a request must run to its end even when its caller is gone.
-pub(crate) const fn is_change(request: &Request) -> bool {
+pub(crate) const fn is_change(ctx: &Context, request: &Request) -> bool {
     request.kind().is_change()
+        || ctx.confirms && matches!(request, Request::Lookup(lookup) if !lookup.name.is_empty())
         || matches!(
             request,
             Request::Open(_)
@@ -174,6 +176,7 @@ impl Dispatch {
             | Request::Unlink(_)
             | Request::Rmdir(_)
             | Request::Rename(_) => self.names.call(ctx, request, abandoned).await,
+            Request::Lookup(request) => Box::pin(confirm(&self.lookups, &self.names, ctx, request)).await,
             Request::Write(ref r) => self.syncs().write(ctx, (r.gfid, r.fd), request).await,
             Request::Truncate(_)
             | Request::Ftruncate(_)
@@ -237,7 +240,13 @@ impl Dispatch {
     }
 
     fn syncs(&self) -> Syncs<'_> {
-        Syncs { data: &self.data, opens: &self.opens, lookups: &self.lookups, losses: &self.data.unsynced.losses }
+        Syncs {
+            data: &self.data,
+            opens: &self.opens,
+            names: &self.names,
+            lookups: &self.lookups,
+            losses: &self.data.unsynced.losses,
+        }
     }
 
     async fn getxattr(&self, ctx: &Context, request: Getxattr) -> Outcome<Reply> {

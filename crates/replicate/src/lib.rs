@@ -189,7 +189,7 @@ impl Replicate {
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
-        if is_change(&request) {
+        if is_change(ctx, &request) {
             for _ in 1..FENCED_MAX {
                 match self.change(ctx, request.clone()).await {
                     // No copy made the change: all bricks fenced this client while it was silent, and gave its locks to

@@ -24,7 +24,8 @@ const WINDOW_BYTES: usize = 64;
 const TELLING: Duration = Duration::from_millis(1);
 
 pub(crate) struct Kernel {
-    volume: Arc<WriteBehind>,
+    volume: Arc<dyn Fops>,
+    write_behind: Arc<WriteBehind>,
     caches: Arc<Caches>,
 }
 
@@ -58,15 +59,21 @@ impl<T> CacheEntry<T> {
 impl Kernel {
     /// A mount of `volume`.
     pub(crate) fn above(volume: Arc<dyn Fops>) -> Arc<Self> {
-        let volume = WriteBehind::new(QuickRead::new(Options::new("v-quick-read"), volume), || WINDOW_BYTES);
+        Self::with_top(volume, |top| top)
+    }
+
+    /// A mount of `volume` with the layer that `top` puts above write-behind.
+    pub(crate) fn with_top(volume: Arc<dyn Fops>, top: impl FnOnce(Arc<dyn Fops>) -> Arc<dyn Fops>) -> Arc<Self> {
+        let write_behind = WriteBehind::new(QuickRead::new(Options::new("v-quick-read"), volume), || WINDOW_BYTES);
+        let volume = top(Arc::clone(&write_behind) as Arc<dyn Fops>);
         let caches = Arc::new(Caches::default());
         volume.subscribe(Arc::new(RecallSink(Arc::downgrade(&caches))));
-        Arc::new(Self { volume, caches })
+        Arc::new(Self { volume, write_behind, caches })
     }
 
     /// Waits until the bricks have every change that was answered.
     pub(crate) async fn all_done(&self) {
-        self.volume.all_done().await;
+        self.write_behind.all_done().await;
     }
 
     async fn lookup(&self, ctx: &Context, request: Lookup) -> Outcome<Reply> {

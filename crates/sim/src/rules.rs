@@ -3,6 +3,7 @@
 //! A run plays one rule. Its processes work in rounds that all begin together, so that their calls meet. They write
 //! what they saw into a [`Ledger`], which is judged at the end.
 
+mod delivery;
 mod ledger;
 mod process;
 mod work;
@@ -41,10 +42,13 @@ pub enum Rule {
     Crowd,
     /// Processes append to a file while others ask for its size and read it.
     Grows,
+    /// Each process delivers, moves and removes its own mails in shared folders, and syncs every step.
+    Delivery,
 }
 
 impl Rule {
-    pub const ALL: [Self; 6] = [Self::Maildir, Self::Replace, Self::Locks, Self::Dotlock, Self::Crowd, Self::Grows];
+    pub const ALL: [Self; 7] =
+        [Self::Maildir, Self::Replace, Self::Locks, Self::Dotlock, Self::Crowd, Self::Grows, Self::Delivery];
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -54,6 +58,7 @@ impl Rule {
             Self::Dotlock => "dotlock",
             Self::Crowd => "crowd",
             Self::Grows => "grows",
+            Self::Delivery => "delivery",
         }
     }
 
@@ -102,7 +107,7 @@ impl Together {
         let (count, rounds) = match self.rule {
             Rule::Crowd => (CROWD, self.setup.operations as u64 / 20),
             Rule::Dotlock | Rule::Locks => (2, self.setup.operations as u64 / 4),
-            Rule::Maildir | Rule::Replace | Rule::Grows => (2, self.setup.operations as u64 / 2),
+            Rule::Maildir | Rule::Replace | Rule::Grows | Rule::Delivery => (2, self.setup.operations as u64 / 2),
         };
         let mut parts = Vec::new();
         for (client, host) in hosts.iter().enumerate() {
@@ -148,6 +153,9 @@ impl Together {
         let unreadable = |errno| format!("new client: the shared file cannot be read: {errno}");
         match self.rule {
             Rule::Maildir => self.ledger.lock().check_mails_at_end(&tree)?,
+            Rule::Delivery => {
+                self.ledger.lock().synced.iter().try_for_each(|(number, mail)| mail.check(*number, &tree))?
+            }
             Rule::Grows => {
                 let (_, data) = process.read_file(work::SHARED).await.map_err(unreadable)?;
                 self.ledger.lock().check_lines(&data)?;

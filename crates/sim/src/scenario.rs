@@ -109,6 +109,8 @@ pub struct Setup {
     pub managed: bool,
     /// The volume has `features.shard`. Needs `managed`.
     pub sharded: bool,
+    /// Calls wait and are repeated while no copy answers, as on a mount. Needs `rule`.
+    pub patient: bool,
     /// Clients play this rule instead of the scenario's own work.
     pub rule: Option<Rule>,
     pub with_text: bool,

@@ -25,6 +25,7 @@ use mortar_logic::shard::{MARKERS, PIECES};
 use mortar_replicate::Replicate;
 use mortar_types::{Fops, Gfid};
 use mortar_volume::locks::HeldLocks;
+use mortar_volume::patience::Patience;
 use mortar_volume::switch::Switch;
 use tokio::task::JoinHandle;
 
@@ -59,6 +60,8 @@ const REMOVAL_MS_MAX: u64 = 30_000;
 const SWEPT_MS: u64 = 15_000;
 /// How long a client caches which copies of a file are good (`replicate`'s `BELIEVED_AT_MOST`).
 const STALE_MS: u64 = 2_000;
+/// How long a patient call waits: the default of `network.ping-timeout`.
+const PATIENCE: Duration = Duration::from_secs(42);
 /// The number in the trace of the first healer; `ASKING` is that of the client that checks the volume at the end.
 const HEALING: usize = 10;
 const ASKING: usize = 8;
@@ -184,9 +187,15 @@ impl SetsPlay {
             }
             None => self.fixed_layers(number, &links),
         };
-        let volume = if self.setup.rule == Some(Rule::Locks) { HeldLocks::new(volume) } else { volume };
-        let mount = self.setup.caches.then(|| Kernel::above(Arc::clone(&volume)));
-        let volume = mount.clone().map_or(volume, |mount| mount as Arc<dyn Fops>);
+        let patient = self.setup.patient;
+        let locks = (patient || self.setup.rule == Some(Rule::Locks)).then(|| HeldLocks::new(Arc::clone(&volume)));
+        let volume = locks.clone().map_or(volume, |locks| locks as Arc<dyn Fops>);
+        let top = |below: Arc<dyn Fops>| match locks.clone().filter(|_| patient) {
+            Some(locks) => Patience::new(below, locks, |_, waited| waited < PATIENCE),
+            None => below,
+        };
+        let mount = self.setup.caches.then(|| Kernel::with_top(Arc::clone(&volume), top));
+        let volume = mount.clone().map_or_else(|| top(volume), |mount| mount as Arc<dyn Fops>);
         let host = faults::Client::new(number, &links);
         let volume = host.applications(volume);
         SetsClient { host, links, volume, mount, layers }

@@ -144,6 +144,9 @@ pub struct Context {
     pub thread: Option<Pid>,
     /// Within a client: the inode that the name of an UNLINK, RMDIR or RENAME led to when the application made the call.
     pub subject: Option<Gfid>,
+    /// Within a client, on a LOOKUP of a name: the caller will acknowledge a change because of the answer. The answer must
+    /// then last as a change does, so that no heal takes it back.
+    pub confirms: bool,
     /// Within a brick: what the client knew of the brick when it sent the request.
     pub belief: Belief,
 }

@@ -10,10 +10,10 @@ use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Outcome, Request,
 /// The most bytes that are searched for an append. Other clients may have appended since the kernel saw the end of the file.
 const LOOKED_THROUGH_MAX: u32 = 1 << 20;
 
-/// The inode that a name leads to; `None` if there is no such name.
+/// The inode that a name leads to; `None` if there is no such name. No heal takes the answer back.
 pub(crate) async fn named(volume: &dyn Fops, parent: Gfid, name: &Bytes) -> Outcome<Option<Iatt>> {
     let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
-    match volume.fop(&Context::default(), lookup).await {
+    match volume.fop(&Context { confirms: true, ..Context::default() }, lookup).await {
         Ok(reply) => Ok(Some(reply.stat)),
         Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
         Err(failure) => Err(failure),

@@ -3,6 +3,7 @@
 //! * [`data`]: contents, under a kept lock and one dirty mark for a burst of changes;
 //! * [`attributes`]: attributes and xattrs;
 //! * [`names`]: entries of directories;
+//! * [`confirm`]: lookups because of which a change of a name is acknowledged;
 //! * [`led`]: writes that a brick makes, because other clients write to the same file;
 //! * [`lost`]: changes that a power cut may have taken from every copy;
 //! * [`open`]: opening and syncing directories;
@@ -12,6 +13,7 @@
 //! * [`unsynced`]: what a brick may have forgotten when it comes back after a power cut.
 
 pub(crate) mod attributes;
+pub(crate) mod confirm;
 pub(crate) mod data;
 pub(crate) mod led;
 pub(crate) mod lost;

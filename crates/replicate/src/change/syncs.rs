@@ -4,14 +4,17 @@ use bytes::Bytes;
 use mortar_types::fop::{Fsync, Fsyncdir, Lookup};
 use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
 
+use super::confirm::confirm;
 use super::data::DataChanges;
 use super::lost::{Loss, Losses};
+use super::names::NameChanges;
 use super::open::Opens;
 use crate::read::lookup::Lookups;
 
 pub(crate) struct Syncs<'a> {
     pub(crate) data: &'a DataChanges,
     pub(crate) opens: &'a Opens,
+    pub(crate) names: &'a NameChanges,
     pub(crate) lookups: &'a Lookups,
     pub(crate) losses: &'a Losses,
 }
@@ -19,11 +22,16 @@ pub(crate) struct Syncs<'a> {
 impl Syncs<'_> {
     pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
         let (gfid, fd, began) = (request.gfid, request.fd, tokio::time::Instant::now());
-        let reply = self.data.fsync(ctx, request).await.map_err(|failure| self.data.children.explain(failure))?;
-        if let Some((dir, name)) = self.losses.place(gfid)
-            && !Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await?
-        {
-            self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
+        let sync =
+            async || self.data.fsync(ctx, request.clone()).await.map_err(|failure| self.data.children.explain(failure));
+        let mut reply = sync().await?;
+        if let Some((dir, name)) = self.losses.place(gfid) {
+            if Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await? {
+                // The lookup may have healed the name, or accused a copy.
+                reply = Box::pin(sync()).await?;
+            } else {
+                self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
+            }
         }
         self.losses.forget_place(gfid, began);
         self.report(gfid, fd).map(|()| reply)
@@ -44,7 +52,8 @@ impl Syncs<'_> {
     /// Whether a name leads to the `wanted` inode, or to none if none is wanted.
     async fn is_right(&self, ctx: &Context, dir: Gfid, name: &Bytes, wanted: Option<Gfid>) -> Outcome<bool> {
         let lookup = Lookup { gfid: Gfid::NULL, parent: dir, flags: 0, name: name.clone(), xdata: None };
-        match self.lookups.lookup(&Context { pid: ctx.pid, ..Context::default() }, lookup).await {
+        match Box::pin(confirm(self.lookups, self.names, &Context { pid: ctx.pid, ..Context::default() }, lookup)).await
+        {
             Ok(reply) => Ok(matches!(reply, Reply::LookupReply(reply) if Some(reply.stat.gfid) == wanted)),
             Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
             Err(failure) => Ok(failure.errno == Errno::ENOENT && wanted.is_none()),

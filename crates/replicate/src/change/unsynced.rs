@@ -295,6 +295,11 @@ impl Unsynced {
         }
     }
 
+    /// As [`Self::note_results`], for a change that a lookup has found.
+    pub(crate) fn note_found(&self, dir: Gfid, name: &Bytes, gfid: Option<Gfid>) {
+        self.memory.note_result(dir, (name.clone(), gfid));
+    }
+
     /// Notes that a file of size `from` has been appended to by the children in `done`, or may have been.
     pub(crate) fn note_grown(&self, gfid: Gfid, from: u64, done: ChildSet, asked: &SubvolMap<u64>) {
         let made = asked.map(|id, session| done[id].then_some(*session));

@@ -109,6 +109,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
         (setup.unlisted, " --unlisted"),
         (setup.managed, " --managed"),
         (setup.sharded, " --sharded"),
+        (setup.patient, " --patient"),
     ];
     let plant = flags.iter().filter(|(is_set, _)| *is_set).fold(plant, |text, (_, flag)| text + flag);
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
@@ -140,6 +141,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             unlisted: false,
             managed: false,
             sharded: false,
+            patient: false,
             rule: None,
             with_text: false,
         },
@@ -178,6 +180,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--contended" => arguments.setup.contended = true,
             "--caches" => arguments.setup.caches = true,
             "--busy" => arguments.setup.busy = true,
+            "--patient" => arguments.setup.patient = true,
             "--folders" => arguments.setup.folders = true,
             "--unlisted" => arguments.setup.unlisted = true,
             "--managed" => arguments.setup.managed = true,
@@ -196,8 +199,11 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
     if arguments.marks && arguments.jobs > 1 {
         bail!("--marks counts one seed at a time: leave out --jobs");
     }
-    if rule.is_some() && (faults.cuts_power() || caches && faults.may_refuse()) {
-        bail!("--rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause");
+    if arguments.setup.patient && rule.is_none() {
+        bail!("--patient needs --rule");
+    }
+    if rule.is_some_and(|rule| rule != Rule::Delivery) && (faults.cuts_power() || caches && faults.may_refuse()) {
+        bail!("this rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause");
     }
     Ok(arguments)
 }

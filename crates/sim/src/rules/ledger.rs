@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mortar_types::Gfid;
 
+use super::delivery::SyncedMail;
 use crate::actor::BLOCKS;
 use crate::actor::log::lines;
 use crate::walk::Tree;
@@ -121,6 +122,7 @@ pub(super) struct Ledger {
     /// go on with the next one.
     pub(super) lock: u64,
     pub(super) mails: BTreeMap<u64, Mail>,
+    pub(super) synced: BTreeMap<u64, SyncedMail>,
 }
 
 /// The contents of a version or a mail.

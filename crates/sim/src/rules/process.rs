@@ -29,6 +29,8 @@ pub(super) struct RuleProcess {
     pub(super) rng: Rng,
     /// The size of the growing file, as this process was last told.
     pub(super) size: u64,
+    /// The numbers of the mails that this process has delivered, each with its folder.
+    pub(super) mails: Vec<(u64, Gfid)>,
 }
 
 pub(super) fn fate<T>(outcome: &Result<T, Errno>) -> Fate {
@@ -41,7 +43,7 @@ pub(super) fn fate<T>(outcome: &Result<T, Errno>) -> Fate {
 
 impl RuleProcess {
     pub(super) fn new(all: &Arc<Together>, host: &Host, client: usize, number: u64, rng: Rng) -> Self {
-        Self { all: Arc::clone(all), host: host.clone(), client, number, rng, size: 0 }
+        Self { all: Arc::clone(all), host: host.clone(), client, number, rng, size: 0, mails: Vec::new() }
     }
 
     pub(super) fn name(&self) -> String {
@@ -78,11 +80,27 @@ impl RuleProcess {
 
     /// Makes a call that may be refused only with one of `but`. It may fail in other ways only in a run with faults.
     pub(super) async fn call(&self, request: impl Into<Request>, but: &[Errno]) -> Result<Reply, Errno> {
+        self.call_on(None, request, but).await
+    }
+
+    /// The errors of a call on a new file that a power cut may have taken.
+    pub(super) fn lost_file(&self) -> &'static [Errno] {
+        if self.all.setup.faults.cuts_power() { &[Errno::ENOENT, Errno::ESTALE] } else { &[] }
+    }
+
+    /// As [`Self::call`]. `subject`: the inode that the caller has found under the name which it takes away.
+    pub(super) async fn call_on(
+        &self,
+        subject: Option<Gfid>,
+        request: impl Into<Request>,
+        but: &[Errno],
+    ) -> Result<Reply, Errno> {
         let (request, stage, name): (Request, _, _) = (request.into(), &self.all.stage, self.name());
         let (ms, kind) = (stage.net.now_ms(), request.kind());
         let time = Timespec::new(1_000_000 + (ms / 1000) as i64, (ms % 1000 * 1_000_000) as u32);
         let thread = Some(Pid(1000 + self.number as i32));
-        let ctx = Context { pid: Pid(1000), thread, time: Some(time), lk_owner: self.owner(), ..Context::default() };
+        let ctx =
+            Context { pid: Pid(1000), thread, subject, time: Some(time), lk_owner: self.owner(), ..Context::default() };
         let what = format!("{name} {} at {ms} ms", kind.label());
         stage.trace.step(&[36, kind.number().into()], || format!("{ms:>7} {name}: {request:?}"));
         stage.under_way.lock().insert(name.clone(), what.clone());
@@ -130,17 +148,22 @@ impl RuleProcess {
 
     /// Makes a file under a new name.
     pub(super) async fn create(&mut self, parent: Gfid, name: Bytes, data: Bytes) -> Result<Gfid, Errno> {
+        let file = self.create_open(parent, name).await?;
+        let written = if data.is_empty() { Ok(()) } else { self.write(file, 0, data).await };
+        self.close(file).await;
+        written.map(|()| file.0)
+    }
+
+    pub(super) async fn create_open(&mut self, parent: Gfid, name: Bytes) -> Result<OpenFd, Errno> {
         let gfid = self.rng.gfid();
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
         let create = Create { parent, flags: O_CREAT | O_EXCL | O_RDWR, mode: 0o644, umask: 0, name, xdata };
         let Reply::CreateReply(reply) = self.call(create, &[]).await? else { return Err(Errno::EPROTO) };
-        let written = if data.is_empty() { Ok(()) } else { self.write((gfid, reply.fd), 0, data).await };
-        self.close((gfid, reply.fd)).await;
-        written.map(|()| gfid)
+        Ok((gfid, reply.fd))
     }
 
     pub(super) async fn write(&self, (gfid, fd): OpenFd, offset: u64, data: Bytes) -> Result<(), Errno> {
-        self.call(Write { gfid, fd, offset, flags: 0, data, xdata: None }, &[]).await.map(drop)
+        self.call(Write { gfid, fd, offset, flags: 0, data, xdata: None }, self.lost_file()).await.map(drop)
     }
 
     pub(super) async fn read(&self, (gfid, fd): OpenFd) -> Result<Bytes, Errno> {
@@ -159,12 +182,20 @@ impl RuleProcess {
         Ok((file.0, data?))
     }
 
-    pub(super) async fn rename(&self, from: (Gfid, Bytes), to: (Gfid, Bytes), but: &[Errno]) -> Result<(), Errno> {
+    pub(super) async fn rename(
+        &self,
+        file: Gfid,
+        from: (Gfid, Bytes),
+        to: (Gfid, Bytes),
+        but: &[Errno],
+    ) -> Result<(), Errno> {
         let ((old_parent, old_name), (new_parent, new_name)) = (from, to);
-        self.call(Rename { old_parent, new_parent, old_name, new_name, xdata: None }, but).await.map(drop)
+        self.call_on(Some(file), Rename { old_parent, new_parent, old_name, new_name, xdata: None }, but)
+            .await
+            .map(drop)
     }
 
-    pub(super) async fn unlink(&self, name: Bytes) -> Result<(), Errno> {
-        self.call(Unlink { parent: Gfid::ROOT, name, flags: 0, xdata: None }, &[]).await.map(drop)
+    pub(super) async fn unlink(&self, file: Gfid, name: Bytes) -> Result<(), Errno> {
+        self.call_on(Some(file), Unlink { parent: Gfid::ROOT, name, flags: 0, xdata: None }, &[]).await.map(drop)
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn lock_name(lock: u64) -> Bytes {
 impl RuleProcess {
     pub(super) async fn make_files(&mut self) -> Result<(), Errno> {
         match self.all.rule {
-            Rule::Maildir => {
+            Rule::Maildir | Rule::Delivery => {
                 for name in MAILDIR {
                     let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(self.rng.gfid())));
                     self.call(Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: name.into(), xdata }, &[])
@@ -63,7 +63,7 @@ impl RuleProcess {
 
     pub(super) async fn find_files(&mut self) -> Result<RuleFiles, Errno> {
         Ok(match self.all.rule {
-            Rule::Maildir => {
+            Rule::Maildir | Rule::Delivery => {
                 let mut dirs = [Gfid::NULL; 3];
                 for (dir, name) in dirs.iter_mut().zip(MAILDIR) {
                     *dir = self.look_up(Gfid::ROOT, name.into(), &[]).await?;
@@ -88,6 +88,7 @@ impl RuleProcess {
         for _ in 0..times {
             // The ledger has every failure that matters.
             let _failed = match (self.all.rule, files) {
+                (Rule::Delivery, RuleFiles::Maildir(dirs)) => self.deliver_or_move(dirs).await,
                 (_, RuleFiles::Maildir(dirs)) => self.take_and_deliver(dirs, writes).await,
                 (Rule::Grows, RuleFiles::Open(file)) if writes => self.append(file).await,
                 (Rule::Grows, RuleFiles::Open(file)) => self.measure(file).await,
@@ -103,7 +104,7 @@ impl RuleProcess {
         }
     }
 
-    fn next_number(&self) -> u64 {
+    pub(super) fn next_number(&self) -> u64 {
         let mut ledger = self.all.ledger.lock();
         ledger.last_number += 1;
         ledger.last_number
@@ -124,7 +125,7 @@ impl RuleProcess {
             self.breaks(text.clone());
         }
         let lost = [Errno::ENOENT, Errno::ESTALE];
-        for (name, _) in listed.unwrap_or_default() {
+        for (name, gfid) in listed.unwrap_or_default() {
             // A kernel looks the name up, unless it has it in its cache.
             if self.rng.chance(50) && self.look_up(new, name.clone(), &lost).await.is_err() {
                 continue;
@@ -132,7 +133,7 @@ impl RuleProcess {
             let number: u64 = String::from_utf8_lossy(&name).parse().map_err(|_| Errno::EPROTO)?;
             let (to, began) =
                 ((cur, Bytes::from(format!("{number}:{}.{}", self.name(), self.next_number()))), self.now());
-            let fate = fate(&self.rename((new, name), to.clone(), &lost).await);
+            let fate = fate(&self.rename(gfid, (new, name), to.clone(), &lost).await);
             let taker = Move { span: self.since(began), to, fate };
             self.all.ledger.lock().mails.get_mut(&number).ok_or(Errno::EPROTO)?.takers.push(taker);
         }
@@ -148,7 +149,7 @@ impl RuleProcess {
             .lock()
             .mails
             .insert(number, Mail { gfid, draft: draft.clone(), delivery: None, takers: Vec::new() });
-        let fate = fate(&self.rename(draft, to.clone(), &[]).await);
+        let fate = fate(&self.rename(gfid, draft, to.clone(), &[]).await);
         let delivery = Move { span: self.since(began), to, fate };
         self.all.ledger.lock().mails.get_mut(&number).ok_or(Errno::EPROTO)?.delivery = Some(delivery);
         Ok(())
@@ -160,7 +161,7 @@ impl RuleProcess {
         let gfid = self.create(Gfid::ROOT, name.clone(), contents(number)).await?;
         self.all.ledger.lock().versions.insert(gfid, number);
         let began = self.now();
-        let outcome = self.rename((Gfid::ROOT, name), (Gfid::ROOT, SHARED.into()), &[]).await;
+        let outcome = self.rename(gfid, (Gfid::ROOT, name), (Gfid::ROOT, SHARED.into()), &[]).await;
         self.note_written(number, began, &before, &outcome);
         outcome
     }
@@ -223,12 +224,12 @@ impl RuleProcess {
         let gfid = self.create(Gfid::ROOT, own.clone(), Bytes::new()).await?;
         let lock = self.link_lock_file(gfid).await;
         let began = self.now();
-        let unlinked = self.unlink(own).await;
+        let unlinked = self.unlink(gfid, own).await;
         let lock = lock?;
         let used = self.use_turn().await;
         let turn = Turn { span: self.since(began), lock, may_be_lost: false };
         self.all.ledger.lock().turns.push(turn);
-        let outcome = self.unlink(lock_name(lock)).await;
+        let outcome = self.unlink(gfid, lock_name(lock)).await;
         self.leave_if_undecided(lock, &outcome);
         outcome.and(used).and(unlinked)
     }

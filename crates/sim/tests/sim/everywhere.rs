@@ -18,6 +18,7 @@ const ALONE: Setup = Setup {
     unlisted: false,
     managed: false,
     sharded: false,
+    patient: false,
     rule: None,
     with_text: false,
 };

@@ -20,6 +20,7 @@ fn check(seeds: impl IntoIterator<Item = u64>, faults: &str) {
             unlisted: false,
             managed: false,
             sharded: false,
+            patient: false,
             rule: None,
             with_text: false,
         };

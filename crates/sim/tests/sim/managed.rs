@@ -18,6 +18,7 @@ const GROWING: Setup = Setup {
     unlisted: false,
     managed: true,
     sharded: false,
+    patient: false,
     rule: None,
     with_text: false,
 };

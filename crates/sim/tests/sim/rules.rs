@@ -23,6 +23,7 @@ fn setup(scenario: Scenario, rule: Rule, faults: &str, seed: u64) -> Setup {
         unlisted: false,
         managed: false,
         sharded: false,
+        patient: false,
         rule: Some(rule),
         with_text: false,
     }

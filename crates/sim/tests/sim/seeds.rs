@@ -21,6 +21,7 @@ fn setup(scenario: Scenario, seed: u64, faults: FaultSet) -> Setup {
         unlisted: false,
         managed: false,
         sharded: false,
+        patient: false,
         rule: None,
         with_text: false,
     }

@@ -21,6 +21,7 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
             unlisted: false,
             managed: false,
             sharded: false,
+            patient: false,
             rule: None,
             with_text: false,
         };

@@ -141,7 +141,7 @@ impl Fops for WriteBehind {
             Request::Open(open) => self.core.open(ctx, open),
             // A flush without a lock owner releases no locks. It only asks for earlier failures.
             Request::Flush(flush) if ctx.lk_owner.is_empty() => return self.core.hear(&flush),
-            request => match self.core.look_here(&request) {
+            request => match self.core.look_here(&request).filter(|_| !ctx.confirms) {
                 Some(outcome) => return outcome,
                 None => self.core.answer(ctx, request),
             },

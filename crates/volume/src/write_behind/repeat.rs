@@ -107,19 +107,31 @@ impl Core {
 
     async fn attempt_again(&self, sending: &Sending<'_>, request: &Request) -> Outcome<Reply> {
         let Sending { ctx, change, appends, .. } = *sending;
-        let done = || -> Outcome<Reply> { Ok(AckReply { xdata: None }.into()) };
+
         let wanted = change.inodes[0];
         if let (Request::Write(write), true) = (request, appends) {
             return self.append_again(ctx, write).await;
         }
         let outcome = self.attempt(ctx, request.clone(), wanted).await;
         let Err(Failure { errno, .. }) = outcome else { return outcome };
-        match (request, errno) {
-            (Request::Unlink(_) | Request::Rmdir(_), Errno::ENOENT) => done(),
-            (Request::Mkdir(r), Errno::EEXIST) if self.leads_to(r.parent, &r.name, wanted).await? => done(),
-            (Request::Rename(r), Errno::ENOENT) if self.leads_to(r.new_parent, &r.new_name, wanted).await? => done(),
-            _ => outcome,
+        let is_made = match (request, errno) {
+            (Request::Unlink(_) | Request::Rmdir(_), Errno::ENOENT) => true,
+            (Request::Mkdir(r), Errno::EEXIST) => self.leads_to(r.parent, &r.name, wanted).await?,
+            (Request::Rename(r), Errno::ENOENT) => self.leads_to(r.new_parent, &r.new_name, wanted).await?,
+            _ => false,
+        };
+        if !is_made {
+            return outcome;
         }
+        // A copy that is away may still have the old name.
+        if let (_, Some((parent, name))) = request.made_and_removed() {
+            match self.leads_to(parent, name, wanted).await {
+                Ok(true) => return Err(Errno::ENOTCONN.into()),
+                Err(failure) if self.is_for_now(&failure) => return Err(failure),
+                Ok(false) | Err(_) => {}
+            }
+        }
+        Ok(AckReply { xdata: None }.into())
     }
 
     async fn leads_to(&self, parent: Gfid, name: &Bytes, wanted: Option<Gfid>) -> Outcome<bool> {

@@ -237,7 +237,7 @@ impl Informed {
 
 /// The gfid that a name leads to on one child (NULL if the name is absent), and the file's link count. `None` if the
 /// child gave no usable reply.
-fn named(reply: Option<&Outcome<Reply>>) -> Option<(Gfid, u32)> {
+pub(super) fn named(reply: Option<&Outcome<Reply>>) -> Option<(Gfid, u32)> {
     match reply? {
         Ok(Reply::LookupReply(reply)) if reply.stat.is_dir() => Some((reply.stat.gfid, 0)),
         Ok(Reply::LookupReply(reply)) => Some((reply.stat.gfid, reply.stat.nlink)),

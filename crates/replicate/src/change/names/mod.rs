@@ -5,9 +5,11 @@
 //! * [`led`]: changes that a brick makes, because other clients change names in the same directory;
 //! * [`informed`]: which copies know all names, before and after the change;
 //! * [`last_names`]: files that lose their last name on some copies only;
+//! * [`found`]: changes that a lookup has found, and that are acknowledged because of it;
 //! * [`undo`]: names that only stale copies have made;
 //! * [`opened`]: the fds that a CREATE opens.
 
+mod found;
 mod informed;
 mod last_names;
 mod led;

@@ -95,6 +95,7 @@ impl NameChanges {
             }
             Request::Symlink(r) => one(r.parent, &r.name, None),
             Request::Link(r) => one(r.new_parent, &r.new_name, None),
+            Request::Lookup(r) => one(r.parent, &r.name, None),
             Request::Unlink(r) => one(r.parent, &r.name, None),
             Request::Rmdir(r) => {
                 let victim = self.resolve(ctx, r.parent, &r.name).await?;
