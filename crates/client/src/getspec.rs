@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use mortar_logic::guard::of_list;
 use mortar_logic::pool::access::plain_name;
 use mortar_rpc::client::{CallError, ClientConnection, CloseReason, ConnectOptions, Events};
-use mortar_rpc::tls::{self, ClientTls, Encryption, HostKey, UnknownServer};
+use mortar_rpc::tls::{self, ClientTls, Encryption, HostKey, LogPosition, UnknownServer, Vouchers};
 use mortar_rpc::{AuthKind, Endpoint, Procedure, dump};
 use mortar_types::{Context, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{GetspecReply, GetspecRequest};
@@ -346,12 +346,32 @@ impl Follower {
     async fn fetch_anew(&mut self) -> Result<(Session, Arc<str>), GetspecError> {
         match self.fetch_over(self.trust.insists_on_tls()).await {
             Err(GetspecError::NeedsTls { .. }) => self.fetch_over(true).await,
+            Err(untrusted @ GetspecError::Untrusted { .. }) if self.trust.takes_vouchers() => {
+                match self.is_vouched_for().await {
+                    Ok(true) => self.fetch_over(true).await,
+                    Ok(false) | Err(_) => Err(untrusted),
+                }
+            }
             fetched => fetched,
         }
     }
 
+    /// Asks a server with an unknown key who has taken it in. Nothing else that it says counts.
+    async fn is_vouched_for(&mut self) -> Result<bool, GetspecError> {
+        let session = self.connect(Some(ClientTls { servers: None, ..self.trust.tls()? })).await?;
+        let xdata = Dict::new().with(keys::VOUCHERS, Value::Int(1)).into();
+        let reply = self.ask(&session, GetspecRequest { flags: 0, key: String::new(), xdata }).await?;
+        let vouchers = Vouchers::from_json(reply.xdata.into_dict().get_str(keys::VOUCHERS).unwrap_or_default());
+        Ok(self.trust.admit(session.connection.server_keys(), &vouchers))
+    }
+
     async fn fetch_over(&mut self, is_encrypted: bool) -> Result<(Session, Arc<str>), GetspecError> {
-        let tls = is_encrypted.then(|| self.trust.tls()).transpose()?;
+        let session = self.connect(is_encrypted.then(|| self.trust.tls()).transpose()?).await?;
+        let text = self.fetch(&session).await?;
+        Ok((session, text))
+    }
+
+    async fn connect(&self, tls: Option<ClientTls>) -> Result<Session, GetspecError> {
         let (key, tls) = (tls.as_ref().map(|tls| tls.key.clone()), tls.map(Encryption::Keys));
         let endpoint = self.servers.get(self.at).ok_or(GetspecError::NoServer)?;
         let news = Arc::new(News::default());
@@ -365,9 +385,7 @@ impl Follower {
         let connecting = ClientConnection::connect_with(endpoint, options, tls.as_ref(), events);
         let connection = connecting.await.map_err(|error| self.not_connected(server.clone(), &error))?;
         let key = key.filter(|_| connection.server_key().is_some());
-        let session = Session { connection, server, news, key };
-        let text = self.fetch(&session).await?;
-        Ok((session, text))
+        Ok(Session { connection, server, news, key })
     }
 
     fn not_connected(&self, server: String, error: &io::Error) -> GetspecError {
@@ -382,15 +400,13 @@ impl Follower {
         GetspecError::Unreachable { server, reason }
     }
 
-    async fn fetch(&mut self, session: &Session) -> Result<Arc<str>, GetspecError> {
+    async fn ask(&self, session: &Session, request: GetspecRequest) -> Result<GetspecReply, GetspecError> {
         let server = || session.server.clone();
-        let asked = self.options.key.clone();
-        let key = || asked.clone();
         let protocol = |error: DecodeError| GetspecError::Protocol { server: server(), reason: error.to_string() };
         let procedure =
             Procedure::new(programs::HANDSHAKE.number, programs::HANDSHAKE.version, programs::handshake::GETSPEC);
         let mut head = Writer::new();
-        self.request(session.key.as_ref()).encode(&mut head);
+        request.encode(&mut head);
         let context = Context::default();
         let call = session.connection.call(procedure, AuthKind::V2, &context, head.into_inner(), None);
         let answer = match tokio::time::timeout(self.options.timeout, call).await {
@@ -402,13 +418,21 @@ impl Follower {
             Ok(Err(error)) => return Err(GetspecError::Protocol { server: server(), reason: error.to_string() }),
             Ok(Ok(answer)) => answer,
         };
-        let reply = GetspecReply::decode(answer).map_err(protocol)?;
+        GetspecReply::decode(answer).map_err(protocol)
+    }
+
+    async fn fetch(&mut self, session: &Session) -> Result<Arc<str>, GetspecError> {
+        let server = || session.server.clone();
+        let asked = self.options.key.clone();
+        let key = || asked.clone();
+        let reply = self.ask(session, self.request(session.key.as_ref())).await?;
         let (xdata, connection) = (reply.xdata.into_dict(), &session.connection);
         // On success `op_ret` is the text's length. An empty volfile counts as a failure.
         let is_given = reply.op_ret > 0 && !reply.spec.is_empty();
         let members = xdata.get_str(keys::MEMBER_KEYS).and_then(of_list);
         if (connection.server_key().is_some() || connection.is_local()) && (is_given || members.is_some()) {
-            self.trust.learn(members, connection.is_local());
+            let as_of = xdata.get_str(keys::MEMBERS_AS_OF).and_then(LogPosition::parse);
+            self.trust.learn(members, as_of, connection.is_local());
         }
         if !is_given {
             if xdata.contains(keys::NEEDS_TLS) {

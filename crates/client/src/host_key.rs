@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use mortar_api::access::PublicKey;
 use mortar_rpc::Endpoint;
-use mortar_rpc::tls::{HostKey, KeyError};
+use mortar_rpc::tls::{HostKey, KeyError, LogPosition};
 
 /// Names the folder of the key and the known servers, if that is not the usual one.
 const FOLDER_VARIABLE: &str = "MORTAR_KEY_DIR";
@@ -85,10 +85,15 @@ impl ServersFile {
         Some(text.lines().filter_map(|line| line.trim().trim_start_matches('\u{feff}').parse().ok()).collect())
     }
 
+    /// When the keys were those of all members. Older programs and servers do not tell.
+    pub(crate) fn as_of(&self) -> Option<LogPosition> {
+        std::fs::read_to_string(&self.0).ok()?.lines().find_map(|line| LogPosition::parse(line.trim()))
+    }
+
     /// Replaces the file, or removes it if there are no keys to expect.
-    pub(crate) fn write(&self, keys: Option<&BTreeSet<PublicKey>>) -> io::Result<()> {
+    pub(crate) fn write(&self, keys: Option<&BTreeSet<PublicKey>>, as_of: Option<LogPosition>) -> io::Result<()> {
         use std::io::Write as _;
-        if self.read().as_ref() == keys {
+        if self.read().as_ref() == keys && self.as_of() == as_of {
             return Ok(());
         }
         let Some(keys) = keys else { return std::fs::remove_file(&self.0) };
@@ -96,7 +101,7 @@ impl ServersFile {
         std::fs::create_dir_all(folder)?;
         let new = self.0.with_file_name(format!(".{}", uuid::Uuid::new_v4()));
         let mut file = std::fs::File::create(&new)?;
-        let text: String = keys.iter().map(|key| format!("{key}\n")).collect();
+        let text: String = keys.iter().map(|key| format!("{key}\n")).chain(as_of.map(|at| format!("{at}\n"))).collect();
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
         written.and_then(|()| std::fs::rename(&new, &self.0)).inspect_err(|_| drop(std::fs::remove_file(&new)))?;
         std::fs::File::open(folder)?.sync_all()
@@ -126,13 +131,15 @@ mod tests {
     fn known_servers_are_kept_forgotten_and_never_widened_by_damage() {
         let dir = tempfile::tempdir().unwrap();
         let (file, keys) = (ServersFile(dir.path().join("gfs1/v")), BTreeSet::from([PublicKey([7; 32])]));
-        file.write(Some(&keys)).unwrap();
+        let as_of = Some(LogPosition { pool: uuid::Uuid::nil(), index: 7 });
+        file.write(Some(&keys), as_of).unwrap();
+        assert_eq!(file.as_of(), as_of);
         assert_eq!(file.read().as_ref(), Some(&keys));
         std::fs::write(file.path(), format!("\u{feff}{}\r\n", PublicKey([7; 32]))).unwrap();
         assert_eq!(file.read(), Some(keys));
         std::fs::write(file.path(), b"\xff\0").unwrap();
         assert_eq!(file.read(), Some(BTreeSet::new()));
-        file.write(None).unwrap();
+        file.write(None, None).unwrap();
         assert_eq!(file.read(), None);
         std::fs::create_dir(file.path()).unwrap();
         assert_eq!(file.read(), Some(BTreeSet::new()), "a file that cannot be read is no first contact");

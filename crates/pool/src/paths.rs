@@ -52,6 +52,10 @@ impl Paths {
         self.data.join("node.json")
     }
 
+    pub(crate) fn vouchers(&self) -> PathBuf {
+        self.data.join("vouchers.json")
+    }
+
     pub(crate) fn host_key(&self) -> PathBuf {
         self.data.join(mortar_rpc::tls::HostKey::FILE)
     }

@@ -123,6 +123,10 @@ pub const HOST_NAME: &str = "mortar.host-name";
 pub const INVITATION: &str = "mortar.invitation";
 /// In the reply to GETSPEC for a secured volume: the keys of the pool's members, separated by commas.
 pub const MEMBER_KEYS: &str = "mortar.member-keys";
+/// Beside [`MEMBER_KEYS`]: the pool's id and the index of its log at which it had these members.
+pub const MEMBERS_AS_OF: &str = "mortar.members-as-of";
+/// In a GETSPEC without a key: asks for the signatures by which earlier members vouch for the server. The reply has them.
+pub const VOUCHERS: &str = "mortar.vouchers";
 /// In the reply to GETSPEC over TLS: the client's key, if that is due to be replaced.
 pub const DUE_KEY: &str = "mortar.due-key";
 /// In GETSPEC over TLS: 1, the client has replaced its key just now.

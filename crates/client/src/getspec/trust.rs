@@ -1,12 +1,12 @@
 //! Which volfile servers a client believes, and when it insists on TLS.
 //!
 //! The first contact with a volume is trusted. If the volume is secured, the keys of the pool's members are kept from
-//! then on, and only a server that proves one of them can change that.
+//! then on, and only a server that proves one of them, or for which one of them vouches, can change that.
 
 use std::collections::BTreeSet;
 
 use mortar_api::access::PublicKey;
-use mortar_rpc::tls::{ClientTls, HostKey};
+use mortar_rpc::tls::{ClientTls, HostKey, LogPosition, Vouchers};
 
 use super::{GetspecError, GetspecOptions};
 use crate::host_key::{self, ServersFile};
@@ -16,6 +16,8 @@ pub(super) struct ServerTrust {
     key: Option<HostKey>,
     /// `None`: the volume is not known to be secured.
     members: Option<BTreeSet<PublicKey>>,
+    /// When `members` were all members.
+    as_of: Option<LogPosition>,
     files: Vec<ServersFile>,
 }
 
@@ -24,10 +26,11 @@ impl ServerTrust {
         let files: Vec<ServersFile> =
             options.servers.iter().filter_map(|server| ServersFile::of(server, &options.key)).collect();
         match &options.tls {
-            Some(tls) => Self { key: Some(tls.key.clone()), members: tls.servers.clone(), files },
+            Some(tls) => Self { key: Some(tls.key.clone()), members: tls.servers.clone(), as_of: None, files },
             None => {
                 let members = files.iter().filter_map(ServersFile::read).reduce(|all, more| &all | &more);
-                Self { key: None, members, files }
+                let as_of = files.iter().filter_map(ServersFile::as_of).max_by_key(|at| at.index);
+                Self { key: None, members, as_of, files }
             }
         }
     }
@@ -40,6 +43,18 @@ impl ServerTrust {
         let key = self.key.clone().map_or_else(host_key::own, Ok);
         let key = key.map_err(|error| GetspecError::OwnKey(error.to_string()))?;
         Ok(ClientTls { key: key.newest(), servers: self.members.clone(), unless_local: false })
+    }
+
+    pub(super) const fn takes_vouchers(&self) -> bool {
+        self.as_of.is_some()
+    }
+
+    /// Counts the server that has proved `keys` as a member, if a known one vouches for it. Returns whether it does.
+    pub(super) fn admit(&mut self, keys: &[PublicKey], vouchers: &Vouchers) -> bool {
+        let (Some(members), Some(as_of)) = (&mut self.members, self.as_of) else { return false };
+        let is_member = vouchers.lead_to(keys, members, as_of);
+        members.extend(keys.first().filter(|_| is_member));
+        is_member
     }
 
     /// Replaces this host's key if that is still `due`. A failure is only reported: the key goes on counting.
@@ -58,12 +73,12 @@ impl ServerTrust {
 
     /// Takes the members' keys from a server that has proved its own. `None`: the volume is not secured. A server on
     /// this machine leaves no file: pools for trials come and go there under the same names.
-    pub(super) fn learn(&mut self, members: Option<BTreeSet<PublicKey>>, is_local: bool) {
+    pub(super) fn learn(&mut self, members: Option<BTreeSet<PublicKey>>, as_of: Option<LogPosition>, is_local: bool) {
         for file in self.files.iter().filter(|file| !is_local || file.path().exists()) {
-            if let Err(error) = file.write(members.as_ref()) {
+            if let Err(error) = file.write(members.as_ref(), as_of) {
                 tracing::warn!(file = %file.path().display(), %error, "the keys of the pool's servers are not kept");
             }
         }
-        self.members = members;
+        (self.members, self.as_of) = (members, as_of);
     }
 }

@@ -27,6 +27,7 @@ use crate::members::node::Node;
 use crate::members::peers::messages::{Reached, Write, Written};
 use crate::members::peers::{HEARTBEAT, Heartbeat, HeartbeatAnswer, Standing};
 use crate::members::raft::{APPEND, SNAPSHOT, VOTE};
+use crate::members::vouchers::KeepVouchers;
 use crate::mortard::Mortard;
 use crate::supervisor::Missing;
 
@@ -76,6 +77,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
         crate::members::membership::forget_voter(&mortard.node, request.uuid).await
     });
     let router = route(router, |mortard, _: Released| async move { released(&mortard.node).await });
+    let router = route(router, |mortard, request: KeepVouchers| async move { mortard.node.keep_vouchers(&request) });
     let router = guarded(router, heartbeat_admits, |mortard, caller, request: BeatRequest| async move {
         Ok(heartbeat(&mortard.node, caller, &request.0))
     });

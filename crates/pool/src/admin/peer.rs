@@ -269,6 +269,7 @@ async fn admit(
     if tokio::time::timeout(JOIN_TIMEOUT, joined).await.is_err() {
         tracing::warn!(%uuid, "the new member does not take part yet; it will when it answers");
     }
+    node.vouch_for(uuid).await;
     Ok(Probed::Added)
 }
 

@@ -10,7 +10,7 @@ use mortar_logic::guard;
 use mortar_logic::pool::{PoolConfig, Volume, fence};
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Options, Peer, Program, Response, Service, Session};
-use mortar_rpc::tls::Acceptor;
+use mortar_rpc::tls::{Acceptor, LogPosition};
 use mortar_types::{ClientId, Dict, Errno, Value, keys};
 use mortar_wire::handshake::{
     CommonReply, EventNotifyReply, EventNotifyRequest, GetVolumeInfoReply, GetVolumeInfoRequest, GetspecReply,
@@ -114,6 +114,10 @@ impl VolfileServer {
 
     async fn getspec(&self, request: GetspecRequest, client: &Client) -> GetspecReply {
         let (view, asked) = (self.view.borrow().clone(), request.xdata.into_dict());
+        if asked.contains(keys::VOUCHERS) {
+            let xdata = Dict::new().with(keys::VOUCHERS, Value::str(self.node.vouchers_json())).into();
+            return GetspecReply { xdata, ..GetspecReply::default() };
+        }
         let (mut reply, mut xdata) = match self.volfile(&view.state, &request.key, &asked, client).await {
             Ok(spec) => {
                 let op_ret = i32::try_from(spec.len()).unwrap_or(i32::MAX);
@@ -130,6 +134,8 @@ impl VolfileServer {
         let is_secured = getspec::mounted(&view.state, &request.key).is_some_and(|it| view.state.access.is_secured(it));
         if is_secured && asked.contains(keys::HAS_KEY) && !xdata.contains(keys::NEEDS_TLS) {
             xdata.set(keys::MEMBER_KEYS, Value::str(guard::list(view.state.member_keys().values())));
+            let as_of = LogPosition { pool: self.node.peers.pool_id(), index: view.applied_index };
+            xdata.set(keys::MEMBERS_AS_OF, Value::str(as_of.to_string()));
             let shown = client.connection.upgrade().and_then(|connection| connection.visitor().key());
             if let Some(due) = shown.filter(|key| door::is_due(&self.node.view().state, *key)) {
                 xdata.set(keys::DUE_KEY, Value::str(due.to_string()));

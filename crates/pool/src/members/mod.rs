@@ -9,6 +9,7 @@
 //! | `identity` | the node's uuid, its pool, and the certificate that proves both |
 //! | `tls` | mutual TLS between members |
 //! | `keys` | the members' keys in the log, and which of them count |
+//! | `vouchers` | the signatures by which clients come to know members that joined in their absence |
 //! | `peers` | the other members: where they are, whether they answer, requests to them |
 //! | `raft` | the pool's log and the state that results from it, on disk |
 //! | `membership` | keeps the consensus's voters and learners as the configuration has them |
@@ -29,3 +30,4 @@ pub(crate) mod raft;
 pub(crate) mod resolve;
 pub(crate) mod tls;
 pub(crate) mod versions;
+pub(crate) mod vouchers;

@@ -21,10 +21,14 @@ fn statement(successor: PublicKey) -> Vec<u8> {
     [&b"mortar successor\0"[..], &successor.0].concat()
 }
 
+pub(super) fn sign(key: &dyn SigningKey, message: &[u8]) -> Vec<u8> {
+    let signer = key.choose_scheme(&[SignatureScheme::ED25519]).expect("a host's key is of Ed25519");
+    signer.sign(message).expect("Ed25519 signs every message")
+}
+
 /// The lineage of `successor`, which follows `key` with the lineage `earlier`.
 pub(super) fn extended(key: PublicKey, signer: &dyn SigningKey, earlier: &[u8], successor: PublicKey) -> Vec<u8> {
-    let signer = signer.choose_scheme(&[SignatureScheme::ED25519]).expect("a host's key is of Ed25519");
-    let signature = signer.sign(&statement(successor)).expect("Ed25519 signs every message");
+    let signature = sign(signer, &statement(successor));
     [&key.0, &signature[..], &earlier[..earlier.len().min((LINKS_MAX - 1) * LINK_BYTES)]].concat()
 }
 
