@@ -80,6 +80,9 @@ pub struct EarlierUse {
     pub volume: Option<Uuid>,
     /// The gfids of its first files, in the order of their paths.
     pub gfids: Vec<Uuid>,
+    /// A hash of the paths and sizes of its first files; `None` without files, and from older programs.
+    #[serde(default)]
+    pub listing: Option<[u8; 32]>,
     pub has_files: bool,
     /// Some file is not empty. On an arbiter, all are.
     pub has_contents: bool,
@@ -98,6 +101,8 @@ pub enum Misfit {
     WasArbiter(usize),
     /// It alone has the contents of its set's files, and an arbiter serves none.
     WouldBeArbiter(usize),
+    /// They are plain folders with different files, of which mounts would show only one's.
+    Differ(usize, usize),
 }
 
 /// Checks the bricks of a new volume with sets of `group` bricks. `has_arbiters`: the last one of each is an arbiter.
@@ -108,6 +113,15 @@ pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option
             && !copies.iter().any(|copy| copy.has_contents && copy.volume == arbiter.volume)
         {
             return Some(Misfit::WouldBeArbiter(number * group + copies.len()));
+        }
+    }
+    for (number, set) in bricks.chunks(group).enumerate() {
+        let copies = (number * group..).zip(set).take(group - usize::from(has_arbiters));
+        let mut folders = copies.filter(|(_, brick)| brick.gfids.is_empty() && brick.listing.is_some());
+        if let Some((at, first)) = folders.next()
+            && let Some((other_at, _)) = folders.find(|(_, other)| other.listing != first.listing)
+        {
+            return Some(Misfit::Differ(at, other_at));
         }
     }
     let used = || bricks.iter().enumerate().filter(|(_, brick)| brick.volume.is_some() && !brick.gfids.is_empty());
@@ -184,6 +198,13 @@ mod tests {
             assert_eq!(misfit(&set, 3, true), (at == 2).then_some(Misfit::WouldBeArbiter(2)));
             assert_eq!(set.each_ref().map(|brick| must_be_filled(brick, &set)), [0, 1, 2].map(|other| other != at));
         }
+    }
+
+    #[test]
+    fn folders_of_one_set_must_not_differ() {
+        let folder = |hash| EarlierUse { listing: (hash > 0).then_some([hash; 32]), ..EarlierUse::default() };
+        assert_eq!(misfit(&[1, 1, 2, 0].map(folder), 2, false), None);
+        assert_eq!(misfit(&[0, 0, 0, 1, 0, 2].map(folder), 3, false), Some(Misfit::Differ(3, 5)));
     }
 
     #[test]

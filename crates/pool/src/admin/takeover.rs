@@ -81,6 +81,10 @@ pub(super) async fn check_places(node: &Node, new: &NewVolume) -> Result<Vec<New
                 "holds files and would be an arbiter, which keeps no contents. Name it first in its replica set.";
             return Err(Error::new(ErrorKind::Conflict, format!("{} {what}", name(at))));
         }
+        Some(Misfit::Differ(one, other)) => {
+            let what = "hold different files, and would be copies. Merge them into one, and leave the other empty.";
+            return Err(Error::new(ErrorKind::Conflict, format!("{} and {} {what}", name(one), name(other))));
+        }
         Some(Misfit::WasArbiter(at)) => {
             format!("{} holds an arbiter's empty files, and would serve them as data", name(at))
         }

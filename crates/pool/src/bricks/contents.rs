@@ -12,6 +12,7 @@ use mortar_logic::pool::contents::{EarlierUse, Testimony};
 use mortar_sys::brick_state;
 use mortar_types::keys;
 use rustix::fs::lgetxattr;
+use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
 use super::old_marks::{Marked, indexed};
@@ -86,7 +87,11 @@ pub(crate) fn earlier_use(brick: &Path) -> io::Result<EarlierUse> {
         lgetxattr(brick.join(path), keys::XATTR_GFID, &mut gfid).ok().map(|_| Uuid::from_bytes(gfid))
     };
     let volume = volume_id_of(brick);
+    let listing = sample.iter().fold(Sha256::new(), |hash, (path, stat)| {
+        hash.chain_update(path.as_os_str().as_bytes()).chain_update(stat.len().to_be_bytes())
+    });
     Ok(EarlierUse {
+        listing: (!sample.is_empty()).then(|| listing.finalize().into()),
         volume,
         gfids: sample.iter().filter_map(|(path, _)| gfid_of(path)).collect(),
         has_files: !sample.is_empty(),
