@@ -11,6 +11,7 @@ use mortar_types::fop::Lookup;
 use mortar_types::{Errno, Gfid, Iatt};
 
 use super::attributes;
+use super::callers::is_root;
 use super::inodes::{Inode, Inodes};
 use super::response::{Response, Result};
 use super::volume::Call;
@@ -36,7 +37,7 @@ pub(super) async fn perform(call: Call<'_>, known: &Inodes, node: NodeId, operat
     let own = Iatt { gfid: GFID, ino: 13, mode: MODE, nlink: 2, ..Iatt::default() };
     match operation {
         Operation::Lookup { .. } if node == NodeId::ROOT => entry(known, &own, Instant::now()),
-        Operation::Lookup { .. } | Operation::Access { .. } if call.ctx.uid != 0 => Err(Errno::EACCES),
+        Operation::Lookup { .. } | Operation::Access { .. } if !is_root(call.ctx) => Err(Errno::EACCES),
         Operation::Lookup { name } => lookup(call, known, name).await,
         Operation::Getattr { .. } => Ok(Inode { node, gfid: GFID, known }.attributes(&own, Duration::ZERO)),
         Operation::Access { .. } => Ok(Response::empty()),

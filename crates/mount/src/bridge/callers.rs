@@ -1,10 +1,31 @@
 //! The identity of a request's caller: what the kernel's header says, and the groups that it leaves out.
 
-use mortar_types::{Context, LkOwner, Pid, TraceId};
+use mortar_types::fop::Stat;
+use mortar_types::{Context, Gfid, LkOwner, Pid, TraceId};
 
 use super::config::Config;
+use super::response::Result;
+use super::volume::Volume;
 use crate::host::groups::GroupCache;
 use crate::kernel::request::{Header, Operation, OwnerId};
+
+/// The uid and gid of a caller whose rights only the kernel can check ([`Config::idmap`]). It acts as root, with this gid.
+const UNNAMED: u32 = u32::MAX;
+
+/// Whether the caller is known to be root, for what the kernel does not check.
+pub(super) const fn is_root(ctx: &Context) -> bool {
+    ctx.uid == 0 && ctx.gid != UNNAMED
+}
+
+/// Gives a caller whom the kernel lets make a name in `dir` the group that may have allowed it. The groups that `/proc`
+/// shows are not id-mapped.
+pub(super) async fn map_groups(ctx: &mut Context, volume: &Volume, dir: Gfid) -> Result<()> {
+    const GROUP_CHANGES_NAMES: u32 = 0o030;
+    let root = Context { uid: 0, gid: 0, ..ctx.clone() };
+    let stat = volume.asked_by(&root).ask(Stat { gfid: dir, xdata: None }).await?.stat;
+    ctx.groups = (stat.mode & GROUP_CHANGES_NAMES == GROUP_CHANGES_NAMES).then_some(stat.gid).into_iter().collect();
+    Ok(())
+}
 
 /// Builds the [`Context`] of a request.
 pub(super) struct Callers {
@@ -23,6 +44,7 @@ impl Callers {
         if ignores_caller(operation) {
             return Context::default();
         }
+        let uid = if header.uid == UNNAMED { 0 } else { header.uid };
         Context {
             pid: if self.no_root_squash {
                 Pid::NO_ROOT_SQUASH
@@ -31,9 +53,9 @@ impl Callers {
                 Pid(header.pid.cast_signed().max(1))
             },
             thread: (header.pid != 0).then(|| Pid(header.pid.cast_signed())),
-            uid: header.uid,
+            uid,
             gid: header.gid,
-            groups: self.groups.groups(header.pid, header.uid, header.gid),
+            groups: self.groups.groups(header.pid, uid, header.gid),
             lk_owner: lock_owner(operation).map_or_else(LkOwner::default, LkOwner::from),
             trace,
             ..Context::default()

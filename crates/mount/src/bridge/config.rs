@@ -36,6 +36,8 @@ pub struct Config {
     pub inode_numbers: InodeNumbers,
     /// POSIX ACLs are served, and the kernel enforces them.
     pub acl: bool,
+    /// The mount may be id-mapped. The kernel then names the caller only in requests that make an inode.
+    pub idmap: bool,
     /// `security.selinux` is served.
     pub selinux: bool,
     /// Asks the bricks not to map root to the anonymous user (`server.root-squash`).
@@ -67,6 +69,7 @@ impl Default for Config {
             writeback_cache: false,
             inode_numbers: InodeNumbers::Wide,
             acl: false,
+            idmap: false,
             selinux: false,
             no_root_squash: false,
             by_gfid: false,

@@ -27,6 +27,14 @@ impl Bridge {
         if let Operation::Unlink { name } | Operation::Rmdir { name } | Operation::Rename { name, .. } = &operation {
             ctx.subject = known.nodes.leads_to(&NameInDirectory { parent: NodeId(header.node), name: name.clone() });
         }
+        let makes_inode = matches!(
+            operation,
+            Operation::Create { .. } | Operation::Mknod { .. } | Operation::Mkdir { .. } | Operation::Symlink { .. }
+        );
+        if self.config.idmap && makes_inode && ctx.uid != 0 {
+            let dir = known.nodes.gfid(NodeId(header.node)).ok_or(Errno::ESTALE)?;
+            Box::pin(super::callers::map_groups(&mut ctx, &self.volume, dir)).await?;
+        }
         let (call, node) = (self.volume.asked_by(&ctx), NodeId(header.node));
         let thread = Pid(header.pid.cast_signed());
         let gfid = known.nodes.gfid(node).ok_or(Errno::ESTALE);

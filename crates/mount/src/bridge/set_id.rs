@@ -5,6 +5,7 @@ use mortar_types::fop::{Fsetattr, Setattr, Stat, setattr_valid};
 use mortar_types::{Context, Fd, FileType, Gfid, Iatt};
 
 use super::attributes::set_fields;
+use super::callers::is_root;
 use super::inodes::Inode;
 use super::response::{Response, Result};
 use super::volume::Call;
@@ -34,7 +35,7 @@ pub(super) async fn clear(call: Call<'_>, gfid: Gfid, fd: Option<Fd>, stat: &Iat
 /// Clears the bits unless the caller is root. For changes where the kernel does not say whether the caller may keep
 /// them, as it does for writes.
 pub(super) async fn clear_for_others(call: Call<'_>, file: &FileHandle, post: &Iatt) -> Result<()> {
-    if call.ctx.uid != 0 {
+    if !is_root(call.ctx) {
         clear(call, file.gfid, Some(file.fd), post).await?;
     }
     Ok(())

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mortar_types::fop::{Fgetxattr, Fremovexattr, Fsetxattr, Getxattr, Removexattr, Setxattr};
 use mortar_types::{Dict, Errno, Value, key, keys};
 
+use super::callers::is_root;
 use super::config::Config;
 use super::inodes::Inode;
 use super::response::{Response, Result};
@@ -103,7 +104,7 @@ impl Xattrs<'_> {
 
     pub(super) async fn get(&self, name: &Bytes, size: u32) -> Result<Response> {
         let key = &*key::of_bytes(name);
-        self.served.gettable(key, self.call.ctx.uid == 0)?;
+        self.served.gettable(key, is_root(self.call.ctx))?;
         // Before the first write the kernel asks whether there are capabilities to remove. A brick's kernel removes
         // them itself, and a file that is open for writing cannot be executed.
         if key == CAPABILITY && size == 0 && self.inode.any_open().is_some_and(|file| file.writes) {
@@ -118,7 +119,7 @@ impl Xattrs<'_> {
         let dict = self.fetch(None).await?.unwrap_or_default();
         let mut names = Vec::new();
         for key in dict.keys().map(|key| if key == SELINUX_KEPT { SELINUX } else { key }) {
-            if !self.served.listed(key, self.call.ctx.uid == 0) {
+            if !self.served.listed(key, is_root(self.call.ctx)) {
                 continue;
             }
             names.extend_from_slice(&key::to_bytes(key));

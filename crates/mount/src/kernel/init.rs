@@ -39,6 +39,7 @@ impl InitRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wishes {
     pub acl: bool,
+    pub idmap: bool,
     pub writeback_cache: bool,
     pub readdirplus: bool,
     pub auto_invalidation: bool,
@@ -86,6 +87,7 @@ pub fn negotiate(offer: &InitRequest, wishes: &Wishes) -> InitReply {
     let mut wanted = ALWAYS;
     for (wish, flags) in [
         (wishes.acl, f::POSIX_ACL),
+        (wishes.idmap, f::ALLOW_IDMAP),
         (wishes.writeback_cache, f::WRITEBACK_CACHE),
         (wishes.readdirplus, f::DO_READDIRPLUS | f::READDIRPLUS_AUTO),
         (wishes.auto_invalidation, f::AUTO_INVAL_DATA),
@@ -93,6 +95,9 @@ pub fn negotiate(offer: &InitRequest, wishes: &Wishes) -> InitReply {
         if wish {
             wanted |= flags;
         }
+    }
+    if wishes.idmap && offer.flags & f::ALLOW_IDMAP == 0 {
+        tracing::warn!("the option idmap has no effect: it needs Linux 6.12");
     }
     InitReply {
         minor: offer.minor.min(abi::MINOR),
@@ -117,6 +122,7 @@ mod tests {
     fn wishes() -> Wishes {
         Wishes {
             acl: false,
+            idmap: false,
             writeback_cache: false,
             readdirplus: true,
             auto_invalidation: true,

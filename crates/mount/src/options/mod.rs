@@ -191,6 +191,7 @@ impl Options {
     pub const fn wishes(&self) -> Wishes {
         Wishes {
             acl: self.config.acl,
+            idmap: self.config.idmap,
             writeback_cache: self.config.writeback_cache,
             readdirplus: self.readdirplus,
             auto_invalidation: self.auto_invalidation,
@@ -282,6 +283,7 @@ impl Options {
             "rw" => {}
             "hard" | "soft" => self.is_hard = word == "hard",
             "acl" => self.config.acl = true,
+            "idmap" => self.config.idmap = true,
             "selinux" => self.config.selinux = true,
             "enable-ino32" => self.config.inode_numbers = InodeNumbers::Folded,
             "fopen-keep-cache" => self.config.keep_cache = true,
