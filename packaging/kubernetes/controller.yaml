@@ -29,6 +29,9 @@ spec:
             - --state-dir=/state
           envFrom:
             - configMapRef: {name: mortar-csi}
+          env:
+            # The controller has the key of its node, so a new pod is no new host.
+            - {name: MORTAR_KEY_DIR, value: /keys}
           # It mounts the volumes, for itself alone.
           securityContext: {privileged: true}
           resources:
@@ -36,16 +39,22 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: state, mountPath: /state}
+            - {name: keys, mountPath: /keys}
         - name: provisioner
           image: registry.k8s.io/sig-storage/csi-provisioner:v5.2.0
           args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=120s]
+          # With SELinux, only a privileged container may use the socket of another.
+          securityContext: {privileged: true}
           volumeMounts:
             - {name: socket, mountPath: /csi}
         - name: resizer
           image: registry.k8s.io/sig-storage/csi-resizer:v1.13.2
           args: [--csi-address=/csi/csi.sock, --leader-election, --timeout=120s, --handle-volume-inuse-error=false]
+          securityContext: {privileged: true}
           volumeMounts:
             - {name: socket, mountPath: /csi}
       volumes:
         - {name: socket, emptyDir: {}}
         - {name: state, emptyDir: {}}
+        - name: keys
+          hostPath: {path: /var/lib/kubelet/plugins/mortar.csi/keys, type: DirectoryOrCreate}

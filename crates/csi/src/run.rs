@@ -101,7 +101,7 @@ pub async fn node(options: NodeOptions) -> Result<(), StartError> {
     let notes = Notes { directory: made_folder(&driver.state_dir.join("notes"))? };
     let keeper = Keeper { socket: keeper, runtime: Handle::current() };
     let info = NodeGetInfoResponse { node_id, accessible_topology };
-    serve(&socket, || Arc::new(Node::new(name, info, driver.servers, keeper, notes, count_every)), async {}).await
+    serve(&socket, || Node::start(name, info, driver.servers, keeper, notes, count_every), async {}).await
 }
 
 /// After a signal the keeper stays until its last mount has gone, because its container ends with it.

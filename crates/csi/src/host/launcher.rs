@@ -100,7 +100,11 @@ impl Launcher {
             let status = child.wait();
             let directory = processes.lock().remove(&child.id()).flatten();
             if !status.as_ref().is_ok_and(std::process::ExitStatus::success) {
-                tracing::error!(?directory, ?status, "a mount's process has died; delete the pods that use it");
+                tracing::error!(
+                    ?directory,
+                    ?status,
+                    "a mount's process has died; the containers that use it must restart"
+                );
             }
         });
     }

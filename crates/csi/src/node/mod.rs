@@ -8,6 +8,7 @@ mod walk;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +38,9 @@ const GET_VOLUME_STATS: i32 = 2;
 const VOLUME_CONDITION: i32 = 4;
 const SINGLE_NODE_MULTI_WRITER: i32 = 5;
 const CAPABILITIES: [i32; 4] = [STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, VOLUME_CONDITION, SINGLE_NODE_MULTI_WRITER];
+
+/// The pause between two searches for mounts that have died.
+const REPAIR_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Node {
     driver: DriverName,
@@ -70,23 +74,55 @@ impl Service for Node {
 }
 
 impl Node {
-    pub(crate) fn new(
+    /// Also starts a thread that replaces dead mounts, and that ends with the service.
+    pub(crate) fn start(
         driver: DriverName,
         info: NodeGetInfoResponse,
         servers: Vec<String>,
         keeper: Keeper,
         notes: Notes,
         count_every: Duration,
-    ) -> Self {
-        Self {
-            driver,
-            info,
-            servers,
-            keeper,
-            notes,
-            counts: Counts::new(count_every),
-            turns: Turns::new(CALL_PATIENCE),
+    ) -> Arc<Self> {
+        let (counts, turns) = (Counts::new(count_every), Turns::new(CALL_PATIENCE));
+        let node = Arc::new(Self { driver, info, servers, keeper, notes, counts, turns });
+        let service = Arc::downgrade(&node);
+        std::thread::spawn(move || {
+            loop {
+                std::thread::sleep(REPAIR_EVERY);
+                let Some(node) = service.upgrade() else { return };
+                if let Err(error) = node.repair_all() {
+                    tracing::warn!(%error, "dead mounts are not looked for");
+                }
+            }
+        });
+        node
+    }
+
+    /// The kubelet does not publish a volume again, so a container whose mount has died could never start.
+    fn repair_all(&self) -> Result<()> {
+        for stage in self.notes.all()?.iter().filter(|note| note.stage.is_none()) {
+            if let Err(error) = self.repair(stage) {
+                tracing::warn!(volume = stage.volume_id, %error, "a mount may be dead, and cannot be replaced now");
+            }
         }
+        Ok(())
+    }
+
+    fn repair(&self, stage: &Note) -> Result<()> {
+        let id = VolumeId::parse(&stage.volume_id)?;
+        let _turn = self.turns.take(&[&stage.volume_id, &stage.path.to_string_lossy()])?;
+        let table = MountTable::read()?;
+        let mut published = self.publications(&table, &stage.volume_id, &id)?;
+        published.retain(|note| note.stage.as_ref() == Some(&stage.path));
+        let Some(first) = published.first() else { return Ok(()) };
+        self.revive(&table, &id, &stage.path, first)?;
+        let table = MountTable::read()?;
+        for note in published.iter().filter(|note| !table.is_same_mount(&note.path, &stage.path)) {
+            mounted::detach(&note.path)?;
+            bind(&stage.path, note)?;
+            tracing::warn!(path = %note.path.display(), "a dead mount is replaced; containers get the new one when they restart");
+        }
+        Ok(())
     }
 
     fn stage(&self, request: &NodeStageVolumeRequest) -> Result<Empty> {
@@ -165,8 +201,7 @@ impl Node {
             made => made.map_err(cannot("make", &note.path))?,
         }
         self.notes.write(&note)?;
-        mortar_sys::bind_mount::bind(&stage, &note.path, note.usage.read_only).map_err(cannot("mount", &note.path))?;
-        Ok(Empty {})
+        bind(&stage, &note).map(|()| Empty {})
     }
 
     fn unpublish(&self, request: &VolumeAtPath) -> Result<Empty> {
@@ -197,7 +232,7 @@ impl Node {
         let space = match mounted::space(&path) {
             Ok(space) => space,
             Err(error) => {
-                let message = format!("{error}; if `mortar status` shows no bricks away, delete the pod");
+                let message = format!("{error}; if `mortar status` shows no bricks away, look at the keeper");
                 let volume_condition = Some(VolumeCondition { abnormal: true, message });
                 return Ok(NodeGetVolumeStatsResponse { usage: Vec::new(), volume_condition });
             }
@@ -245,6 +280,11 @@ impl Node {
         }
         Ok(())
     }
+}
+
+fn bind(stage: &Path, publication: &Note) -> Result<()> {
+    let Note { path, usage, .. } = publication;
+    mortar_sys::bind_mount::bind(stage, path, usage.read_only).map_err(cannot("mount", path))
 }
 
 /// A link does not count: the mount would lie elsewhere than the note says.

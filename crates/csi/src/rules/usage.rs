@@ -8,7 +8,7 @@ use crate::error::{Error, Result, Unsupported};
 use crate::spec::{AccessMode, VolumeCapability};
 
 /// The options that reach a mount. Those that name files, servers or directories are not among them.
-const ALLOWED: [&str; 19] = [
+const ALLOWED: [&str; 21] = [
     "acl",
     "attribute-timeout",
     "background-qlen",
@@ -17,6 +17,8 @@ const ALLOWED: [&str; 19] = [
     "enable-ino32",
     "entry-timeout",
     "gid-timeout",
+    "hard",
+    "idmap",
     "log-level",
     "lru-limit",
     "negative-timeout",

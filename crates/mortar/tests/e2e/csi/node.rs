@@ -190,8 +190,9 @@ impl Kubelet<'_> {
         self.driver.refuses(PUBLISH, &publish(A, "sa", "p3"), Code::Unavailable)?;
         self.driver.ok(UNPUBLISH, &at(A, "p2"))?;
         keeper.start_again()?;
+        site::comes_true(self.host, &format!("grep hello {KUBELET}/p1/d/file"))?;
         self.driver.ok(PUBLISH, &publish(A, "sa", "p3"))?;
-        assert_eq!((self.is_abnormal("p1")?, self.is_abnormal("p3")?), (Some(true), Some(false)));
+        assert_eq!((self.is_abnormal("p1")?, self.is_abnormal("p3")?), (Some(false), Some(false)));
         self.driver.ok(PUBLISH, &publish(A, "sa", "p1"))?;
         assert_eq!((self.ok("cat p1/d/file p3/d/file")?, self.mounts()?), ("hello\nhello\n".into(), "p1 p3 sa".into()));
         Ok(())
