@@ -39,7 +39,7 @@ sub api {
 sub type { return 'glusterfs' }
 
 sub plugindata {
-    my %contents = map { $_ => 1 } qw(images iso vztmpl backup snippets import);
+    my %contents = map { $_ => 1 } qw(images rootdir iso vztmpl backup snippets import);
     return {
         content => [\%contents, { images => 1 }],
         format => [{ map { $_ => 1 } qw(raw qcow2 vmdk) }, 'raw'],
@@ -68,7 +68,12 @@ sub options {
         server server2 transport options nodes disable content content-dirs format preallocation bwlimit
         prune-backups max-protected-backups mkdir create-base-path create-subdirs
     );
-    return { (map { $_ => { fixed => 1 } } qw(path volume)), (map { $_ => { optional => 1 } } @optional) };
+    return {
+        (map { $_ => { fixed => 1 } } qw(path volume)),
+        (map { $_ => { optional => 1 } } @optional),
+        # The snapshots that exist would be lost by a change.
+        'snapshot-as-volume-chain' => { optional => 1, fixed => 1 },
+    };
 }
 
 sub check_config {
