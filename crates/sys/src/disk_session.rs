@@ -1,17 +1,18 @@
 //! Detects whether a file system may have lost unsynced changes through a reboot or a remount.
 
 use std::ffi::OsString;
+use std::os::fd::AsRawFd as _;
 use std::os::linux::fs::MetadataExt as _;
 use std::path::Path;
 
 /// File systems that have a directory for each mounted disk in sysfs.
 const KINDS: [&str; 3] = ["ext4", "xfs", "f2fs"];
 
-/// An id of the current mount of `path`'s file system: the kernel's boot id, and the inode number of the disk's
-/// directory in sysfs, which gets a new number at each mount. Without such a directory only the boot id is used, and a
-/// remount without a reboot is not noticed. `None` if the boot id cannot be read.
+/// An id of the current mount of `path`'s file system: the kernel's boot id, and a number that changes with each
+/// mount. Where sysfs and `/proc` show none, a remount without a reboot is not noticed. `None` if the boot id cannot be
+/// read.
 pub fn of(path: &Path) -> Option<String> {
-    let mount = mounted(path).map_or_else(|| "-".to_owned(), |number| number.to_string());
+    let mount = mounted(path).or_else(|| pool_opened(path)).map_or_else(|| "-".to_owned(), |number| number.to_string());
     Some(format!("{}/{mount}", boot()?))
 }
 
@@ -21,6 +22,31 @@ pub(crate) fn boot() -> Option<String> {
     Some(boot.trim().to_owned())
 }
 
+/// The number for a file system over several disks, whose files name none of them.
+fn pool_opened(path: &Path) -> Option<u64> {
+    let open = std::fs::File::open(path).ok()?;
+    let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", open.as_raw_fd())).ok()?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
+    let table = std::fs::read("/proc/self/mountinfo").ok()?;
+    let table = String::from_utf8_lossy(&table);
+    let line = table.lines().find(|line| line.split(' ').next() == Some(id))?;
+    let mut fields = line.split_once(" - ")?.1.split(' ');
+    match (fields.next()?, fields.next()?) {
+        ("btrfs", device) => {
+            let disk = disk_name(std::fs::metadata(device).ok()?.st_rdev())?;
+            let mut all = std::fs::read_dir("/sys/fs/btrfs").ok()?.flatten();
+            Some(all.find(|one| one.path().join("devices").join(&disk).exists())?.metadata().ok()?.st_ino())
+        }
+        ("zfs", dataset) => {
+            // The sixth field is when these counters were made: at the pool's import.
+            let counters = format!("/proc/spl/kstat/zfs/{}/iostats", dataset.split('/').next()?);
+            std::fs::read_to_string(counters).ok()?.split(' ').nth(5)?.parse().ok()
+        }
+        _ => None,
+    }
+}
+
+/// The inode number of the disk's directory in sysfs.
 fn mounted(path: &Path) -> Option<u64> {
     let disk = disk_name(std::fs::metadata(path).ok()?.st_dev())?;
     KINDS.iter().find_map(|kind| {

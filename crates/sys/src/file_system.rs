@@ -10,7 +10,29 @@ use crate::{Loc, Result, change_time, errno};
 /// `statfs` magic numbers (`linux/magic.h`).
 const EXT4: u64 = 0xEF53;
 const XFS: u64 = 0x5846_5342;
+const BTRFS: u64 = 0x9123_683E;
 const ZFS: u64 = 0x2FC1_2FC1;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileSystemKind {
+    Ext4,
+    Xfs,
+    Btrfs,
+    Zfs,
+    Other,
+}
+
+impl FileSystemKind {
+    pub fn of(dir: BorrowedFd<'_>) -> Result<Self> {
+        Ok(match u64::try_from(rustix::fs::fstatfs(dir).map_err(errno)?.f_type) {
+            Ok(EXT4) => Self::Ext4,
+            Ok(XFS) => Self::Xfs,
+            Ok(BTRFS) => Self::Btrfs,
+            Ok(ZFS) => Self::Zfs,
+            _ => Self::Other,
+        })
+    }
+}
 
 /// In which order changes of names and xattrs reach the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,6 +44,16 @@ pub enum Order {
     /// A sync may store its inode ahead of earlier changes of others: btrfs, ZFS, ext4 with `fast_commit`, and any
     /// file system that is not known.
     ByInode,
+}
+
+impl Order {
+    pub fn of(dir: BorrowedFd<'_>) -> Result<Self> {
+        Ok(match FileSystemKind::of(dir)? {
+            FileSystemKind::Xfs => Self::Kept,
+            FileSystemKind::Ext4 => ext4_order(Loc::Fd(dir).stat()?.st_dev),
+            FileSystemKind::Btrfs | FileSystemKind::Zfs | FileSystemKind::Other => Self::ByInode,
+        })
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,14 +68,9 @@ pub struct FileSystem {
 impl FileSystem {
     /// The file system of a directory.
     pub fn of(dir: BorrowedFd<'_>) -> Result<Self> {
-        let kind = u64::try_from(rustix::fs::fstatfs(dir).map_err(errno)?.f_type);
-        let order = match kind {
-            Ok(XFS) => Order::Kept,
-            Ok(EXT4) => ext4_order(Loc::Fd(dir).stat()?.st_dev),
-            _ => Order::ByInode,
-        };
+        let (order, waits_for_pool) = (Order::of(dir)?, FileSystemKind::of(dir)? == FileSystemKind::Zfs);
         let has_exact_change_times = change_time::is_exact(dir).unwrap_or(false);
-        Ok(Self { order, has_exact_change_times, waits_for_pool: kind == Ok(ZFS) })
+        Ok(Self { order, has_exact_change_times, waits_for_pool })
     }
 }
 

@@ -53,7 +53,9 @@ fn a_synced_accusation_is_in_the_index_after_a_power_cut_of_btrfs() {
     add(&brick, dir, &[(PENDING, counters(0, 0, 1))], name).unwrap();
     let fd = brick.call(Opendir { gfid: dir, xdata: None }).unwrap().fd;
     brick.call(Fsyncdir { gfid: dir, fd, datasync: 0, xdata: None }).unwrap();
+    let session = mortar_sys::disk_session::of(&disk.mount_point());
     let brick = brick.reopened_with(|_| disk.lose_power_by_copy().expect("nothing is open"));
+    assert_ne!(mortar_sys::disk_session::of(&disk.mount_point()), session, "clients learn of the loss");
     for entry in [format!("xattrop/{file}"), format!("xattrop/{dir}"), format!("entry-changes/{dir}/mail")] {
         assert!(brick.root().join(".glusterfs/indices").join(&entry).exists(), "{entry}");
     }

@@ -1,6 +1,7 @@
 //! `mortar doctor`: checks what this host lacks to serve or mount volumes and whether it reaches other hosts, and
 //! writes a support report.
 
+mod file_system;
 mod host;
 mod reach;
 mod report;
@@ -59,6 +60,7 @@ pub(crate) async fn run(options: &Doctor) -> Result<Output> {
     let socket = options.socket.clone().unwrap_or_else(mortar_cli::globals::default_socket);
     let status = Client::new(&socket, DAEMON_TIMEOUT).call(&GetPoolStatus {}).await.ok();
     let mut checks = host::checks(status.as_ref());
+    checks.extend(status.iter().flat_map(own_disks).flat_map(file_system::checks));
     for name in &options.hosts {
         checks.extend(reach::checks(name).await);
     }

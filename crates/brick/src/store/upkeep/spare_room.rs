@@ -40,7 +40,7 @@ struct SpareRoomState {
     /// The file's full size in bytes, 0 until it is first filled. `held` is its current size.
     wanted: u64,
     held: u64,
-    /// The file system does not support fallocate.
+    /// The file system does not support fallocate, or reserves nothing by it, as ZFS.
     is_impossible: bool,
     tried: Option<Instant>,
 }
@@ -63,7 +63,13 @@ impl SpareRoom {
     /// Whether changes that are answered early will have room. Reserves the blocks now if any are missing.
     pub(crate) fn is_whole(&self) -> bool {
         let mut state = self.state.lock();
-        state.is_impossible || state.file.is_some() && state.held == state.wanted || self.fill(&mut state)
+        if state.is_impossible {
+            // Free space must do. Other writers may take it at any time, hence twice as much.
+            return file::statvfs(self.root.as_fd()).is_ok_and(|it| {
+                it.bavail.saturating_mul(it.frsize) >= 2 * wanted_of(it.blocks.saturating_mul(it.frsize))
+            });
+        }
+        state.file.is_some() && state.held == state.wanted || self.fill(&mut state)
     }
 
     /// Whether some of the blocks were freed and cannot be reserved again yet.
@@ -133,6 +139,11 @@ impl SpareRoom {
         }
         if let Some(file) = &state.file {
             file::fallocate(file.as_fd(), FallocateFlags::empty(), 0, wanted.max(1))?;
+            if u64::try_from(mortar_sys::Loc::Fd(file.as_fd()).stat()?.st_blocks)
+                .is_ok_and(|blocks| blocks * 512 < wanted / 2)
+            {
+                return Err(Errno::EOPNOTSUPP);
+            }
         }
         (state.wanted, state.held) = (wanted, wanted);
         Ok(true)
