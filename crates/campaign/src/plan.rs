@@ -197,7 +197,7 @@ impl<'a> Schedule<'a> {
         }
         Setup {
             layout: self.layouts.remove(0),
-            fs: settings.fs.unwrap_or_else(|| pick(chance, FileSystem::value_variants())),
+            fs: settings.fs.unwrap_or_else(|| pick(chance, &FileSystem::USUAL)),
             sharded: settings.sharded.unwrap_or_else(|| chance.random_bool(0.4)),
             glusterfs: settings.glusterfs.unwrap_or_else(|| chance.random_bool(0.25)),
         }

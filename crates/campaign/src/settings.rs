@@ -41,7 +41,7 @@ pub struct Settings {
     /// The layouts to draw from
     #[arg(long, value_delimiter = ',')]
     pub(crate) layout: Vec<Layout>,
-    /// The bricks' file system
+    /// The bricks' file system; btrfs and zfs are never drawn, and need a TMPDIR with reflinks
     #[arg(long)]
     pub(crate) fs: Option<FileSystem>,
     /// Whether the volume is sharded
@@ -91,7 +91,12 @@ impl Settings {
             Need::Program("sqlite3", "sqlite3"),
             Need::Program("python3", "python3"),
         ]);
-        all.extend((self.fs != Some(FileSystem::Ext4)).then_some(Need::Program("mkfs.xfs", "xfsprogs")));
+        all.extend(match self.fs {
+            Some(FileSystem::Ext4) => None,
+            Some(FileSystem::Xfs) | None => Some(Need::Program("mkfs.xfs", "xfsprogs")),
+            Some(FileSystem::Btrfs) => Some(Need::Program("mkfs.btrfs", "btrfs-progs")),
+            Some(FileSystem::Zfs) => Some(Need::Program("zpool", "zfsutils-linux")),
+        });
         all.extend((self.glusterfs != Some(false)).then_some(Need::Program("/usr/sbin/glusterfs", "glusterfs-client")));
         all
     }

@@ -70,6 +70,13 @@ impl Layout {
 pub(crate) enum FileSystem {
     Ext4,
     Xfs,
+    Btrfs,
+    Zfs,
+}
+
+impl FileSystem {
+    /// Those that are drawn. The others need more of the machine.
+    pub(crate) const USUAL: [Self; 2] = [Self::Ext4, Self::Xfs];
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

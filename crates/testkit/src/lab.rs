@@ -12,6 +12,7 @@ use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
@@ -91,6 +92,17 @@ pub struct Host {
     address: Ipv4Addr,
     dir: PathBuf,
     holder: Holder,
+    /// Set if the brick disk has another file system than its first ext4.
+    format: OnceLock<DiskFormat>,
+}
+
+/// A file system for a host's brick disk. Btrfs and ZFS cannot be shut down, so their power cut goes back to a clone of
+/// the disk. That needs a temporary folder with reflinks, as on XFS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskFormat {
+    Xfs,
+    Btrfs,
+    Zfs,
 }
 
 /// A process that keeps namespaces alive, killed when dropped (and by the kernel when its parent thread dies).
@@ -223,6 +235,10 @@ impl Drop for Lab {
         // Kill clients first: a mount whose server is dead would block its users for a while.
         for host in self.hosts.iter().rev() {
             host.kill_all();
+            if host.format.get() == Some(&DiskFormat::Zfs) {
+                // A pool belongs to no namespace. If it stays, the lab can do nothing about it.
+                let _ = host.ok(&format!("umount /srv/gfs; zpool destroy -f {}", host.zfs_pool()));
+            }
         }
     }
 }
@@ -259,7 +275,7 @@ impl Host {
         let inode_bytes = options.inode_bytes.to_string();
         program::output(Command::new("mkfs.ext4").args(["-q", "-F", "-I", &inode_bytes]).arg(dir.join("disk.img")))?;
         let holder = Holder::start(&["--net", "--mount", "--uts", "--propagation", "private"])?;
-        let host = Self { name: name.to_owned(), address, dir, holder };
+        let host = Self { name: name.to_owned(), address, dir, holder, format: OnceLock::new() };
         host.connect(switch)?;
         program::output(host.command("bash").args(["-ec", &host.preparation(lab)]))?;
         if options.installs_on(name) {
@@ -268,16 +284,34 @@ impl Host {
         Ok(host)
     }
 
-    /// Replaces the brick disk's ext4 by an empty XFS.
-    pub fn format_xfs(&self) -> Result<()> {
+    /// Replaces the brick disk's ext4 by another file system, once.
+    pub fn format(&self, format: DiskFormat) -> Result<()> {
+        ensure!(self.format.set(format).is_ok(), "{}: the disk is formatted already", self.name);
+        let make = match format {
+            DiskFormat::Xfs => "mkfs.xfs -q".to_owned(),
+            DiskFormat::Btrfs => "mkfs.btrfs -q".to_owned(),
+            DiskFormat::Zfs => {
+                format!("zpool create -o cachefile=none -m legacy -O xattr=sa -O acltype=posix {}", self.zfs_pool())
+            }
+        };
         let disk = self.dir.join("disk.img");
         let bytes = disk.metadata()?.len();
         let disk = disk.display();
         // A new file, because the kernel may release the old one's loop device late.
-        self.ok(&format!(
-            "umount /srv/gfs && rm {disk} && truncate -s {bytes} {disk} && mkfs.xfs -q {disk} && mount -o loop {disk} /srv/gfs"
-        ))
-        .map(drop)
+        self.ok(&format!("umount /srv/gfs && rm {disk} && truncate -s {bytes} {disk} && {make} {disk}"))?;
+        self.mount_disk()
+    }
+
+    fn zfs_pool(&self) -> String {
+        format!("mortar-lab-{}", self.holder.pid())
+    }
+
+    fn mount_disk(&self) -> Result<()> {
+        let source = match self.format.get() {
+            Some(DiskFormat::Zfs) => format!("-t zfs {}", self.zfs_pool()),
+            _ => format!("-o loop {}/disk.img", self.dir.display()),
+        };
+        self.ok(&format!("mount {source} /srv/gfs")).map(drop)
     }
 
     /// Replaces the installed `mortar` by another version; what runs goes on running.
@@ -423,7 +457,12 @@ impl Host {
     /// flushing, then kills every process. [`Self::restore_power`] undoes it.
     pub fn cut_power(&self) -> Result<()> {
         self.link(false)?;
-        self.ok(&crate::loop_disk::power_cut_line(Path::new("/srv/gfs")))?;
+        self.ok(&match self.format.get() {
+            None | Some(DiskFormat::Xfs) => crate::loop_disk::power_cut_line(Path::new("/srv/gfs")),
+            Some(DiskFormat::Btrfs | DiskFormat::Zfs) => {
+                format!("cp --reflink {}/{{disk,cut}}.img", self.dir.display())
+            }
+        })?;
         self.kill_all();
         Ok(())
     }
@@ -432,7 +471,17 @@ impl Host {
     pub fn restore_power(&self) -> Result<()> {
         let unmounted = crate::wait::until(std::time::Duration::from_secs(10), || self.ok("umount /srv/gfs").is_ok());
         ensure!(unmounted, "{}: the disk is in use", self.name);
-        self.ok(&format!("mount -o loop {}/disk.img /srv/gfs", self.dir.display()))?;
+        let (dir, pool) = (self.dir.display(), self.zfs_pool());
+        let go_back = format!("mv {dir}/{{cut,disk}}.img");
+        match self.format.get() {
+            None | Some(DiskFormat::Xfs) => {}
+            Some(DiskFormat::Btrfs) => drop(self.ok(&go_back)?),
+            Some(DiskFormat::Zfs) => {
+                self.ok(&format!("zpool export {pool} && {go_back}"))?;
+                self.ok(&format!("zpool import -f -o cachefile=none -d {dir}/disk.img {pool}"))?;
+            }
+        }
+        self.mount_disk()?;
         self.link(true)
     }
 

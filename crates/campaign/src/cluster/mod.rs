@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use mortar_testkit::lab::{Host, Lab, Options};
+use mortar_testkit::lab::{DiskFormat, Host, Lab, Options};
 use mortar_testkit::wait;
 
 use crate::settings::Settings;
@@ -48,9 +48,13 @@ impl Cluster {
         let conditions = servers.map(|_| Mutex::default()).collect();
         let cluster = Self { lab, setup, settings: settings.clone(), conditions, bricks_named: AtomicUsize::new(0) };
         std::fs::create_dir(cluster.records())?;
-        if setup.fs == FileSystem::Xfs {
-            cluster.servers().try_for_each(|server| cluster.server(server).format_xfs())?;
-        }
+        let format = match setup.fs {
+            FileSystem::Ext4 => return Ok(cluster),
+            FileSystem::Xfs => DiskFormat::Xfs,
+            FileSystem::Btrfs => DiskFormat::Btrfs,
+            FileSystem::Zfs => DiskFormat::Zfs,
+        };
+        cluster.servers().try_for_each(|server| cluster.server(server).format(format))?;
         Ok(cluster)
     }
 
