@@ -83,7 +83,7 @@ pub(super) async fn name_apart(
     gfid: Gfid,
     sink: SubvolId,
 ) -> Result<Bytes, Error> {
-    let new_name = Bytes::from([&name[..], b".", gfid.to_string().as_bytes()].concat());
+    let new_name = own_name(name, gfid);
     let (old_name, xdata) = (name.clone(), Some(internal()));
     let request = Rename { old_parent: dir, new_parent: dir, old_name, new_name: new_name.clone(), xdata };
     session.must(sink, request).await?;
@@ -135,6 +135,13 @@ pub(crate) async fn unpark_linked(session: &Session<'_>, gfid: Gfid, child: Subv
         Some(stat) if !stat.is_dir() && stat.nlink > 1 => unpark(session, gfid, child).await,
         _ => Ok(()),
     }
+}
+
+/// `NAME.GFID`, for an inode whose name belongs to another one. A long name is cut, so that the result is a valid one.
+pub(super) fn own_name(name: &[u8], gfid: Gfid) -> Bytes {
+    const NAME_MAX: usize = 255;
+    let end = format!(".{gfid}");
+    [&name[..name.len().min(NAME_MAX - end.len())], end.as_bytes()].concat().into()
 }
 
 pub(super) fn parked_name(gfid: Gfid) -> Bytes {

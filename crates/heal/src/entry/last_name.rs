@@ -3,13 +3,15 @@
 //! A rename that was left half-way may be kept or dropped, but each of its directories decides that by its own marks.
 //! If the old directory follows a copy with the rename and the new one a copy without it, no name would be left.
 
+use bytes::Bytes;
 use mortar_logic::heal::entry::{EntryDecision, decide};
 use mortar_logic::heal::name::{NameOnChild, NamePlan};
 use mortar_logic::replicate::changelog::Slot;
+use mortar_types::fop::Rename;
 use mortar_types::{ChildSet, Gfid, SubvolId};
 
 use crate::Error;
-use crate::entry::delete::is_parked;
+use crate::entry::delete::{internal, is_parked, own_name, parked_name};
 use crate::entry::names::{NameOnCopies, seen};
 use crate::look::CopyStates;
 use crate::set::Session;
@@ -48,6 +50,50 @@ pub(super) async fn kept(
     Ok(Some(NamePlan { create: others, from: Some(from), ..NamePlan::default() }))
 }
 
+/// Gives a name back to each inode that the removals of `plan` have left parked on every copy. No application has removed
+/// such an inode: two heals have each counted on the other's name. Both look after their change, so the later one sees it.
+/// If the name is for another inode, this one becomes `NAME.GFID`. Returns the failures.
+pub(super) async fn rescue(
+    session: &Session<'_>,
+    (dir, name): (Gfid, &Bytes),
+    plan: &NamePlan,
+    found: &NameOnCopies,
+) -> Vec<(SubvolId, Error)> {
+    let mut failures = Vec::new();
+    for sink in plan.delete.iter() {
+        let NameOnChild::Present { gfid, .. } = found.seen[sink] else { continue };
+        match is_only_parked(session, gfid).await {
+            Ok(false) => {}
+            Ok(true) => {
+                cov_mark::hit!(inode_without_a_name_is_rescued);
+                let new_name = if plan.from.is_some() { own_name(name, gfid) } else { name.clone() };
+                tracing::warn!(%dir, name = %new_name.escape_ascii(), "an inode whose rename was interrupted gets this name");
+                let (old_parent, old_name) = (session.set.parking_gfid(), parked_name(gfid));
+                let request = Rename { old_parent, new_parent: dir, old_name, new_name, xdata: Some(internal()) };
+                // One after the other: of two heals that do this at once, only one gets past the first copy.
+                for child in session.there.iter() {
+                    if let Err(error) = session.must(child, request.clone()).await {
+                        failures.push((child, error));
+                        break;
+                    }
+                }
+            }
+            Err(error) => failures.push((sink, error)),
+        }
+    }
+    failures
+}
+
+async fn is_only_parked(session: &Session<'_>, gfid: Gfid) -> Result<bool, Error> {
+    for child in session.there.iter() {
+        let has_one_name = |stat: mortar_types::Iatt| stat.is_dir() || stat.nlink == 1;
+        if !is_parked(session, child, gfid).await? || !session.exists(child, gfid).await?.is_some_and(has_one_name) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Whether the name that an inode has on `child` outlasts the heal of its directory. True if the brick cannot tell the
 /// name.
 ///
@@ -62,7 +108,10 @@ pub(super) async fn name_stays(
     if is_parked(session, child, gfid).await? {
         return Ok(false);
     }
-    let Some((dir, name)) = session.place(child, gfid).await? else { return Ok(true) };
+    let Some((dir, name)) = session.place(child, gfid).await? else {
+        // Another heal may have parked it just now.
+        return Ok(!is_parked(session, child, gfid).await?);
+    };
     let looks = look_where_it_is(session, dir).await?;
     let direction = session.direction(Slot::Entry, &looks.matrix(Slot::Entry))?;
     let EntryDecision::Follow { source, .. } = decide(&direction, session.there) else { return Ok(true) };

@@ -238,6 +238,10 @@ impl<'a> EntryHeal<'a> {
         Ok(decide(&direction, self.session.there))
     }
 
+    fn outvoted(&self, looks: &CopyStates) -> ChildSet {
+        looks.matrix(Slot::Entry).outvoted(self.session.set.quorum)
+    }
+
     async fn locked_batch(&mut self, lock: &Lock, names: &Names, batch: &[Bytes]) -> Result<(), Error> {
         if self.found_right && !self.right_is_synced {
             self.sync().await.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))?;
@@ -260,11 +264,11 @@ impl<'a> EntryHeal<'a> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
-        let unfinished = unfinished(&looks);
+        let (unfinished, outvoted) = (unfinished(&looks), self.outvoted(&looks));
         let (session, dir, direction) = (self.session, self.dir, &direction);
         let found = find_all(session, dir, batch, &mut self.is_small).await;
         let beside = SiblingInodes::found(&found);
-        let one = |name, beside| NameHeal { session, dir, direction, unfinished, name, beside };
+        let one = |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, name, beside };
         let decided = join_all(batch.iter().zip(&found).map(|(name, found)| one(name, &beside).decide(found))).await;
         let (mut right, mut left, mut come, mut go) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((name, found), decided) in batch.iter().zip(&found).zip(decided) {
@@ -314,7 +318,7 @@ impl<'a> EntryHeal<'a> {
             None => (merge_if_clean(self.direction(&looks)?, self.session.there), unfinished(&looks)),
         };
         let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
-        let one = NameHeal { session, dir, direction, unfinished, name, beside };
+        let one = NameHeal { session, dir, direction, unfinished, outvoted: self.outvoted(&looks), name, beside };
         let found = find(session, dir, name).await;
         match one.decide(&found).await? {
             Decided::Right => {}

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mortar_logic::heal::Resolve;
 use mortar_logic::heal::data::Copy;
 use mortar_logic::heal::entry::EntryDecision;
-use mortar_logic::heal::name::{Conflict, NameOnChild, NamePlan, decide, settle, settle_undone};
+use mortar_logic::heal::name::{Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, settle, settle_undone};
 use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, SubvolId, SubvolMap};
 
 use crate::Error;
@@ -24,6 +24,8 @@ pub(super) struct NameHeal<'a> {
     pub(super) direction: &'a EntryDecision,
     /// The copies of the directory on which a change was left half-way.
     pub(super) unfinished: ChildSet,
+    /// The copies of the directory that a quorum accuses.
+    pub(super) outvoted: ChildSet,
     pub(super) name: &'a Bytes,
     pub(super) beside: &'a SiblingInodes,
 }
@@ -58,7 +60,14 @@ pub(super) struct NameOutcome {
 impl NameHeal<'_> {
     /// Decides what the name needs. A lost brick is an error, and ends the heal of the whole directory.
     pub(super) async fn decide(self, found: &NameOnCopies) -> Result<Decided, Error> {
-        let decided = decide(self.direction, &found.seen);
+        let (decided, unfinished) = match removal_by_quorum(self.direction, self.outvoted, &found.seen) {
+            Some(removal) => {
+                cov_mark::hit!(merge_leaves_a_removed_name_out);
+                // An exchanged disk has lost its vote, so the inode's own marks must not speak against the removal.
+                (Ok(removal), self.session.there)
+            }
+            None => (decide(self.direction, &found.seen), self.unfinished),
+        };
         if !decided.as_ref().is_ok_and(NamePlan::is_nothing)
             && sharded::is_name_held(self.session, self.dir, self.name).await
         {
@@ -84,7 +93,7 @@ impl NameHeal<'_> {
             let failures = plan.create.or(plan.assign).iter().map(|sink| (sink, Error::NotAllUp)).collect();
             return Ok(Decided::Left(NameOutcome { failures, ..NameOutcome::default() }));
         }
-        let plan = match last_name::kept(self.session, self.dir, &plan, found, self.unfinished).await? {
+        let plan = match last_name::kept(self.session, self.dir, &plan, found, unfinished).await? {
             Some(_) if !self.session.is_complete() => {
                 // An absent brick may have seen the file's removal, or have its new name.
                 let failures = plan.delete.iter().map(|sink| (sink, Error::NotAllUp)).collect();
@@ -182,6 +191,7 @@ impl NameHeal<'_> {
                 Err(error) => healed.failures.push((sink, error)),
             }
         }
+        healed.failures.extend(last_name::rescue(self.session, (self.dir, self.name), plan, found).await);
         let Some(from) = plan.from else { return healed };
         let Some(model) = found.inodes[from] else { return healed };
         let sinks = plan.create.filter(|sink| !healed.failures.iter().any(|(child, _)| *child == sink));

@@ -98,6 +98,11 @@ impl Matrix {
         self.children().filter(|witness| witness != accused && self.count(witness, accused) != 0).len()
     }
 
+    /// The children that a quorum accuses. Every acknowledged change is recorded on a quorum, so the others have missed none.
+    pub fn outvoted(&self, quorum: Option<usize>) -> ChildSet {
+        self.children().filter(|child| quorum.is_some_and(|quorum| self.all_accusers(child) >= quorum))
+    }
+
     /// Adds the correction that [`crate::heal::undo`] computed, as a brick's xattrop does (wrapping 32-bit addition).
     pub fn apply(&mut self, child: SubvolId, correction: &crate::heal::Correction) {
         for (against, delta) in correction.pending.iter() {

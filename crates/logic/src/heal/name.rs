@@ -71,6 +71,20 @@ pub fn decide(direction: &EntryDecision, seen: &SubvolMap<NameOnChild>) -> Resul
     }
 }
 
+/// The removal of a name that a merge of all copies would bring back: only `outvoted` copies have it, and some copy has
+/// missed no acknowledged change. That one may be accused all the same, by a copy that was away when it was healed.
+pub fn removal_by_quorum(
+    direction: &EntryDecision,
+    outvoted: ChildSet,
+    seen: &SubvolMap<NameOnChild>,
+) -> Option<NamePlan> {
+    let all = ChildSet::all(seen.len());
+    let delete = all.filter(|child| matches!(seen[child], NameOnChild::Present { .. }));
+    let is_merge = matches!(*direction, EntryDecision::Merge { children, .. } if children == all);
+    let is_removed = outvoted != all && delete.minus(outvoted).is_empty() && require_answers(all, seen).is_ok();
+    (is_merge && is_removed && !delete.is_empty()).then(|| NamePlan { delete, ..NamePlan::default() })
+}
+
 fn follow(source: SubvolId, sinks: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, Conflict> {
     require_answers(sinks.or(ChildSet::only(source)), seen)?;
     let mut plan = NamePlan::default();
