@@ -11,6 +11,7 @@ use crate::fops::directory_changes::DirectoryChanges;
 use crate::fops::entry_locks::EntryLocks;
 use crate::fops::file::Files;
 use crate::fops::list::Listings;
+use crate::fops::old_sources::OldSources;
 use crate::fops::remove::Removals;
 use crate::fops::rename::Renames;
 use crate::namespace::directory::Directories;
@@ -44,11 +45,12 @@ impl Dispatch {
         });
         let files = Arc::new(Files::new(&lookups, &fds));
         let directory_changes = Arc::new(DirectoryChanges::new(&lookups, runtime));
+        let old_sources = OldSources::new(&members, runtime);
         Self {
             attributes: Attributes::new(name, &lookups, &files),
             new_files: NewFiles::new(&lookups, &files),
-            removals: Removals::new(&lookups),
-            renames: Renames::new(&lookups, &directory_changes, runtime),
+            removals: Removals::new(&lookups, &old_sources),
+            renames: Renames::new(&lookups, &directory_changes, &old_sources, runtime),
             listings: Listings::new(&lookups, &fds),
             entry_locks: EntryLocks::new(&lookups),
             admin: Admin { members, memories, locker, directories },
@@ -71,7 +73,10 @@ impl Dispatch {
             Request::Opendir(request) => self.listings.opendir(ctx, &request).await,
             Request::Readdir(request) => self.listings.readdir(ctx, request).await,
             Request::Readdirp(request) => self.listings.readdirp(ctx, request).await,
-            Request::Fsyncdir(request) => self.listings.fsyncdir(ctx, request).await,
+            Request::Fsyncdir(request) => {
+                self.removals.old_sources.remove_in(Some(request.gfid)).await?;
+                self.listings.fsyncdir(ctx, request).await
+            }
             Request::Release(ref r) => self.listings.release(ctx, r.fd, request).await,
             Request::Releasedir(ref r) => self.listings.release(ctx, r.fd, request).await,
             Request::Statfs(request) => self.admin.statfs(ctx, &request).await,

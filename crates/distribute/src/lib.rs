@@ -15,7 +15,7 @@
 //! ```text
 //!   dispatch     which part serves a request; single: one subvolume; admin: what rebalance and the command line ask
 //!      ▼
-//!   fops/        create, remove, rename (replaced_files), directory_changes (empty), attributes, list, file (migrating)
+//!   fops/        create, remove (old_sources), rename (replaced_files), directory_changes (empty), attributes, list, file (migrating)
 //!      ▼
 //!   namespace/   lookup: what a name leads to; directory (view): read on all subvolumes; heal: layouts and attributes
 //!      ▼

@@ -9,6 +9,7 @@ pub(crate) mod entry_locks;
 pub(crate) mod file;
 pub(crate) mod list;
 pub(crate) mod migrating;
+pub(crate) mod old_sources;
 mod posix_locks;
 pub(crate) mod remove;
 pub(crate) mod rename;

@@ -8,6 +8,7 @@ use mortar_types::fop::{ChangeReply, Lookup, LookupReply, Unlink};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, Value, keys};
 
 use crate::fops::attempts::Attempts;
+use crate::fops::old_sources::OldSources;
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::members::Members;
@@ -41,11 +42,13 @@ pub(crate) struct Removals {
     pub(crate) locker: Arc<Locker>,
     pub(crate) lookups: Arc<Lookups>,
     pub(crate) directories: Arc<Directories>,
+    pub(crate) old_sources: Arc<OldSources>,
 }
 
 impl Removals {
-    pub(crate) fn new(lookups: &Arc<Lookups>) -> Self {
+    pub(crate) fn new(lookups: &Arc<Lookups>, old_sources: &Arc<OldSources>) -> Self {
         Self {
+            old_sources: Arc::clone(old_sources),
             members: Arc::clone(&lookups.members),
             memories: Arc::clone(&lookups.memories),
             locker: Arc::clone(&lookups.locker),
@@ -151,7 +154,7 @@ impl Removals {
         if linkto::phase(victim) != Phase::Copying && !self.directories.may_be_moving(&dir) {
             return Ok(());
         }
-        remove_copies(&internal(ctx), &dir, name, victim).await
+        remove_copies(&internal(ctx), &dir, name, victim, &self.old_sources).await
     }
 
     /// The subvolume that has the data of `gfid`, asked after an unlink has removed what may have been only a link
@@ -170,7 +173,13 @@ impl Removals {
 ///
 /// # Errors
 /// The file was being moved, and a subvolume that may have the other copy does not answer: the name may come back.
-pub(crate) async fn remove_copies(root: &Context, dir: &Dir, name: &Name, was: &Iatt) -> Outcome<()> {
+pub(crate) async fn remove_copies(
+    root: &Context,
+    dir: &Dir,
+    name: &Name,
+    was: &Iatt,
+    later: &Arc<OldSources>,
+) -> Outcome<()> {
     let lookup = Lookup { parent: name.0, name: name.1.clone(), ..nameless(Gfid::NULL) };
     let replies = look_everywhere(root, &dir.set, &lookup, None).await;
     let mut all = Ok(());
@@ -187,6 +196,7 @@ pub(crate) async fn remove_copies(root: &Context, dir: &Dir, name: &Name, was: &
             && !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE)
         {
             tracing::debug!(gfid = %was.gfid, errno = %failure.errno, "a copy of a removed file may stay behind");
+            later.remove_later(name, was.gfid);
             all = Err(failure);
         }
     }

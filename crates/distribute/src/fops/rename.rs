@@ -13,6 +13,7 @@ use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, Reply, SubvolId
 
 use crate::fops::attempts::Attempts;
 use crate::fops::directory_changes::DirectoryChanges;
+use crate::fops::old_sources::OldSources;
 use crate::fops::remove;
 use crate::fops::replaced_files::{Replaced, Replacements};
 use crate::namespace::directory::Directories;
@@ -49,12 +50,14 @@ pub(crate) struct Renames {
     pub(crate) directories: Arc<Directories>,
     pub(crate) directory_changes: Arc<DirectoryChanges>,
     pub(crate) replacements: Arc<Replacements>,
+    pub(crate) old_sources: Arc<OldSources>,
 }
 
 impl Renames {
     pub(crate) fn new(
         lookups: &Arc<Lookups>,
         directory_changes: &Arc<DirectoryChanges>,
+        old_sources: &Arc<OldSources>,
         runtime: &tokio::runtime::Handle,
     ) -> Self {
         Self {
@@ -64,6 +67,7 @@ impl Renames {
             directories: Arc::clone(&lookups.directories),
             directory_changes: Arc::clone(directory_changes),
             replacements: Arc::new(Replacements::new(lookups, runtime)),
+            old_sources: Arc::clone(old_sources),
         }
     }
 
@@ -207,9 +211,10 @@ impl Renames {
         if !self.directories.may_be_moving(&pair.old_dir) && !self.directories.may_be_moving(&pair.new_dir) {
             return Ok(());
         }
-        let renamed = remove::remove_copies(root, &pair.old_dir, &pair.old, &sides.source.stat).await;
+        let renamed =
+            remove::remove_copies(root, &pair.old_dir, &pair.old, &sides.source.stat, &self.old_sources).await;
         if let Some((replaced, _)) = &sides.target {
-            remove::remove_copies(root, &pair.new_dir, &pair.new, &replaced.stat).await?;
+            remove::remove_copies(root, &pair.new_dir, &pair.new, &replaced.stat, &self.old_sources).await?;
         }
         renamed
     }

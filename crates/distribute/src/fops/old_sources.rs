@@ -1,0 +1,103 @@
+//! Names that this client has taken from a file while a subvolume did not answer, in a directory whose files may be moving.
+//!
+//! That subvolume may have the source of the file's move: the mover has died, or a power cut has undone its last steps. The
+//! source would bring the name back. So it is removed when the subvolume returns, and before a sync of the directory ends.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mortar_logic::distribute::linkto;
+use mortar_types::fop::Lookup;
+use mortar_types::{Context, Errno, Gfid, Outcome};
+use parking_lot::Mutex;
+
+use crate::state::members::Members;
+use crate::state::memory::Name;
+use crate::steps::ask::{look_everywhere, nameless};
+use crate::steps::links;
+
+/// How often to check whether all subvolumes are up again.
+const EVERY: Duration = Duration::from_millis(200);
+/// Further names are not remembered.
+const NAMES_MAX: usize = 65_536;
+
+#[derive(Default)]
+struct TakenNames {
+    /// Each with the file that had it.
+    names: BTreeSet<(Name, Gfid)>,
+    has_task: bool,
+}
+
+pub(crate) struct OldSources {
+    members: Arc<Members>,
+    runtime: tokio::runtime::Handle,
+    taken: Mutex<TakenNames>,
+}
+
+impl OldSources {
+    pub(crate) fn new(members: &Arc<Members>, runtime: &tokio::runtime::Handle) -> Arc<Self> {
+        Arc::new(Self { members: Arc::clone(members), runtime: runtime.clone(), taken: Mutex::default() })
+    }
+
+    pub(crate) fn remove_later(self: &Arc<Self>, name: &Name, gfid: Gfid) {
+        let mut taken = self.taken.lock();
+        if taken.names.len() < NAMES_MAX {
+            taken.names.insert((name.clone(), gfid));
+        }
+        if std::mem::replace(&mut taken.has_task, true) {
+            return;
+        }
+        let sources = Arc::downgrade(self);
+        self.runtime.spawn(async move {
+            loop {
+                tokio::time::sleep(EVERY).await;
+                let Some(sources) = sources.upgrade() else { return };
+                if sources.members.set().all_up() && sources.remove_in(None).await.is_ok() {
+                    let mut taken = sources.taken.lock();
+                    taken.has_task = !taken.names.is_empty();
+                    if !taken.has_task {
+                        return;
+                    }
+                }
+            }
+        });
+    }
+
+    /// Removes the sources in one directory, or in all. Fails while a subvolume does not answer.
+    pub(crate) async fn remove_in(&self, dir: Option<Gfid>) -> Outcome<()> {
+        let first = ((dir.unwrap_or(Gfid::NULL), Bytes::new()), Gfid::NULL);
+        loop {
+            let next = self.taken.lock().names.range(&first..).next().cloned();
+            let Some(next) = next.filter(|(name, _)| dir.is_none_or(|dir| dir == name.0)) else { return Ok(()) };
+            match Box::pin(self.remove(&next.0, next.1)).await {
+                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
+                _ => self.taken.lock().names.remove(&next),
+            };
+        }
+    }
+
+    async fn remove(&self, (parent, name): &Name, gfid: Gfid) -> Outcome<()> {
+        let (root, set) = (Context::default(), self.members.set());
+        let lookup = Lookup { parent: *parent, name: name.clone(), ..nameless(Gfid::NULL) };
+        for (at, reply) in look_everywhere(&root, &set, &lookup, None).await.iter() {
+            let source = match reply.as_ref().ok_or(Errno::ENOTCONN)? {
+                Ok(found) if found.stat.gfid == gfid => found,
+                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure.clone()),
+                _ => continue,
+            };
+            let target = linkto::copied_to(&source.stat, source.xdata.as_ref()).and_then(|name| set.by_name(name));
+            let Some(target) = target else { continue };
+            // The file may have got the name again, and be in a new move. Then the target has the name too.
+            match set.get(target).fop(&root, lookup.clone()).await {
+                Ok(there) if there.stat.gfid == gfid => continue,
+                Err(failure) if failure.errno != Errno::ENOENT => return Err(failure),
+                _ => {}
+            }
+            cov_mark::hit!(old_source_is_removed_later);
+            links::unlink_part(&root, set.get(at), *parent, name).await?;
+        }
+        Ok(())
+    }
+}
