@@ -209,8 +209,13 @@ impl Children {
     /// Continues the numbers of the disk sessions of the layer that this one replaces. Returns which of that layer's children
     /// each child is.
     pub(crate) fn inherit(&self, before: &Self) -> SubvolMap<Option<SubvolId>> {
-        self.all.map(|_, child| {
+        *self.power_cut.lock() = *before.power_cut.lock();
+        self.all.map(|own_id, child| {
             let (id, same) = before.all.iter().find(|(_, old)| Arc::ptr_eq(&old.fops, &child.fops))?;
+            if !before.is_up(id) && same.heard_of.load(Ordering::Acquire) {
+                // Even if it is connected: it may still have to be accused, or to wait for another copy.
+                self.set_down(own_id);
+            }
             child.disk_session.lock().clone_from(&same.disk_session.lock());
             child.disk_sessions.store(before.disk_session(id), Ordering::Release);
             Some(id)

@@ -95,6 +95,15 @@ pub fn lacks_a_copy(failure: &Failure) -> bool {
     failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(COPY_AWAY))
 }
 
+/// In a failure: see [`may_have_met_itself`].
+const REPEAT_REFUSED: &str = "mortar.repeat-refused";
+
+/// Whether a change of a name was refused when it was sent again. Bricks that have restarted or were healed since do not
+/// know that the first attempt was made.
+pub fn may_have_met_itself(failure: &Failure) -> bool {
+    failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(REPEAT_REFUSED))
+}
+
 /// The replicate layer.
 pub struct Replicate {
     options: Arc<Options>,
@@ -116,9 +125,19 @@ impl Replicate {
     ///
     /// When the number of subvolumes is not that of the keys: [`Options::from_volfile`] has checked it.
     pub fn new(options: Options, subvolumes: Vec<Arc<dyn Fops>>) -> Arc<Self> {
+        Self::replacing(None, options, subvolumes)
+    }
+
+    /// As [`Self::new`]. The layer takes over the unsynced changes of the one `before` it, and waits for the same copies.
+    ///
+    /// # Panics
+    ///
+    /// As [`Self::new`].
+    pub fn replacing(before: Option<&Self>, options: Options, subvolumes: Vec<Arc<dyn Fops>>) -> Arc<Self> {
         assert_eq!(options.keys.pending.len(), subvolumes.len(), "one pending key per subvolume");
         let runtime = tokio::runtime::Handle::current();
         let children = Arc::new(Children::new(&options, subvolumes));
+        let before = before.map(|before| (&before.upcalls.connections, children.inherit(&before.children)));
         let upwards = Arc::new(Upwards::new(children.any_up()));
         let fences = Arc::new(Fences::new(Arc::clone(&children)));
         let reader = reader(&options, &children, &fences, &runtime);
@@ -127,14 +146,19 @@ impl Replicate {
         let locks = kept_locks(&options, &changelogs, &runtime);
         let unsynced = Unsynced::new(Arc::clone(&children), fds, changelogs, options.granular_entry_heal);
         let dispatch = Dispatch::new(&options, &reader, &locks, &unsynced, &upwards);
+        let mut outage = Outage::new(children.len(), children.up(), options.quorum, options.witness);
+        if let Some((before, same)) = &before {
+            unsynced.inherit(&before.unsynced, same);
+            outage.inherit(&before.outage.lock(), same);
+        }
         let connections = Arc::new(Connections {
             children: Arc::clone(&children),
             reader,
             unsynced,
             upwards: Arc::clone(&upwards),
             settled: Settled::new(children.all_heard_of()),
-            outage: Mutex::new(Outage::new(children.len(), children.up(), options.quorum, options.witness)),
-            began: Instant::now(),
+            outage: Mutex::new(outage),
+            began: before.map_or_else(Instant::now, |(before, _)| before.began),
             settle_max: options.settle,
             choose_local: options.choose_local,
             runtime: runtime.clone(),
@@ -145,11 +169,6 @@ impl Replicate {
         upcalls.connections.begin();
         let (options, dispatch) = (Arc::new(options), Arc::new(dispatch));
         Arc::new(Self { options, children, inodes, locks, fences, healer, upcalls, dispatch, runtime })
-    }
-
-    /// Takes over the unsynced changes of a layer that this one replaces. To be called before the first request.
-    pub fn inherit(&self, before: &Self) {
-        self.dispatch.data.unsynced.inherit(&before.dispatch.data.unsynced);
     }
 
     /// Connects a healer, replacing an earlier one.
@@ -173,6 +192,7 @@ impl Replicate {
                 }
             }
         }
+        self.dispatch.data.unsynced.accusations_done().await;
     }
 
     /// Whether requests go to this subvolume. One that has come up may have to wait for accusations, or for the others.

@@ -89,7 +89,7 @@ impl Patience {
                 None => self.send(ctx, request.clone()).await,
             };
             match outcome {
-                Err(failure) if lacks_a_brick(&failure) => (sent, last) = (sent.or(Some(now)), failure),
+                Err(failure) if is_undecided(&failure) => (sent, last) = (sent.or(Some(now)), failure),
                 outcome => return outcome?.ok_or(last),
             }
         }
@@ -219,6 +219,10 @@ fn trace_new_name(request: &Request, there: Option<Iatt>) -> Trace {
     }
 }
 
+fn is_undecided(failure: &Failure) -> bool {
+    lacks_a_brick(failure) || mortar_replicate::may_have_met_itself(failure)
+}
+
 fn lacks_a_brick(failure: &Failure) -> bool {
     failure.errno == Errno::ENOTCONN || mortar_replicate::lacks_a_copy(failure)
 }
@@ -253,7 +257,7 @@ impl Fops for Patience {
         let outcome =
             if sent.is_some() { self.child.call(ctx, request.clone()).await } else { Err(Errno::ENOTCONN.into()) };
         let reply = match outcome {
-            Err(failure) if lacks_a_brick(&failure) => Box::pin(self.wait(ctx, &request, sent, failure)).await?,
+            Err(failure) if is_undecided(&failure) => Box::pin(self.wait(ctx, &request, sent, failure)).await?,
             outcome => outcome?,
         };
         self.note_appending(&request, &reply);

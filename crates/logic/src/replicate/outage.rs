@@ -92,6 +92,15 @@ impl Outage {
         }
     }
 
+    /// Goes on with the outage of a layer that this one replaces. `same`: the number that each copy had there.
+    pub fn inherit(&mut self, before: &Self, same: &SubvolMap<Option<SubvolId>>) {
+        for (id, old) in same.iter().filter_map(|(id, old)| Some((id, (*old)?))) {
+            (self.lost[id], self.back[id]) = (before.lost[old], before.back[old]);
+        }
+        self.last = same.select(|_, old| old.is_some_and(|old| before.last[old]));
+        self.until = before.until;
+    }
+
     pub fn lost(&mut self, id: SubvolId, now: Duration) {
         self.back[id] = None;
         if !self.used[id] {
@@ -110,7 +119,7 @@ impl Outage {
         if self.waiting().is_empty() {
             self.until = now + if told > now { STARTING_MAX } else { ABSENT_MAX };
         }
-        self.back[id] = Some(told);
+        self.back[id] = self.back[id].max(Some(told));
     }
 
     /// The copies that are back and not used yet.
@@ -190,6 +199,15 @@ mod tests {
         outage.lost(FIRST, ms(100_000));
         outage.lost(SECOND, ms(100_000 + later));
         outage
+    }
+
+    #[test]
+    fn a_new_graph_waits_as_long_as_the_old_one_would() {
+        let (mut before, mut after) = (pair(80), Outage::new(2, ChildSet::NONE, Quorum::None, false));
+        before.back(FIRST, ms(202_000), ms(200_000));
+        after.inherit(&before, &SubvolMap::from_fn(2, Some));
+        after.back(FIRST, ms(201_000), ms(201_000));
+        assert_eq!(after.next(ms(201_000)), Next::Wait(ms(200_000) + STARTING_MAX));
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Record {
     }
 }
 
-/// The name that a link or a rename has given a file.
+/// The name that a link or a rename has given a file, or that of a new file which was synced without some copy.
 struct NewName {
     dir: Gfid,
     name: Bytes,
@@ -164,6 +164,11 @@ impl Losses {
         let record = records.get(dir).filter(|record| *at <= record.at)?;
         let is_doubted = record.loss.names.as_ref().is_none_or(|names| names.contains(&(name.clone(), Some(gfid))));
         is_doubted.then(|| (*dir, name.clone()))
+    }
+
+    /// The directory of the file's new name.
+    pub(super) fn directory_of(&self, gfid: Gfid) -> Option<Gfid> {
+        self.places.lock().get(&gfid).map(|place| place.dir)
     }
 
     /// Forgets a name that the file has got by `until`. A sync does not cover one that came while it was under way.

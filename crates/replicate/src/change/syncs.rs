@@ -22,16 +22,19 @@ pub(crate) struct Syncs<'a> {
 impl Syncs<'_> {
     pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
         let (gfid, fd, began) = (request.gfid, request.fd, tokio::time::Instant::now());
-        let sync =
-            async || self.data.fsync(ctx, request.clone()).await.map_err(|failure| self.data.children.explain(failure));
-        let mut reply = sync().await?;
+        let children = &self.data.children;
+        let reply = self.data.fsync(ctx, request).await.map_err(|failure| children.explain(failure))?;
+        let mut unsure = children.everybody().filter(|id| !children.is_up(id) || !children.get(id).is_up());
         if let Some((dir, name)) = self.losses.place(gfid) {
             if Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await? {
                 // The lookup may have healed the name, or accused a copy.
-                reply = Box::pin(sync()).await?;
+                unsure = children.everybody();
             } else {
                 self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
             }
+        }
+        if !unsure.is_empty() {
+            Box::pin(self.data.unsynced.sync_place(ctx, gfid, unsure)).await?;
         }
         self.losses.forget_place(gfid, began);
         self.report(gfid, fd).map(|()| reply)

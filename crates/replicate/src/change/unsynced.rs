@@ -9,6 +9,7 @@
 //! them and others not. They are marked dirty when all bricks are up again.
 
 mod inherit;
+mod places;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -47,11 +48,13 @@ struct Entry {
     grown: Option<Grown>,
     evidence: Evidence,
     last: Instant,
+    /// The directory and the name with which this client has made the inode, until that gets another name or is synced.
+    place: Option<(Gfid, Bytes)>,
 }
 
 impl Entry {
     fn new(last: Instant) -> Self {
-        Self { changes: InodeChanges::default(), grown: None, evidence: Evidence::default(), last }
+        Self { changes: InodeChanges::default(), grown: None, evidence: Evidence::default(), last, place: None }
     }
 
     /// Whether the entry can be dropped: it is empty, or all bricks have committed its changes. `lost`: when each child
@@ -285,8 +288,15 @@ impl Unsynced {
     /// Notes what the names of a request lead to after its success. `made`: the inode that has its new name.
     pub(crate) fn note_results(&self, request: &Request, made: Option<Gfid>) {
         let (new, old) = request.made_and_removed();
-        if let (Request::Link(_) | Request::Rename(_), Some((dir, name)), Some(gfid)) = (request, new, made) {
-            self.losses.note_place(gfid, dir, name);
+        if let Some(((dir, name), gfid)) = new.zip(made) {
+            let is_new = !matches!(request, Request::Link(_) | Request::Rename(_));
+            if let Some(entry) = self.memory.state.lock().inodes.get_mut(&gfid) {
+                // A copy, because the name may be a part of a large buffer.
+                entry.place = is_new.then(|| (dir, Bytes::copy_from_slice(name)));
+            }
+            if !is_new {
+                self.losses.note_place(gfid, dir, name);
+            }
         }
         let results = old.map(|old| (old, None)).into_iter().chain(new.zip(made).map(|(new, gfid)| (new, Some(gfid))));
         for ((dir, name), gfid) in results {
@@ -346,6 +356,10 @@ impl Unsynced {
     pub(crate) async fn note_synced(&self, gfid: Gfid, synced: ChildSet) {
         let _nobody_is_being_accused = self.accusing.read().await;
         self.memory.forget_grown(gfid);
+        let place = self.memory.state.lock().inodes.get_mut(&gfid).and_then(|entry| entry.place.take());
+        if let Some((dir, name)) = place.filter(|_| synced.and(self.children.up()) != self.children.everybody()) {
+            self.losses.note_place(gfid, dir, &name);
+        }
         let Some(changes) = self.memory.take(gfid) else { return };
         let changes = InodeChanges { attributes: changes.attributes, ..InodeChanges::default() };
         let forgotten = self.forgotten(&changes, &self.children.sessions_of(synced));

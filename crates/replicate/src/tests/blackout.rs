@@ -79,8 +79,7 @@ async fn a_loss_is_reported_after_a_change_of_the_graph() {
             lose_power(&volume, &[0, 1]).await;
         }
         let connections = old.layer.children.ids().map(|id| Arc::clone(old.layer.children.get(id))).collect();
-        let layer = Replicate::new(old.layer.options().clone(), connections);
-        layer.inherit(&old.layer);
+        let layer = Replicate::replacing(Some(&old.layer), old.layer.options().clone(), connections);
         let new = Client { fops: Arc::clone(&layer) as Arc<dyn Fops>, layer, ctx: Context::default() };
         if !is_lost_before {
             lose_power(&volume, &[0, 1]).await;

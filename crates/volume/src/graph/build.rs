@@ -222,16 +222,14 @@ impl Builder<'_> {
             super::lead::lead_witness(&options).filter(|_| self.plan.options.leads)
         };
         let children: Vec<_> = below.iter().map(|child| Arc::clone(&child.fops)).collect();
-        let layer = Replicate::new(options, children.clone());
+        let shares_a_brick =
+            |set: &&ReplicaSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));
+        let replaced = self.before.and_then(|before| before.replica_sets().iter().find(shares_a_brick));
+        let layer = Replicate::replacing(replaced.map(|set| &*set.layer), options, children.clone());
         if let Some(witness) = witness {
             layer.set_witness(witness);
         }
         let bricks: Vec<_> = below.iter().filter_map(|child| child.brick.clone()).collect();
-        let shares_a_brick =
-            |set: &&ReplicaSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));
-        if let Some(replaced) = self.before.and_then(|before| before.replica_sets().iter().find(shares_a_brick)) {
-            layer.inherit(&replaced.layer);
-        }
         let set = ReplicaSet {
             section: section.clone(),
             layer: Arc::clone(&layer),

@@ -50,7 +50,6 @@ impl NameChanges {
             self.hints.forget(*parent, name);
             self.unsynced.note(*parent, ChangedAspect::Name(name), everybody, &sessions).await;
         }
-        self.unsynced.note_results(request, stat_of(&reply).map(|stat| stat.gfid));
         if let (Some((parent, name)), Some(stat)) = (&made, stat_of(&reply)) {
             *self.inodes.get(*parent).led.lock() = Some(Instant::now());
             if let Some(hint) = Hint::of(&stat) {
@@ -61,6 +60,7 @@ impl NameChanges {
                 self.unsynced.note(stat.gfid, what, everybody, &sessions).await;
             }
         }
+        self.unsynced.note_results(request, stat_of(&reply).map(|stat| stat.gfid));
         if let (Reply::CreateReply(created), Request::Create(create)) = (&mut reply, &*request) {
             let (gfid, fd) = (created.stat.gfid, created.fd);
             self.leads.close(ctx, gfid, fd).await;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::refusal::InformedRefusal;
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, Verdict};
@@ -57,6 +58,26 @@ impl NameMarks {
             raised.at.push(*targets);
         }
         refused
+    }
+
+    /// Before a directory is removed on `targets`: repeats on its parent what it holds against the other copies. Otherwise
+    /// a crash just after the removal would leave no accusation, and the heal would bring back all that they have in it.
+    pub(crate) async fn pass_up(&self, plan: &Plan, targets: ChildSet) -> Outcome<()> {
+        let others = self.children.everybody().minus(targets);
+        for victim in plan.victims.iter().filter(|_| !others.is_empty()) {
+            let reports = self.changelogs.reports_of(*victim).await;
+            let accuses = |witness, id| matches!(&reports[witness], PresenceReport::Present(counters) if counters.accuses(id, Slot::Entry));
+            let stale = others.filter(|id| targets.iter().any(|witness| accuses(witness, id)));
+            if let (Some((parent, xdata)), false) =
+                (self.marked_places(plan, keys::XATTROP_ENTRY_CREATE).pop(), stale.is_empty())
+            {
+                cov_mark::hit!(accusation_outlives_its_directory);
+                self.inodes.get(parent).distrust_data(stale);
+                let marked = self.changelogs.mark(parent, targets, stale, Slot::Entry, Changelog::CLEAN, xdata).await;
+                self.changelogs.must_be_recorded(&marked)?;
+            }
+        }
+        Ok(())
     }
 
     /// Lowers the dirty marks of a change that does not begin. The names stay in the index, because an earlier missed

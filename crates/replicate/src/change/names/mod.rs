@@ -158,7 +158,17 @@ impl NameChanges {
             self.marks.lower(&plan, &begun.marked).await;
             return Err(Errno::ENOTCONN.into());
         }
-        let outcome = self.run(ctx, request, &plan, &begun).await;
+        if !plan.victims.is_empty() {
+            Box::pin(self.marks.pass_up(&plan, begun.targets)).await?;
+        }
+        let was_sent = is_repeat(&request);
+        let mut outcome = self.run(ctx, request, &plan, &begun).await;
+        if let Err(failure) = &mut outcome
+            && was_sent
+            && matches!(failure.errno, Errno::EEXIST | Errno::ENOENT)
+        {
+            failure.xdata.get_or_insert_default().set(crate::REPEAT_REFUSED, Value::Int(1));
+        }
         drop(begun);
         drop(order);
         drop(moves);
@@ -280,6 +290,7 @@ impl NameChanges {
             if sent_along.is_some() { None } else { self.locks.bundle_create(&self.inodes, &mut request, targets) };
         let sessions = self.children.disk_sessions();
         let mut replies = self.children.broadcast(ctx, targets.minus(spared), &request).await;
+        self.undo.overrule_old_layouts(ctx, &request, &mut replies).await;
         spared.iter().for_each(|id| replies[id] = Some(Err(Errno::ENOENT.into())));
         if let Some(bundle) = &mut bundle {
             bundle.note(&mut replies);

@@ -34,6 +34,12 @@ enum Fate {
     KnownBy(ChildSet),
 }
 
+/// The copies that have refused a new name because the directory's layout is not the one in the request.
+fn with_another_layout(replies: &Replies) -> ChildSet {
+    let is_guard = |xdata: &Dict| xdata.contains(keys::PREOP_CHECK_FAILED);
+    replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.xdata.as_ref().is_some_and(is_guard)))
+}
+
 impl Undo {
     /// Removes the new name that `request` has made on the copies in `strayed`, while the name is still locked. These
     /// copies stay accused: they lack the entry that made the others refuse. Renames, and failures here, are left to
@@ -69,12 +75,31 @@ impl Undo {
         self.take_back(ctx, parent, made, &undo).await.select(|_, reply| matches!(reply, Some(Ok(_))))
     }
 
+    /// Makes a new name on the copies that have refused it only because they have missed a change of the directory's layout.
+    /// The quorum may need them.
+    pub(crate) async fn overrule_old_layouts(&self, ctx: &Context, request: &Request, replies: &mut Replies) {
+        let (refusing, made) = (with_another_layout(replies), replies.select(|_, reply| matches!(reply, Some(Ok(_)))));
+        let (Some((parent, _)), false) = (request.made_and_removed().0, refusing.is_empty() || made.is_empty()) else {
+            return;
+        };
+        let Ok(known) = Box::pin(self.copies.refresh(ctx, &self.copies.inodes.get(parent), None)).await else { return };
+        if !known.readable.metadata.and(refusing).is_empty() || known.readable.metadata.and(made).is_empty() {
+            return;
+        }
+        cov_mark::hit!(old_layout_is_overruled);
+        let mut request = request.clone();
+        request
+            .xdata_mut()
+            .get_or_insert_default()
+            .retain(|key, _| ![keys::PREOP_PARENT_KEY, keys::XATTR_DHT].contains(&key));
+        let mut again = Box::pin(self.children.broadcast(ctx, refusing, &request)).await;
+        refusing.iter().for_each(|id| replies[id] = again[id].take());
+    }
+
     /// Undoes a new name that a good copy has refused because the directory's layout has changed, and changes `replies`
     /// to match. The others made it only because they lack the new layout, so they must not accuse that copy.
     pub(crate) async fn take_back_if_misplaced(&self, ctx: &Context, request: &Request, replies: &mut Replies) {
-        let is_guard = |xdata: &Dict| xdata.contains(keys::PREOP_CHECK_FAILED);
-        let refusing = replies
-            .select(|_, reply| matches!(reply, Some(Err(failure)) if failure.xdata.as_ref().is_some_and(is_guard)));
+        let refusing = with_another_layout(replies);
         let made = replies.select(|_, reply| matches!(reply, Some(Ok(_))));
         let (Some(first), false) = (refusing.first(), made.is_empty()) else { return };
         let (Some((parent, _)), _) = request.made_and_removed() else { return };

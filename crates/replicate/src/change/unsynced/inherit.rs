@@ -3,13 +3,19 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::unsynced::{InodeChanges, Sessions};
+use mortar_types::{SubvolId, SubvolMap};
 
 use super::Unsynced;
 
 impl Unsynced {
+    /// Waits until a child that has returned is accused. Until then, the memory lacks the changes in question.
+    pub(crate) async fn accusations_done(&self) {
+        drop(self.accusing.read().await);
+    }
+
     /// Takes over what the layer that this one replaces remembers of the children that both have.
-    pub(crate) fn inherit(&self, before: &Self) {
-        let same = self.children.inherit(&before.children);
+    /// `same`: the number that each child had there.
+    pub(crate) fn inherit(&self, before: &Self, same: &SubvolMap<Option<SubvolId>>) {
         let renumbered = |sessions: &Sessions| same.map(|_, old| old.and_then(|old| sessions[old]));
         let mut table = std::mem::take(&mut *before.memory.state.lock());
         for entry in table.inodes.values_mut() {
