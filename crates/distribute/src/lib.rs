@@ -87,6 +87,11 @@ impl Distribute {
         Arc::new(Self { name, members, memories, directories, events, dispatch, runtime })
     }
 
+    /// Takes over the removals that a layer which this one replaces has not completed.
+    pub fn inherit(&self, before: &Self) {
+        self.dispatch.removals.old_sources.inherit(&before.dispatch.removals.old_sources);
+    }
+
     /// Replaces the subvolumes and options. A subvolume keeps its state if the same `Arc` is passed again. Files that
     /// are open on removed subvolumes stay open there until they are closed. Running requests finish with the old set.
     pub fn reconfigure(&self, subvolumes: Vec<Arc<dyn Fops>>, options: Options) {

@@ -5,7 +5,7 @@
 //!  look      attributes, xattrs, and the contents of small files                   crash: nothing has happened
 //!  make      at the target: link file (mode 01000, link xattr = source);           crash: a link file, as valid as any, and
 //!            at the source: link xattr = target, which says nothing by itself      an xattr that the next move sets anew
-//!  mark      at the source: mode + S + T ("phase 1")                               crash: clients write to both, read the
+//!  mark      at the source: mode + S + T ("phase 1"), fsync                        crash: clients write to both, read the
 //!  copy      contents to the target, fsync                                         source; the target is still a link file:
 //!  check     the source again: differences are brought over, or the move is undone copied anew, or undone
 //!  flip      at the target: owner, mode, times: it is the file now.                crash: both are files, the target is
@@ -331,6 +331,7 @@ impl<'a> Move<'a> {
         };
         let marked = async {
             self.mark(&look).await?;
+            self.sync_marks().await?;
             self.look_again().await
         };
         let (copied, now) = tokio::join!(copied, marked);
@@ -374,6 +375,7 @@ impl<'a> Move<'a> {
         let size_of = |look: &FileState| look.stat.size;
         let mut before = self.look_again().await?;
         self.let_write().await;
+        self.sync_marks().await?;
         self.copies().copy(size_of(&before), before.has_holes(), false).await?;
         for pass in 1..=PASSES_MAX {
             self.stop_writers().await?;
@@ -442,6 +444,21 @@ impl<'a> Move<'a> {
     async fn sync(&self) -> Result<(), Error> {
         let request = Fsync { gfid: self.file().gfid, fd: self.fd, datasync: 0, xdata: None };
         self.mover.must(self.target(), request).await.map(drop)
+    }
+
+    /// If a power cut took the marks from the source after the flip, nothing would tell which of the two is the file.
+    async fn sync_marks(&self) -> Result<(), Error> {
+        let (source, request) =
+            (self.source(), Fsync { gfid: self.file().gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None });
+        // The replica set would wait for the lock that stops the writers.
+        let Some(writers) = &source.writers else { return self.mover.must(source, request).await.map(drop) };
+        let up = writers.bricks.iter().filter(|brick| brick.is_up());
+        let synced = futures::future::join_all(up.map(|brick| brick.fop(&self.mover.ctx, request.clone()))).await;
+        let mut errnos = synced.into_iter().filter_map(|outcome| Some(outcome.err()?.errno));
+        match errnos.find(|errno| !matches!(*errno, Errno::ENOENT | Errno::ESTALE)) {
+            Some(errno) => Err(Error::Fop { subvolume: source.name().to_owned(), kind: FopKind::Fsync, errno }),
+            None => Ok(()),
+        }
     }
 
     async fn stop_writers(&mut self) -> Result<(), Error> {

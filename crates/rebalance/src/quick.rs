@@ -6,7 +6,7 @@
 //!  lock: migration, contents, attributes;                lock: the name
 //!    look: attributes, xattrs, contents
 //!                                                        make: link file with the contents and xattrs, synced
-//!  mark: link xattr, mode + S + T
+//!  mark: link xattr, mode + S + T; synced
 //!                                                        flip: owner, mode, times, ACLs; link xattr off; synced; unlock
 //!  leave: mode 01000, name off, unlock
 //! ```
@@ -135,7 +135,7 @@ impl Quick<'_> {
         let dict = Some(pointer(self.target.subvolume, mode));
         let point = Setxattr { gfid, flags: 0, dict, xdata: Some(internal()) };
         let stat = Iatt { mode: mode | COPYING_MARKS, ..Iatt::default() };
-        let xdata = Some(locked(Sequence::before(vec![point.into()])));
+        let xdata = Some(locked(Sequence { before: vec![point.into()], after: vec![self.sync()] }));
         let mark = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata };
         self.mover.must(self.source.subvolume, mark).await.ok().map(drop)
     }

@@ -67,6 +67,20 @@ impl Changelogs {
         self.read(&replies)
     }
 
+    /// Marks a directory dirty, so that the heal compares the name.
+    pub(crate) async fn doubt_name(&self, dir: Gfid, name: &bytes::Bytes) -> Marked {
+        let index = Dict::new().with(keys::XATTROP_ENTRY_CREATE, mortar_types::Value::Str(name.clone()));
+        self.mark(
+            dir,
+            self.children.everybody(),
+            ChildSet::NONE,
+            Slot::Entry,
+            Changelog::in_slot(Slot::Entry, 1),
+            Some(index),
+        )
+        .await
+    }
+
     /// (F)XATTROP of `dict` on the copies in `targets`, through the open file where there is one.
     pub(crate) async fn move_counters(
         &self,

@@ -13,11 +13,15 @@ const LOOKED_THROUGH_MAX: u32 = 1 << 20;
 /// The inode that a name leads to; `None` if there is no such name. No heal takes the answer back.
 pub(crate) async fn named(volume: &dyn Fops, parent: Gfid, name: &Bytes) -> Outcome<Option<Iatt>> {
     let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
-    match volume.fop(&Context { confirms: true, ..Context::default() }, lookup).await {
-        Ok(reply) => Ok(Some(reply.stat)),
-        Err(failure) if failure.errno == Errno::ENOENT => Ok(None),
-        Err(failure) => Err(failure),
+    // A lookup that waits for a heal on one subvolume misses a file that moves to another one meanwhile.
+    for _ in 0..2 {
+        match volume.fop(&Context { confirms: true, ..Context::default() }, lookup.clone()).await {
+            Ok(reply) => return Ok(Some(reply.stat)),
+            Err(failure) if failure.errno == Errno::ENOENT => {}
+            Err(failure) => return Err(failure),
+        }
     }
+    Ok(None)
 }
 
 /// What has caused the effect that was found of a request, which was first sent `age` ago.

@@ -187,7 +187,10 @@ fn ranges_are_allocated_zeroed_sought_and_copied() {
     assert_eq!(brick.read(gfid, fd, 4094, 4), Ok(vec![7, 7, 0, 0]));
     brick.call(Fallocate { gfid, fd, flags: 1, offset: 0, size: 65_536, xdata: None }).expect("it allocates");
     let stat = brick.stat(gfid).expect("it is there");
-    assert_eq!((stat.size, stat.blocks), (12_288, 24), "blocks beyond the size are not shown");
+    // ZFS allocates later, and has fewer.
+    let allocated = std::os::unix::fs::MetadataExt::blocks(&brick.root().join("f").metadata().expect("it is there"));
+    assert_eq!(stat.size, 12_288);
+    assert!(stat.blocks == 24 || stat.blocks.max(allocated) < 24, "blocks beyond the size are not shown");
     brick.call(Truncate { gfid, offset: 100_000, xdata: None }).expect("it grows");
     let seek = |what, offset| brick.call(Seek { gfid, fd, offset, what, xdata: None }).map(|reply| reply.offset);
     assert_eq!(seek(SeekWhat::Data, 0), Ok(0));

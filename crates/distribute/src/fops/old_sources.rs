@@ -13,7 +13,7 @@ use mortar_types::fop::Lookup;
 use mortar_types::{Context, Errno, Gfid, Outcome};
 use parking_lot::Mutex;
 
-use crate::state::members::Members;
+use crate::namespace::lookup::Lookups;
 use crate::state::memory::Name;
 use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::links;
@@ -31,14 +31,19 @@ struct TakenNames {
 }
 
 pub(crate) struct OldSources {
-    members: Arc<Members>,
+    lookups: Arc<Lookups>,
     runtime: tokio::runtime::Handle,
     taken: Mutex<TakenNames>,
 }
 
 impl OldSources {
-    pub(crate) fn new(members: &Arc<Members>, runtime: &tokio::runtime::Handle) -> Arc<Self> {
-        Arc::new(Self { members: Arc::clone(members), runtime: runtime.clone(), taken: Mutex::default() })
+    pub(crate) fn new(lookups: &Arc<Lookups>, runtime: &tokio::runtime::Handle) -> Arc<Self> {
+        Arc::new(Self { lookups: Arc::clone(lookups), runtime: runtime.clone(), taken: Mutex::default() })
+    }
+
+    pub(crate) fn inherit(self: &Arc<Self>, before: &Self) {
+        let names = std::mem::take(&mut before.taken.lock().names);
+        names.iter().for_each(|(name, gfid)| self.remove_later(name, *gfid));
     }
 
     pub(crate) fn remove_later(self: &Arc<Self>, name: &Name, gfid: Gfid) {
@@ -54,7 +59,7 @@ impl OldSources {
             loop {
                 tokio::time::sleep(EVERY).await;
                 let Some(sources) = sources.upgrade() else { return };
-                if sources.members.set().all_up() && sources.remove_in(None).await.is_ok() {
+                if sources.lookups.members.set().all_up() && sources.remove_in(None).await.is_ok() {
                     let mut taken = sources.taken.lock();
                     taken.has_task = !taken.names.is_empty();
                     if !taken.has_task {
@@ -79,7 +84,7 @@ impl OldSources {
     }
 
     async fn remove(&self, (parent, name): &Name, gfid: Gfid) -> Outcome<()> {
-        let (root, set) = (Context::default(), self.members.set());
+        let (root, set) = (Context { confirms: true, ..Context::default() }, self.lookups.members.set());
         let lookup = Lookup { parent: *parent, name: name.clone(), ..nameless(Gfid::NULL) };
         for (at, reply) in look_everywhere(&root, &set, &lookup, None).await.iter() {
             let source = match reply.as_ref().ok_or(Errno::ENOTCONN)? {
@@ -87,6 +92,11 @@ impl OldSources {
                 Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure.clone()),
                 _ => continue,
             };
+            if linkto::target(&source.stat, source.xdata.as_ref()).is_some() {
+                // A lookup removes a link file that leads nowhere. After a shrink to one subvolume, none would.
+                drop(self.lookups.find(&root, &lookup).await);
+                continue;
+            }
             let target = linkto::copied_to(&source.stat, source.xdata.as_ref()).and_then(|name| set.by_name(name));
             let Some(target) = target else { continue };
             // The file may have got the name again, and be in a new move. Then the target has the name too.

@@ -115,7 +115,12 @@ pub(super) async fn name_stays(
     let looks = look_where_it_is(session, dir).await?;
     let direction = session.direction(Slot::Entry, &looks.matrix(Slot::Entry))?;
     let EntryDecision::Follow { source, .. } = decide(&direction, session.there) else { return Ok(true) };
-    let on_source = seen(session, dir, &name).await[source];
+    let seen = seen(session, dir, &name).await;
+    if seen[child] == NameOnChild::Absent {
+        // The name has just gone. Unless a heal has parked the inode, an application has moved or removed it.
+        return Ok(!is_parked(session, child, gfid).await?);
+    }
+    let on_source = seen[source];
     let is_kept_there = rival.is_some_and(|rival| dir < rival)
         && on_source == NameOnChild::Absent
         && !super::unfinished(&looks).is_empty();

@@ -562,9 +562,7 @@ impl Unsynced {
                 }
             }
             for name in doubt.names {
-                let index = Dict::new().with(keys::XATTROP_ENTRY_CREATE, Value::Str(name.clone()));
-                let raise = Changelog::in_slot(Slot::Entry, 1);
-                let marked = self.changelogs.mark(gfid, up, ChildSet::NONE, Slot::Entry, raise, Some(index)).await;
+                let marked = self.changelogs.doubt_name(gfid, &name).await;
                 if self.changelogs.must_be_recorded(&marked).is_err() {
                     self.doubt(gfid, ChangedAspect::Name(&name));
                 }

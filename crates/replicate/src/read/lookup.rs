@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_client::unbroken::Unbroken;
+use mortar_logic::distribute::linkto;
 use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
-use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
+use mortar_types::{
+    ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Pid, Reply, SubvolId, SubvolMap, Value, keys,
+};
 
 use tokio::time::Instant;
 
@@ -76,6 +79,13 @@ impl Lookups {
                 }
                 _ => self.copies.healer.suspect(request.gfid, request.parent, &request.name),
             }
+        }
+        // A power cut may have left the file with another name on another copy, which a move would take from it.
+        let is_file = matches!(&found, Ok(Reply::LookupReply(reply)) if reply.stat.is_regular() && !linkto::may_be_link(&reply.stat));
+        if ctx.pid == Pid::REBALANCE && flaws.is_ambiguous && is_file && !request.name.is_empty() {
+            cov_mark::hit!(mover_waits_for_the_heal_of_a_name);
+            self.copies.changelogs.doubt_name(request.parent, &request.name).await;
+            return Err(Errno::EAGAIN.into());
         }
         if !ctx.pid.is_internal() && self.mend(&request, &flaws, found.is_ok()).await? {
             return self.look(ctx, &mut request, &mut flaws).await;

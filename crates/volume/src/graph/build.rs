@@ -192,7 +192,9 @@ impl Builder<'_> {
             Kind::Client => return self.brick(section),
             Kind::Replicate => return self.replicate(section, below),
             Kind::PassThrough => return below.first().cloned().ok_or(GraphError::Empty),
-            Kind::Distribute => return distribute(section, below),
+            Kind::Distribute => {
+                return distribute(section, below, self.before.and_then(|before| before.layers.get(name)));
+            }
             Kind::Shard => return self.shard(section, first()?),
             Kind::Utime => {
                 let noatime = section.option("noatime").is_none_or(is_on);
@@ -290,10 +292,13 @@ impl Layer {
     }
 }
 
-fn distribute(section: &VolfileVolume, below: &[Layer]) -> Result<Layer, GraphError> {
+fn distribute(section: &VolfileVolume, below: &[Layer], before: Option<&Layer>) -> Result<Layer, GraphError> {
     let options = distribute::Options::from_volfile(section)?;
     let children = below.iter().map(|child| Arc::clone(&child.fops)).collect();
     let layer = Distribute::new(section.name.as_str(), children, options);
+    if let Some(before) = before.and_then(|before| before.distribute.as_ref()) {
+        layer.inherit(before);
+    }
     Ok(Layer { distribute: Some(Arc::clone(&layer)), ..Layer::new(section, layer) })
 }
 

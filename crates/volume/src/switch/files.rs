@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use mortar_logic::listed::Listed;
 use mortar_types::fop::{Open, Opendir, Release, Releasedir};
-use mortar_types::{Context, Fd, Fops, Gfid, Outcome, Request};
+use mortar_types::{Context, Errno, Fd, Fops, Gfid, Outcome, Reply, Request};
 use parking_lot::{Mutex, RwLock};
 
 use crate::graph::is_same;
@@ -21,6 +21,8 @@ pub(super) struct File {
     flags: Option<u32>,
     bound: Mutex<Arc<Binding>>,
     pub(super) listed: Mutex<Listed>,
+    /// A sync through another fd has reported a loss while this one was open.
+    has_loss: AtomicBool,
 }
 
 /// A file's fd in one graph. It is closed there when the last reference is dropped.
@@ -72,7 +74,7 @@ impl File {
     /// A file that has just been opened in the graph of `top`. `flags` is `None` for a directory.
     pub(super) fn opened(top: &Arc<dyn Fops>, gfid: Gfid, flags: Option<u32>, fd: Fd) -> Self {
         let binding = bind(top, gfid, flags, fd);
-        Self { gfid, flags, bound: Mutex::new(binding), listed: Mutex::default() }
+        Self { gfid, flags, bound: Mutex::new(binding), listed: Mutex::default(), has_loss: AtomicBool::new(false) }
     }
 
     pub(super) fn binding(&self) -> Arc<Binding> {
@@ -127,6 +129,24 @@ impl Files {
 
     pub(super) fn remove(&self, fd: Fd) -> Option<Arc<File>> {
         self.open.write().remove(&fd)
+    }
+
+    /// The outcome of a sync through `fd`. Each fd that is open reports a loss once. The layers below cannot see to that: a
+    /// file is opened there anew in each graph, and on each subvolume when that is needed.
+    pub(super) fn synced(&self, fd: Fd, outcome: Outcome<Reply>) -> Outcome<Reply> {
+        let is_loss = outcome
+            .as_ref()
+            .is_err_and(|failure| failure.errno == Errno::EIO && !mortar_replicate::lacks_a_copy(failure));
+        let Some(file) = self.get(fd).filter(|_| is_loss || outcome.is_ok()) else { return outcome };
+        if file.has_loss.swap(false, Ordering::Relaxed) {
+            return Err(Errno::EIO.into());
+        }
+        if is_loss {
+            let others =
+                self.fds_of(file.gfid).into_iter().filter(|other| *other != fd).filter_map(|other| self.get(other));
+            others.for_each(|other| other.has_loss.store(true, Ordering::Relaxed));
+        }
+        outcome
     }
 
     pub(super) fn fds_of(&self, gfid: Gfid) -> Vec<Fd> {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use async_trait::async_trait;
 use mortar_logic::locks::Book;
-use mortar_types::fop::{AckReply, Getxattr, LockCmd, LockType};
+use mortar_types::fop::{AckReply, Fsync, Fsyncdir, Getxattr, LockCmd, LockType};
 use mortar_types::{
     Context, Effect, Errno, Exclusivity, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys,
 };
@@ -213,6 +213,10 @@ impl SwitchCore {
             Request::Readdir(ref r) => self.list(&top, ctx, r.fd, request).await,
             Request::Readdirp(ref r) => self.list(&top, ctx, r.fd, request).await,
             Request::Lk(r) => self.lock(&top, ctx, r).await,
+            Request::Fsync(Fsync { fd, .. }) | Request::Fsyncdir(Fsyncdir { fd, .. }) => {
+                self.translate(&top, &mut request).await?;
+                self.files.synced(fd, top.call(ctx, request).await)
+            }
             Request::Flush(ref r) => {
                 let gfid = r.gfid;
                 self.translate(&top, &mut request).await?;
