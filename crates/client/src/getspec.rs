@@ -125,7 +125,7 @@ pub enum GetspecError {
     AwaitsAdmission { volume: String, name: String, code: String, caveat: String },
     /// `files`: those that hold the expected keys.
     #[error(
-        "volfile server {server} has a key that this host does not know, so another machine may answer in its place{}",
+        "volfile server {server} has a key that this host does not know: it may be revoked or detached, or another machine may answer in its place{}",
         way_out(files)
     )]
     Untrusted { server: String, files: String },
@@ -432,6 +432,9 @@ impl Follower {
         let members = xdata.get_str(keys::MEMBER_KEYS).and_then(of_list);
         if (connection.server_key().is_some() || connection.is_local()) && (is_given || members.is_some()) {
             let as_of = xdata.get_str(keys::MEMBERS_AS_OF).and_then(LogPosition::parse);
+            if let Some(file) = as_of.and_then(|as_of| self.trust.proof_of_leaving(connection.server_keys(), as_of)) {
+                return Err(GetspecError::Untrusted { server: server(), files: file.path().display().to_string() });
+            }
             self.trust.learn(members, as_of, connection.is_local());
         }
         if !is_given {

@@ -73,6 +73,12 @@ impl ServersFile {
         (!matches!(server, Endpoint::Unix(_))).then(|| Self(folder().join("known-servers").join(name())))
     }
 
+    /// The files for the same volume under all names of servers. Some may not exist.
+    pub(crate) fn under_all_names(&self) -> Vec<Self> {
+        let names = self.0.ancestors().nth(2).and_then(|all| all.read_dir().ok()).into_iter().flatten().flatten();
+        names.filter_map(|name| Some(Self(name.path().join(self.0.file_name()?)))).collect()
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }

@@ -57,6 +57,16 @@ impl ServerTrust {
         is_member
     }
 
+    /// The file by which this host knows, under any name, that the server with `keys` has left its pool after `as_of`.
+    pub(super) fn proof_of_leaving(&self, keys: &[PublicKey], as_of: LogPosition) -> Option<ServersFile> {
+        let is_later =
+            |file: &ServersFile| file.as_of().is_some_and(|at| at.pool == as_of.pool && at.index > as_of.index);
+        let lacks_it =
+            |file: &ServersFile| file.read().is_some_and(|members| !keys.iter().any(|key| members.contains(key)));
+        let later = self.files.first()?.under_all_names().into_iter().filter(is_later);
+        later.max_by_key(|file| file.as_of().map(|at| at.index)).filter(|file| !keys.is_empty() && lacks_it(file))
+    }
+
     /// Replaces this host's key if that is still `due`. A failure is only reported: the key goes on counting.
     pub(super) async fn rotate(&self, due: PublicKey) {
         let Ok(ClientTls { key, .. }) = self.tls() else { return };

@@ -73,9 +73,14 @@ fn servers_change() -> Result<()> {
     gfs2.ok("gluster peer probe gfs3")?;
     says(&kolab.ok(&format!("{} && cat {SPOOL}/1. && umount {SPOOL}", mount_from(gfs3)))?, "mail")?;
 
-    gfs1.ok("gluster --mode=script peer detach gfs3")?;
+    // This server misses its revocation, and is also asked under a name that the client has never used.
+    gfs3.link(false)?;
+    soon(gfs1, "mortar peer revoke gfs3 --yes")?;
     kolab.ok(&format!("{} && umount {SPOOL}", mount_from(gfs1)))?;
-    says(&refusal(kolab, &mount_from(gfs3))?, "does not know")
+    [gfs1, gfs2].iter().try_for_each(|host| host.link(false))?;
+    gfs3.link(true)?;
+    says(&refusal(kolab, &mount_from(gfs3))?, "revoked")?;
+    says(&refusal(kolab, &format!("mount -t glusterfs -o mount-timeout=10 gfs3:/imap0 {SPOOL}"))?, "revoked")
 }
 
 #[test]
