@@ -45,7 +45,7 @@ impl Dispatch {
         });
         let files = Arc::new(Files::new(&lookups, &fds));
         let directory_changes = Arc::new(DirectoryChanges::new(&lookups, runtime));
-        let old_sources = OldSources::new(&lookups, runtime);
+        let old_sources = OldSources::new(&members, runtime);
         Self {
             attributes: Attributes::new(name, &lookups, &files),
             new_files: NewFiles::new(&lookups, &files),

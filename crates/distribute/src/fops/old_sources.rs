@@ -13,7 +13,7 @@ use mortar_types::fop::Lookup;
 use mortar_types::{Context, Errno, Gfid, Outcome};
 use parking_lot::Mutex;
 
-use crate::namespace::lookup::Lookups;
+use crate::state::members::Members;
 use crate::state::memory::Name;
 use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::links;
@@ -31,14 +31,14 @@ struct TakenNames {
 }
 
 pub(crate) struct OldSources {
-    lookups: Arc<Lookups>,
+    members: Arc<Members>,
     runtime: tokio::runtime::Handle,
     taken: Mutex<TakenNames>,
 }
 
 impl OldSources {
-    pub(crate) fn new(lookups: &Arc<Lookups>, runtime: &tokio::runtime::Handle) -> Arc<Self> {
-        Arc::new(Self { lookups: Arc::clone(lookups), runtime: runtime.clone(), taken: Mutex::default() })
+    pub(crate) fn new(members: &Arc<Members>, runtime: &tokio::runtime::Handle) -> Arc<Self> {
+        Arc::new(Self { members: Arc::clone(members), runtime: runtime.clone(), taken: Mutex::default() })
     }
 
     pub(crate) fn inherit(self: &Arc<Self>, before: &Self) {
@@ -59,7 +59,7 @@ impl OldSources {
             loop {
                 tokio::time::sleep(EVERY).await;
                 let Some(sources) = sources.upgrade() else { return };
-                if sources.lookups.members.set().all_up() && sources.remove_in(None).await.is_ok() {
+                if sources.members.set().all_up() && sources.remove_in(None).await.is_ok() {
                     let mut taken = sources.taken.lock();
                     taken.has_task = !taken.names.is_empty();
                     if !taken.has_task {
@@ -84,7 +84,7 @@ impl OldSources {
     }
 
     async fn remove(&self, (parent, name): &Name, gfid: Gfid) -> Outcome<()> {
-        let (root, set) = (Context { confirms: true, ..Context::default() }, self.lookups.members.set());
+        let (root, set) = (Context { confirms: true, ..Context::default() }, self.members.set());
         let lookup = Lookup { parent: *parent, name: name.clone(), ..nameless(Gfid::NULL) };
         for (at, reply) in look_everywhere(&root, &set, &lookup, None).await.iter() {
             let source = match reply.as_ref().ok_or(Errno::ENOTCONN)? {
@@ -92,13 +92,10 @@ impl OldSources {
                 Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure.clone()),
                 _ => continue,
             };
-            if linkto::target(&source.stat, source.xdata.as_ref()).is_some() {
-                // A lookup removes a link file that leads nowhere. After a shrink to one subvolume, none would.
-                drop(self.lookups.find(&root, &lookup).await);
-                continue;
-            }
-            let target = linkto::copied_to(&source.stat, source.xdata.as_ref()).and_then(|name| set.by_name(name));
-            let Some(target) = target else { continue };
+            // A link file must go too: after a shrink to one subvolume, it would be shown as the file.
+            let (stat, xdata) = (&source.stat, source.xdata.as_ref());
+            let target = linkto::target(stat, xdata).or_else(|| linkto::copied_to(stat, xdata));
+            let Some(target) = target.and_then(|name| set.by_name(name)) else { continue };
             // The file may have got the name again, and be in a new move. Then the target has the name too.
             match set.get(target).fop(&root, lookup.clone()).await {
                 Ok(there) if there.stat.gfid == gfid => continue,

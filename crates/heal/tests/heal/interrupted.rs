@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use mortar_heal::sweep::{Progress, empty_parking, index_sweep};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_types::fop::{Fxattrop, Open, Unlink, Write, Xattrop, XattropOp};
+use mortar_types::fop::{Fxattrop, Mkdir, Open, Rename, Unlink, Write, Xattrop, XattropOp};
 use mortar_types::open_flags::O_RDWR;
-use mortar_types::{ChildSet, Context, Fops, Gfid, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Context, Dict, Fops, Gfid, Pid, SubvolId, SubvolMap, Value, keys};
 use mortar_volume::utime::Utime;
 use proptest::prelude::*;
 
@@ -43,6 +43,63 @@ async fn during(f: &Files<'_>) -> Result<()> {
 fn accuses(cluster: &Cluster, witness: usize, accused: usize) -> bool {
     let value = xattr(&cluster.bricks[witness].root.join("a"), &format!("trusted.afr.v-client-{accused}"));
     value.is_some_and(|value| value.iter().any(|byte| *byte != 0))
+}
+
+/// The heal of the other directory of a half-made rename has parked the file on the first brick.
+#[tokio::test]
+async fn a_file_that_two_heals_park_gets_a_name_back() {
+    if !crate::can_run() {
+        return;
+    }
+    for is_name_taken in [false, true] {
+        let cluster = Cluster::new(2);
+        let (files, set) = (Files(&cluster.client.top), cluster.set());
+        files.create("mail", b"text").await.unwrap();
+        let gfid = files.stat("mail").await.unwrap().gfid;
+        cluster.client.replicate.quiesce().await;
+        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(set.parking_gfid())));
+        let parking = Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: set.parking_name(), xdata };
+        let (old_name, new_name) = ("mail".into(), gfid.to_string().into());
+        let park = Rename { old_parent: Gfid::ROOT, new_parent: set.parking_gfid(), old_name, new_name, xdata: None };
+        for request in [parking.into(), park.into()] {
+            Fops::call(&*cluster.healer[0], &Context::internal(Pid::SELF_HEAL_DAEMON), request).await.unwrap();
+        }
+        if is_name_taken {
+            cluster.down(1);
+            files.create("mail", b"another").await.unwrap();
+            cluster.client.replicate.quiesce().await;
+            cluster.up(1);
+        }
+        cluster.accuse(0, 1).await;
+        heal(&cluster).await;
+        let name = if is_name_taken { format!("mail.{gfid}") } else { "mail".to_owned() };
+        for brick in &cluster.bricks {
+            assert_eq!(std::fs::read(brick.root.join(&name)).unwrap(), b"text");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_removed_file_stays_away_wherever_the_removal_of_its_directory_ends() {
+    if !crate::can_run() {
+        return;
+    }
+    for fops in 0..20 {
+        let cluster = Cluster::new(2);
+        let files = Files(&cluster.client.top);
+        files.mkdir("d").await.unwrap();
+        files.create("d/mail", b"text").await.unwrap();
+        cluster.client.replicate.quiesce().await;
+        cluster.down(1);
+        files.unlink("d/mail").await.unwrap();
+        cluster.client.connections[0].cut_after(fops);
+        let removed = files.rmdir("d").await;
+        cluster.down(0);
+        cluster.healer.iter().for_each(|connection| connection.mend());
+        index_sweep(&cluster.set(), ChildSet::all(2), &Progress::default()).await.unwrap();
+        assert!(cluster.bricks.iter().all(|brick| !brick.root.join("d/mail").exists()), "cut after {fops} fops");
+        assert!(fops < 19 || removed.is_ok(), "every step was interrupted once");
+    }
 }
 
 /// Otherwise the healed copy could take writes while alone with the arbiter, and accuse the good copy, which still

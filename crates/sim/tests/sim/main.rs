@@ -1,5 +1,6 @@
 //! Seeds of the simulation that every `cargo test` runs; `crates/sim/README.md` says how to run more.
 
+mod delivery;
 mod everywhere;
 mod growth;
 mod managed;

@@ -1,0 +1,67 @@
+//! Seeds in which a mail server works while a brick is killed and all lose their power.
+
+use mortar_sim::rules::Rule;
+use mortar_sim::run::run;
+use mortar_sim::scenario::{FaultSet, Scenario, Setup};
+
+const MAIL: Setup = Setup {
+    scenario: Scenario::Replicate3,
+    seed: 0,
+    plant: None,
+    faults: FaultSet { kill: true, blackout: true, ..FaultSet::NONE },
+    operations: 30,
+    contended: false,
+    caches: false,
+    busy: false,
+    folders: false,
+    leads: true,
+    unlisted: false,
+    managed: true,
+    sharded: false,
+    patient: true,
+    rule: Some(Rule::Delivery),
+    with_text: false,
+};
+const GROWING: Setup = Setup { scenario: Scenario::TwoByTwo, caches: true, ..MAIL };
+
+fn check(setup: Setup) {
+    assert_eq!(run(&setup).failure, None, "{setup:?}");
+}
+
+#[test]
+fn a_rename_that_one_copy_has_kept_stays_once_it_is_synced() {
+    cov_mark::check!(found_change_is_recorded);
+    check(Setup { operations: 20, seed: 61, ..MAIL });
+}
+
+#[test]
+fn a_synced_file_keeps_the_name_that_an_absent_copy_loses() {
+    cov_mark::check!(sync_of_a_file_reaches_its_directory);
+    check(Setup { scenario: Scenario::Arbiter, caches: true, seed: 97, ..MAIL });
+}
+
+#[test]
+fn a_copy_with_an_old_layout_makes_up_the_quorum() {
+    cov_mark::check!(old_layout_is_overruled);
+    check(Setup { scenario: Scenario::TwoByThree, seed: 53, ..MAIL });
+}
+
+#[test]
+fn the_source_of_a_move_brings_no_removed_mail_back() {
+    cov_mark::check!(old_source_is_removed_later);
+    [116, 1062].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
+}
+
+#[test]
+fn a_file_with_two_names_on_two_copies_is_not_moved() {
+    cov_mark::check!(mover_waits_for_the_heal_of_a_name);
+    check(Setup { seed: 1074, ..GROWING });
+}
+
+#[test]
+fn an_outdated_accusation_brings_no_old_name_back() {
+    cov_mark::check!(merge_leaves_a_removed_name_out);
+    let faults = FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults");
+    let plain = Setup { leads: false, managed: false, patient: false, rule: None, ..MAIL };
+    check(Setup { scenario: Scenario::Arbiter, faults, operations: 12, seed: 129_008, ..plain });
+}
