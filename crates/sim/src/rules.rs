@@ -154,7 +154,7 @@ impl Together {
         match self.rule {
             Rule::Maildir => self.ledger.lock().check_mails_at_end(&tree)?,
             Rule::Delivery => {
-                self.ledger.lock().synced.iter().try_for_each(|(number, mail)| mail.check(*number, &tree))?
+                self.ledger.lock().synced.iter().try_for_each(|(number, mail)| mail.check(*number, &tree))?;
             }
             Rule::Grows => {
                 let (_, data) = process.read_file(work::SHARED).await.map_err(unreadable)?;

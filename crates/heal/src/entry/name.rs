@@ -60,7 +60,10 @@ pub(super) struct NameOutcome {
 impl NameHeal<'_> {
     /// Decides what the name needs. A lost brick is an error, and ends the heal of the whole directory.
     pub(super) async fn decide(self, found: &NameOnCopies) -> Result<Decided, Error> {
-        let (decided, unfinished) = match removal_by_quorum(self.direction, self.outvoted, &found.seen) {
+        // A directory may have been given files since, which no other copy has.
+        let has_directory = found.inodes.iter().any(|(_, inode)| inode.is_some_and(|inode| inode.stat.is_dir()));
+        let removal = removal_by_quorum(self.direction, self.outvoted, &found.seen).filter(|_| !has_directory);
+        let (decided, unfinished) = match removal {
             Some(removal) => {
                 cov_mark::hit!(merge_leaves_a_removed_name_out);
                 // An exchanged disk has lost its vote, so the inode's own marks must not speak against the removal.

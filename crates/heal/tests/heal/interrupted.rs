@@ -95,7 +95,6 @@ async fn a_removed_file_stays_away_wherever_the_removal_of_its_directory_ends() 
         cluster.client.connections[0].cut_after(fops);
         let removed = files.rmdir("d").await;
         cluster.down(0);
-        cluster.healer.iter().for_each(|connection| connection.mend());
         index_sweep(&cluster.set(), ChildSet::all(2), &Progress::default()).await.unwrap();
         assert!(cluster.bricks.iter().all(|brick| !brick.root.join("d/mail").exists()), "cut after {fops} fops");
         assert!(fops < 19 || removed.is_ok(), "every step was interrupted once");
