@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use mortar_heal::sweep::{Progress, empty_parking, index_sweep};
+use mortar_heal::sweep::{Progress, empty_parking, full_sweep, index_sweep};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_types::fop::{Fxattrop, Mkdir, Open, Rename, Unlink, Write, Xattrop, XattropOp};
 use mortar_types::open_flags::O_RDWR;
-use mortar_types::{ChildSet, Context, Dict, Fops, Gfid, Pid, SubvolId, SubvolMap, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Fops, Gfid, Pid, SubvolId, SubvolMap, TimeFlags, Timespec, Value, keys};
 use mortar_volume::utime::Utime;
 use proptest::prelude::*;
 
@@ -45,7 +45,39 @@ fn accuses(cluster: &Cluster, witness: usize, accused: usize) -> bool {
     value.is_some_and(|value| value.iter().any(|byte| *byte != 0))
 }
 
-/// The heal of the other directory of a half-made rename has parked the file on the first brick.
+/// Makes a file and parks it on the first brick, as the heal of the other directory of a half-made rename does. That gives
+/// it a newer change time there.
+async fn parked_mail(cluster: &Cluster) -> Gfid {
+    let (files, set) = (Files(&cluster.client.top), cluster.set());
+    files.create("mail", b"text").await.unwrap();
+    let stat = files.stat("mail").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(set.parking_gfid())));
+    let parking = Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: set.parking_name(), xdata };
+    let (old_name, new_name) = ("mail".into(), stat.gfid.to_string().into());
+    let park = Rename { old_parent: Gfid::ROOT, new_parent: set.parking_gfid(), old_name, new_name, xdata: None };
+    let time = Some(Timespec::new(stat.ctime.sec + 1, 0));
+    let ctx = Context { time, time_flags: TimeFlags::CTIME, ..Context::internal(Pid::SELF_HEAL_DAEMON) };
+    for request in [parking.into(), park.into()] {
+        Fops::call(&*cluster.healer[0], &ctx, request).await.unwrap();
+    }
+    stat.gfid
+}
+
+#[tokio::test]
+async fn a_parked_file_is_not_taken_for_a_renamed_one() {
+    if !crate::can_run() {
+        return;
+    }
+    cov_mark::check!(name_that_will_go_is_no_new_name);
+    let cluster = Cluster::new(2);
+    parked_mail(&cluster).await;
+    full_sweep(&cluster.set(), &Progress::default()).await.unwrap();
+    for brick in &cluster.bricks {
+        assert_eq!(std::fs::read(brick.root.join("mail")).unwrap(), b"text");
+    }
+}
+
 #[tokio::test]
 async fn a_file_that_two_heals_park_gets_a_name_back() {
     if !crate::can_run() {
@@ -53,17 +85,7 @@ async fn a_file_that_two_heals_park_gets_a_name_back() {
     }
     for is_name_taken in [false, true] {
         let cluster = Cluster::new(2);
-        let (files, set) = (Files(&cluster.client.top), cluster.set());
-        files.create("mail", b"text").await.unwrap();
-        let gfid = files.stat("mail").await.unwrap().gfid;
-        cluster.client.replicate.quiesce().await;
-        let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(set.parking_gfid())));
-        let parking = Mkdir { parent: Gfid::ROOT, mode: 0o755, umask: 0, name: set.parking_name(), xdata };
-        let (old_name, new_name) = ("mail".into(), gfid.to_string().into());
-        let park = Rename { old_parent: Gfid::ROOT, new_parent: set.parking_gfid(), old_name, new_name, xdata: None };
-        for request in [parking.into(), park.into()] {
-            Fops::call(&*cluster.healer[0], &Context::internal(Pid::SELF_HEAL_DAEMON), request).await.unwrap();
-        }
+        let (files, gfid) = (Files(&cluster.client.top), parked_mail(&cluster).await);
         if is_name_taken {
             cluster.down(1);
             files.create("mail", b"another").await.unwrap();

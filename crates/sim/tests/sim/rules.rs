@@ -148,13 +148,6 @@ fn the_owner_of_a_lost_lock_changes_nothing() {
     }
 }
 
-/// The heal of one directory has parked the file, which gives it a newer change time than the name in the other one.
-#[test]
-fn a_parked_file_is_not_taken_for_a_renamed_one() {
-    cov_mark::check!(name_that_will_go_is_no_new_name);
-    check(Scenario::Witness, Rule::Maildir, "kill,partition,pause", [1439]);
-}
-
 #[test]
 fn a_lead_whose_server_is_cut_off_does_not_split_two_replicas() {
     let planted =
