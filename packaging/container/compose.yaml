@@ -34,6 +34,8 @@ services:
   imap0:
     <<: *common
     profiles: [client]
+    # So it is stopped before the servers, and can write out what it holds.
+    depends_on: [gfs1, gfs2, gfs3]
     command: [mount, "gfs1,gfs2,gfs3:/imap0", /mnt/imap0, -o, "nosuid,nodev,_netdev", --foreground]
     cap_add: [SYS_ADMIN, SYS_RESOURCE]
     devices: [/dev/fuse]
