@@ -10,6 +10,7 @@ use strict;
 use warnings;
 
 use Errno qw(ENOTCONN);
+use Filesys::Df ();
 use IO::Socket::IP;
 use List::Util qw(any max min);
 
@@ -91,7 +92,19 @@ sub check_connection {
 
 sub activate_storage {
     my ($class, $id, $storage, $cache) = @_;
+    if (!is_mounted($storage, $cache) || is_dead($storage->{path})) {
+        # Tasks and pvestatd take turns, or one would cover or remove the mount that another has just made.
+        my $mount = sub { $class->ensure_mounted($id, $storage, $cache) };
+        PVE::Tools::lock_file("/run/mortar-storage-$id.lock", MOUNTED_WITHIN, $mount);
+        die $@ if $@;
+    }
+    return $class->SUPER::activate_storage($id, $storage, $cache);
+}
+
+sub ensure_mounted {
+    my ($class, $id, $storage, $cache) = @_;
     my $path = $storage->{path};
+    delete $cache->{mountdata};
     if (is_mounted($storage, $cache) && is_dead($path)) {
         # Lazily, because guests may still have their images open.
         change_mounts($cache, "cannot remove the dead mount at $path", 'umount', '--lazy', $path);
@@ -101,7 +114,7 @@ sub activate_storage {
         die "storage '$id' has no mount point: create the directory $path\n" if !-d $path;
         change_mounts($cache, "cannot mount storage '$id'", mount_command($storage));
     }
-    return $class->SUPER::activate_storage($id, $storage, $cache);
+    return;
 }
 
 sub deactivate_storage {
@@ -154,7 +167,8 @@ sub is_mounted {
 # Whether the process of a mount has ended. A mount that only waits for its servers must stay, and may not answer.
 sub is_dead {
     my ($path) = @_;
-    my $is_dead = sub { !stat($path) && $! == ENOTCONN && !has_process($path) ? 1 : 0 };
+    # The kernel answers stat(2) from its cache for some seconds more, but never statfs(2).
+    my $is_dead = sub { !Filesys::Df::df($path) && $! == ENOTCONN && !has_process($path) ? 1 : 0 };
     return PVE::Tools::run_fork_with_timeout(ANSWER_WITHIN, $is_dead);
 }
 
