@@ -24,7 +24,8 @@ spec:
       containers:
         - name: writer
           image: busybox:1.37
-          command: [sh, -c, 'while sleep 1; do hostname >>/data/log; done']
+          # It exits at an error, because only a restarted container gets a replaced mount.
+          command: [sh, -c, 'trap exit TERM; while hostname >>/data/log; do sleep 1; done']
           volumeMounts:
             - {name: data, mountPath: /data}
       volumes:
