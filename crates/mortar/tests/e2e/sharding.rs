@@ -165,9 +165,11 @@ fn pause_mount(host: &Host) -> Result<()> {
 fn grow_and_rebalance(lab: &Lab) -> Result<()> {
     let gfs1 = lab.host("gfs1");
     gfs1.ok("gluster --mode=script volume add-brick imap0 gfs1:/srv/gfs/more gfs2:/srv/gfs/more force")?;
+    // On a busy machine, the default throttle would rest seven times as long as it works.
+    gfs1.ok("gluster volume set imap0 cluster.rebal-throttle 1")?;
     gfs1.ok("gluster volume rebalance imap0 start force")?;
     let mut status = String::new();
-    let is_done = wait::until(LIMIT, || {
+    let is_done = wait::until(LIMIT * 3, || {
         status = gfs1.ok("gluster volume rebalance imap0 status").unwrap_or_default();
         status.matches("completed").count() == 2
     });
