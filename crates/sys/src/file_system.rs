@@ -63,14 +63,18 @@ pub struct FileSystem {
     pub has_exact_change_times: bool,
     /// Linking an unnamed file, and seeking a hole in a changed one, wait until the whole pool has synced.
     pub waits_for_pool: bool,
+    /// A sync may store a new directory without the names that were made elsewhere at the same time. ZFS logs all
+    /// changes of names in their order.
+    pub reorders_names: bool,
 }
 
 impl FileSystem {
     /// The file system of a directory.
     pub fn of(dir: BorrowedFd<'_>) -> Result<Self> {
-        let (order, waits_for_pool) = (Order::of(dir)?, FileSystemKind::of(dir)? == FileSystemKind::Zfs);
+        let (order, is_zfs) = (Order::of(dir)?, FileSystemKind::of(dir)? == FileSystemKind::Zfs);
         let has_exact_change_times = change_time::is_exact(dir).unwrap_or(false);
-        Ok(Self { order, has_exact_change_times, waits_for_pool })
+        let reorders_names = order == Order::ByInode && !is_zfs;
+        Ok(Self { order, has_exact_change_times, waits_for_pool: is_zfs, reorders_names })
     }
 }
 

@@ -16,6 +16,7 @@
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result, at};
@@ -31,6 +32,29 @@ use crate::tree::resolve::{Parent, gfid_of, is_dir};
 /// An inode without a gfid that changed within this time may be one that is being made: it is left alone
 /// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
 const FRESH_SECONDS: i64 = 1;
+
+/// Counts the writes of directories' handles, and how many of them are known to be on the disk.
+pub(crate) struct DirHandleWrites {
+    written: AtomicU64,
+    synced: AtomicU64,
+}
+
+impl DirHandleWrites {
+    /// The first write stands for those of the brick's previous process.
+    pub(super) const fn new() -> Self {
+        Self { written: AtomicU64::new(1), synced: AtomicU64::new(0) }
+    }
+
+    /// Calls `sync_all`, unless all handles are on the disk.
+    pub(crate) fn sync_by(&self, sync_all: impl FnOnce() -> Result<()>) -> Result<()> {
+        let written = self.written.load(Ordering::Acquire);
+        if self.synced.load(Ordering::Acquire) < written {
+            sync_all()?;
+            self.synced.fetch_max(written, Ordering::AcqRel);
+        }
+        Ok(())
+    }
+}
 
 /// Handles of files and directories.
 pub(crate) struct Handles<'a> {
@@ -107,6 +131,12 @@ impl Handles<'_> {
 
     /// Writes a directory's handle, in the place of an old one if there is one.
     pub(crate) fn write_of_dir(&self, gfid: Gfid, parent: Gfid, name: &EntryName) -> Result<()> {
+        self.put_symlink(gfid, parent, name)?;
+        self.tree.dir_handles.written.fetch_add(1, Ordering::AcqRel);
+        Ok(())
+    }
+
+    fn put_symlink(&self, gfid: Gfid, parent: Gfid, name: &EntryName) -> Result<()> {
         let text = DirHandle { parent, name: name.clone() }.to_text();
         let path = HandlePath::new(gfid);
         match self.make(&path, |path| at::symlink(&text, self.tree.root.as_fd(), path.as_bytes())) {

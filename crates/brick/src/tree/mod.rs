@@ -67,6 +67,7 @@ pub(crate) struct Tree {
     /// Files that stay on the disk for a while after they have lost their last name.
     pub(crate) held: HeldFiles,
     pub(crate) fds: FdTable,
+    pub(crate) dir_handles: handles::DirHandleWrites,
 }
 
 impl Tree {
@@ -86,6 +87,7 @@ impl Tree {
             removed: RemovedDirs::default(),
             held: HeldFiles::default(),
             fds: FdTable::default(),
+            dir_handles: handles::DirHandleWrites::new(),
         }
     }
 }

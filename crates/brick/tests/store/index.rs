@@ -62,6 +62,22 @@ fn a_synced_accusation_is_in_the_index_after_a_power_cut_of_btrfs() {
 }
 
 #[test]
+fn a_synced_directory_is_found_by_its_gfid_after_a_power_cut_of_btrfs() {
+    let (mkfs, mount) = (("mkfs.btrfs", "btrfs-progs"), |disk: &LoopDisk| disk.mount_btrfs().expect("a btrfs"));
+    let Some((disk, brick)) = crate::intents::unused_on("a_synced_directory", mkfs, mount) else { return };
+    let brick = brick.reopened_with(|_| disk.remount().expect("nothing is open"));
+    let dirs = ["first", "second"].map(|name| {
+        let dir = brick.mkdir(Gfid::ROOT, name).unwrap();
+        brick.fsync(brick.create(dir, "mail", b"text").unwrap(), Fd::ANONYMOUS).unwrap();
+        dir
+    });
+    let brick = brick.reopened_with(|_| disk.lose_power_by_copy().expect("nothing is open"));
+    for dir in dirs {
+        assert_eq!(brick.lookup_with(dir, "mail", None).unwrap().stat.size, 4);
+    }
+}
+
+#[test]
 fn an_inode_is_in_the_index_while_something_is_pending() {
     let Some(brick) = Brick::new() else { return };
     let gfid = brick.create(Gfid::ROOT, "f", b"").expect("it is new");

@@ -102,8 +102,12 @@ impl Syncing<'_> {
         self.sync_indices().and_then(|()| file::fsync(dir))
     }
 
-    /// A change that survived a power cut without its entry would never be healed.
+    /// A change that survived a power cut would never be healed without its entry, or without the handle that leads
+    /// from the entry to its directory.
     fn sync_indices(&self) -> Result<()> {
+        if self.tree.file_system.reorders_names {
+            self.tree.dir_handles.sync_by(|| self.sync_all())?;
+        }
         self.index.sync().and_then(|()| self.changed_dirs.sync())
     }
 
