@@ -55,6 +55,7 @@ use mortar_types::{Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Out
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use change::led::RepeatId;
 use change::unsynced::Unsynced;
 use changelogs::Changelogs;
 use children::Children;
@@ -205,16 +206,16 @@ impl Replicate {
         &self.options
     }
 
-    async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    async fn perform(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
         if is_change(ctx, &request) {
             for _ in 1..FENCED_MAX {
                 match self.change(ctx, request.clone()).await {
-                    // No copy made the change: all bricks fenced this client while it was silent, and gave its locks to
+                    // No copy made this attempt: all bricks fenced this client while it was silent, and gave its locks to
                     // others. Retry.
-                    Err(failure) if failure.errno == Belief::FENCED => {}
+                    Err(failure) if failure.errno == Belief::FENCED => RepeatId::carry_over(failure, &mut request),
                     outcome => return outcome,
                 }
             }

@@ -13,7 +13,7 @@ use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
 
-use super::led::{Leads, stay_if_shared};
+use super::led::{Leads, RepeatId, stay_if_shared};
 use super::unsynced::Unsynced;
 use super::{Tries, stale_stat};
 use crate::all_children::{Replies, answer, outcomes};
@@ -86,6 +86,17 @@ impl DataChanges {
                 return outcome;
             }
         }
+        let id = RepeatId::of(&request);
+        self.without_lead(ctx, request, inode, fd).await.map_err(|failure| id.attach(failure))
+    }
+
+    async fn without_lead(
+        &self,
+        ctx: &Context,
+        mut request: Request,
+        inode: Arc<Inode>,
+        fd: Option<Arc<OpenFd>>,
+    ) -> Outcome<Reply> {
         let (range, kind) = match &mut request {
             Request::Write(write) => {
                 ask_contention(&mut write.xdata, &self.locks.locker.domain);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mortar_types::fop::{Fsync, Release, Truncate, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
-use mortar_types::{Context, Dict, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
+use mortar_types::{Belief, Context, Dict, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -109,6 +109,9 @@ impl Leads {
     /// Sends `led`, the lead's form of `request`. `None`: the outcome is unknown, and some copies may have made the
     /// change. Both requests carry the same random id, so these copies recognise `request` as a repeat.
     async fn ask(&self, ctx: &Context, request: &mut Request, mut led: Request) -> Option<Outcome<Reply>> {
+        if is_repeat(request) {
+            return None;
+        }
         // The semaphore is never closed.
         let _call = self.calls.acquire().await.ok()?;
         self.children.check_locks(ctx).ok()?;
@@ -148,6 +151,31 @@ pub(crate) fn is_for_a_client(request: &Request) -> bool {
 /// Whether this client makes the change itself after it has lost its lead.
 pub(crate) fn is_repeat(request: &Request) -> bool {
     request.xdata().is_some_and(|xdata| xdata.contains(keys::REPEAT))
+}
+
+/// The id of a change whose lead was lost. If the bricks refuse its repeat because they have fenced this client, the
+/// failure carries the id to the next attempt: copies that had the change from the lead would make it twice.
+pub(crate) struct RepeatId(Option<Value>);
+
+impl RepeatId {
+    pub(crate) fn of(request: &Request) -> Self {
+        Self(request.xdata().filter(|_| is_repeat(request)).and_then(|xdata| xdata.get(keys::ONCE)).cloned())
+    }
+
+    pub(crate) fn attach(self, mut failure: Failure) -> Failure {
+        if let Some(id) = self.0.filter(|_| failure.errno == Belief::FENCED) {
+            failure.xdata.get_or_insert_default().set(keys::ONCE, id);
+        }
+        failure
+    }
+
+    pub(crate) fn carry_over(failure: Failure, next: &mut Request) {
+        if let Some(id) = failure.xdata.and_then(|mut xdata| xdata.remove(keys::ONCE)) {
+            let xdata = next.xdata_mut().get_or_insert_default();
+            xdata.set(keys::ONCE, id);
+            xdata.set(keys::REPEAT, Value::Int(1));
+        }
+    }
 }
 
 /// The request in a form that needs no open fd on the lead. `None` if the request is not one for the lead.

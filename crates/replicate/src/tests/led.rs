@@ -119,6 +119,24 @@ async fn a_change_whose_lead_is_lost_is_made_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_change_is_made_once_if_its_lead_is_lost_and_its_client_is_fenced() {
+    let volume = Volume::new(2);
+    let clients = pair(&volume);
+    let files = log(&clients).await;
+    let has = |request: &Request, key| request.xdata().is_some_and(|xdata| xdata.contains(key));
+    volume.bricks[0].set_plan(move |call| if has(&call.request, keys::LEAD) { Fault::DieAfter } else { Fault::None });
+    let mut is_first = true;
+    volume.bricks[1].set_plan(move |call| {
+        let is_refused = has(&call.request, keys::REPEAT) && std::mem::take(&mut is_first);
+        if is_refused { Fault::Fail(mortar_types::Belief::FENCED) } else { Fault::None }
+    });
+    volume.clear_logs();
+    append(&clients[0], files[0], "once").await;
+    assert_eq!(volume.bricks[1].at(&["log"]).unwrap().data, b"1212once");
+    assert_eq!(volume.bricks[1].take_log().iter().filter(|call| has(&call.request, keys::REPEAT)).count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lead_does_not_begin_a_change_whose_client_is_gone() {
     let volume = Volume::new(2);
     let lead = volume.client_with(|_| {});

@@ -36,7 +36,7 @@ use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
 use super::Tries;
-use super::led::{Leads, is_for_a_client, is_repeat};
+use super::led::{Leads, RepeatId, is_for_a_client, is_repeat};
 use super::unsynced::Unsynced;
 use crate::Options;
 use crate::all_children::{Replies, answer, outcomes};
@@ -145,6 +145,11 @@ impl NameChanges {
         if let Some(outcome) = self.led(ctx, &mut request).await {
             return outcome;
         }
+        let id = RepeatId::of(&request);
+        self.without_lead(ctx, request, abandoned).await.map_err(|failure| id.attach(failure))
+    }
+
+    async fn without_lead(&self, ctx: &Context, request: Request, abandoned: &AtomicBool) -> Outcome<Reply> {
         let NamesInOrder { plan, gates, order, moves } = self.take_turn(ctx, &request).await?;
         let mut tries = Tries::default();
         let begun = loop {
