@@ -339,7 +339,10 @@ impl OneDirectory<'_> {
                 for entry in page {
                     is_moving |= entry.has_pointer && !self.forget_move(entry.clone(), at, layout).await;
                     match self.judge(at, layout, &entry) {
-                        Judged::Pointer => drop(pointers.insert((at, hash_of(&entry.name)))),
+                        Judged::Pointer => {
+                            pointers.insert((at, hash_of(&entry.name)));
+                            self.forget_if_dangling(entry).await;
+                        }
                         Judged::Misplaced { hashed, moves } => {
                             let name = if moves { None } else { Some(entry.name.clone()) };
                             misplaced.insert((hashed, hash_of(&entry.name)), name);
@@ -363,6 +366,15 @@ impl OneDirectory<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Lets a lookup remove a link file that points to a leaving subvolume, if the file is not there. Without that
+    /// subvolume, the volume may have a single one, whose link files are shown as files.
+    async fn forget_if_dangling(&self, entry: Entry) {
+        let leaving = &self.crawl.volume.layer.options().decommissioned;
+        if entry.link.as_ref().is_some_and(|target| leaving.contains(target)) {
+            self.crawl.point_to(self.gfid, entry.name).await;
+        }
     }
 
     /// Whether some process is moving the file, or would decide to move it.
@@ -509,7 +521,9 @@ impl OneFile {
         let migration =
             Migration { subvolumes, layer, file: &file, source, target, hashed, with_links, overlap, shard_domain };
         let moved = migrate_file(migration).await;
-        if target != hashed && matches!(moved, Ok(Moved::Moved(_))) {
+        // A file that was removed during its move may have left a dangling link file, which the lookup removes.
+        let is_gone = moved == Ok(Moved::Skipped(SkipReason::Gone));
+        if is_gone && with_links || target != hashed && matches!(moved, Ok(Moved::Moved(_))) {
             // If no link file can be made, lookups find the file by asking all subvolumes.
             self.crawl.point_to(file.parent, file.name).await;
         }

@@ -1,6 +1,6 @@
 //! Link files, and the marks of a file on its way between subvolumes (`dht-linkfile.c`, `dht-common.h`).
 
-use mortar_types::{Dict, Iatt, Value, keys};
+use mortar_types::{ChildSet, Dict, FileType, Iatt, SubvolId, Value, keys};
 
 const PERMISSIONS: u32 = 0o7777;
 const SETGID: u32 = 0o2000;
@@ -47,6 +47,13 @@ pub const fn strip(stat: &mut Iatt) {
 /// Whether it can be a link file, by attributes alone: an empty file of mode 01000 looks the same.
 pub const fn may_be_link(stat: &Iatt) -> bool {
     matches!(phase(stat), Phase::Moved)
+}
+
+/// Those of some equally good replicas that count. A move that has made one of them the file is complete, and clients
+/// may have written there, so the replicas that are still link files are behind. `mode` includes the type.
+pub fn most_advanced(replicas: ChildSet, mode: impl Fn(SubvolId) -> Option<u32>) -> ChildSet {
+    let files = replicas.filter(|id| mode(id) != Some(FileType::Regular.mode_bits() | MODE));
+    if files.is_empty() { replicas } else { files }
 }
 
 /// Where a link file points, from a lookup's answer: the name of a subvolume. `None` when it is not one.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mortar_types::{ChildSet, FileType, Iatt, SubvolId, SubvolMap, Timespec, keys};
 
+use crate::distribute::linkto;
 use crate::heal::data::Copy;
 use crate::heal::{Direction, Resolve};
 
@@ -109,8 +110,9 @@ pub fn decide(
         return settle(locked, copies, resolve);
     }
     let witnesses = sources.filter(|child| direction.witness[child] != 0);
+    let advanced = linkto::most_advanced(sources, |child| copies[child].as_ref().map(|copy| copy.mode));
     // A client that has read a size which reached one copy only has not stored it again after its own writes.
-    let longest = sources.with_max(|child| copies[child].as_ref().and_then(Attributes::sharded_size));
+    let longest = advanced.with_max(|child| copies[child].as_ref().and_then(Attributes::sharded_size));
     let Some(source) = witnesses.and(longest).first().or_else(|| longest.first()) else {
         return MetadataDecision::SplitBrain;
     };
@@ -209,6 +211,16 @@ mod tests {
         let matrix = Matrix::from_rows(&[&[0, 0], &[0, 0]], &[0, 0]);
         let MetadataDecision::Heal(plan) = check(&matrix, &[owned_by(1), owned_by(2)]) else { panic!("must heal") };
         assert_eq!((plan.source, plan.sinks, plan.unmarked_sinks), (SubvolId(0), only(1), only(1)));
+    }
+
+    #[test]
+    fn a_moved_file_does_not_become_a_link_file_again_unless_its_copy_is_accused() {
+        let copies = [Some(Attributes { mode: 0o101_000, ..Attributes::default() }), owned_by(1)];
+        for (accusations, source) in [(0, 1), (1, 0)] {
+            let matrix = Matrix::from_rows(&[&[0, accusations], &[0, 0]], &[1, 0]);
+            let MetadataDecision::Heal(plan) = check(&matrix, &copies) else { panic!("must heal") };
+            assert_eq!(plan.source, SubvolId(source));
+        }
     }
 
     #[test]

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_types::fop::{Setattr, setattr_valid};
-use mortar_types::{Dict, Iatt, Value, keys};
+use mortar_types::fop::{Fsync, Setattr, setattr_valid};
+use mortar_types::{Dict, Fd, Iatt, Value, keys};
 use tokio::time::Instant;
 
 use super::{Failed, Move, lock_error};
 use crate::lock::{Step, handover};
 use crate::look::{FileState, is_acl};
 use crate::own_requests::only_if_link;
-use crate::{Error, File, Moved, Mover};
+use crate::{Error, File, Moved, Mover, Subvolume};
 
 impl Move<'_> {
     /// Makes the complete copy the file, and removes the source.
@@ -33,10 +33,21 @@ impl Move<'_> {
         let Err(error) = self.flip_to(&stat).await else { return Ok(()) };
         // The request may have succeeded on the brick despite the error.
         match self.mover.look(self.file(), self.target(), false).await {
-            Ok(Some(there)) if there.is_link() => Err(Failed::Before(error)),
+            Ok(Some(there)) if there.is_link() && self.revoke_flip(self.target()).await.is_ok() => {
+                Err(Failed::Before(error))
+            }
             Ok(None) => Err(Failed::Before(error)),
             _ => Err(Failed::After(error)),
         }
+    }
+
+    /// Makes sure that a target which looks like a link file stays one. The flip may have reached a brick that is away or
+    /// behind, and a heal would spread it after the copy has been emptied or has become stale.
+    pub(super) async fn revoke_flip(&self, at: &Subvolume) -> Result<(), Error> {
+        cov_mark::hit!(possible_flip_is_revoked);
+        self.set_mode(at, linkto::MODE).await?;
+        let request = Fsync { gfid: self.file().gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
+        self.mover.must(at, request).await.map(drop)
     }
 
     /// Sets mode, owner and times on all bricks of the target. A mover that finds this step done repeats it with the

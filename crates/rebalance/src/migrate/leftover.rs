@@ -21,8 +21,15 @@ impl Move<'_> {
             tracing::info!(gfid = %self.file().gfid, target = self.target().name(), "finishing a move that was cut off");
             return self.finish_cut_off(look, &copy).await.map(Some);
         }
+        let begun_at = &self.migration.subvolumes[there];
+        match self.mover.look_at_inode(self.file().gfid, begun_at).await? {
+            Some(copy) if copy.is_link() => self.revoke_flip(begun_at).await?,
+            // A brick that has the flip has just come back.
+            Some(_) if there != self.migration.source => return Err(lock_error(begun_at, Errno::EAGAIN)),
+            _ => {}
+        }
         if there != self.migration.target {
-            self.unlink_all(&self.migration.subvolumes[there]).await?;
+            self.unlink_all(begun_at).await?;
         }
         Ok(None)
     }

@@ -1,6 +1,9 @@
 //! Interrupted moves: after every single fop, the mover's connections to the source, the target or both break. A second
 //! mover must then bring the file to the target, complete and without duplicates.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
 use mortar_rebalance::{File, Moved};
 use mortar_types::fop::{Link, Rename};
 use mortar_types::{Gfid, SubvolId};
@@ -97,6 +100,52 @@ async fn a_mover_that_dies_between_two_bricks_loses_nothing_whichever_is_read_th
     for (ahead, reader) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
         rounds_on_replicas(Cut::Between { ahead, reader }, b"content").await;
     }
+}
+
+/// A file whose move has made only the second brick of the target the file. `None` if a cut there leaves another state.
+async fn half_flipped(volume: &Volume, file_name: &str, after: i64) -> Option<File> {
+    let file = volume.stack().create(file_name, b"content", 0o640).await;
+    let mover = volume.stack();
+    mover.connections[1].iter().for_each(|connection| connection.cut_after(after));
+    drop(mover.migrate(&file).await);
+    let is_marked = volume.on_brick(SOURCE, 0, file_name)?.mode == 0o3640;
+    let copy = volume.on_brick(TARGET, 0, file_name)?;
+    (is_marked && copy.is_link() && copy.content == b"content").then(|| {
+        std::fs::set_permissions(volume.path(TARGET, 1, file_name), Permissions::from_mode(0o640)).unwrap();
+        file
+    })
+}
+
+#[tokio::test]
+async fn a_flip_on_one_brick_counts_or_is_revoked_before_the_copy_is_emptied() {
+    let volume = Volume::without_compounds();
+    let mut flip = 0;
+    while half_flipped(&volume, &format!("f{flip}"), flip).await.is_none() {
+        flip += 1;
+        assert!(flip < FOPS_MAX, "no cut meets the flip");
+    }
+    let seen = volume.stack_reading(Some(SubvolId(0))).lookup(TARGET, &format!("f{flip}")).await.unwrap();
+    assert_eq!(seen.mode, 0o100_640);
+
+    cov_mark::check!(possible_flip_is_revoked);
+    let mut emptied = 0;
+    for after in 0..FOPS_MAX {
+        let (volume, file_name) = (Volume::without_compounds(), "mail");
+        let Some(file) = half_flipped(&volume, file_name, flip).await else { continue };
+        let second = volume.stack();
+        second.connections[1][1].cut();
+        second.connections[1][0].cut_after(after);
+        drop(second.migrate(&file).await);
+        if let Some(copy) = volume.on_brick(TARGET, 0, file_name).filter(|copy| copy.content.is_empty()) {
+            emptied += 1;
+            assert_ne!(
+                copy.xattrs["trusted.afr.v-client-3"][4..8],
+                [0; 4],
+                "after {after}: a heal may spread the flip"
+            );
+        }
+    }
+    assert!(emptied > 0);
 }
 
 #[tokio::test]

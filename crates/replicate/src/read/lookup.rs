@@ -8,7 +8,7 @@ use mortar_logic::distribute::linkto;
 use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{
-    ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Pid, Reply, SubvolId, SubvolMap, Value, keys,
+    ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Pid, Reply, SubvolId, SubvolMap, Value, keys,
 };
 
 use tokio::time::Instant;
@@ -52,6 +52,8 @@ struct Flaws {
     differs: bool,
     /// They are equally good, as after a client's death in a rename. Only the heal can tell what the name leads to.
     is_ambiguous: bool,
+    /// The copies on which the name does not lead to the inode that was found.
+    lacking: ChildSet,
     /// The inode, if it has no good copy.
     split: Option<Gfid>,
 }
@@ -80,9 +82,11 @@ impl Lookups {
                 _ => self.copies.healer.suspect(request.gfid, request.parent, &request.name),
             }
         }
-        // A power cut may have left the file with another name on another copy, which a move would take from it.
-        let is_file = matches!(&found, Ok(Reply::LookupReply(reply)) if reply.stat.is_regular() && !linkto::may_be_link(&reply.stat));
-        if ctx.pid == Pid::REBALANCE && flaws.is_ambiguous && is_file && !request.name.is_empty() {
+        if ctx.pid == Pid::REBALANCE
+            && !request.name.is_empty()
+            && let Ok(Reply::LookupReply(reply)) = &found
+            && Box::pin(self.may_have_other_name(ctx, &reply.stat, &flaws)).await
+        {
             cov_mark::hit!(mover_waits_for_the_heal_of_a_name);
             self.copies.changelogs.doubt_name(request.parent, &request.name).await;
             return Err(Errno::EAGAIN.into());
@@ -91,6 +95,19 @@ impl Lookups {
             return self.look(ctx, &mut request, &mut flaws).await;
         }
         found
+    }
+
+    /// Whether a heal may yet give the file a name that it has on another copy only. A move would leave that one behind.
+    async fn may_have_other_name(&self, ctx: &Context, file: &Iatt, flaws: &Flaws) -> bool {
+        if !file.is_regular() || linkto::may_be_link(file) {
+            return false;
+        }
+        if flaws.is_ambiguous || flaws.lacking.is_empty() {
+            return flaws.is_ambiguous;
+        }
+        let nameless = Lookup { gfid: file.gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        let replies = self.children.broadcast(ctx, flaws.lacking, &nameless.into()).await;
+        replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_))))
     }
 
     /// Waits for the heal of what a lookup has met. A copy without the gfid would fail every operation on the inode, and
@@ -164,6 +181,8 @@ impl Lookups {
         }
         match judged.decision {
             LookupDecision::Found { among } => {
+                flaws.lacking =
+                    survey.up.filter(|id| among.iter().all(|has| survey.reports[has] != survey.reports[id]));
                 self.answer_from_good_copy(ctx, request, &mut survey, among, judged.suspect, flaws).await
             }
             LookupDecision::Fail(errno) => {
@@ -282,6 +301,7 @@ impl Lookups {
             good = self.copies.chosen(gfid).and(among);
             flaws.split = good.is_empty().then_some(gfid);
         }
+        good = linkto::most_advanced(good, |id| Some(replies[id].as_ref()?.as_ref().ok()?.stat.mode));
         let inode = self.copies.inodes.get(gfid);
         let told = inode.told_size.get();
         let long = replies.select(|_, reply| matches!(reply, Some(Ok(reply)) if reply.stat.size >= told));
