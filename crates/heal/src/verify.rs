@@ -200,6 +200,9 @@ impl Walk<'_> {
         if !is_dir {
             found.push((Kind::Links, differing(all, &|look| look.stat.nlink == first.stat.nlink)));
             found.push((Kind::Size, differing(with_content, &|look| look.stat.size == first.stat.size)));
+        }
+        // Each brick gives a link file its own time, which no application sees.
+        if !is_dir && !mortar_logic::distribute::linkto::may_be_link(&first.stat) {
             found.push((Kind::ModificationTime, differing(with_content, &|look| look.stat.mtime == first.stat.mtime)));
         }
         let xattrs = differing(all, &|look| look.attributes().xattrs == model.xattrs);

@@ -67,6 +67,28 @@ async fn damage_and_leftovers_behind_the_back_of_a_brick_are_found() {
 }
 
 #[tokio::test]
+async fn the_times_of_link_files_may_differ() {
+    use mortar_types::fop::{Setattr, setattr_valid};
+    use mortar_types::{Context, Fops, Gfid, Iatt, Timespec, keys};
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = cluster().await;
+    for (second, brick) in (1..).zip(&cluster.bricks) {
+        for (name, mode) in [("same", 0o1000), ("mode", 0o644)] {
+            let mut gfid = Gfid::NULL;
+            rustix::fs::getxattr(brick.root.join(name), keys::XATTR_GFID, &mut gfid.0[..]).unwrap();
+            let stat = Iatt { mode, mtime: Timespec::new(second, 0), ..Iatt::default() };
+            let request = Setattr { gfid, stat, valid: setattr_valid::MODE | setattr_valid::MTIME, xdata: None };
+            brick.connect().call(&Context::default(), request.into()).await.unwrap();
+        }
+    }
+    let report = verify(&cluster.set()).await.unwrap();
+    let found: Vec<_> = report.differences.iter().map(|difference| (&difference.path[..], &difference.kind)).collect();
+    assert_eq!(found, [(&b"/mode"[..], &Kind::ModificationTime)]);
+}
+
+#[tokio::test]
 async fn what_the_changelogs_know_is_told_as_pending() {
     if !crate::can_run() {
         return;
