@@ -89,6 +89,17 @@ pub(crate) async fn changed_names(session: &Session<'_>, child: SubvolId, dir: G
     Ok(Some(Changed { child, directory, names: listing::names(session, child, directory).await? }))
 }
 
+/// Whether the child has taken part in a change of this name that is not yet healed.
+pub(crate) async fn has_changed(
+    session: &Session<'_>,
+    child: SubvolId,
+    dir: Gfid,
+    name: &Bytes,
+) -> Result<bool, Error> {
+    let Some(directory) = names_directory(session, child, dir).await? else { return Ok(false) };
+    Ok(find(session, child, directory, name.clone()).await?.is_some())
+}
+
 impl Changed {
     /// Removes a name that is right everywhere. Best effort: the mark on the directory decides, not the index.
     pub(crate) async fn forget(&self, session: &Session<'_>, name: &Bytes) {
@@ -98,7 +109,10 @@ impl Changed {
 
 async fn names_directory(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Gfid>, Error> {
     let Some(parent) = directory(session, child, Index::EntryChanges).await? else { return Ok(None) };
-    let name = Bytes::from(dir.to_string());
+    find(session, child, parent, dir.to_string().into()).await
+}
+
+async fn find(session: &Session<'_>, child: SubvolId, parent: Gfid, name: Bytes) -> Result<Option<Gfid>, Error> {
     match session.call(child, Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata: None }).await {
         Ok(reply) => Ok(Some(reply.stat.gfid)),
         Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_types::fop::Lookup;
-use mortar_types::{Context, Errno, Gfid, Outcome};
+use mortar_types::{Context, Errno, Gfid, Iatt, Outcome};
 use parking_lot::Mutex;
 
 use crate::state::members::Members;
@@ -27,6 +27,8 @@ const NAMES_MAX: usize = 65_536;
 struct TakenNames {
     /// Each with the file that had it.
     names: BTreeSet<(Name, Gfid)>,
+    /// The files that have lost their last name while some of `names` were left.
+    removed: BTreeSet<Gfid>,
     has_task: bool,
 }
 
@@ -42,8 +44,17 @@ impl OldSources {
     }
 
     pub(crate) fn inherit(self: &Arc<Self>, before: &Self) {
-        let names = std::mem::take(&mut before.taken.lock().names);
+        let TakenNames { names, mut removed, .. } = std::mem::take(&mut *before.taken.lock());
+        self.taken.lock().removed.append(&mut removed);
         names.iter().for_each(|(name, gfid)| self.remove_later(name, *gfid));
+    }
+
+    /// Notes the removal of a name of `file`, which has the attributes from before.
+    pub(crate) fn note_removed(&self, file: &Iatt) {
+        let mut taken = self.taken.lock();
+        if file.nlink <= 1 && !taken.names.is_empty() && taken.removed.len() < NAMES_MAX {
+            taken.removed.insert(file.gfid);
+        }
     }
 
     pub(crate) fn remove_later(self: &Arc<Self>, name: &Name, gfid: Gfid) {
@@ -63,6 +74,7 @@ impl OldSources {
                     let mut taken = sources.taken.lock();
                     taken.has_task = !taken.names.is_empty();
                     if !taken.has_task {
+                        taken.removed.clear();
                         return;
                     }
                 }
@@ -92,6 +104,12 @@ impl OldSources {
                 Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure.clone()),
                 _ => continue,
             };
+            // A rebalance may have found the source first, and have moved it again or taken its marks.
+            if self.taken.lock().removed.contains(&gfid) {
+                cov_mark::hit!(source_of_a_removed_file_is_removed_later);
+                links::unlink_part(&root, set.get(at), *parent, name).await?;
+                continue;
+            }
             // A link file must go too: after a shrink to one subvolume, it would be shown as the file.
             let (stat, xdata) = (&source.stat, source.xdata.as_ref());
             let target = linkto::target(stat, xdata).or_else(|| linkto::copied_to(stat, xdata));

@@ -86,6 +86,7 @@ impl Removals {
                     self.memories.names.remove(&name);
                     let RemovedFile { mut reply, victim } = *gone;
                     self.remove_other_end(ctx, &name, victim.as_ref()).await?;
+                    victim.inspect(|victim| self.old_sources.note_removed(victim));
                     merge::shown(&mut reply.pre);
                     merge::shown(&mut reply.post);
                     return Ok(reply.into());

@@ -11,6 +11,7 @@ use crate::Error;
 use crate::entry::batch::SiblingInodes;
 use crate::entry::names::NameOnCopies;
 use crate::entry::{create, delete, last_name};
+use crate::index::has_changed;
 use crate::look::nameless;
 use crate::resolve::sharded;
 use crate::set::Session;
@@ -60,10 +61,7 @@ pub(super) struct NameOutcome {
 impl NameHeal<'_> {
     /// Decides what the name needs. A lost brick is an error, and ends the heal of the whole directory.
     pub(super) async fn decide(self, found: &NameOnCopies) -> Result<Decided, Error> {
-        // A directory may have been given files since, which no other copy has.
-        let has_directory = found.inodes.iter().any(|(_, inode)| inode.is_some_and(|inode| inode.stat.is_dir()));
-        let removal = removal_by_quorum(self.direction, self.outvoted, &found.seen).filter(|_| !has_directory);
-        let (decided, unfinished) = match removal {
+        let (decided, unfinished) = match self.proven_removal(found).await? {
             Some(removal) => {
                 cov_mark::hit!(merge_leaves_a_removed_name_out);
                 // An exchanged disk has lost its vote, so the inode's own marks must not speak against the removal.
@@ -111,6 +109,36 @@ impl NameHeal<'_> {
         let plan = self.without_lost_contents(plan, &found.seen).await?;
         let plan = self.without_former_name(plan, found).await?;
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
+    }
+
+    /// The removal of a name that a merge must not bring back. If each copy in turn has missed changes of the directory,
+    /// its marks tell nothing. The indexes still do: a quorum has changed this very name, and lacks it.
+    async fn proven_removal(&self, found: &NameOnCopies) -> Result<Option<NamePlan>, Error> {
+        let Some(removal) = removal_by_quorum(self.direction, self.outvoted, &found.seen) else { return Ok(None) };
+        let (session, all) = (self.session, self.session.set.all());
+        if self.outvoted != all {
+            return Ok(Some(removal));
+        }
+        let lacking = all.minus(removal.delete);
+        if lacking.len() * 2 <= all.len() {
+            return Ok(None);
+        }
+        for child in lacking.iter() {
+            if !has_changed(session, child, self.dir, self.name).await? {
+                return Ok(None);
+            }
+            for holder in removal.delete.iter() {
+                let Some(named) = found.inodes[holder].map(|inode| inode.stat) else { continue };
+                // Then the last change may be a rename to this name, which `child` has missed or forgotten.
+                if has_changed(session, holder, self.dir, self.name).await?
+                    && session.exists(child, named.gfid).await?.is_some_and(|there| there.ctime < named.ctime)
+                {
+                    return Ok(None);
+                }
+            }
+        }
+        cov_mark::hit!(indexes_prove_a_removal);
+        Ok(Some(removal))
     }
 
     /// Changes the plan to a removal if only the arbiter still has the file: a removal was interrupted after it had

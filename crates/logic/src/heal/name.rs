@@ -71,18 +71,24 @@ pub fn decide(direction: &EntryDecision, seen: &SubvolMap<NameOnChild>) -> Resul
     }
 }
 
-/// The removal of a name that a merge of all copies would bring back: only `outvoted` copies have it, and some copy has
-/// missed no acknowledged change. That one may be accused all the same, by a copy that was away when it was healed.
+/// The removal of a name that a merge of all copies would bring back, although only `outvoted` copies have it. It is
+/// right if some copy is not outvoted: that one has missed no acknowledged change, even if it is accused by a copy that
+/// was away when it was healed. Otherwise the caller needs proof that a quorum has seen the removal.
+///
+/// A directory stays, because it may have been given files since that no other copy has.
 pub fn removal_by_quorum(
     direction: &EntryDecision,
     outvoted: ChildSet,
     seen: &SubvolMap<NameOnChild>,
 ) -> Option<NamePlan> {
     let all = ChildSet::all(seen.len());
-    let delete = all.filter(|child| matches!(seen[child], NameOnChild::Present { .. }));
+    let delete = all.filter(|child| seen[child] != NameOnChild::Absent);
+    let may_go = |child| {
+        outvoted[child] && matches!(seen[child], NameOnChild::Present { kind, .. } if kind != FileType::Directory)
+    };
     let is_merge = matches!(*direction, EntryDecision::Merge { children, .. } if children == all);
-    let is_removed = outvoted != all && delete.minus(outvoted).is_empty() && require_answers(all, seen).is_ok();
-    (is_merge && is_removed && !delete.is_empty()).then(|| NamePlan { delete, ..NamePlan::default() })
+    let is_removed = !delete.is_empty() && delete != all && delete.iter().all(may_go);
+    (is_merge && is_removed).then(|| NamePlan { delete, ..NamePlan::default() })
 }
 
 fn follow(source: SubvolId, sinks: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, Conflict> {
@@ -236,6 +242,21 @@ mod tests {
         assert_eq!(merge(only(0)), Ok(plan));
         assert!(merge(ChildSet::NONE).is_err());
         assert!(merge(only(0).or(only(1))).is_err(), "they disagree");
+    }
+
+    #[test]
+    fn a_merge_may_remove_only_a_file_that_outvoted_copies_alone_have() {
+        let (all, absent) = (ChildSet::all(3), NameOnChild::Absent);
+        let removal = |children, outvoted, seen: [NameOnChild; 3]| {
+            let merge = EntryDecision::Merge { children, right: ChildSet::NONE };
+            removal_by_quorum(&merge, outvoted, &seen.to_vec().into()).map(|plan| plan.delete)
+        };
+        assert_eq!(removal(all, only(0), [file(A), absent, absent]), Some(only(0)));
+        assert_eq!(removal(all, only(1), [file(A), absent, absent]), None);
+        assert_eq!(removal(all, only(0), [dir(A), absent, absent]), None);
+        assert_eq!(removal(all, all, [file(A); 3]), None);
+        assert_eq!(removal(all, all, [file(A), absent, NameOnChild::Unknown(Errno::EIO)]), None);
+        assert_eq!(removal(ChildSet::all(2), only(0), [file(A), absent, absent]), None);
     }
 
     fn from_zero() -> EntryDecision {

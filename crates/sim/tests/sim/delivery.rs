@@ -65,3 +65,15 @@ fn an_outdated_accusation_brings_no_old_name_back() {
     let plain = Setup { leads: false, managed: false, patient: false, rule: None, ..MAIL };
     check(Setup { scenario: Scenario::Arbiter, faults, operations: 12, seed: 129_008, ..plain });
 }
+
+#[test]
+fn a_mail_whose_move_has_ended_on_one_copy_keeps_its_contents() {
+    check(Setup { scenario: Scenario::TwoByThree, seed: 2050, ..MAIL });
+}
+
+#[test]
+fn removed_mail_stays_away_when_each_copy_in_turn_has_missed_changes() {
+    cov_mark::check!(indexes_prove_a_removal);
+    let faults = FaultSet::parse("kill,partition,lost-reply,power-cut").expect("a list of faults");
+    [1110, 2178, 2192].into_iter().for_each(|seed| check(Setup { faults, seed, ..MAIL }));
+}
