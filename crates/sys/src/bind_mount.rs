@@ -8,7 +8,7 @@ use std::path::Path;
 
 use mortar_types::Errno;
 use rustix::fs::CWD;
-use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
 
 use crate::{Result, errno};
 
@@ -17,12 +17,31 @@ const MOUNT_ATTR_RDONLY: u64 = 1;
 
 /// Shows the mount at `source` at `target` too. Needs Linux 5.12 and `CAP_SYS_ADMIN`.
 pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<()> {
+    attach(&copy_of(source, read_only)?, target, MoveMountFlags::empty())
+}
+
+/// As [`bind`], in place of the mount at `target`. From Linux 6.5 on, the bare directory never shows in between.
+pub fn replace(source: &Path, target: &Path, read_only: bool) -> Result<()> {
+    let new = copy_of(source, read_only)?;
+    let detach_old = || unmount(target, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH).map_err(errno);
+    // A mount on top of the old one would propagate to all other bind mounts of that.
+    match attach(&new, target, MoveMountFlags::MOVE_MOUNT_BENEATH) {
+        Err(Errno::EINVAL) => detach_old().and_then(|()| attach(&new, target, MoveMountFlags::empty())),
+        beneath => beneath.and_then(|()| detach_old()),
+    }
+}
+
+fn copy_of(source: &Path, read_only: bool) -> Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_SYMLINK_NOFOLLOW;
     let detached = open_tree(CWD, source, flags).map_err(errno)?;
     if read_only {
         make_read_only(&detached)?;
     }
-    move_mount(&detached, c"", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).map_err(errno)
+    Ok(detached)
+}
+
+fn attach(mount: &OwnedFd, target: &Path, flags: MoveMountFlags) -> Result<()> {
+    move_mount(mount, c"", CWD, target, flags | MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).map_err(errno)
 }
 
 fn make_read_only(mount: &OwnedFd) -> Result<()> {

@@ -118,8 +118,7 @@ impl Node {
         self.revive(&table, &id, &stage.path, first)?;
         let table = MountTable::read()?;
         for note in published.iter().filter(|note| !table.is_same_mount(&note.path, &stage.path)) {
-            mounted::detach(&note.path)?;
-            bind(&stage.path, note)?;
+            replace(&stage.path, note)?;
             tracing::warn!(path = %note.path.display(), "a dead mount is replaced; containers get the new one when they restart");
         }
         Ok(())
@@ -194,7 +193,8 @@ impl Node {
             if before.is_some() && MountTable::read()?.is_same_mount(&note.path, &stage) {
                 return Ok(Empty {});
             }
-            mounted::detach(&note.path)?;
+            replace(&stage, &note)?;
+            return self.notes.write(&note).map(|()| Empty {});
         }
         match DirBuilder::new().mode(0o750).create(&note.path) {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => check_directory(&note.path)?,
@@ -285,6 +285,12 @@ impl Node {
 fn bind(stage: &Path, publication: &Note) -> Result<()> {
     let Note { path, usage, .. } = publication;
     mortar_sys::bind_mount::bind(stage, path, usage.read_only).map_err(cannot("mount", path))
+}
+
+/// Containers restart at just this time. One that got the bare directory would write to the node's disk.
+fn replace(stage: &Path, publication: &Note) -> Result<()> {
+    let Note { path, usage, .. } = publication;
+    mortar_sys::bind_mount::replace(stage, path, usage.read_only).map_err(cannot("mount", path))
 }
 
 /// A link does not count: the mount would lie elsewhere than the note says.

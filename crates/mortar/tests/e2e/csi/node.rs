@@ -190,6 +190,11 @@ impl Kubelet<'_> {
         self.driver.refuses(PUBLISH, &publish(A, "sa", "p3"), Code::Unavailable)?;
         self.driver.ok(UNPUBLISH, &at(A, "p2"))?;
         keeper.start_again()?;
+        // The first thing to answer at the pod's path is the new mount, and not the bare directory.
+        let first = self
+            .ok("timeout 120 perl -e '1 until @s = stat q(p1); print $s[0] == (stat q(.))[0] ? q(bare) : q(mount)'")?;
+        let mounts_beneath = self.ok("(uname -r; echo 6.5) | sort -V | head -1")? == "6.5\n";
+        ensure!(first == "mount" || !mounts_beneath, "a container could have got the bare directory");
         site::comes_true(self.host, &format!("grep hello {KUBELET}/p1/d/file"))?;
         self.driver.ok(PUBLISH, &publish(A, "sa", "p3"))?;
         assert_eq!((self.is_abnormal("p1")?, self.is_abnormal("p3")?), (Some(false), Some(false)));
