@@ -158,7 +158,7 @@ fn edits(files: &Files, state: &PoolConfig, node: Uuid) -> Vec<Edit> {
 fn next_steps(state: &PoolConfig, node: Uuid) -> String {
     let mut text =
         "This host is given back, and its bricks are down. Install GlusterFS's packages and start glusterd.\n\
-         With apt: apt install --reinstall glusterfs-server glusterfs-common"
+         With apt: apt install --reinstall glusterfs-server glusterfs-client glusterfs-cli glusterfs-common"
             .to_owned();
     let started = state.volumes.values().filter(|volume| volume.state == VolumeState::Started);
     let own = started.filter(|volume| volume.bricks.iter().any(|brick| brick.node == node));

@@ -69,7 +69,9 @@ fn told(finding: &Finding, now_ms: u64) -> String {
 
 fn volumes(volumes: &[VolumeSummary]) -> String {
     if volumes.is_empty() {
-        return "No volumes. Create one: mortar volume create NAME replica 2 HOST:/PATH HOST2:/PATH\n".to_owned();
+        return "No volumes. Create one: mortar volume create NAME replica 2 HOST:/PATH HOST2:/PATH\n\
+                If this host has volumes of GlusterFS, take them over instead: mortar adopt\n"
+            .to_owned();
     }
     let mut rows = vec![row(&["VOLUME", "BRICKS", "FREE", "READ", "WRITTEN", "OPS/S", "99 % IN", "CLIENTS", "WORK"])];
     for volume in volumes {
