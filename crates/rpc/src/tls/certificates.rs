@@ -52,9 +52,13 @@ impl CertificateFiles {
     }
 
     /// As [`Self::check`], for files that GlusterFS has used. Also fails if a peer with the same authorities would refuse
-    /// the certificate, or if GlusterFS may have read other files.
+    /// the certificate, if a listed peer would be refused, or if GlusterFS may have read other files.
     pub fn check_adopted(&self) -> io::Result<()> {
-        let (_, authorities) = self.load()?;
+        let (own, authorities) = self.load()?;
+        if let Some(name) = authorities.with_unknown_key() {
+            let why = format!("the key of {name:?} in it must be RSA, P-256, P-384 or Ed25519");
+            return Err(unusable(&path_of(self.authorities.as_deref(), "ca"), why));
+        }
         for (given, extension) in [(&self.own, "pem"), (&self.key, "key"), (&self.authorities, "ca")] {
             let path = path_of(given.as_deref(), extension);
             let used = read(&path)?;
@@ -64,7 +68,10 @@ impl CertificateFiles {
             }
         }
         let path = path_of(self.own.as_deref(), "pem");
-        let chain = certificates_in(&path)?;
+        let chain = &own.cert;
+        if parse(&chain[0]).ok().zip(own.key.public_key()).is_some_and(|(shown, key)| *shown.public_key().raw != *key) {
+            return Err(unusable(&path, "it does not belong to the private key"));
+        }
         let is_self_signed = parse(&chain[0]).is_ok_and(|own| own.subject().as_raw() == own.issuer().as_raw());
         match authorities.verify(&chain[0], &chain[1..], UnixTime::now()) {
             Ok(()) => Ok(()),
@@ -81,7 +88,7 @@ impl CertificateFiles {
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_client_cert_verifier(authorities)
-            .with_cert_resolver(own);
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.send_tls13_tickets = 0;
         config.ignore_client_order = true;
         Ok(config)
@@ -94,10 +101,10 @@ impl CertificateFiles {
             .map_err(io::Error::other)?
             .dangerous()
             .with_custom_certificate_verifier(authorities)
-            .with_client_cert_resolver(own))
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))))
     }
 
-    fn load(&self) -> io::Result<(Arc<SingleCertAndKey>, Arc<Authorities>)> {
+    fn load(&self) -> io::Result<(CertifiedKey, Arc<Authorities>)> {
         let provider = Arc::new(provider());
         let chain = certificates_in(&path_of(self.own.as_deref(), "pem"))?;
         let listed = certificates_in(&path_of(self.authorities.as_deref(), "ca"))?;
@@ -107,10 +114,7 @@ impl CertificateFiles {
         let key = provider.key_provider.load_private_key(key);
         let key =
             key.map_err(|_| unusable(&path, "its key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"))?;
-        Ok((
-            Arc::new(CertifiedKey::new(chain, key).into()),
-            Arc::new(Authorities { listed, depth: self.depth, provider }),
-        ))
+        Ok((CertifiedKey::new(chain, key), Arc::new(Authorities { listed, depth: self.depth, provider })))
     }
 }
 
@@ -167,6 +171,14 @@ struct Authorities {
 }
 
 impl Authorities {
+    /// The name of a listed certificate that is valid today, and whose holder's signatures cannot be verified.
+    fn with_unknown_key(&self) -> Option<String> {
+        let kinds = self.provider.signature_verification_algorithms.all.iter().map(|it| it.public_key_alg_id());
+        let is_known = |key: &[u8]| kinds.clone().any(|kind| key.windows(kind.len()).any(|part| *part == *kind));
+        let is_unknown = |it: X509Certificate<'_>| it.validity().is_valid() && !is_known(it.public_key().raw);
+        self.listed.iter().find(|der| parse(der).is_ok_and(is_unknown)).map(common_name)
+    }
+
     fn verify(
         &self,
         own: &CertificateDer<'_>,
@@ -380,6 +392,30 @@ mod tests {
             Ok(())
         };
         assert_eq!([host.issuer.key(), &thief].map(shakes_hands), [Ok(()), Err(CertificateError::BadSignature.into())]);
+    }
+
+    #[test]
+    fn a_listed_peer_on_an_unknown_curve_is_named() {
+        const P_256: [u8; 8] = [0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
+        let mut odd = holder("odd", AUTHORITY, None).certificate.to_vec();
+        let curve = odd.windows(P_256.len()).position(|oid| oid == P_256).unwrap();
+        odd[curve + 7] = 1;
+        let listed = vec![holder("usual", AUTHORITY, None).certificate, odd.into()];
+        let authorities = Authorities { listed, depth: 1, provider: Arc::new(provider()) };
+        assert_eq!(authorities.with_unknown_key().as_deref(), Some("odd"));
+    }
+
+    #[test]
+    fn a_certificate_is_adopted_only_with_its_own_key() {
+        let (dir, host) = (tempfile::tempdir().unwrap(), holder("host", AUTHORITY, None));
+        let file =
+            |name: &str, text: &str| Some(dir.path().join(name)).inspect(|path| std::fs::write(path, text).unwrap());
+        let check = |key: &KeyPair| {
+            let (own, key) = (file("pem", &host.pem), file("key", &key.serialize_pem()));
+            CertificateFiles { authorities: own.clone(), own, key, depth: 1 }.check_adopted()
+        };
+        check(host.issuer.key()).unwrap();
+        assert!(check(&KeyPair::generate().unwrap()).unwrap_err().to_string().contains("does not belong"));
     }
 
     #[test]
