@@ -22,7 +22,7 @@ use crate::inode::Inode;
 
 /// How long after its loss a copy with the last change is waited for. This covers outages of the network and restarts of
 /// a brick. After this time availability matters more than the change.
-const AWAITED_FOR: Duration = Duration::from_secs(15);
+pub(crate) const AWAITED_FOR: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Miss {

@@ -326,6 +326,11 @@ impl Unsynced {
         self.memory.state.lock().lost.entry(id).or_insert_with(Instant::now);
     }
 
+    /// Whether a child that is gone may be back soon.
+    fn is_awaited(&self, id: SubvolId) -> bool {
+        self.memory.state.lock().lost.get(&id).is_none_or(|lost| lost.elapsed() < crate::missed::AWAITED_FOR)
+    }
+
     /// Notes that a returned child has been accused of what it may have forgotten.
     pub(crate) fn child_is_told(&self, id: SubvolId) {
         self.memory.state.lock().lost.remove(&id);
@@ -399,8 +404,10 @@ impl Unsynced {
             }
             return outcome;
         }
-        if synced.iter().any(|id| !self.children.is_up(id) || !self.children.get(id).is_up()) {
-            // The copies that have synced are gone too. A sync after their return finds out what is left.
+        let is_gone = |id| !self.children.is_up(id) || !self.children.get(id).is_up();
+        if synced.iter().any(is_gone) || forgotten.by().iter().any(|id| is_gone(id) && self.is_awaited(id)) {
+            // The copies that have synced are gone too, or the only one that made a change has just gone, as in restarts
+            // in turn. A sync after their return finds out what is left.
             self.memory.put_back(gfid, changes);
             return Err(Errno::ENOTCONN.into());
         }

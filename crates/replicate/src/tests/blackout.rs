@@ -68,6 +68,24 @@ async fn the_sync_of_a_directory_fails_only_if_a_name_is_wrong() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_sync_of_a_directory_waits_a_while_for_the_only_copy_that_made_a_change() {
+    for comes_back in [true, false] {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        volume.bricks[0].set_up(false);
+        client.mkdir(Gfid::ROOT, "made").await.unwrap();
+        volume.bricks[0].set_up(true);
+        idle().await;
+        volume.bricks[1].set_up(false);
+        assert_eq!(sync_root(&client).await, Some(Errno::ENOTCONN), "a mount repeats it");
+        volume.bricks[1].set_up(comes_back);
+        tokio::time::sleep(crate::missed::AWAITED_FOR).await;
+        assert_eq!(sync_root(&client).await, (!comes_back).then_some(Errno::EIO));
+        assert_eq!(sync_root(&client).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_loss_is_reported_after_a_change_of_the_graph() {
     for is_lost_before in [true, false] {
         let volume = Volume::new(2);
