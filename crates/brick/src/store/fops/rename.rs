@@ -69,7 +69,9 @@ impl Renames<'_> {
         let removing = self.intents.removing()?;
         let _changing = inode.changing();
         inode.memory().fresh = None;
-        at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())?;
+        at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())
+            // XFS says EEXIST of a directory that is not empty. Replicas on different file systems must answer alike.
+            .map_err(|errno| if errno == Errno::EEXIST { Errno::ENOTEMPTY } else { errno })?;
         removing.has_freed(old.parent.gfid(), &old.name);
         // Renaming one hard link onto another of the same file does nothing at all.
         let same = replaced.as_ref().is_some_and(|replaced| replaced.stat.st_ino == stat.st_ino);
