@@ -95,6 +95,13 @@ pub(crate) fn stored_view(database: &Database) -> Result<View, DatabaseError> {
 #[cfg(test)]
 mod tests {
     #[test]
+    fn a_batch_of_usual_entries_needs_one_round_trip_of_a_new_connection() {
+        const FIRST_WINDOW_BYTES: u64 = 10 * 1448;
+        const ENTRY_BYTES: u64 = 800;
+        assert!(super::config().max_payload_entries * ENTRY_BYTES <= FIRST_WINDOW_BYTES);
+    }
+
+    #[test]
     fn a_piece_of_a_snapshot_passes_a_slow_link_in_time() {
         const BITS_PER_MS: u64 = 2000;
         let config = super::config();
