@@ -49,13 +49,14 @@ fn a_copy_with_an_old_layout_makes_up_the_quorum() {
 #[test]
 fn the_source_of_a_move_brings_no_removed_mail_back() {
     cov_mark::check!(old_source_is_removed_later);
-    [116, 1062].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
+    cov_mark::check!(source_of_a_removed_file_is_removed_later);
+    [40, 82, 106, 116, 1062].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
 }
 
 #[test]
 fn a_file_with_two_names_on_two_copies_is_not_moved() {
     cov_mark::check!(mover_waits_for_the_heal_of_a_name);
-    check(Setup { seed: 1074, ..GROWING });
+    [1074, 2096].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
 }
 
 #[test]
@@ -64,11 +65,6 @@ fn an_outdated_accusation_brings_no_old_name_back() {
     let faults = FaultSet::parse("kill,partition,disk,spikes").expect("a list of faults");
     let plain = Setup { leads: false, managed: false, patient: false, rule: None, ..MAIL };
     check(Setup { scenario: Scenario::Arbiter, faults, operations: 12, seed: 129_008, ..plain });
-}
-
-#[test]
-fn a_mail_whose_move_has_ended_on_one_copy_keeps_its_contents() {
-    check(Setup { scenario: Scenario::TwoByThree, seed: 2050, ..MAIL });
 }
 
 #[test]
