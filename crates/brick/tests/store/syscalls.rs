@@ -64,6 +64,23 @@ fn child() {
     }
 }
 
+/// OpenZFS 2.1 refuses every flag of renameat2(2).
+#[test]
+fn a_tree_is_thrown_away_by_a_rename_without_flags() {
+    let Some(_brick) = Brick::new() else { return };
+    let traced = Command::new("strace")
+        .args(["-f", "-qq", "-e", "trace=/^rename"])
+        .arg(std::env::current_exe().expect("a test knows its binary"))
+        .args(["--exact", "entries::a_whole_tree_is_thrown_away_with_its_handles"])
+        .output();
+    let Some(traced) = traced.ok().filter(|output| output.status.success()) else {
+        mortar_testkit::needs::skip("no strace here");
+        return;
+    };
+    let calls = String::from_utf8_lossy(&traced.stderr);
+    assert!(calls.contains("landfill/") && !calls.contains("RENAME_"), "{calls}");
+}
+
 #[test]
 fn fops_take_no_more_system_calls_than_promised() {
     let trace = std::env::temp_dir().join(format!("mortar-strace-{}", std::process::id()));
