@@ -12,7 +12,7 @@ use crate::error::{Error, Result, cannot, if_there, required};
 use crate::rules::ids::VolumeId;
 use crate::rules::publishing::Occupant;
 
-/// The topmost mount at each path.
+/// The newest mount at each path. That is the topmost one, unless it [is covered](Self::is_covered).
 pub(crate) struct MountTable(HashMap<PathBuf, MountEntry>);
 
 struct MountEntry {
@@ -20,6 +20,10 @@ struct MountEntry {
     device: String,
     kind: String,
     source: String,
+    id: String,
+    /// The id of the mount that this one lies on.
+    parent: String,
+    is_covered: bool,
 }
 
 impl MountTable {
@@ -32,12 +36,23 @@ impl MountTable {
         let entry = |line: &[u8]| {
             let mut fields = line.split(|byte| *byte == b' ');
             let text = |field| String::from_utf8_lossy(&unescape(field)).into_owned();
-            let (device, path) = (text(fields.nth(2)?), unescape(fields.nth(1)?));
+            let (id, parent) = (text(fields.next()?), text(fields.next()?));
+            let (device, path) = (text(fields.next()?), unescape(fields.nth(1)?));
             let mut fields = fields.skip_while(|field| *field != b"-");
             let (kind, source) = (text(fields.nth(1)?), text(fields.next()?));
-            Some((OsString::from_vec(path).into(), MountEntry { device, kind, source }))
+            Some((OsString::from_vec(path).into(), MountEntry { device, kind, source, id, parent, is_covered: false }))
         };
-        Self(text.split(|byte| *byte == b'\n').filter_map(entry).collect())
+        let mut mounts = HashMap::<PathBuf, MountEntry>::new();
+        for (path, mut newer) in text.split(|byte| *byte == b'\n').filter_map(entry) {
+            newer.is_covered = mounts.get(&path).is_some_and(|older| older.parent == newer.id);
+            mounts.insert(path, newer);
+        }
+        Self(mounts)
+    }
+
+    /// Whether the mount at `path` lies beneath an older one, as in the middle of a replacement.
+    pub(crate) fn is_covered(&self, path: &Path) -> bool {
+        self.0.get(path).is_some_and(|entry| entry.is_covered)
     }
 
     /// The source of the mount of Mortar's at `path`.
@@ -74,6 +89,15 @@ pub(crate) fn mount_point(field: &'static str, text: &str) -> Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_mount_beneath_an_older_one_is_covered() {
+        let table = MountTable::parse(
+            b"7 9 0:1 / /beneath rw - fuse.mortar v rw\n9 1 0:2 / /beneath rw - fuse.mortar v rw\n\
+          3 1 0:1 / /above rw - fuse.mortar v rw\n4 3 0:2 / /above rw - fuse.mortar v rw\n",
+        );
+        assert_eq!(["/beneath", "/above", "/none"].map(|path| table.is_covered(Path::new(path))), [true, false, false]);
+    }
 
     #[test]
     fn the_topmost_mount_at_a_path_counts() {

@@ -115,6 +115,10 @@ impl Node {
         let mut published = self.publications(&table, &stage.volume_id, &id)?;
         published.retain(|note| note.stage.as_ref() == Some(&stage.path));
         let Some(first) = published.first() else { return Ok(()) };
+        // An earlier process was killed between the two steps of a replacement.
+        for note in published.iter().filter(|note| table.is_covered(&note.path)) {
+            mounted::detach(&note.path)?;
+        }
         self.revive(&table, &id, &stage.path, first)?;
         let table = MountTable::read()?;
         for note in published.iter().filter(|note| !table.is_same_mount(&note.path, &stage.path)) {
