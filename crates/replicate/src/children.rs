@@ -41,7 +41,7 @@ pub(crate) struct Children {
     pub(crate) quorum: Quorum,
     /// Children without contents.
     pub(crate) arbiters: Option<ChildSet>,
-    /// The layer's name, for the log.
+    /// The layer's name, which is also the domain of its locks.
     pub(crate) layer: String,
 }
 

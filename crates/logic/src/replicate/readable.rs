@@ -27,8 +27,8 @@ pub struct Readable {
     /// The copies that have missed no change of contents or names: as `data`, and also arbiters, which know the names as
     /// well as any other copy.
     pub informed: ChildSet,
-    /// The copies that saw the last link or unlink of a file. A copy that missed one is accused in the changelog of the directory,
-    /// not in that of the file, so until the directory is healed only the time of the change tells.
+    /// The copies that have the last change of a file, as far as that can be told without an accusation. Reads prefer them.
+    /// A missed link or unlink is recorded on the directory, and a write that GlusterFS's client has left out is recorded late.
     pub latest: ChildSet,
 }
 
@@ -71,7 +71,32 @@ pub fn interpret(reports: &SubvolMap<Option<InodeReport>>, arbiter: Option<Child
         readable.metadata = readable.metadata.minus(arbiter);
     }
     accuse_small_files(reports, &mut readable.data);
+    let behind = readable.data.minus(with_last_write(reports, readable.data));
+    // Old contents are worse than an old count of links.
+    let are_all_behind = !behind.is_empty() && latest.and(readable.data).minus(behind).is_empty();
+    readable.latest = if are_all_behind { readable.data } else { latest }.minus(behind);
     readable
+}
+
+/// Those of `unaccused` that surely have the last write. GlusterFS's client accuses an absent copy only when it gives
+/// its lock back, which it does not do while it writes without a pause. Until then, only its lock and its dirty mark
+/// show which copies it writes to.
+fn with_last_write(reports: &SubvolMap<Option<InodeReport>>, unaccused: ChildSet) -> ChildSet {
+    let file = |child| reports[child].as_ref().filter(|report: &&InodeReport| report.kind == FileType::Regular);
+    let marks = |child| file(child).map_or(0, |report| report.counters.dirty.get(Slot::Data));
+    let changed = |child| file(child).map(|report| report.changed).unwrap_or_default();
+    let marked = unaccused.filter(|child| marks(child) != 0);
+    if marked.is_empty() {
+        return unaccused;
+    }
+    let locked = marked.filter(|child| file(child).is_some_and(|report| report.locked));
+    let Some(newest) = locked.iter().map(changed).max() else {
+        // The writer is gone. The heal will choose its source in the same way.
+        return marked.with_max(marks).with_max(changed);
+    };
+    // A client that waits for the writer may hold the lock of a returned copy. Times that differ less may be those of
+    // a write that is under way.
+    locked.filter(|child| Timespec { sec: changed(child).sec.saturating_add(1), ..changed(child) } > newest)
 }
 
 /// Where the copies of a file disagree about the number of its names: those that changed last. Otherwise all.
@@ -199,6 +224,23 @@ mod tests {
         assert_eq!(latest([(2, 9), (1, 7)]), ChildSet::from_iter([true, false]));
         assert_eq!(latest([(1, 9), (0, 9)]), ChildSet::from_iter([false, true]), "written after its removal");
         assert!(latest([(2, 7), (2, 9)]) == ChildSet::all(2), "a chmod is in the changelog of the file");
+    }
+
+    #[test]
+    fn a_copy_that_a_writer_has_left_out_is_not_the_latest() {
+        let copy = |(dirty, locked, ms): (u32, bool, u32)| {
+            let mut copy = report(4, &[]).unwrap();
+            copy.counters.dirty = Changelog::in_slot(Slot::Data, dirty);
+            Some(InodeReport { locked, changed: Timespec::new((ms / 1000).into(), ms % 1000 * 1_000_000), ..copy })
+        };
+        let latest = |of: [(u32, bool, u32); 2]| interpret(&SubvolMap::from(of.map(copy).to_vec()), None).latest;
+        let (second, both) = (ChildSet::only(SubvolId(1)), ChildSet::all(2));
+        assert_eq!(latest([(1, false, 900), (1, true, 900)]), second, "it went away under the writer's lock");
+        assert_eq!(latest([(0, false, 900), (1, true, 900)]), second, "it was away when the writer began");
+        assert_eq!(latest([(1, true, 900), (1, true, 1900)]), second, "a healer has its lock");
+        assert_eq!(latest([(1, false, 900), (1, false, 901)]), second, "the writer has died");
+        assert_eq!(latest([(1, true, 900), (1, true, 1100)]), both, "a write is under way");
+        assert_eq!(latest([(0, false, 900), (0, true, 5000)]), both, "nobody has written");
     }
 
     #[test]

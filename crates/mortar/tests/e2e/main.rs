@@ -24,6 +24,7 @@ mod interop;
 mod journey;
 mod kill_rounds;
 mod last_copy;
+mod late_accusation;
 mod ledger;
 mod looking;
 mod lost_lock;

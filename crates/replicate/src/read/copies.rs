@@ -260,7 +260,7 @@ impl Copies {
     pub(crate) fn ask(&self, xdata: &mut Dict, named: bool) {
         xdata.remove(keys::GFID_REQ);
         self.changelogs.keys.request(xdata);
-        xdata.set(keys::INODELK_COUNT, Value::Uint(0));
+        xdata.set(keys::INODELK_DOM_COUNT, Value::str(self.children.layer.clone()));
         if named {
             xdata.set(keys::PARENT_ENTRYLK, Value::Uint(0));
         }

@@ -56,7 +56,7 @@ impl Reader {
         read_child::choose(&policy, readable, &gfid, ctx.pid.0, is_dir, &self.children.load())
     }
 
-    /// Like [`Self::choose`], but takes a copy that missed a link or an unlink only if no other is left.
+    /// Like [`Self::choose`], but takes a copy that may lack the last change only if no other is left.
     pub(crate) fn choose_latest(
         &self,
         readable: ChildSet,
@@ -171,7 +171,7 @@ impl Reader {
                         Some(Err(failure)) => return Err(failure),
                         None => return short.ok_or(last),
                     },
-                    // Skip copies that have missed a name: their stale reply could arrive first.
+                    // Skip copies that may lack the last change: their stale reply could arrive first.
                     () = &mut late, if hurries && !late.is_elapsed() => {
                         next = self.choose(untried.and(known.readable.latest), gfid, ctx, known.kind);
                     }
