@@ -46,9 +46,10 @@ pub fn by_directory_above(reports: &SubvolMap<PresenceReport>, above: &SubvolMap
     Some(unaccused(above, if have_seen_it_go { lacking } else { having }))
 }
 
-/// The copies that lack an object and are accused on it: they have missed that it was made.
+/// The copies that lack an object and are accused on it: they have missed that it was made. An accusation of contents
+/// alone does not count: a write to an open file on a copy that has missed its removal leaves one, too.
 pub fn missed_birth(reports: &SubvolMap<PresenceReport>) -> ChildSet {
-    let is_accused = |id| [Slot::Data, Slot::Metadata, Slot::Entry].iter().any(|slot| is_accused(reports, id, *slot));
+    let is_accused = |id| [Slot::Metadata, Slot::Entry].iter().any(|slot| is_accused(reports, id, *slot));
     absent(reports).filter(is_accused)
 }
 
@@ -165,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_copy_that_lacks_something_has_missed_it_if_it_is_accused_on_it_or_above_it() {
-        let new = present(&[(1, Slot::Data)]);
+        let new = present(&[(1, Slot::Metadata), (2, Slot::Data)]);
         assert_eq!(missed_birth(&vec![new, PresenceReport::Absent, PresenceReport::Absent].into()), set(&[0, 1, 0]));
         let reports = vec![present(&[]), PresenceReport::Absent, PresenceReport::Absent].into();
         let check = |first: PresenceReport, is_parent| {
