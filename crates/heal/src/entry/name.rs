@@ -5,7 +5,7 @@ use mortar_logic::heal::Resolve;
 use mortar_logic::heal::data::Copy;
 use mortar_logic::heal::entry::EntryDecision;
 use mortar_logic::heal::name::{Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, settle, settle_undone};
-use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap};
 
 use crate::Error;
 use crate::entry::batch::SiblingInodes;
@@ -129,9 +129,11 @@ impl NameHeal<'_> {
             }
             for holder in removal.delete.iter() {
                 let Some(named) = found.inodes[holder].map(|inode| inode.stat) else { continue };
-                // Then the last change may be a rename to this name, which `child` has missed or forgotten.
+                // Then the last change may be a rename to this name, which `child` has missed or forgotten. With a
+                // further name, `holder` has the time of the heal that has linked it.
+                let may_lack_rename = |there: Iatt| there.ctime < named.ctime && there.nlink >= named.nlink;
                 if has_changed(session, holder, self.dir, self.name).await?
-                    && session.exists(child, named.gfid).await?.is_some_and(|there| there.ctime < named.ctime)
+                    && session.exists(child, named.gfid).await?.is_some_and(may_lack_rename)
                 {
                     return Ok(None);
                 }

@@ -73,3 +73,10 @@ fn removed_mail_stays_away_when_each_copy_in_turn_has_missed_changes() {
     let faults = FaultSet::parse("kill,partition,lost-reply,power-cut").expect("a list of faults");
     [1110, 2178, 2192].into_iter().for_each(|seed| check(Setup { faults, seed, ..MAIL }));
 }
+
+#[test]
+fn a_mail_that_a_heal_has_linked_does_not_get_its_old_name_back() {
+    cov_mark::check!(indexes_prove_a_removal);
+    let faults = FaultSet::parse("kill,partition,lost-reply,power-cut").expect("a list of faults");
+    check(Setup { faults, seed: 2162, ..MAIL });
+}
