@@ -47,6 +47,8 @@ pub struct ServerOptions {
     /// `features.read-only`, `features.worm`: what ordinary callers may not change.
     pub protection: Protection,
     pub squash: Squash,
+    /// The highest number among the volume's bricks, for mounts that reach no daemon.
+    pub newest_brick: Option<u32>,
     /// `server.manage-gids`: the brick looks up its callers' groups and caches the answer for this long
     /// (`server.gid-timeout`).
     pub manage_gids: Option<Duration>,
@@ -162,6 +164,7 @@ fn server_options(volfile: &Volfile, layer: &Layer<'_>, brick: &str) -> Result<S
         dynamic_auth: layer.switch("dynamic-auth", true)?,
         protection,
         squash: squash(layer)?,
+        newest_brick: layer.parsed("newest-brick", "a number")?,
         manage_gids: layer.switch("manage-gids", false)?.then_some(gid_timeout),
         outstanding_max: (outstanding > 0).then_some(outstanding),
         keepalive_idle: layer.seconds("transport.socket.keepalive-time", Duration::from_secs(20))?,

@@ -35,11 +35,13 @@ mod state;
 mod steps;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_types::{Context, Effect, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use tokio::time::Instant;
 
 use crate::dispatch::Dispatch;
 use crate::namespace::directory::Directories;
@@ -52,6 +54,9 @@ use crate::steps::lock::Locker;
 pub use admin::Located;
 pub use options::{Options, OptionsError};
 pub use state::fds::FDS_END;
+
+/// A mount that is not absent takes up new subvolumes within this time.
+pub const OTHERS_FOLLOW_WITHIN: Duration = Duration::from_millis(1500);
 
 /// The distribute layer.
 pub struct Distribute {
@@ -87,8 +92,17 @@ impl Distribute {
         Arc::new(Self { name, members, memories, directories, events, dispatch, runtime })
     }
 
-    /// Takes over the removals that a layer which this one replaces has not completed.
+    /// Takes over from the layer that this one replaces: the removals that it has not completed, and which subvolumes
+    /// are new. Nothing is put on those for [`OTHERS_FOLLOW_WITHIN`].
     pub fn inherit(&self, before: &Self) {
+        let old = before.members.set();
+        for (id, subvol) in self.members.set().iter() {
+            let added = || Some(Instant::now() + OTHERS_FOLLOW_WITHIN);
+            let until = if id.0 < old.len() { old.get(id).new_until.get().copied() } else { added() };
+            if let Some(until) = until {
+                subvol.new_until.get_or_init(|| until);
+            }
+        }
         self.dispatch.removals.old_sources.inherit(&before.dispatch.removals.old_sources);
     }
 

@@ -105,6 +105,8 @@ pub const RECEIPT: &str = "mortar.receipt";
 /// IPC's `op` that asks about the [`RECEIPT`] of a change that was first sent [`AGE_MS`] ago. [`ANSWERS`] holds a byte.
 pub const IPC_RECEIPT: i32 = 0x6d6f_000a;
 pub const AGE_MS: &str = "mortar.age-ms";
+/// IPC's `op` that asks for the highest number among the volume's bricks. [`ANSWERS`] holds four bytes, big-endian.
+pub const IPC_NEWEST_BRICK: i32 = 0x6d6f_000b;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mortar_api::rebalance::Mode;
 use mortar_logic::pool::version::NEWEST;
-use mortar_logic::pool::{Brick, Member, PoolConfig, Task, TaskMode, Volume, VolumeLayout, VolumeState};
+use mortar_logic::pool::{Brick, Member, PoolConfig, Task, TaskMode, Volume, VolumeLayout, VolumeState, brick_number};
 use mortar_pool::{PEER_PORT, PORT};
 use uuid::Uuid;
 
@@ -188,7 +188,7 @@ pub(super) fn volume(files: &Files, name: &str, node: Uuid, peers: &[SitePeer]) 
         let file: String = info.required(&format!("brick-{index}"))?;
         let lines = Lines::of(files, &format!("vols/{name}/bricks/{file}"))?;
         let brick = brick(&lines, layout, index, peers)?;
-        let number = brick.brick_id.rsplit_once("-client-").and_then(|(_, number)| number.parse::<u32>().ok());
+        let number = brick_number(&brick.brick_id);
         let number = number.filter(|_| bricks.iter().all(|other: &Brick| other.brick_id != brick.brick_id));
         next_brick = next_brick.max(number.ok_or_else(|| lines.bad("brick-id"))?.saturating_add(1));
         if let Some(port) = lines.optional("listen-port")?.filter(|port| *port != 0 && brick.node == node) {

@@ -13,7 +13,7 @@ use mortar_logic::protection::Protection;
 use mortar_observe::metrics::Operations;
 use mortar_rpc::Procedure;
 use mortar_rpc::server::{Connection, IncomingCall, Peer, Program, Response, Room, Session};
-use mortar_types::fop::{AckReply, DictReply, Getxattr, Release, Releasedir};
+use mortar_types::fop::{AckReply, DictReply, Getxattr, Ipc, Release, Releasedir};
 use mortar_types::{
     Belief, ClientId, Context, Dict, Errno, Fd, FopKind, Gfid, Outcome, Pid, Reply, Request, Upcall, UpcallSink, Value,
     keys,
@@ -369,6 +369,10 @@ impl ClientSession {
             && name == keys::APPLICATION_IDLE
         {
             return Ok(self.application_idle());
+        }
+        if let Request::Ipc(Ipc { op: keys::IPC_NEWEST_BRICK, .. }) = request {
+            let newest = self.brick.options().newest_brick;
+            return Ok(AckReply::with_answers(newest.into_iter().flat_map(u32::to_be_bytes)).into());
         }
         let anonymous = match self.enter_fds(&mut request) {
             Ok(anonymous) => anonymous,

@@ -31,6 +31,7 @@ pub(crate) static EVENTS: &[Event] = {
         row("cut-one-way", Server, &[], network::one_way, "A server can only send, or only receive"),
         row("cut-one-path", Server, &[], network::one_path, "One client cannot reach one server"),
         row("cut-client", ClientLink, &[], network::client, "A client is cut off"),
+        row("cut-daemons", ClientLink, &[], network::daemons, "A client reaches the bricks, but no daemon"),
         row("cut-all", Network, &[], network::all, "The switch restarts"),
         row("pause-server", Server, &[], pauses::server, "All processes of a server stand still"),
         row("pause-healer", Nothing, &[NeedsReplicas], pauses::healer, "A healer stands still"),

@@ -27,12 +27,21 @@ pub(super) fn client(stage: &Stage) -> Result<()> {
     cut(stage, |from, to| from == stage.aim.client || to == stage.aim.client)
 }
 
+pub(super) fn daemons(stage: &Stage) -> Result<()> {
+    cut_packets(stage, "tcp sport 24007", |_, to| to == stage.aim.client)
+}
+
 pub(super) fn all(stage: &Stage) -> Result<()> {
     cut(stage, |_, _| true)
 }
 
 /// Drops the packets for which `is_cut` holds, given the names of their sender and their receiver.
 fn cut(stage: &Stage, is_cut: impl Fn(&str, &str) -> bool) -> Result<()> {
+    cut_packets(stage, "", is_cut)
+}
+
+/// As [`cut`], for the packets that match the expression `packets` of nftables.
+fn cut_packets(stage: &Stage, packets: &str, is_cut: impl Fn(&str, &str) -> bool) -> Result<()> {
     let cluster = stage.cluster;
     let clients = cluster.setup.clients().into_iter().map(|client| cluster.host(client));
     let hosts: Vec<&Host> = cluster.servers().map(|server| cluster.server(server)).chain(clients).collect();
@@ -43,7 +52,7 @@ fn cut(stage: &Stage, is_cut: impl Fn(&str, &str) -> bool) -> Result<()> {
         let senders = hosts.iter().filter(|from| from.name() != to.name() && is_cut(from.name(), to.name()));
         let senders = senders.map(|from| from.address().to_string()).collect::<Vec<_>>().join(", ");
         if !senders.is_empty() {
-            let rule = format!("type filter hook input priority 0; ip saddr {{ {senders} }} drop;");
+            let rule = format!("type filter hook input priority 0; ip saddr {{ {senders} }} {packets} drop;");
             cuts.push((to, format!("nft '{table} {{ chain arrivals {{ {rule} }}; }}'")));
             mends.push((to, format!("nft 'add {table}; delete {table}'")));
         }

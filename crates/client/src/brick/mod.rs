@@ -82,9 +82,14 @@ impl BrickClient {
         self.shared.options.load().ping_timeout
     }
 
+    /// How long a request waits for a silent brick if there is no other copy.
+    pub fn patience(&self) -> Duration {
+        self.shared.options.load().patience
+    }
+
     /// Whether a request that has lacked a brick for `waited` should go on waiting for this one.
     pub fn is_awaited(&self, waited: Duration) -> bool {
-        let patience = self.shared.options.load().patience;
+        let patience = self.patience();
         // Calls fail a moment before the end of their connection is noted.
         let is_ending = self.shared.link.load().as_ref().is_some_and(|link| link.connection.is_closed());
         let is_absent =

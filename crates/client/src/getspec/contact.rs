@@ -20,7 +20,11 @@ struct LastAnswer {
 
 impl LastAnswer {
     fn lapses(&self) -> u64 {
-        self.lapses_before + u64::from(self.asked.elapsed() > LAPSES_AFTER)
+        self.lapses_before + u64::from(self.has_lapsed())
+    }
+
+    fn has_lapsed(&self) -> bool {
+        self.asked.elapsed() > LAPSES_AFTER
     }
 }
 
@@ -34,6 +38,11 @@ impl Contact {
     /// How often no server has answered for too long. Includes a lapse that still lasts.
     pub fn lapses(&self) -> u64 {
         self.0.lock().lapses()
+    }
+
+    /// Whether a lapse still lasts.
+    pub fn has_lapsed(&self) -> bool {
+        self.0.lock().has_lapsed()
     }
 
     /// Notes the answer to a request that was sent at `asked`. Earlier announcements have arrived before it.

@@ -334,7 +334,7 @@ impl NewFiles {
 
 async fn roomiest(dir: &Dir, hashed: SubvolId) -> SubvolId {
     let set = &dir.set;
-    let candidate = |id: SubvolId| set.get(id).is_up() && !set.is_decommissioned(id);
+    let candidate = |id: SubvolId| set.takes_files(id);
     let usages = set.each(candidate, |_, subvol| async move { subvol.usage().await }).await;
     space::choose(hashed, &usages.map(|_, usage| usage.flatten()), &set.options.limits)
 }

@@ -201,7 +201,7 @@ pub(crate) async fn members(set: &Subvols) -> SubvolMap<LayoutCandidate> {
         LayoutCandidate {
             name: subvol.name.clone(),
             size_mib: usage.map_or(0, |usage| usage.size_mib()),
-            usable: subvol.is_up() && !set.is_decommissioned(id),
+            usable: set.takes_files(id),
             full: usage.is_some_and(|usage| usage.is_full(&set.options.limits)),
         }
     })

@@ -66,10 +66,14 @@ impl Dir {
 
     /// Whether the directory must be read again because its layout is incomplete. A replica set without quorum answers
     /// nothing, and sends no upcall when it has a quorum again. A layout with a hole may have been read while another
-    /// client wrote it.
+    /// client wrote it. A subvolume that was new gets the directory now.
     pub(crate) fn is_overdue(&self) -> bool {
         let found = self.layout.anomalies();
-        if found.is_certain() { found.is_torn() } else { self.read_at.elapsed() > UNCERTAIN_FOR }
+        if !found.is_certain() {
+            return self.read_at.elapsed() > UNCERTAIN_FOR;
+        }
+        let was_new = |subvol: &Subvol| subvol.new_until.get().is_some_and(|until| self.read_at < *until);
+        found.is_torn() || found.missing > 0 && self.set.iter().any(|(_, subvol)| was_new(subvol) && !subvol.is_new())
     }
 
     /// The hashed subvolume of a name. `None` if the known parts of the layout do not cover its hash.

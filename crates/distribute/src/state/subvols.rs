@@ -1,8 +1,8 @@
 //! A set of subvolumes: which are up, how full they are, and how to send requests to several concurrently.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join_all};
@@ -24,12 +24,20 @@ pub(crate) struct Subvol {
     up: AtomicBool,
     /// The subvolume's last STATFS reply, and its time.
     space: Mutex<Option<(Instant, Statvfs)>>,
+    /// If it was added under this mount: until when other mounts may not know it.
+    pub(crate) new_until: OnceLock<Instant>,
 }
 
 impl Subvol {
     pub(crate) fn new(fops: Arc<dyn Fops>) -> Arc<Self> {
         let up = AtomicBool::new(fops.is_up());
-        Arc::new(Self { name: fops.name().to_owned(), up, space: Mutex::new(None), fops })
+        Arc::new(Self { name: fops.name().to_owned(), up, space: Mutex::new(None), new_until: OnceLock::new(), fops })
+    }
+
+    /// Whether other mounts may not know the subvolume yet. They would miss a name on it, and leave a directory there
+    /// when they remove it.
+    pub(crate) fn is_new(&self) -> bool {
+        self.new_until.get().is_some_and(|until| Instant::now() < *until)
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -124,6 +132,11 @@ impl Subvols {
 
     pub(crate) fn is_decommissioned(&self, id: SubvolId) -> bool {
         self.options.decommissioned.contains(&self.all[id].name)
+    }
+
+    /// Whether new files and parts of layouts may go to the subvolume.
+    pub(crate) fn takes_files(&self, id: SubvolId) -> bool {
+        self.get(id).is_up() && !self.is_decommissioned(id) && !self.get(id).is_new()
     }
 
     pub(crate) fn any_up(&self) -> bool {

@@ -42,7 +42,7 @@ pub use command::{Applied, Command};
 pub use refusal::{Refusal, RefusalKind};
 pub use v1::{
     Brick, Exchange, Member, NewBrick, NewVolume, NodePart, PoolConfig, Task, TaskMode, TaskState, Volume,
-    VolumeLayout, VolumeState,
+    VolumeLayout, VolumeState, brick_number,
 };
 
 #[cfg(test)]

@@ -204,6 +204,11 @@ pub struct Brick {
     pub reset: bool,
 }
 
+/// The `K` of a brick's id `VOL-client-K`. A brick that is added gets a higher one than any brick before it.
+pub fn brick_number(brick_id: &str) -> Option<u32> {
+    brick_id.rsplit_once("-client-")?.1.parse().ok()
+}
+
 /// A job that moves files between subvolumes, in parts: one for each node with bricks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {

@@ -2,6 +2,7 @@
 
 pub(crate) mod job;
 mod kills;
+mod no_daemon;
 mod old_client;
 mod open_files;
 mod taken_over;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mortar_api::status::Mount;
-use mortar_client::ConnectError;
 use mortar_client::getspec::{self, GetspecError, VolfileServer};
+use mortar_client::{BrickClient, ConnectError};
 use mortar_rpc::Endpoint;
 use mortar_sys::daemon::{Side, fork};
 use mortar_types::fop::Lookup;
@@ -268,8 +268,11 @@ async fn serve_until_unmounted(options: &Options, mut ready: Ready) -> Result<()
 fn goes_on_waiting(switch: &Arc<Switch>, is_hard: bool) -> impl Fn(&Context, Duration) -> bool + use<> {
     let switch = Arc::clone(switch);
     move |ctx, waited| {
+        let lacks_volfile = switch.is_outdated();
+        let is_awaited =
+            |brick: &Arc<BrickClient>| brick.is_awaited(waited) || lacks_volfile && waited < brick.patience();
         ctx.pid != Pid::default()
-            && (is_hard || switch.graph().bricks().iter().any(|brick| brick.is_awaited(waited)))
+            && (is_hard || switch.graph().bricks().iter().any(is_awaited))
             && !ctx.thread.is_some_and(signals::is_killed)
     }
 }

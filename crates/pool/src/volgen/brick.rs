@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortar_logic::pool::{Volume, VolumeLayout};
+use mortar_logic::pool::{Volume, VolumeLayout, brick_number};
 
 use super::client::io_stats_options;
 use super::graph::{Graph, Values};
@@ -99,6 +99,10 @@ fn server(graph: &mut Graph, volume: &Volume, path: &str, values: &Values<'_>) {
     server.set(format!("auth.login.{path}.allow"), volume.username.to_string());
     server.set(format!("auth.login.{}.password", volume.username), volume.password.to_string());
     server.set("auth-path", path);
+    if let Some(newest) = volume.bricks.iter().filter_map(|brick| brick_number(&brick.brick_id)).max() {
+        // Only Mortar's bricks know this option.
+        server.set("newest-brick", newest.to_string());
+    }
     if let Some(users) = values.get("auth.ssl-allow") {
         server.set(format!("auth.login.{path}.ssl-allow"), users);
     }

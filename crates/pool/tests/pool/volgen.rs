@@ -89,7 +89,9 @@ fn brick_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: 
     let written = volgen::brick(&volume(volume_name, layout, bricks, &golden), index, around).expect("is there");
     let own = "    option changed-directories on\n";
     assert_eq!(written.contains(own), matches!(layout, VolumeLayout::Replicate { .. }), "{written}");
-    same(&written.replace(own, ""), &golden);
+    let newest = format!("    option newest-brick {}\n", bricks.len() - 1);
+    assert!(written.contains(&newest), "{written}");
+    same(&written.replace(own, "").replace(&newest, ""), &golden);
 }
 
 fn shd_is_golden(name: &str, volume_name: &str, layout: VolumeLayout, bricks: &[&str]) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use mortar_distribute::Distribute;
 use mortar_types::fop::{Open, Release};
 use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, UpcallSink, keys};
 use parking_lot::Mutex;
@@ -27,7 +28,7 @@ pub(super) struct Mount {
 
 struct Graph {
     config: Config,
-    layer: Arc<dyn Fops>,
+    layer: Arc<Distribute>,
 }
 
 #[derive(Default)]
@@ -56,7 +57,9 @@ impl Mount {
     pub(super) async fn take(&self, config: Config) {
         let mut graph = self.graph.write().await;
         if graph.config != config {
-            *graph = Arc::new(Graph { layer: self.world.layer(&config, &self.connections), config });
+            let layer = self.world.layer(&config, &self.connections);
+            layer.inherit(&graph.layer);
+            *graph = Arc::new(Graph { layer, config });
         }
     }
 
@@ -128,12 +131,13 @@ impl Mount {
         let file = self.files.lock().open.get(&fd.0).cloned().ok_or(Errno::EBADF)?;
         let Some(flags) = file.flags.filter(|_| !Arc::ptr_eq(&file.graph, graph)) else { return Ok(file) };
         let open = Open { gfid: file.gfid, flags: flags & !CREATING_FLAGS, xdata: None };
-        let now = File { fd: graph.layer.fop(ctx, open).await?.fd, graph: Arc::clone(graph), ..file };
+        let layer: &dyn Fops = &*graph.layer;
+        let now = File { fd: layer.fop(ctx, open).await?.fd, graph: Arc::clone(graph), ..file };
         let old = self.files.lock().open.insert(fd.0, now.clone());
         if let Some(old) = old {
             let release = Release { gfid: old.gfid, fd: old.fd, xdata: None };
             // The result of the release does not matter.
-            drop(old.graph.layer.fop(ctx, release).await);
+            drop(old.graph.layer.call(ctx, release.into()).await);
         }
         Ok(now)
     }

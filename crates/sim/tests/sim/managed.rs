@@ -98,3 +98,15 @@ fn a_mover_that_has_lost_one_lock_does_not_wait_for_a_writer_that_waits_for_it()
     check(Setup { operations: 15, ..with(Rule::Locks) }, [130_005]);
     check(Setup { operations: 15, ..with(Rule::Grows) }, [101_001]);
 }
+
+#[test]
+fn a_directory_that_a_late_mount_removes_does_not_stay_on_new_bricks() {
+    cov_mark::check!(directory_stays_off_a_new_subvolume);
+    check(GROWING, [105_012, 107_018]);
+}
+
+#[test]
+fn a_write_to_a_copy_that_has_missed_the_removal_keeps_no_pieces() {
+    cov_mark::check!(attributes_change_on_a_file_that_a_copy_lacks);
+    check(Setup { scenario: Scenario::Witness, sharded: true, operations: 12, ..GROWING }, [122_029]);
+}

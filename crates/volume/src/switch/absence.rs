@@ -1,21 +1,34 @@
 //! A mount that was cut off or stood still may have missed a new volfile, and a rebalance may have followed. With the old
 //! graph it would not find the files that have moved, and create them anew. So its requests wait for the newest volfile.
+//! While no server gives one, the bricks say whether the volume has grown, and requests fail if it has.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_client::getspec::Contact;
+use mortar_distribute::OTHERS_FOLLOW_WITHIN;
 use mortar_logic::distribute::linkto;
-use mortar_types::fop::LockType;
+use mortar_logic::pool::brick_number;
+use mortar_types::fop::{Ipc, LockType};
 use mortar_types::{Context, Errno, Fops as _, Outcome, Reply, Request, keys};
 use mortar_wire::volfile::Volfile;
 use tokio::time::Instant;
 
 use super::Switch;
 
-/// If no volfile has come in this time, the mount goes on with the one that it has.
+/// If no volfile has come in this time, the mount asks the bricks whether its own still serves.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(8);
+
+/// How long the bricks' answer holds. Like the lease of a volfile, it ends before other hosts use new bricks.
+const BRICKS_ANSWER_HOLDS: Duration = Duration::from_secs(1);
+
+/// What the bricks have said while no volfile came.
+#[derive(Clone, Copy)]
+pub(super) struct BricksAnswer {
+    asked: Instant,
+    newest_brick: Option<u32>,
+}
 
 #[derive(Default)]
 pub(super) struct Absences {
@@ -27,6 +40,8 @@ pub(super) struct Absences {
     caught_up: AtomicU64,
     /// No volfile came then.
     has_failed: AtomicBool,
+    /// Dropped with the graph that it was about.
+    pub(super) bricks_answer: parking_lot::Mutex<Option<BricksAnswer>>,
     /// When this mount has last taken up new subvolumes.
     pub(super) grown_at: parking_lot::Mutex<Option<Instant>>,
     /// Held by the request that fetches the volfile for all.
@@ -52,9 +67,6 @@ impl Absences {
     }
 }
 
-/// A mount that is not absent takes up new subvolumes within this time.
-const OTHERS_FOLLOW_WITHIN: Duration = Duration::from_millis(1500);
-
 /// The longest wait for the bricks of new subvolumes. The old graph serves meanwhile.
 pub(super) const NEW_SUBVOLUMES_WITHIN: Duration = Duration::from_millis(750);
 
@@ -66,11 +78,56 @@ pub(super) fn has_grown(before: &Volfile, after: &Volfile) -> bool {
 }
 
 impl Switch {
-    pub(super) fn must_catch_up(&self, request: &Request) -> bool {
-        self.core.absences.latest().is_some() && !is_urgent(request) && self.is_up()
+    /// Waits until the graph may serve the request.
+    ///
+    /// # Errors
+    /// ENOTCONN: see [`Self::is_outdated`].
+    pub(super) async fn be_current(&self, request: &Request) -> Outcome<()> {
+        let absences = &self.core.absences;
+        if absences.latest().is_some() && !is_urgent(request) && self.is_up() {
+            Box::pin(self.catch_up()).await;
+        }
+        let is_alone = || absences.contact.get().is_some_and(|contact| contact.has_lapsed()) || self.is_outdated();
+        if absences.has_failed.load(Ordering::Acquire) && !is_urgent(request) && is_alone() {
+            return Box::pin(self.ask_bricks()).await;
+        }
+        Ok(())
     }
 
-    pub(super) async fn catch_up(&self) {
+    /// Whether the volume has bricks that this mount does not know, and no server gives it the volfile with them.
+    pub fn is_outdated(&self) -> bool {
+        let Some(answer) = *self.core.absences.bricks_answer.lock() else { return false };
+        let graph = self.graph();
+        let known = graph.volfile().volumes.iter().filter_map(|section| brick_number(&section.name)).max();
+        known.is_some() && answer.newest_brick > known
+    }
+
+    /// Has the bricks stand in for a volfile server that is away.
+    async fn ask_bricks(&self) -> Outcome<()> {
+        let absences = &self.core.absences;
+        let _one = absences.catching_up.lock().await;
+        let was_outdated = self.is_outdated();
+        if absences.bricks_answer.lock().is_none_or(|answer| answer.asked.elapsed() >= BRICKS_ANSWER_HOLDS) {
+            let (asked, question) = (Instant::now(), Ipc { op: keys::IPC_NEWEST_BRICK, xdata: None });
+            let newest_brick = match self.core.top().fop(&Context::default(), question).await {
+                Ok(reply) => reply.answers().as_chunks().0.iter().map(|number| u32::from_be_bytes(*number)).max(),
+                // The request must not go to a brick that returns before it was asked.
+                Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
+                // GlusterFS's bricks and older ones of Mortar do not know the question.
+                Err(_) => None,
+            };
+            *absences.bricks_answer.lock() = Some(BricksAnswer { asked, newest_brick });
+        }
+        if !self.is_outdated() {
+            return Ok(());
+        }
+        if !was_outdated {
+            tracing::error!("the volume has new bricks, and no daemon gives its volfile; calls wait until one does");
+        }
+        Err(Errno::ENOTCONN.into())
+    }
+
+    async fn catch_up(&self) {
         let absences = &self.core.absences;
         let _one = absences.catching_up.lock().await;
         let Some(number) = absences.latest() else { return };

@@ -102,9 +102,7 @@ impl Switch {
 #[async_trait]
 impl Fops for Switch {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        if self.must_catch_up(&request) {
-            Box::pin(self.catch_up()).await;
-        }
+        self.be_current(&request).await?;
         match request {
             Request::Lk(lk) if lk.cmd == LockCmd::SetWait && lk.kind != LockType::Unlock => {
                 self.core.wait_for_lock(ctx, lk).await

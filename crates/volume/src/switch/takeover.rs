@@ -84,6 +84,7 @@ impl Switch {
             *core.absences.grown_at.lock() = Some(tokio::time::Instant::now());
         }
         core.graph.store(Arc::new(after));
+        *core.absences.bricks_answer.lock() = None;
         core.tell(Upcall::BricksChanged);
         drop(closed);
         match (before.top.is_up(), self.is_up()) {

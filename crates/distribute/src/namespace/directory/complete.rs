@@ -178,7 +178,14 @@ impl Directories {
         let replies = look_everywhere(root, set, &lookup, None).await;
         // The name is gone or leads to another directory, so there is nothing to make.
         let Some(view) = View::new(replies, Some(hashed)).filter(|view| view.gfid == gfid) else { return Ok(None) };
-        let missing = |id: SubvolId| matches!(view.layout.slots()[id], LayoutSlot::Missing);
+        // A subvolume with a range of the parent is known to all mounts, however late this one has learned of it.
+        let waits = set.ids().filter(|id| set.get(*id).is_new() && dir.layout.part(*id).is_none_or(Part::is_empty));
+        let waits: Vec<SubvolId> = waits.collect();
+        let missing = |id: SubvolId| matches!(view.layout.slots()[id], LayoutSlot::Missing) && !waits.contains(&id);
+        if !waits.is_empty() && !set.ids().any(missing) {
+            cov_mark::hit!(directory_stays_off_a_new_subvolume);
+            return Ok(Some(view));
+        }
         let elsewhere = set.each(missing, |_, subvol| async move { place_on(root, &subvol, gfid).await }).await;
         let elsewhere = elsewhere.map(|_, place| place.clone().flatten());
         if let Some((parent, name)) = &elsewhere[hashed]
