@@ -10,7 +10,7 @@ use crate::all_children::pathinfo_key;
 use crate::change::attributes::AttributeChanges;
 use crate::change::confirm::confirm;
 use crate::change::data::DataChanges;
-use crate::change::led::Leads;
+use crate::change::led::{Caller, Leads};
 use crate::change::names::NameChanges;
 use crate::change::open::Opens;
 use crate::change::syncs::Syncs;
@@ -164,9 +164,7 @@ impl Dispatch {
     }
 
     /// Requests that must be finished once begun.
-    ///
-    /// `abandoned`: the caller has stopped waiting.
-    pub(crate) async fn change(&self, ctx: &Context, request: Request, abandoned: &AtomicBool) -> Outcome<Reply> {
+    pub(crate) async fn change(&self, ctx: &Context, request: Request, caller: &Caller) -> Outcome<Reply> {
         match request {
             Request::Create(_)
             | Request::Mknod(_)
@@ -175,15 +173,15 @@ impl Dispatch {
             | Request::Link(_)
             | Request::Unlink(_)
             | Request::Rmdir(_)
-            | Request::Rename(_) => self.names.call(ctx, request, abandoned).await,
+            | Request::Rename(_) => self.names.call(ctx, request, caller).await,
             Request::Lookup(request) => Box::pin(confirm(&self.lookups, &self.names, ctx, request)).await,
-            Request::Write(ref r) => self.syncs().write(ctx, (r.gfid, r.fd), request).await,
+            Request::Write(ref r) => self.syncs().write(ctx, (r.gfid, r.fd), request, caller).await,
             Request::Truncate(_)
             | Request::Ftruncate(_)
             | Request::Fallocate(_)
             | Request::Discard(_)
             | Request::Zerofill(_)
-            | Request::CopyFileRange(_) => self.data.call(ctx, request).await,
+            | Request::CopyFileRange(_) => self.data.call(ctx, request, caller).await,
             Request::Fsync(request) => self.syncs().fsync(ctx, request).await,
             Request::Fsyncdir(request) => self.syncs().fsyncdir(ctx, request).await,
             Request::Setxattr(ref r) => {

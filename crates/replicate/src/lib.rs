@@ -55,7 +55,7 @@ use mortar_types::{Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Out
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use change::led::RepeatId;
+use change::led::{Caller, RepeatId};
 use change::unsynced::Unsynced;
 use changelogs::Changelogs;
 use children::Children;
@@ -211,15 +211,16 @@ impl Replicate {
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
         if is_change(ctx, &request) {
+            let since = Instant::now();
             for _ in 1..FENCED_MAX {
-                match self.change(ctx, request.clone()).await {
+                match self.change(ctx, request.clone(), since).await {
                     // No copy made this attempt: all bricks fenced this client while it was silent, and gave its locks to
                     // others. Retry.
                     Err(failure) if failure.errno == Belief::FENCED => RepeatId::carry_over(failure, &mut request),
                     outcome => return outcome,
                 }
             }
-            return self.change(ctx, request).await;
+            return self.change(ctx, request, since).await;
         }
         if let Request::Lk(request) = request {
             let abandoned = Arc::new(AtomicBool::new(false));
@@ -231,12 +232,12 @@ impl Replicate {
         self.dispatch.observe(ctx, request).await
     }
 
-    async fn change(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    async fn change(&self, ctx: &Context, request: Request, since: Instant) -> Outcome<Reply> {
         // A change that has begun must be judged and recorded even when its caller is gone.
         let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
-        let abandoned = Arc::new(AtomicBool::new(false));
-        let _guard = SetOnDrop(Arc::clone(&abandoned));
-        Unbroken::new(&self.runtime, async move { dispatch.change(&ctx, request, &abandoned).await }).await
+        let caller = Caller::waiting_since(since);
+        let _guard = SetOnDrop(Arc::clone(&caller.is_gone));
+        Unbroken::new(&self.runtime, async move { dispatch.change(&ctx, request, &caller).await }).await
     }
 }
 

@@ -13,7 +13,7 @@ use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
 
-use super::led::{Leads, RepeatId, stay_if_shared};
+use super::led::{Caller, Leads, RepeatId, stay_if_shared};
 use super::unsynced::Unsynced;
 use super::{Tries, stale_stat};
 use crate::all_children::{Replies, answer, outcomes};
@@ -28,7 +28,7 @@ use crate::missed::{self, GoodCopies};
 use crate::read::copies::{BELIEVED_FOR, Copies};
 
 /// One change of contents.
-pub(crate) struct Change {
+pub(crate) struct Change<'a> {
     pub(crate) request: Request,
     pub(crate) inode: Arc<Inode>,
     pub(crate) fd: Option<Arc<OpenFd>>,
@@ -36,6 +36,8 @@ pub(crate) struct Change {
     pub(crate) source_fd: Option<Arc<OpenFd>>,
     pub(crate) range: Range,
     pub(crate) kind: BurstChange,
+    /// `None` for a change that no lead makes, or that does no harm if it is made late.
+    pub(crate) caller: Option<&'a Caller>,
 }
 
 /// A change that is locked and marked, and can be sent.
@@ -68,7 +70,7 @@ pub(crate) struct DataChanges {
 
 impl DataChanges {
     /// WRITE, TRUNCATE, FTRUNCATE, FALLOCATE, DISCARD, ZEROFILL, COPY_FILE_RANGE.
-    pub(crate) async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    pub(crate) async fn call(&self, ctx: &Context, mut request: Request, caller: &Caller) -> Outcome<Reply> {
         let fd = self.fds.of(&request)?;
         let inode = self.inodes.get(request.gfid().ok_or(Errno::EINVAL)?);
         if self.leads.may_lead(ctx, [&inode.data].into_iter()) {
@@ -87,7 +89,7 @@ impl DataChanges {
             }
         }
         let id = RepeatId::of(&request);
-        self.without_lead(ctx, request, inode, fd).await.map_err(|failure| id.attach(failure))
+        self.without_lead(ctx, request, inode, fd, caller).await.map_err(|failure| id.attach(failure))
     }
 
     async fn without_lead(
@@ -96,6 +98,7 @@ impl DataChanges {
         mut request: Request,
         inode: Arc<Inode>,
         fd: Option<Arc<OpenFd>>,
+        caller: &Caller,
     ) -> Outcome<Reply> {
         let (range, kind) = match &mut request {
             Request::Write(write) => {
@@ -117,12 +120,12 @@ impl DataChanges {
             Request::CopyFileRange(copy) => self.fds.get(copy.fd_in)?,
             _ => None,
         };
-        self.change(ctx, Change { request, inode, fd, source_fd, range, kind }).await
+        self.change(ctx, Change { request, inode, fd, source_fd, range, kind, caller: Some(caller) }).await
     }
 
-    pub(crate) async fn change(&self, ctx: &Context, change: Change) -> Outcome<Reply> {
+    pub(crate) async fn change(&self, ctx: &Context, change: Change<'_>) -> Outcome<Reply> {
         self.children.up_quorum()?;
-        let Change { mut request, inode, fd, source_fd, range, kind } = change;
+        let Change { mut request, inode, fd, source_fd, range, kind, caller } = change;
         if matches!(request, Request::Truncate(_) | Request::Ftruncate(_)) {
             inode.told_size.forget();
         }
@@ -138,6 +141,7 @@ impl DataChanges {
         let removed = hold.grant.gone();
         self.changelogs.fences.fence_all_but(sent_to.or(removed)).await.inspect_err(|_| hold.give_back())?;
         self.children.check_locks(ctx)?;
+        caller.map_or(Ok(()), |caller| caller.check(&request))?;
         let unstable_before = hold.grant.burst.lock().unstable();
         self.adapt_sync(&mut request, targets.good, sent_to);
         let appends_to = appends_to(&request, fd.as_deref());
@@ -359,7 +363,15 @@ impl DataChanges {
             }
         }
         let request = request.into();
-        let change = Change { request, inode, fd, source_fd: None, range: Range::of(0, 0), kind: BurstChange::Flush };
+        let change = Change {
+            request,
+            inode,
+            fd,
+            source_fd: None,
+            range: Range::of(0, 0),
+            kind: BurstChange::Flush,
+            caller: None,
+        };
         self.change(ctx, change).await
     }
 }

@@ -30,6 +30,9 @@ const CALLS_MAX: usize = 24;
 const LEAD: SubvolId = SubvolId(0);
 /// How long a lead is not asked after it could not make a change.
 const RESTS_FOR: Duration = Duration::from_millis(250);
+/// A lead leaves a change to its client if it has not got the locks in this time. A client gives a silent lead up after a
+/// second, and a lead that is cut off from it does not notice.
+const BEGINS_WITHIN: Duration = Duration::from_millis(500);
 
 pub(crate) struct Leads {
     children: Arc<Children>,
@@ -143,9 +146,27 @@ pub(crate) fn stay_if_shared<'a>(led: &Outcome<Reply>, locks: impl IntoIterator<
     locks.into_iter().for_each(|lock| lock.hear_lead(is_shared));
 }
 
-/// Whether this layer is a lead that has got the request from a client.
-pub(crate) fn is_for_a_client(request: &Request) -> bool {
-    request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE)) && !is_repeat(request)
+/// Whoever waits for a change, which may outlast the wait.
+pub(crate) struct Caller {
+    since: Instant,
+    /// The caller has stopped waiting.
+    pub(crate) is_gone: Arc<AtomicBool>,
+}
+
+impl Caller {
+    pub(crate) fn waiting_since(since: Instant) -> Self {
+        Self { since, is_gone: Arc::default() }
+    }
+
+    /// Fails if this layer is a lead, and its client may have made the change itself by now. A copy that got it from a heal
+    /// would not know its id, and would make it again over newer changes. Check this under the change's locks.
+    pub(crate) fn check(&self, request: &Request) -> Outcome<()> {
+        let is_led = request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE)) && !is_repeat(request);
+        if is_led && (self.is_gone.load(Ordering::Acquire) || self.since.elapsed() > BEGINS_WITHIN) {
+            return Err(Errno::ENOTCONN.into());
+        }
+        Ok(())
+    }
 }
 
 /// Whether this client makes the change itself after it has lost its lead.

@@ -66,6 +66,7 @@ impl Opens {
                 source_fd: None,
                 range: Range::ALL,
                 kind: BurstChange::Alone { flush: false },
+                caller: None,
             };
             if let Err(failure) = self.data.change(ctx, change).await {
                 self.fds.release(reply.fd);

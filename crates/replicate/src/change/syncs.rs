@@ -6,6 +6,7 @@ use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
 
 use super::confirm::confirm;
 use super::data::DataChanges;
+use super::led::Caller;
 use super::lost::{Loss, Losses};
 use super::names::NameChanges;
 use super::open::Opens;
@@ -64,8 +65,14 @@ impl Syncs<'_> {
     }
 
     /// A WRITE that may carry an fsync. If there is a loss to report, the caller is made to send the fsync by itself.
-    pub(crate) async fn write(&self, ctx: &Context, (gfid, fd): (Gfid, Fd), request: Request) -> Outcome<Reply> {
-        let mut reply = self.data.call(ctx, request).await?;
+    pub(crate) async fn write(
+        &self,
+        ctx: &Context,
+        (gfid, fd): (Gfid, Fd),
+        request: Request,
+        caller: &Caller,
+    ) -> Outcome<Reply> {
+        let mut reply = self.data.call(ctx, request, caller).await?;
         if let Some(xdata) = reply.xdata_mut()
             && xdata.contains(keys::THEN_SYNC)
             && self.losses.concerns(gfid, fd)

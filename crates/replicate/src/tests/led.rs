@@ -152,6 +152,26 @@ async fn a_lead_does_not_begin_a_change_whose_client_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lead_does_not_begin_a_write_that_its_client_may_have_made_itself() {
+    let ms = Duration::from_millis;
+    for (lock_takes, client_waits, left) in [(10, 1, "new"), (600, 5_000, "new"), (10, 5_000, "old")] {
+        let volume = Volume::new(2);
+        let lead = volume.client();
+        let file = lead.file("counter").await;
+        lead.write(file, 0, "new").await.unwrap();
+        idle().await;
+        volume.bricks.iter().for_each(|brick| brick.set_delay(move || ms(lock_takes)));
+        let xdata = Some(Dict::new().with(keys::ONCE, Value::Ptr(vec![1; 16].into())));
+        let write = Write { gfid: file.0, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: "old".into(), xdata };
+        let outcome = tokio::time::timeout(ms(client_waits), lead.fop(write)).await;
+        assert_eq!(matches!(outcome, Ok(Ok(_))), left == "old");
+        tokio::time::sleep(ms(10_000)).await;
+        assert_eq!(volume.bricks[0].at(&["counter"]).unwrap().data, left.as_bytes(), "locked in {lock_takes} ms");
+        volume.assert_clean(&[&["counter"]]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn names_that_two_clients_change_in_a_directory_are_made_by_a_brick() {
     let volume = Volume::new(2);
     let clients = pair(&volume);

@@ -20,7 +20,6 @@ mod undo;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mortar_logic::replicate::changelog::Slot;
@@ -36,7 +35,7 @@ use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
 use super::Tries;
-use super::led::{Leads, RepeatId, is_for_a_client, is_repeat};
+use super::led::{Caller, Leads, RepeatId, is_repeat};
 use super::unsynced::Unsynced;
 use crate::Options;
 use crate::all_children::{Replies, answer, outcomes};
@@ -136,8 +135,8 @@ impl NameChanges {
         }
     }
 
-    /// CREATE, MKNOD, MKDIR, SYMLINK, LINK, UNLINK, RMDIR, RENAME. `abandoned`: the caller has stopped waiting.
-    pub(crate) async fn call(&self, ctx: &Context, mut request: Request, abandoned: &AtomicBool) -> Outcome<Reply> {
+    /// CREATE, MKNOD, MKDIR, SYMLINK, LINK, UNLINK, RMDIR, RENAME.
+    pub(crate) async fn call(&self, ctx: &Context, mut request: Request, caller: &Caller) -> Outcome<Reply> {
         self.children.up_quorum()?;
         if makes_inode(&request) {
             require_gfid(request.xdata_mut());
@@ -146,10 +145,10 @@ impl NameChanges {
             return outcome;
         }
         let id = RepeatId::of(&request);
-        self.without_lead(ctx, request, abandoned).await.map_err(|failure| id.attach(failure))
+        self.without_lead(ctx, request, caller).await.map_err(|failure| id.attach(failure))
     }
 
-    async fn without_lead(&self, ctx: &Context, request: Request, abandoned: &AtomicBool) -> Outcome<Reply> {
+    async fn without_lead(&self, ctx: &Context, request: Request, caller: &Caller) -> Outcome<Reply> {
         let NamesInOrder { plan, gates, order, moves } = self.take_turn(ctx, &request).await?;
         let mut tries = Tries::default();
         let begun = loop {
@@ -158,8 +157,7 @@ impl NameChanges {
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
-        // A client that has lost its lead makes the change itself, perhaps without the lead's copy.
-        if abandoned.load(Ordering::Acquire) && is_for_a_client(&request) || self.children.check_locks(ctx).is_err() {
+        if caller.check(&request).is_err() || self.children.check_locks(ctx).is_err() {
             self.marks.lower(&plan, &begun.marked).await;
             return Err(Errno::ENOTCONN.into());
         }
