@@ -147,7 +147,7 @@ impl NewFiles<'_> {
         )?;
         let _entries = creation.parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
-        if creation.is_internal() && kind != S_IFREG {
+        if creation.is_internal() {
             self.drop_parked_link_file(&creation)?;
         }
         if creation.is_internal()
@@ -180,7 +180,8 @@ impl NewFiles<'_> {
         Ok(self.creations.finish(&creation, stat)?)
     }
 
-    /// A fifo or device that moves here takes the gfid of its link file, which may be kept for a while after its removal.
+    /// A link file may be kept for a while after its removal, on some copies only, and with the contents that a move has
+    /// left in it. It must not stand in for a new link file, or for a fifo or device that moves here.
     fn drop_parked_link_file(&self, creation: &Creation<'_>) -> Result<()> {
         let (root, path) = (self.tree.root_fd(), unlinked_path(creation.gfid()));
         if at::stat(root, &path).is_ok_and(|stat| stat.st_mode == S_IFREG | linkto::MODE) {
