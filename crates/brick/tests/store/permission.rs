@@ -92,3 +92,18 @@ fn attributes_change_for_the_owner() {
     assert_eq!(change(10, Iatt { gid: 501, ..Iatt::default() }, setattr_valid::GID), Some(Errno::EPERM));
     assert_eq!(change(11, Iatt::default(), setattr_valid::MTIME), Some(Errno::EPERM));
 }
+
+#[test]
+fn a_heal_by_glusterfs_that_knows_no_rights_leaves_those_of_a_directory() {
+    let Some(brick) = Brick::new() else { return };
+    let gfid = brick.mkdir(Gfid::ROOT, "d").expect("it is new");
+    let after = |mode, valid| {
+        chmod(&brick, gfid, 0o750, (1000, 500));
+        let stat = Iatt { mode, ..Iatt::default() };
+        let post = brick.call(Setattr { gfid, stat, valid, xdata: None }).expect("root may").post;
+        (post.mode & 0o7777, post.uid, post.gid)
+    };
+    assert_eq!([after(0o40_000, -1), after(0o40_000, 0xff_ffff)], [(0o750, 1000, 500); 2]);
+    assert_eq!(after(0o40_700, -1), (0o700, 0, 0), "a heal that knows them");
+    assert_eq!(after(0, setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID), (0, 0, 0), "a user's wish");
+}

@@ -1,4 +1,4 @@
-//! After the heal, the copies of a replica set are equal.
+//! After the heal, the copies of a replica set are equal, and no directory has lost its permissions.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,7 +24,11 @@ impl Contents {
 
 pub(crate) fn judge(set: &[Contents]) -> Vec<Fault> {
     let Some((first, others)) = set.split_first() else { return Vec::new() };
-    let mut faults = Vec::new();
+    // The work runs as root, which would not notice.
+    let closed = first.tree.iter().filter(|(_, facts)| facts.starts_with("40000 "));
+    let seen = closed.map(|(path, _)| format!("the directory {} has the mode 0", path.display()));
+    let mut faults: Vec<Fault> =
+        seen.map(|seen| Fault { breach: Breach::WrongData, subject: first.brick.clone(), seen }).collect();
     for other in others {
         let lines = if other.is_arbiter {
             tree::differences(&first.names(), &other.names())
@@ -58,5 +62,7 @@ mod tests {
         assert!(!differs(brick(true, "a", "0 bytes gfid=1")));
         assert!(differs(brick(true, "a", "0 bytes gfid=2")));
         assert!(differs(brick(true, "b", "0 bytes gfid=1")));
+        let faults = |facts| judge(&[brick(false, "d", facts), brick(false, "d", facts)]).len();
+        assert_eq!([faults("40777 0:0"), faults("40000 0:0")], [0, 1], "equal copies of a directory");
     }
 }

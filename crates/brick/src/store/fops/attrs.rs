@@ -81,9 +81,10 @@ impl Stats<'_> {
         (wanted, valid): (&Iatt, i32),
         xdata: Option<&Dict>,
     ) -> Outcome<ChangeReply> {
-        let has = |bit: i32| valid & bit != 0;
         let before = loc.stat()?;
         permit_setattr(ctx, loc, &before, wanted, valid)?;
+        let valid = if is_dir(&before) { without_blank_rights(wanted, valid) } else { valid };
+        let has = |bit: i32| valid & bit != 0;
         let pre = self.tree.attributes().iatt_from(inode, loc, &before);
 
         let uid = has(setattr_valid::UID).then_some(wanted.uid);
@@ -183,6 +184,14 @@ fn permit_setattr(ctx: &Context, loc: Loc<'_>, stat: &rustix::fs::Stat, wanted: 
 const fn gives_a_time(valid: i32) -> bool {
     use setattr_valid::{ATIME, ATIME_NOW, MTIME, MTIME_NOW};
     valid & (ATIME | ATIME_NOW) == ATIME || valid & (MTIME | MTIME_NOW) == MTIME
+}
+
+/// GlusterFS's client heals a directory by a SETATTR to all subvolumes in which every bit of `valid` is set. If no lookup
+/// has shown it the subvolume that keeps the metadata, owner and mode are zeros, and would lock all users out.
+fn without_blank_rights(wanted: &Iatt, valid: i32) -> i32 {
+    const EVERY_BIT: i32 = 0xff_ffff;
+    let is_blank = valid & EVERY_BIT == EVERY_BIT && (wanted.mode & 0o7777, wanted.uid, wanted.gid) == (0, 0, 0);
+    if is_blank { valid & !(setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID) } else { valid }
 }
 
 fn timestamps(wanted: &Iatt, valid: i32) -> Timestamps {
