@@ -329,7 +329,7 @@ async fn a_growing_file_is_never_shorter_than_it_was_told_to_be() {
     assert_eq!(size().await, 2);
     volume.clear_logs();
     assert_eq!(reader.read(file).await.unwrap(), "on");
-    assert_eq!(volume.bricks[1].take_kinds(), [], "one copy is enough again");
+    assert_eq!(volume.kinds().concat(), [FopKind::Read.label()], "one copy is enough again");
 }
 
 /// A mount of the whole volume locks the same two directories by their gfids. With another order here, the two would deadlock.
