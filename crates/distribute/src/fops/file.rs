@@ -238,7 +238,17 @@ impl Files {
         }
         // As root: the copy has the mode of a link file, which the caller could not change. The change of the file itself
         // was permitted.
-        match self.send(&internal(ctx), &target, open, request).await {
+        let root = internal(ctx);
+        let mut outcome = self.send(&root, &target, open, request.clone()).await;
+        if let (Err(Failure { errno: Errno::EACCES, .. }), Some(open)) = (&outcome, open) {
+            // A squashed root cannot open the copy either. Bricks leave the check of the anonymous fd to clients.
+            request.fd_mut().into_iter().for_each(|fd| *fd = Fd::ANONYMOUS);
+            if let Request::Write(write) = &mut request {
+                write.flags |= open.sync_flags();
+            }
+            outcome = self.send(&root, &target, None, request).await;
+        }
+        match outcome {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(()),
             Err(failure) => Err(failure),
             Ok(_) => Ok(()),

@@ -1,8 +1,13 @@
 //! A file moves, step by step as GlusterFS's rebalance moves it, while a client has it open.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use mortar_distribute::{Distribute, Options};
 use mortar_types::fop::*;
-use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, LkOwner, Pid, Value, keys};
+use mortar_types::{
+    Context, Dict, Errno, Fd, Fops, Gfid, Iatt, LkOwner, Outcome, Pid, Reply, Request, UpcallSink, Value, keys,
+};
 
 use crate::bricks::{Client, Volume};
 use crate::can_run;
@@ -127,6 +132,45 @@ async fn writes_during_a_copy_go_to_both_and_marks_are_not_seen() {
     client.chmod(mover.gfid, 0o600).await.unwrap();
     assert_eq!(volume.bricks[mover.source].mode("d/f"), Some(0o3600));
     assert_eq!(client.list(mover.dir).await, ["f"]);
+}
+
+/// A connection to a brick with `server.all-squash`.
+struct Squashed(Arc<dyn Fops>);
+
+#[async_trait::async_trait]
+impl Fops for Squashed {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        self.0.call(&Context { uid: 65_534, gid: 65_534, ..ctx.clone() }, request).await
+    }
+
+    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
+        self.0.subscribe(sink);
+    }
+
+    fn is_up(&self) -> bool {
+        self.0.is_up()
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+}
+
+#[tokio::test]
+async fn a_squashed_client_writes_to_a_file_that_is_being_copied() {
+    let Some((volume, client, mover, _)) = start().await else { return };
+    let (ctx, gfid) = (Context { pid: Pid(1000), ..Context::default() }, mover.gfid);
+    client.chmod(gfid, 0o666).await.unwrap();
+    let connections = volume.client().connections.into_iter().map(|it| Arc::new(Squashed(it)) as Arc<dyn Fops>);
+    let squashed: Arc<dyn Fops> = Distribute::new("v-dht", connections.collect(), Options::default());
+    let fd = squashed.fop(&ctx, Open { gfid, flags: 2, xdata: None }).await.unwrap().fd;
+    mover.begin("f").await;
+    mover.copy().await;
+    squashed.fop(&ctx, Write { gfid, fd, offset: 2, flags: 0, data: "XY".into(), xdata: None }).await.unwrap();
+    squashed.fop(&ctx, Fsync { gfid, fd, datasync: 0, xdata: None }).await.unwrap();
+    for brick in &volume.bricks {
+        assert_eq!(std::fs::read(brick.root.join("d/f")).unwrap(), b"01XY456789");
+    }
 }
 
 #[tokio::test]
