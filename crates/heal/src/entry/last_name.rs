@@ -38,8 +38,11 @@ pub(super) async fn kept(
     let marks = [Slot::Data, Slot::Metadata].map(|slot| looks.matrix(slot));
     for other in others.iter() {
         let may_go = match looks.get(other) {
-            Some(_) if stat.is_dir() => name_stays(session, other, stat.gfid, Some(dir)).await?,
-            Some(look) => look.stat.nlink > 1 || name_stays(session, other, stat.gfid, None).await?,
+            Some(_) if stat.is_dir() => name_stays(session, other, stat.gfid, |parent| parent < dir).await?,
+            Some(look) => {
+                let is_newer = look.stat.ctime > stat.ctime;
+                look.stat.nlink > 1 || name_stays(session, other, stat.gfid, |_| is_newer).await?
+            }
             // The copy has seen the file's removal, unless it is accused of having missed its creation.
             None => plan.delete.and(unfinished).is_empty() || marks.iter().any(|marks| marks.all_accusers(other) == 0),
         };
@@ -97,13 +100,14 @@ async fn is_only_parked(session: &Session<'_>, gfid: Gfid) -> Result<bool, Error
 /// Whether the name that an inode has on `child` outlasts the heal of its directory. True if the brick cannot tell the
 /// name.
 ///
-/// `rival`: the other parent of a directory. Two heals that each kept their name would move the directory in opposite
-/// directions, so the parent with the lower gfid keeps it.
+/// `wins`: whether the name in this parent is the one to keep if both heals would remove theirs. A file keeps its newer
+/// name, because the other one may be from before an acknowledged rename. A directory keeps the parent with the lower
+/// gfid, so that two heals do not move it in opposite directions.
 pub(super) async fn name_stays(
     session: &Session<'_>,
     child: SubvolId,
     gfid: Gfid,
-    rival: Option<Gfid>,
+    wins: impl FnOnce(Gfid) -> bool,
 ) -> Result<bool, Error> {
     if is_parked(session, child, gfid).await? {
         return Ok(false);
@@ -121,9 +125,7 @@ pub(super) async fn name_stays(
         return Ok(!is_parked(session, child, gfid).await?);
     }
     let on_source = seen[source];
-    let is_kept_there = rival.is_some_and(|rival| dir < rival)
-        && on_source == NameOnChild::Absent
-        && !super::unfinished(&looks).is_empty();
+    let is_kept_there = wins(dir) && on_source == NameOnChild::Absent && !super::unfinished(&looks).is_empty();
     Ok(is_kept_there
         || looks.get(source).is_none()
         || matches!(on_source, NameOnChild::Present { gfid: there, .. } if there == gfid))

@@ -172,7 +172,7 @@ impl NameHeal<'_> {
             if there.is_none_or(|there| there.nlink != 1 || there.ctime <= model.ctime) {
                 return Ok(plan);
             }
-            if !last_name::name_stays(self.session, child, model.gfid, None).await? {
+            if !last_name::name_stays(self.session, child, model.gfid, |_| false).await? {
                 cov_mark::hit!(name_that_will_go_is_no_new_name);
                 return Ok(plan);
             }
