@@ -90,9 +90,6 @@ impl Done {
 pub fn once(slot: &ReplySlot, perform: impl FnOnce() -> Outcome<Reply>) -> Outcome<Reply> {
     let mut remembered = slot.outcome.lock();
     if let Some(outcome) = remembered.as_ref().filter(|outcome| outcome.is_ok() || !slot.is_repeat) {
-        if outcome.is_err() {
-            cov_mark::hit!(lead_is_refused_like_the_repeat);
-        }
         return outcome.clone();
     }
     let outcome = perform();

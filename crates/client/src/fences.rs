@@ -36,6 +36,12 @@ impl Losses {
         debug_assert!(losses.is_sorted_by_key(|loss| (loss.heard, loss.since)), "later losses have seen more changes");
     }
 
+    /// Whether the brick has revoked the lock that a change needs ([`Context::granted_at`]). Ask this after
+    /// [`Fence::belief`]: if a fence is heard later, the request does not carry it, and the brick refuses.
+    pub fn has_revoked(&self, ctx: &Context) -> bool {
+        ctx.granted_at.is_some_and(|granted| self.since(granted).is_some())
+    }
+
     /// The brick's change count at the first loss after `answered`. From that count on, other clients may have made
     /// conflicting changes unseen. `None` if there was no loss, so the brick would have sent a recall first.
     fn since(&self, answered: Moment) -> Option<u64> {
@@ -79,6 +85,18 @@ mod tests {
             [first, second].map(|answered| losses.since(answered)),
             [Some(0), Some(0)],
             "the brick has forgotten"
+        );
+    }
+
+    #[test]
+    fn a_loss_revokes_the_locks_that_were_granted_before_it() {
+        let losses = Losses::default();
+        let granted_now = || Context { granted_at: Some(Moment::now()), ..Context::default() };
+        let before = granted_now();
+        losses.add(5);
+        assert_eq!(
+            [before, granted_now(), Context::default()].map(|ctx| losses.has_revoked(&ctx)),
+            [true, false, false]
         );
     }
 

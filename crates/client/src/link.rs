@@ -206,7 +206,9 @@ impl Link {
         let _slot = if may_wait(kind) { None } else { self.slots.acquire().await.ok() };
         let (procedure, head, payload) = self.encode(ctx, request);
         // Checked after the encoding. If a fence is heard later, the request does not carry it, and the brick refuses.
-        if kind.is_change() && ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended) {
+        if kind.is_change()
+            && (ctx.lock_term.as_ref().is_some_and(LockTerm::has_ended) || self.touch.losses.has_revoked(ctx))
+        {
             return Err(Belief::FENCED.into());
         }
         let auth = AuthKind::of_fop(ctx, self.many_groups);

@@ -153,6 +153,9 @@ pub const LEADS: &str = "mortar.leads";
 /// would otherwise take turns with others. In the reply, within a client: a lead made the change, and no brick will
 /// recall what the reply holds.
 pub const LEAD: &str = "mortar.lead";
+/// With [`LEAD`]: when the change was sent, in ms by the client's estimate of the lead's clock. The lead refuses a change
+/// that is late or early with ETIMEDOUT, and tells its time under this key.
+pub const LEAD_CLOCK: &str = "mortar.lead-clock";
 /// In a lead's reply: the lead has lately changed the same file or directory for another client.
 pub const SHARED: &str = "mortar.shared";
 /// On changes that a lead makes: the process of the mount that asked for them. That mount already knows of the changes

@@ -6,7 +6,7 @@ use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
-use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Outcome, Reply, Request, Timespec, keys};
+use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec, keys};
 
 use super::Tries;
 use super::unsynced::Unsynced;
@@ -24,6 +24,8 @@ use crate::read::copies::Copies;
 struct LockedAttributes {
     /// The metadata lock. `None` if the caller already holds it.
     hold: Option<Hold>,
+    /// See [`Context::granted_at`].
+    granted_at: Option<Moment>,
     kind: FileType,
     /// The copies with good attributes.
     good: ChildSet,
@@ -56,7 +58,7 @@ impl AttributeChanges {
         let has_lock = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::HAS_LOCK)).is_some();
         let _order = inode.attributes.enter(Range::ALL).await;
         let mut tries = Tries::default();
-        let LockedAttributes { hold, kind, good, targets, refused, marked, gone: gone_before } = loop {
+        let LockedAttributes { hold, granted_at, kind, good, targets, refused, marked, gone: gone_before } = loop {
             match self.begin(ctx, &inode, fd.as_ref(), has_lock).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
@@ -67,7 +69,7 @@ impl AttributeChanges {
             "a change that leaves a copy out has a dirty mark"
         );
         let sessions = self.children.disk_sessions();
-        let replies = self.fds.send(ctx, &request, targets, fd.as_ref(), None).await;
+        let replies = self.fds.send(&Context { granted_at, ..ctx.clone() }, &request, targets, fd.as_ref(), None).await;
         // The permissions may have changed, so the bricks must check the next open.
         self.fds.drop_spare(inode.gfid);
         if let Some(mtime) = earliest_mtime(&replies) {
@@ -80,19 +82,17 @@ impl AttributeChanges {
             verdict.accounts_for_all(replies.len()),
             "every copy without the change is accused, or the dirty mark stays"
         );
-        let lower = if marked { Changelog::in_slot(Slot::Metadata, 1).negated() } else { Changelog::CLEAN };
         match &verdict.mark {
             Mark::Clean if !marked => {}
-            Mark::Clean => {
-                let nobody = ChildSet::NONE;
-                self.changelogs.mark(inode.gfid, targets, nobody, Slot::Metadata, lower, None).await;
-            }
+            Mark::Clean => self.lower(inode.gfid, targets, hold.as_ref()).await,
             Mark::Accuse(missed) => {
                 inode.distrust_metadata(*missed);
                 if kind == FileType::Regular && !missed.and(gone).is_empty() {
                     cov_mark::hit!(attributes_change_on_a_file_that_a_copy_lacks);
                 }
                 let pending = verdict::attribute_accusations(*missed, gone, self.children.len(), kind);
+                let lowers = marked && verdict.done.and(revoked(hold.as_ref())).is_empty();
+                let lower = Changelog::in_slot(Slot::Metadata, u32::from(lowers)).negated();
                 let recorded = self.changelogs.record(inode.gfid, verdict.done, &pending, lower, None).await;
                 give_back(hold.as_ref());
                 let is_recorded = self.changelogs.must_be_recorded(&recorded);
@@ -117,6 +117,12 @@ impl AttributeChanges {
             self.unsynced.note(inode.gfid, ChangedAspect::Attributes, verdict.done, &sessions).await;
         }
         answer(replies, verdict.answer)
+    }
+
+    /// Lowers the dirty mark on those of `marked` that have not revoked the lock.
+    async fn lower(&self, gfid: Gfid, marked: ChildSet, hold: Option<&Hold>) {
+        let lower = Changelog::in_slot(Slot::Metadata, 1).negated();
+        self.changelogs.mark(gfid, marked.minus(revoked(hold)), ChildSet::NONE, Slot::Metadata, lower, None).await;
     }
 
     /// Those of `gone` that lack the inode now. An open file remembers for a while where it could not be opened, and a heal
@@ -147,6 +153,8 @@ impl AttributeChanges {
             return Err(Errno::EIO.into());
         }
         let hold = if has_lock { None } else { Some(self.locks.hold_inode(inode, LockKind::Metadata, fd).await?) };
+        let granted_at = Some(Moment::now());
+        hold.as_ref().map_or(Ok(()), Hold::check)?;
         let mut targets = hold.as_ref().map_or_else(|| self.children.up(), Hold::valid);
         let mut refused = hold.as_ref().and_then(|hold| hold.grant.refused());
         let marked = !self.is_optimistic || targets != self.children.everybody();
@@ -170,7 +178,7 @@ impl AttributeChanges {
                 .await
                 .and_then(|()| self.children.check_locks(ctx))
             {
-                Ok(()) => return Ok(LockedAttributes { hold, kind, good, targets, refused, marked, gone }),
+                Ok(()) => return Ok(LockedAttributes { hold, granted_at, kind, good, targets, refused, marked, gone }),
                 Err(refusal) => refused = Some(refusal.errno),
             }
         }
@@ -178,7 +186,7 @@ impl AttributeChanges {
             refused = refused.or(Some(Errno::EIO));
         }
         if marked && !targets.is_empty() {
-            self.changelogs.mark(inode.gfid, targets, ChildSet::NONE, Slot::Metadata, mark.negated(), None).await;
+            self.lower(inode.gfid, targets, hold.as_ref()).await;
         }
         give_back(hold.as_ref());
         Err(refused.unwrap_or(Errno::ENOTCONN).into())
@@ -192,6 +200,10 @@ fn earliest_mtime(replies: &Replies) -> Option<Timespec> {
         _ => None,
     });
     times.min()
+}
+
+fn revoked(hold: Option<&Hold>) -> ChildSet {
+    hold.map_or(ChildSet::NONE, Hold::revoked)
 }
 
 fn give_back(hold: Option<&Hold>) {

@@ -11,9 +11,9 @@ use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, Terms, Verdict};
 use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
-use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Moment, Outcome, Reply, Request, SubvolMap, Value, keys};
 
-use super::led::{Caller, Leads, RepeatId, stay_if_shared};
+use super::led::{Caller, Leads, RepeatId, hear_copy_behind, stay_if_shared, tell_copy_behind};
 use super::unsynced::Unsynced;
 use super::{Tries, stale_stat};
 use crate::all_children::{Replies, answer, outcomes};
@@ -42,6 +42,8 @@ pub(crate) struct Change<'a> {
 
 /// A change that is locked and marked, and can be sent.
 struct LockedData {
+    /// See [`Context::granted_at`].
+    granted_at: Option<Moment>,
     hold: Hold,
     targets: Targets,
     /// The errno that explains why children are missing from `targets`.
@@ -82,6 +84,7 @@ impl DataChanges {
             }
             if let Some(outcome) = led {
                 stay_if_shared(&outcome, [&inode.data]);
+                hear_copy_behind(&outcome, [&inode]);
                 if outcome.is_ok() {
                     self.unsynced.note(inode.gfid, ChangedAspect::Contents, self.children.everybody(), &sessions).await;
                 }
@@ -131,7 +134,7 @@ impl DataChanges {
         }
         let order = inode.ranges.enter(range).await;
         let mut tries = Tries::default();
-        let LockedData { hold, targets, refused } = loop {
+        let LockedData { hold, granted_at, targets, refused } = loop {
             match self.begin(&inode, fd.as_ref()).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
@@ -146,7 +149,8 @@ impl DataChanges {
         self.adapt_sync(&mut request, targets.good, sent_to);
         let appends_to = appends_to(&request, fd.as_deref());
         let sessions = self.children.disk_sessions();
-        let sending = self.fds.send(ctx, &request, sent_to, fd.as_ref(), source_fd.as_ref());
+        let locked = Context { granted_at, ..ctx.clone() };
+        let sending = self.fds.send(&locked, &request, sent_to, fd.as_ref(), source_fd.as_ref());
         let (mut replies, was_alone) = order.watch(sending).await;
         fail_short_writes(&mut replies, self.children.arbiters);
         let terms = Terms { slot: Slot::Data, quorum: self.children.quorum, good: Some(targets.good), refused };
@@ -191,7 +195,11 @@ impl DataChanges {
                 self.unsynced.note(inode.gfid, ChangedAspect::Contents, verdict.done, &sessions).await;
             }
         }
-        answer(replies, verdict.answer).and_then(|reply| corrected.map(|()| reply))
+        let mut reply = answer(replies, verdict.answer)?;
+        if !self.children.with_contents(self.children.everybody()).minus(targets.good.and(verdict.done)).is_empty() {
+            tell_copy_behind(&request, &mut reply);
+        }
+        corrected.map(|()| reply)
     }
 
     /// Adapts an FSYNC, or the sync that follows a WRITE, to the `good` copies and to those that it is sent to.
@@ -228,6 +236,8 @@ impl DataChanges {
     /// Locks and marks the file, and finds the copies that the change goes to.
     async fn lock(&self, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<LockedData> {
         let hold = self.locks.hold_inode(inode, LockKind::Data, fd).await?;
+        let granted_at = Some(Moment::now());
+        hold.check()?;
         let (targets, refused) = {
             let burst = hold.grant.burst.lock();
             let targets = burst.targets(hold.valid(), self.children.arbiters);
@@ -239,7 +249,7 @@ impl DataChanges {
             let is_anybody_away = self.children.up() != self.children.everybody();
             return Err(refused.filter(|errno| !(is_gone(*errno) && is_anybody_away)).unwrap_or(why_not).into());
         }
-        Ok(LockedData { hold, targets, refused })
+        Ok(LockedData { hold, granted_at, targets, refused })
     }
 
     /// Returns the targets without the copies that are shorter than others but not accused. Such a copy lost unsynced
@@ -308,7 +318,12 @@ impl DataChanges {
         inode.distrust_data(by);
         let to_accuse = grant.burst.lock().exclude(kind, by, targets);
         if !to_accuse.is_empty() {
-            let recorded = marks.add(inode, grant, done, to_accuse, Changelog::CLEAN).await;
+            // Others have gone on where the lock is revoked, and the accused copy may be the only one with their contents.
+            let revoked = done.and(hold.revoked());
+            if !revoked.is_empty() {
+                cov_mark::hit!(accusation_outlives_its_lock);
+            }
+            let recorded = marks.add(inode, grant, done.minus(revoked), to_accuse, Changelog::CLEAN).await;
             if let Err(failure) = self.changelogs.must_be_recorded(&recorded) {
                 self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
                 grant.burst.lock().leave_to_heal();

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::children::Children;
 use crate::fds::OpenFd;
+use crate::inode::Inode;
 use crate::locks::kept::KeptLock;
 
 /// Larger writes go directly to the copies, because the path through the lead is longer.
@@ -33,12 +34,16 @@ const RESTS_FOR: Duration = Duration::from_millis(250);
 /// A lead leaves a change to its client if it has not got the locks in this time. A client gives a silent lead up after a
 /// second, and a lead that is cut off from it does not notice.
 const BEGINS_WITHIN: Duration = Duration::from_millis(500);
+/// In the lead's reply: some copy lacks this change or an earlier one.
+const COPY_BEHIND: &str = "mortar.copy-behind";
 
 pub(crate) struct Leads {
     children: Arc<Children>,
     /// Whether changes may be sent to the lead. `false` in the lead itself.
     asks: bool,
     rests_until: Mutex<Option<Instant>>,
+    /// The time that the lead has last told ([`keys::LEAD_CLOCK`]), and when that arrived.
+    clock: Mutex<Option<(u64, Instant)>>,
     /// Set if a write at offset 0 went to the lead since the last CREATE. The next CREATE then announces a write.
     writes_new_files: AtomicBool,
     /// Enforces [`CALLS_MAX`].
@@ -51,6 +56,7 @@ impl Leads {
             children,
             asks,
             rests_until: Mutex::default(),
+            clock: Mutex::default(),
             writes_new_files: AtomicBool::new(false),
             calls: Semaphore::new(CALLS_MAX),
         }
@@ -123,7 +129,7 @@ impl Leads {
         let xdata = led.xdata_mut().get_or_insert_default();
         xdata.set(keys::ONCE, once);
         xdata.set(keys::LEAD, Value::Int(1));
-        match self.children.get(LEAD).call(ctx, led).await {
+        match self.send(ctx, led).await {
             Err(failure) if is_undecided(failure.errno) => {
                 *self.rests_until.lock() = Some(Instant::now() + RESTS_FOR);
                 request.xdata_mut().get_or_insert_default().set(keys::REPEAT, Value::Int(1));
@@ -135,6 +141,37 @@ impl Leads {
             }
             Err(failure) => Some(Err(failure)),
         }
+    }
+
+    /// Sends a change with the lead's time. If the lead corrects that time, it has done nothing, and is asked once more.
+    async fn send(&self, ctx: &Context, led: Request) -> Outcome<Reply> {
+        let attempt = |mut led: Request| {
+            let ms = |(told, at): (u64, Instant)| told.saturating_add(at.elapsed().as_millis() as u64);
+            let now = Value::Uint(self.clock.lock().map_or(0, ms));
+            led.xdata_mut().get_or_insert_default().set(keys::LEAD_CLOCK, now);
+            self.children.get(LEAD).call(ctx, led)
+        };
+        let outcome = attempt(led.clone()).await;
+        let told = outcome.as_ref().err().and_then(|failure| failure.xdata.as_ref()?.get_u64(keys::LEAD_CLOCK));
+        let Some(told) = told else { return outcome };
+        *self.clock.lock() = Some((told, Instant::now()));
+        attempt(led).await
+    }
+}
+
+/// In the lead: says in the reply that not all copies are up to date.
+pub(crate) fn tell_copy_behind(request: &Request, reply: &mut Reply) {
+    if is_led(request) {
+        reply.xdata_mut().get_or_insert_default().set(COPY_BEHIND, Value::Int(1));
+    }
+}
+
+/// Makes the next read of `inodes` ask which copies are good, if the lead says that one is behind. Otherwise this client
+/// could miss its own change.
+pub(crate) fn hear_copy_behind<'a>(led: &Outcome<Reply>, inodes: impl IntoIterator<Item = &'a Arc<Inode>>) {
+    if led.as_ref().is_ok_and(|reply| reply.xdata().is_some_and(|xdata| xdata.contains(COPY_BEHIND))) {
+        cov_mark::hit!(lead_tells_of_a_copy_behind);
+        inodes.into_iter().for_each(|inode| inode.recall());
     }
 }
 
@@ -161,12 +198,16 @@ impl Caller {
     /// Fails if this layer is a lead, and its client may have made the change itself by now. A copy that got it from a heal
     /// would not know its id, and would make it again over newer changes. Check this under the change's locks.
     pub(crate) fn check(&self, request: &Request) -> Outcome<()> {
-        let is_led = request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE)) && !is_repeat(request);
-        if is_led && (self.is_gone.load(Ordering::Acquire) || self.since.elapsed() > BEGINS_WITHIN) {
+        if is_led(request) && (self.is_gone.load(Ordering::Acquire) || self.since.elapsed() > BEGINS_WITHIN) {
             return Err(Errno::ENOTCONN.into());
         }
         Ok(())
     }
+}
+
+/// Whether this layer makes the change as a lead.
+fn is_led(request: &Request) -> bool {
+    request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE)) && !is_repeat(request)
 }
 
 /// Whether this client makes the change itself after it has lost its lead.

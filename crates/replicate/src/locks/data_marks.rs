@@ -66,7 +66,8 @@ impl DataMarks {
         if release.leaves_mark() || self.changelogs.fences.fence(release.lost).await.is_err() {
             return ChildSet::NONE;
         }
-        let (clear, lost) = (&release.clear, &release.lost);
+        // A brick may have revoked the lock during the flush.
+        let (clear, lost) = (&release.clear.minus(grant.revoked(&self.children)), &release.lost);
         let lower = Changelog::in_slot(Slot::Data, 1).negated();
         let dict = self.changelogs.keys.xattrop(&verdict::accusations(*lost, self.children.len(), Slot::Data), lower);
         let xdata = self.unlock_xdata(&grant.call, *clear);

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mortar_logic::replicate::burst::Burst;
-use mortar_types::{ChildSet, Errno, Gfid, LkOwner, Outcome, SubvolMap};
+use mortar_types::{Belief, ChildSet, Errno, Gfid, LkOwner, Outcome, SubvolMap};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -96,6 +96,12 @@ impl Grant {
     /// The children on which the lock still holds.
     pub(crate) fn valid(&self, children: &Children) -> ChildSet {
         still_locked(children, self.granted, &self.asked)
+    }
+
+    /// The children that are up and have taken the lock back. A dirty mark must not be lowered there: a heal may have
+    /// cleared it, and another client may have raised its own.
+    pub(crate) fn revoked(&self, children: &Children) -> ChildSet {
+        self.granted.and(children.up()).minus(self.valid(children))
     }
 
     /// Whether the lock can serve another operation: every child that is up was asked for it, some child still holds
@@ -566,10 +572,29 @@ fn still_locked(children: &Children, granted: ChildSet, asked: &SubvolMap<Option
     granted.filter(|id| children.is_up(id) && asked[id] == Some(children.lock_epoch(id)))
 }
 
+fn refuse_revoked(revoked: ChildSet) -> Outcome<()> {
+    if revoked.is_empty() {
+        return Ok(());
+    }
+    cov_mark::hit!(lock_is_revoked_before_its_change);
+    Err(Belief::FENCED.into())
+}
+
 impl Hold {
     /// The children to which operations under this lock may go.
     pub(crate) fn valid(&self) -> ChildSet {
         self.grant.valid(&self.locks.children)
+    }
+
+    /// See [`Grant::revoked`].
+    pub(crate) fn revoked(&self) -> ChildSet {
+        self.grant.revoked(&self.locks.children)
+    }
+
+    /// Fails if a child has revoked the lock, so that the change starts again. It must not begin without that child, which
+    /// is healthy and may be the only good copy.
+    pub(crate) fn check(&self) -> Outcome<()> {
+        refuse_revoked(self.revoked()).inspect_err(|_| self.give_back())
     }
 
     /// Gives the lock back after the operations that use it now.

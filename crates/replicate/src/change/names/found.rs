@@ -24,15 +24,15 @@ impl NameChanges {
         let informed = if missed.is_empty() { done } else { self.marks.changelogs.informed_of(dir).await };
         let is_agreed = self.children.is_quorum(done) && informed.and(missed).iter().all(|id| seen[id].is_none());
         let Some(from) = informed.and(done).first().filter(|_| is_agreed) else {
-            self.marks.lower(&turn.plan, &begun.marked).await;
+            self.marks.lower(&turn.plan, begun.dirty_marks()).await;
             return Ok(false);
         };
         if missed.is_empty() {
-            self.marks.lower(&turn.plan, &begun.marked).await;
+            self.marks.lower(&turn.plan, begun.dirty_marks()).await;
         } else {
             cov_mark::hit!(found_change_is_recorded);
             let verdict = Verdict { answer: Answer::From(from), done, mark: Mark::Accuse(missed) };
-            self.marks.settle(&turn.plan, &verdict, &begun.marked, &replies).await?;
+            self.marks.settle(&turn.plan, &verdict, begun.dirty_marks(), &replies).await?;
         }
         self.unsynced.note(dir, ChangedAspect::Name(name), done, &sessions).await;
         self.unsynced.note_found(dir, name, gfid);

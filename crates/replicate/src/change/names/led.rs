@@ -6,7 +6,7 @@ use mortar_types::{Context, Gfid, Outcome, Reply, Request, keys};
 use tokio::time::Instant;
 
 use super::{NameChanges, makes_inode, stat_of};
-use crate::change::led::stay_if_shared;
+use crate::change::led::{hear_copy_behind, stay_if_shared};
 use crate::locks::gate::Name;
 use crate::read::hints::Hint;
 
@@ -34,6 +34,7 @@ impl NameChanges {
         let sessions = self.children.disk_sessions();
         let outcome = self.leads.change_names(ctx, request).await?;
         stay_if_shared(&outcome, directories.iter().map(|directory| &directory.entry));
+        hear_copy_behind(&outcome, &directories);
         // The lead does not say which copies have made the change.
         self.last_names.doubt_link_count(request, self.last_names.removed(request));
         if let (Request::Unlink(_), Some((parent, name))) = (&*request, &removed)

@@ -16,6 +16,7 @@ use crate::change::unsynced::Unsynced;
 use crate::changelogs::Changelogs;
 use crate::children::Children;
 use crate::inode::Inodes;
+use crate::locks::kept::NameLock;
 
 /// The dirty marks raised before a change. Each vector has one set of copies for each place of the plan.
 pub(crate) struct Raised {
@@ -24,6 +25,31 @@ pub(crate) struct Raised {
     pub(crate) informed: Vec<ChildSet>,
     /// The copies that surely know the names as they are now.
     pub(crate) witnesses: ChildSet,
+}
+
+/// The dirty marks of a change, and the locks under which they were raised.
+#[derive(Clone, Copy)]
+pub(crate) struct DirtyMarks<'a> {
+    /// The copies with the mark, for each place of the plan. Empty when no mark was raised.
+    pub(crate) at: &'a [ChildSet],
+    pub(crate) locks: &'a [(Gfid, NameLock)],
+}
+
+impl DirtyMarks<'_> {
+    /// Those of `copies` on which the marks may still be lowered.
+    fn still_locked(self, copies: ChildSet) -> ChildSet {
+        let locked = self.locks.iter().map(|(_, lock)| lock.revoked()).fold(copies, ChildSet::minus);
+        if locked != copies {
+            cov_mark::hit!(dirty_mark_outlives_its_lock);
+        }
+        locked
+    }
+
+    /// What an accusation on `copies` adds to their dirty marks.
+    fn lowering(self, copies: ChildSet) -> Changelog {
+        let lowers = !self.at.is_empty() && self.still_locked(copies) == copies;
+        Changelog::in_slot(Slot::Entry, u32::from(lowers)).negated()
+    }
 }
 
 pub(crate) struct NameMarks {
@@ -82,20 +108,25 @@ impl NameMarks {
 
     /// Lowers the dirty marks of a change that does not begin. The names stay in the index, because an earlier missed
     /// change may need them there.
-    pub(crate) async fn lower(&self, plan: &Plan, marked: &[ChildSet]) {
+    pub(crate) async fn lower(&self, plan: &Plan, marks: DirtyMarks<'_>) {
         let (lower, nobody) = (Changelog::in_slot(Slot::Entry, 1).negated(), ChildSet::NONE);
-        for ((parent, _), at) in plan.places.iter().zip(marked).filter(|(_, at)| !at.is_empty()) {
-            self.changelogs.mark(*parent, *at, nobody, Slot::Entry, lower, None).await;
+        for ((parent, _), at) in plan.places.iter().zip(marks.at).filter(|(_, at)| !at.is_empty()) {
+            self.changelogs.mark(*parent, marks.still_locked(*at), nobody, Slot::Entry, lower, None).await;
         }
     }
 
     /// Accuses the copies that made a change which the informed copies refused. Must finish before the caller gets the
     /// refusal.
-    pub(crate) async fn accuse_strayed(&self, plan: &Plan, refusal: &InformedRefusal, is_marked: bool) -> Outcome<()> {
-        let lower = if is_marked { Changelog::in_slot(Slot::Entry, 1).negated() } else { Changelog::CLEAN };
+    pub(crate) async fn accuse_strayed(
+        &self,
+        plan: &Plan,
+        refusal: &InformedRefusal,
+        marks: DirtyMarks<'_>,
+    ) -> Outcome<()> {
         let mut is_recorded = true;
         for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE) {
             self.inodes.get(parent).distrust_data(refusal.strayed);
+            let lower = marks.lowering(refusal.witnesses);
             let recorded =
                 self.changelogs.mark(parent, refusal.witnesses, refusal.strayed, Slot::Entry, lower, xdata).await;
             // A witness that no longer has the directory counts as recorded: the heal removes the directory, and the
@@ -114,12 +145,12 @@ impl NameMarks {
         &self,
         plan: &Plan,
         refusal: &InformedRefusal,
-        marked: &[ChildSet],
+        marks: DirtyMarks<'_>,
         replies: &Replies,
     ) -> Outcome<()> {
         let done = refusal.witnesses.or(refusal.strayed);
         let verdict = Verdict { answer: Answer::Error(refusal.errno), done, mark: Mark::StayDirty };
-        self.settle(plan, &verdict, marked, replies).await
+        self.settle(plan, &verdict, marks, replies).await
     }
 
     /// Records which copies missed the change. Must finish before the caller gets its reply.
@@ -127,22 +158,22 @@ impl NameMarks {
         &self,
         plan: &Plan,
         verdict: &Verdict,
-        marked: &[ChildSet],
+        marks: DirtyMarks<'_>,
         replies: &Replies,
     ) -> Outcome<()> {
-        let is_marked = !marked.is_empty();
-        let lower = if is_marked { Changelog::in_slot(Slot::Entry, 1).negated() } else { Changelog::CLEAN };
+        let is_marked = !marks.at.is_empty();
         let nobody = ChildSet::NONE;
         match &verdict.mark {
             Mark::Clean => {
                 // All copies made the change, or all refused it for the same reason.
                 for ((parent, xdata), at) in
-                    self.marked_places(plan, keys::XATTROP_ENTRY_DELETE).into_iter().zip(marked)
+                    self.marked_places(plan, keys::XATTROP_ENTRY_DELETE).into_iter().zip(marks.at)
                 {
                     // Keep the name in the index unless every copy made this change: a copy may have missed an earlier
                     // change of the name, and its heal needs the entry.
                     let xdata = xdata.filter(|_| verdict.done == self.children.everybody());
-                    self.changelogs.mark(parent, *at, nobody, Slot::Entry, lower, xdata).await;
+                    let lower = Changelog::in_slot(Slot::Entry, 1).negated();
+                    self.changelogs.mark(parent, marks.still_locked(*at), nobody, Slot::Entry, lower, xdata).await;
                 }
             }
             Mark::Accuse(missed) => {
@@ -158,6 +189,7 @@ impl NameMarks {
                         cov_mark::hit!(missed_rename_is_recorded_after_a_failure);
                     }
                     self.inodes.get(parent).distrust_data(*missed);
+                    let lower = marks.lowering(verdict.done);
                     let recorded = self.changelogs.mark(parent, verdict.done, *missed, Slot::Entry, lower, xdata).await;
                     let checked = self.changelogs.must_be_recorded(&recorded);
                     outcome = outcome.and(checked);

@@ -29,13 +29,13 @@ use mortar_logic::replicate::refusal::{self, InformedRefusal};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Terms, Verdict};
 use mortar_types::{
-    ChildSet, Context, Dict, Errno, Fd, FileType, Gfid, Iatt, Outcome, Reply, Request, SubvolMap, Value, keys,
+    ChildSet, Context, Dict, Errno, Fd, FileType, Gfid, Iatt, Moment, Outcome, Reply, Request, SubvolMap, Value, keys,
 };
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
 use super::Tries;
-use super::led::{Caller, Leads, RepeatId, is_repeat};
+use super::led::{Caller, Leads, RepeatId, is_repeat, tell_copy_behind};
 use super::unsynced::Unsynced;
 use crate::Options;
 use crate::all_children::{Replies, answer, outcomes};
@@ -50,7 +50,7 @@ use crate::read::hints::{Hint, Hints};
 use crate::read::known_names::Names;
 use informed::{Informed, fail_other_gfids};
 use last_names::{LastNames, ask_names, told_removed};
-use marks::{NameMarks, Raised};
+use marks::{DirtyMarks, NameMarks, Raised};
 use opened::OpenedByCreate;
 use plan::{NamesInOrder, Plan};
 use undo::Undo;
@@ -59,6 +59,8 @@ use undo::Undo;
 struct LockedNames {
     /// Held until the change is settled.
     locks: Vec<(Gfid, NameLock)>,
+    /// See [`Context::granted_at`].
+    granted_at: Option<Moment>,
     /// The copies that the change goes to: a quorum.
     targets: ChildSet,
     /// The errno that explains why children are missing from `targets`.
@@ -70,6 +72,10 @@ struct LockedNames {
 }
 
 impl LockedNames {
+    fn dirty_marks(&self) -> DirtyMarks<'_> {
+        DirtyMarks { at: &self.marked, locks: &self.locks }
+    }
+
     /// The caches of the names of `dir` that belong to the kept locks of this change.
     fn names_of(&self, dir: Gfid) -> impl Iterator<Item = &Names> {
         self.locks.iter().filter(move |(gfid, _)| *gfid == dir).filter_map(|(_, lock)| lock.names())
@@ -158,13 +164,14 @@ impl NameChanges {
             }
         };
         if caller.check(&request).is_err() || self.children.check_locks(ctx).is_err() {
-            self.marks.lower(&plan, &begun.marked).await;
+            self.marks.lower(&plan, begun.dirty_marks()).await;
             return Err(Errno::ENOTCONN.into());
         }
         if !plan.victims.is_empty() {
             Box::pin(self.marks.pass_up(&plan, begun.targets)).await?;
         }
         let was_sent = is_repeat(&request);
+        let ctx = &Context { granted_at: begun.granted_at, ..ctx.clone() };
         let mut outcome = self.run(ctx, request, &plan, &begun).await;
         if let Err(failure) = &mut outcome
             && was_sent
@@ -182,6 +189,8 @@ impl NameChanges {
     async fn begin(&self, request: &Request, plan: &Plan, gates: &[(Gfid, Name)]) -> Outcome<LockedNames> {
         let locks = self.lock(gates).await?;
         self.last_names.settle_victims(plan, request).await;
+        let granted_at = Some(Moment::now());
+        locks.iter().try_for_each(|(_, lock)| lock.check())?;
         let mut targets = self.children.up();
         for (_, lock) in &locks {
             targets = targets.and(lock.valid());
@@ -237,11 +246,11 @@ impl NameChanges {
                 "a change that leaves a copy out has a dirty mark for each of its names"
             );
             let informed = informed.into_iter().reduce(ChildSet::and);
-            return Ok(LockedNames { locks, targets, refused, marked, informed });
+            return Ok(LockedNames { locks, granted_at, targets, refused, marked, informed });
         }
         // A lead that was lost may have made the change on some copies, and only these marks tell a heal of that.
         if !is_repeat(request) {
-            self.marks.lower(plan, &marked).await;
+            self.marks.lower(plan, DirtyMarks { at: &marked, locks: &locks }).await;
         } else if marked.iter().any(|at| !at.is_empty()) {
             cov_mark::hit!(refused_repeat_leaves_its_dirty_marks);
         }
@@ -339,7 +348,7 @@ impl NameChanges {
             self.last_names.doubt_link_count(&request, removed);
         }
         let accused = self.last_names.accuse_emptied(ctx, removed, &replies).await;
-        self.marks.settle(plan, &verdict, &begun.marked, &replies).await?;
+        self.marks.settle(plan, &verdict, begun.dirty_marks(), &replies).await?;
         accused?;
         if verdict.mark != Mark::StayDirty {
             self.note_unsynced(&request, plan, &verdict, &replies, &sessions).await;
@@ -347,6 +356,9 @@ impl NameChanges {
         self.note_names(&request, &verdict, &replies);
         self.note_removed_name(&request, begun, &verdict, &replies);
         let mut reply = answer(replies, verdict.answer)?;
+        if verdict.done != self.children.everybody() {
+            tell_copy_behind(&request, &mut reply);
+        }
         if let Some(mut sent) = sent_along {
             // If a copy missed the change, a separate fsync must bring the accusations to the disks.
             sent.is_synced &= verdict.done == self.children.everybody();
@@ -372,9 +384,9 @@ impl NameChanges {
         replies: &Replies,
     ) -> Outcome<()> {
         if refusal.is_certain {
-            self.marks.accuse_strayed(plan, refusal, !begun.marked.is_empty()).await?;
+            self.marks.accuse_strayed(plan, refusal, begun.dirty_marks()).await?;
         } else {
-            self.marks.doubt_refused(plan, refusal, &begun.marked, replies).await?;
+            self.marks.doubt_refused(plan, refusal, begun.dirty_marks(), replies).await?;
         }
         self.undo.take_back_refused(ctx, request, replies, refusal.strayed).await;
         Ok(())

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use mortar_types::{ChildSet, Errno, SubvolMap};
+use mortar_types::{ChildSet, Errno, Outcome, SubvolMap};
 
-use super::{Hold, KeptLocks, still_locked};
+use super::{Hold, KeptLocks, refuse_revoked, still_locked};
 use crate::locks::LockCall;
 use crate::read::known_names::Names;
 
@@ -51,6 +51,19 @@ impl NameLock {
             Self::Kept(hold) => hold.valid(),
             Self::Own(own) => still_locked(&own.locks.children, own.granted, &own.asked),
         }
+    }
+
+    /// See [`super::Grant::revoked`].
+    pub(crate) fn revoked(&self) -> ChildSet {
+        match self {
+            Self::Kept(hold) => hold.revoked(),
+            Self::Own(own) => own.granted.and(own.locks.children.up()).minus(self.valid()),
+        }
+    }
+
+    /// See [`Hold::check`].
+    pub(crate) fn check(&self) -> Outcome<()> {
+        refuse_revoked(self.revoked()).inspect_err(|_| self.give_back())
     }
 }
 
