@@ -49,6 +49,9 @@ const SHARDS: usize = 16;
 /// A request that waits longer for other clients is logged, and again each time that it has waited four times as long.
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
+/// How long a request lets earlier waiters go first ([`LockTable::stop_yielding`]).
+const YIELDS_FOR: Duration = Duration::from_secs(1);
+
 /// The fd of POSIX locks that a connection has inherited, until it takes them again through an open file.
 const INHERITED: Fd = Fd(-3);
 /// Inherited locks that are not taken again within this time are released: their owners no longer know of them.
@@ -248,6 +251,10 @@ impl Locks {
     /// Waits for the answer, and logs it when that takes long.
     async fn wait(&self, mut receiver: oneshot::Receiver<LockAnswer>, gfid: Gfid, ticket: Ticket) -> LockAnswer {
         let begun = Instant::now();
+        if let Ok(answer) = tokio::time::timeout(YIELDS_FOR, &mut receiver).await {
+            return answer.unwrap_or(Err(Errno::EIO));
+        }
+        self.run(self.shard(gfid), None, |table, now| table.stop_yielding(gfid, ticket, now));
         let mut told_after = LONG_WAIT;
         loop {
             if let Ok(answer) = tokio::time::timeout_at(begun + told_after, &mut receiver).await {

@@ -54,7 +54,7 @@ fn lab() -> Lab {
     let fake = Arc::new(Fake::default());
     let locks = Locks::new(Arc::clone(&fake) as Arc<dyn Fops>, "gfs1:/b".to_owned(), &Config::default());
     let heard = Arc::new(Heard::default());
-    for client in 1..=3 {
+    for client in 1..=4 {
         locks.connect(ClientId(client), 100_000, Arc::clone(&heard) as Arc<dyn UpcallSink>);
     }
     Lab { locks, fake, heard }
@@ -265,4 +265,21 @@ async fn a_waiter_gets_a_posix_lock_only_if_its_mount_does_not_come_back_at_once
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(waiter.is_finished(), refusal.is_some());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_free_name_waits_only_a_second_behind_a_waiter_for_the_whole_directory() {
+    let lab = lab();
+    let lock = |name: Option<&'static str>| {
+        let (cmd, kind, name) = (EntrylkCmd::Lock, EntrylkType::Write, name.map(Bytes::from));
+        Request::from(EntrylkFop { gfid: Gfid::ROOT, cmd, kind, name, domain: "dom".into(), xdata: None })
+    };
+    lab.call(1, lock(Some("a"))).await.unwrap();
+    let whole = lab.start(2, lock(None));
+    settle().await;
+    let (free, taken) = (lab.start(3, lock(Some("b"))), lab.start(4, lock(Some("a"))));
+    tokio::time::sleep(YIELDS_FOR / 2).await;
+    assert!(!free.is_finished());
+    tokio::time::sleep(YIELDS_FOR).await;
+    assert_eq!([free, taken, whole].map(|waiter| waiter.is_finished()), [true, false, false]);
 }

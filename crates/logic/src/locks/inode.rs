@@ -244,6 +244,14 @@ impl Inode {
         self.settle_all(scope);
     }
 
+    pub(super) fn stop_yielding(&mut self, scope: &mut EventScope<'_>, ticket: Ticket) {
+        let mut waiters = self.entrylks.iter_mut().flat_map(|(_, queue)| &mut queue.waiting);
+        if let Some(waiter) = waiters.find(|waiter| waiter.ticket == ticket) {
+            waiter.yields = false;
+            self.regrant_entrylks(scope);
+        }
+    }
+
     /// Wakes and grants whatever can go on.
     pub(super) fn settle_all(&mut self, scope: &mut EventScope<'_>) {
         self.wake_removals(scope);

@@ -2,7 +2,7 @@
 //!
 //! Grant order (GlusterFS `__lock_inodelk`, `__lock_entrylk`): a request waits if it conflicts with a holder. It also
 //! waits if it conflicts with an earlier waiter, unless the caller holds or awaits another lock here (nested locks must
-//! not deadlock).
+//! not deadlock), or has [stopped yielding](super::LockTable::stop_yielding).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -43,6 +43,8 @@ pub(super) struct Waiting<C> {
     pub(super) caller: Caller,
     pub(super) claim: C,
     pub(super) ticket: Ticket,
+    /// Whether it lets earlier waiters go first.
+    pub(super) yields: bool,
 }
 
 impl<C> Waiter for Waiting<C> {
@@ -89,7 +91,7 @@ impl<C: Claim> Queue<C> {
             }
         }
         let overtakes = self.waiting.iter().any(|waiter| waiter.claim.conflicts(&request.claim));
-        if conflict || (overtakes && !self.is_known(holder)) {
+        if conflict || (overtakes && request.yields && !self.is_known(holder)) {
             return Attempt::Conflict(request);
         }
         self.granted.push(Granted { caller: request.caller, claim: request.claim, notified: None });

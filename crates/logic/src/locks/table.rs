@@ -142,7 +142,7 @@ impl LockTable {
         self.with_inode(gfid, now, &mut actions, |inode, scope| match mode {
             Some(mode) => {
                 let claim = InodeClaim { range, mode, flock };
-                inode.inodelk(scope, domain, Waiting { caller, claim, ticket }, on_conflict);
+                inode.inodelk(scope, domain, Waiting { caller, claim, ticket, yields: true }, on_conflict);
             }
             None => {
                 let asked = InodeClaim { range, mode: Mode::Exclusive, flock };
@@ -167,7 +167,7 @@ impl LockTable {
         let claim = EntryClaim { name, kind };
         let mut actions = Vec::with_capacity(1);
         self.with_inode(gfid, now, &mut actions, |inode, scope| {
-            inode.entrylk(scope, domain, Waiting { caller, claim, ticket }, on_conflict);
+            inode.entrylk(scope, domain, Waiting { caller, claim, ticket, yields: true }, on_conflict);
         });
         actions
     }
@@ -344,6 +344,15 @@ impl LockTable {
     /// answered.
     pub fn cancel(&mut self, gfid: Gfid, ticket: Ticket, now: Duration) -> Vec<Action> {
         self.with_known_inode(gfid, now, |inode, scope| inode.cancel(scope, ticket))
+    }
+
+    /// Lets a waiting entry lock overtake earlier waiters, so that it waits only for holders.
+    ///
+    /// All clients lock bricks and names in one order, but the queue can close a circle if one of them lacks a brick. That
+    /// one waits here for the whole directory, and so for a rename that has its first name. The rename waits on the other
+    /// brick for its second name, whose holder waits here behind the first client.
+    pub fn stop_yielding(&mut self, gfid: Gfid, ticket: Ticket, now: Duration) -> Vec<Action> {
+        self.with_known_inode(gfid, now, |inode, scope| inode.stop_yielding(scope, ticket))
     }
 
     /// Why a request waits; `None` for POSIX locks, which applications may hold as long as they like, and when it has been
