@@ -82,6 +82,9 @@ impl Maker<'_> {
                     return Ok(Made::Moved);
                 }
                 if self.is_renamed(&theirs) && self.move_here(sink).await.is_ok() {
+                    if !self.session.is_complete() {
+                        cov_mark::hit!(rename_is_completed_without_a_copy);
+                    }
                     // Not earlier: the heal of the former name knows it by the older time.
                     self.session.raise_ctime(sink, &theirs, self.model.stat.ctime).await?;
                     return Ok(Made::Moved);

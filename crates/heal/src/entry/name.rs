@@ -4,7 +4,9 @@ use bytes::Bytes;
 use mortar_logic::heal::Resolve;
 use mortar_logic::heal::data::Copy;
 use mortar_logic::heal::entry::EntryDecision;
-use mortar_logic::heal::name::{Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, settle, settle_undone};
+use mortar_logic::heal::name::{
+    Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, replacement_by_quorum, settle, settle_undone,
+};
 use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap};
 
 use crate::Error;
@@ -161,7 +163,7 @@ impl NameHeal<'_> {
     /// some of them. The file then has its old name there and its new name on the others, and keeps the new one.
     /// A name that another heal has parked, or is going to remove, is no new name.
     async fn without_former_name(&self, plan: NamePlan, found: &NameOnCopies) -> Result<NamePlan, Error> {
-        let all = self.session.set.all();
+        let all = self.session.there;
         let model = plan.from.and_then(|from| found.inodes[from].as_ref()).map(|inode| inode.stat);
         let Some(model) = model.filter(|stat| !stat.is_dir() && stat.nlink == 1) else { return Ok(plan) };
         if !self.direction.is_among_equals(all) || !plan.delete.is_empty() || !plan.assign.is_empty() {
@@ -199,7 +201,21 @@ impl NameHeal<'_> {
             copies[child] = Some(Copy { size, mtime: reply.stat.mtime, ctime: reply.stat.ctime, is_arbiter });
         }
         let plan = if by_policy { settle(seen, &copies, policy) } else { None };
-        plan.or_else(|| settle_undone(self.direction, seen, &copies))
+        match plan.or_else(|| settle_undone(self.direction, seen, &copies)) {
+            None => self.proven_replacement(seen).await,
+            plan => plan,
+        }
+    }
+
+    /// As [`Self::proven_removal`], for a name that a quorum has given to another inode.
+    async fn proven_replacement(&self, seen: &SubvolMap<NameOnChild>) -> Option<NamePlan> {
+        let all = self.session.set.all();
+        let plan = replacement_by_quorum(self.direction, seen).filter(|_| self.outvoted == all)?;
+        for child in all.minus(plan.create).iter() {
+            has_changed(self.session, child, self.dir, self.name).await.ok().filter(|has| *has)?;
+        }
+        cov_mark::hit!(indexes_prove_a_replacement);
+        Some(plan)
     }
 
     pub(super) async fn apply(self, plan: &NamePlan, found: &NameOnCopies) -> NameOutcome {
@@ -230,7 +246,7 @@ impl NameHeal<'_> {
         let sinks = plan.create.filter(|sink| !healed.failures.iter().any(|(child, _)| *child == sink));
         let witnesses = witnesses(self.direction, from, &found.seen);
         let NameHeal { session, dir, name, beside, .. } = self;
-        let is_among_equals = self.direction.is_among_equals(session.set.all());
+        let is_among_equals = self.direction.is_among_equals(session.there);
         let maker = create::Maker { session, dir, name, beside, from, model, witnesses, is_among_equals };
         let created = maker.create(sinks, plan.assign).await;
         healed.failures.extend(created.failures);

@@ -91,6 +91,17 @@ pub fn removal_by_quorum(
     (is_merge && is_removed).then(|| NamePlan { delete, ..NamePlan::default() })
 }
 
+/// Gives a name to the inode that it has on most copies, although each copy is accused. The name's last acknowledged
+/// change has reached a majority, so a file that only the others have there was replaced, or never acknowledged. The
+/// caller needs proof that the majority has changed the name. A directory stays, as in [`removal_by_quorum`].
+pub fn replacement_by_quorum(direction: &EntryDecision, seen: &SubvolMap<NameOnChild>) -> Option<NamePlan> {
+    let all = ChildSet::all(seen.len());
+    let is_directory = |child| matches!(seen[child], NameOnChild::Present { kind: FileType::Directory, .. });
+    let is_merge = *direction == EntryDecision::Merge { children: all, right: ChildSet::NONE };
+    let plan = follow_majority(all, all, seen).filter(|plan| is_merge && plan.from.is_some())?;
+    (!plan.delete.iter().any(is_directory)).then_some(NamePlan { settles: true, ..plan })
+}
+
 fn follow(source: SubvolId, sinks: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<NamePlan, Conflict> {
     require_answers(sinks.or(ChildSet::only(source)), seen)?;
     let mut plan = NamePlan::default();
@@ -257,6 +268,16 @@ mod tests {
         assert_eq!(removal(all, all, [file(A); 3]), None);
         assert_eq!(removal(all, all, [file(A), absent, NameOnChild::Unknown(Errno::EIO)]), None);
         assert_eq!(removal(ChildSet::all(2), only(0), [file(A), absent, absent]), None);
+    }
+
+    #[test]
+    fn where_all_copies_are_accused_only_a_majority_replaces_only_a_file() {
+        let merge = EntryDecision::Merge { children: ChildSet::all(3), right: ChildSet::NONE };
+        let replaced = |seen: [NameOnChild; 3]| replacement_by_quorum(&merge, &seen.to_vec().into());
+        let plan = replaced([file(B), file(A), file(A)]).unwrap();
+        assert_eq!((plan.delete, plan.create, plan.from), (only(0), only(0), Some(SubvolId(1))));
+        assert_eq!(replaced([dir(B), file(A), file(A)]), None);
+        assert_eq!(replaced([file(B), file(A), NameOnChild::Absent]), None);
     }
 
     fn from_zero() -> EntryDecision {
