@@ -130,6 +130,10 @@ impl Lookups {
                 if elsewhere || was_listed || is_at_unsigned_hash(ctx, request, &now).await {
                     return self.find_everywhere(ctx, request, &now, Some((at, Err(failure)))).await;
                 }
+                // The directory may have been settled only after that answer.
+                if !Arc::ptr_eq(dir, &now) && self.has_arrived(ctx, request, dir).await {
+                    return Box::pin(self.tidy(ctx, request, &now)).await;
+                }
                 Err(failure)
             }
             Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::ENODATA) => {
@@ -137,6 +141,14 @@ impl Lookups {
             }
             Err(failure) => Err(failure),
         }
+    }
+
+    /// Whether a name that no subvolume had is at its hashed one now. A rebalance may have moved the file there after that
+    /// one answered, and before its source did.
+    async fn has_arrived(&self, ctx: &Context, request: &Lookup, dir: &Dir) -> bool {
+        let may_move = dir.set.len() > 1 && self.directories.may_be_moving(dir);
+        let Some(at) = dir.hashed(&request.name).filter(|_| may_move) else { return false };
+        dir.set.get(at).fop(ctx, Lookup { xdata: None, ..request.clone() }).await.is_ok()
     }
 
     /// The file that a link file, or a file being copied, points to; `None` when it is not there.
@@ -194,7 +206,7 @@ impl Lookups {
             NameKind::File { at } if findings.pointer == Pointer::Right && findings.stale.is_empty() => {
                 take(replies, at).map(|reply| self.memories.found_file(reply, set.get(at)))
             }
-            NameKind::Nothing if findings.stale.is_empty() => {
+            NameKind::Nothing if findings.stale.is_empty() && !self.has_arrived(ctx, request, dir).await => {
                 self.directories.remember_absence(dir, &request.name, begun);
                 Err(Errno::ENOENT.into())
             }

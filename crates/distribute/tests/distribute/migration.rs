@@ -156,6 +156,58 @@ impl Fops for Squashed {
     }
 }
 
+/// A connection on which lookups of names wait while the gate is locked.
+struct Gated(Arc<dyn Fops>, Arc<tokio::sync::RwLock<()>>);
+
+#[async_trait::async_trait]
+impl Fops for Gated {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if matches!(&request, Request::Lookup(lookup) if !lookup.name.is_empty()) {
+            drop(self.1.read().await);
+        }
+        self.0.call(ctx, request).await
+    }
+
+    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
+        self.0.subscribe(sink);
+    }
+
+    fn is_up(&self) -> bool {
+        self.0.is_up()
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+}
+
+#[tokio::test]
+async fn a_lookup_finds_a_file_that_moves_home_between_two_answers() {
+    let Some((volume, client, away, _)) = start().await else { return };
+    let home = Mover::new(&volume, away.dir, away.gfid, away.target());
+    let move_file = async |mover: &Mover| {
+        mover.begin("f").await;
+        mover.copy().await;
+        mover.end().await;
+        mover.unlink_source("f").await;
+    };
+    move_file(&away).await;
+    let gate = Arc::new(tokio::sync::RwLock::new(()));
+    let closed = gate.write().await;
+    let other = volume.client();
+    let mut connections: Vec<_> = other.connections.iter().map(|it| Arc::clone(it) as Arc<dyn Fops>).collect();
+    connections[home.source] = Arc::new(Gated(Arc::clone(&connections[home.source]), Arc::clone(&gate)));
+    let slow: Arc<dyn Fops> = Distribute::new("v-dht", connections, Options::default());
+    let lookup = Lookup { gfid: Gfid::NULL, parent: home.dir, flags: 0, name: "f".into(), xdata: None };
+    let moving = async {
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        move_file(&home).await;
+        drop(closed);
+    };
+    let (found, ()) = tokio::join!(slow.fop(&client.ctx, lookup), moving);
+    assert_eq!(found.map(|found| found.stat.gfid), Ok(home.gfid));
+}
+
 #[tokio::test]
 async fn a_squashed_client_writes_to_a_file_that_is_being_copied() {
     let Some((volume, client, mover, _)) = start().await else { return };
