@@ -12,10 +12,12 @@ use mortar_fakes::disk::Disk;
 use mortar_logic::locks::Config;
 use mortar_types::{ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::faults::LostReplies;
 use crate::lead::Lead;
 use crate::link::LinkOptions;
+use crate::standstill::Standstill;
 
 /// The op-version that clients of GlusterFS 10 announce.
 const OP_VERSION: u32 = 100_000;
@@ -31,6 +33,8 @@ const FOUND_OUT_AFTER: Duration = Duration::from_secs(1);
 pub struct Brick {
     pub id: usize,
     pub disk: Arc<Disk>,
+    /// Whether the brick's server is paused.
+    pub(crate) standstill: Standstill,
     lists_changed_dirs: bool,
     process: Mutex<Option<Process>>,
     next_client: AtomicU64,
@@ -63,6 +67,8 @@ struct Session {
     mount: u64,
     /// The directory that the client mounts.
     root: Root,
+    /// Closes when the session ends.
+    alive: watch::Sender<()>,
 }
 
 /// Tells a client that its connection has ended.
@@ -89,6 +95,7 @@ impl Brick {
         let brick = Self {
             id,
             disk,
+            standstill: Standstill::default(),
             lists_changed_dirs,
             process,
             next_client,
@@ -211,7 +218,9 @@ impl Brick {
         let since = process.promises.connect(client, Arc::clone(&sink), &newcomer);
         process.locks.connect(client, OP_VERSION, sink);
         process.locks.identify(client, process.promises.mount_id(&mount.to_string()));
-        process.sessions.insert(client, Session { closed: Arc::new(closed), mount, root });
+        process
+            .sessions
+            .insert(client, Session { closed: Arc::new(closed), mount, root, alive: watch::Sender::default() });
         Some(since)
     }
 
@@ -259,14 +268,15 @@ impl Brick {
     ) -> Option<impl Future<Output = Outcome<Reply>> + Send + 'static> {
         let process = self.process.lock();
         let process = process.as_ref()?;
-        let root = process.sessions.get(&client)?.root;
+        let session = process.sessions.get(&client)?;
+        let (root, alive) = (session.root, session.alive.subscribe());
         ctx.client = client;
         let (promises, set) = (Arc::clone(&process.promises), process.lead.clone().map(|(_, leader)| leader));
         Some(async move {
-            let (promises, set, ctx) = (&promises, &set, &ctx);
+            let (promises, set, ctx, alive) = (&promises, &set, &ctx, &alive);
             let one = |mut request: Request| async move {
                 match request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
-                    true => set.as_ref().ok_or(Errno::EOPNOTSUPP)?.lead(ctx, request).await,
+                    true => lead(set.as_ref().ok_or(Errno::EOPNOTSUPP)?, ctx, request, alive.clone()).await,
                     false => perform(promises, ctx, root, request).await,
                 }
             };
@@ -276,6 +286,15 @@ impl Brick {
 
     pub fn has_session(&self, client: ClientId) -> bool {
         self.process.lock().as_ref().is_some_and(|process| process.sessions.contains_key(&client))
+    }
+}
+
+/// Has the lead make a change. As in `mortar_rpc`, the call is dropped when its connection ends.
+async fn lead(leader: &Leader, ctx: &Context, request: Request, mut alive: watch::Receiver<()>) -> Outcome<Reply> {
+    tokio::select! {
+        biased;
+        outcome = leader.lead(ctx, request) => outcome,
+        _ = alive.changed() => Err(Errno::ENOTCONN.into()),
     }
 }
 

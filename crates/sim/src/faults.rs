@@ -8,6 +8,7 @@ use std::time::Duration;
 use mortar_fakes::disk::Sickness;
 use mortar_fakes::rng::Rng;
 use mortar_logic::replicate::quorum::Quorum;
+use tokio::task::JoinSet;
 
 use crate::actor::Stage;
 use crate::brick::Brick;
@@ -64,7 +65,7 @@ impl Faults {
             _ => Vec::new(),
         };
         let power_victim = victims.first().copied().unwrap_or_else(|| self.rng.index(self.bricks.len()));
-        let (short, long) = self.everywhere(until);
+        let (mut short, long) = self.everywhere(until);
         if self.set.lost_reply {
             let is_only_fault = !FaultSet { lost_reply: false, ..self.set }.may_lose_copies();
             for (at, brick) in self.bricks.iter().enumerate() {
@@ -81,7 +82,7 @@ impl Faults {
                 [only] => only,
                 _ => victims[self.rng.index(victims.len())],
             };
-            self.strike(brick, power_victim).await;
+            self.strike(brick, power_victim, &mut short).await;
         }
         short.join_all().await;
         self.stage.net.set_spikes(0);
@@ -96,9 +97,9 @@ impl Faults {
         long.join_all().await;
     }
 
-    async fn strike(&mut self, at: usize, power_victim: usize) {
+    async fn strike(&mut self, at: usize, power_victim: usize, freezes: &mut JoinSet<()>) {
         let lasts = if self.rng.chance(70) { self.rng.between(30, 800) } else { self.rng.between(800, 4_000) };
-        let kind = self.rng.below(9);
+        let kind = self.rng.below(if self.set.freeze { 13 } else { 9 });
         let brick = Arc::clone(&self.bricks[at]);
         self.stage.trace.step(&[40, kind, at as u64, lasts], || {
             format!("{:>7} fault {kind} at brick {at} for {lasts} ms", self.stage.net.now_ms())
@@ -146,10 +147,36 @@ impl Faults {
                 let by = self.rng.below(7_200) as i64 - 3_600;
                 brick.disk.jump_clock(by);
             }
+            9.. if !brick.standstill.is_set() => {
+                // Mostly long enough for clients to give the server up.
+                let lasts = lasts + self.rng.below(2_500);
+                freezes.spawn(self.freeze(at, lasts));
+            }
             _ => {}
         }
         if self.rng.chance(50) {
             tokio::time::sleep(Duration::from_millis(lasts)).await;
+        }
+    }
+
+    /// Pauses the server of a brick. The future lets it go on.
+    fn freeze(&mut self, at: usize, lasts: u64) -> impl Future<Output = ()> + use<> {
+        let (brick, copy) = (Arc::clone(&self.bricks[at]), at % self.scenario.bricks());
+        let lead = self.bricks[at - copy].lead();
+        let lead = lead.as_ref().map_or(&[][..], |lead| lead.links());
+        let callers: Vec<_> = self.links.iter().map(|links| &links[at]).chain(lead.get(copy)).cloned().collect();
+        let healer = self.rng.pick(&self.links[self.clients.len()..]).filter(|_| self.rng.chance(50));
+        let own = healer.into_iter().flatten().chain(lead.iter().filter(|_| copy == 0));
+        let own: Vec<_> = own.filter(|link| !link.stands_still()).cloned().collect();
+        let with_host = self.rng.chance(50);
+        brick.standstill.set(true);
+        own.iter().for_each(|link| link.stand_still(with_host));
+        callers.iter().for_each(Link::freeze);
+        async move {
+            tokio::time::sleep(Duration::from_millis(lasts)).await;
+            brick.standstill.set(false);
+            own.iter().for_each(|link| link.go_on());
+            callers.iter().for_each(|link| link.thaw());
         }
     }
 

@@ -56,6 +56,11 @@ impl Lead {
         if copy == 0 { &self.links[1..] } else { &self.links[copy..=copy] }
     }
 
+    /// The lead's connections, by copy.
+    pub(crate) fn links(&self) -> &[Arc<Link>] {
+        &self.links
+    }
+
     /// Gives back the lead's kept locks.
     pub async fn quiesce(&self) {
         self.set.quiesce().await;

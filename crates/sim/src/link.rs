@@ -13,7 +13,7 @@ use mortar_client::sole::SoleStatus;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Ipc, Open, Opendir, Release};
 use mortar_types::{
-    ClientId, Context, Dict, Errno, Fd, FopKind, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Upcall,
+    Belief, ClientId, Context, Dict, Errno, Fd, FopKind, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Upcall,
     UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
@@ -156,13 +156,23 @@ impl Link {
         if from {
             self.from.stall();
         }
+        self.suspect();
+    }
+
+    /// Whether the network or the brick's server stands still.
+    fn is_silent(&self) -> bool {
+        self.to.is_stalled() || self.from.is_stalled() || self.brick.standstill.is_set()
+    }
+
+    /// Gives the connection up if the brick stays silent.
+    fn suspect(self: &Arc<Self>) {
         let link = Arc::clone(self);
         let session = self.state.lock().session;
         tokio::spawn(async move {
             for tick in 1..=TICKS {
                 tokio::time::sleep(Duration::from_millis(SUSPECT_MS / TICKS)).await;
                 link.standstill.end().await;
-                if link.state.lock().session != session || !link.to.is_stalled() && !link.from.is_stalled() {
+                if link.state.lock().session != session || !link.is_silent() {
                     return;
                 }
                 if tick >= TICKS / 2 && session.is_some() {
@@ -183,8 +193,8 @@ impl Link {
     pub fn stand_still(self: &Arc<Self>, with_host: bool) {
         self.note(5, || format!("the client stands still, with its host: {with_host}"));
         self.standstill.set(true);
-        self.to.hold(true);
-        self.from.hold(true);
+        self.to.hold();
+        self.from.hold();
         if !with_host {
             return;
         }
@@ -200,24 +210,47 @@ impl Link {
     pub fn go_on(&self) {
         self.note(6, || "the client goes on".to_owned());
         self.standstill.set(false);
-        self.to.hold(false);
-        self.from.hold(false);
+        self.to.release();
+        self.from.release();
+    }
+
+    pub(crate) fn stands_still(&self) -> bool {
+        self.standstill.is_set()
+    }
+
+    /// Keeps requests in the socket of a server that stands still, until [`Self::thaw`].
+    pub(crate) fn freeze(self: &Arc<Self>) {
+        self.to.hold();
+        self.from.hold();
+        self.suspect();
+    }
+
+    pub(crate) fn thaw(&self) {
+        self.to.release();
+        self.from.release();
     }
 
     /// The network resets the connection, or the client gives it up.
     pub fn give_up(self: &Arc<Self>) {
         let session = self.state.lock().session;
         let silent = self.to.is_stalled();
-        if !(silent && self.options.late_delivery) {
+        // A server that goes on reads the requests in its socket before it sees the end.
+        let is_frozen = self.brick.standstill.is_set();
+        if !(is_frozen || silent && self.options.late_delivery) {
             self.to.discard();
         }
         self.from.discard();
         self.went_down();
         let Some(session) = session else { return };
         // The brick notices immediately, or through its own keepalive if the network is silent.
-        let wait = if silent { self.state.lock().rng.between(200, 6_000) } else { 1 };
+        let wait = match (silent, is_frozen) {
+            (true, _) => self.state.lock().rng.between(200, 6_000),
+            (false, true) => self.state.lock().rng.between(1, 50),
+            (false, false) => 1,
+        };
         let brick = Arc::clone(&self.brick);
         tokio::spawn(async move {
+            brick.standstill.end().await;
             tokio::time::sleep(Duration::from_millis(wait)).await;
             brick.disconnect(session);
         });
@@ -273,7 +306,7 @@ impl Link {
                 if link.ended.load(Ordering::Relaxed) {
                     break;
                 }
-                if !link.to.is_stalled() && !link.from.is_stalled() && link.connect().await {
+                if !link.is_silent() && link.connect().await {
                     break;
                 }
                 wait = link.state.lock().rng.between(50, 1_500);
@@ -299,7 +332,7 @@ impl Link {
         };
         // The search for the folder takes time. No handshake gets through a stall that has begun meanwhile, and nothing
         // would give up a connection that was made in it.
-        if self.to.is_stalled() || self.from.is_stalled() {
+        if self.is_silent() {
             return false;
         }
         *self.root_gfid.lock() = root.gfid();
@@ -431,6 +464,9 @@ impl Link {
 
     /// Sends a request on the current session and waits for its answer.
     async fn exchange(self: &Arc<Self>, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if request.kind().is_change() && self.losses.has_revoked(ctx) {
+            return Err(Belief::FENCED.into());
+        }
         let (answer, receiver) = oneshot::channel();
         let (call, session) = {
             let mut state = self.state.lock();
@@ -458,7 +494,7 @@ impl Link {
         let Some(running) = self.brick.accept(session, ctx, request) else { return };
         let link = Arc::clone(self);
         tokio::spawn(async move {
-            let mut outcome = running.await;
+            let mut outcome = link.brick.standstill.run(running).await;
             if !link.brick.has_session(session) {
                 // Close the files that the request opened after its connection had ended.
                 link.brick.disk.close_all_of(session);

@@ -132,8 +132,8 @@ pub struct Pipe {
 struct PipeState {
     last_due: u64,
     stalled: bool,
-    /// The client at one end is paused.
-    held: bool,
+    /// How many of the two ends are paused.
+    held: u8,
     kept: Vec<Job>,
 }
 
@@ -141,14 +141,14 @@ impl Pipe {
     pub fn new(net: &Net) -> Self {
         Self {
             net: net.clone(),
-            state: Mutex::new(PipeState { last_due: 0, stalled: false, held: false, kept: Vec::new() }),
+            state: Mutex::new(PipeState { last_due: 0, stalled: false, held: 0, kept: Vec::new() }),
         }
     }
 
     /// Delivers after some latency, after everything sent before.
     pub fn send(&self, job: impl FnOnce() + Send + 'static) {
         let mut state = self.state.lock();
-        if state.stalled || state.held {
+        if state.stalled || state.held > 0 {
             state.kept.push(Box::new(job));
             return;
         }
@@ -171,9 +171,13 @@ impl Pipe {
         self.send_kept();
     }
 
-    /// Keeps what is sent as long as the client at one end stands still, whatever the network does.
-    pub fn hold(&self, held: bool) {
-        self.state.lock().held = held;
+    /// Keeps what is sent until [`Self::release`], whatever the network does: one end stands still.
+    pub fn hold(&self) {
+        self.state.lock().held += 1;
+    }
+
+    pub fn release(&self) {
+        self.state.lock().held -= 1;
         self.send_kept();
     }
 

@@ -135,6 +135,8 @@ pub struct FaultSet {
     pub lost_reply: bool,
     /// A brick that a partition cuts off from all clients is cut off from the other servers too.
     pub isolation: bool,
+    /// A server is paused, with its lead and sometimes with a healer.
+    pub freeze: bool,
 }
 
 impl FaultSet {
@@ -150,8 +152,9 @@ impl FaultSet {
         outage: false,
         lost_reply: false,
         isolation: false,
+        freeze: false,
     };
-    /// All faults that need no lead.
+    /// All faults that are not meant for leads.
     pub const ALL: Self = Self {
         kill: true,
         power_cut: true,
@@ -164,6 +167,7 @@ impl FaultSet {
         outage: true,
         lost_reply: false,
         isolation: false,
+        freeze: false,
     };
 
     pub const fn is_any(self) -> bool {
@@ -190,6 +194,7 @@ impl FaultSet {
             || self.late_delivery
             || self.outage
             || self.lost_reply
+            || self.freeze
     }
 
     /// From a list such as `kill,partition`; `all`, `none`.
@@ -197,7 +202,9 @@ impl FaultSet {
         let mut set = Self::NONE;
         for word in text.split(',') {
             match word {
-                "all" => set = Self { lost_reply: set.lost_reply, isolation: set.isolation, ..Self::ALL },
+                "all" => {
+                    set = Self { lost_reply: set.lost_reply, isolation: set.isolation, freeze: set.freeze, ..Self::ALL }
+                }
                 "none" => {}
                 "kill" => set.kill = true,
                 "power-cut" => set.power_cut = true,
@@ -210,6 +217,7 @@ impl FaultSet {
                 "outage" => set.outage = true,
                 "lost-reply" => set.lost_reply = true,
                 "isolation" => (set.partition, set.isolation) = (true, true),
+                "freeze" => set.freeze = true,
                 _ => return None,
             }
         }

@@ -8,12 +8,14 @@
 //! ([`Delays`]).
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Poll, Waker};
 
 use async_trait::async_trait;
 use mortar_types::{Context, Fops, Outcome, Reply, Request, UpcallSink};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::history::History;
 
@@ -22,18 +24,39 @@ const WAITED_MS: u64 = 700;
 /// What an application may wait for one client that stands still: a second for each of two bricks that are asked one after the other.
 const DELAY_MS_MAX: u64 = 2_500;
 
-/// Whether a client stands still.
+/// Whether a client or a server stands still. If so, it has the tasks that wait, which go on in the order of their coming.
 #[derive(Clone, Default)]
-pub struct Standstill(Arc<watch::Sender<bool>>);
+pub struct Standstill(Arc<Mutex<Option<Vec<Waker>>>>);
 
 impl Standstill {
     pub fn set(&self, stands_still: bool) {
-        self.0.send_replace(stands_still);
+        let mut waiting = self.0.lock();
+        if stands_still {
+            waiting.get_or_insert_default();
+        } else {
+            waiting.take().into_iter().flatten().for_each(Waker::wake);
+        }
+    }
+
+    pub fn is_set(&self) -> bool {
+        self.0.lock().is_some()
     }
 
     pub async fn end(&self) {
-        // This cannot fail: `self` owns the sender.
-        let _ = self.0.subscribe().wait_for(|stands_still| !stands_still).await;
+        self.run(async {}).await;
+    }
+
+    /// Runs `work`, which makes no step during a standstill.
+    pub async fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        poll_fn(|cx| {
+            if let Some(waiting) = self.0.lock().as_mut() {
+                waiting.push(cx.waker().clone());
+                return Poll::Pending;
+            }
+            work.as_mut().poll(cx)
+        })
+        .await
     }
 }
 

@@ -205,5 +205,11 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
     if rule.is_some_and(|rule| rule != Rule::Delivery) && (faults.cuts_power() || caches && faults.may_refuse()) {
         bail!("this rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause");
     }
+    if faults.pause && matches!(rule, Some(Rule::Dotlock | Rule::Crowd)) {
+        bail!("a paused client keeps its lock file: leave out pause");
+    }
+    if faults.freeze && scenario == Scenario::Distribute {
+        bail!("freeze needs a scenario with replica sets");
+    }
     Ok(arguments)
 }

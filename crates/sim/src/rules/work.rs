@@ -114,7 +114,7 @@ impl RuleProcess {
         let setup = &self.all.setup;
         // A sick disk or a silent link can make a copy miss a change although its connection lasts.
         let is_steady = self.connections_kept(before) == setup.scenario.bricks()
-            && !(setup.faults.disk || setup.faults.partition || setup.faults.outage);
+            && !(setup.faults.disk || setup.faults.partition || setup.faults.outage || setup.faults.freeze);
         let written = Written { span: self.since(began), fate: fate(outcome), is_steady };
         self.all.ledger.lock().written.insert(number, written);
     }

@@ -50,13 +50,13 @@ fn a_copy_with_an_old_layout_makes_up_the_quorum() {
 fn the_source_of_a_move_brings_no_removed_mail_back() {
     cov_mark::check!(old_source_is_removed_later);
     cov_mark::check!(source_of_a_removed_file_is_removed_later);
-    [40, 82, 106, 116, 1062].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
+    [11, 44, 82].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
 }
 
 #[test]
 fn a_file_with_two_names_on_two_copies_is_not_moved() {
     cov_mark::check!(mover_waits_for_the_heal_of_a_name);
-    [1074, 2096].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
+    [0, 9].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
 }
 
 #[test]

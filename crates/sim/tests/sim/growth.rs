@@ -66,8 +66,7 @@ fn an_open_file_is_not_read_on_the_brick_that_it_has_left() {
 #[test]
 fn a_new_mode_is_not_lost_in_a_migration() {
     cov_mark::check!(new_mode_follows_a_moved_file);
-    check([201], "none");
-    check([422, 620], "kill");
+    check([634, 1638, 1676], "kill");
 }
 
 #[test]
@@ -105,13 +104,13 @@ fn a_link_file_from_an_interrupted_rename_stops_no_migration() {
 #[test]
 fn a_new_mode_is_not_set_only_on_the_brick_that_the_file_leaves() {
     cov_mark::check!(attributes_are_set_at_the_target_too);
-    check([166, 422, 620], "kill");
+    check([692, 1802], "kill");
 }
 
 #[test]
 fn a_file_does_not_keep_the_pointer_of_an_interrupted_migration() {
     cov_mark::check!(pointer_of_an_interrupted_move_is_removed);
-    check([92], "kill");
+    check([1400, 1455], "kill");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod delivery;
 mod everywhere;
+mod freeze;
 mod growth;
 mod managed;
 mod rules;

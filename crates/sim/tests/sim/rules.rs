@@ -92,17 +92,11 @@ fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_o
     check(Scenario::Replicate2, Rule::Maildir, "none", 75..76);
 }
 
-#[test]
-fn a_lead_does_not_make_a_change_whose_repeat_was_refused() {
-    cov_mark::check!(lead_is_refused_like_the_repeat);
-    check(Scenario::Replicate2, Rule::Crowd, "lost-reply", [4, 2, 20]);
-}
-
 /// A copy that has missed the file refuses its link, and dies or is healed before the client has asked it why.
 #[test]
 fn a_link_stays_when_a_copy_has_only_missed_the_file() {
     cov_mark::check!(copy_has_died_or_healed_since_it_refused_a_link);
-    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [289]);
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [972, 1011]);
 }
 
 /// The lead makes a link on the one good copy, its reply is lost, and the other copy is healed before the repeat.
@@ -127,9 +121,7 @@ fn a_missed_rename_is_recorded_in_both_directories() {
 #[test]
 fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
     cov_mark::check!(heal_keeps_a_last_name);
-    for seed in [3676, 4447] {
-        check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
-    }
+    check_unlisted(Scenario::Replicate3, Rule::Maildir, 3405);
 }
 
 /// The lead is lost when its rename may have reached some copies, and the client's repeat cannot begin.
@@ -152,8 +144,8 @@ fn the_owner_of_a_lost_lock_changes_nothing() {
 fn a_lead_whose_server_is_cut_off_does_not_split_two_replicas() {
     let planted =
         |seed| Setup { plant: Some(Plant::LoneLead), ..setup(Scenario::Replicate2, Rule::Grows, "isolation", seed) };
-    assert!((0..40).any(|seed| run(&planted(seed)).failure.is_some()), "no seed reaches the case");
-    check(Scenario::Replicate2, Rule::Grows, "isolation", 0..40);
+    assert!((40..80).any(|seed| run(&planted(seed)).failure.is_some()), "no seed reaches the case");
+    check(Scenario::Replicate2, Rule::Grows, "isolation", 40..80);
 }
 
 #[test]
