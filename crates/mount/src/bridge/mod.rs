@@ -194,6 +194,7 @@ impl Bridge {
             _ => None,
         };
         let _held = held.map(|gfid| directories.hold(gfid));
+        let is_getattr = matches!(operation, Operation::Getattr { .. });
         let (made, errors) = (made_by(node, &operation), ErrorRules::of(&operation));
         let outcome =
             self.perform(&header, operation, interrupted, trace).await.map_err(|errno| errors.translate(errno));
@@ -205,7 +206,7 @@ impl Bridge {
         if let Some(change) = change {
             self.memory.changed(&change);
         }
-        outcome.unwrap_or_else(|errno| self.fail(errno, node, place, thread))
+        outcome.unwrap_or_else(|errno| self.fail(errno, node, place, is_getattr, thread))
     }
 
     /// Records the thread's progress in resolving a path. Returns true if it opens a file by a name that another host
@@ -226,7 +227,7 @@ impl Bridge {
     }
 
     /// The answer to an operation that has failed. If its node is gone, prepares for the kernel's next lookup.
-    fn fail(&self, errno: Errno, node: NodeId, place: DirectoryUse, thread: Pid) -> Response {
+    fn fail(&self, errno: Errno, node: NodeId, place: DirectoryUse, is_getattr: bool, thread: Pid) -> Response {
         let nodes = &self.inodes.nodes;
         let is_gone = matches!((errno, place), (Errno::ESTALE, _) | (Errno::ENOENT, DirectoryUse::Nothing));
         if is_gone && let Some(gfid) = nodes.gfid(node) {
@@ -236,8 +237,11 @@ impl Bridge {
                 nodes.repeats_path(node, thread);
             }
         }
+        let was_told = || nodes.tell_stale(node, thread);
         Response::failed(match errno {
-            Errno::ESTALE => place.gone(|| nodes.tell_stale(node)),
+            // The kernel asks for a directory's attributes to check rights, before it uses any name in it.
+            _ if is_gone && is_getattr && nodes.is_directory(node) => DirectoryUse::Names.gone(was_told),
+            Errno::ESTALE => place.gone(was_told),
             // Another file may have the node's name by now.
             Errno::ENOENT if place == DirectoryUse::Nothing => Errno::ESTALE,
             errno => errno,

@@ -14,7 +14,7 @@ mod surplus;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Weak;
 use std::time::Instant;
 
@@ -83,8 +83,6 @@ struct Node {
     shared: Option<Instant>,
     /// Handles of open files on this node, for operations that come without one after the last name is gone.
     open: Vec<HandleId>,
-    /// Whether the kernel got ESTALE for the node since it last looked it up.
-    told_stale: bool,
     /// Whether the kernel has read pages since they were last invalidated.
     cached: bool,
     /// Whether the kernel has ever read pages of the node.
@@ -106,7 +104,6 @@ impl Node {
             recalls: 0,
             shared: None,
             open: Vec::new(),
-            told_stale: false,
             cached: false,
             was_read: false,
         }
@@ -121,6 +118,8 @@ struct Table {
     names: NameTable,
     /// The threads that are resolving a path again after an ESTALE.
     repeating: HashMap<Pid, Repeating>,
+    /// The latest threads that got ESTALE for a directory which the kernel has not looked up since.
+    told_stale: VecDeque<(NodeId, Pid)>,
     /// The nodes that are not directories.
     files: AgeQueue,
     /// The directories, without the root.
@@ -177,10 +176,22 @@ impl NodeTable {
         self.table.lock().node(id).map_or(0, |node| node.mode)
     }
 
-    /// Records that the kernel gets ESTALE for a node that the volume no longer knows. Returns true if it already got
-    /// one and has not looked the node up since.
-    pub fn tell_stale(&self, id: NodeId) -> bool {
-        self.table.lock().node(id).is_some_and(|node| std::mem::replace(&mut node.told_stale, true))
+    pub fn is_directory(&self, id: NodeId) -> bool {
+        is_directory(self.mode(id))
+    }
+
+    /// Records that a thread gets ESTALE for a directory that the volume no longer knows. Returns true if it already got
+    /// one, and the kernel has not looked the node up since.
+    pub fn tell_stale(&self, id: NodeId, thread: Pid) -> bool {
+        /// A thread comes back at once, so this limits only the threads that meet removed directories at one moment.
+        const TOLD_MAX: usize = 64;
+        let told = &mut self.table.lock().told_stale;
+        if told.contains(&(id, thread)) {
+            return true;
+        }
+        told.truncate(TOLD_MAX - 1);
+        told.push_front((id, thread));
+        false
     }
 
     /// The node of a gfid, when the kernel knows it.
@@ -219,7 +230,7 @@ impl Table {
             if node.gfid == gfid {
                 node.lookups += 1;
                 node.mode = mode;
-                node.told_stale = false;
+                self.told_stale.retain(|(stale, _)| *stale != id);
                 return id;
             }
             while id.0 <= ROOT_ID || self.nodes.contains_key(&id) {

@@ -37,12 +37,12 @@ fn a_node_lives_until_its_last_lookup_is_forgotten() {
 }
 
 #[test]
-fn a_node_is_stale_until_it_is_looked_up_again() {
+fn a_node_is_stale_for_a_thread_until_it_is_looked_up_again() {
     let nodes = NodeTable::new(Gfid::ROOT, 0);
     let id = look(&nodes, gfid(7));
-    assert_eq!([nodes.tell_stale(id), nodes.tell_stale(id)], [false, true]);
+    assert_eq!([1, 2, 1].map(|thread| nodes.tell_stale(id, Pid(thread))), [false, false, true]);
     look(&nodes, gfid(7));
-    assert!(!nodes.tell_stale(id));
+    assert!(!nodes.tell_stale(id, Pid(1)));
 }
 
 #[test]
