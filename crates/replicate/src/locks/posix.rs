@@ -130,6 +130,11 @@ impl PosixCall<'_> {
             match outcome {
                 // The wait goes on at another child, and this one is asked again if it is back by then.
                 Err(failure) if failure.errno == Errno::ENOTCONN && !children.is_up(id) => queue = None,
+                // A child that has just come back lacks the owner's lock, and may have granted another host's request,
+                // which the other children will refuse. The owner reclaims its lock there afterwards.
+                Err(failure) if failure.errno == Errno::EAGAIN && self.gains_nothing() => {
+                    replies[id] = Some(Err(failure));
+                }
                 Err(failure) if matches!(failure.errno, Errno::EAGAIN | Errno::EINTR | Errno::EDEADLK) => {
                     return Ok((replies, Some((id, failure.errno))));
                 }
@@ -137,6 +142,15 @@ impl PosixCall<'_> {
             }
         }
         Ok((replies, None))
+    }
+
+    /// Whether this is a request without a wait for no more than its owner has, such as a downgrade.
+    fn gains_nothing(&self) -> bool {
+        let held = self.ctx.held.as_deref().unwrap_or_default().iter();
+        let as_strong = held.filter(|held| held.kind == LockType::Write || held.kind == self.request.kind);
+        self.request.cmd == LockCmd::Set
+            && range_of(&self.request.flock)
+                .is_some_and(|asked| asked.without_all(as_strong.filter_map(range_of)).is_empty())
     }
 
     /// Waits for the lock at one child. A brick sees a deadlock only among its own waiters, so a request leaves any queue
@@ -180,7 +194,6 @@ impl PosixCall<'_> {
     /// range, which POSIX lets it keep. Those locks are set again, and only the rest of the range is unlocked, so that
     /// no other process gets in between.
     async fn undo(&self, taken: ChildSet) {
-        let range_of = |flock: &Flock| Range::of_posix(flock.start, flock.len).ok();
         let Some(asked) = range_of(&self.request.flock) else { return };
         let held = self.ctx.held.as_deref().unwrap_or_default();
         for flock in held {
@@ -251,6 +264,10 @@ impl PosixCall<'_> {
     async fn send(&self, request: Lk, targets: ChildSet) -> Replies {
         self.locks.fds.send(self.ctx, &request.into(), targets, self.open.as_ref(), None).await
     }
+}
+
+fn range_of(flock: &Flock) -> Option<Range> {
+    Range::of_posix(flock.start, flock.len).ok()
 }
 
 fn away(replies: &Replies) -> ChildSet {

@@ -49,6 +49,22 @@ async fn a_request_holds_no_child_while_it_waits_at_another() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_downgrade_succeeds_although_a_child_that_has_come_back_refuses_it() {
+    let volume = Volume::new(3);
+    let [(mut one, file), (two, other)] = pair(&volume).await;
+    lock(&one, file, LockType::Write).await.unwrap();
+    let held = |kind| Some([Flock { kind, whence: 0, start: 0, len: 0, pid: 1, owner: LkOwner::from_u64(1) }].into());
+    volume.bricks[0]
+        .set_plan(|call| if call.request.kind() == FopKind::Lk { Fault::Fail(Errno::EAGAIN) } else { Fault::None });
+    one.ctx.held = held(LockType::Write);
+    assert_eq!(lock(&one, file, LockType::Read).await, Ok(()));
+    one.ctx.held = held(LockType::Read);
+    assert_eq!(lock(&one, file, LockType::Write).await, Err(Errno::EAGAIN), "another reader may be there");
+    volume.bricks[0].clear_plan();
+    assert_eq!(lock(&two, other, LockType::Write).await, Err(Errno::EAGAIN));
+}
+
 /// The unlock must work without a quorum, or the lock would stay on the children that are up.
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_lock_can_be_given_back() {
