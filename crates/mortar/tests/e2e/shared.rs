@@ -57,7 +57,6 @@ fn two_hosts_in_turn_see_what_one_machine_would_show() {
         turns(&mounts, 1..4)?;
         open_files::outlive_their_names(&mounts)?;
         open_files::a_rotated_log_is_read_on(&mounts)?;
-        open_files::a_removed_directory_has_no_names(&mounts)?;
         lock_files::wake_their_waiters(&mounts)?;
         programs_share_their_files(&lab)?;
         what_is_told_of_a_growing_file_can_be_read(&lab)?;

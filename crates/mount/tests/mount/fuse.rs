@@ -343,6 +343,20 @@ fn what_another_client_changed_is_seen_at_once_after_its_upcall() {
     assert!(soon(|| fs::read(&path).unwrap() == b"newer"));
 }
 
+/// `rm -rf` has the directory open that another host removes, and goes on only after ENOENT.
+#[test]
+fn a_directory_that_is_gone_before_its_recall_arrives_is_missing_and_not_stale() {
+    let Some(mount) = TestMount::with(Config { attribute_timeout: Duration::ZERO, ..Config::default() }) else {
+        return;
+    };
+    fs::create_dir(mount.path("open")).unwrap();
+    let open = File::open(mount.path("open")).unwrap();
+    let gfid = mount.volume.child_of_root("open");
+    *mount.volume.gone.lock() = Some(gfid);
+    assert!(soon(|| open.metadata().is_err()));
+    assert_eq!(rustix::fs::unlinkat(&open, "name", rustix::fs::AtFlags::empty()), Err(rustix::io::Errno::NOENT));
+}
+
 #[test]
 fn a_waiting_lock_can_be_interrupted_and_leaves_nothing_behind() {
     let Some(mount) = TestMount::new() else { return };

@@ -67,16 +67,3 @@ pub(super) fn a_rotated_log_is_read_on(mounts: &[PathBuf; 2]) -> Result<()> {
     }
     Ok(())
 }
-
-/// `rm -rf` has the directory open that another host removes, and goes on only after ENOENT.
-pub(super) fn a_removed_directory_has_no_names([here, there]: &[PathBuf; 2]) -> Result<()> {
-    fs::create_dir(here.join("removed"))?;
-    let open = File::open(here.join("removed"))?;
-    fs::remove_dir(there.join("removed"))?;
-    for _ in 0..30 {
-        let unlinked = rustix::fs::unlinkat(&open, "name", rustix::fs::AtFlags::empty());
-        ensure!(unlinked == Err(rustix::io::Errno::NOENT), "unlinkat in a removed directory: {unlinked:?}");
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    Ok(())
-}

@@ -33,6 +33,8 @@ pub(crate) struct Volume {
     promises: AtomicBool,
     /// The next FSYNC is answered with ENOSYS.
     pub(crate) lacks_fsync: AtomicBool,
+    /// Requests for this inode are answered with ESTALE. A single brick would keep a removed inode for a while.
+    pub(crate) gone: Mutex<Option<Gfid>>,
     /// Writes that are to be on the disk when they are answered.
     synchronous_writes: AtomicUsize,
     /// The first is notified when the MKDIR of `slow` has begun; the second lets it finish.
@@ -56,6 +58,7 @@ impl Volume {
             directory,
             promises: AtomicBool::new(false),
             lacks_fsync: AtomicBool::new(false),
+            gone: Mutex::default(),
             synchronous_writes: AtomicUsize::new(0),
             slow: Default::default(),
             answers: Mutex::default(),
@@ -158,6 +161,9 @@ impl Fops for Volume {
             Request::Mkdir(mkdir) if mkdir.name == "slow" => {
                 self.slow.0.notify_one();
                 self.slow.1.notified().await;
+            }
+            request if self.gone.lock().is_some_and(|gone| request.gfid() == Some(gone)) => {
+                return Err(Errno::ESTALE.into());
             }
             Request::Fsync(_) if self.lacks_fsync.swap(false, Ordering::Relaxed) => return Err(Errno::ENOSYS.into()),
             Request::Write(write) if write.flags & O_DSYNC != 0 => {
