@@ -134,38 +134,28 @@ async fn writes_during_a_copy_go_to_both_and_marks_are_not_seen() {
     assert_eq!(client.list(mover.dir).await, ["f"]);
 }
 
-/// A connection to a brick with `server.all-squash`.
-struct Squashed(Arc<dyn Fops>);
+/// A connection to a brick with a quirk.
+struct Quirky(Arc<dyn Fops>, Quirk);
 
-#[async_trait::async_trait]
-impl Fops for Squashed {
-    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        self.0.call(&Context { uid: 65_534, gid: 65_534, ..ctx.clone() }, request).await
-    }
-
-    fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
-        self.0.subscribe(sink);
-    }
-
-    fn is_up(&self) -> bool {
-        self.0.is_up()
-    }
-
-    fn name(&self) -> &str {
-        self.0.name()
-    }
+enum Quirk {
+    /// `server.all-squash`
+    Squashes,
+    /// Lookups of names wait while this is locked.
+    Gated(Arc<tokio::sync::RwLock<()>>),
 }
 
-/// A connection on which lookups of names wait while the gate is locked.
-struct Gated(Arc<dyn Fops>, Arc<tokio::sync::RwLock<()>>);
-
 #[async_trait::async_trait]
-impl Fops for Gated {
+impl Fops for Quirky {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
-        if matches!(&request, Request::Lookup(lookup) if !lookup.name.is_empty()) {
-            drop(self.1.read().await);
+        match &self.1 {
+            Quirk::Squashes => self.0.call(&Context { uid: 65_534, gid: 65_534, ..ctx.clone() }, request).await,
+            Quirk::Gated(gate) => {
+                if matches!(&request, Request::Lookup(lookup) if !lookup.name.is_empty()) {
+                    drop(gate.read().await);
+                }
+                self.0.call(ctx, request).await
+            }
         }
-        self.0.call(ctx, request).await
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {
@@ -196,7 +186,7 @@ async fn a_lookup_finds_a_file_that_moves_home_between_two_answers() {
     let closed = gate.write().await;
     let other = volume.client();
     let mut connections: Vec<_> = other.connections.iter().map(|it| Arc::clone(it) as Arc<dyn Fops>).collect();
-    connections[home.source] = Arc::new(Gated(Arc::clone(&connections[home.source]), Arc::clone(&gate)));
+    connections[home.source] = Arc::new(Quirky(Arc::clone(&connections[home.source]), Quirk::Gated(Arc::clone(&gate))));
     let slow: Arc<dyn Fops> = Distribute::new("v-dht", connections, Options::default());
     let lookup = Lookup { gfid: Gfid::NULL, parent: home.dir, flags: 0, name: "f".into(), xdata: None };
     let moving = async {
@@ -213,7 +203,8 @@ async fn a_squashed_client_writes_to_a_file_that_is_being_copied() {
     let Some((volume, client, mover, _)) = start().await else { return };
     let (ctx, gfid) = (Context { pid: Pid(1000), ..Context::default() }, mover.gfid);
     client.chmod(gfid, 0o666).await.unwrap();
-    let connections = volume.client().connections.into_iter().map(|it| Arc::new(Squashed(it)) as Arc<dyn Fops>);
+    let connections =
+        volume.client().connections.into_iter().map(|it| Arc::new(Quirky(it, Quirk::Squashes)) as Arc<dyn Fops>);
     let squashed: Arc<dyn Fops> = Distribute::new("v-dht", connections.collect(), Options::default());
     let fd = squashed.fop(&ctx, Open { gfid, flags: 2, xdata: None }).await.unwrap().fd;
     mover.begin("f").await;

@@ -5,22 +5,13 @@ use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
 const MAIL: Setup = Setup {
-    scenario: Scenario::Replicate3,
-    seed: 0,
-    plant: None,
     faults: FaultSet { kill: true, blackout: true, ..FaultSet::NONE },
     operations: 30,
-    contended: false,
-    caches: false,
-    busy: false,
-    folders: false,
     leads: true,
-    unlisted: false,
     managed: true,
-    sharded: false,
     patient: true,
     rule: Some(Rule::Delivery),
-    with_text: false,
+    ..crate::PLAIN
 };
 const GROWING: Setup = Setup { scenario: Scenario::TwoByTwo, caches: true, ..MAIL };
 

@@ -4,24 +4,7 @@
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
-const ALONE: Setup = Setup {
-    scenario: Scenario::Replicate2,
-    seed: 0,
-    plant: None,
-    faults: FaultSet::NONE,
-    operations: 40,
-    contended: false,
-    caches: false,
-    busy: false,
-    folders: false,
-    leads: false,
-    unlisted: false,
-    managed: false,
-    sharded: false,
-    patient: false,
-    rule: None,
-    with_text: false,
-};
+const ALONE: Setup = Setup { scenario: Scenario::Replicate2, ..crate::PLAIN };
 const MOUNTS: Setup = Setup { caches: true, ..ALONE };
 
 fn check(seeds: impl IntoIterator<Item = u64>, setup: Setup, faults: &str) {

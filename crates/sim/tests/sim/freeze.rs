@@ -4,24 +4,7 @@ use mortar_sim::rules::Rule;
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
-const LED: Setup = Setup {
-    scenario: Scenario::Replicate3,
-    seed: 0,
-    plant: None,
-    faults: FaultSet::NONE,
-    operations: 40,
-    contended: false,
-    caches: false,
-    busy: false,
-    folders: false,
-    leads: true,
-    unlisted: false,
-    managed: false,
-    sharded: false,
-    patient: false,
-    rule: None,
-    with_text: false,
-};
+const LED: Setup = Setup { leads: true, ..crate::PLAIN };
 const ONE_FILE: Setup = Setup { contended: true, ..LED };
 const MAILDIR: Setup = Setup { rule: Some(Rule::Maildir), operations: 20, ..LED };
 const MOUNTS: Setup = Setup { caches: true, busy: true, ..LED };

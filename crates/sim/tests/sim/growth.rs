@@ -6,24 +6,7 @@ use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 fn check(seeds: impl IntoIterator<Item = u64>, faults: &str) {
     let (scenario, faults) = (Scenario::Distribute, FaultSet::parse(faults).expect("a list of faults"));
     for seed in seeds {
-        let setup = Setup {
-            scenario,
-            seed,
-            plant: None,
-            faults,
-            operations: 40,
-            contended: false,
-            caches: false,
-            busy: false,
-            folders: false,
-            leads: false,
-            unlisted: false,
-            managed: false,
-            sharded: false,
-            patient: false,
-            rule: None,
-            with_text: false,
-        };
+        let setup = Setup { scenario, seed, faults, ..crate::PLAIN };
         assert_eq!(run(&setup).failure, None, "seed {seed}");
     }
 }

@@ -6,21 +6,12 @@ use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
 const GROWING: Setup = Setup {
     scenario: Scenario::TwoByTwo,
-    seed: 0,
-    plant: None,
     faults: FaultSet { kill: true, partition: true, ..FaultSet::NONE },
     operations: 15,
-    contended: false,
     caches: true,
-    busy: false,
-    folders: false,
     leads: true,
-    unlisted: false,
     managed: true,
-    sharded: false,
-    patient: false,
-    rule: None,
-    with_text: false,
+    ..crate::PLAIN
 };
 const SHARDED_LOG: Setup = Setup { sharded: true, caches: false, leads: false, ..with(Rule::Grows) };
 

@@ -12,20 +12,11 @@ fn setup(scenario: Scenario, rule: Rule, faults: &str, seed: u64) -> Setup {
     Setup {
         scenario,
         seed,
-        plant: None,
         faults: FaultSet::parse(faults).expect("a list of faults"),
         operations: 20,
-        contended: false,
-        caches: false,
-        busy: false,
-        folders: false,
         leads: true,
-        unlisted: false,
-        managed: false,
-        sharded: false,
-        patient: false,
         rule: Some(rule),
-        with_text: false,
+        ..crate::PLAIN
     }
 }
 

@@ -7,24 +7,7 @@ use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
 fn setup(scenario: Scenario, seed: u64, faults: FaultSet) -> Setup {
-    Setup {
-        scenario,
-        seed,
-        plant: None,
-        faults,
-        operations: 30,
-        contended: false,
-        caches: false,
-        busy: false,
-        folders: false,
-        leads: false,
-        unlisted: false,
-        managed: false,
-        sharded: false,
-        patient: false,
-        rule: None,
-        with_text: false,
-    }
+    Setup { scenario, seed, faults, operations: 30, ..crate::PLAIN }
 }
 
 fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {

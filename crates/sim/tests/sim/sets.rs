@@ -10,20 +10,11 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
         let setup = Setup {
             scenario,
             seed,
-            plant: None,
             faults,
             operations: 30,
-            contended: false,
             caches: seed % 2 == 1,
-            busy: false,
-            folders: false,
             leads: seed % 4 == 3,
-            unlisted: false,
-            managed: false,
-            sharded: false,
-            patient: false,
-            rule: None,
-            with_text: false,
+            ..crate::PLAIN
         };
         assert_eq!(run(&setup).failure, None, "{} seed {seed}", scenario.name());
     }
