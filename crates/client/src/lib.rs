@@ -20,7 +20,7 @@
 //!     own_brick                reads the files of a brick on this machine directly
 //!
 //!   for the layers above:      getspec (volfiles), section (their options), path (from a gfid to a path),
-//!                              role (the process of heald or rebalance), unbroken (work that outlives its caller)
+//!                              role (the process of heald or rebalance)
 //! ```
 #![forbid(unsafe_code)]
 
@@ -42,7 +42,7 @@ pub mod role;
 pub mod section;
 pub mod sole;
 mod state;
-pub mod unbroken;
+pub use mortar_rpc::unbroken;
 mod unsynced;
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod outbox;
 pub mod server;
 mod socket;
 pub mod tls;
+pub mod unbroken;
 
 pub use mortar_wire::auth::Kind as AuthKind;
 pub use mortar_wire::header::Procedure;

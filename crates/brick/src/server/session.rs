@@ -557,16 +557,16 @@ impl Session for ClientSession {
 
     fn disconnected(&self) {
         self.brick.sessions.lock().remove(&self.id());
+        if self.heir.get().is_none() && !self.connection.was_left() {
+            self.brick.stack.upcall.lose(self.id());
+        }
+        self.brick.stack.upcall.disconnect(self.id());
         if let Some(heir) = self.heir.get() {
             self.brick.stack.locks.hand_over(self.id(), *heir);
         } else {
             // A mount that gives a connection up closes it as one that ends does.
             self.brick.stack.locks.hold_for_return(self.id());
-            if !self.connection.was_left() {
-                self.brick.stack.upcall.lose(self.id());
-            }
         }
-        self.brick.stack.upcall.disconnect(self.id());
         // Locks first: other clients wait for them, and closing files may take time.
         self.brick.stack.locks.disconnect(self.id());
         let open = self.fds.lock().drain();

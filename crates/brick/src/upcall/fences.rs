@@ -190,6 +190,15 @@ impl PromiseLayer {
         Ok(())
     }
 
+    /// Refuses what a client that is fenced or gone by now must not do.
+    pub(super) fn check_touch(&self, ctx: &Context, request: &Request) -> Result<(), Errno> {
+        if !rests_on_belief(request) {
+            return Ok(());
+        }
+        let clients = self.clients.read();
+        self.fences.admit(&clients.get(&ctx.client).ok_or(Errno::ENOTCONN)?.touch, ctx.belief, request)
+    }
+
     /// Fences a silent client: ends its promises, claims and own locks so that they delay no other client, and tells it
     /// so.
     pub(super) async fn fence(&self, client: ClientId) {
@@ -204,6 +213,7 @@ impl PromiseLayer {
         }
         // Fence first, so that no change of the client is admitted between the following steps.
         let fence = self.fences.fence(&known.touch);
+        self.orphans.give_up(client);
         self.lose(client);
         self.claims.forget_client(client);
         self.sole.end(client);

@@ -25,6 +25,7 @@
 //! telling        sends recalls and waits for their answers (recalls is the table of unanswered ones)
 //! sole, claims   the only client of the brick; the only client of an inode
 //! fences         clients that are silent or away, and the changes that they may no longer make
+//! orphans        changes that are still running when their client is given up
 //! moved_files    tells mounts that an open file has moved to another subvolume
 //! removed_files  asks the store to keep removed files that a client may still open
 //! ```
@@ -34,6 +35,7 @@ mod effects;
 mod fences;
 mod memory;
 mod moved_files;
+mod orphans;
 mod recalls;
 mod removed_files;
 mod silence;
@@ -50,6 +52,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_logic::changes::{Changes, Watch};
 use mortar_logic::locks::MountId;
+use mortar_rpc::unbroken::Unbroken;
 use mortar_types::fop::{AckReply, LockType, Lookup};
 use mortar_types::{
     ClientId, Context, Dict, Errno, Exclusivity, FopKind, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, Pid, Recalled,
@@ -62,6 +65,7 @@ use claims::Claims;
 use effects::{Effect, Effects};
 use fences::{ClientFence, Fences};
 use memory::{Interest, ViewerTable};
+use orphans::Orphans;
 use recalls::{RecallId, Recalls};
 pub use sole::RulesChange;
 use sole::{Activity, SoleClient, counts};
@@ -185,6 +189,7 @@ pub struct PromiseLayer {
     sole: SoleClient,
     claims: Claims,
     fences: Fences,
+    orphans: Orphans,
     changes: Arc<Changes>,
     started: Instant,
     names: RandomState,
@@ -204,6 +209,7 @@ impl PromiseLayer {
             sole: SoleClient::default(),
             claims: Claims::new(options.inodes_max.min(KEPT_MAX)),
             fences: Fences::default(),
+            orphans: Orphans::default(),
             changes: Arc::default(),
             started: Instant::now(),
             names: RandomState::new(),
@@ -249,12 +255,14 @@ impl PromiseLayer {
     }
 
     /// Forgets a client whose connection has ended. The client revalidates its caches before it uses them again.
+    /// Call it before the client's locks pass on.
     pub fn disconnect(&self, client: ClientId) {
         let known = self.clients.read().get(&client).cloned();
         if let Some(known) = known {
             // This comes first: requests of other clients that no longer find this client continue without a recall.
             self.fences.disconnect(&known.touch);
             self.clients.write().remove(&client);
+            self.orphans.give_up(client);
             self.memory.lock().forget_client(client);
             self.recalls.give_up(client);
             self.sole.end(client);
@@ -274,6 +282,9 @@ impl PromiseLayer {
     }
 
     async fn watched(&self, ctx: &Context, mut request: Request, is_at_work: bool) -> Outcome<Reply> {
+        if counts(request.kind()) {
+            self.orphans.wait(&mut request).await;
+        }
         let by = [ctx.client, self.author(ctx, &mut request).unwrap_or(ctx.client)];
         let believes = self.believes(ctx.client);
         let has_others = self.memory.lock().has_others(ctx.client, self.started.elapsed());
@@ -288,7 +299,7 @@ impl PromiseLayer {
             return self.look(ctx, request, believes, is_at_work).await;
         }
         let moved = moved_files::leaving(ctx, &request);
-        let reply = self.inner.call(ctx, request).await?;
+        let reply = self.pass(ctx, request).await?;
         let effects = effects.completed(&reply);
         if is_at_work && let Some(client) = self.clients.read().get(&ctx.client) {
             self.fences.note(&client.touch, &effects.changes);
@@ -300,6 +311,14 @@ impl PromiseLayer {
             Box::pin(self.tell_of_move(ctx.client, gfid)).await;
         }
         Ok(reply)
+    }
+
+    /// Passes a request on, unless its client was given up while it waited for other clients.
+    async fn pass(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+        // In this order, a change is either refused or known to whoever gives its client up.
+        let _running = request.effect().is_change().then(|| self.orphans.begin(ctx.client, &mut request));
+        self.check_touch(ctx, &request)?;
+        self.inner.call(ctx, request).await
     }
 
     /// The mount for which a lead makes the change. Only a member of the pool is believed.
@@ -321,7 +340,7 @@ impl PromiseLayer {
         is_at_work: bool,
     ) -> Outcome<Reply> {
         if !matches!(request, Request::Lookup(_) | Request::Readdirp(_)) || believes.is_none() && !is_at_work {
-            return self.inner.call(ctx, request).await;
+            return self.pass(ctx, request).await;
         }
         let directory = match &request {
             Request::Lookup(lookup) => lookup.parent,
@@ -462,6 +481,12 @@ impl Fops for PromiseLayer {
                 self.probing(ctx, self.inner.call(ctx, request)).await
             }
             request if working.is_some() && may_wait_for_locks(&request) => self.lock_inode(ctx, request).await,
+            // The store goes on with it in a thread when the connection ends, so its end must be seen and recalled.
+            request if request.effect() == mortar_types::Effect::Contents => {
+                let (layer, ctx) = (self.me.upgrade().ok_or(Errno::ENOTCONN)?, ctx.clone());
+                let change = async move { layer.watched(&ctx, request, working.is_some()).await };
+                Unbroken::new(&tokio::runtime::Handle::current(), change).await
+            }
             request => self.watched(ctx, request, working.is_some()).await,
         }
     }

@@ -489,3 +489,47 @@ async fn a_silent_healer_is_disconnected_when_a_mount_waits_for_its_lock() {
     healer.lock(LockType::Write).await.unwrap();
     assert_eq!(tokio::time::timeout(Duration::from_secs(30), mount.lock(LockType::Write)).await, Ok(Ok(())));
 }
+
+/// A disk on which the writes of client 1 take a minute. It notes whose writes have landed.
+#[derive(Default)]
+struct Stalling(Arc<parking_lot::Mutex<Vec<u64>>>);
+
+#[async_trait]
+impl Fops for Stalling {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        if matches!(request, Request::Write(_)) {
+            let (landed, client) = (Arc::clone(&self.0), ctx.client.0);
+            // Like the store's thread, the task outlives its caller.
+            let write = tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_secs(if client == 1 { 60 } else { 0 })).await;
+                landed.lock().push(client);
+            });
+            write.await.unwrap();
+        }
+        Roomy.call(ctx, request).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_of_a_lost_client_lands_before_the_next_one_of_the_same_file() {
+    let disk = Arc::new(Stalling::default());
+    let layer = PromiseLayer::new(Arc::clone(&disk) as Arc<dyn Fops>, UpcallOptions::default());
+    let [lost, next, elsewhere] = [1, 2, 3].map(|client| Mount::new(&layer, client));
+    tokio::time::timeout(Duration::from_secs(1), lost.write(FILE, Belief::default())).await.unwrap_err();
+    layer.disconnect(ClientId(1));
+    tokio::try_join!(next.write(FILE, Belief::default()), elsewhere.write(MADE, Belief::default())).unwrap();
+    assert_eq!(*disk.0.lock(), [3, 1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_is_refused_if_its_client_is_fenced_while_it_waits_for_another_client() {
+    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
+    let [mut sole, silent] = [1, 2].map(|client| Mount::new(&layer, client));
+    assert!(sole.is_alone().await);
+    let (written, _) = tokio::join!(silent.write(FILE, Belief::default()), async {
+        sole.report("2".into()).await;
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        sole.answer().await
+    });
+    assert_eq!(written, Err(Belief::FENCED));
+}

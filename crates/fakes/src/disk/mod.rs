@@ -39,6 +39,8 @@ pub struct Sickness {
     pub eio_percent: u64,
     /// Every fop is delayed by up to this many ms.
     pub slow_ms: u64,
+    /// Changes of contents are delayed by up to this many ms, while other fops go on.
+    pub stall_ms: u64,
 }
 
 pub struct Disk {
@@ -218,7 +220,8 @@ impl Fops for Disk {
         let done = memory.of(&mut request);
         let (wait, process) = {
             let mut state = self.state.lock();
-            let slow = state.sickness.slow_ms;
+            let Sickness { slow_ms, stall_ms, .. } = state.sickness;
+            let slow = if request.effect() == mortar_types::Effect::Contents { slow_ms + stall_ms } else { slow_ms };
             let wait = if slow == 0 { 0 } else { state.rng.below(slow) };
             (wait, state.process)
         };
