@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use mortar_observe::trace;
 use mortar_rpc::client::ClientConnection;
 use mortar_rpc::{AuthKind, Procedure};
-use mortar_types::fop::{Ipc, Read, ReadReply};
+use mortar_types::fop::{Ipc, Read, ReadReply, Stat};
 use mortar_types::{
     Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, LockTerm, Moment, Outcome, Reply, Request, Value, keys,
 };
@@ -74,6 +74,11 @@ pub(super) struct Link {
     own_brick: OnceLock<Arc<OwnBrick>>,
 }
 
+/// Whether the error may mean that only the inode's owner may make the request.
+const fn is_for_owner(request: &Request, errno: Errno) -> bool {
+    matches!((request, errno), (_, Errno::EACCES) | (Request::Setattr(_) | Request::Fsetattr(_), Errno::EPERM))
+}
+
 impl Link {
     pub(super) fn new(ready: Ready, generation: Generation, brick: String, touch: FenceState) -> Self {
         let Ready { connection, endpoint, compounds, promises, leads, many_groups, traces, reconnects, .. } = ready;
@@ -117,6 +122,35 @@ impl Link {
 
     /// Sends a request as it is (fds are the connection's) and decodes its reply.
     pub(super) async fn call(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
+        match self.call_as(ctx, request).await {
+            Err(failure) if ctx.uid == 0 && !ctx.is_root_user && is_for_owner(request, failure.errno) => {
+                Box::pin(self.call_as_owner(ctx, request)).await.unwrap_or(Err(failure))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Repeats a step of the client's own as the owner of its file or directory, because the brick squashes root. Such steps
+    /// open files again, look names up and clear set-id bits, for users whose rights have been checked. `None` if there is no other owner.
+    async fn call_as_owner(&self, ctx: &Context, request: &Request) -> Option<Outcome<Reply>> {
+        let gfid = match (request, request.made_and_removed()) {
+            (Request::Lookup(lookup), _) if !lookup.name.is_empty() => lookup.parent,
+            (_, (Some((parent, _)), _) | (_, Some((parent, _)))) => parent,
+            _ => request.gfid()?,
+        };
+        let stat = match self.call_as(ctx, &Stat { gfid, xdata: None }.into()).await {
+            Ok(Reply::StatReply(reply)) if (reply.stat.uid, reply.stat.gid) != (0, 0) => reply.stat,
+            Err(failure) if failure.errno == Errno::ENOTCONN => return Some(Err(failure)),
+            _ => return None,
+        };
+        let mut request = request.clone();
+        if matches!(request, Request::Open(_) | Request::Opendir(_) | Request::Lookup(_) | Request::Truncate(_)) {
+            request.xdata_mut().get_or_insert_default().set(keys::OVERRIDES_MODE, Value::Uint(1));
+        }
+        Some(self.call_as(&Context { uid: stat.uid, gid: stat.gid, ..ctx.clone() }, &request).await)
+    }
+
+    async fn call_as(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
         let own_brick = self.own_brick.get();
         let asked = own_brick.and_then(|own| own.ask(request));
         let mut outcome = self.send_or_trace(ctx, request).await;

@@ -123,6 +123,12 @@ pub struct Context {
     /// Within a brick: the request came from a client that does not know the volume's password. Its process id is then only a
     /// claim.
     pub is_stranger: bool,
+    /// Within a client: the call is that of an application that runs as root. Any other request of uid 0 is a step of the
+    /// client's own, which a brick's root squash is not meant for.
+    pub is_root_user: bool,
+    /// Within a brick: the mode of an inode that the caller owns does not bind it, as with NFS. The owner could change the
+    /// mode anyway.
+    pub overrides_mode: bool,
     /// Within a client: the caller can load a newer volfile and retry. A layer that finds signs of one reports it by
     /// [`crate::keys::OUTDATED`] in the failure, before it has changed anything.
     pub takes_volfiles: bool,

@@ -262,6 +262,9 @@ pub const INODE_OF_NUMBER: &str = "glusterfs.mortar.inode:";
 /// An xattr of a directory on our own bricks: the gfid of the directory that it is in.
 pub const PARENT: &str = "glusterfs.mortar.parent";
 
+/// In a request: see [`crate::Context::overrides_mode`].
+pub const OVERRIDES_MODE: &str = "mortar.overrides-mode";
+
 /// In a failure, within a client only: see [`crate::Context::takes_volfiles`].
 pub const OUTDATED: &str = "mortar.outdated";
 

@@ -298,6 +298,8 @@ impl ClientSession {
             ctx.belief = belief;
         }
         ctx.is_stranger = !bound.trusted;
+        ctx.overrides_mode =
+            request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::OVERRIDES_MODE).is_some());
         // A host with limited rights gets no exception: the brick of a piece cannot check them at the base.
         let may_keep_pieces = ctx.uid == 0 && bound.limits.is_none();
         self.brick.identify(&mut ctx, bound.limits.as_deref()).await;
@@ -380,6 +382,10 @@ impl ClientSession {
             Err(UnknownFd::Unknown(errno)) => return Err(errno.into()),
         };
         check_gfids(&mut request)?;
+        if let (Some(_), Some(xdata)) = (root, request.xdata_mut()) {
+            // Neither the store nor root's own kernel checks the permission for contents that come with attributes.
+            xdata.remove(keys::CONTENT);
+        }
         let ctx = match root {
             Some(root) if crate::squash::is_upkeep_of_pieces(&*self.brick.stack.locks, ctx, &request).await => root,
             _ => ctx,

@@ -47,7 +47,7 @@ pub(crate) fn is_privileged(ctx: &Context) -> bool {
 
 /// EACCES unless the caller has the wanted permissions.
 pub(crate) fn permit(ctx: &Context, loc: Loc<'_>, stat: &Stat, want: Want) -> Result<()> {
-    if is_privileged(ctx) || is_symlink(stat) {
+    if is_privileged(ctx) || is_symlink(stat) || ctx.overrides_mode && ctx.uid == stat.st_uid {
         return Ok(());
     }
     let acl = match xattr::get(loc, XATTR_ACL_ACCESS.as_bytes()) {

@@ -31,6 +31,7 @@ mod lost_lock;
 mod mail;
 mod old_contents;
 mod outage;
+mod root_squash;
 mod rotation;
 mod routines;
 mod script;

@@ -54,6 +54,7 @@ impl Callers {
             },
             thread: (header.pid != 0).then(|| Pid(header.pid.cast_signed())),
             uid,
+            is_root_user: uid == 0,
             gid: header.gid,
             groups: self.groups.groups(header.pid, uid, header.gid),
             lk_owner: lock_owner(operation).map_or_else(LkOwner::default, LkOwner::from),

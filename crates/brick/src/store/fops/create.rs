@@ -9,7 +9,7 @@ use mortar_sys::xattr::SetMode;
 use mortar_sys::{Loc, Result, at, file};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Mkdir, Mknod, Put, Symlink};
 use mortar_types::keys::{FORCE_REPLACE, INTERNAL_FOP};
-use mortar_types::{Context, Dict, EntryName, Errno, Iatt, Outcome, TimeFlags};
+use mortar_types::{Context, Dict, EntryName, Errno, FileType, Iatt, Outcome, TimeFlags};
 
 use crate::intents::Intents;
 use crate::store::fops::former_contents::OldFiles;
@@ -139,6 +139,11 @@ impl NewFiles<'_> {
             0 => S_IFREG,
             kind => kind,
         };
+        // As mknod(2). Device 0 is a whiteout of overlayfs, which anybody may make.
+        let is_device = matches!(FileType::from_mode(kind), Some(FileType::BlockDevice | FileType::CharDevice));
+        if is_device && request.dev != 0 && !permission::is_privileged(ctx) {
+            return Err(Errno::EPERM.into());
+        }
         let mode = self.creations.mode(
             &creation,
             request.mode & 0o7777,
