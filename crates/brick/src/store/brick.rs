@@ -293,7 +293,7 @@ impl StoreParts {
     }
 
     pub(super) fn changelogs(&self) -> Changelogs<'_> {
-        Changelogs { tree: &self.tree, index: &self.index, answers: self.answers() }
+        Changelogs { tree: &self.tree, index: &self.index, room: &self.room, answers: self.answers() }
     }
 
     pub(super) fn syncing(&self) -> Syncing<'_> {

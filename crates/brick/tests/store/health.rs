@@ -6,23 +6,16 @@ use std::time::{Duration, Instant};
 use mortar_brick::store::{HealthFailure, StoreOptions, initialise};
 use mortar_testkit::loop_disk::LoopDisk;
 use mortar_testkit::needs::{Need, met};
-use mortar_types::Errno;
+use mortar_types::fop::{Statfs, Xattrop, XattropOp};
+use mortar_types::{Dict, Errno, Gfid, Value, keys};
 
 use crate::support::{Brick, Scratch, VOLUME, options};
 
 /// Writers get ENOSPC anyway; a brick that ended because of a full disk would make readers fail too.
 #[test]
 fn a_full_disk_is_not_a_broken_one() {
-    let needs = [Need::Root, Need::Program("losetup", "util-linux"), Need::Program("mkfs.ext4", "e2fsprogs")];
-    if !met("a_full_disk_is_not_a_broken_one", &needs) {
-        return;
-    }
-    let disk = LoopDisk::new(16 << 20).expect("a loop device");
-    disk.mount_ext4().expect("an ext4");
-    let root = disk.mount_point().join("brick");
-    std::fs::create_dir(&root).expect("a new file system");
-    initialise(&root, VOLUME).expect("ext4 has trusted xattrs");
-    let Brick { scratch, store, .. } = Brick::over(Scratch(root), options);
+    let Some((_disk, brick)) = small_brick("a_full_disk_is_not_a_broken_one") else { return };
+    let Brick { scratch, store, .. } = brick;
     drop(store);
     fill(&scratch.0.join("filler"));
     let (sender, failures) = mpsc::channel();
@@ -35,6 +28,36 @@ fn a_full_disk_is_not_a_broken_one() {
         ..options(root)
     });
     assert_eq!(failures.recv_timeout(Duration::from_secs(1)).ok(), None);
+}
+
+#[test]
+fn a_full_disk_takes_marks() {
+    let Some((_disk, brick)) = small_brick("a_full_disk_takes_marks") else { return };
+    let gfid = brick.mkdir(Gfid::ROOT, "mail").expect("there is room");
+    let xdata = Some(Dict::new().with(keys::ANSWERED, Value::Int(1)));
+    brick.call(Statfs { gfid, xdata }).expect("sets room aside");
+    for filler in ["filler", "rest"] {
+        fill(&brick.root().join(filler));
+    }
+    // So many do not fit into the inode.
+    for client in 0..6 {
+        let mark = Value::ptr(vec![0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
+        let dict = Some(Dict::new().with(format!("trusted.afr.mail-client-{client}"), mark));
+        brick.call(Xattrop { gfid, op: XattropOp::AddArray, dict, xdata: None }).expect("takes the mark");
+    }
+}
+
+fn small_brick(test: &str) -> Option<(LoopDisk, Brick)> {
+    let needs = [Need::Root, Need::Program("losetup", "util-linux"), Need::Program("mkfs.ext4", "e2fsprogs")];
+    if !met(test, &needs) {
+        return None;
+    }
+    let disk = LoopDisk::new(16 << 20).expect("a loop device");
+    disk.mount_ext4().expect("an ext4");
+    let root = disk.mount_point().join("brick");
+    std::fs::create_dir(&root).expect("a new file system");
+    initialise(&root, VOLUME).expect("ext4 has trusted xattrs");
+    Some((disk, Brick::over(Scratch(root), options)))
 }
 
 /// Writes until the disk takes nothing more.

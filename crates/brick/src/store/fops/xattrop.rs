@@ -16,6 +16,7 @@ use crate::index::Index;
 use crate::store::fops::xattr_room;
 use crate::store::fops::xattrs::is_brick_key;
 use crate::store::fops::xdata_answers::{Subject, XdataAnswers};
+use crate::store::upkeep::space::Room;
 use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::Inode;
@@ -24,6 +25,7 @@ use crate::tree::inode::Inode;
 pub(crate) struct Changelogs<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
+    pub(crate) room: &'a Room,
     pub(crate) answers: XdataAnswers<'a>,
 }
 
@@ -52,7 +54,7 @@ impl Changelogs<'_> {
         let _serial = inode.serialise();
         // Invariant: the inode enters the index before an xattr says that it needs healing, and leaves only when none
         // does.
-        self.index.before(inode, dict, xdata)?;
+        self.room.for_mark(|| self.index.before(inode, dict, xdata))?;
         let mut reply = Dict::new();
         for (key, value) in dict.iter() {
             let delta = value.as_bytes().ok_or(Errno::EINVAL)?;
@@ -62,10 +64,10 @@ impl Changelogs<'_> {
             if is_brick_key(key) {
                 return Err(Errno::EPERM.into());
             }
-            let answer = match combine_one(loc, key.as_bytes(), op, delta) {
-                Err(Errno::ENOSPC) if xattr_room::make_room(loc)? => combine_one(loc, key.as_bytes(), op, delta)?,
-                answer => answer?,
-            };
+            let answer = self.room.for_mark(|| match combine_one(loc, key.as_bytes(), op, delta) {
+                Err(Errno::ENOSPC) if xattr_room::make_room(loc)? => combine_one(loc, key.as_bytes(), op, delta),
+                answer => answer,
+            })?;
             reply.set(key.to_owned(), Value::ptr(answer));
         }
         self.index.after(inode, &reply, xdata)?;

@@ -52,6 +52,16 @@ impl Room {
         self.set_aside.give()
     }
 
+    /// Stores a mark, in the spare room if the disk is full. Without marks no file could be removed while a copy is away.
+    pub(crate) fn for_mark<T>(&self, store: impl Fn() -> Result<T>) -> Result<T> {
+        // ENOSPC may also mean that the inode has no room for another xattr.
+        let has_no_block = || file::statvfs(self.tree.root.as_fd()).is_ok_and(|figures| figures.bavail == 0);
+        match store() {
+            Err(Errno::ENOSPC) if has_no_block() && self.give() => store(),
+            stored => stored,
+        }
+    }
+
     fn is_full(&self) -> bool {
         let mut last = self.last.lock();
         match *last {
