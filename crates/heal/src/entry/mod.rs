@@ -13,6 +13,8 @@ mod names;
 mod plain;
 mod unequal;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures::future::join_all;
 use mortar_logic::heal::Matrix;
@@ -103,8 +105,9 @@ struct EntryHeal<'a> {
     right_is_synced: bool,
     /// New files that the last batch copied. They are still locked on their sources.
     brought: Vec<LockedNewFile>,
-    /// New names (`NAME.GFID`) of directories that shared a name with another inode. They are healed next.
-    apart: Vec<Bytes>,
+    /// Names to heal after the batches: those that were put off, and the new ones (`NAME.GFID`) of directories that shared
+    /// a name with another inode.
+    next: Vec<Bytes>,
     /// Names that lead to different inodes on different children.
     conflicts: Vec<(Bytes, Conflict)>,
     /// The children on which a change failed, with the errors.
@@ -142,7 +145,7 @@ impl<'a> EntryHeal<'a> {
             found_right: false,
             right_is_synced: false,
             brought: Vec::new(),
-            apart: Vec::new(),
+            next: Vec::new(),
             conflicts: Vec::new(),
             failed: Vec::new(),
         }
@@ -172,7 +175,7 @@ impl<'a> EntryHeal<'a> {
                 job.slot.pause().await;
             }
         }
-        while let (Ok(()), Some(name)) = (&result, self.apart.pop()) {
+        while let (Ok(()), Some(name)) = (&result, self.next.pop()) {
             result = self.locked_batch(&lock, &names, &[name]).await;
         }
         // Settle the new files even after a failure, because their sources are still locked.
@@ -242,6 +245,12 @@ impl<'a> EntryHeal<'a> {
         looks.matrix(Slot::Entry).outvoted(self.session.set.quorum)
     }
 
+    /// See [`NameHeal::uneven`].
+    fn uneven(&self, looks: &CopyStates) -> ChildSet {
+        let (follows_crash, marks) = (looks.matrix(Slot::Data).dirty_max() != 0, looks.matrix(Slot::Entry));
+        self.session.there.filter(|child| follows_crash && marks.all_accusers(child) == 0)
+    }
+
     async fn locked_batch(&mut self, lock: &Lock, names: &Names, batch: &[Bytes]) -> Result<(), Error> {
         if self.found_right && !self.right_is_synced {
             self.sync().await.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))?;
@@ -264,11 +273,11 @@ impl<'a> EntryHeal<'a> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
         let direction = merge_if_clean(self.direction(&looks)?, self.session.there);
-        let (unfinished, outvoted) = (unfinished(&looks), self.outvoted(&looks));
+        let (unfinished, outvoted, uneven) = (unfinished(&looks), self.outvoted(&looks), self.uneven(&looks));
         let (session, dir, direction) = (self.session, self.dir, &direction);
         let found = find_all(session, dir, batch, &mut self.is_small).await;
         let beside = SiblingInodes::found(&found);
-        let one = |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, name, beside };
+        let one = |name, beside| NameHeal { session, dir, direction, unfinished, outvoted, uneven, name, beside };
         let decided = join_all(batch.iter().zip(&found).map(|(name, found)| one(name, &beside).decide(found))).await;
         let (mut right, mut left, mut come, mut go) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for ((name, found), decided) in batch.iter().zip(&found).zip(decided) {
@@ -279,6 +288,7 @@ impl<'a> EntryHeal<'a> {
                 Decided::Heal(plan) => go.push((name, plan, found)),
             }
         }
+        self.put_off_rivals(&mut come, &mut go);
         let [came, gone] = if self.is_plain && session.may_heal_together() {
             let Some(done) = plain::apply(session, dir, &beside, &come, &go).await else {
                 self.is_plain = false;
@@ -307,6 +317,23 @@ impl<'a> EntryHeal<'a> {
         Ok(true)
     }
 
+    /// Leaves one change for each directory that the copies have under different names: that of its newest copy. Together
+    /// they would only exchange the names. The other names are looked at again afterwards.
+    fn put_off_rivals<'c>(&mut self, come: &mut Vec<Change<'c>>, go: &mut Vec<Change<'c>>) {
+        let brought = |(name, plan, found): &Change<'c>| {
+            let stat = found.inodes[plan.from?]?.stat;
+            stat.is_dir().then_some((stat.gfid, (stat.ctime, *name)))
+        };
+        let mut all: Vec<_> = come.iter().chain(&*go).filter_map(brought).collect();
+        all.sort();
+        let newest: BTreeMap<_, _> = all.into_iter().collect();
+        let is_rival = |change: &mut Change<'c>| brought(change).is_some_and(|(gfid, own)| newest[&gfid] != own);
+        for (name, ..) in come.extract_if(.., is_rival).chain(go.extract_if(.., is_rival)) {
+            cov_mark::hit!(directory_gets_one_of_two_names);
+            self.next.push(name.clone());
+        }
+    }
+
     async fn name_alone(&mut self, name: &Bytes, source: Option<SubvolId>) -> Result<(), Error> {
         let looks = self.session.look(self.dir).await;
         looks.complete()?;
@@ -318,7 +345,9 @@ impl<'a> EntryHeal<'a> {
             None => (merge_if_clean(self.direction(&looks)?, self.session.there), unfinished(&looks)),
         };
         let (session, dir, direction, beside) = (self.session, self.dir, &direction, &SiblingInodes::default());
-        let one = NameHeal { session, dir, direction, unfinished, outvoted: self.outvoted(&looks), name, beside };
+        let uneven = if source.is_some() { ChildSet::NONE } else { self.uneven(&looks) };
+        let one =
+            NameHeal { session, dir, direction, unfinished, outvoted: self.outvoted(&looks), uneven, name, beside };
         let found = find(session, dir, name).await;
         match one.decide(&found).await? {
             Decided::Right => {}
@@ -328,7 +357,7 @@ impl<'a> EntryHeal<'a> {
                 self.note(name, healed);
             }
         }
-        while let Some(name) = self.apart.pop() {
+        while let Some(name) = self.next.pop() {
             Box::pin(self.name_alone(&name, None)).await?;
         }
         Ok(())
@@ -339,7 +368,7 @@ impl<'a> EntryHeal<'a> {
         self.healed.follow.extend(healed.follow);
         self.brought.extend(healed.whole.map(|whole| *whole));
         self.failed.extend(healed.failures);
-        self.apart.extend(healed.apart);
+        self.next.extend(healed.apart);
         self.conflicts.extend(healed.conflict.map(|conflict| (name.clone(), conflict)));
     }
 

@@ -5,7 +5,7 @@ use mortar_logic::heal::Resolve;
 use mortar_logic::heal::data::Copy;
 use mortar_logic::heal::entry::EntryDecision;
 use mortar_logic::heal::name::{
-    Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, replacement_by_quorum, settle, settle_undone,
+    Conflict, NameOnChild, NamePlan, decide, removal_by_quorum, replacement_by_quorum, settle, settle_undone, survivor,
 };
 use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap};
 
@@ -29,6 +29,8 @@ pub(super) struct NameHeal<'a> {
     pub(super) unfinished: ChildSet,
     /// The copies of the directory that a quorum accuses.
     pub(super) outvoted: ChildSet,
+    /// See [`survivor`].
+    pub(super) uneven: ChildSet,
     pub(super) name: &'a Bytes,
     pub(super) beside: &'a SiblingInodes,
 }
@@ -69,7 +71,7 @@ impl NameHeal<'_> {
                 // An exchanged disk has lost its vote, so the inode's own marks must not speak against the removal.
                 (Ok(removal), self.session.there)
             }
-            None => (decide(self.direction, &found.seen), self.unfinished),
+            None => (decide(&self.own_direction(found).await?, &found.seen), self.unfinished),
         };
         if !decided.as_ref().is_ok_and(NamePlan::is_nothing)
             && sharded::is_name_held(self.session, self.dir, self.name).await
@@ -111,6 +113,19 @@ impl NameHeal<'_> {
         let plan = self.without_lost_contents(plan, &found.seen).await?;
         let plan = self.without_former_name(plan, found).await?;
         Ok(if plan.is_nothing() { Decided::Right } else { Decided::Heal(plan) })
+    }
+
+    /// The directory's direction, unless that would destroy an inode which the source has only lost in a power cut.
+    async fn own_direction(&self, found: &NameOnCopies) -> Result<EntryDecision, Error> {
+        if let EntryDecision::Follow { source: lacking, .. } = *self.direction
+            && let Some((source, gfid)) = survivor(lacking, self.uneven, &found.seen)
+            && self.session.exists(lacking, gfid).await?.is_none()
+        {
+            cov_mark::hit!(name_that_the_source_has_lost_stays);
+            let sources = ChildSet::only(source);
+            return Ok(EntryDecision::Follow { source, sources, sinks: self.session.there.minus(sources) });
+        }
+        Ok(*self.direction)
     }
 
     /// The removal of a name that a merge must not bring back. If each copy in turn has missed changes of the directory,
@@ -169,15 +184,26 @@ impl NameHeal<'_> {
         if !self.direction.is_among_equals(all) || !plan.delete.is_empty() || !plan.assign.is_empty() {
             return Ok(plan);
         }
+        let mut renamed = plan.create;
         for child in plan.create.iter() {
-            let there = self.session.exists(child, model.gfid).await?;
-            if there.is_none_or(|there| there.nlink != 1 || there.ctime <= model.ctime) {
+            // A third copy may have lost the file with both names.
+            let Some(there) = self.session.exists(child, model.gfid).await? else {
+                renamed.remove(child);
+                continue;
+            };
+            if there.nlink != 1 || there.ctime <= model.ctime {
                 return Ok(plan);
             }
             if !last_name::name_stays(self.session, child, model.gfid, |_| false).await? {
                 cov_mark::hit!(name_that_will_go_is_no_new_name);
                 return Ok(plan);
             }
+        }
+        if renamed.is_empty() {
+            return Ok(plan);
+        }
+        if renamed != plan.create {
+            cov_mark::hit!(former_name_goes_although_a_copy_lacks_the_file);
         }
         Ok(NamePlan { delete: all.minus(plan.create), ..NamePlan::default() })
     }

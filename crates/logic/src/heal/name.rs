@@ -71,6 +71,19 @@ pub fn decide(direction: &EntryDecision, seen: &SubvolMap<NameOnChild>) -> Resul
     }
 }
 
+/// The copy to follow for this name in place of `source`, from which a power cut may have taken it. `uneven`: the
+/// unaccused copies of a directory that has not been compared since a crash. Clients may have gone on using the inode, and
+/// what they have synced in it must not go with its name.
+pub fn survivor(source: SubvolId, uneven: ChildSet, seen: &SubvolMap<NameOnChild>) -> Option<(SubvolId, Gfid)> {
+    let has_majority = |child| seen.iter().filter(|(_, other)| **other == seen[child]).count() * 2 > seen.len();
+    uneven.iter().filter(|child| seen[*child] != seen[source]).find_map(|child| match seen[child] {
+        NameOnChild::Present { gfid, .. } if !gfid.is_null() => {
+            (seen[source] == NameOnChild::Absent || has_majority(child)).then_some((child, gfid))
+        }
+        _ => None,
+    })
+}
+
 /// The removal of a name that a merge of all copies would bring back, although only `outvoted` copies have it. It is
 /// right if some copy is not outvoted: that one has missed no acknowledged change, even if it is accused by a copy that
 /// was away when it was healed. Otherwise the caller needs proof that a quorum has seen the removal.
@@ -386,6 +399,15 @@ mod tests {
         assert_eq!((plan.delete, plan.create, plan.from), (only(0), only(0).or(only(2)), Some(SubvolId(1))));
         let plan = settle(&seen, &copies, Resolve::Child(SubvolId(0))).unwrap();
         assert_eq!((plan.delete, plan.from), (only(1), Some(SubvolId(0))));
+    }
+
+    #[test]
+    fn a_name_that_the_source_may_have_lost_follows_an_unaccused_copy() {
+        let of = |uneven, seen: Vec<NameOnChild>| survivor(SubvolId(0), uneven, &seen.into());
+        assert_eq!(of(only(1), vec![NameOnChild::Absent, dir(A), dir(B)]), Some((SubvolId(1), A)));
+        assert_eq!(of(ChildSet::NONE, vec![NameOnChild::Absent, dir(A), dir(A)]), None, "no crash explains it");
+        assert_eq!(of(only(1), vec![dir(B), dir(A), dir(A)]), Some((SubvolId(1), A)));
+        assert_eq!(of(only(1), vec![dir(B), dir(A), dir(B)]), None, "most copies agree with the source");
     }
 
     #[test]
