@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use mortar_types::{ChildSet, Gfid, SubvolId};
+use mortar_types::fop::Lookup;
+use mortar_types::{ChildSet, Dict, Errno, Gfid, SubvolId, Value, keys};
 
 use crate::entry::{self, Scope};
 use crate::index::Index;
@@ -140,17 +141,32 @@ async fn in_order(set: &ReplicaSet, children: ChildSet, directories: BTreeSet<Gf
     changed.into_iter().map(|(_, dir)| dir).collect()
 }
 
-/// Whether these indexes of the children name anything.
+/// Whether these indexes of the children name anything that a heal could change.
 pub(super) async fn any_left(set: &ReplicaSet, children: ChildSet, indexes: &[Index]) -> Result<bool, Error> {
     let session = Session::new(set);
     for child in children.iter() {
         for index in indexes {
-            if !index::entries(&session, child, *index).await?.is_empty() {
-                return Ok(true);
+            for gfid in index::entries(&session, child, *index).await? {
+                if !is_lone_and_removed(&session, child, gfid).await {
+                    return Ok(true);
+                }
             }
         }
     }
     Ok(false)
+}
+
+/// Whether a file is open without a name, and only `child` has it. Each write lists it again, and no heal can copy it.
+async fn is_lone_and_removed(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> bool {
+    let xdata = Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Uint(1)));
+    let lookup = &Lookup { gfid, parent: Gfid::NULL, flags: 0, name: bytes::Bytes::new(), xdata };
+    let agrees = session.set.all().iter().map(|id| async move {
+        match session.call(id, lookup.clone()).await {
+            Ok(found) => id == child && found.stat.nlink == 0,
+            Err(failure) => id != child && matches!(failure.errno, Errno::ENOENT | Errno::ESTALE),
+        }
+    });
+    !join_all(agrees).await.contains(&false)
 }
 
 /// How a sweep found the inodes that it heals.

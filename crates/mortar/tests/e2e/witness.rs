@@ -1,14 +1,28 @@
 //! Two replicas whose witness is a pool of three.
 
-use anyhow::Result;
-use mortar_testkit::needs;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use mortar_testkit::lab::Lab;
+use mortar_testkit::needs::{self, Need};
+use mortar_testkit::wait;
 
 use crate::cluster::{self, SPOOL};
+use crate::script::Script;
 
-/// `gfs1` has founded the pool, and so leads it.
-fn lose_the_leader() -> Result<()> {
+const LIMIT: Duration = Duration::from_secs(60);
+
+const SCRATCH_FILE: &str = "
+import os, sys, time
+file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.fsync(file); os.unlink(sys.argv[1])
+while True:
+    os.write(file, b'x'); os.fsync(file); print('written', flush=True); time.sleep(0.5)
+";
+
+fn mounted() -> Result<Lab> {
     let lab = cluster::lab(3)?;
-    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    let gfs1 = lab.host("gfs1");
     for host in ["gfs2", "gfs3"] {
         gfs1.ok(&format!("gluster peer probe {host}"))?;
     }
@@ -16,6 +30,12 @@ fn lose_the_leader() -> Result<()> {
     gfs1.ok("gluster volume get imap0 cluster.quorum-type | grep -w witness && gluster volume start imap0")?;
     cluster::mount_at(&lab, "kolab", SPOOL)?;
     cluster::both_bricks_written(&lab)?;
+    Ok(lab)
+}
+
+/// `gfs1` has founded the pool, and so leads it.
+fn lose_the_leader(lab: &Lab) -> Result<()> {
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
     // No connection is closed: the others must notice the silence.
     gfs1.link(false)?;
     gfs1.kill_all();
@@ -26,6 +46,25 @@ fn lose_the_leader() -> Result<()> {
 #[test]
 fn a_write_goes_on_when_the_leader_of_the_pool_loses_power() {
     if needs::met("a_write_goes_on_when_the_leader_of_the_pool_loses_power", &needs::LAB) {
-        cluster::must(lose_the_leader());
+        cluster::must(mounted().and_then(|lab| lose_the_leader(&lab)));
     }
+}
+
+#[test]
+fn a_removed_file_that_is_written_keeps_no_brick_fenced() {
+    let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3")]].concat();
+    if needs::met("a_removed_file_that_is_written_keeps_no_brick_fenced", &wanted) {
+        cluster::must(mounted().and_then(|lab| lose_both_in_turn(&lab)));
+    }
+}
+
+fn lose_both_in_turn(lab: &Lab) -> Result<()> {
+    let writer = Script::start(lab, "kolab", "scratch", SCRATCH_FILE, &format!("{SPOOL}/scratch"))?;
+    ensure!(wait::until(LIMIT, || writer.output().contains("written")), "{}", writer.output());
+    lab.host("gfs2").kill_all();
+    lab.host("kolab").ok(&format!("echo mail | dd of={SPOOL}/0. conv=fsync"))?;
+    cluster::start_daemon(lab.host("gfs2"))?;
+    cluster::healed(lab, LIMIT)?;
+    ensure!(!writer.output().contains("Error"), "{}", writer.output());
+    lose_the_leader(lab)
 }
