@@ -268,7 +268,7 @@ impl Dispatch {
         hide_private(ctx, self.reader.read(ctx, request.into()).await)
     }
 
-    fn close(&self, fd: Fd) -> Outcome<Reply> {
+    pub(crate) fn close(&self, fd: Fd) -> Outcome<Reply> {
         self.fds.release(fd);
         Ok(AckReply { xdata: None }.into())
     }

@@ -3,14 +3,14 @@
 mod spare;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_types::fop::{Open, OpenReply, Opendir, Release, Releasedir};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Context, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -29,12 +29,14 @@ pub(crate) const REFUSED_FOR: Duration = Duration::from_millis(500);
 /// An open file or directory. The bricks close it when its last user is gone: the table, a request under way, or a kept lock
 /// that was taken through it and is given back through it. So no request meets a closed fd.
 pub(crate) struct OpenFd {
-    fds: Weak<Fds>,
+    /// It may outlive the table: a kept lock holds the file open while a new volfile replaces the layer.
+    bricks: Arc<Children>,
+    runtime: tokio::runtime::Handle,
     /// Keeps the inode in memory while it is open.
     pub(crate) inode: Arc<Inode>,
     pub(crate) flags: u32,
     is_dir: bool,
-    /// The process that opened the file. A child that was down opens the file later under the same identity.
+    /// The process that opened the file.
     opener: Context,
     children: Mutex<SubvolMap<ChildFd>>,
     pub(crate) listing: Mutex<Listing>,
@@ -64,8 +66,7 @@ impl OpenFd {
 
     /// The child's fd. A child that was down opens the file now (`afr/afr-open.c` afr_fix_open).
     pub(crate) async fn at(self: &Arc<Self>, child: SubvolId) -> Outcome<Fd> {
-        let fds = self.fds.upgrade().ok_or(Errno::ENOTCONN)?;
-        let epoch = fds.children.epoch(child);
+        let epoch = self.bricks.epoch(child);
         match self.children.lock()[child] {
             ChildFd::Open(fd) => return Ok(fd),
             ChildFd::Refused { epoch: then, until, errno } if then == epoch && Instant::now() < until => {
@@ -76,25 +77,26 @@ impl OpenFd {
         // The caller may give up before the brick answers. A separate task makes sure that the fd is still closed
         // there.
         let open = Arc::clone(self);
-        fds.runtime.spawn(async move { open.open_late(child, epoch).await }).await.unwrap_or(Err(Errno::EIO.into()))
+        self.runtime.spawn(async move { open.open_late(child, epoch).await }).await.unwrap_or(Err(Errno::EIO.into()))
     }
 
     async fn open_late(&self, child: SubvolId, epoch: u64) -> Outcome<Fd> {
-        let fds = self.fds.upgrade().ok_or(Errno::ENOTCONN)?;
         let gfid = self.inode.gfid;
-        let fops = fds.children.get(child);
+        let fops = self.bricks.get(child);
+        // The mode may forbid it to the opener by now: git writes to files that it has created read-only.
+        let root = Context { uid: 0, gid: 0, is_root_user: false, ..self.opener.clone() };
         let opened = if self.is_dir {
-            fops.fop(&self.opener, Opendir { gfid, xdata: None }).await
+            fops.fop(&root, Opendir { gfid, xdata: None }).await
         } else {
             let flags = self.flags & !(O_CREAT | O_EXCL | O_TRUNC);
-            fops.fop(&self.opener, Open { gfid, flags, xdata: None }).await
+            fops.fop(&root, Open { gfid, flags, xdata: None }).await
         };
         let mut children = self.children.lock();
         match opened {
             Ok(reply) => {
                 if let ChildFd::Open(first) = children[child] {
                     // Another operation opened it meanwhile: one of the two fds is enough.
-                    fds.release_child(child, self, reply.fd);
+                    self.close(child, reply.fd);
                     return Ok(first);
                 }
                 children[child] = ChildFd::Open(reply.fd);
@@ -110,6 +112,16 @@ impl OpenFd {
         }
     }
 
+    fn close(&self, child: SubvolId, fd: Fd) {
+        let gfid = self.inode.gfid;
+        let request: Request = if self.is_dir {
+            Releasedir { gfid, fd, xdata: None }.into()
+        } else {
+            Release { gfid, fd, xdata: None }.into()
+        };
+        send_release(&self.runtime, self.bricks.get(child), self.opener.clone(), request);
+    }
+
     pub(crate) fn open_at(&self) -> ChildSet {
         self.children.lock().select(|_, fd| matches!(fd, ChildFd::Open(_)))
     }
@@ -117,13 +129,18 @@ impl OpenFd {
 
 impl Drop for OpenFd {
     fn drop(&mut self) {
-        let Some(fds) = self.fds.upgrade() else { return };
-        for child in fds.children.ids() {
+        for child in self.bricks.ids() {
             if let Some(fd) = self.peek(child) {
-                fds.release_child(child, self, fd);
+                self.close(child, fd);
             }
         }
     }
+}
+
+fn send_release(runtime: &tokio::runtime::Handle, brick: &Arc<dyn Fops>, ctx: Context, request: Request) {
+    let brick = Arc::clone(brick);
+    // A failure does not matter: a brick closes the files of a connection that ends.
+    runtime.spawn(async move { drop(brick.call(&ctx, request).await) });
 }
 
 /// The table of open files and directories.
@@ -158,7 +175,8 @@ impl Fds {
         let children = fds.map(|_, fd| fd.map_or(ChildFd::Closed, ChildFd::Open));
         let fd = Fd(self.next.fetch_add(1, Ordering::Relaxed));
         let open = OpenFd {
-            fds: Arc::downgrade(self),
+            bricks: Arc::clone(&self.children),
+            runtime: self.runtime.clone(),
             inode,
             flags,
             is_dir,
@@ -242,23 +260,9 @@ impl Fds {
         }
     }
 
-    fn release_child(&self, child: SubvolId, open: &OpenFd, fd: Fd) {
-        let gfid = open.inode.gfid;
-        let request: Request = if open.is_dir {
-            Releasedir { gfid, fd, xdata: None }.into()
-        } else {
-            Release { gfid, fd, xdata: None }.into()
-        };
-        self.close_on(child, open.opener.clone(), request);
-    }
-
     /// Sends a RELEASE or RELEASEDIR in the background.
     pub(crate) fn close_on(&self, child: SubvolId, ctx: Context, request: Request) {
-        let fops = Arc::clone(self.children.get(child));
-        self.runtime.spawn(async move {
-            // A failure does not matter: a brick closes the files of a connection that ends.
-            drop(fops.call(&ctx, request).await);
-        });
+        send_release(&self.runtime, self.children.get(child), ctx, request);
     }
 
     /// Sends one request to several children, with each child's own fd in it.

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::verdict::{Answer, Mark, Verdict};
 use mortar_types::fop::LockType;
-use mortar_types::{ChildSet, Errno, Outcome, Request, SubvolId, SubvolMap};
+use mortar_types::{ChildSet, Errno, Outcome, Request, SubvolId, SubvolMap, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -95,7 +95,13 @@ impl Fences {
         };
         match fenced {
             Ok(()) => verdict,
-            Err(refusal) => Verdict { answer: Answer::Error(refusal.errno), mark: Mark::StayDirty, ..verdict },
+            Err(refusal) => {
+                // The copy that must not be left out may be there, and full.
+                let mut errnos = replies.iter().filter_map(|(_, reply)| Some(reply.as_ref()?.as_ref().err()?.errno));
+                let errno =
+                    errnos.find(|errno| matches!(*errno, Errno::ENOSPC | Errno::EDQUOT)).unwrap_or(refusal.errno);
+                Verdict { answer: Answer::Error(errno), mark: Mark::StayDirty, ..verdict }
+            }
         }
     }
 
@@ -131,6 +137,11 @@ impl Fences {
         ruling.is_fenced
     }
 
+    /// Whether all of `children` are known to be fenced, without asking.
+    pub(crate) fn are_fenced(&self, children: ChildSet) -> bool {
+        children.iter().all(|id| self.is_fenced(id) == Some(true))
+    }
+
     /// `None` if the witness must be asked.
     fn is_fenced(&self, id: SubvolId) -> Option<bool> {
         self.rulings.lock()[id].filter(|ruling| Instant::now() < ruling.until).map(|ruling| ruling.is_fenced)
@@ -140,6 +151,11 @@ impl Fences {
 /// The children whose reply says something about their copy.
 fn answered<T>(replies: &Replies<T>) -> ChildSet {
     replies.select(|_, reply| match reply {
+        // The refusal of an outdated layout is an EIO too.
+        Some(Err(failure)) if failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED)) => {
+            cov_mark::hit!(refusal_of_a_layout_is_an_answer);
+            true
+        }
         Some(Err(failure)) => !matches!(failure.errno, Errno::ENOTCONN | Errno::ETIMEDOUT | Errno::EIO),
         reply => reply.is_some(),
     })

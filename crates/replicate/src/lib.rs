@@ -172,6 +172,16 @@ impl Replicate {
         Arc::new(Self { options, children, inodes, locks, fences, healer, upcalls, dispatch, runtime })
     }
 
+    /// Makes the replica sets of a volume known to each other, so that fsync reports what a file has lost before a move.
+    pub fn introduce(sets: &[&Self]) {
+        let losses = || sets.iter().map(|set| &set.dispatch.data.unsynced.losses);
+        for own in losses() {
+            own.set_siblings(
+                &losses().filter(|other| !Arc::ptr_eq(own, other)).map(Arc::downgrade).collect::<Vec<_>>(),
+            );
+        }
+    }
+
     /// Connects a healer, replacing an earlier one.
     pub fn set_heal_hook(&self, hook: Arc<dyn HealHook>) {
         self.healer.connect(hook);
@@ -237,7 +247,21 @@ impl Replicate {
         let (dispatch, ctx) = (Arc::clone(&self.dispatch), ctx.clone());
         let caller = Caller::waiting_since(since);
         let _guard = SetOnDrop(Arc::clone(&caller.is_gone));
-        Unbroken::new(&self.runtime, async move { dispatch.change(&ctx, request, &caller).await }).await
+        let change = async move {
+            let reply = dispatch.change(&ctx, request, &caller).await?;
+            let opened = match &reply {
+                Reply::CreateReply(reply) => Some(reply.fd),
+                Reply::OpenReply(reply) => Some(reply.fd),
+                _ => None,
+            };
+            // Nobody else would close it, and the file would keep its space after its removal.
+            if let Some(fd) = opened.filter(|_| caller.is_gone.load(Ordering::Acquire)) {
+                cov_mark::hit!(file_of_a_lost_caller_is_closed);
+                dispatch.close(fd)?;
+            }
+            Ok(reply)
+        };
+        Unbroken::new(&self.runtime, change).await
     }
 }
 

@@ -76,7 +76,8 @@ fn absent(reports: &SubvolMap<PresenceReport>) -> ChildSet {
     reports.select(|_, report| *report == PresenceReport::Absent)
 }
 
-fn is_accused(reports: &SubvolMap<PresenceReport>, id: SubvolId, slot: Slot) -> bool {
+/// Whether any copy accuses `id` of having missed a change of this kind.
+pub fn is_accused(reports: &SubvolMap<PresenceReport>, id: SubvolId, slot: Slot) -> bool {
     reports.iter().any(|(_, report)| matches!(report, PresenceReport::Present(counters) if counters.accuses(id, slot)))
 }
 

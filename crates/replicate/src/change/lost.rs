@@ -5,6 +5,8 @@
 //! for a later fd if nobody has been told. Names can be looked up, so they count as lost only if they are wrong.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -30,6 +32,8 @@ pub(crate) struct Loss {
     pub(crate) names: Option<Vec<NameResult>>,
     /// False while a copy that is away may still have the changes.
     pub(crate) is_everywhere: bool,
+    /// Contents are lost, which also concerns the file after a move to another replica set.
+    pub(crate) is_of_contents: bool,
     /// Fds from this one on were opened after the loss.
     pub(crate) next_fd: Fd,
 }
@@ -41,6 +45,9 @@ pub(super) struct Evidence {
     pub(super) names: Vec<NameResult>,
     /// A copy was accused of the changes while another one had them, so a heal may have synced them.
     pub(super) is_handed_on: bool,
+    /// The directory was removed, so no copy may be accused of lacking it. A power cut may still bring it back with old
+    /// names.
+    pub(super) is_removed: bool,
 }
 
 impl Evidence {
@@ -57,7 +64,12 @@ impl Evidence {
             unnamed.iter().copied().chain(named.iter().map(|(_, lost)| lost)).any(|lost| lost.kept.is_empty());
         let result = |name: &Bytes| self.names.iter().rfind(|(changed, _)| changed == name).cloned();
         let names: Option<Vec<NameResult>> = named.iter().map(|(name, _)| result(name)).collect();
-        Some(Loss { names: names.filter(|_| unnamed.is_empty()), is_everywhere, next_fd })
+        Some(Loss {
+            names: names.filter(|_| unnamed.is_empty()),
+            is_everywhere,
+            is_of_contents: is_lost(&&forgotten.contents),
+            next_fd,
+        })
     }
 }
 
@@ -89,6 +101,8 @@ pub(crate) struct Losses {
     places: Mutex<HashMap<Gfid, NewName>>,
     /// A loss has been reported since a full table was last searched for such records. Changed under the lock.
     has_told: AtomicBool,
+    /// The losses of the volume's other replica sets, from which a rebalance may bring files here.
+    siblings: Mutex<Vec<Weak<Self>>>,
 }
 
 impl Losses {
@@ -100,6 +114,7 @@ impl Losses {
         match records.remove(&gfid) {
             Some(Record { loss: earlier, told, .. }) if told.is_empty() => {
                 loss.is_everywhere |= earlier.is_everywhere;
+                loss.is_of_contents |= earlier.is_of_contents;
                 loss.names = loss.names.zip(earlier.names).map(|(mut names, mut earlier)| {
                     earlier.retain(|(name, _)| names.iter().all(|(newer, _)| newer != name));
                     names.extend(earlier);
@@ -125,11 +140,38 @@ impl Losses {
 
     /// Takes over the unreported losses of a replaced layer. Files have other fds now, so the first sync reports each.
     pub(crate) fn inherit(&self, before: &Self) {
+        self.siblings.lock().clone_from(&before.siblings.lock());
         *self.places.lock() = std::mem::take(&mut *before.places.lock());
         let records = std::mem::take(&mut *before.records.lock());
         for (gfid, record) in records.into_iter().filter(|(_, record)| record.told.is_empty()) {
             self.note(gfid, Loss { next_fd: Fd(0), ..record.loss });
         }
+    }
+
+    /// Also takes over from the replica sets that have left the volume, whose files have all moved.
+    pub(crate) fn set_siblings(&self, siblings: &[Weak<Self>]) {
+        let before = std::mem::replace(&mut *self.siblings.lock(), siblings.to_vec());
+        let left = before.iter().filter(|old| !siblings.iter().any(|new| new.ptr_eq(old)));
+        for set in left.filter_map(Weak::upgrade) {
+            let files: Vec<Gfid> = set.records.lock().keys().copied().collect();
+            files.into_iter().for_each(|gfid| self.take_from(&set, gfid));
+        }
+    }
+
+    /// Takes over the unreported loss of a file that has moved here since.
+    pub(crate) fn follow_move(&self, gfid: Gfid) {
+        for sibling in self.siblings.lock().iter().filter_map(Weak::upgrade) {
+            self.take_from(&sibling, gfid);
+        }
+    }
+
+    fn take_from(&self, sibling: &Self, gfid: Gfid) {
+        let record = match sibling.records.lock().entry(gfid) {
+            Entry::Occupied(found) if found.get().told.is_empty() && found.get().loss.is_of_contents => found.remove(),
+            _ => return,
+        };
+        cov_mark::hit!(loss_follows_its_file);
+        self.note(gfid, Loss { next_fd: Fd(0), ..record.loss });
     }
 
     /// A copy that was away has come back with the changes.
@@ -209,7 +251,7 @@ mod tests {
         tokio::time::advance(std::time::Duration::from_millis(1)).await;
         losses.note_place(file, Gfid::ROOT, &"new".into());
         losses.forget_place(file, began);
-        losses.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, next_fd: Fd(0) });
+        losses.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: Fd(0) });
         assert_eq!(losses.place(file), Some((Gfid::ROOT, "new".into())));
     }
 
@@ -217,7 +259,9 @@ mod tests {
     fn a_full_table_keeps_what_is_unreported_and_makes_room_from_what_was_reported() {
         let (losses, fd) = (Losses::default(), Fd(0));
         let gfid = |number: usize| Gfid((number as u128 + 1).to_be_bytes());
-        let note = |number| losses.note(gfid(number), Loss { names: None, is_everywhere: true, next_fd: Fd(0) });
+        let note = |number| {
+            losses.note(gfid(number), Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: Fd(0) })
+        };
         // A search of the table for each loss beyond the limit would take minutes.
         (0..2 * INODES_MAX).for_each(note);
         assert_eq!(losses.records.lock().len(), INODES_MAX + 1);

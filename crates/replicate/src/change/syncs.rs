@@ -31,13 +31,17 @@ impl Syncs<'_> {
                 // The lookup may have healed the name, or accused a copy.
                 unsure = children.everybody();
             } else {
-                self.losses.note(gfid, Loss { names: None, is_everywhere: true, next_fd: self.data.fds.next_fd() });
+                self.losses.note(
+                    gfid,
+                    Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: self.data.fds.next_fd() },
+                );
             }
         }
         if !unsure.is_empty() {
             Box::pin(self.data.unsynced.sync_place(ctx, gfid, unsure)).await?;
         }
         self.losses.forget_place(gfid, began);
+        self.losses.follow_move(gfid);
         self.report(gfid, fd).map(|()| reply)
     }
 
@@ -49,8 +53,11 @@ impl Syncs<'_> {
                 self.losses.forget_name(dir, &name);
             }
         }
-        let reply = self.opens.fsyncdir(ctx, request).await?;
-        self.report(dir, fd).map(|()| reply)
+        match self.opens.fsyncdir(ctx, request).await {
+            // No sync follows one that is sent because the directory cannot be opened.
+            Err(failure) if !fd.is_anonymous() => Err(failure),
+            outcome => self.report(dir, fd).and(outcome),
+        }
     }
 
     /// Whether a name leads to the `wanted` inode, or to none if none is wanted.
@@ -75,9 +82,11 @@ impl Syncs<'_> {
         let mut reply = self.data.call(ctx, request, caller).await?;
         if let Some(xdata) = reply.xdata_mut()
             && xdata.contains(keys::THEN_SYNC)
-            && self.losses.concerns(gfid, fd)
         {
-            xdata.remove(keys::THEN_SYNC);
+            self.losses.follow_move(gfid);
+            if self.losses.concerns(gfid, fd) {
+                xdata.remove(keys::THEN_SYNC);
+            }
         }
         Ok(reply)
     }

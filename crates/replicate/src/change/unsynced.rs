@@ -18,7 +18,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, NAMES_MAX, Sessions};
+use mortar_logic::replicate::informed::is_accused;
+use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, NAMES_MAX, Sessions};
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -142,7 +143,7 @@ impl Memory {
         let by = state.shared(by);
         let entry = state.entry(gfid, now);
         entry.last = now;
-        entry.evidence.is_handed_on = false;
+        (entry.evidence.is_handed_on, entry.evidence.is_removed) = (false, false);
         if entry.changes.names.is_empty() {
             entry.evidence.names.clear();
         }
@@ -182,10 +183,9 @@ impl Memory {
         Some(std::mem::take(&mut entry.changes))
     }
 
-    /// Drops what is known of a removed inode: no copy may be accused of lacking it.
-    pub(crate) fn forget(&self, gfid: Gfid) {
+    fn note_removed(&self, gfid: Gfid) {
         if let Some(entry) = self.state.lock().inodes.get_mut(&gfid) {
-            (entry.changes, entry.grown) = Default::default();
+            entry.evidence.is_removed = true;
         }
     }
 
@@ -215,6 +215,7 @@ impl Memory {
         let mut state = self.state.lock();
         let entry = state.entry(gfid, Instant::now());
         evidence.is_handed_on &= entry.changes.is_nothing();
+        evidence.is_removed &= entry.changes.is_nothing();
         evidence.names.append(&mut entry.evidence.names);
         evidence.names.truncate(NAMES_MAX);
         entry.evidence = evidence;
@@ -249,7 +250,7 @@ pub(crate) struct Unsynced {
     fds: Arc<Fds>,
     changelogs: Arc<Changelogs>,
     memory: Memory,
-    pub(crate) losses: Losses,
+    pub(crate) losses: Arc<Losses>,
     mender: Mender,
     /// Write-locked while a returned child is being accused. During that time, the changes taken out of `memory` are
     /// recorded nowhere else, so syncs must wait.
@@ -345,9 +346,9 @@ impl Unsynced {
         self.memory.doubt(gfid, what);
     }
 
-    /// The inode was removed: no copy may be accused of lacking it.
-    pub(crate) fn forget(&self, gfid: Gfid) {
-        self.memory.forget(gfid);
+    /// See [`Evidence::is_removed`].
+    pub(crate) fn note_removed(&self, gfid: Gfid) {
+        self.memory.note_removed(gfid);
         self.losses.forget_place(gfid, Instant::now());
     }
 
@@ -463,6 +464,10 @@ impl Unsynced {
     async fn accuse_of(&self, gfid: Gfid, mut changes: InodeChanges, mut evidence: Evidence, witnesses: ChildSet) {
         let sessions = self.children.disk_sessions().map(|_, session| Some(*session));
         let mut forgotten = self.forgotten(&changes, &sessions);
+        if self.is_only_arbiter_left(gfid, forgotten.contents).await {
+            cov_mark::hit!(stale_copy_does_not_accuse_the_last_good_one);
+            forgotten.contents.kept = ChildSet::NONE;
+        }
         if forgotten.is_kept() && self.changelogs.fences.fence(forgotten.by()).await.is_err() {
             // Only the fenced copy is sure to have the changes, and its word does not count.
             forgotten.keep_nowhere();
@@ -474,7 +479,7 @@ impl Unsynced {
             None if !forgotten.is_nothing() => self.losses.note_kept(gfid),
             None => {}
         }
-        if gfid == ANY_INODE {
+        if gfid == ANY_INODE || evidence.is_removed {
             // There is nothing to mark.
             changes.drop_forgetful(&sessions);
             evidence.is_handed_on |= !forgotten.contents.kept.and(witnesses).is_empty();
@@ -489,8 +494,24 @@ impl Unsynced {
             self.memory.put_back_with(gfid, changes, evidence);
             self.memory.state.lock().is_owed = true;
         } else {
+            // A copy that has kept some of the changes may lack the accusation, so the heal may follow another one.
+            forgotten.keep_nowhere();
+            if let Some(loss) = evidence.loss(&forgotten, witnesses, self.fds.next_fd()) {
+                cov_mark::hit!(unrecorded_changes_count_as_lost);
+                self.losses.note(gfid, loss);
+            }
             self.doubt_all(gfid, &changes);
         }
+    }
+
+    /// Whether each copy that has kept the contents of a change has missed a later one. To accuse the others would leave
+    /// the arbiter as the only good copy.
+    async fn is_only_arbiter_left(&self, gfid: Gfid, contents: Lost) -> bool {
+        if self.children.arbiters.is_none() || contents.by.is_empty() || contents.kept.is_empty() {
+            return false;
+        }
+        let reports = self.changelogs.reports_of(gfid).await;
+        self.children.with_contents(contents.kept).iter().all(|id| is_accused(&reports, id, Slot::Data))
     }
 
     fn doubt_all(&self, gfid: Gfid, changes: &InodeChanges) {

@@ -478,8 +478,12 @@ impl KeptLocks {
             LockKind::Metadata | LockKind::Entry => ChildSet::NONE,
         };
         // Also unlock where the lock may be lost: a needless unlock is refused without harm, but a forgotten lock would
-        // stay.
-        self.locker.unlock(&grant.call, grant.granted.and(self.children.up()).minus(unlocked)).await;
+        // stay. A child that is back from a power cut grants locks before this layer counts it as up.
+        let connected = grant.granted.filter(|id| self.children.is_up(id) || self.children.get(id).is_up());
+        if connected.iter().any(|id| !self.children.is_up(id)) {
+            cov_mark::hit!(lock_is_given_back_to_a_returning_brick);
+        }
+        self.locker.unlock(&grant.call, connected.minus(unlocked)).await;
     }
 
     async fn release(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, grant: &Grant) {

@@ -103,7 +103,7 @@ impl Copies {
         inode: &Arc<Inode>,
         fd: Option<&Arc<OpenFd>>,
     ) -> Outcome<LastLookup> {
-        self.ask_all(ctx, inode, fd, fd.is_some()).await
+        self.ask_all(ctx, inode, fd, false).await
     }
 
     /// As [`Self::refresh`], for a caller that finds out itself whether the file was removed.
@@ -163,7 +163,8 @@ impl Copies {
         let is_dir = kind == FileType::Directory;
         if !has_lost.is_empty() && (is_dir || !takes_removed && has_a_name(&replies)) {
             let informed = self.changelogs.find_informed(gfid, &self.changelogs.reports(&replies)).await;
-            if informed.and(among).is_empty() && (is_dir || !informed.is_empty()) {
+            let is_certain = is_dir || !informed.is_empty() || self.changelogs.fences.are_fenced(among);
+            if informed.and(among).is_empty() && is_certain {
                 // It was removed. A stale copy would go on showing names in a directory, or stand in for a file that
                 // has moved to another replica set.
                 return Err(Errno::ESTALE.into());

@@ -295,6 +295,8 @@ impl Layer {
 fn distribute(section: &VolfileVolume, below: &[Layer], before: Option<&Layer>) -> Result<Layer, GraphError> {
     let options = distribute::Options::from_volfile(section)?;
     let children = below.iter().map(|child| Arc::clone(&child.fops)).collect();
+    let sets: Vec<&Replicate> = below.iter().filter_map(|child| Some(&*child.set.as_ref()?.layer)).collect();
+    Replicate::introduce(&sets);
     let layer = Distribute::new(section.name.as_str(), children, options);
     if let Some(before) = before.and_then(|before| before.distribute.as_ref()) {
         layer.inherit(before);

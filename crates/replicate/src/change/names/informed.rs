@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mortar_logic::replicate::informed::{self, PresenceReport};
-use mortar_types::fop::Lookup;
-use mortar_types::{ChildSet, Context, Errno, Gfid, Outcome, Reply, Request};
+use mortar_types::fop::{Lookup, Readdir};
+use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request};
 
 use super::{Plan, stat_of};
 use crate::all_children::{Replies, outcomes};
@@ -72,39 +72,69 @@ impl Informed {
         false
     }
 
-    /// Those of `targets` that may remove the directories that the change removes (the victims); `None` if too few
-    /// copies know all names in them. Otherwise, while a child is away, the few informed copies would remove a victim,
-    /// and with it the record that the others missed removals in it: removed names would come back. One of these copies
-    /// must also know the names of the parent, or a stale copy's ENOTEMPTY would outweigh the removal. `places`: for
-    /// each parent, its informed copies, as reported when the dirty mark was raised.
+    /// Whether the copies of a directory that the change removes may differ.
+    pub(crate) async fn doubts_victims(&self, plan: &Plan) -> bool {
+        let is_clean = |report: &_| matches!(report, PresenceReport::Present(counters) if counters.is_clean());
+        for victim in &plan.victims {
+            if !Box::pin(self.copies.changelogs.reports_of(*victim)).await.iter().all(|(_, report)| is_clean(report)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Those of `targets` that may remove the directories that the change removes (the victims). `places`: for each parent,
+    /// its informed copies, as reported when the dirty mark was raised; empty if no copy was doubted.
+    ///
+    /// No copy may remove a victim unless the change will succeed. An informed copy would take along the record that the
+    /// others missed removals in it, and these names would come back. On a stale copy the parent would look empty, and its
+    /// removal would destroy the victim's files on the others.
     pub(crate) async fn for_victims(
         &self,
         plan: &Plan,
         mut targets: ChildSet,
         places: &[ChildSet],
-    ) -> Option<ChildSet> {
-        let is_whole = targets.len() == self.children.len();
-        let know_places = places.iter().copied().fold(self.children.everybody(), ChildSet::and);
-        let is_certain = is_whole && know_places == self.children.everybody();
-        if plan.victims.is_empty() || is_certain || !self.children.quorum.is_configured() {
-            return Some(targets);
-        }
-        for victim in &plan.victims {
+    ) -> Result<ChildSet, Errno> {
+        let Some(know_places) = places.iter().copied().reduce(ChildSet::and) else { return Ok(targets) };
+        let (is_whole, has_quorum) = (targets.len() == self.children.len(), self.children.quorum.is_configured());
+        for victim in plan.victims.iter().filter(|_| is_whole || has_quorum) {
             let informed = self.copies.changelogs.informed_of(*victim).await;
-            let are_enough = is_whole || self.children.is_quorum(informed.and(targets));
+            let (mut able, empty) = (informed.and(targets), self.without_names(*victim, targets).await);
+            if !empty.is_empty() && !able.minus(empty).is_empty() {
+                cov_mark::hit!(directory_is_empty_on_some_copies_only);
+                return Err(Errno::ENOTEMPTY);
+            }
+            // Without a copy that knows the parent too, a stale copy's refusal would outweigh the removal.
             let know_both = informed.and(know_places);
-            if !informed.is_empty() && (!are_enough || know_both.is_empty()) {
-                return None;
+            if informed.is_empty() || empty.is_empty() && is_whole {
+                continue;
             }
-            if self.children.is_quorum(informed.and(targets)) {
-                if !targets.minus(informed).is_empty() && !self.children.is_quorum(know_both.and(targets)) {
-                    cov_mark::hit!(stale_copy_is_left_out_of_rmdir);
+            // A stale copy takes part only if the quorum needs it, or if it would have to be fenced.
+            if is_whole && !(has_quorum && self.children.is_quorum(able)) {
+                able = able.or(empty);
+                if able != targets {
+                    cov_mark::hit!(copy_with_removed_names_is_left_out_of_rmdir);
                 }
-                // A copy that has missed names may take the victim for empty, and remove what the others refuse to.
-                targets = targets.and(informed);
             }
+            if know_both.is_empty() && (has_quorum || able != targets) || !self.children.is_quorum(able) {
+                return Err(Errno::EIO);
+            }
+            if able != targets && !self.children.is_quorum(know_both.and(targets)) {
+                cov_mark::hit!(stale_copy_is_left_out_of_rmdir);
+            }
+            targets = able;
         }
-        Some(targets)
+        Ok(targets)
+    }
+
+    /// Those of `copies` on which a directory is not seen to have names.
+    async fn without_names(&self, gfid: Gfid, copies: ChildSet) -> ChildSet {
+        let list = Readdir { gfid, fd: Fd::ANONYMOUS, offset: 0, size: 4096, xdata: None };
+        let replies = self.children.broadcast(&Context::internal(Context::default().pid), copies, &list.into()).await;
+        copies.filter(|id| match &replies[id] {
+            Some(Ok(Reply::ReaddirReply(page))) => page.entries.iter().all(|it| matches!(&it.name[..], b"." | b"..")),
+            _ => true,
+        })
     }
 
     /// Those of `targets` on which the names of the change lead to the same inodes, with the same link counts, as on an

@@ -64,7 +64,7 @@ impl LastNames {
     /// contents when it removes the name. The bricks are asked only while a power cut may have left unequal names.
     pub(crate) async fn that_keep_contents(&self, plan: &Plan, request: &Request, targets: ChildSet) -> ChildSet {
         let children = &self.changelogs.children;
-        let victim = victim_name(plan, request).filter(|_| targets.len() > 1 && children.may_be_uneven());
+        let victim = victim_name(plan, request).filter(|_| targets.len() > 1 && children.lost_power_lately());
         let Some((parent, name)) = victim else { return ChildSet::NONE };
         let (keys, mut xdata) = (&self.changelogs.keys, Dict::new());
         keys.request(&mut xdata);

@@ -123,7 +123,7 @@ impl NameMarks {
         refusal: &InformedRefusal,
         marks: DirtyMarks<'_>,
     ) -> Outcome<()> {
-        let mut is_recorded = true;
+        let mut errno = None;
         for (parent, xdata) in self.marked_places(plan, keys::XATTROP_ENTRY_CREATE) {
             self.inodes.get(parent).distrust_data(refusal.strayed);
             let lower = marks.lowering(refusal.witnesses);
@@ -131,13 +131,15 @@ impl NameMarks {
                 self.changelogs.mark(parent, refusal.witnesses, refusal.strayed, Slot::Entry, lower, xdata).await;
             // A witness that no longer has the directory counts as recorded: the heal removes the directory, and the
             // stray name with it.
-            is_recorded &= recorded.is_recorded();
+            if !recorded.is_recorded() {
+                // A lead may not accuse. After ENOTCONN its client repeats the change, and does so itself.
+                errno = recorded.errno.filter(|errno| *errno == Errno::ENOTCONN).or(Some(Errno::EIO));
+            }
         }
-        if !is_recorded {
-            self.doubt_names(plan);
-            return Err(Errno::EIO.into());
-        }
-        Ok(())
+        let Some(errno) = errno else { return Ok(()) };
+        cov_mark::hit!(strayed_copy_cannot_be_accused);
+        self.doubt_names(plan);
+        Err(errno.into())
     }
 
     /// Leaves a dirty mark after a refusal that is not certain, so that a heal compares the name.

@@ -210,16 +210,22 @@ impl NameChanges {
         }
         let mut raised = Raised { at: Vec::new(), informed: Vec::new(), witnesses: targets };
         let needs_mark = Start { targets, children: self.children.len(), quorum, takes_away }.needs_mark(informed);
-        if !self.is_optimistic || needs_mark {
+        if !self.is_optimistic || needs_mark || self.informed.doubts_victims(plan).await {
             if informed.is_none() && needs_mark && targets == self.children.everybody() {
                 cov_mark::hit!(unknown_copies_are_doubted);
             }
-            refused = refused.or(self.marks.raise(plan, &mut targets, &mut raised).await);
+            let unmarked = self.marks.raise(plan, &mut targets, &mut raised).await;
+            // A copy that lacks the first directory was not asked what the others have missed in the second.
+            if plan.places.len() > 1 && !targets.is_empty() && self.informed.is_removed(plan, targets, unmarked).await {
+                cov_mark::hit!(rename_is_not_left_to_a_stale_copy);
+                targets = ChildSet::NONE;
+            }
+            refused = refused.or(unmarked);
         }
         let Raised { at: marked, informed, witnesses } = raised;
         match self.informed.for_victims(plan, targets, &informed).await {
-            Some(able) => targets = able,
-            None => (targets, refused) = (ChildSet::NONE, refused.or(Some(Errno::EIO))),
+            Ok(able) => targets = able,
+            Err(errno) => (targets, refused) = (ChildSet::NONE, refused.or(Some(errno))),
         }
         match (Start { targets, children: self.children.len(), quorum, takes_away }).next(&informed, witnesses) {
             NameChangeStep::Begin => {}
@@ -444,7 +450,7 @@ impl NameChanges {
         }
         if matches!(verdict.answer, Answer::From(_)) {
             self.unsynced.note_results(request, new_gfid(replies, verdict));
-            plan.victims.iter().for_each(|victim| self.unsynced.forget(*victim));
+            plan.victims.iter().for_each(|victim| self.unsynced.note_removed(*victim));
         }
     }
 
