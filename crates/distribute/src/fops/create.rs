@@ -7,6 +7,7 @@ use mortar_logic::distribute::{linkto, merge, space};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, LookupReply, Open};
 use mortar_types::{Context, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
 
+use crate::fops::attempts::Attempts;
 use crate::fops::file::Files;
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
@@ -15,7 +16,7 @@ use crate::state::memory::{Dir, Location, Memories};
 use crate::state::subvols::{Subvol, Subvols};
 use crate::steps::ask::{look_at, nameless};
 use crate::steps::lock::{HeldLocks, LockRequest, Locker};
-use crate::steps::own_requests::{guard, internal, outdated, require_gfid};
+use crate::steps::own_requests::{guard, in_doubt, internal, outdated, require_gfid};
 use crate::steps::{former_names, links};
 
 const O_CREAT: u32 = 0o100;
@@ -164,7 +165,8 @@ impl NewFiles {
         if must_be_new && own.is_none() {
             return Err(Errno::EEXIST.into());
         }
-        let entry = self.lookups.find(ctx, &Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) }).await?;
+        let entry = self.lookups.find(ctx, &Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) }).await;
+        let entry = entry.map_err(|failure| if own.is_some() { in_doubt(failure) } else { failure })?;
         if must_be_new && own != Some(entry.reply.stat.gfid) {
             return Err(Errno::EEXIST.into());
         }
@@ -237,11 +239,13 @@ impl NewFiles {
         let (gfid, parent, name) = (request.gfid, request.new_parent, request.new_name.clone());
         let root = internal(ctx);
         let mut last = Failure::from(Errno::EIO);
-        for attempt in 0..ATTEMPTS_MAX {
+        // Each move of the file and each new layout costs an attempt.
+        let mut attempts = Attempts::default();
+        while let Some(attempt) = attempts.next().await {
             let Location::File(cached) = self.lookups.whereabouts_of_named(ctx, gfid).await? else {
                 return Err(Errno::EPERM.into());
             };
-            let dir = self.directories.get_fresh(ctx, parent, attempt).await?;
+            let dir = self.directories.get_fresh(ctx, parent, attempt as usize).await?;
             let set = &dir.set;
             let hashed = set.get(dir.home_of(&name)?);
             if self.lookups.is_elsewhere(ctx, &dir, &name).await? {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mortar_logic::distribute::assign::{self, new_directory};
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Part};
 use mortar_logic::distribute::merge;
-use mortar_types::fop::{ChangeReply, EntryReply, Lookup, LookupReply, Mkdir, Rename, RenameReply, Rmdir};
+use mortar_types::fop::{EntryReply, Lookup, LookupReply, Mkdir, Rename, RenameReply, Rmdir};
 use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::state::memory::{Dir, Hint, Location, Memories};
 use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::ask::{look_at, nameless};
 use crate::steps::lock::{LockRequest, Locker};
-use crate::steps::own_requests::{guard, internal, internal_xdata, outdated, require_gfid};
+use crate::steps::own_requests::{guard, in_doubt, internal, internal_xdata, outdated, require_gfid};
 
 const ATTEMPTS_MAX: usize = 3;
 
@@ -121,7 +121,7 @@ impl DirectoryChanges {
     async fn made_before(&self, ctx: &Context, parent: Gfid, name: &Bytes, own: Option<Gfid>) -> Outcome<Reply> {
         let Some(own) = own else { return Err(Errno::EEXIST.into()) };
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
-        let LookupReply { stat, postparent, .. } = self.lookups.find(ctx, &lookup).await?.reply;
+        let LookupReply { stat, postparent, .. } = self.lookups.find(ctx, &lookup).await.map_err(in_doubt)?.reply;
         if stat.gfid != own {
             return Err(Errno::EEXIST.into());
         }
@@ -185,7 +185,8 @@ impl DirectoryChanges {
         if self.has_left_home(ctx, &dir, &name).await? {
             return Err(Errno::EAGAIN.into());
         }
-        let outcome = self.rmdir_locked(ctx, &set, hashed, &request, gfid).await;
+        let last = set.get(hashed).fop(ctx, request.clone());
+        let outcome = self.remove_ending_with(ctx, &set, hashed, &request, gfid, last).await;
         drop(held);
         self.memories.names.remove(&(parent, name));
         if outcome.is_ok() {
@@ -210,14 +211,17 @@ impl DirectoryChanges {
         }
     }
 
-    async fn rmdir_locked(
+    /// Removes the directory `gfid` from all subvolumes but the hashed one, where `last` then removes or replaces it. If a
+    /// file is made in it meanwhile, the hashed subvolume still has it. The caller holds the name's lock.
+    async fn remove_ending_with<T>(
         &self,
         ctx: &Context,
         set: &Arc<Subvols>,
         hashed: SubvolId,
         request: &Rmdir,
         gfid: Gfid,
-    ) -> Outcome<ChangeReply> {
+        last: impl Future<Output = Outcome<T>>,
+    ) -> Outcome<T> {
         let replies = set.broadcast(ctx, |id| id != hashed, request).await;
         let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
         let failed = replies.iter().find_map(|(_, reply)| match reply {
@@ -228,12 +232,9 @@ impl DirectoryChanges {
         let last = match failed {
             Some(failure) => Err(failure),
             None if may_have_directory(set, lacks, gfid).await => Err(Errno::EAGAIN.into()),
-            None => set.get(hashed).fop(ctx, request.clone()).await,
+            None => last.await,
         };
-        if let Err(failure) = &last
-            && !gone(failure.errno)
-            && replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_))))
-        {
+        if last.is_err() && replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_)))) {
             self.restore_later(ctx, request.parent, request.name.clone(), gfid);
         }
         last
@@ -280,13 +281,29 @@ impl DirectoryChanges {
         let names = names.iter().flat_map(|(at, name)| LockRequest::namespace(at, name.0, &name.1));
         let moves = (old.0 != new.0).then(|| LockRequest::directory_move(Arc::clone(set.get(SubvolId(0)))));
         let held = self.locker.lock(names.chain(moves)).await?;
-        let (old_left, new_left) =
-            tokio::join!(self.has_left_home(ctx, &old_dir, &old.1), self.has_left_home(ctx, &new_dir, &new.1));
-        if old_left? || new_left? {
+        let target = target.map(|(other, _)| other);
+        let (old_left, new_left, at_old, at_new) = tokio::join!(
+            self.has_left_home(ctx, &old_dir, &old.1),
+            self.has_left_home(ctx, &new_dir, &new.1),
+            holder_of(ctx, &set, old_hashed, &old),
+            holder_of(ctx, &set, new_hashed, &new)
+        );
+        let has_changed = at_old.is_some_and(|stat| stat.gfid != gfid)
+            || at_new.is_some_and(|stat| stat.is_dir() && Some(stat.gfid) != target);
+        if old_left? || new_left? || has_changed {
             return Err(Errno::ESTALE.into());
         }
-        let replaced = target.map(|(other, _)| other).filter(|other| *other != gfid);
-        let answer = rename_everywhere(ctx, &set, new_hashed, &request, gfid, replaced.is_some()).await?;
+        let replaced = target.filter(|other| *other != gfid);
+        let renaming = rename_everywhere(ctx, &set, new_hashed, &request, gfid);
+        let answer = match replaced {
+            None => renaming.await?,
+            Some(other) => {
+                let rmdir = Rmdir { parent: new.0, flags: 0, name: new.1.clone(), xdata: None };
+                let outcome = Box::pin(self.remove_ending_with(ctx, &set, new_hashed, &rmdir, other, renaming)).await;
+                outcome
+                    .map_err(|failure| if failure.errno == Errno::EAGAIN { Errno::ESTALE.into() } else { failure })?
+            }
+        };
         drop(held);
         self.memories.names.remove(&old);
         self.memories.names.insert(new, Hint { gfid, cached: None });
@@ -299,15 +316,24 @@ impl DirectoryChanges {
     }
 }
 
+/// The inode that has a name now, which may be another than the remembered one. A single subvolume is not asked, because
+/// its rename is one step.
+async fn holder_of(ctx: &Context, set: &Subvols, hashed: SubvolId, (parent, name): &(Gfid, Bytes)) -> Option<Iatt> {
+    if set.len() == 1 {
+        return None;
+    }
+    let lookup = Lookup { parent: *parent, name: name.clone(), ..nameless(Gfid::NULL) };
+    set.get(hashed).fop(&internal(ctx), lookup).await.ok().map(|found| found.stat)
+}
+
 /// Renames the directory `gfid` on all subvolumes, first where the new name belongs. When a subvolume fails, the others get the old
-/// name back. `replaces`: another directory has the new name. The caller holds the locks of both names.
+/// name back. The caller holds the locks of both names.
 async fn rename_everywhere(
     ctx: &Context,
     set: &Subvols,
     new_hashed: SubvolId,
     request: &Rename,
     gfid: Gfid,
-    replaces: bool,
 ) -> Outcome<RenameReply> {
     let root = &internal(ctx);
     let gone = |errno| matches!(errno, Errno::ENOENT | Errno::ESTALE);
@@ -336,11 +362,6 @@ async fn rename_everywhere(
         let done = |id| id == new_hashed || matches!(replies[id], Some(Ok(_)));
         set.broadcast(root, done, &back).await;
         return Err(failure);
-    }
-    if replaces {
-        // A subvolume that does not have the moved directory yet still has the one that it replaces.
-        let (parent, name) = (request.new_parent, request.new_name.clone());
-        set.broadcast(root, lacks, &Rmdir { parent, flags: 0, name, xdata: internal_xdata() }).await;
     }
     Ok(merged_rename(first, &replies))
 }

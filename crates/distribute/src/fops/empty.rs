@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Releasedir, Rmdir};
+use mortar_types::fop::{DirentPlus, Lookup, Opendir, Readdirp, Releasedir, Rmdir};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Outcome, Value, keys};
 
 use crate::fops::attempts::Attempts;
@@ -28,12 +28,12 @@ impl Empties {
     /// and is listed from then on. Returns whether any was removed, perhaps by another client that removes `parent`
     /// concurrently. Stops at the first entry that listings show, since `parent` stays then.
     pub(crate) async fn remove_unlisted(&self, ctx: &Context, parent: Gfid) -> Outcome<bool> {
-        self.remove_directories(&internal(ctx), parent, true).await
+        self.remove_directories(&internal(ctx), parent, None).await
     }
 
-    /// `is_listed`: listings show `parent` itself, so users can reach its visible entries.
-    async fn remove_directories(&self, root: &Context, parent: Gfid, is_listed: bool) -> Outcome<bool> {
-        match self.remove_directories_in(root, parent, is_listed).await {
+    /// `below`: the unlisted directory that `parent` is or lies in. Without one, users can reach its visible entries.
+    async fn remove_directories(&self, root: &Context, parent: Gfid, below: Option<Unlisted<'_>>) -> Outcome<bool> {
+        match self.remove_directories_in(root, parent, below).await {
             // Another client has removed `parent` or an entry in it. The directory that the caller wants to remove may
             // still exist, so this error must not reach the caller.
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(true),
@@ -41,7 +41,7 @@ impl Empties {
         }
     }
 
-    async fn remove_directories_in(&self, root: &Context, parent: Gfid, is_listed: bool) -> Outcome<bool> {
+    async fn remove_directories_in(&self, root: &Context, parent: Gfid, below: Option<Unlisted<'_>>) -> Outcome<bool> {
         let dir = self.directories.read_locked(root, parent).await?;
         let (mut has_any, mut has_gone) = (false, false);
         for (at, subvol) in dir.set.iter() {
@@ -59,19 +59,17 @@ impl Empties {
                     return Ok(false);
                 }
                 let lookup = Lookup { parent, name: name.clone(), xdata: ask(None), ..nameless(Gfid::NULL) };
-                // ESTALE means that the hashed subvolume lacks `parent` itself. Only ENOENT shows that the name is
-                // missing.
-                let is_found = match dir.hashed(&name) {
-                    Some(home) => home == at || !is_missing(&dir.set.get(home).fop(root, lookup.clone()).await),
-                    None => false,
-                };
-                if is_listed && is_found {
+                // In a hole of the layout, listings show what the first subvolume has.
+                let home = dir.hashed(&name).or_else(|| dir.set.first_up()).ok_or(Errno::ENOTCONN)?;
+                let top = below.unwrap_or(Unlisted { home: dir.set.get(home), lookup: &lookup });
+                // A lookup may have made the directory visible since the last entry, and a user may have made this one.
+                if below.is_none() && home == at || top.is_found(root).await {
                     return Ok(false);
                 }
                 let mut attempts = Attempts::default();
                 while let Err(failure) = self.check(root, &dir.set, gfid).await {
                     let is_full = failure.errno == Errno::ENOTEMPTY && attempts.next().await.is_some();
-                    if !is_full || !Box::pin(self.remove_directories(root, gfid, false)).await? {
+                    if !is_full || !Box::pin(self.remove_directories(root, gfid, Some(top))).await? {
                         drop(self.lookups.find_everywhere(root, &lookup, &dir, None).await);
                         return Ok(false);
                     }
@@ -187,8 +185,18 @@ pub(crate) async fn has_files(root: &Context, set: &Subvols, dir: Gfid) -> bool 
     false
 }
 
-fn is_missing(found: &Outcome<LookupReply>) -> bool {
-    found.as_ref().is_err_and(|failure| failure.errno == Errno::ENOENT)
+/// A directory that its hashed subvolume may lack.
+#[derive(Clone, Copy)]
+struct Unlisted<'a> {
+    home: &'a Subvol,
+    lookup: &'a Lookup,
+}
+
+impl Unlisted<'_> {
+    async fn is_found(self, root: &Context) -> bool {
+        // ESTALE means that the hashed subvolume lacks the parent. Only ENOENT shows that the name is missing.
+        !self.home.fop(root, self.lookup.clone()).await.is_err_and(|failure| failure.errno == Errno::ENOENT)
+    }
 }
 
 /// Looks up the attributes of an entry that was listed without a gfid, as a replica set does when it does not know

@@ -146,7 +146,11 @@ impl Files {
                 Ok(None)
             }
             Some(Phase::Moved) => {
-                let target = self.moves.link_target(ctx, gfid, at).await?;
+                let target = match self.moves.link_target(ctx, gfid, at).await? {
+                    // The copy that has answered may have missed the xattr.
+                    None => self.moves.moved_away(ctx, gfid, at).await?,
+                    named => named,
+                };
                 if target.is_some() {
                     self.moves.keep_link(ctx, gfid, at, reply, request).await;
                 }

@@ -9,8 +9,8 @@
 //! still away, the listing fails there.
 //!
 //! A power cut may lose a directory on its hashed subvolume and leave it on others, with files that were synced there.
-//! The directory is then made again on the hashed subvolume before the listing ends. One without files is the leftover
-//! of a removal, and stays hidden.
+//! The directory is then made again on the hashed subvolume before the listing ends. So is one that was made on a single
+//! subvolume before its parent's layout changed. Any other is the leftover of a removal, and stays hidden.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::state::members::{Members, is_own};
 use crate::state::memory::Dir;
 use crate::state::subvols::{Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{ask, nameless};
-use crate::steps::own_requests::strip_own_keys;
+use crate::steps::own_requests::{internal, strip_own_keys};
 use crate::steps::replaced::Mark;
 use crate::steps::{former_names, replaced};
 
@@ -130,6 +130,7 @@ impl Listings {
             let eof = page.eof || next.is_none();
             check_doubted_links(ctx, set.get(id), open.gfid, &mut page.entries).await?;
             let page = without_former_names_in(ctx, set, open.gfid, page.entries).await;
+            let page = self.without_old_names(ctx, gfid, page).await;
             let entries = shown(ctx, &open, &dir, (id, leg), page);
             for entry in &entries {
                 let name = &entry.entry.name;
@@ -152,6 +153,23 @@ impl Listings {
         Ok((Vec::new(), true))
     }
 
+    /// Finishes the renames that were left half-way, and drops their old names.
+    async fn without_old_names(&self, ctx: &Context, parent: Gfid, mut page: Vec<DirentPlus>) -> Vec<DirentPlus> {
+        let old_name = |entry: &DirentPlus| {
+            Mark::of(entry.xdata.as_ref())?.old.filter(|old| old.0 == parent && old.1 == entry.entry.name)
+        };
+        let old_names: Vec<_> = page.iter().filter(|_| !ctx.pid.is_internal()).filter_map(old_name).collect();
+        for (parent, name) in old_names {
+            let lookup = Lookup { parent, name, ..nameless(Gfid::NULL) };
+            let found = Box::pin(self.lookups.find(&internal(ctx), &lookup)).await;
+            if found.is_err_and(|failure| failure.errno == Errno::ENOENT) {
+                cov_mark::hit!(listing_finishes_a_rename);
+                page.retain(|entry| entry.entry.name != lookup.name);
+            }
+        }
+        page
+    }
+
     /// The open directory behind `fd`. If the caller has not opened the directory, it is opened for this call.
     async fn open_directory(&self, ctx: &Context, gfid: Gfid, fd: Fd) -> Outcome<Arc<OpenFd>> {
         if let Some(open) = self.fds.get(ctx, gfid, fd, true)? {
@@ -165,8 +183,7 @@ impl Listings {
         Ok(open.ok_or(Errno::EBADF)?)
     }
 
-    /// Heals directories that contain files and were seen only outside their hashed subvolume. The second round lists
-    /// them.
+    /// Heals directories that were seen only outside their hashed subvolume. The second round lists them.
     async fn bring_home(&self, open: &OpenFd, dir: &Arc<Dir>) {
         let (missing, unlisted) = {
             let mut listing = open.listing.lock();
@@ -181,7 +198,8 @@ impl Listings {
             for (_, subvol) in dir.set.iter() {
                 // The usual cause of a failure is that a client has just removed the directory.
                 let Ok(found) = subvol.fop(&root, lookup.clone()).await else { continue };
-                if found.stat.is_dir() && has_files(&root, &dir.set, found.stat.gfid).await {
+                let was_made_here = found.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::XATTR_DHT_MDS));
+                if found.stat.is_dir() && (was_made_here || has_files(&root, &dir.set, found.stat.gfid).await) {
                     open.listing.lock().again |= self.lookups.find_everywhere(&root, &lookup, dir, None).await.is_ok();
                     break;
                 }
@@ -234,8 +252,11 @@ impl Listings {
         let synced = set.iter().map(|(_, subvol)| async move {
             let fd = match open.at(subvol).await {
                 Ok(fd) => fd,
-                // The subvolume lacks the directory.
-                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => return Ok(()),
+                // The subvolume lacks the directory. It may have to report that a power cut took it, with new names.
+                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
+                    let asked = subvol.fop(ctx, Fsyncdir { fd: Fd::ANONYMOUS, ..request.clone() }).await;
+                    return asked.err().filter(|failure| failure.errno == Errno::EIO).map_or(Ok(()), Err);
+                }
                 Err(failure) => return Err(failure),
             };
             subvol.fop(ctx, Fsyncdir { fd, ..request.clone() }).await.map(drop)

@@ -299,6 +299,7 @@ impl Run<'_> {
             RenameStep::Unlink { name: which, at } => {
                 let (parent, name) = name(which);
                 if self.removes_old_data(step) {
+                    links::sync_replacement(root, set.get(self.places.target_hashed), sides.source.stat.gfid).await?;
                     self.unlinked = Some(links::unlink_part(root, set.get(at), *parent, name).await?);
                 } else if self.replaced_by(step).is_some() {
                     links::unlink_part(root, set.get(at), *parent, name).await?;
@@ -318,7 +319,13 @@ impl Run<'_> {
                     .with("glusters.marker.dont-account", Value::str("yes"));
                 let (new_parent, new_name) = pair.new.clone();
                 let link = Link { gfid: sides.source.stat.gfid, new_parent, new_name, xdata: Some(xdata) };
-                self.linked = Some(set.get(at).fop(ctx, link).await?);
+                let mut linked = set.get(at).fop(ctx, link.clone()).await;
+                if linked.as_ref().is_err_and(|failure| failure.errno == Errno::EEXIST)
+                    && self.remove_hidden(set.get(at)).await?
+                {
+                    linked = set.get(at).fop(ctx, link).await;
+                }
+                self.linked = Some(linked?);
             }
             RenameStep::Rename { at } => {
                 let Places { target_cached, source_cached, .. } = *self.places;
@@ -332,6 +339,18 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Removes the new name from a third file, which the replaced one hides: an earlier rename could not remove it.
+    async fn remove_hidden(&self, at: &Arc<Subvol>) -> Outcome<bool> {
+        let Self { root, pair, sides, .. } = *self;
+        let Some((target, _)) = &sides.target else { return Ok(false) };
+        let found = gfid_of(root, at, &pair.new).await?;
+        if found.is_none_or(|gfid| gfid == target.stat.gfid || gfid == sides.source.stat.gfid) {
+            return Ok(false);
+        }
+        cov_mark::hit!(rename_replaces_a_hidden_file);
+        links::unlink_part(root, at, pair.new.0, &pair.new.1).await.map(|_| true)
     }
 
     /// Marks the renamed file and the replaced one, or their link files.

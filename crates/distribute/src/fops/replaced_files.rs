@@ -20,6 +20,8 @@ use crate::steps::lock::{LockRequest, Locker};
 
 /// How often to check whether a subvolume is up again.
 const EVERY: Duration = Duration::from_millis(200);
+/// The pause at which a subvolume that keeps answering EIO is given up.
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// A replaced file, and where it still has the name.
 pub(crate) struct Replaced {
@@ -50,14 +52,17 @@ impl Replacements {
     pub(crate) fn remove_later(self: &Arc<Self>, root: &Context, replaced: Replaced) {
         let (replacements, root) = (Arc::downgrade(self), root.clone());
         self.runtime.spawn(async move {
+            let mut pause = EVERY;
             loop {
-                tokio::time::sleep(EVERY).await;
+                tokio::time::sleep(pause).await;
                 let Some(replacements) = replacements.upgrade() else { return };
                 if !replaced.at.is_up() {
                     continue;
                 }
                 match replacements.remove_replaced(&root, &replaced).await {
                     Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EAGAIN | Errno::EBUSY) => {}
+                    // A replica set answers so while too few of its copies are healed.
+                    Err(failure) if failure.errno == Errno::EIO && pause < PAUSE_MAX => pause *= 2,
                     Err(failure) if !matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
                         let (gfid, errno) = (replaced.gfid, failure.errno);
                         return tracing::warn!(%gfid, %errno, at = replaced.at.name, "cannot remove the old name of a replaced file");

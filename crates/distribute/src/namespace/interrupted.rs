@@ -85,6 +85,7 @@ impl Lookups {
                 return Err(Errno::EAGAIN.into());
             }
             cov_mark::hit!(lookup_removes_the_old_name);
+            links::sync_replacement(root, new_home, gfid).await?;
             links::unlink_part(root, at, old.0, &old.1).await?;
         }
         Mark::clear(root, at, gfid).await;

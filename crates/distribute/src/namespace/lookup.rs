@@ -483,7 +483,9 @@ pub(crate) fn answers(set: &Subvols, replies: &Replies<LookupReply>) -> mortar_t
                 is_open: reply.xdata.as_ref().and_then(|x| x.get_u64(keys::OPEN_FD_COUNT)).unwrap_or(0) > 0,
             },
             None => {
-                let is_leaving = linkto::copied_to(&reply.stat, reply.xdata.as_ref()).is_some();
+                // A copy that has come back during the move may have a link file's mode without its xattr.
+                let is_leaving =
+                    linkto::copied_to(&reply.stat, reply.xdata.as_ref()).is_some() || linkto::may_be_link(&reply.stat);
                 SubvolAnswer::File { gfid: reply.stat.gfid, is_leaving }
             }
         },

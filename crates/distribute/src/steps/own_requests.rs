@@ -8,7 +8,13 @@ use crate::state::memory::Dir;
 pub(crate) fn internal(ctx: &Context) -> Context {
     // A step of a change that was answered early must not go to a lead, which would wait for that change.
     let answered = ctx.answered.map(|_| Moment::now());
-    Context { time: ctx.time, time_flags: ctx.time_flags, answered, ..Context::internal(ctx.pid) }
+    Context {
+        time: ctx.time,
+        time_flags: ctx.time_flags,
+        answered,
+        is_root_user: ctx.is_root_user,
+        ..Context::internal(ctx.pid)
+    }
 }
 
 /// Whether an xattr is the layer's own.
@@ -58,4 +64,9 @@ pub(crate) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
 pub(crate) fn outdated(failure: &Failure) -> bool {
     let guarded = failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED));
     matches!(failure.errno, Errno::ESTALE | Errno::ENODATA | Errno::ENOENT) || (failure.errno == Errno::EIO && guarded)
+}
+
+/// The failure of a change that an earlier attempt may have made on some copies. ENOENT would promise that it is not made.
+pub(crate) fn in_doubt(failure: Failure) -> Failure {
+    if failure.errno == Errno::ENOENT { Errno::EIO.into() } else { failure }
 }

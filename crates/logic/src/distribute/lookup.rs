@@ -11,7 +11,7 @@ pub enum SubvolAnswer {
     /// Data, or anything else that is not a directory.
     File {
         gfid: Gfid,
-        /// Marked as being copied elsewhere. If another subvolume has the file too, that copy counts.
+        /// Marked as being copied or moved elsewhere. If another subvolume has the file too, that copy counts.
         is_leaving: bool,
     },
     /// A link file; `target` as its xattr says, `None` when no such subvolume is known.
