@@ -516,9 +516,14 @@ impl<'a> Move<'a> {
 
     /// Removes the file's name at `at`, only if it is a link file there.
     async fn unlink_link(&self, at: &Subvolume) -> Result<(), Error> {
-        let mut unlink = std::pin::pin!(super::unlink(self.mover, self.file(), at, only_if_link()));
+        self.unlink_name(self.file(), at).await
+    }
+
+    async fn unlink_name(&self, name: &File, at: &Subvolume) -> Result<(), Error> {
+        let mut unlink = std::pin::pin!(super::unlink(self.mover, name, at, only_if_link()));
         // A removal waits for the file's locks. A writer may have one on a brick that has dropped the mover's, and be
-        // waiting for the mover's on another. Only the source's removal ends the move: after any other, a copy may follow.
+        // waiting for the mover's on another. Or its mount may hold the name's lock until the write is done. Only the
+        // source's removal ends the move: after any other, a copy may follow.
         let is_last_step = at.name() == self.source().name();
         if let Some(writers) = at.writers.as_ref().filter(|_| self.stopped && is_last_step) {
             if let Ok(unlinked) = tokio::time::timeout(UNLINKED_WITHIN, &mut unlink).await {
@@ -534,7 +539,7 @@ impl<'a> Move<'a> {
     /// last, so that a later run finds the leftovers by that name.
     async fn unlink_all(&self, at: &Subvolume) -> Result<(), Error> {
         for name in &self.others {
-            super::unlink(self.mover, name, at, only_if_link()).await?;
+            self.unlink_name(name, at).await?;
         }
         self.unlink_link(at).await
     }

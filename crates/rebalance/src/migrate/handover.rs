@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::{Failed, Move, lock_error};
 use crate::lock::{Step, handover};
 use crate::look::{FileState, is_acl};
-use crate::own_requests::only_if_link;
 use crate::{Error, File, Moved, Mover, Subvolume};
 
 impl Move<'_> {
@@ -81,7 +80,7 @@ impl Move<'_> {
         self.unlock_size().await;
         for name in &self.others {
             if !self.is_found_by(name).await? {
-                crate::unlink(self.mover, name, self.source(), only_if_link()).await?;
+                self.unlink_name(name, self.source()).await?;
             }
         }
         self.unlink_link(self.source()).await
