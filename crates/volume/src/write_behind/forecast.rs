@@ -445,8 +445,11 @@ impl Forecast {
             }
         }
         for (parent, name) in change.names.iter().flatten() {
-            if let Some(NameTarget::To(gfid)) = self.names.forget(*parent, name) {
-                self.made.remove(gfid);
+            match self.names.forget(*parent, name) {
+                Some(NameTarget::To(gfid)) => self.made.remove(gfid),
+                // The change may remove the directory, which then takes no names.
+                Some(NameTarget::ToDirectory(gfid)) => self.rights.forget(gfid),
+                Some(NameTarget::Nowhere) | None => {}
             }
         }
     }

@@ -129,7 +129,10 @@ impl Forecast {
                 self.names.learn(parent, &name, NameTarget::Nowhere, now);
             }
             (Lesson::Listed { directory }, Ok(Reply::ReaddirpReply(reply))) => {
-                for entry in reply.entries.iter().filter(|entry| !entry.stat.gfid.is_null()) {
+                // On several subvolumes a directory is listed without attributes, and must not be taken for a file.
+                for entry in
+                    reply.entries.iter().filter(|entry| !entry.stat.gfid.is_null() && entry.stat.file_type().is_some())
+                {
                     self.names.learn(directory, &entry.entry.name, leads(&entry.stat), now);
                 }
             }
