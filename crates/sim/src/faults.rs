@@ -1,6 +1,7 @@
 //! The faults of one run, drawn from its seed.
 
 mod everywhere;
+mod pair;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +56,9 @@ impl LostReplies {
 impl Faults {
     /// Lets faults happen for a while, one after the other or overlapping as the scenario allows, and ends all of them.
     pub async fn run(mut self, for_ms: u64) {
+        if let Some(pair) = self.set.pair {
+            return self.strike_pair(pair).await;
+        }
         let until = self.stage.net.now_ms() + for_ms;
         // Without a quorum only one copy of each set may be struck before everything is healed again: always the same one.
         let copies = self.scenario.bricks();
@@ -105,37 +109,14 @@ impl Faults {
             format!("{:>7} fault {kind} at brick {at} for {lasts} ms", self.stage.net.now_ms())
         });
         match kind {
-            0 | 1 if self.set.kill => {
-                brick.kill(false);
-                self.later(lasts, move || brick.start());
-            }
-            2 if self.set.power_cut => {
-                // One host loses its power; two in a row without heal could lose what only they had.
-                let brick = Arc::clone(&self.bricks[power_victim]);
-                brick.kill(true);
-                self.later(lasts, move || brick.start());
-            }
-            3 if self.set.partition => {
-                let mut links: Vec<Arc<Link>> = self.links.iter().map(|links| Arc::clone(&links[at])).collect();
-                let copy = at % self.scenario.bricks();
-                if let Some(lead) = self.bricks[at - copy].lead().filter(|_| self.set.isolation) {
-                    links.extend_from_slice(lead.links_across(copy));
-                }
-                self.cut(links, lasts);
-            }
-            4 | 5 if self.set.partition => {
-                let client = self.rng.index(self.links.len());
-                let link = Arc::clone(&self.links[client][at]);
-                self.cut(vec![link], lasts);
-            }
+            0 | 1 if self.set.kill => self.kill(at, false, lasts),
+            // One host loses its power; two in a row without heal could lose what only they had.
+            2 if self.set.power_cut => self.kill(power_victim, true, lasts),
+            3 if self.set.partition => self.cut_server(at, lasts),
+            4 | 5 if self.set.partition => self.cut_path(at, lasts),
             6 if self.set.disk => {
-                let sickness = match self.rng.below(3) {
-                    0 => Sickness { full: true, ..Sickness::default() },
-                    1 => Sickness { eio_percent: self.rng.between(5, 60), ..Sickness::default() },
-                    _ => Sickness { slow_ms: self.rng.between(5, 300), ..Sickness::default() },
-                };
-                brick.disk.set_sickness(sickness);
-                self.later(lasts, move || brick.disk.set_sickness(Sickness::default()));
+                let sickness = self.draw_sickness();
+                self.sicken(at, sickness, lasts);
             }
             7 if self.set.spikes => {
                 let spike = self.rng.between(10, 400);
@@ -157,6 +138,40 @@ impl Faults {
         if self.rng.chance(50) {
             tokio::time::sleep(Duration::from_millis(lasts)).await;
         }
+    }
+
+    fn kill(&self, at: usize, power_cut: bool, lasts: u64) {
+        let brick = Arc::clone(&self.bricks[at]);
+        brick.kill(power_cut);
+        self.later(lasts, move || brick.start());
+    }
+
+    fn cut_server(&mut self, at: usize, lasts: u64) {
+        let mut links: Vec<Arc<Link>> = self.links.iter().map(|links| Arc::clone(&links[at])).collect();
+        let copy = at % self.scenario.bricks();
+        if let Some(lead) = self.bricks[at - copy].lead().filter(|_| self.set.isolation) {
+            links.extend_from_slice(lead.links_across(copy));
+        }
+        self.cut(links, lasts);
+    }
+
+    fn cut_path(&mut self, at: usize, lasts: u64) {
+        let client = self.rng.index(self.links.len());
+        self.cut(vec![Arc::clone(&self.links[client][at])], lasts);
+    }
+
+    fn draw_sickness(&mut self) -> Sickness {
+        match self.rng.below(3) {
+            0 => Sickness { full: true, ..Sickness::default() },
+            1 => Sickness { eio_percent: self.rng.between(5, 60), ..Sickness::default() },
+            _ => Sickness { slow_ms: self.rng.between(5, 300), ..Sickness::default() },
+        }
+    }
+
+    fn sicken(&self, at: usize, sickness: Sickness, lasts: u64) {
+        let disk = Arc::clone(&self.bricks[at].disk);
+        disk.set_sickness(sickness);
+        self.later(lasts, move || disk.set_sickness(Sickness::default()));
     }
 
     /// Pauses the server of a brick. The future lets it go on.

@@ -102,6 +102,8 @@ struct Access {
     may_be_lost: bool,
     /// Only a power cut may have lost the write, and no fsync has failed since. One that succeeds vouches for it.
     is_unreported: bool,
+    /// The moment of that fsync. Before it, a heal may not have brought the write back yet.
+    vouched_at: u64,
     /// Other clients need not see the write before this time, in ms.
     late_until: u64,
     /// The write succeeds only if the name is absent.
@@ -117,6 +119,7 @@ impl Access {
             who: who.to_owned(),
             may_be_lost: false,
             is_unreported: false,
+            vouched_at: 0,
             late_until: 0,
             is_exclusive: false,
         }
@@ -299,6 +302,7 @@ impl History {
         let mut inner = self.inner.lock();
         let synced = inner.synced.entry((client(who).to_owned(), gfid)).or_default();
         *synced = began.max(*synced);
+        let now = inner.clock;
         for (register, accesses) in &mut inner.registers {
             // The fsync of a file does not look for lost names of the file, and that of a directory only for the last
             // change of each name.
@@ -308,8 +312,10 @@ impl History {
                 _ => register.is_synced_with(write.value, gfid),
             };
             let own = accesses.writes.iter_mut().filter(|write| client(&write.who) == client(who));
-            own.filter(|write| write.is_unreported && write.ended < began && covers(write))
-                .for_each(|write| (write.may_be_lost, write.is_unreported) = (false, false));
+            own.filter(|write| write.is_unreported && write.ended < began && covers(write)).for_each(|write| {
+                write.vouched_at = if write.may_be_lost { now } else { 0 };
+                (write.may_be_lost, write.is_unreported) = (false, false);
+            });
         }
     }
 

@@ -20,6 +20,7 @@ pub mod lead;
 pub mod link;
 mod managed;
 pub mod net;
+pub mod pair;
 pub mod plant;
 mod replicas;
 pub mod rules;

@@ -15,33 +15,33 @@ use tokio::time::Instant;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-struct Event {
+struct DueStep {
     due: u64,
     order: u64,
 }
 
-impl PartialEq for Event {
+impl PartialEq for DueStep {
     fn eq(&self, other: &Self) -> bool {
         (self.due, self.order) == (other.due, other.order)
     }
 }
 
-impl Eq for Event {}
+impl Eq for DueStep {}
 
-impl PartialOrd for Event {
+impl PartialOrd for DueStep {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Event {
+impl Ord for DueStep {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.due, self.order).cmp(&(other.due, other.order))
     }
 }
 
 struct Queue {
-    heap: BinaryHeap<Reverse<Event>>,
+    heap: BinaryHeap<Reverse<DueStep>>,
     jobs: HashMap<u64, Job>,
     next: u64,
     rng: Rng,
@@ -79,7 +79,7 @@ impl Net {
         let mut queue = self.queue.lock();
         let order = queue.next;
         queue.next += 1;
-        queue.heap.push(Reverse(Event { due, order }));
+        queue.heap.push(Reverse(DueStep { due, order }));
         queue.jobs.insert(order, job);
         drop(queue);
         self.wake.notify_one();

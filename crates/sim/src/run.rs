@@ -22,14 +22,10 @@ use crate::lead::Lead;
 use crate::link::{Link, LinkHandle, LinkOptions};
 use crate::net::Net;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
-use crate::scenario::{FaultSet, Scenario, Setup};
+use crate::scenario::{FAULTS_MS, FaultSet, RECOVERY_MS, Scenario, Setup};
 use crate::trace::Trace;
 use crate::{growth, sets};
 
-/// How long faults happen.
-const FAULTS_MS: u64 = 8_000;
-/// After the faults: for connections to come back and for bricks to notice dead clients.
-const RECOVERY_MS: u64 = 10_000;
 /// No operation takes longer once faults are over and connections are back.
 const OPERATION_MS_MAX: u64 = 10_000;
 /// No run takes longer, faults included.
@@ -170,7 +166,8 @@ impl Play {
             stage: self.stage.clone(),
             rng: self.rng.fork(),
         };
-        let rests = if self.setup.caches && self.rng.chance(30) { REST_MS } else { 0..0 };
+        let is_pair = self.setup.faults.pair.is_some();
+        let rests = if self.setup.caches && !is_pair && self.rng.chance(30) { REST_MS } else { 0..0 };
         let (mut actors, mut mounts, mut home) = (Vec::new(), Vec::new(), Gfid::ROOT);
         for (at, client) in self.clients.iter().enumerate() {
             let mut volume = Arc::clone(client) as Arc<dyn Fops>;
@@ -220,7 +217,7 @@ impl Play {
         }
         tokio::time::sleep(Duration::from_millis(rests.end)).await;
         // In some runs a client dies, possibly with changes that it has answered but not yet sent.
-        let dies = (self.setup.caches && self.rng.chance(25)).then(|| self.rng.index(self.clients.len()));
+        let dies = (self.setup.caches && !is_pair && self.rng.chance(25)).then(|| self.rng.index(self.clients.len()));
         let dying = dies.map(|client| {
             let (links, stage, wait) = (self.links[client].clone(), self.stage.clone(), self.rng.below(FAULTS_MS));
             tokio::spawn(async move {
@@ -271,7 +268,7 @@ impl Play {
         healing.await.map_err(|error| format!("panic: a heal did not come to its end: {error}"))?;
         // What a client was doing when it died may be on one brick only, without a mark. After a blackout alone, the
         // indexes must name every difference.
-        let has_gaps = self.setup.faults.power_cut || dies.is_some();
+        let has_gaps = self.setup.faults.power_cut || self.links.iter().flatten().any(|link| link.has_ended());
         heal_to_the_end(&self.heal_set, &self.bricks, has_gaps).await?;
         let trees: Vec<Tree> = self.bricks.iter().map(|brick| brick.disk.tree()).collect();
         self.replicas.compare(&self.heal_set, &trees)?;
@@ -280,10 +277,8 @@ impl Play {
         self.stage.history.check().map_err(|text| format!("history: {text}"))
     }
 
-    /// The longest pause between operations, chosen so that about two thirds of them meet faults.
     fn pause_ms(&self) -> u64 {
-        let pause = 2 * (FAULTS_MS + RECOVERY_MS) / self.setup.operations.max(1) as u64;
-        if self.setup.contended { CONTENDED_PAUSE_MS } else { pause }
+        self.setup.pause_ms(CONTENDED_PAUSE_MS)
     }
 
     async fn wait_for_links(&self) -> Result<(), String> {

@@ -2,8 +2,14 @@
 
 use mortar_logic::replicate::quorum::Quorum;
 
+use crate::pair::Event;
 use crate::plant::Plant;
 use crate::rules::Rule;
+
+/// How long faults happen.
+pub(crate) const FAULTS_MS: u64 = 8_000;
+/// After the faults: for connections to come back and for bricks to notice dead clients.
+pub(crate) const RECOVERY_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scenario {
@@ -116,6 +122,56 @@ pub struct Setup {
     pub with_text: bool,
 }
 
+impl Setup {
+    /// Three copies, without faults or options.
+    pub const PLAIN: Self = Self {
+        scenario: Scenario::Replicate3,
+        seed: 0,
+        plant: None,
+        faults: FaultSet::NONE,
+        operations: 40,
+        contended: false,
+        caches: false,
+        busy: false,
+        folders: false,
+        leads: false,
+        unlisted: false,
+        managed: false,
+        sharded: false,
+        patient: false,
+        rule: None,
+        with_text: false,
+    };
+
+    /// The longest pause between the operations of an actor, chosen so that most of them meet faults.
+    pub(crate) fn pause_ms(&self, if_contended: u64) -> u64 {
+        let spread_over = match self.faults.pair {
+            Some(_) => FAULTS_MS,
+            None if self.contended => return if_contended,
+            None => FAULTS_MS + RECOVERY_MS,
+        };
+        2 * spread_over / self.operations.max(1) as u64
+    }
+
+    /// Why these choices do not go together.
+    pub fn objection(&self) -> Option<&'static str> {
+        let Self { scenario, faults, caches, rule, managed, patient, .. } = *self;
+        let has_sets = scenario != Scenario::Distribute;
+        let loses_unsynced = faults.cuts_power() || caches && faults.may_refuse();
+        if (rule.is_some() || managed) && !has_sets {
+            Some("--rule, --managed and --sharded need a scenario with replica sets")
+        } else if patient && rule.is_none() {
+            Some("--patient needs --rule")
+        } else if rule.is_some_and(|rule| rule != Rule::Delivery) && loses_unsynced {
+            Some("this rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause")
+        } else if faults.pause && matches!(rule, Some(Rule::Dotlock | Rule::Crowd)) {
+            Some("a paused client keeps its lock file: leave out pause")
+        } else {
+            (faults.freeze && !has_sets).then_some("freeze needs a scenario with replica sets")
+        }
+    }
+}
+
 /// Which kinds of faults may happen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FaultSet {
@@ -137,6 +193,8 @@ pub struct FaultSet {
     pub isolation: bool,
     /// A server is paused, with its lead and sometimes with a healer.
     pub freeze: bool,
+    /// Only these two events happen, each once.
+    pub pair: Option<[Event; 2]>,
 }
 
 impl FaultSet {
@@ -153,6 +211,7 @@ impl FaultSet {
         lost_reply: false,
         isolation: false,
         freeze: false,
+        pair: None,
     };
     /// All faults that are not meant for leads.
     pub const ALL: Self = Self {
@@ -168,6 +227,7 @@ impl FaultSet {
         lost_reply: false,
         isolation: false,
         freeze: false,
+        pair: None,
     };
 
     pub const fn is_any(self) -> bool {
@@ -182,7 +242,13 @@ impl FaultSet {
     /// Whether a change may fail that its client has answered already: a disk refuses it, or others were served while the client stood
     /// still or before it was back after a blackout.
     pub const fn may_refuse(self) -> bool {
-        self.disk || self.pause || self.blackout
+        self.disk || self.pause || self.may_lose_unsynced()
+    }
+
+    /// Whether all copies that have an unsynced change may lose their power. The next fsync must then fail.
+    pub const fn may_lose_unsynced(self) -> bool {
+        let takes_two = matches!(self.pair, Some([one, other]) if one.takes_a_copy() && other.takes_a_copy());
+        self.blackout || self.power_cut && takes_two
     }
 
     /// Whether one client can lose a copy that another client still believes to be good.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use mortar_distribute::{Distribute, Options};
-use mortar_fakes::disk::{Disk, Tree};
+use mortar_fakes::disk::{Disk, Node, Tree};
 use mortar_fakes::rng::Rng;
 use mortar_heal::ReplicaSet;
 use mortar_logic::pool::fence;
@@ -40,15 +40,11 @@ use crate::managed::{MOVING, ManagedVolume, VolumeAdmin};
 use crate::net::Net;
 use crate::replicas::{Replicas, handles, heal_now_and_then, heal_to_the_end};
 use crate::rules::{Host, Rule, Together};
-use crate::scenario::{Scenario, Setup};
+use crate::scenario::{FAULTS_MS, RECOVERY_MS, Scenario, Setup};
 use crate::trace::Trace;
 use crate::walk::{self, walk};
 use crate::witness::{Pool, member};
 
-/// How long faults happen.
-const FAULTS_MS: u64 = 8_000;
-/// After the faults: for connections to come back and for bricks to notice dead clients.
-const RECOVERY_MS: u64 = 10_000;
 /// The time limit of an operation once faults are over and connections are back. Making or removing a whole tree counts
 /// as one operation.
 const OPERATION_MS_MAX: u64 = 10_000;
@@ -62,6 +58,8 @@ const SWEPT_MS: u64 = 15_000;
 const STALE_MS: u64 = 2_000;
 /// How long a patient call waits: the default of `network.ping-timeout`.
 const PATIENCE: Duration = Duration::from_secs(42);
+/// One for each level of an actor's tree.
+const SETTLING_WALKS: usize = 3;
 /// The number in the trace of the first healer; `ASKING` is that of the client that checks the volume at the end.
 const HEALING: usize = 10;
 const ASKING: usize = 8;
@@ -89,6 +87,10 @@ impl SetsClient {
                 switch.graph().replica_sets().iter().map(|set| Arc::clone(&set.layer)).collect()
             }
         }
+    }
+
+    fn is_dead(&self) -> bool {
+        self.links.iter().any(|link| link.has_ended())
     }
 
     fn as_host(&self) -> Host {
@@ -132,7 +134,7 @@ pub(crate) async fn play(setup: &Setup, trace: &Trace) -> Result<(), String> {
     // Without a witness, a brick that was away before a blackout may come back first and serve old names.
     let needs_witness = setup.rule.is_some() && setup.faults.blackout && (setup.faults.kill || setup.faults.partition);
     let is_witnessed = setup.scenario == Scenario::Witness
-        || setup.scenario == Scenario::TwoByTwo && (rng.chance(50) || needs_witness);
+        || setup.scenario == Scenario::TwoByTwo && (rng.chance(50) || needs_witness || setup.faults.pair.is_some());
     let sets = if setup.managed { 1 } else { setup.scenario.sets() };
     let pool = Pool::new(setup.scenario, sets, &net, trace).map_err(|error| error.to_string())?;
     if setup.scenario.bricks() == 2 {
@@ -209,7 +211,8 @@ impl SetsPlay {
         for replicas in self.sets() {
             let options = mortar_replicate::Options {
                 asks_leads: self.setup.leads,
-                witness: self.setup.scenario == Scenario::Witness,
+                witness: self.setup.scenario == Scenario::Witness
+                    || self.setup.faults.pair.is_some() && self.pool.is_some(),
                 ..replicas.options(&mut self.rng)
             };
             let set = Replicate::new(options, handles(&links[replicas.bricks()]));
@@ -255,11 +258,10 @@ impl SetsPlay {
         let healing = self.heal_meanwhile(&healers, &over);
         let links = all_links(&clients, &healers);
         let events = self.events(&clients, &links);
-        let pause = 2 * (FAULTS_MS + RECOVERY_MS) / self.setup.operations.max(1) as u64;
+        let pause = self.setup.pause_ms(1);
         let mut actors = Vec::new();
         for (at, client) in clients.iter().enumerate() {
             for thread in 0..2 {
-                let pause = if self.setup.contended { 1 } else { pause };
                 actors.push(tokio::spawn(self.actor(client, at, thread).run(self.setup.operations, pause)));
             }
         }
@@ -292,7 +294,11 @@ impl SetsPlay {
             task.await.map_err(|error| format!("panic: a heal did not come to its end: {error}"))?;
         }
         self.settle(&clients, &healers).await?;
-        self.check_nothing_is_left(&healers)?;
+        // A write that ends half-way may leave a piece ("Limits" in docs/virtual-machines.md).
+        let may_end_writes = self.setup.faults.may_lose_unsynced() || self.stage.first_error.lock().is_some();
+        if !(self.setup.sharded && may_end_writes) {
+            self.check_nothing_is_left(&healers)?;
+        }
         self.check_calm()
     }
 
@@ -388,7 +394,7 @@ impl SetsPlay {
 
     async fn wait_for(&self, links: &[Vec<Arc<Link>>]) -> Result<(), String> {
         for _ in 0..200 {
-            if links.iter().flatten().all(|link| link.session().is_some()) {
+            if links.iter().flatten().all(|link| link.session().is_some() || link.has_ended()) {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -407,8 +413,9 @@ impl SetsPlay {
         for lead in self.bricks.iter().filter_map(|brick| brick.lead()) {
             lead.quiesce().await;
         }
+        let has_gaps = self.setup.faults.cuts_power() || clients.iter().any(SetsClient::is_dead);
         for healer in healers {
-            heal_to_the_end(&healer.set, &healer.bricks, self.setup.faults.cuts_power()).await?;
+            heal_to_the_end(&healer.set, &healer.bricks, has_gaps).await?;
             let trees: Vec<Tree> = healer.bricks.iter().map(|brick| brick.disk.tree()).collect();
             healer.replicas.compare(&healer.set, &trees)?;
         }
@@ -419,11 +426,22 @@ impl SetsPlay {
     async fn check_tree(&mut self) -> Result<(), String> {
         let client = self.client(ASKING);
         self.wait_for(std::slice::from_ref(&client.links)).await?;
+        // Lookups settle the directories on which the sets differ, and may rename them ("Moved trees").
+        for _ in 0..if self.may_be_uneven() { SETTLING_WALKS } else { 0 } {
+            if walk(&*client.volume).await.is_ok_and(|seen| check::everything_is_found(&self.sides(), &seen).is_ok()) {
+                break;
+            }
+        }
         let seen: walk::Tree = walk(&*client.volume).await?;
         check::everything_is_found(&self.sides(), &seen)?;
         client.links.iter().for_each(Link::end);
         seen.note_final(&self.stage.history);
         self.stage.history.check().map_err(|text| format!("history: {text}"))
+    }
+
+    /// Whether a power cut may have undone more on one replica set than on another.
+    const fn may_be_uneven(&self) -> bool {
+        self.setup.scenario.sets() > 1 && self.setup.faults.may_lose_unsynced()
     }
 
     /// The first copy of each set, without pieces and markers.
@@ -438,7 +456,8 @@ impl SetsPlay {
 
     /// Runs `rm -rf` of everything on all clients concurrently. Fails if any of them reports an error.
     async fn remove_everything(&mut self, clients: &[SetsClient]) -> Result<(), String> {
-        let actors: Vec<Actor> = clients.iter().enumerate().map(|(at, client)| self.actor(client, at, 9)).collect();
+        let alive = clients.iter().enumerate().filter(|(_, client)| !client.is_dead());
+        let actors: Vec<Actor> = alive.map(|(at, client)| self.actor(client, at, 9)).collect();
         let removed = actors.into_iter().map(|mut actor| async move { actor.empty(Gfid::ROOT).await });
         self.within(REMOVAL_MS_MAX, async {
             let said = join_all(removed).await.concat();
@@ -448,10 +467,14 @@ impl SetsPlay {
     }
 
     fn check_nothing_is_left(&self, healers: &[Healer]) -> Result<(), String> {
+        // No listing shows these, and they have no data: a link file whose removal has failed, and a directory that a power
+        // cut has left on one replica set.
+        let (has_failures, is_uneven) = (self.setup.faults.may_lose_copies(), self.may_be_uneven());
+        let may_stay = |node: &Node| has_failures && node.mode & 0o7777 == 0o1000 || is_uneven && node.is_dir();
         for healer in healers.iter().take(self.managed.as_ref().map_or(healers.len(), |volume| volume.sets())) {
             let stay = [Gfid::ROOT, healer.set.parking_gfid(), PIECES, MARKERS];
             let tree = healer.bricks[0].disk.tree();
-            if let Some(node) = tree.nodes.values().find(|node| !stay.contains(&node.gfid)) {
+            if let Some(node) = tree.nodes.values().find(|node| !stay.contains(&node.gfid) && !may_stay(node)) {
                 return Err(format!("rm -rf: leaves {} on set {}: {node:?}", node.gfid, healer.replicas.number));
             }
         }

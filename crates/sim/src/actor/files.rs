@@ -3,7 +3,7 @@
 use mortar_fakes::disk::BLOCK_BYTES;
 use mortar_types::fop::{Fsync, Read, Setattr, Setxattr, Truncate, Write, setattr_valid};
 use mortar_types::open_flags::O_DSYNC;
-use mortar_types::{Dict, Gfid, Iatt, Request, Value as Xvalue};
+use mortar_types::{Dict, Errno, Gfid, Iatt, Request, Value as Xvalue};
 
 use super::{Actor, BLOCKS, numbers};
 use crate::history::{Register, Value};
@@ -25,6 +25,10 @@ impl Actor {
         let request = Write { gfid, fd, offset, flags, data: data.into(), xdata: None };
         let outcome = self.fops.fop(&self.ctx(), request).await;
         self.end(begun, &outcome, |_| None);
+        // As on Linux, a synchronous write may report a loss in place of the next fsync.
+        if flags == O_DSYNC && outcome.is_err_and(|failure| failure.errno == Errno::EIO) {
+            self.stage.history.failed(&self.name, gfid);
+        }
         "write"
     }
 

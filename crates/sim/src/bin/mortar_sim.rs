@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
+use mortar_sim::pair;
 use mortar_sim::plant::Plant;
 use mortar_sim::rules::Rule;
 use mortar_sim::run::run;
@@ -25,6 +26,14 @@ struct Arguments {
     jobs: u64,
     shrink: bool,
     marks: bool,
+    pairs: bool,
+}
+
+impl Arguments {
+    fn setup_of(&self, seed: u64) -> Setup {
+        let setup = if self.pairs { pair::draw(seed) } else { self.setup };
+        Setup { seed, with_text: self.setup.with_text, ..setup }
+    }
 }
 
 fn main() -> Result<ExitCode> {
@@ -44,7 +53,7 @@ fn main() -> Result<ExitCode> {
                         return;
                     }
                     let survey = arguments.marks.then(cov_mark::survey).inspect(|_| eprintln!("marks of seed {seed}"));
-                    let report = run(&Setup { seed, ..arguments.setup });
+                    let report = run(&arguments.setup_of(seed));
                     drop(survey);
                     for line in &report.lines {
                         println!("{line}");
@@ -65,7 +74,7 @@ fn main() -> Result<ExitCode> {
     let failed = failures.lock().len();
     println!(
         "{}: {seeds} seeds, {failed} failed, {:.1} s, {:.0} seeds/s, {:.0} messages a seed, {} repeats recognised",
-        arguments.setup.scenario.name(),
+        if arguments.pairs { "pairs" } else { arguments.setup.scenario.name() },
         seconds,
         seeds as f64 / seconds,
         steps.load(Ordering::Relaxed) as f64 / seeds.max(1) as f64,
@@ -86,7 +95,7 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     if told >= TOLD_MAX {
         return;
     }
-    let mut setup = Setup { seed, with_text: false, ..arguments.setup };
+    let mut setup = Setup { with_text: false, ..arguments.setup_of(seed) };
     if arguments.shrink {
         // With fewer operations the run is different, but it often fails the same way and is easier to read.
         let kind = kind(failure);
@@ -113,6 +122,10 @@ fn tell(arguments: &Arguments, seed: u64, failure: &str, told: usize) {
     ];
     let plant = flags.iter().filter(|(is_set, _)| *is_set).fold(plant, |text, (_, flag)| text + flag);
     let plant = if let Some(rule) = setup.rule { format!("{plant} --rule {}", rule.name()) } else { plant };
+    if let Some([first, second]) = setup.faults.pair {
+        println!("seed {seed} ({first:?} and {second:?}, {}{plant}): {failure}", setup.scenario.name());
+        return println!("  again: cargo run -p mortar-sim -- --pairs --seeds {seed}..{} --trace", seed + 1);
+    }
     println!("seed {seed}: {failure}");
     println!(
         "  again: cargo run -p mortar-sim -- --scenario {} --seeds {seed}..{} --faults {} --operations {}{plant} --trace",
@@ -128,29 +141,20 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
         from: 0,
         to: 100,
         setup: Setup {
-            scenario: Scenario::Replicate3,
-            seed: 0,
-            plant: None,
             faults: FaultSet::parse("kill,partition,disk,spikes").unwrap_or(FaultSet::NONE),
-            operations: 40,
-            contended: false,
-            caches: false,
-            busy: false,
-            folders: false,
-            leads: false,
-            unlisted: false,
-            managed: false,
-            sharded: false,
-            patient: false,
-            rule: None,
-            with_text: false,
+            ..Setup::PLAIN
         },
         faults: "kill,partition,disk,spikes".to_owned(),
         jobs: 1,
         shrink: false,
         marks: false,
+        pairs: false,
     };
+    let mut choice = None;
     while let Some(word) = words.next() {
+        if !["--pairs", "--seeds", "--jobs", "--marks", "--trace"].contains(&word.as_str()) {
+            choice = Some(word.clone());
+        }
         let mut value = || words.next().with_context(|| format!("{word} needs a value"));
         match word.as_str() {
             "--seeds" => {
@@ -187,29 +191,20 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments> {
             "--sharded" => (arguments.setup.managed, arguments.setup.sharded) = (true, true),
             "--leads" => arguments.setup.leads = true,
             "--trace" => arguments.setup.with_text = true,
+            "--pairs" => arguments.pairs = true,
             "--marks" => arguments.marks = true,
             "--shrink" => arguments.shrink = true,
             _ => bail!("unknown argument {word}"),
         }
     }
-    let Setup { scenario, faults, caches, rule, managed, .. } = arguments.setup;
-    if (rule.is_some() || managed) && scenario == Scenario::Distribute {
-        bail!("--rule, --managed and --sharded need a scenario with replica sets");
-    }
     if arguments.marks && arguments.jobs > 1 {
         bail!("--marks counts one seed at a time: leave out --jobs");
     }
-    if arguments.setup.patient && rule.is_none() {
-        bail!("--patient needs --rule");
+    if let Some(word) = choice.filter(|_| arguments.pairs) {
+        bail!("with --pairs, the seed chooses the volume, the work and the faults: leave out {word}");
     }
-    if rule.is_some_and(|rule| rule != Rule::Delivery) && (faults.cuts_power() || caches && faults.may_refuse()) {
-        bail!("this rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause");
-    }
-    if faults.pause && matches!(rule, Some(Rule::Dotlock | Rule::Crowd)) {
-        bail!("a paused client keeps its lock file: leave out pause");
-    }
-    if faults.freeze && scenario == Scenario::Distribute {
-        bail!("freeze needs a scenario with replica sets");
+    if let Some(objection) = arguments.setup.objection() {
+        bail!(objection);
     }
     Ok(arguments)
 }

@@ -43,7 +43,7 @@ impl Client {
 }
 
 /// The state of one fault task, with its own random generator.
-struct Everywhere {
+pub(super) struct Everywhere {
     bricks: Vec<Arc<Brick>>,
     clients: Vec<Client>,
     links: Vec<Arc<Link>>,
@@ -70,7 +70,7 @@ impl Faults {
         (short, long)
     }
 
-    fn part(&mut self, until: u64) -> Everywhere {
+    pub(super) fn part(&mut self, until: u64) -> Everywhere {
         Everywhere {
             bricks: self.bricks.clone(),
             clients: self.clients.clone(),
@@ -93,11 +93,14 @@ impl Everywhere {
         self.stage.trace.step(&[41, fact], || format!("{:>7} fault {}", self.stage.net.now_ms(), text()));
     }
 
-    /// All bricks lose their power, and are back some seconds later, each at its own time.
     async fn blackout(mut self) {
-        if !self.wait(self.until - self.stage.net.now_ms()).await {
-            return;
+        if self.wait(self.until - self.stage.net.now_ms()).await {
+            self.cut_all_power().await;
         }
+    }
+
+    /// All bricks lose their power, and are back some seconds later, each at its own time.
+    pub(super) async fn cut_all_power(mut self) {
         let mut hosts = JoinSet::new();
         for brick in self.bricks.clone() {
             let (after, lasts) = (self.rng.below(SPREAD_MS), self.rng.between(500, 6_000));
@@ -120,21 +123,25 @@ impl Everywhere {
     async fn outages(mut self) {
         while self.wait(4_000).await {
             let lasts = self.rng.between(300, 6_000);
-            self.note(2, || format!("nobody reaches any brick for {lasts} ms"));
-            self.clients.iter().for_each(|client| self.stage.history.cut_off(&client.name));
-            let mut cuts = JoinSet::new();
-            for link in self.links.clone() {
-                let (after, longer) = (self.rng.below(SPREAD_MS), self.rng.below(2 * SPREAD_MS));
-                cuts.spawn(async move {
-                    sleep(Duration::from_millis(after)).await;
-                    link.stall(true, true);
-                    sleep(Duration::from_millis(lasts + longer)).await;
-                    link.flow();
-                });
-            }
-            cuts.join_all().await;
-            self.clients.iter().for_each(|client| self.stage.history.is_back(&client.name));
+            self.outage(lasts).await;
         }
+    }
+
+    pub(super) async fn outage(&mut self, lasts: u64) {
+        self.note(2, || format!("nobody reaches any brick for {lasts} ms"));
+        self.clients.iter().for_each(|client| self.stage.history.cut_off(&client.name));
+        let mut cuts = JoinSet::new();
+        for link in self.links.clone() {
+            let (after, longer) = (self.rng.below(SPREAD_MS), self.rng.below(2 * SPREAD_MS));
+            cuts.spawn(async move {
+                sleep(Duration::from_millis(after)).await;
+                link.stall(true, true);
+                sleep(Duration::from_millis(lasts + longer)).await;
+                link.flow();
+            });
+        }
+        cuts.join_all().await;
+        self.clients.iter().for_each(|client| self.stage.history.is_back(&client.name));
     }
 
     /// In most cases, waits until the client has just acknowledged a change to an application: the bricks may not have
@@ -158,16 +165,20 @@ impl Everywhere {
                 _ => self.rng.between(12_000, 90_000),
             };
             let with_host = self.rng.chance(50);
-            let Some(Client { name, links, standstill }) = self.rng.pick(&self.clients).cloned() else { return };
-            self.wait_for_an_answer(&name).await;
-            self.note(3, || format!("{name} stands still for {lasts} ms, with its host: {with_host}"));
-            standstill.set(true);
-            links.iter().for_each(|link| link.stand_still(with_host));
-            self.stage.history.pause(&name);
-            sleep(Duration::from_millis(lasts)).await;
-            self.stage.history.resume(&name);
-            links.iter().for_each(|link| link.go_on());
-            standstill.set(false);
+            let Some(client) = self.rng.pick(&self.clients).cloned() else { return };
+            self.wait_for_an_answer(&client.name).await;
+            self.pause(client, lasts, with_host).await;
         }
+    }
+
+    pub(super) async fn pause(&self, Client { name, links, standstill }: Client, lasts: u64, with_host: bool) {
+        self.note(3, || format!("{name} stands still for {lasts} ms, with its host: {with_host}"));
+        standstill.set(true);
+        links.iter().for_each(|link| link.stand_still(with_host));
+        self.stage.history.pause(&name);
+        sleep(Duration::from_millis(lasts)).await;
+        self.stage.history.resume(&name);
+        links.iter().for_each(|link| link.go_on());
+        standstill.set(false);
     }
 }

@@ -91,7 +91,11 @@ impl HistoryData {
         let mut candidates = candidates.filter(|write| write.began < read.ended && write.value.matches(read.value));
         candidates.any(|write| {
             let is_superseded = |other: &Access| {
-                if other.ended == NEVER || other.may_be_lost || write.ended >= other.began {
+                if other.ended == NEVER
+                    || other.may_be_lost
+                    || read.began <= other.vouched_at
+                    || write.ended >= other.began
+                {
                     return false;
                 }
                 if client(&other.who) == client(&read.who) {

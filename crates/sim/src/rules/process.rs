@@ -168,7 +168,9 @@ impl RuleProcess {
 
     pub(super) async fn read(&self, (gfid, fd): OpenFd) -> Result<Bytes, Errno> {
         // A file that was replaced may be gone with the brick that had it open ("Removed files that are still open").
-        let but: &[Errno] = if self.all.setup.faults.may_lose_copies() { &[Errno::ENOENT] } else { &[] };
+        // Unlike the store, the simulated disk does not keep it for a host that has stood still either.
+        let faults = self.all.setup.faults;
+        let but: &[Errno] = if faults.may_lose_copies() || faults.pause { &[Errno::ENOENT] } else { &[] };
         match self.call(Read { gfid, fd, offset: 0, size: READ_BYTES, flags: 0, xdata: None }, but).await? {
             Reply::ReadReply(reply) => Ok(reply.data),
             _ => Err(Errno::EPROTO),

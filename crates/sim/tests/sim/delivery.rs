@@ -11,7 +11,7 @@ const MAIL: Setup = Setup {
     managed: true,
     patient: true,
     rule: Some(Rule::Delivery),
-    ..crate::PLAIN
+    ..Setup::PLAIN
 };
 const GROWING: Setup = Setup { scenario: Scenario::TwoByTwo, caches: true, ..MAIL };
 
@@ -41,7 +41,7 @@ fn a_copy_with_an_old_layout_makes_up_the_quorum() {
 fn the_source_of_a_move_brings_no_removed_mail_back() {
     cov_mark::check!(old_source_is_removed_later);
     cov_mark::check!(source_of_a_removed_file_is_removed_later);
-    [11, 44, 82].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
+    [5, 11, 44, 82, 116].into_iter().for_each(|seed| check(Setup { seed, ..GROWING }));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
-const ALONE: Setup = Setup { scenario: Scenario::Replicate2, ..crate::PLAIN };
+const ALONE: Setup = Setup { scenario: Scenario::Replicate2, ..Setup::PLAIN };
 const MOUNTS: Setup = Setup { caches: true, ..ALONE };
 
 fn check(seeds: impl IntoIterator<Item = u64>, setup: Setup, faults: &str) {

@@ -4,7 +4,7 @@ use mortar_sim::rules::Rule;
 use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
-const LED: Setup = Setup { leads: true, ..crate::PLAIN };
+const LED: Setup = Setup { leads: true, ..Setup::PLAIN };
 const ONE_FILE: Setup = Setup { contended: true, ..LED };
 const MAILDIR: Setup = Setup { rule: Some(Rule::Maildir), operations: 20, ..LED };
 const MOUNTS: Setup = Setup { caches: true, busy: true, ..LED };

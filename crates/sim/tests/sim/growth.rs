@@ -6,7 +6,7 @@ use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 fn check(seeds: impl IntoIterator<Item = u64>, faults: &str) {
     let (scenario, faults) = (Scenario::Distribute, FaultSet::parse(faults).expect("a list of faults"));
     for seed in seeds {
-        let setup = Setup { scenario, seed, faults, ..crate::PLAIN };
+        let setup = Setup { scenario, seed, faults, ..Setup::PLAIN };
         assert_eq!(run(&setup).failure, None, "seed {seed}");
     }
 }

@@ -11,7 +11,7 @@ const GROWING: Setup = Setup {
     caches: true,
     leads: true,
     managed: true,
-    ..crate::PLAIN
+    ..Setup::PLAIN
 };
 const SHARDED_LOG: Setup = Setup { sharded: true, caches: false, leads: false, ..with(Rule::Grows) };
 
@@ -99,5 +99,5 @@ fn a_directory_that_a_late_mount_removes_does_not_stay_on_new_bricks() {
 #[test]
 fn a_write_to_a_copy_that_has_missed_the_removal_keeps_no_pieces() {
     cov_mark::check!(attributes_change_on_a_file_that_a_copy_lacks);
-    check(Setup { scenario: Scenario::Witness, sharded: true, operations: 12, ..GROWING }, [122_029]);
+    check(Setup { scenario: Scenario::Witness, sharded: true, operations: 12, ..GROWING }, [122_006, 122_008, 122_029]);
 }

@@ -16,7 +16,7 @@ fn setup(scenario: Scenario, rule: Rule, faults: &str, seed: u64) -> Setup {
         operations: 20,
         leads: true,
         rule: Some(rule),
-        ..crate::PLAIN
+        ..Setup::PLAIN
     }
 }
 

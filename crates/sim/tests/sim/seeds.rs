@@ -7,7 +7,7 @@ use mortar_sim::run::run;
 use mortar_sim::scenario::{FaultSet, Scenario, Setup};
 
 fn setup(scenario: Scenario, seed: u64, faults: FaultSet) -> Setup {
-    Setup { scenario, seed, faults, operations: 30, ..crate::PLAIN }
+    Setup { scenario, seed, faults, operations: 30, ..Setup::PLAIN }
 }
 
 fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {

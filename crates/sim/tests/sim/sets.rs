@@ -14,7 +14,7 @@ fn check(scenario: Scenario, seeds: std::ops::Range<u64>, faults: &str) {
             operations: 30,
             caches: seed % 2 == 1,
             leads: seed % 4 == 3,
-            ..crate::PLAIN
+            ..Setup::PLAIN
         };
         assert_eq!(run(&setup).failure, None, "{} seed {seed}", scenario.name());
     }

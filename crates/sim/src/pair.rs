@@ -1,0 +1,108 @@
+//! Runs in which exactly two events meet.
+
+use mortar_fakes::rng::Rng;
+
+use crate::rules::Rule;
+use crate::scenario::{FaultSet, Scenario, Setup};
+
+/// Something that happens once.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Event {
+    KillBrick,
+    PowerCut,
+    CutServer,
+    CutPath,
+    PauseServer,
+    SickDisk,
+    StalledDisk,
+    KillMount,
+    PauseMount,
+    Blackout,
+    Outage,
+    /// The admin's work on a managed volume.
+    Admin,
+}
+
+impl Event {
+    pub const ALL: [Self; 12] = [
+        Self::KillBrick,
+        Self::PowerCut,
+        Self::CutServer,
+        Self::CutPath,
+        Self::PauseServer,
+        Self::SickDisk,
+        Self::StalledDisk,
+        Self::KillMount,
+        Self::PauseMount,
+        Self::Blackout,
+        Self::Outage,
+        Self::Admin,
+    ];
+
+    /// Whether clients may have to go on without a copy.
+    pub(crate) const fn takes_a_copy(self) -> bool {
+        !matches!(self, Self::StalledDisk | Self::KillMount | Self::Admin)
+    }
+
+    /// Adds the kind of fault by which the checks know what this event may cause.
+    const fn added_to(self, set: FaultSet) -> FaultSet {
+        match self {
+            Self::KillBrick | Self::KillMount => FaultSet { kill: true, ..set },
+            Self::PowerCut => FaultSet { power_cut: true, ..set },
+            Self::CutServer | Self::CutPath => FaultSet { partition: true, isolation: true, ..set },
+            Self::PauseServer => FaultSet { freeze: true, ..set },
+            Self::SickDisk | Self::StalledDisk => FaultSet { disk: true, ..set },
+            Self::PauseMount => FaultSet { pause: true, ..set },
+            Self::Blackout => FaultSet { blackout: true, ..set },
+            Self::Outage => FaultSet { outage: true, ..set },
+            Self::Admin => set,
+        }
+    }
+}
+
+/// The volume, the work and the two events of a seed.
+pub fn draw(seed: u64) -> Setup {
+    let mut rng = Rng::new(!seed);
+    let pair = [(); 2].map(|()| Event::ALL[rng.index(Event::ALL.len())]);
+    let faults = FaultSet { pair: Some(pair), ..pair[0].added_to(pair[1].added_to(FaultSet::NONE)) };
+    loop {
+        let scenario = Scenario::ALL[rng.index(Scenario::ALL.len())];
+        let rule = rng.chance(40).then(|| Rule::ALL[rng.index(Rule::ALL.len())]);
+        let has_admin = pair.contains(&Event::Admin);
+        // The admin would also resize a volume of several sets, which is a third event.
+        let sharded = rng.chance(15) && (has_admin || scenario.sets() == 1);
+        let setup = Setup {
+            scenario,
+            seed,
+            faults: FaultSet { late_delivery: faults.partition && rng.chance(50), ..faults },
+            operations: 16,
+            contended: scenario.sets() == 1 && rng.chance(20),
+            // Without promises, only an open or a lock shows the new size of a sharded file.
+            caches: rng.chance(60) || sharded,
+            busy: rng.chance(30),
+            leads: rng.chance(70),
+            managed: has_admin || sharded,
+            sharded,
+            patient: rule.is_some() && rng.chance(50),
+            rule,
+            ..Setup::PLAIN
+        };
+        if setup.objection().is_none() && is_promised(&setup, pair) {
+            return setup;
+        }
+    }
+}
+
+fn is_promised(setup: &Setup, pair: [Event; 2]) -> bool {
+    let takes_both_copies = |event: &Event| matches!(event, Event::Blackout | Event::Outage | Event::PauseMount);
+    let is_harmless = |event: &Event| matches!(event, Event::KillMount | Event::Admin);
+    let survives = match setup.scenario {
+        Scenario::Distribute => false,
+        // Two members without a third must not lose their copies in turn.
+        Scenario::Replicate2 => !pair.iter().any(takes_both_copies) || pair.iter().any(is_harmless),
+        _ => true,
+    };
+    // The other rules wait for the processes of a dead mount.
+    let outlives_a_mount = setup.rule.is_none_or(|rule| rule == Rule::Delivery) && !setup.patient;
+    survives && (outlives_a_mount || !pair.contains(&Event::KillMount))
+}
