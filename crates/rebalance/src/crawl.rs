@@ -34,7 +34,7 @@ const CLIENTS_FOLLOW: Duration = Duration::from_millis(1500);
 const RETRY: Duration = Duration::from_millis(500);
 /// How often to check for new work when no event reports it.
 const LOOK: Duration = Duration::from_millis(100);
-/// The most walks of the tree when bricks are removed. The walk is repeated as long as it has moved files.
+/// The most walks of the tree when bricks are removed. The first walk is repeated, and so is each that has moved files.
 const ROUNDS_MAX: u32 = 5;
 
 /// The parameters of a rebalance job on one node.
@@ -185,12 +185,12 @@ impl Crawl {
             if !self.walk().await {
                 return self.interrupted();
             }
-            // An earlier process may have moved files in the same walk.
-            let moved = tally.progress().files > before || (round == 1 && self.resumed.load(Ordering::Relaxed));
-            if self.job.mode != Mode::Decommission || self.job.dry_run || !moved || round == ROUNDS_MAX {
+            // During the first walk, directories with old layouts still put new files on the leaving bricks.
+            let is_empty = round > 1 && tally.progress().files == before;
+            if self.job.mode != Mode::Decommission || self.job.dry_run || is_empty || round == ROUNDS_MAX {
                 break;
             }
-            // A directory may have been renamed from a part of the tree that was not walked yet to one that was.
+            // A file or directory may have been renamed from a part of the tree that was not walked yet to one that was.
             tally.begin_again();
             match self.start_directory().await {
                 Some(start) => *self.pending.lock() = Pending::new(vec![start], 0),

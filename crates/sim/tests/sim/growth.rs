@@ -107,3 +107,8 @@ fn a_file_that_was_replaced_while_its_brick_was_away_does_not_come_back() {
 fn what_was_broken_once_when_something_was_cut_off() {
     check([1387], "partition");
 }
+
+#[test]
+fn a_file_that_is_renamed_past_the_first_walk_leaves_its_brick() {
+    check([133], "kill,partition,disk,spikes");
+}
