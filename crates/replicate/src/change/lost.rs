@@ -260,7 +260,7 @@ mod tests {
         let (losses, fd) = (Losses::default(), Fd(0));
         let gfid = |number: usize| Gfid((number as u128 + 1).to_be_bytes());
         let note = |number| {
-            losses.note(gfid(number), Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: Fd(0) })
+            losses.note(gfid(number), Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: Fd(0) });
         };
         // A search of the table for each loss beyond the limit would take minutes.
         (0..2 * INODES_MAX).for_each(note);
