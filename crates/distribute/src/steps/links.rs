@@ -131,7 +131,7 @@ pub(crate) async fn unlink_part(root: &Context, at: &Arc<Subvol>, parent: Gfid, 
 /// Brings a link file that has replaced another file to the disks, before its own file loses the old name. If a power cut
 /// undid only the replacement, neither name would lead to the renamed file.
 pub(crate) async fn sync_replacement(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<()> {
-    match at.fop(root, Fsync { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }).await {
+    match at.fop(root, Fsync { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: internal_xdata() }).await {
         Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO) => Err(failure),
         // Another client may have removed the new name already.
         _ => Ok(()),

@@ -24,6 +24,7 @@ impl Syncs<'_> {
     pub(crate) async fn fsync(&self, ctx: &Context, request: Fsync) -> Outcome<Reply> {
         let (gfid, fd, began) = (request.gfid, request.fd, tokio::time::Instant::now());
         let children = &self.data.children;
+        let is_internal = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP));
         let reply = self.data.fsync(ctx, request).await.map_err(|failure| children.explain(failure))?;
         let mut unsure = children.everybody().filter(|id| !children.is_up(id) || !children.get(id).is_up());
         if let Some((dir, name)) = self.losses.place(gfid) {
@@ -41,7 +42,10 @@ impl Syncs<'_> {
             Box::pin(self.data.unsynced.sync_place(ctx, gfid, unsure)).await?;
         }
         self.losses.forget_place(gfid, began);
-        self.losses.follow_move(gfid);
+        // A link file has its file's gfid. Its sync must leave the file's loss to the application.
+        if !is_internal {
+            self.losses.follow_move(gfid);
+        }
         self.report(gfid, fd).map(|()| reply)
     }
 
