@@ -114,6 +114,8 @@ impl DiskState {
 
     /// Frees `gfid` for a new file if it belongs to an unlinked open file. That file and its fds move to a random gfid.
     pub(super) fn make_room(&mut self, gfid: Gfid) {
+        self.held.remove(&gfid);
+        self.forget(&[gfid]);
         if self.tree.get(gfid).is_ok_and(|node| node.nlink == 0)
             && let Some(node) = self.tree.nodes.remove(&gfid)
         {

@@ -151,6 +151,10 @@ impl DiskState {
                 self.change(gfid, |_| ())
             }
             Request::Fsyncdir(_) => {
+                if xdata.is_some_and(|xdata| xdata.contains(keys::SYNC_ALSO)) {
+                    let all: Vec<Gfid> = self.tree.nodes.keys().copied().collect();
+                    all.into_iter().try_for_each(|gfid| self.sync(gfid))?;
+                }
                 self.commit();
                 Ok(ack())
             }
@@ -205,7 +209,7 @@ impl DiskState {
     pub(super) fn forget(&mut self, gfids: &[Gfid]) {
         for gfid in gfids {
             let nameless = self.tree.get(*gfid).is_ok_and(|node| node.nlink == 0);
-            if nameless && !self.fds.values().any(|open| open.gfid == *gfid) {
+            if nameless && !self.held.contains_key(gfid) && !self.fds.values().any(|open| open.gfid == *gfid) {
                 let node = self.tree.nodes.remove(gfid).filter(|node| node.is_dir());
                 self.removed_dirs.extend(node.map(|node| (*gfid, node)));
             }

@@ -6,6 +6,7 @@
 mod attributes;
 mod distribute;
 mod fops;
+mod held;
 mod index;
 mod names;
 mod tree;
@@ -70,6 +71,8 @@ struct DiskState {
     virtual_gfids: [Gfid; 3],
     /// Removed directories. A process may still have one as its working directory, and ask for its attributes.
     removed_dirs: BTreeMap<Gfid, Arc<Node>>,
+    /// Until when files are kept even without a name.
+    held: BTreeMap<Gfid, tokio::time::Instant>,
     sickness: Sickness,
     rng: Rng,
     /// The brick's clock, for changes that bring no time.
@@ -100,6 +103,7 @@ impl Disk {
             next_fd: 0,
             virtual_gfids,
             removed_dirs: BTreeMap::new(),
+            held: BTreeMap::new(),
             sickness: Sickness::default(),
             rng,
             clock: 1_000_000,
@@ -132,6 +136,7 @@ impl Disk {
         let mut state = self.state.lock();
         state.process += 1;
         state.fds.clear();
+        state.held.clear();
         state.removed_dirs.clear();
         if power_cut {
             state.session += 1;
@@ -201,9 +206,9 @@ impl Disk {
         self.state.lock().open_count(gfid)
     }
 
-    /// A copy of what is on the disk.
+    /// A copy of what is on the disk, without the removed files that are only held for a moment.
     pub fn tree(&self) -> Tree {
-        self.state.lock().tree.clone()
+        self.state.lock().without_held()
     }
 
     /// Inodes that the index names.
@@ -232,6 +237,7 @@ impl Fops for Disk {
         if state.process != process {
             return Err(Errno::ENOTCONN.into());
         }
+        state.hold(&request);
         state.check_health(&request)?;
         let time = ctx.time.unwrap_or_else(|| state.now());
         state.client = ctx.client;
