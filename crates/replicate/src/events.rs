@@ -127,6 +127,7 @@ impl Connections {
         self.runtime.spawn(async move {
             connections.unsynced.accuse_returned(id).await;
             connections.child_is_back(id, epoch, if has_lost_power { OTHERS_TELL } else { Duration::ZERO });
+            connections.unsynced.sync_accusers().await;
         });
     }
 

@@ -38,12 +38,16 @@ impl Changelogs {
 
     /// Asks all copies for their counters of an inode.
     pub(crate) async fn reports_of(&self, gfid: Gfid) -> Reports {
+        self.reports_on(gfid, self.children.up()).await
+    }
+
+    pub(crate) async fn reports_on(&self, gfid: Gfid, copies: ChildSet) -> Reports {
         let mut xdata = Dict::new();
         self.keys.request(&mut xdata);
         let (parent, name) = (Gfid::NULL, Bytes::new());
         let lookup = Lookup { gfid, parent, flags: 0, name, xdata: Some(xdata) };
         let ctx = Context::internal(Context::default().pid);
-        let replies = self.children.broadcast(&ctx, self.children.up(), &lookup.into()).await;
+        let replies = self.children.broadcast(&ctx, copies, &lookup.into()).await;
         self.reports(&typed(replies))
     }
 

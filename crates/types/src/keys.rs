@@ -267,6 +267,9 @@ pub const OVERRIDES_MODE: &str = "mortar.overrides-mode";
 
 /// In a failure, within a client only: see [`crate::Context::takes_volfiles`].
 pub const OUTDATED: &str = "mortar.outdated";
+/// In the reply to FSYNCDIR, within a client only: names whose removal a power cut may have undone, and which this replica
+/// set lacks now. Slashes separate them.
+pub const STILL_REMOVED: &str = "mortar.still-removed";
 
 /// Reading this xattr makes a mount load the newest volfile. The reply comes when that volfile is in use.
 pub const REFRESH: &str = "trusted.mortar.refresh";

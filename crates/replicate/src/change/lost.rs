@@ -32,10 +32,21 @@ pub(crate) struct Loss {
     pub(crate) names: Option<Vec<NameResult>>,
     /// False while a copy that is away may still have the changes.
     pub(crate) is_everywhere: bool,
-    /// Contents are lost, which also concerns the file after a move to another replica set.
-    pub(crate) is_of_contents: bool,
+    /// Contents or attributes are lost, which also concerns the file after a move to another replica set.
+    pub(crate) is_of_inode: bool,
     /// Fds from this one on were opened after the loss.
     pub(crate) next_fd: Fd,
+}
+
+/// How far the copies that have kept changes have made up for one that forgot them.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rescue {
+    #[default]
+    None,
+    /// They accuse it.
+    Accused,
+    /// The changes and the accusation are on their disks, so their own power cut loses nothing.
+    Synced,
 }
 
 /// What speaks against the loss of changes that no copy is known to have kept.
@@ -43,8 +54,7 @@ pub(crate) struct Loss {
 pub(super) struct Evidence {
     /// The results of the changes of names, oldest first, for a lookup to confirm.
     pub(super) names: Vec<NameResult>,
-    /// A copy was accused of the changes while another one had them, so a heal may have synced them.
-    pub(super) is_handed_on: bool,
+    pub(super) rescue: Rescue,
     /// The directory was removed, so no copy may be accused of lacking it. A power cut may still bring it back with old
     /// names.
     pub(super) is_removed: bool,
@@ -57,7 +67,7 @@ impl Evidence {
         let unnamed = [&forgotten.contents, &forgotten.attributes, &forgotten.more_names];
         let unnamed: Vec<&Lost> = unnamed.into_iter().filter(is_lost).collect();
         let named: Vec<_> = forgotten.names.iter().filter(|(_, lost)| is_lost(&lost)).collect();
-        if self.is_handed_on || unnamed.is_empty() && named.is_empty() {
+        if self.rescue == Rescue::Synced || unnamed.is_empty() && named.is_empty() {
             return None;
         }
         let is_everywhere =
@@ -67,7 +77,7 @@ impl Evidence {
         Some(Loss {
             names: names.filter(|_| unnamed.is_empty()),
             is_everywhere,
-            is_of_contents: is_lost(&&forgotten.contents),
+            is_of_inode: is_lost(&&forgotten.contents) || is_lost(&&forgotten.attributes),
             next_fd,
         })
     }
@@ -114,7 +124,7 @@ impl Losses {
         match records.remove(&gfid) {
             Some(Record { loss: earlier, told, .. }) if told.is_empty() => {
                 loss.is_everywhere |= earlier.is_everywhere;
-                loss.is_of_contents |= earlier.is_of_contents;
+                loss.is_of_inode |= earlier.is_of_inode;
                 loss.names = loss.names.zip(earlier.names).map(|(mut names, mut earlier)| {
                     earlier.retain(|(name, _)| names.iter().all(|(newer, _)| newer != name));
                     names.extend(earlier);
@@ -167,7 +177,7 @@ impl Losses {
 
     fn take_from(&self, sibling: &Self, gfid: Gfid) {
         let record = match sibling.records.lock().entry(gfid) {
-            Entry::Occupied(found) if found.get().told.is_empty() && found.get().loss.is_of_contents => found.remove(),
+            Entry::Occupied(found) if found.get().told.is_empty() && found.get().loss.is_of_inode => found.remove(),
             _ => return,
         };
         cov_mark::hit!(loss_follows_its_file);
@@ -251,7 +261,7 @@ mod tests {
         tokio::time::advance(std::time::Duration::from_millis(1)).await;
         losses.note_place(file, Gfid::ROOT, &"new".into());
         losses.forget_place(file, began);
-        losses.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: Fd(0) });
+        losses.note(Gfid::ROOT, Loss { names: None, is_everywhere: true, is_of_inode: false, next_fd: Fd(0) });
         assert_eq!(losses.place(file), Some((Gfid::ROOT, "new".into())));
     }
 
@@ -260,7 +270,7 @@ mod tests {
         let (losses, fd) = (Losses::default(), Fd(0));
         let gfid = |number: usize| Gfid((number as u128 + 1).to_be_bytes());
         let note = |number| {
-            losses.note(gfid(number), Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: Fd(0) });
+            losses.note(gfid(number), Loss { names: None, is_everywhere: true, is_of_inode: false, next_fd: Fd(0) });
         };
         // A search of the table for each loss beyond the limit would take minutes.
         (0..2 * INODES_MAX).for_each(note);

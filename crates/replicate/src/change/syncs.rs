@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{Fsync, Fsyncdir, Lookup};
-use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, Value, keys};
 
 use super::confirm::confirm;
 use super::data::DataChanges;
@@ -34,7 +34,7 @@ impl Syncs<'_> {
             } else {
                 self.losses.note(
                     gfid,
-                    Loss { names: None, is_everywhere: true, is_of_contents: false, next_fd: self.data.fds.next_fd() },
+                    Loss { names: None, is_everywhere: true, is_of_inode: false, next_fd: self.data.fds.next_fd() },
                 );
             }
         }
@@ -51,13 +51,23 @@ impl Syncs<'_> {
 
     pub(crate) async fn fsyncdir(&self, ctx: &Context, request: Fsyncdir) -> Outcome<Reply> {
         let (dir, fd) = (request.gfid, request.fd);
+        // The sync of a file's path leaves the directory's loss to the application.
+        if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP)) {
+            return self.opens.fsyncdir(ctx, request).await;
+        }
+        let mut removed = Vec::new();
         // The lookups come first: one may heal its name, and the sync must cover that.
         for (name, wanted) in self.losses.names(dir, fd) {
             if self.is_right(ctx, dir, &name, wanted).await? {
                 self.losses.forget_name(dir, &name);
+                removed.extend(wanted.is_none().then_some(name));
             }
         }
-        match self.opens.fsyncdir(ctx, request).await {
+        let mut outcome = self.opens.fsyncdir(ctx, request).await;
+        if let (Ok(reply), false) = (&mut outcome, removed.is_empty()) {
+            reply.xdata_mut().get_or_insert_default().set(keys::STILL_REMOVED, Value::ptr(removed.join(&b'/')));
+        }
+        match outcome {
             // No sync follows one that is sent because the directory cannot be opened.
             Err(failure) if !fd.is_anonymous() => Err(failure),
             outcome => self.report(dir, fd).and(outcome),

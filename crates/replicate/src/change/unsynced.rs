@@ -10,6 +10,7 @@
 
 mod inherit;
 mod places;
+mod rescue;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -19,12 +20,12 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::is_accused;
-use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, NAMES_MAX, Sessions};
+use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, NAMES_MAX, Sessions};
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::lost::{ANY_INODE, Evidence, Losses, NameResult};
+use super::lost::{ANY_INODE, Evidence, Losses, NameResult, Rescue};
 use super::torn::{Grown, Mender};
 use crate::all_children::{Replies, first_success};
 use crate::changelogs::Changelogs;
@@ -143,7 +144,7 @@ impl Memory {
         let by = state.shared(by);
         let entry = state.entry(gfid, now);
         entry.last = now;
-        (entry.evidence.is_handed_on, entry.evidence.is_removed) = (false, false);
+        (entry.evidence.rescue, entry.evidence.is_removed) = (Rescue::None, false);
         if entry.changes.names.is_empty() {
             entry.evidence.names.clear();
         }
@@ -214,8 +215,9 @@ impl Memory {
         }
         let mut state = self.state.lock();
         let entry = state.entry(gfid, Instant::now());
-        evidence.is_handed_on &= entry.changes.is_nothing();
-        evidence.is_removed &= entry.changes.is_nothing();
+        if !entry.changes.is_nothing() {
+            (evidence.rescue, evidence.is_removed) = (Rescue::None, false);
+        }
         evidence.names.append(&mut entry.evidence.names);
         evidence.names.truncate(NAMES_MAX);
         entry.evidence = evidence;
@@ -464,15 +466,14 @@ impl Unsynced {
     async fn accuse_of(&self, gfid: Gfid, mut changes: InodeChanges, mut evidence: Evidence, witnesses: ChildSet) {
         let sessions = self.children.disk_sessions().map(|_, session| Some(*session));
         let mut forgotten = self.forgotten(&changes, &sessions);
-        if self.is_only_arbiter_left(gfid, forgotten.contents).await {
-            cov_mark::hit!(stale_copy_does_not_accuse_the_last_good_one);
-            forgotten.contents.kept = ChildSet::NONE;
-        }
+        self.discount_stale_keepers(gfid, &mut forgotten, witnesses).await;
         if forgotten.is_kept() && self.changelogs.fences.fence(forgotten.by()).await.is_err() {
             // Only the fenced copy is sure to have the changes, and its word does not count.
             forgotten.keep_nowhere();
             // A lead's clients remember the same changes, and accuse in its place.
-            evidence.is_handed_on |= self.changelogs.fences.abstains();
+            if self.changelogs.fences.abstains() {
+                evidence.rescue = Rescue::Synced;
+            }
         }
         match evidence.loss(&forgotten, witnesses, self.fds.next_fd()) {
             Some(loss) => self.losses.note(gfid, loss),
@@ -482,10 +483,14 @@ impl Unsynced {
         if gfid == ANY_INODE || evidence.is_removed {
             // There is nothing to mark.
             changes.drop_forgetful(&sessions);
-            evidence.is_handed_on |= !forgotten.contents.kept.and(witnesses).is_empty();
+            if !forgotten.contents.kept.and(witnesses).is_empty() {
+                evidence.rescue = evidence.rescue.max(Rescue::Accused);
+            }
             self.memory.put_back_with(gfid, changes, evidence);
         } else if self.accuse_forgetful(gfid, &forgotten, witnesses).await {
-            evidence.is_handed_on |= !forgotten.is_nothing();
+            if !forgotten.is_nothing() {
+                evidence.rescue = evidence.rescue.max(Rescue::Accused);
+            }
             // The copies that still have the change may yet forget it.
             changes.drop_forgetful(&sessions);
             self.memory.put_back_with(gfid, changes, evidence);
@@ -504,14 +509,20 @@ impl Unsynced {
         }
     }
 
-    /// Whether each copy that has kept the contents of a change has missed a later one. To accuse the others would leave
-    /// the arbiter as the only good copy.
-    async fn is_only_arbiter_left(&self, gfid: Gfid, contents: Lost) -> bool {
-        if self.children.arbiters.is_none() || contents.by.is_empty() || contents.kept.is_empty() {
-            return false;
+    /// Counts a change as lost if each copy that has kept it has missed another one. To accuse the others would leave no
+    /// good copy, or only the arbiter.
+    async fn discount_stale_keepers(&self, gfid: Gfid, forgotten: &mut Forgotten, witnesses: ChildSet) {
+        for (slot, lost) in [(Slot::Data, &mut forgotten.contents), (Slot::Metadata, &mut forgotten.attributes)] {
+            if lost.by.is_empty() || lost.kept.is_empty() || gfid == ANY_INODE {
+                continue;
+            }
+            let reports = self.changelogs.reports_on(gfid, witnesses).await;
+            let keepers = if slot == Slot::Data { self.children.with_contents(lost.kept) } else { lost.kept };
+            if keepers.iter().all(|id| is_accused(&reports, id, slot)) {
+                cov_mark::hit!(stale_copy_does_not_accuse_the_last_good_one);
+                lost.kept = ChildSet::NONE;
+            }
         }
-        let reports = self.changelogs.reports_of(gfid).await;
-        self.children.with_contents(contents.kept).iter().all(|id| is_accused(&reports, id, Slot::Data))
     }
 
     fn doubt_all(&self, gfid: Gfid, changes: &InodeChanges) {

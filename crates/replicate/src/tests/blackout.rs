@@ -32,7 +32,25 @@ async fn each_open_file_is_told_once_of_a_write_that_all_copies_have_lost() {
     assert_eq!(errno(client.fsync(later).await), None);
 }
 
-/// The first copy may have been healed before the second one lost its power.
+#[tokio::test(start_paused = true)]
+async fn a_write_that_one_copy_has_lost_survives_a_blackout_or_is_reported() {
+    for can_sync in [true, false] {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        let file = client.file("a").await;
+        client.write(file, 0, "mail").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[1].set_plan(move |call| match call.request.kind() {
+            FopKind::Fsyncdir if !can_sync => mortar_fakes::Fault::Fail(Errno::EIO),
+            _ => mortar_fakes::Fault::None,
+        });
+        lose_power(&volume, &[0]).await;
+        lose_power(&volume, &[0, 1]).await;
+        let seen = (client.read(file).await.unwrap() == "mail", errno(client.fsync(file).await));
+        assert_eq!(seen, (can_sync, (!can_sync).then_some(Errno::EIO)));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn servers_that_restart_in_turn_fail_no_sync() {
     for in_turn in [&[0][..], &[0, 1]] {

@@ -175,7 +175,7 @@ impl Informed {
             return targets;
         }
         let informed = self.copies.changelogs.informed_of(parent).await;
-        if targets.minus(informed).is_empty() {
+        if !having.and(informed).is_empty() && !targets.minus(having).and(informed).is_empty() {
             cov_mark::hit!(name_on_one_copy_is_taken);
             having
         } else {
