@@ -57,12 +57,12 @@ impl Maker<'_> {
             created.note(child, self.assign(child).await.map(|()| Made::New));
         }
         for sink in sinks.iter() {
-            created.note(sink, self.make(sink).await);
+            created.note(sink, self.make(sink, sinks).await);
         }
         created
     }
 
-    async fn make(&self, sink: SubvolId) -> Result<Made, Error> {
+    async fn make(&self, sink: SubvolId, sinks: ChildSet) -> Result<Made, Error> {
         let gfid = self.model.stat.gfid;
         let Some(kind) = self.model.stat.file_type() else {
             return Err(Error::fop(self.from, FopKind::Lookup, Errno::EIO));
@@ -105,12 +105,32 @@ impl Maker<'_> {
                 };
                 self.session.accuse(gfid, self.witnesses, ChildSet::only(sink), slots).await?;
                 self.make_new(sink, kind).await?;
+                self.warn_of_empty(sink, sinks, slots).await?;
                 if kind == FileType::Regular {
                     self.excuse_revived(sink).await?;
                 }
                 Ok(Made::New)
             }
         }
+    }
+
+    /// Lets the new inodes of several sinks accuse each other. Together they may be a quorum, and a client that lacks the
+    /// witnesses would take them for right.
+    async fn warn_of_empty(&self, sink: SubvolId, sinks: ChildSet, slots: &[Slot]) -> Result<(), Error> {
+        let (gfid, new) = (self.model.stat.gfid, ChildSet::only(sink));
+        if sinks == new {
+            return Ok(());
+        }
+        let looks = self.session.look_asking(gfid, ChildSet::only(self.from), Dict::new()).await;
+        let Some(model) = looks.get(self.from) else { return Ok(()) };
+        let is_empty = |other: SubvolId| other < sink && slots.iter().all(|slot| model.counters.accuses(other, *slot));
+        let others = sinks.filter(is_empty);
+        if !others.is_empty() {
+            cov_mark::hit!(empty_copies_accuse_each_other);
+            self.session.accuse(gfid, new, others, slots).await?;
+            self.session.accuse(gfid, others, new, slots).await?;
+        }
+        Ok(())
     }
 
     /// Whether the one name that a sink has for the file is the former one.

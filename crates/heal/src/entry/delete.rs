@@ -5,6 +5,7 @@
 //! in GlusterFS from 9 on).
 
 use bytes::Bytes;
+use mortar_logic::heal::name::own_name;
 use mortar_types::fop::{Lookup, Mkdir, Rename, Rmdir, Unlink};
 use mortar_types::{ChildSet, Dict, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, Value, keys};
 
@@ -135,13 +136,6 @@ pub(crate) async fn unpark_linked(session: &Session<'_>, gfid: Gfid, child: Subv
         Some(stat) if !stat.is_dir() && stat.nlink > 1 => unpark(session, gfid, child).await,
         _ => Ok(()),
     }
-}
-
-/// `NAME.GFID`, for an inode whose name belongs to another one. A long name is cut, so that the result is a valid one.
-pub(super) fn own_name(name: &[u8], gfid: Gfid) -> Bytes {
-    const NAME_MAX: usize = 255;
-    let end = format!(".{gfid}");
-    [&name[..name.len().min(NAME_MAX - end.len())], end.as_bytes()].concat().into()
 }
 
 pub(super) fn parked_name(gfid: Gfid) -> Bytes {

@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 use mortar_logic::heal::entry::{EntryDecision, decide};
-use mortar_logic::heal::name::{NameOnChild, NamePlan};
+use mortar_logic::heal::name::{NameOnChild, NamePlan, own_name};
 use mortar_logic::replicate::changelog::Slot;
 use mortar_types::fop::Rename;
 use mortar_types::{ChildSet, Gfid, SubvolId};
 
 use crate::Error;
-use crate::entry::delete::{internal, is_parked, own_name, parked_name};
+use crate::entry::delete::{internal, is_parked, parked_name};
 use crate::entry::names::{NameOnCopies, seen};
 use crate::look::CopyStates;
 use crate::set::Session;

@@ -237,6 +237,13 @@ fn require_answers(children: ChildSet, seen: &SubvolMap<NameOnChild>) -> Result<
     })
 }
 
+/// `NAME.GFID`, for an inode whose name belongs to another one. A long name is cut, so that the result is a valid one.
+pub fn own_name(name: &[u8], gfid: Gfid) -> bytes::Bytes {
+    const NAME_MAX: usize = 255;
+    let end = format!(".{gfid}");
+    [&name[..name.len().min(NAME_MAX - end.len())], end.as_bytes()].concat().into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
