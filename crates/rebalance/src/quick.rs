@@ -10,8 +10,9 @@
 //!                                                        flip: owner, mode, times, ACLs; link xattr off; synced; unlock
 //!  leave: mode 01000, name off, unlock
 //! ```
-//! All locks that clients take are held from the look to the end, so nothing need be looked at again. Every message, and
-//! every part of one, leaves the bricks in a state that the ordinary way could have left, too. So that way can continue
+//! All locks that clients take are held from the look to the end, so nothing need be looked at again. Only a removal by
+//! an old layout takes none: after the mark it removes both ends, and before it the mark's reply shows it. Every message,
+//! and every part of one, leaves the bricks in a state that the ordinary way could have left, too. So that way can continue
 //! whatever fails here.
 
 use bytes::Bytes;
@@ -137,7 +138,18 @@ impl Quick<'_> {
         let stat = Iatt { mode: mode | COPYING_MARKS, ..Iatt::default() };
         let xdata = Some(locked(Sequence { before: vec![point.into()], after: vec![self.sync()] }));
         let mark = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata };
-        self.mover.must(self.source.subvolume, mark).await.ok().map(drop)
+        let marked = self.mover.must(self.source.subvolume, mark).await;
+        if marked
+            .as_ref()
+            .map_or_else(|error| error.errno().is_some_and(crate::is_absent), |reply| reply.post.nlink == 0)
+        {
+            cov_mark::hit!(file_is_removed_before_its_mark);
+            // A removal waits for the file's locks. If it fails, a lookup removes the link file.
+            self.mover.unlock_all(gfid, self.target.writers).await;
+            let _ = super::unlink(&self.mover, self.migration.file, self.target.subvolume, only_if_link()).await;
+            return None;
+        }
+        marked.ok().map(drop)
     }
 
     async fn flip(&self, look: &FileState) -> Option<()> {

@@ -85,7 +85,7 @@ impl Removals {
                 Ok(Removed::File(gone)) => {
                     self.memories.names.remove(&name);
                     let RemovedFile { mut reply, victim } = *gone;
-                    self.remove_other_end(ctx, &name, victim.as_ref()).await?;
+                    self.remove_other_end(ctx, &name, &cached, victim.as_ref()).await?;
                     victim.inspect(|victim| self.old_sources.note_removed(victim));
                     merge::shown(&mut reply.pre);
                     merge::shown(&mut reply.post);
@@ -150,12 +150,40 @@ impl Removals {
 
     /// A file that moves has its name at both ends of the move, and keeps both when the mover dies. A client that removes
     /// one of them by an old layout must remove the other one, too, or it would bring the name back.
-    async fn remove_other_end(&self, ctx: &Context, name: &Name, victim: Option<&Iatt>) -> Outcome<()> {
+    async fn remove_other_end(
+        &self,
+        ctx: &Context,
+        name: &Name,
+        from: &Arc<Subvol>,
+        victim: Option<&Iatt>,
+    ) -> Outcome<()> {
         let (Some(victim), Ok(dir)) = (victim, self.directories.get(ctx, name.0).await) else { return Ok(()) };
+        if !victim.is_regular() {
+            return Box::pin(self.remove_unmarked_copy(&internal(ctx), from, name, victim)).await;
+        }
         if linkto::phase(victim) != Phase::Copying && !self.directories.may_be_moving(&dir) {
             return Ok(());
         }
         remove_copies(&internal(ctx), &dir, name, victim, &self.old_sources).await
+    }
+
+    /// Symlinks and other special files move without a mark. If the name has a new place, this waits for a mover there.
+    async fn remove_unmarked_copy(
+        &self,
+        root: &Context,
+        from: &Arc<Subvol>,
+        name: &Name,
+        victim: &Iatt,
+    ) -> Outcome<()> {
+        let Ok(dir) = self.directories.read(root, name.0).await else { return Ok(()) };
+        let _held = match dir.hashed(&name.1) {
+            Some(home) if !Arc::ptr_eq(dir.set.get(home), from) => {
+                self.locker.lock(LockRequest::namespace(dir.set.get(home), name.0, &name.1)).await.ok()
+            }
+            _ if self.directories.may_be_moving(&dir) => None,
+            _ => return Ok(()),
+        };
+        remove_copies(root, &dir, name, victim, &self.old_sources).await
     }
 
     /// The subvolume that has the data of `gfid`, asked after an unlink has removed what may have been only a link

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mortar_distribute::Options;
-use mortar_types::fop::{Fsyncdir, Lookup, Opendir, Readdirp, Setattr, setattr_valid};
-use mortar_types::{Context, Errno, FopKind, Fops, Gfid, Iatt, TimeFlags, Timespec};
+use mortar_types::fop::{Fsyncdir, Lookup, Mknod, Opendir, Readdirp, Setattr, Setxattr, setattr_valid};
+use mortar_types::{Context, Dict, Errno, FopKind, Fops, Gfid, Iatt, TimeFlags, Timespec, Value, keys};
 
 use crate::bricks::{Brick, Client, Volume, many};
 use crate::can_run;
@@ -353,4 +353,27 @@ async fn a_directory_keeps_its_owner_whenever_two_heals_of_it_meet() {
         drop(first.lookup(ROOT, "user").await);
         assert_eq!(volume.client().lookup(ROOT, "user").await.unwrap().stat.uid, 96, "after step {step}");
     }
+}
+
+/// A mover makes a special file at its target without marking the source.
+#[tokio::test]
+async fn a_fifo_that_is_removed_by_an_old_layout_does_not_stay_at_the_target_of_its_move() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let parent = client.mkdir(ROOT, "d").await.unwrap();
+    let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())));
+    let fifo = Mknod { parent, dev: 0, mode: 0o010_644, umask: 0, name: "f".into(), xdata };
+    client.fop(fifo.clone()).await.unwrap();
+    let parts = [1, 0].map(|other| volume.bricks[other].xattr("d", keys::XATTR_DHT).unwrap());
+    for (brick, part) in client.connections.iter().zip(parts) {
+        let dict = Some(Dict::new().with(keys::XATTR_DHT, Value::ptr(part)));
+        brick.call(&client.ctx, Setxattr { gfid: parent, flags: 0, dict, xdata: None }.into()).await.unwrap();
+    }
+    let target = 1 - volume.where_is("d/f").0[0];
+    client.connections[target].call(&client.ctx, fifo.into()).await.unwrap();
+    client.unlink(parent, "f").await.unwrap();
+    assert_eq!(volume.where_is("d/f"), (vec![], vec![]));
 }
