@@ -12,6 +12,7 @@ use crate::fops::entry_locks::EntryLocks;
 use crate::fops::file::Files;
 use crate::fops::list::Listings;
 use crate::fops::old_sources::OldSources;
+use crate::fops::paths::Paths;
 use crate::fops::remove::Removals;
 use crate::fops::rename::Renames;
 use crate::namespace::directory::Directories;
@@ -30,6 +31,7 @@ pub(crate) struct Dispatch {
     pub(crate) listings: Listings,
     pub(crate) entry_locks: EntryLocks,
     pub(crate) admin: Admin,
+    pub(crate) paths: Paths,
 }
 
 impl Dispatch {
@@ -54,6 +56,7 @@ impl Dispatch {
             listings: Listings::new(&lookups, &fds),
             entry_locks: EntryLocks::new(&lookups),
             admin: Admin { members, memories, locker, directories },
+            paths: Paths::new(&lookups),
             lookups,
             files,
             directory_changes,
@@ -61,6 +64,10 @@ impl Dispatch {
     }
 
     pub(crate) async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        self.paths.around(ctx, request, |request| self.serve(ctx, request)).await
+    }
+
+    async fn serve(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         match request {
             Request::Lookup(request) => self.lookups.call(ctx, request).await,
             Request::Create(request) => self.new_files.create(ctx, request).await,

@@ -92,8 +92,8 @@ impl Distribute {
         Arc::new(Self { name, members, memories, directories, events, dispatch, runtime })
     }
 
-    /// Takes over from the layer that this one replaces: the removals that it has not completed, and which subvolumes
-    /// are new. Nothing is put on those for [`OTHERS_FOLLOW_WITHIN`].
+    /// Takes over from the layer that this one replaces: its unsynced names, the removals that it has not completed,
+    /// and which subvolumes are new. Nothing is put on those for [`OTHERS_FOLLOW_WITHIN`].
     pub fn inherit(&self, before: &Self) {
         let old = before.members.set();
         for (id, subvol) in self.members.set().iter() {
@@ -103,6 +103,7 @@ impl Distribute {
                 subvol.new_until.get_or_init(|| until);
             }
         }
+        self.dispatch.paths.inherit(&before.dispatch.paths);
         self.dispatch.removals.old_sources.inherit(&before.dispatch.removals.old_sources);
     }
 

@@ -96,7 +96,12 @@ impl DirectoryChanges {
                     let parts = new_directory(&members, &terms);
                     let made = mkdir_rest(ctx, &set, hashed, &request, gfid, &parts).await;
                     self.memories.names.insert((parent, name.clone()), Hint { gfid, cached: None });
-                    if made.iter().all(|(_, made)| *made) {
+                    drop(held);
+                    if made.iter().any(|(_, made)| *made == Err(Errno::EEXIST)) {
+                        // A lookup moves the rival away, which would stand for the name while the hashed subvolume is down.
+                        let lookup = Lookup { parent, name, ..nameless(Gfid::NULL) };
+                        drop(Box::pin(self.lookups.find(&root, &lookup)).await);
+                    } else if made.iter().all(|(_, made)| made.is_ok()) {
                         let dir = Dir {
                             gfid,
                             layout: assign::layout(&parts),
@@ -108,7 +113,6 @@ impl DirectoryChanges {
                         };
                         self.memories.inodes.insert(gfid, Location::Dir(Arc::new(dir)));
                     }
-                    drop(held);
                     return Ok(shown_entry(reply).into());
                 }
             }
@@ -403,7 +407,7 @@ async fn mkdir_rest(
     request: &Mkdir,
     gfid: Gfid,
     parts: &SubvolMap<Part>,
-) -> SubvolMap<bool> {
+) -> SubvolMap<Result<(), Errno>> {
     let root = internal(ctx);
     let made = set
         .each(
@@ -415,16 +419,17 @@ async fn mkdir_rest(
                     if id == hashed {
                         let dict = Some(Dict::new().with(keys::XATTR_DHT, part));
                         let setxattr = mortar_types::fop::Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() };
-                        return subvol.fop(&root, setxattr).await.is_ok();
+                        return subvol.fop(&root, setxattr).await.map(drop).map_err(|failure| failure.errno);
                     }
                     let mut request = request;
                     request.xdata.get_or_insert_default().set(keys::XATTR_DHT, part);
-                    subvol.fop(ctx, request).await.is_ok_and(|reply| reply.stat.gfid == gfid)
+                    let made = subvol.fop(ctx, request).await.map_err(|failure| failure.errno)?;
+                    if made.stat.gfid == gfid { Ok(()) } else { Err(Errno::EEXIST) }
                 }
             },
         )
         .await;
-    made.map(|_, made| made.unwrap_or(false))
+    made.map(|_, made| made.unwrap_or(Err(Errno::ENOTCONN)))
 }
 
 fn shown_entry(mut reply: EntryReply) -> EntryReply {

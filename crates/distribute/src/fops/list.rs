@@ -105,6 +105,7 @@ impl Listings {
             let is_second_round = leg >= set.len();
             if leg == set.len() && place == 0 {
                 self.bring_home(&open, &dir).await;
+                Box::pin(self.part_shared(ctx, &open, &dir)).await;
             }
             if is_second_round && place == 0 && !self.goes_again(&open, &dir, id) {
                 leg += 1;
@@ -130,7 +131,7 @@ impl Listings {
             let eof = page.eof || next.is_none();
             check_doubted_links(ctx, set.get(id), open.gfid, &mut page.entries).await?;
             let page = without_former_names_in(ctx, set, open.gfid, page.entries).await;
-            let page = self.without_old_names(ctx, gfid, page).await;
+            let page = self.after_renames(ctx, gfid, page).await;
             let entries = shown(ctx, &open, &dir, (id, leg), page);
             for entry in &entries {
                 let name = &entry.entry.name;
@@ -153,18 +154,31 @@ impl Listings {
         Ok((Vec::new(), true))
     }
 
-    /// Finishes the renames that were left half-way, and drops their old names.
-    async fn without_old_names(&self, ctx: &Context, parent: Gfid, mut page: Vec<DirentPlus>) -> Vec<DirentPlus> {
-        let old_name = |entry: &DirentPlus| {
-            Mark::of(entry.xdata.as_ref())?.old.filter(|old| old.0 == parent && old.1 == entry.entry.name)
+    /// Finishes the renames that were left half-way, and shows their names as they are then.
+    async fn after_renames(&self, ctx: &Context, parent: Gfid, mut page: Vec<DirentPlus>) -> Vec<DirentPlus> {
+        let may_lose_name = |entry: &DirentPlus| {
+            let mark = Mark::of(entry.xdata.as_ref())?;
+            let name = mark.old.or_else(|| (mark.replaced == entry.stat.gfid).then_some(mark.new));
+            name.filter(|name| name.0 == parent && name.1 == entry.entry.name)
         };
-        let old_names: Vec<_> = page.iter().filter(|_| !ctx.pid.is_internal()).filter_map(old_name).collect();
-        for (parent, name) in old_names {
+        let names: Vec<_> = page.iter().filter(|_| !ctx.pid.is_internal()).filter_map(may_lose_name).collect();
+        for (parent, name) in names {
             let lookup = Lookup { parent, name, ..nameless(Gfid::NULL) };
-            let found = Box::pin(self.lookups.find(&internal(ctx), &lookup)).await;
-            if found.is_err_and(|failure| failure.errno == Errno::ENOENT) {
-                cov_mark::hit!(listing_finishes_a_rename);
-                page.retain(|entry| entry.entry.name != lookup.name);
+            match Box::pin(self.lookups.find(&internal(ctx), &lookup)).await {
+                Err(failure) if failure.errno == Errno::ENOENT => {
+                    cov_mark::hit!(listing_finishes_a_rename);
+                    page.retain(|entry| entry.entry.name != lookup.name);
+                }
+                Err(_) => {}
+                Ok(found) => {
+                    let Iatt { gfid, ino, .. } = found.reply.stat;
+                    for entry in
+                        page.iter_mut().filter(|entry| entry.entry.name == lookup.name && entry.stat.gfid != gfid)
+                    {
+                        cov_mark::hit!(listing_shows_the_renamed_file);
+                        (entry.stat.gfid, entry.entry.ino) = (gfid, ino);
+                    }
+                }
             }
         }
         page
@@ -204,6 +218,16 @@ impl Listings {
                     break;
                 }
             }
+        }
+    }
+
+    /// Looks up the names that stood for two files. One of them may get another name, which the second round lists.
+    async fn part_shared(&self, ctx: &Context, open: &OpenFd, dir: &Arc<Dir>) {
+        let shared = std::mem::take(&mut open.listing.lock().shared);
+        for name in shared {
+            let lookup = Lookup { parent: dir.gfid, name, ..nameless(Gfid::NULL) };
+            let found = self.lookups.find_everywhere(&internal(ctx), &lookup, dir, None).await;
+            open.listing.lock().again |= found.is_ok();
         }
     }
 
@@ -259,13 +283,31 @@ impl Listings {
                 }
                 Err(failure) => return Err(failure),
             };
-            subvol.fop(ctx, Fsyncdir { fd, ..request.clone() }).await.map(drop)
+            let reply = subvol.fop(ctx, Fsyncdir { fd, ..request.clone() }).await?;
+            match reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::STILL_REMOVED)) {
+                Some(names) => Box::pin(self.check_removed(ctx, request.gfid, names)).await,
+                None => Ok(()),
+            }
         });
         // Names on a subvolume that is away may not be on its disks, whether or not the directory was open there.
         let outcomes = futures::future::join_all(synced).await;
         let failures: Vec<Errno> = outcomes.into_iter().filter_map(|outcome| Some(outcome.err()?.errno)).collect();
         // A loss is reported only once, so it must not hide behind ENOTCONN, after which the sync is repeated.
         if failures.is_empty() { Ok(AckReply { xdata: None }.into()) } else { Err(worst(&failures).into()) }
+    }
+
+    /// Fails if a power cut may have brought back one of the removed `names`, and a rebalance has moved it since.
+    async fn check_removed(&self, ctx: &Context, parent: Gfid, names: &Bytes) -> Outcome<()> {
+        if self.directories.current_commit(&internal(ctx)).await == Ok(0) {
+            return Ok(());
+        }
+        for name in names.split(|byte| *byte == b'/') {
+            if !matches!(self.lookups.find_anywhere(ctx, &(parent, names.slice_ref(name))).await, Ok(None)) {
+                cov_mark::hit!(removed_name_is_on_another_subvolume);
+                return Err(Errno::EIO.into());
+            }
+        }
+        Ok(())
     }
 
     /// RELEASE and RELEASEDIR, also of fds that were passed through while the layer had only one subvolume.

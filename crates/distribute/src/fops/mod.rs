@@ -10,6 +10,7 @@ pub(crate) mod file;
 pub(crate) mod list;
 pub(crate) mod migrating;
 pub(crate) mod old_sources;
+pub(crate) mod paths;
 mod posix_locks;
 pub(crate) mod remove;
 pub(crate) mod rename;

@@ -361,7 +361,19 @@ impl Run<'_> {
         let [proof, doubt] = [old, None].map(|old| Mark { replaced, new: pair.new.clone(), old });
         let proof = proof.put(root, set.get(renamed_at), sides.source.stat.gfid);
         let (proof, doubt) = futures::future::join(proof, doubt.put(root, set.get(replaced_at), replaced)).await;
-        proof.and(doubt)
+        // A link file may be missing. A file that takes no mark is gone or on too few copies, so the rename begins again.
+        let check = |put: Outcome<()>, is_file: bool| match put {
+            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
+                if is_file {
+                    Err(Errno::ESTALE.into())
+                } else {
+                    Ok(())
+                }
+            }
+            put => put,
+        };
+        check(proof, renamed_at == self.places.source_cached)
+            .and_then(|()| check(doubt, Some(replaced_at) == self.places.target_cached))
     }
 
     /// The file's attributes as they are now, with those of the directories from the steps.

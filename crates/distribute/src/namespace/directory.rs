@@ -9,6 +9,7 @@ use bytes::Bytes;
 use mortar_client::path;
 use mortar_logic::distribute::layout::Part;
 use mortar_logic::distribute::lookup::{Trust, asks_everywhere};
+use mortar_logic::heal::name::own_name;
 use mortar_types::fop::{LookupReply, Rename};
 use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolMap, Value, keys};
 use tokio::time::Instant;
@@ -26,11 +27,6 @@ use crate::steps::own_requests::{internal, internal_xdata};
 pub(crate) const XATTR_COMMIT_HASH: &str = "trusted.glusterfs.dht.commithash";
 /// A layout read longer ago does not prove that a name is missing: another client or a rebalance may have changed it.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(1);
-
-/// The name `NAME.GFID`, for an inode that shares `name` with another inode.
-pub(crate) fn own_name(name: &Bytes, gfid: Gfid) -> Bytes {
-    Bytes::from([&name[..], b".", gfid.to_string().as_bytes()].concat())
-}
 
 /// Renames an inode that shares its name with another one to its [`own_name`], so that people find it. Returns the new
 /// name, or `None` if the rename failed.

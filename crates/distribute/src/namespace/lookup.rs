@@ -7,19 +7,19 @@ use bytes::Bytes;
 use mortar_logic::distribute::linkto;
 use mortar_logic::distribute::lookup::{NameKind, Pointer, SubvolAnswer, everywhere};
 use mortar_logic::distribute::merge;
-use mortar_types::fop::{Lookup, LookupReply, Rmdir};
+use mortar_types::fop::{Lookup, LookupReply};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
 
-use crate::namespace::directory::{Directories, Heals, name_apart, own_name};
-use crate::namespace::interrupted;
+use crate::namespace::directory::{Directories, Heals};
 use crate::namespace::view::View;
+use crate::namespace::{interrupted, rivals};
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Entry, Hint, Location, Memories, Name};
 use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
 use crate::steps::ask::{ask, look_everywhere, nameless};
 use crate::steps::lock::{LockRequest, Locker};
-use crate::steps::own_requests::{internal, internal_xdata, strip_own_keys};
+use crate::steps::own_requests::{internal, strip_own_keys};
 use crate::steps::{former_names, links, replaced};
 
 /// Whether an old client of GlusterFS on ARM has made the name at another subvolume than its hashed one. A subvolume
@@ -187,7 +187,11 @@ impl Lookups {
         let replies = look_everywhere(ctx, &set, request, known).await;
         let replies = self.adopt(ctx, request, dir, replies).await;
         let replies = former_names::without_former_names(ctx, &set, (request.parent, &request.name), replies).await;
-        if hashed.is_some() && replaced::left_at(&replies, (request.parent, &request.name)).is_some() {
+        let is_shared = |home| {
+            replaced::left_at(&replies, (request.parent, &request.name)).is_some()
+                || rivals::hidden_file(&replies, home).is_some()
+        };
+        if hashed.is_some_and(is_shared) {
             return self.tidy(ctx, request, dir).await;
         }
         let findings = everywhere(&answers(&set, &replies), hashed);
@@ -274,9 +278,14 @@ impl Lookups {
                 (held, replies[at.0]) = (None, Some(Err(Errno::ENOENT.into())));
             }
         }
+        if let Some((at, stat)) = rivals::hidden_file(&replies, hashed).filter(|_| held.is_some()) {
+            cov_mark::hit!(hidden_file_gets_its_own_name);
+            Box::pin(rivals::name_file_apart(&root, dir, name, at, &stat)).await;
+            replies = look_everywhere(ctx, set, request, None).await;
+        }
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
         if held.is_some() && findings.found == NameKind::FileAndDirectory {
-            let moved = part(&root, dir, name, &replies).await;
+            let moved = rivals::part(&root, dir, name, &replies).await;
             held = None;
             for (gfid, name) in moved {
                 self.directories.complete(&root, set, (parent, &name), gfid).await;
@@ -432,44 +441,6 @@ impl Lookups {
             Err(failure) => Err(failure),
         }
     }
-}
-
-/// Separates a file and a directory that have the same name: a client was cut off while it replaced one by the other.
-/// The kind on the hashed subvolume keeps the name. An inode of the other kind is renamed to `NAME.GFID`, or removed if
-/// it is an empty directory. Returns the renamed directories, which the caller must make on the other subvolumes.
-async fn part(root: &Context, dir: &Dir, name: &Bytes, replies: &Replies<LookupReply>) -> Vec<(Gfid, Bytes)> {
-    let (set, parent) = (&dir.set, dir.gfid);
-    let mut moved = Vec::new();
-    let Some(home) = dir.hashed(name) else { return moved };
-    let is_dir_at = |id: SubvolId| match &replies[id] {
-        Some(Ok(reply)) => Some(reply.stat.is_dir()),
-        _ => None,
-    };
-    let keeps_directory = is_dir_at(home).unwrap_or(true);
-    for (id, reply) in replies.iter() {
-        let Some(Ok(reply)) = reply else { continue };
-        if id == home || reply.stat.is_dir() == keeps_directory {
-            continue;
-        }
-        let rmdir = Rmdir { parent, flags: 0, name: name.clone(), xdata: internal_xdata() };
-        if !keeps_directory && set.get(id).fop(root, rmdir).await.is_ok() {
-            continue;
-        }
-        let (gfid, other) = (reply.stat.gfid, own_name(name, reply.stat.gfid));
-        // Make the link file first: a file without one is not found, while a link file that leads nowhere is cleaned
-        // up.
-        if let Some(pointer) = dir.hashed(&other).filter(|pointer| *pointer != id && keeps_directory)
-            && let Err(failure) =
-                links::make_link(root, set.get(pointer), (parent, &other), &reply.stat, set.get(id)).await
-        {
-            tracing::debug!(%gfid, errno = %failure.errno, "no link file was made, so the name stays");
-            continue;
-        }
-        if name_apart(root, set.get(id), (parent, name), gfid).await.is_some() && !keeps_directory {
-            moved.push((gfid, other));
-        }
-    }
-    moved
 }
 
 /// Converts lookup replies to the input of [`everywhere`].

@@ -4,4 +4,5 @@ pub(crate) mod directory;
 pub(crate) mod heal;
 mod interrupted;
 pub(crate) mod lookup;
+mod rivals;
 pub(crate) mod view;

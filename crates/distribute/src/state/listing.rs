@@ -10,7 +10,7 @@ use mortar_types::fop::Dirent;
 
 use crate::state::memory::Dir;
 
-/// The most names remembered per open directory, 32 bytes each. Beyond that, a file that moves may be listed twice.
+/// The most names remembered per open directory, 40 bytes each. Beyond that, a file that moves may be listed twice.
 const SEEN_MAX: usize = 500_000;
 
 /// The most directory names that are remembered until their hashed subvolumes have been listed.
@@ -22,8 +22,10 @@ pub(crate) struct Listing {
     /// The layout and the subvolumes when the listing began: a directory's name must not change its place half-way,
     /// and the offsets of the listing refer to these subvolumes.
     pub(crate) dir: Option<Arc<Dir>>,
-    /// The leg (one pass over one subvolume) that listed each name, by the name's hash.
-    seen: HashMap<u64, usize>,
+    /// The leg (one pass over one subvolume) that listed each name, and its inode number, by the name's hash.
+    seen: HashMap<u64, (usize, u64)>,
+    /// Names that two legs have given for different inodes.
+    pub(crate) shared: Vec<Bytes>,
     /// The keys of `seen` in the order of the listing, each after its offset.
     order: Vec<(u64, u64)>,
     /// Directories that were seen on another subvolume, and not yet on their hashed one.
@@ -76,10 +78,15 @@ impl Listing {
     pub(crate) fn is_new(&mut self, leg: usize, entry: &Dirent) -> bool {
         let hash = hash_of(&entry.name);
         match self.seen.get(&hash) {
-            Some(first) => *first == leg,
+            Some((first, ino)) => {
+                if *first != leg && *ino != entry.ino && self.shared.len() < AWAITED_MAX {
+                    self.shared.push(entry.name.clone());
+                }
+                *first == leg
+            }
             None => {
                 if self.seen.len() < SEEN_MAX {
-                    self.seen.insert(hash, leg);
+                    self.seen.insert(hash, (leg, entry.ino));
                     self.order.push((entry.offset, hash));
                 }
                 true

@@ -45,7 +45,9 @@ impl Mark {
         }
         let dict = Some(Dict::new().with(XATTR, Value::ptr(value)));
         match at.fop(root, Setxattr { gfid, flags: 0, dict, xdata: internal_xdata() }).await {
-            Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
+            Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO | Errno::ENOENT | Errno::ESTALE) => {
+                Err(failure)
+            }
             // An inode without room for another xattr must still be renamed.
             _ => Ok(()),
         }

@@ -13,6 +13,7 @@ mod link_files;
 mod lock_order;
 mod migration;
 mod names;
+mod power_cuts;
 mod removed;
 
 pub(crate) use mortar_testkit::needs::trusted_xattrs as can_run;

@@ -13,7 +13,7 @@ use crate::namespace::heal;
 use crate::namespace::heal::{layout_locks, view_commit};
 use crate::namespace::view::{View, directory_in};
 use crate::state::subvols::{Replies, Subvols};
-use crate::steps::ask::{first_page, look_everywhere, nameless};
+use crate::steps::ask::{first_page, gfid_of, look_everywhere, nameless};
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata, new_directory_xdata};
 
@@ -113,7 +113,7 @@ impl Directories {
     }
 
     /// Moves a rival that is not empty on subvolume `at` to the parent and name that it has on `home`. If `home` lacks
-    /// it, it is renamed to `NAME.GFID`, so that people find its contents.
+    /// it, or that name is taken too, it is renamed to `NAME.GFID`, so that people find its contents.
     async fn find_room(
         &self,
         root: &Context,
@@ -122,14 +122,28 @@ impl Directories {
         (at, gfid): (SubvolId, Gfid),
         (parent, name): (Gfid, &Bytes),
     ) {
-        let place = match place_on(root, set.get(home), gfid).await {
-            Some(place) => place,
-            None => match name_apart(root, set.get(at), (parent, name), gfid).await {
-                Some(other) => (parent, other),
-                None => return,
-            },
-        };
-        self.complete(root, set, (place.0, &place.1), gfid).await;
+        if let Some((parent, name)) = place_on(root, set.get(home), gfid).await
+            && Box::pin(self.make_missing(root, set, (parent, &name), gfid, Heals::Nothing)).await.is_err()
+        {
+            return;
+        }
+        let Ok(held) = self.locker.lock(LockRequest::namespace(set.get(home), parent, name)).await else { return };
+        let place = (parent, name.clone());
+        let (there, at_home) = tokio::join!(gfid_of(root, set.get(at), &place), gfid_of(root, set.get(home), &place));
+        if there == Ok(Some(gfid))
+            && at_home.is_ok_and(|other| other != Some(gfid))
+            && let Some(other) = name_apart(root, set.get(at), (parent, name), gfid).await
+        {
+            // Its other name must not draw it back.
+            if let Some((old_parent, old_name)) = place_on(root, set.get(home), gfid).await {
+                let (new_name, xdata) = (other.clone(), internal_xdata());
+                drop(
+                    set.get(home).fop(root, Rename { old_parent, new_parent: parent, old_name, new_name, xdata }).await,
+                );
+            }
+            drop(held);
+            self.complete(root, set, (parent, &other), gfid).await;
+        }
     }
 
     /// Makes sure that all subvolumes have the directory under the parent and name `place`, by making or moving it.
