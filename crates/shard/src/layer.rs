@@ -48,7 +48,7 @@ impl Layer {
             lock_term: Mutex::default(),
             fds: Fds::default(),
             permit: Permit::default(),
-            sweeper: Sweeper::default(),
+            sweeper: before.map(|before| before.sweeper.successor()).unwrap_or_default(),
             above: Mutex::default(),
             runtime: Handle::current(),
         });

@@ -31,10 +31,15 @@ pub(crate) struct Sweeper {
     is_started: AtomicBool,
     wanted: Arc<Notify>,
     /// Files whose marker could not be written, as on a full disk.
-    unmarked: Mutex<BTreeMap<Gfid, Marker>>,
+    unmarked: Arc<Mutex<BTreeMap<Gfid, Marker>>>,
 }
 
 impl Sweeper {
+    /// The sweeper of the next graph.
+    pub(crate) fn successor(&self) -> Self {
+        Self { is_started: AtomicBool::default(), wanted: Arc::default(), unmarked: Arc::clone(&self.unmarked) }
+    }
+
     pub(crate) fn remember(&self, marker: Marker) {
         self.unmarked.lock().insert(marker.base, marker);
     }
@@ -51,7 +56,14 @@ impl Drop for Sweeper {
 pub(crate) fn start(layer: &Arc<Layer>) {
     let is_started = &layer.sweeper.is_started;
     if !is_started.load(Ordering::Relaxed) && !is_started.swap(true, Ordering::Relaxed) {
-        layer.runtime.spawn(run(Arc::downgrade(layer), Arc::clone(&layer.sweeper.wanted)));
+        let (sweeps, newest) =
+            (run(Arc::downgrade(layer), Arc::clone(&layer.sweeper.wanted)), Arc::clone(&layer.newest));
+        layer.runtime.spawn(async move {
+            sweeps.await;
+            // The last closes in a graph may leave markers after the next graph has swept.
+            let next = newest.lock().upgrade();
+            next.iter().for_each(wake);
+        });
     }
 }
 
