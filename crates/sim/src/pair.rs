@@ -67,7 +67,9 @@ pub fn draw(seed: u64) -> Setup {
     let faults = FaultSet { pair: Some(pair), ..pair[0].added_to(pair[1].added_to(FaultSet::NONE)) };
     loop {
         let scenario = Scenario::ALL[rng.index(Scenario::ALL.len())];
-        let rule = rng.chance(40).then(|| Rule::ALL[rng.index(Rule::ALL.len())]);
+        let rule = rng.chance(40).then(|| Rule::ALL[rng.index(Rule::ALL.len() - 1)]);
+        // The two rules that sync share one draw.
+        let rule = rule.map(|rule| if rule.syncs() && seed.is_multiple_of(2) { Rule::Spool } else { rule });
         let has_admin = pair.contains(&Event::Admin);
         // The admin would also resize a volume of several sets, which is a third event.
         let sharded = rng.chance(15) && (has_admin || scenario.sets() == 1);
@@ -103,6 +105,6 @@ fn is_promised(setup: &Setup, pair: [Event; 2]) -> bool {
         _ => true,
     };
     // The other rules wait for the processes of a dead mount.
-    let outlives_a_mount = setup.rule.is_none_or(|rule| rule == Rule::Delivery) && !setup.patient;
+    let outlives_a_mount = setup.rule.is_none_or(Rule::syncs) && !setup.patient;
     survives && (outlives_a_mount || !pair.contains(&Event::KillMount))
 }

@@ -6,6 +6,7 @@
 mod delivery;
 mod ledger;
 mod process;
+mod spool;
 mod work;
 
 use std::sync::Arc;
@@ -44,11 +45,26 @@ pub enum Rule {
     Grows,
     /// Each process delivers, moves and removes its own mails in shared folders, and syncs every step.
     Delivery,
+    /// Each process writes files in new directories, and syncs only the files.
+    Spool,
 }
 
 impl Rule {
-    pub const ALL: [Self; 7] =
-        [Self::Maildir, Self::Replace, Self::Locks, Self::Dotlock, Self::Crowd, Self::Grows, Self::Delivery];
+    pub const ALL: [Self; 8] = [
+        Self::Maildir,
+        Self::Replace,
+        Self::Locks,
+        Self::Dotlock,
+        Self::Crowd,
+        Self::Grows,
+        Self::Delivery,
+        Self::Spool,
+    ];
+
+    /// Whether the processes sync their work, and none waits for another.
+    pub(crate) const fn syncs(self) -> bool {
+        matches!(self, Self::Delivery | Self::Spool)
+    }
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -59,6 +75,7 @@ impl Rule {
             Self::Crowd => "crowd",
             Self::Grows => "grows",
             Self::Delivery => "delivery",
+            Self::Spool => "spool",
         }
     }
 
@@ -107,7 +124,9 @@ impl Together {
         let (count, rounds) = match self.rule {
             Rule::Crowd => (CROWD, self.setup.operations as u64 / 20),
             Rule::Dotlock | Rule::Locks => (2, self.setup.operations as u64 / 4),
-            Rule::Maildir | Rule::Replace | Rule::Grows | Rule::Delivery => (2, self.setup.operations as u64 / 2),
+            Rule::Maildir | Rule::Replace | Rule::Grows | Rule::Delivery | Rule::Spool => {
+                (2, self.setup.operations as u64 / 2)
+            }
         };
         let mut parts = Vec::new();
         for (client, host) in hosts.iter().enumerate() {
@@ -148,6 +167,11 @@ impl Together {
 
     /// Judges what a new client finds after the heals.
     pub(crate) async fn check_end(self: &Arc<Self>, host: &Host, client: usize) -> Result<(), String> {
+        // Before the walk, whose listings would repair what hides a file.
+        let paths = self.ledger.lock().paths.clone();
+        for path in paths {
+            path.check(&*host.volume).await?;
+        }
         let tree: walk::Tree = walk(&*host.volume).await?;
         let mut process = RuleProcess::new(self, host, client, 0, Rng::new(0));
         let unreadable = |errno| format!("new client: the shared file cannot be read: {errno}");
@@ -156,6 +180,7 @@ impl Together {
             Rule::Delivery => {
                 self.ledger.lock().synced.iter().try_for_each(|(number, mail)| mail.check(*number, &tree))?;
             }
+            Rule::Spool => {}
             Rule::Grows => {
                 let (_, data) = process.read_file(work::SHARED).await.map_err(unreadable)?;
                 self.ledger.lock().check_lines(&data)?;

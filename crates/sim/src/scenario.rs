@@ -162,7 +162,7 @@ impl Setup {
             Some("--rule, --managed and --sharded need a scenario with replica sets")
         } else if patient && rule.is_none() {
             Some("--patient needs --rule")
-        } else if rule.is_some_and(|rule| rule != Rule::Delivery) && loses_unsynced {
+        } else if rule.is_some_and(|rule| !rule.syncs()) && loses_unsynced {
             Some("this rule syncs nothing: leave out power-cut and blackout, and with --caches also disk and pause")
         } else if faults.pause && matches!(rule, Some(Rule::Dotlock | Rule::Crowd)) {
             Some("a paused client keeps its lock file: leave out pause")

@@ -78,7 +78,7 @@ pub(crate) async fn look_up(fops: &dyn Fops, parent: Gfid, name: &Bytes) -> Resu
     fops.fop(&ctx(), lookup).await.map(|reply| reply.stat).map_err(|failure| failure.errno)
 }
 
-async fn read(fops: &dyn Fops, gfid: Gfid) -> Result<Bytes, Errno> {
+pub(crate) async fn read(fops: &dyn Fops, gfid: Gfid) -> Result<Bytes, Errno> {
     let size = (BLOCKS * BLOCK_BYTES as u64) as u32;
     let read = Read { gfid, fd: Fd::ANONYMOUS, offset: 0, size, flags: 0, xdata: None };
     fops.fop(&ctx(), read).await.map(|reply| reply.data).map_err(|failure| failure.errno)

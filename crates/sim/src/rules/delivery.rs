@@ -80,7 +80,7 @@ impl RuleProcess {
 
     async fn write_mail(&mut self, tmp: Gfid) -> Result<u64, Errno> {
         let number = self.next_number();
-        let (gfid, fd) = self.create_open(tmp, number.to_string().into()).await?;
+        let (gfid, fd) = self.create_open(tmp, number.to_string().into(), &[]).await?;
         let outcome = match self.write((gfid, fd), 0, contents(number)).await {
             Ok(()) => self.sync(Fsync { gfid, fd, datasync: 0, xdata: None }.into()).await,
             failure => failure,

@@ -9,12 +9,15 @@ use bytes::Bytes;
 use mortar_types::Gfid;
 
 use super::delivery::SyncedMail;
+use super::spool::SyncedPath;
 use crate::actor::BLOCKS;
 use crate::actor::log::lines;
 use crate::walk::Tree;
 
 /// How long others may read old data after a change that has missed a copy ("Old reads" in `docs/semantics.md`).
 const STALE_MS: u64 = 2_000;
+/// The longest outage.
+const HELD_MS: u64 = 6_000;
 
 /// A point of a run. No two have the same `tick`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -54,13 +57,16 @@ pub(super) struct Written {
     pub(super) fate: Fate,
     /// The writer reached all copies throughout.
     pub(super) is_steady: bool,
+    /// The change was answered early, and an outage may keep it in its mount.
+    pub(super) may_be_held: bool,
 }
 
 impl Written {
     /// Whether `read` may have gone to a copy that lacks this change.
     fn may_be_missed_by(&self, read: &Span) -> bool {
         let is_everywhere = self.is_steady && self.fate == Fate::Done;
-        !is_everywhere && self.span.began < read.ended && read.began.ms <= self.span.ended.ms + STALE_MS
+        let late = STALE_MS + if self.may_be_held { HELD_MS } else { 0 };
+        !is_everywhere && self.span.began < read.ended && read.began.ms <= self.span.ended.ms + late
     }
 }
 
@@ -123,6 +129,7 @@ pub(super) struct Ledger {
     pub(super) lock: u64,
     pub(super) mails: BTreeMap<u64, Mail>,
     pub(super) synced: BTreeMap<u64, SyncedMail>,
+    pub(super) paths: Vec<SyncedPath>,
 }
 
 /// The contents of a version or a mail.

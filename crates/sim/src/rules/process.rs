@@ -148,17 +148,17 @@ impl RuleProcess {
 
     /// Makes a file under a new name.
     pub(super) async fn create(&mut self, parent: Gfid, name: Bytes, data: Bytes) -> Result<Gfid, Errno> {
-        let file = self.create_open(parent, name).await?;
+        let file = self.create_open(parent, name, &[]).await?;
         let written = if data.is_empty() { Ok(()) } else { self.write(file, 0, data).await };
         self.close(file).await;
         written.map(|()| file.0)
     }
 
-    pub(super) async fn create_open(&mut self, parent: Gfid, name: Bytes) -> Result<OpenFd, Errno> {
+    pub(super) async fn create_open(&mut self, parent: Gfid, name: Bytes, but: &[Errno]) -> Result<OpenFd, Errno> {
         let gfid = self.rng.gfid();
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
         let create = Create { parent, flags: O_CREAT | O_EXCL | O_RDWR, mode: 0o644, umask: 0, name, xdata };
-        let Reply::CreateReply(reply) = self.call(create, &[]).await? else { return Err(Errno::EPROTO) };
+        let Reply::CreateReply(reply) = self.call(create, but).await? else { return Err(Errno::EPROTO) };
         Ok((gfid, reply.fd))
     }
 
@@ -168,7 +168,7 @@ impl RuleProcess {
 
     pub(super) async fn read(&self, (gfid, fd): OpenFd) -> Result<Bytes, Errno> {
         // A file that was replaced may be gone with the brick that had it open ("Removed files that are still open").
-        // Unlike the store, the simulated disk does not keep it for a host that has stood still either.
+        // Unlike the store, the simulated disk keeps it for only 2 s for a host that has stood still.
         let faults = self.all.setup.faults;
         let but: &[Errno] = if faults.may_lose_copies() || faults.pause { &[Errno::ENOENT] } else { &[] };
         match self.call(Read { gfid, fd, offset: 0, size: READ_BYTES, flags: 0, xdata: None }, but).await? {

@@ -53,6 +53,7 @@ impl RuleProcess {
                 }
                 Ok(())
             }
+            Rule::Spool => Ok(()),
             Rule::Grows => self.create(Gfid::ROOT, SHARED.into(), Bytes::new()).await.map(drop),
             Rule::Replace | Rule::Locks | Rule::Dotlock | Rule::Crowd => {
                 self.create(Gfid::ROOT, LOCKED.into(), Bytes::new()).await?;
@@ -72,7 +73,7 @@ impl RuleProcess {
             }
             Rule::Grows => RuleFiles::Open(self.open(SHARED, O_RDWR | O_APPEND).await?),
             Rule::Locks => RuleFiles::Open(self.open(LOCKED, O_RDWR).await?),
-            Rule::Replace | Rule::Dotlock | Rule::Crowd => RuleFiles::Nothing,
+            Rule::Replace | Rule::Dotlock | Rule::Crowd | Rule::Spool => RuleFiles::Nothing,
         })
     }
 
@@ -88,6 +89,7 @@ impl RuleProcess {
         for _ in 0..times {
             // The ledger has every failure that matters.
             let _failed = match (self.all.rule, files) {
+                (Rule::Spool, _) => self.spool().await,
                 (Rule::Delivery, RuleFiles::Maildir(dirs)) => self.deliver_or_move(dirs).await,
                 (_, RuleFiles::Maildir(dirs)) => self.take_and_deliver(dirs, writes).await,
                 (Rule::Grows, RuleFiles::Open(file)) if writes => self.append(file).await,
@@ -115,7 +117,10 @@ impl RuleProcess {
         // A sick disk or a silent link can make a copy miss a change although its connection lasts.
         let is_steady = self.connections_kept(before) == setup.scenario.bricks()
             && !(setup.faults.disk || setup.faults.partition || setup.faults.outage || setup.faults.freeze);
-        let written = Written { span: self.since(began), fate: fate(outcome), is_steady };
+        let span = self.since(began);
+        // Every message takes time.
+        let may_be_held = setup.faults.outage && span.began.ms == span.ended.ms;
+        let written = Written { span, fate: fate(outcome), is_steady, may_be_held };
         self.all.ledger.lock().written.insert(number, written);
     }
 

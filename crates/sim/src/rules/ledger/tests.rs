@@ -14,8 +14,8 @@ fn kind(checked: Result<(), String>) -> String {
 
 /// Number 1 is written from 0 to 1 ms, number 2 from 10 to 20 ms.
 fn two_writes(fate: Fate, is_steady: bool) -> Ledger {
-    let first = Written { span: span(0, 0, 1), fate: Fate::Done, is_steady: true };
-    let second = Written { span: span(0, 10, 20), fate, is_steady };
+    let first = Written { span: span(0, 0, 1), fate: Fate::Done, is_steady: true, may_be_held: false };
+    let second = Written { span: span(0, 10, 20), fate, is_steady, may_be_held: false };
     Ledger { written: [(1, first), (2, second)].into(), ..Ledger::default() }
 }
 
