@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 
 use anyhow::{Context, Result};
+use rustix::fs::OFlags;
 
 use crate::ledger::Answer;
 
@@ -44,7 +45,13 @@ pub(super) fn open(path: &str) -> Result<File> {
 }
 
 pub(super) fn create_synced(path: &str, bytes: &[u8]) -> Result<()> {
-    let mut file = File::create_new(path).context("create")?;
+    create_synced_with(path, bytes, OFlags::empty())
+}
+
+pub(super) fn create_synced_with(path: &str, bytes: &[u8], flags: OFlags) -> Result<()> {
+    let flags = flags.bits().cast_signed();
+    let mut file =
+        File::options().read(true).write(true).create_new(true).custom_flags(flags).open(path).context("create")?;
     file.write_all(bytes).context("write")?;
     file.sync_all().context("fsync")
 }

@@ -5,8 +5,9 @@ use std::fs;
 
 use anyhow::{Context, Result, bail, ensure};
 use rand::RngExt as _;
+use rustix::fs::OFlags;
 
-use super::files::{change_names, create_synced, page};
+use super::files::{change_names, create_synced_with, page};
 use super::{Trait, Work};
 use crate::ledger::{Answer, Call};
 use crate::setup::GLUSTERFS_CLIENT;
@@ -73,7 +74,9 @@ fn change(worker: &Worker, mailbox: u64, name: &str, value: u64) -> Result<Answe
     };
     match value {
         IN_NEW => {
-            create_synced(&path(&tmp), &page(name, 1))?;
+            // GlusterFS's client does not notice a blackout between a write and its fsync.
+            let flags = if worker.job.host == GLUSTERFS_CLIENT { OFlags::DSYNC } else { OFlags::empty() };
+            create_synced_with(&path(&tmp), &page(name, 1), flags)?;
             change_names(&[&new], || take(&tmp, Some(&new)))
         }
         IN_CUR => change_names(&[&cur, &new], || take(&new, Some(&cur))),
