@@ -48,7 +48,9 @@ impl Bridge {
             Operation::Lookup { name } if matches!(&name[..], b"." | b"..") => {
                 exported::lookup(call, known, node, gfid.ok(), &name).await
             }
-            Operation::Lookup { name } => lookup::lookup(call, thread, inode?, name, memory, &self.walker).await,
+            Operation::Lookup { name } => {
+                lookup::lookup(call, thread, inode?, name, memory, &self.walker, &self.pages).await
+            }
             Operation::Getattr { fh } => attributes::getattr(call, inode?, &memory.directories, &self.pages, fh).await,
             Operation::Setattr(change) => {
                 attributes::setattr(call, inode?, &memory.directories, &self.pages, &change).await

@@ -11,6 +11,7 @@ use mortar_types::{Errno, Gfid, Iatt, Pid, Value, keys};
 use super::entries::checked;
 use super::inodes::Inode;
 use super::memory::Memory;
+use super::pages::Pages;
 use super::response::{Response, Result};
 use super::timeouts::Timeouts;
 use super::volume::Call;
@@ -18,6 +19,9 @@ use super::walk::Walker;
 use crate::caches::shared_names::Sighting;
 use crate::kernel::reply::{Body, Entry, Validity};
 use crate::nodes::NameInDirectory;
+
+/// The caller may have locked the directory of a name that is to be dropped. The name then goes before the call is retried.
+const DROPPED_WITHIN: Duration = Duration::from_millis(20);
 
 /// Answers a LOOKUP. `thread`: the calling thread, as the kernel's header names it.
 pub(super) async fn lookup(
@@ -27,6 +31,7 @@ pub(super) async fn lookup(
     name: Bytes,
     memory: &Memory,
     walker: &Arc<Walker>,
+    pages: &Pages,
 ) -> Result<Response> {
     let Inode { node, gfid, known } = parent;
     let name = checked(name)?;
@@ -35,9 +40,12 @@ pub(super) async fn lookup(
         let names = if stat.is_dir() { 1 } else { stat.nlink };
         known.nodes.check_names(stat.gfid, &place, names, thread)
     };
+    let former = |stat: &Iatt| if stat.is_dir() { known.nodes.former_places(stat.gfid, &place) } else { Vec::new() };
     let was_shared = known.nodes.is_shared(node, Instant::now());
     let remembered = if was_shared { remembered(memory, gfid, &name, known.trust.now()) } else { None };
-    if let Some((stat, left)) = remembered.or_else(|| walker.find(call.ctx, gfid, &name)) {
+    if let Some((stat, left)) = remembered.or_else(|| walker.find(call.ctx, gfid, &name))
+        && former(&stat).is_empty()
+    {
         return Ok(match check(&stat) {
             Ok(()) => Response::entry(&known.entry_ahead(node, &name, &stat, &left)?),
             Err(errno) => Response::failed(errno),
@@ -62,7 +70,14 @@ pub(super) async fn lookup(
             if !reply.stat.is_dir() {
                 walker.walk_on(call.ctx, gfid);
             }
-            if let Err(errno) = check(&reply.stat) {
+            let (former, checked) = (former(&reply.stat), check(&reply.stat));
+            // During a rename(2) between directories, the kernel cannot move a directory that it knows under another
+            // parent, and fails with ESTALE (`__d_unalias` in Linux's `fs/dcache.c`).
+            for NameInDirectory { parent, name } in former {
+                known.nodes.removed(parent, &name);
+                Box::pin(pages.wait_for(DROPPED_WITHIN, move |kernel| kernel.invalidate_entry(parent.0, &name))).await;
+            }
+            if let Err(errno) = checked {
                 return Ok(Response::failed(errno));
             }
             let entry = known.entry_at(Some(place), &reply.stat, asked)?;

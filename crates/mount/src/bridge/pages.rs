@@ -109,8 +109,12 @@ impl Pages {
         self.wait_for(limit, move |kernel| kernel.invalidate_inode(node.0, range.start.cast_signed(), length)).await;
     }
 
-    /// Runs a notification for which the kernel locks pages on a blocking thread, and waits at most `limit` for it.
-    async fn wait_for(&self, limit: Duration, order: impl FnOnce(&Device) -> Result<(), Errno> + Send + 'static) {
+    /// Runs a notification for which the kernel takes locks on a blocking thread, and waits at most `limit` for it.
+    pub(super) async fn wait_for(
+        &self,
+        limit: Duration,
+        order: impl FnOnce(&Device) -> Result<(), Errno> + Send + 'static,
+    ) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
         let ordered = async {
             let thread = Arc::clone(&self.threads).acquire_owned().await;

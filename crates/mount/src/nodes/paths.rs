@@ -39,6 +39,13 @@ impl NodeTable {
         places.filter(|place| table.believes(place, now)).cloned().collect()
     }
 
+    /// The names under other parents by which the kernel has found a directory that is now at `place`.
+    pub(crate) fn former_places(&self, gfid: Gfid, place: &NameInDirectory) -> Vec<NameInDirectory> {
+        let mut table = self.table.lock();
+        let places = table.find(gfid).and_then(|id| table.nodes.get(&id)).into_iter().flat_map(|node| &node.places);
+        places.filter(|former| former.parent != place.parent).cloned().collect()
+    }
+
     /// The node of an inode and all names under which the kernel has seen it, if one of them has this suffix.
     pub(crate) fn names_if_one_ends_in(&self, gfid: Gfid, suffix: &[u8]) -> Option<(NodeId, Vec<NameInDirectory>)> {
         let mut table = self.table.lock();
