@@ -42,7 +42,10 @@ fn carry_out(state: &mut PoolConfig, command: Command) -> Result<Applied, Refusa
             reset_options(state, &volume, key.as_deref(), force).inspect(|_| fence::follow_bricks(state, &volume))
         }
         Command::SetHealOption { volume, key, value } => set_heal_option(state, &volume, &key, value),
-        Command::AddBricks(request) => change::add(state, &request).map(|volume| enter(state, volume)),
+        Command::AddBricks(request) => {
+            let applied = change::add(state, &request).map(|volume| enter(state, volume));
+            applied.inspect(|_| fence::follow_bricks(state, &request.volume))
+        }
         Command::StartRemoval(request) => change::start_removal(state, &request).map(|volume| enter(state, volume)),
         Command::StopRemoval { volume, bricks } => {
             change::stop_removal(state, &volume, &bricks).map(|volume| enter(state, volume))

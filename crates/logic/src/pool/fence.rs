@@ -82,7 +82,7 @@ pub(super) fn forget(state: &mut PoolConfig, volume: &Volume) {
     state.fences.retain(|key, _| !key.starts_with(&prefix));
 }
 
-/// Fences are stored by the position of their pair. After bricks were removed or options were reset, this moves each fence to the
+/// Fences are stored by the position of their pair. After bricks have changed or options were reset, this moves each fence to the
 /// position that its brick has now, and drops the fences of bricks that are gone and of a volume without a witness.
 pub(super) fn follow_bricks(state: &mut PoolConfig, name: &str) {
     let Some(volume) = state.volumes.get(name).cloned() else { return };
@@ -118,7 +118,13 @@ fn pair_of(state: &PoolConfig, name: &str, brick: &str) -> Result<Pair, Refusal>
 /// The fenced bricks of a volume.
 pub fn fenced<'a>(state: &'a PoolConfig, volume: &Volume) -> impl Iterator<Item = &'a str> {
     let prefix = format!("{}/", volume.id);
-    state.fences.iter().filter(move |(key, _)| key.starts_with(&prefix)).map(|(_, fence)| fence.brick.as_str())
+    // Older versions have kept the fence of a pair that got a third brick.
+    let is_used = is_used(volume);
+    state
+        .fences
+        .iter()
+        .filter(move |(key, _)| is_used && key.starts_with(&prefix))
+        .map(|(_, fence)| fence.brick.as_str())
 }
 
 /// Which bricks of a pair a client must reach if it cannot ask the pool itself.
@@ -151,7 +157,7 @@ pub fn fenced_for_good<'a>(state: &'a PoolConfig, volume: &Volume) -> impl Itera
 mod tests {
     use uuid::Uuid;
 
-    use super::super::change::Removal;
+    use super::super::change::{AddBricks, Removal};
     use super::super::{Command, Member, NewBrick, NewVolume, VolumeLayout, apply};
     use super::*;
 
@@ -193,6 +199,17 @@ mod tests {
         assert_eq!(fenced_now(&state), ["v-client-0"]);
         set(&mut state, "none").expect("always");
         assert!(fenced_now(&state).is_empty());
+    }
+
+    #[test]
+    fn a_third_replica_ends_the_fence() {
+        let mut state = pool(3);
+        set(&mut state, WITNESS).expect("three members");
+        fence(&mut state, "v", "v-client-0").expect("none is");
+        let bricks = vec![NewBrick { host: "gfs3".to_owned(), node: Some(Uuid::from_u128(3)), path: "/b".to_owned() }];
+        let add = AddBricks { volume: "v".to_owned(), bricks, replica: Some(3), arbiter: 0, force: true, first_id: 2 };
+        apply(&mut state, Command::AddBricks(add)).expect("adds");
+        assert!(state.fences.is_empty());
     }
 
     #[test]
