@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mortar_logic::distribute::linkto;
 use mortar_logic::shard::{PIECES, PIECES_NAME};
-use mortar_types::fop::{Mkdir, Unlink};
+use mortar_types::fop::{Mkdir, Mknod, Unlink};
 use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Reply, Request, Value, keys};
 
 use crate::bricks::{Volume, many};
@@ -112,4 +112,20 @@ async fn a_copy_that_has_missed_a_move_hides_no_name() {
     subvolumes[1] = Arc::new(StaleListing(Arc::clone(&subvolumes[1])));
     client.layer.reconfigure(subvolumes, client.layer.options());
     assert_eq!(client.list(dir).await.len(), 16);
+}
+
+#[tokio::test]
+async fn a_removed_file_that_is_still_open_does_not_stand_in_for_its_link_file() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(1);
+    let client = volume.client();
+    let (gfid, _open) = client.create(Gfid::ROOT, "old").await.unwrap();
+    client.unlink(Gfid::ROOT, "old").await.unwrap();
+    let xdata = Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)).with(keys::INTERNAL_FOP, Value::str("yes"));
+    let xdata = Some(xdata.with(keys::XATTR_DHT_LINKTO, linkto::value("v-client-1")));
+    let mode = 0o100_000 | linkto::MODE;
+    client.fop(Mknod { parent: Gfid::ROOT, dev: 0, mode, umask: 0, name: "new".into(), xdata }).await.unwrap();
+    assert!(volume.bricks[0].is_link_file("new"));
 }

@@ -1,6 +1,7 @@
 //! What the disk does with each request: the shape of a real brick's answers, and the checks that matter.
 
 use bytes::Bytes;
+use mortar_logic::distribute::linkto;
 use mortar_types::fop::{
     AckReply, ChangeReply, CopyReply, OpenReply, RchecksumReply, ReadReply, ReadlinkReply, SeekReply, SeekWhat,
     StatfsReply, WriteReply,
@@ -40,6 +41,11 @@ impl DiskState {
                 self.make(r.parent, &r.name, xdata, time, node)
             }
             Request::Mknod(r) => {
+                if let Some(gfid) = self.is_second_name(xdata)
+                    && [r.mode, self.tree.get(gfid)?.mode].iter().any(|mode| mode & 0o7777 == linkto::MODE)
+                {
+                    self.make_room(gfid);
+                }
                 if let Some(gfid) = self.is_second_name(xdata) {
                     return self.link(gfid, r.parent, &r.name, time);
                 }

@@ -153,7 +153,7 @@ impl NewFiles<'_> {
         let _entries = creation.parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
         if creation.is_internal() {
-            self.drop_parked_link_file(&creation)?;
+            self.drop_parked(&creation, kind | request.mode == S_IFREG | linkto::MODE)?;
         }
         if creation.is_internal()
             && let Some(stat) = self.link_living(&creation)?
@@ -186,10 +186,11 @@ impl NewFiles<'_> {
     }
 
     /// A link file may be kept for a while after its removal, on some copies only, and with the contents that a move has
-    /// left in it. It must not stand in for a new link file, or for a fifo or device that moves here.
-    fn drop_parked_link_file(&self, creation: &Creation<'_>) -> Result<()> {
+    /// left in it. It must not stand in for a new link file, or for a fifo or device that moves here. Neither must a
+    /// removed file stand in for a link file: clients would read it instead of the real one.
+    fn drop_parked(&self, creation: &Creation<'_>, is_link_file: bool) -> Result<()> {
         let (root, path) = (self.tree.root_fd(), unlinked_path(creation.gfid()));
-        if at::stat(root, &path).is_ok_and(|stat| stat.st_mode == S_IFREG | linkto::MODE) {
+        if at::stat(root, &path).is_ok_and(|stat| is_link_file || stat.st_mode == S_IFREG | linkto::MODE) {
             at::unlink(root, &path)?;
             creation.inode.forget();
             creation.inode.memory().parked = false;
