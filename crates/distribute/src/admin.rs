@@ -153,6 +153,7 @@ impl Admin {
         if !needs_fix(&view.layout, &members, &terms) {
             return Ok(false);
         }
+        heal::dress_new_roots(&root, &set, &view).await?;
         let parts = assign::fix(&view.layout, &members, &terms);
         let written = heal::write_parts(&root, &set, gfid, &parts.map(|_, part| Some(*part)), |_| true).await;
         self.memories.inodes.remove(&gfid);

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use mortar_logic::distribute::assign::{LayoutCandidate, LayoutTerms};
 use mortar_logic::distribute::hash::davies_meyer;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
+use mortar_logic::heal::metadata::is_healed_xattr;
 use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
-use mortar_types::{Context, Dict, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
 
 use crate::namespace::view::View;
 use crate::state::memory::{Location, Memories};
@@ -111,6 +112,16 @@ pub(crate) async fn heal_metadata(root: &Context, set: &Subvols, view: &View) ->
     done
 }
 
+/// Gives the root's xattrs to the subvolumes that have no range of it yet. Other directories get them when they are made.
+pub(crate) async fn dress_new_roots(root: &Context, set: &Subvols, view: &View) -> Outcome<()> {
+    let Some((keeper, _)) = view.keeper().filter(|_| view.gfid.is_root()) else { return Ok(()) };
+    let is_new = |id: SubvolId| id != keeper && view.layout.part(id).is_none_or(Part::is_empty);
+    if set.ids().any(is_new) && !copy_xattrs(root, set, view.gfid, keeper, is_new).await {
+        return Err(Errno::ENOTCONN.into());
+    }
+    Ok(())
+}
+
 /// Sets owner, mode and times on new copies of a directory. The times matter because callers see the latest of all
 /// copies.
 pub(crate) async fn copy_attributes(root: &Context, set: &Subvols, stat: &Iatt, to: impl Fn(SubvolId) -> bool + Copy) {
@@ -133,8 +144,8 @@ async fn settle_xattrs(root: &Context, set: &Subvols, gfid: Gfid, mds: SubvolId)
     set.get(mds).fop(root, setxattr).await.is_ok()
 }
 
-/// Makes the xattrs that the mds keeps the same at `to` as at `from`. This includes removing the ones that `from` no
-/// longer has.
+/// Gives `to` the xattrs that applications have set at `from`. Of those that the mds keeps, it also removes the ones
+/// that `from` no longer has.
 pub(crate) async fn copy_xattrs(
     root: &Context,
     set: &Subvols,
@@ -148,7 +159,7 @@ pub(crate) async fn copy_xattrs(
         .dict
         .iter()
         .flat_map(Dict::iter)
-        .filter(|(key, _)| is_kept_by_mds(key))
+        .filter(|(key, _)| is_kept_by_mds(key) || is_of_applications(key))
         .map(|(key, value)| (key.to_owned().into(), value.clone()))
         .collect();
     let xdata = internal_xdata().map(|xdata| xdata.with(keys::SYNC_BACKEND_XATTRS, Value::Int(1)));
@@ -225,4 +236,9 @@ pub(crate) fn is_kept_by_mds(key: &str) -> bool {
         || key == "security.selinux"
         || key == "trusted.glusterfs.selinux"
         || key.starts_with("trusted.glusterfs.quota.limit")
+}
+
+/// Whether a privileged xattr is an application's, such as Samba's `security.NTACL`, and not one of a brick or its disk.
+fn is_of_applications(key: &str) -> bool {
+    is_healed_xattr(key) && !key.starts_with("trusted.glusterfs.")
 }

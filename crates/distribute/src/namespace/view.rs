@@ -60,14 +60,17 @@ impl View {
         if mds.is_some() && !self.gfid.is_root() {
             return mds;
         }
-        // A copy that was just made has the latest ctime, but none of the attributes that count. A new root has no layout
-        // yet, and any other new directory has an empty part.
-        let laid = |id: SubvolId| match self.layout.part(id) {
-            Some(part) if part.is_empty() && !self.gfid.is_root() => 0,
-            None => 1,
-            Some(_) => 2,
+        // A copy that was just made has the latest ctime, but none of the attributes that count. It has an empty part, or as
+        // a root no layout yet. Neither has the root of a volume that has grown from one subvolume, which is the first.
+        let rank = |(id, reply): &(SubvolId, &LookupReply)| {
+            let laid = match self.layout.part(*id) {
+                Some(part) if !part.is_empty() => Some(2),
+                _ if self.gfid.is_root() => None,
+                Some(_) => Some(0),
+                None => Some(1),
+            };
+            (laid.map(|laid| (laid, reply.stat.ctime)), std::cmp::Reverse(*id))
         };
-        let rank = |(id, reply): &(SubvolId, &LookupReply)| (laid(*id), reply.stat.ctime, std::cmp::Reverse(*id));
         self.has().max_by_key(rank).map(|(id, reply)| (id, reply.stat))
     }
 
