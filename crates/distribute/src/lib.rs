@@ -35,6 +35,7 @@ mod state;
 mod steps;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -139,6 +140,12 @@ impl Distribute {
     /// The current options.
     pub fn options(&self) -> Options {
         self.members.set().options.clone()
+    }
+}
+
+impl Drop for Distribute {
+    fn drop(&mut self) {
+        self.members.is_retired.store(true, Ordering::Relaxed);
     }
 }
 

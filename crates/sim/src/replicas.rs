@@ -157,7 +157,11 @@ fn is_named(node: &Node) -> bool {
 }
 
 fn facts(node: &Node, with_data: bool) -> String {
-    let is_healed = |key: &str| !key.starts_with("trusted.afr.") && !key.starts_with("trusted.mortar.");
+    let is_healed = |key: &str| {
+        !["trusted.afr.", "trusted.mortar.", mortar_types::keys::XATTR_DHT_CRASHED]
+            .iter()
+            .any(|own| key.starts_with(own))
+    };
     let xattrs: BTreeMap<_, _> = node.xattrs.iter().filter(|(key, _)| is_healed(key)).collect();
     let entries: BTreeMap<_, _> =
         node.entries.iter().filter(|(name, _)| !name.starts_with(b".glusterfs-anonymous-inode-")).collect();

@@ -426,7 +426,7 @@ impl SetsPlay {
     async fn check_tree(&mut self) -> Result<(), String> {
         let client = self.client(ASKING);
         self.wait_for(std::slice::from_ref(&client.links)).await?;
-        // Lookups settle the directories on which the sets differ, and may rename them ("Moved trees").
+        // Lookups settle the directories on which the sets differ, and may rename them (ADR 31).
         for _ in 0..if self.may_be_uneven() { SETTLING_WALKS } else { 0 } {
             if walk(&*client.volume).await.is_ok_and(|seen| check::everything_is_found(&self.sides(), &seen).is_ok()) {
                 break;

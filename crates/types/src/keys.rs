@@ -282,6 +282,8 @@ pub const XATTR_AFR_PREFIX: &str = "trusted.afr.";
 pub const XATTR_AFR_DIRTY: &str = "trusted.afr.dirty";
 pub const XATTR_DHT: &str = "trusted.glusterfs.dht";
 pub const XATTR_DHT_MDS: &str = "trusted.glusterfs.dht.mds";
+/// On one copy of a directory: `mortar_logic::distribute::crashed`.
+pub const XATTR_DHT_CRASHED: &str = "trusted.glusterfs.dht.crashed";
 pub const XATTR_DHT_LINKTO: &str = "trusted.glusterfs.dht.linkto";
 /// On the base of a sharded file: the size of its pieces.
 pub const XATTR_SHARD_BLOCK_SIZE: &str = "trusted.glusterfs.shard.block-size";
@@ -369,6 +371,7 @@ const KNOWN: &[&str] = &[
     XATTR_AFR_DIRTY,
     XATTR_DHT,
     XATTR_DHT_MDS,
+    XATTR_DHT_CRASHED,
     XATTR_DHT_LINKTO,
     XATTR_SHARD_BLOCK_SIZE,
     XATTR_SHARD_FILE_SIZE,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::assign::{self, new_directory};
+use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Part};
 use mortar_logic::distribute::merge;
 use mortar_types::fop::{EntryReply, Lookup, LookupReply, Mkdir, Rename, RenameReply, Rmdir};
@@ -22,6 +23,7 @@ use crate::state::subvols::{Replies, Subvol, Subvols};
 use crate::steps::ask::{look_at, nameless};
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{guard, in_doubt, internal, internal_xdata, outdated, require_gfid};
+use crate::steps::sync::sync_everywhere;
 
 const ATTEMPTS_MAX: usize = 3;
 
@@ -109,6 +111,7 @@ impl DirectoryChanges {
                             generation,
                             read_at: Instant::now(),
                             mds: Some(hashed),
+                            crashed: Crashed::No,
                             place: Some((parent, name)),
                         };
                         self.memories.inodes.insert(gfid, Location::Dir(Arc::new(dir)));
@@ -308,6 +311,9 @@ impl DirectoryChanges {
                     .map_err(|failure| if failure.errno == Errno::EAGAIN { Errno::ESTALE.into() } else { failure })?
             }
         };
+        // A power cut that undid the rename on some subvolumes only would mix this tree with the next one of either name.
+        // The rename is done, so a failure is left to the application's own fsync.
+        drop(sync_everywhere(&internal(ctx), &set, new.0).await);
         drop(held);
         self.memories.names.remove(&old);
         self.memories.names.insert(new, Hint { gfid, cached: None });

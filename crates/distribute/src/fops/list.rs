@@ -7,10 +7,8 @@
 //! A listing is complete or ends with an error: `rsync --delete` and mail servers take a name that is not listed for one
 //! that was removed. A subvolume that does not answer is asked again in the second round, after the others. If it is
 //! still away, the listing fails there.
-//!
-//! A power cut may lose a directory on its hashed subvolume and leave it on others, with files that were synced there.
-//! The directory is then made again on the hashed subvolume before the listing ends. So is one that was made on a single
-//! subvolume before its parent's layout changed. Any other is the leftover of a removal, and stays hidden.
+
+mod repair;
 
 use std::sync::Arc;
 
@@ -21,7 +19,6 @@ use mortar_types::fop::{
 };
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
 
-use crate::fops::empty::has_files;
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
 use crate::state::fds::{Fds, OpenFd, Opened};
@@ -104,8 +101,7 @@ impl Listings {
             let id = SubvolId(leg % set.len());
             let is_second_round = leg >= set.len();
             if leg == set.len() && place == 0 {
-                self.bring_home(&open, &dir).await;
-                Box::pin(self.part_shared(ctx, &open, &dir)).await;
+                Box::pin(self.repair(&open, &dir)).await;
             }
             if is_second_round && place == 0 && !self.goes_again(&open, &dir, id) {
                 leg += 1;
@@ -195,40 +191,6 @@ impl Listings {
         let open = self.fds.get(ctx, gfid, opened.fd, true)?;
         self.fds.release(opened.fd);
         Ok(open.ok_or(Errno::EBADF)?)
-    }
-
-    /// Heals directories that were seen only outside their hashed subvolume. The second round lists them.
-    async fn bring_home(&self, open: &OpenFd, dir: &Arc<Dir>) {
-        let (missing, unlisted) = {
-            let mut listing = open.listing.lock();
-            (listing.take_missing(), listing.unlisted.clone())
-        };
-        let root = Context::internal(Context::default().pid);
-        for name in missing {
-            if dir.hashed(&name).is_none_or(|home| unlisted.contains(&home)) {
-                continue;
-            }
-            let lookup = Lookup { parent: dir.gfid, name, xdata: ask(None), ..nameless(Gfid::NULL) };
-            for (_, subvol) in dir.set.iter() {
-                // The usual cause of a failure is that a client has just removed the directory.
-                let Ok(found) = subvol.fop(&root, lookup.clone()).await else { continue };
-                let was_made_here = found.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::XATTR_DHT_MDS));
-                if found.stat.is_dir() && (was_made_here || has_files(&root, &dir.set, found.stat.gfid).await) {
-                    open.listing.lock().again |= self.lookups.find_everywhere(&root, &lookup, dir, None).await.is_ok();
-                    break;
-                }
-            }
-        }
-    }
-
-    /// Looks up the names that stood for two files. One of them may get another name, which the second round lists.
-    async fn part_shared(&self, ctx: &Context, open: &OpenFd, dir: &Arc<Dir>) {
-        let shared = std::mem::take(&mut open.listing.lock().shared);
-        for name in shared {
-            let lookup = Lookup { parent: dir.gfid, name, ..nameless(Gfid::NULL) };
-            let found = self.lookups.find_everywhere(&internal(ctx), &lookup, dir, None).await;
-            open.listing.lock().again |= found.is_ok();
-        }
     }
 
     /// Whether a subvolume is listed a second time: it did not answer, or files may have moved from a subvolume that was
@@ -412,7 +374,11 @@ fn shown(
             }
             continue;
         }
-        if linkto::target(&entry.stat, entry.xdata.as_ref()).is_some() {
+        let is_link = linkto::target(&entry.stat, entry.xdata.as_ref()).is_some();
+        if leg < dir.set.len() && !entry.stat.is_dir() && is_link == (dir.hashed(name) == Some(id)) {
+            listing.note_misplaced(name, is_link);
+        }
+        if is_link {
             continue;
         }
         if entry.stat.is_dir() && leg < dir.set.len() && !belongs(name) {

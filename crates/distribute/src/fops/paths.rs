@@ -10,16 +10,16 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use mortar_types::fop::{Fsyncdir, Lookup};
-use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::fop::Lookup;
+use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::namespace::lookup::Lookups;
 use crate::state::memory::{Location, Memory, Name};
-use crate::state::subvols::Subvol;
 use crate::steps::ask::{gfid_of, nameless};
-use crate::steps::own_requests::{internal, internal_xdata};
+use crate::steps::own_requests::internal;
+use crate::steps::sync::sync_directory;
 
 const SYNCED_AT_ONCE: usize = 16;
 /// File systems store a name by themselves within a minute. The rest is for servers that lose power before, and boot.
@@ -151,14 +151,6 @@ impl Paths {
             Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(true),
             synced => synced,
         }
-    }
-}
-
-async fn sync_directory(root: &Context, at: &Subvol, gfid: Gfid) -> Outcome<()> {
-    match at.fop(root, Fsyncdir { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: internal_xdata() }).await {
-        Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO) => Err(failure),
-        // The subvolume lacks the directory, or has GlusterFS's bricks, which sync no directory.
-        _ => Ok(()),
     }
 }
 

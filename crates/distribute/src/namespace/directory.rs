@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_client::path;
+use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::layout::Part;
 use mortar_logic::distribute::lookup::{Trust, asks_everywhere};
 use mortar_logic::heal::name::own_name;
@@ -125,7 +126,8 @@ impl Directories {
         view: &View,
     ) -> Arc<Dir> {
         let (gfid, layout, mds) = (view.gfid, view.layout.clone(), view.mds);
-        let dir = Arc::new(Dir { gfid, layout, set, generation, read_at, mds, place });
+        let crashed = view.has().map(|(_, reply)| Crashed::of(reply.xdata.as_ref())).max().unwrap_or_default();
+        let dir = Arc::new(Dir { gfid, layout, set, generation, read_at, mds, crashed, place });
         self.memories.inodes.insert(gfid, Location::Dir(Arc::clone(&dir)));
         dir
     }
@@ -214,10 +216,11 @@ fn trust(dir: &Dir, commit: Option<VolumeCommit>) -> Trust {
     let set = &dir.set;
     // A piece that is not found reads as zeros and is made a second time, so it must not depend on a link file.
     let has_pieces = dir.gfid == mortar_logic::shard::PIECES;
+    let is_doubted = has_pieces || dir.crashed != Crashed::No;
     Trust {
         subvolumes: set.len(),
-        optimize: set.options.lookup_optimize && !has_pieces,
-        unhashed: set.options.lookup_unhashed || has_pieces,
+        optimize: set.options.lookup_optimize && !is_doubted,
+        unhashed: set.options.lookup_unhashed || is_doubted,
         layout_commit: dir.layout.commit_hash(),
         // A volume that was never rebalanced has no commit hash. That counts as 0, which its directories have, too.
         volume_commit: commit.and_then(|commit| commit.hash).unwrap_or(0),

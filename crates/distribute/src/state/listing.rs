@@ -30,6 +30,10 @@ pub(crate) struct Listing {
     order: Vec<(u64, u64)>,
     /// Directories that were seen on another subvolume, and not yet on their hashed one.
     awaited: HashMap<u64, Bytes>,
+    /// Files outside their hashed subvolume, until their link files are seen. `None`: the link file has been seen.
+    unlinked: HashMap<u64, Option<Bytes>>,
+    /// The listing began with the first name, and has had room for all that it had to remember.
+    pub(crate) is_whole: bool,
     /// The last offset of the leg that has just ended, and the number of the next leg.
     pub(crate) ended: Option<(u64, usize)>,
     /// There is a second round for all subvolumes: files may be moving.
@@ -46,7 +50,23 @@ impl Listing {
     }
 
     pub(crate) fn restart(&mut self) {
-        *self = Self::default();
+        *self = Self { is_whole: true, ..Self::default() };
+    }
+
+    /// Notes a file outside its hashed subvolume, or a link file there.
+    pub(crate) fn note_misplaced(&mut self, name: &Bytes, is_link: bool) {
+        if self.unlinked.len() >= SEEN_MAX {
+            self.is_whole = false;
+        } else if is_link {
+            self.unlinked.insert(hash_of(name), None);
+        } else {
+            self.unlinked.entry(hash_of(name)).or_insert_with(|| Some(Bytes::copy_from_slice(name)));
+        }
+    }
+
+    /// The files for which no link file was seen, in a fixed order.
+    pub(crate) fn take_unlinked(&mut self) -> BTreeSet<Bytes> {
+        std::mem::take(&mut self.unlinked).into_values().flatten().filter(|_| self.is_whole).collect()
     }
 
     /// Notes a directory that was seen outside its hashed subvolume, which is expected to list it.
@@ -60,6 +80,7 @@ impl Listing {
     /// Directories that were not listed although some subvolume has them.
     pub(crate) fn take_missing(&mut self) -> Vec<Bytes> {
         let awaited = std::mem::take(&mut self.awaited);
+        self.is_whole &= awaited.len() < AWAITED_MAX && self.seen.len() < SEEN_MAX;
         if self.seen.len() >= SEEN_MAX {
             return Vec::new();
         }

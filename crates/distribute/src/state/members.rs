@@ -1,6 +1,6 @@
 //! The layer's current subvolumes, and the upcalls that it sends when they go up or down.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -24,6 +24,8 @@ pub(crate) struct Members {
     set: ArcSwap<Subvols>,
     /// Increases when cached layouts become stale: the set of subvolumes changed, or a subvolume came back.
     generation: AtomicU64,
+    /// The layer is gone, and only its background tasks are left.
+    pub(crate) is_retired: AtomicBool,
     /// The only subvolume, if there was only one at first: its fds were handed through.
     pub(crate) only: OnceLock<Arc<Subvol>>,
 }
@@ -36,7 +38,12 @@ impl Members {
         {
             let _ = only.set(Arc::clone(one));
         }
-        Self { set: ArcSwap::from_pointee(set), generation: AtomicU64::new(1), only }
+        Self {
+            set: ArcSwap::from_pointee(set),
+            generation: AtomicU64::new(1),
+            is_retired: AtomicBool::new(false),
+            only,
+        }
     }
 
     pub(crate) fn replace(&self, set: Subvols) {

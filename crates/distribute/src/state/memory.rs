@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::layout::{Layout, Part};
 use mortar_logic::recent::RecentMap;
 use mortar_types::fop::LookupReply;
@@ -37,6 +38,7 @@ pub(crate) struct Dir {
     pub(crate) read_at: Instant,
     /// The metadata subvolume: its copy of the directory's owner, mode and user xattrs is authoritative.
     pub(crate) mds: Option<SubvolId>,
+    pub(crate) crashed: Crashed,
     /// Parent and name, when it was looked up by them.
     pub(crate) place: Option<(Gfid, Bytes)>,
 }

@@ -21,6 +21,7 @@ pub(crate) fn ask(xdata: Option<Dict>) -> Option<Dict> {
     xdata.set(replaced::XATTR, Value::Uint(1024));
     xdata.set(keys::XATTR_DHT, Value::Uint(16));
     xdata.set(keys::XATTR_DHT_MDS, Value::Uint(4));
+    xdata.set(keys::XATTR_DHT_CRASHED, Value::Uint(1));
     xdata.set(keys::OPEN_FD_COUNT, Value::Uint(4));
     xdata.set(keys::XATTR_ACL_ACCESS, Value::Uint(4096));
     xdata.set(keys::XATTR_ACL_DEFAULT, Value::Uint(4096));

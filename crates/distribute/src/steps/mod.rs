@@ -6,3 +6,4 @@ pub(crate) mod links;
 pub(crate) mod lock;
 pub(crate) mod own_requests;
 pub(crate) mod replaced;
+pub(crate) mod sync;

@@ -377,3 +377,27 @@ async fn a_fifo_that_is_removed_by_an_old_layout_does_not_stay_at_the_target_of_
     client.unlink(parent, "f").await.unwrap();
     assert_eq!(volume.where_is("d/f"), (vec![], vec![]));
 }
+
+#[tokio::test]
+async fn new_subvolumes_get_the_modes_and_xattrs_of_the_root_and_of_other_directories() {
+    if !can_run() {
+        return;
+    }
+    let xattrs = ["user.a", "trusted.overlay.opaque", "security.NTACL"];
+    let mut volume = Volume::new(1);
+    let client = volume.client();
+    for dir in [ROOT, client.mkdir(ROOT, "d").await.unwrap()] {
+        client.chmod(dir, 0o770).await.unwrap();
+        for key in xattrs {
+            client.setxattr(dir, key, "y").await.unwrap();
+        }
+    }
+    for at in 1..3 {
+        volume.bricks.push(Brick::new(at));
+        volume.client().lookup(ROOT, "d").await.unwrap();
+        for (brick, path) in volume.bricks.iter().flat_map(|brick| [(brick, ""), (brick, "d")]) {
+            assert_eq!(brick.mode(path), Some(0o770), "/{path}");
+            assert_eq!(xattrs.map(|key| brick.xattr(path, key).is_some()), [true; 3], "/{path}");
+        }
+    }
+}

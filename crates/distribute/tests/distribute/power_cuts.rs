@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use mortar_types::fop::{Fsync, Fsyncdir, Mkdir, Mknod, Opendir, Rename, Unlink};
+use mortar_logic::distribute::crashed::Crashed;
+use mortar_types::fop::{Fsync, Fsyncdir, Mkdir, Mknod, Opendir, Rename, Setxattr, Unlink};
 use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Value, keys};
 
 use crate::bricks::{Client, Volume, many};
@@ -160,4 +161,35 @@ async fn the_sync_of_a_directory_fails_if_a_removed_file_has_come_back_and_moved
     client.fop(sync.clone()).await.unwrap();
     on(&client, 1, file("b", Gfid::random())).await;
     assert_eq!(client.fop(sync).await.unwrap_err().errno, Errno::EIO);
+}
+
+#[tokio::test]
+async fn after_a_crash_files_are_found_without_link_files_until_a_listing_has_made_those() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let parent = client.mkdir(ROOT, "d").await.unwrap();
+    let [name, _] = homes(&volume, &client, parent, "d/").await;
+    on(&client, 1, Mknod { parent, ..file(&name, Gfid::random()) }).await;
+    assert_eq!(volume.client().lookup(parent, &name).await.unwrap_err().errno, Errno::ENOENT);
+    on(&client, 1, Setxattr { gfid: parent, flags: 0, dict: Crashed::Healed.added_to(None), xdata: None }).await;
+    volume.client().lookup(parent, &name).await.unwrap();
+    on(&client, 0, Unlink { parent, name: name.clone().into(), flags: 0, xdata: None }).await;
+    volume.client().list(parent).await;
+    assert_eq!(volume.bricks[1].xattr("d", keys::XATTR_DHT_CRASHED), Some(vec![0]));
+    volume.client().lookup(parent, &name).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_renamed_directory_is_synced_on_all_subvolumes() {
+    if !can_run() {
+        return;
+    }
+    let volume = Volume::new(2);
+    let client = volume.client();
+    client.mkdir(ROOT, "a").await.unwrap();
+    client.rename((ROOT, "a"), (ROOT, "b")).await.unwrap();
+    assert!(client.logs().iter().all(|log| log.contains(&"FSYNCDIR")));
 }

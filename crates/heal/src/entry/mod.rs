@@ -17,11 +17,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use mortar_logic::distribute::crashed::Crashed;
+use mortar_logic::distribute::layout::Part;
 use mortar_logic::heal::Matrix;
 use mortar_logic::heal::entry::{EntryDecision, decide, needs_full_crawl};
 use mortar_logic::heal::name::Conflict;
 use mortar_logic::replicate::changelog::Slot;
-use mortar_types::{ChildSet, Dict, FileType, Gfid, SubvolId, Value, keys};
+use mortar_types::fop::Setxattr;
+use mortar_types::{ChildSet, Dict, Errno, FileType, Gfid, SubvolId, Value, keys};
 
 use crate::entry::batch::{SiblingInodes, find_all};
 use crate::entry::name::{Decided, NameHeal};
@@ -228,12 +231,28 @@ impl<'a> EntryHeal<'a> {
         if follows_crash {
             direction = merge_if_clean(direction, self.session.there);
         }
+        if crawl.dirty_max() != 0 {
+            self.record_crash(&looks).await?;
+        }
         let begun = EntryStart { direction, entry, crawl, all_names, follows_crash };
         if begun.direction == EntryDecision::Clean && scope == Scope::Changed {
             self.take_back(&begun, self.session.there, ChildSet::NONE).await?;
             return Ok(None);
         }
         Ok(Some(begun))
+    }
+
+    /// Leaves a record that outlasts the dirty mark, if some names of the directory belong to other replica sets.
+    async fn record_crash(&self, looks: &CopyStates) -> Result<(), Error> {
+        let part = |child| Part::decode(looks.get(child)?.xattrs.get_bytes(keys::XATTR_DHT)?);
+        if self.session.there.iter().filter_map(part).all(|part| part.contains(0) && part.contains(u32::MAX)) {
+            return Ok(());
+        }
+        let (gfid, dict) = (self.dir, Crashed::Healed.added_to(None));
+        let record = |_| Setxattr { gfid, flags: 0, dict: dict.clone(), xdata: Some(delete::internal()) };
+        let mut errors = self.session.failures(self.session.there, record).await.into_iter().map(|(_, error)| error);
+        // A directory without room for another xattr must still be healed.
+        errors.find(|error| !matches!(error, Error::Fop { errno: Errno::ENOSPC, .. })).map_or(Ok(()), Err)
     }
 
     fn direction(&self, looks: &CopyStates) -> Result<EntryDecision, Error> {

@@ -12,6 +12,7 @@
 //! * [`offset`]: one number for a subvolume and a place in its listing.
 
 pub mod assign;
+pub mod crashed;
 pub mod hash;
 pub mod layout;
 pub mod linkto;

@@ -63,8 +63,9 @@ impl Attributes {
 /// host.
 pub fn is_healed_xattr(name: &str) -> bool {
     const NAMESPACES: [&str; 4] = ["user.", "trusted.", "security.", "system.posix_acl_"];
-    const OWN: [&str; 9] = [
+    const OWN: [&str; 10] = [
         "trusted.afr.",
+        keys::XATTR_DHT_CRASHED,
         "trusted.gfid",
         "trusted.pgfid.",
         "trusted.ec.",

@@ -113,8 +113,11 @@ fn latest(reports: &SubvolMap<Option<InodeReport>>) -> ChildSet {
 
 /// Those of `unaccused` that took part in every change of names in which any of them did. A change raises its mark first
 /// and accuses the copies that missed it last. If its client is lost in between, only the marks show which copies know of
-/// it.
+/// it. After a crash of all, they only show how far each disk has gone back, and the heal keeps the names of all.
 pub fn most_marked(dirty: &SubvolMap<Option<Changelog>>, unaccused: ChildSet) -> ChildSet {
+    if unaccused.iter().all(|child| dirty[child].is_some_and(|dirty| dirty.get(Slot::Data) != 0)) {
+        return unaccused;
+    }
     let marks = |child| dirty[child].map(|dirty| dirty.get(Slot::Entry));
     let most = unaccused.iter().filter_map(marks).max();
     unaccused.filter(|child| marks(child) == most)

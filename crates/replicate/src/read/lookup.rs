@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_client::unbroken::Unbroken;
+use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::linkto;
+use mortar_logic::replicate::changelog::Slot;
 use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{
@@ -328,7 +330,11 @@ impl Lookups {
         let postparent = parent_readable
             .and_then(|readable| self.reader.choose(readable, request.parent, ctx, FileType::Directory))
             .and_then(|id| replies[id].as_ref()?.as_ref().ok().map(|reply| reply.postparent));
+        let crashed = if kind == FileType::Directory { self.crashed(request, replies) } else { Crashed::No };
         let mut reply = replies[from].take().unwrap_or(Err(Errno::EIO.into()))?;
+        if crashed != Crashed::No {
+            reply.xdata = crashed.added_to(reply.xdata);
+        }
         // Only record growth. A smaller size may be older than `told`, which could be read only after the replies had
         // given the gfid.
         if kind == FileType::Regular && reply.stat.size > told {
@@ -342,6 +348,17 @@ impl Lookups {
         }
         strip_counters(&mut reply.xdata);
         Ok(reply.into())
+    }
+
+    /// What any copy of a directory knows of a crash, if the request asks for that.
+    fn crashed(&self, request: &Lookup, replies: &LookupReplies) -> Crashed {
+        let is_asked = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::XATTR_DHT_CRASHED));
+        let of_copy = |xdata| match self.copies.changelogs.keys.parse(xdata).dirty.get(Slot::Data) {
+            0 => Crashed::of(xdata),
+            _ => Crashed::Unhealed,
+        };
+        let copies = replies.iter().filter(|_| is_asked).filter_map(|(_, reply)| reply.as_ref()?.as_ref().ok());
+        copies.map(|reply| of_copy(reply.xdata.as_ref())).max().unwrap_or_default()
     }
 
     /// Whether the first copy alone shows that a name is absent. Tried for a name that is probably about to be created

@@ -163,7 +163,14 @@ impl RuleProcess {
     }
 
     pub(super) async fn write(&self, (gfid, fd): OpenFd, offset: u64, data: Bytes) -> Result<(), Errno> {
-        self.call(Write { gfid, fd, offset, flags: 0, data, xdata: None }, self.lost_file()).await.map(drop)
+        let length = data.len();
+        match self.call(Write { gfid, fd, offset, flags: 0, data, xdata: None }, self.lost_file()).await? {
+            // A sharded file had no room for a later piece.
+            Reply::WriteReply(reply) if (reply.written as usize) < length && self.all.setup.faults.is_any() => {
+                Err(Errno::ENOSPC)
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn read(&self, (gfid, fd): OpenFd) -> Result<Bytes, Errno> {

@@ -17,16 +17,22 @@ const PAUSE_MS_MAX: u64 = 200;
 #[derive(Clone)]
 pub(super) struct SyncedPath {
     names: Vec<Bytes>,
+    /// The new name of a later rename that is not synced. The file is found by one of the two.
+    renamed: Option<Bytes>,
     gfid: Gfid,
     number: u64,
 }
 
 impl SyncedPath {
     pub(super) async fn check(&self, volume: &dyn Fops) -> Result<(), String> {
-        let (Self { names, gfid, number }, mut found) = (self, Gfid::ROOT);
+        let (Self { names, renamed, gfid, number }, mut found) = (self, Gfid::ROOT);
         for name in names {
             let lost = |errno| format!("lost: {names:?} ({gfid}) at {found}/{name:?}: {errno}");
-            found = walk::look_up(volume, found, name).await.map_err(lost)?.gfid;
+            let mut next = walk::look_up(volume, found, name).await;
+            if let (Err(Errno::ENOENT), Some(renamed)) = (next, renamed) {
+                next = walk::look_up(volume, found, renamed).await;
+            }
+            found = next.map_err(lost)?.gfid;
         }
         let is_whole = found == *gfid && walk::read(volume, found).await == Ok(contents(*number));
         if is_whole { Ok(()) } else { Err(format!("not whole: {names:?} ({gfid})")) }
@@ -34,7 +40,7 @@ impl SyncedPath {
 }
 
 impl RuleProcess {
-    /// Writes a file below up to two new directories, may rename or link it, and syncs it.
+    /// Writes a file below up to two new directories, may rename or link it, syncs it, and may rename it again.
     pub(super) async fn spool(&mut self) -> Result<(), Errno> {
         let (mut parent, mut names) = (Gfid::ROOT, Vec::new());
         for _ in 0..self.rng.below(3) {
@@ -48,8 +54,14 @@ impl RuleProcess {
         let file = self.create_open(parent, draft.clone(), self.lost_file()).await?;
         let named = self.fill_and_sync(file, (parent, draft), number).await;
         self.close(file).await;
-        let path = |name| SyncedPath { names: [&names[..], &[name]].concat(), gfid: file.0, number };
-        self.all.ledger.lock().paths.extend(named?.into_iter().map(path));
+        for name in named? {
+            let renamed = if self.rng.chance(50) { Some(self.next_name().await) } else { None };
+            let names = names.iter().chain([&name]).cloned().collect();
+            self.all.ledger.lock().paths.push(SyncedPath { names, renamed: renamed.clone(), gfid: file.0, number });
+            if let Some(renamed) = renamed {
+                self.rename(file.0, (parent, name), (parent, renamed), &[]).await?;
+            }
+        }
         Ok(())
     }
 

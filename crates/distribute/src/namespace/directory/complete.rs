@@ -1,6 +1,7 @@
 //! Makes directories where they are missing, and completes their layouts.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mortar_logic::distribute::assign;
@@ -212,6 +213,11 @@ impl Directories {
                 _ => Box::pin(self.make_missing(root, set, (*parent, name), gfid, Heals::Nothing)).await,
             };
         }
+        // The model may lie on a subvolume that has left the volume, and has missed the directory's removal.
+        if self.members.is_retired.load(Ordering::Relaxed) {
+            cov_mark::hit!(replaced_layer_makes_no_directory);
+            return Ok(None);
+        }
         let Some((keeper, _)) = view.keeper() else { return Ok(None) };
         let stat = view.answer()?.stat;
         // A heal must be invisible to applications, so its requests carry no time.
@@ -258,6 +264,7 @@ impl Directories {
         if !found.is_certain() {
             return Ok(Some(view));
         }
+        heal::dress_new_roots(root, set, &view).await?;
         let parts: SubvolMap<Option<Part>> = if was_only_on_first(root, set, &view).await? {
             cov_mark::hit!(root_stays_on_the_first_subvolume);
             let (whole, empty) = (Part::new(COMMIT_INVALID, 0, u32::MAX), Part::empty(COMMIT_INVALID));

@@ -9,6 +9,7 @@ use super::NameChanges;
 use crate::locks::gate::{Name, Pass};
 use crate::locks::kept::OwnLock;
 use crate::read::hints::Hint;
+use crate::read::lookup::typed;
 
 /// How often a move is planned at most while other clients keep replacing the directory under its new name.
 const PLANS_MAX: u32 = 8;
@@ -98,7 +99,12 @@ impl NameChanges {
             Request::Lookup(r) => one(r.parent, &r.name, None),
             Request::Unlink(r) => one(r.parent, &r.name, None),
             Request::Rmdir(r) => {
-                let victim = self.resolve(ctx, r.parent, &r.name).await?;
+                let victim = match self.resolve(ctx, r.parent, &r.name).await? {
+                    None if self.children.lost_power_lately() => {
+                        Box::pin(self.resolve_on_any(ctx, r.parent, &r.name)).await
+                    }
+                    found => found,
+                };
                 Plan { victims: directory(victim), ..one(r.parent, &r.name, None) }
             }
             Request::Rename(r) => {
@@ -116,6 +122,16 @@ impl NameChanges {
             }
             _ => return Err(Errno::EINVAL.into()),
         })
+    }
+
+    /// What a name leads to on some copy. After a power cut, a heal may yet give it to a good copy that lacks it.
+    async fn resolve_on_any(&self, ctx: &Context, parent: Gfid, name: &Bytes) -> Option<Hint> {
+        let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+        let replies =
+            typed(self.children.broadcast(&Context::internal(ctx.pid), self.children.up(), &lookup.into()).await);
+        let found = replies.iter().find_map(|(_, reply)| Hint::of(&reply.as_ref()?.as_ref().ok()?.stat))?;
+        cov_mark::hit!(victim_is_on_another_copy_only);
+        Some(found)
     }
 
     /// What a name leads to now. `None` when there is no such name.
