@@ -211,9 +211,11 @@ pub const WRITTEN_AT: &str = "mortar.written-at";
 /// On changes of attributes, within a client only: the caller has the lock that replicate takes for them, on every brick.
 pub const HAS_LOCK: &str = "mortar.has-lock";
 
-/// On UNLINK by our own healers: EBUSY instead of removing the last name of an inode, which may hold the only good copy of
+/// On UNLINK: EBUSY instead of removing the last name of an inode, which may hold the only good copy of
 /// its content. A brick that does not know the key removes it.
 pub const KEEP_LAST_NAME: &str = "mortar.keep-last-name";
+/// On UNLINK: EBUSY unless the name leads to this gfid. A brick that does not know the key removes the name.
+pub const ONLY_INODE: &str = "mortar.only-inode";
 
 /// In SETVOLUME: the client answers an empty recall even without promises, and work that has lost its locks with a
 /// connection does not go on over the next one.

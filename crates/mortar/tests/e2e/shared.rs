@@ -3,6 +3,7 @@
 mod apart;
 mod at_once;
 mod lock_files;
+mod moves;
 mod names;
 mod open_files;
 mod turns;
@@ -55,7 +56,10 @@ fn two_hosts_in_turn_see_what_one_machine_would_show() {
     }
     cluster::must(mounted_twice().and_then(|(lab, mounts)| {
         turns(&mounts, 1..4)?;
-        both_move_a_directory(&mounts)?;
+        moves::both_move_a_directory(&mounts)?;
+        moves::a_moved_name_is_recalled(&mounts)?;
+        moves::one_mv_wins(&mounts)?;
+        open_files::fchmod_keeps_no_old_pages(&mounts)?;
         open_files::outlive_their_names(&mounts)?;
         open_files::a_rotated_log_is_read_on(&mounts)?;
         lock_files::wake_their_waiters(&mounts)?;
@@ -76,18 +80,6 @@ fn two_hosts_at_the_same_moment_keep_every_rule() {
         let dies = || signal_brick(lab.host("gfs2"), Signal::KILL);
         at_once::hold(&lab, "dies", &at_once::RULES_WITH_FAULTS, dies)
     }));
-}
-
-/// Each host moves a directory that its kernel still knows under another parent.
-fn both_move_a_directory(mounts: &[PathBuf; 2]) -> Result<()> {
-    let path = |turn: usize| format!("moves/{}/{turn}", turn % 3);
-    for made in ["moves/1", "moves/2", &path(0)] {
-        std::fs::create_dir_all(mounts[0].join(made))?;
-    }
-    for (turn, mount) in mounts.iter().cycle().take(12).enumerate() {
-        std::fs::rename(mount.join(path(turn)), mount.join(path(turn + 1)))?;
-    }
-    Ok(())
 }
 
 /// Runs each program on both hosts concurrently, and checks that none of its updates is lost.

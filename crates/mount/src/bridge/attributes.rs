@@ -74,6 +74,11 @@ pub(super) async fn setattr(
     let Inode { node, gfid, known } = inode;
     let file = if change.valid & fattr::FH != 0 { known.handles.file(change.fh) } else { None };
     let fd = file.map(|file| file.fd);
+    // The kernel drops the pages itself when the size changes.
+    if known.nodes.with_size(node, |size| change.valid & fattr::SIZE == 0 || size.bytes() == change.size) == Some(true)
+    {
+        pages.drop_unpromised(inode).await;
+    }
     let (mut stat, asked) = (None, Instant::now());
     if change.valid & fattr::SIZE != 0 {
         let mut post = truncate(call, inode, fd, change.size).await?;

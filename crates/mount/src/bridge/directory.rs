@@ -58,7 +58,14 @@ fn listing_flags(nodes: &NodeTable, node: NodeId, promised: Duration) -> u32 {
 
 /// The volume's fd of an open directory. Sends the OPENDIR now if it was deferred.
 async fn dir_fd(call: Call<'_>, dir: &DirHandle) -> Result<Fd> {
-    let open = || async { Ok(call.ask(Opendir { gfid: dir.gfid, xdata: None }).await?.fd) };
+    let request = || Opendir { gfid: dir.gfid, xdata: None };
+    let open = || async {
+        match call.ask(request()).await {
+            // The rights were checked at the open. The mode or the caller has changed since.
+            Err(Errno::EACCES) => Ok(call.asked_by(&Context::internal(call.ctx.pid)).ask(request()).await?.fd),
+            opened => Ok(opened?.fd),
+        }
+    };
     dir.fd.get_or_try_init(open).await.copied()
 }
 

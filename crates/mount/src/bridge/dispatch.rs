@@ -113,7 +113,11 @@ impl Bridge {
             Operation::Fsyncdir { fh, datasync } => directory::fsyncdir(call, &*known.dir(fh)?, datasync).await,
             Operation::Setxattr { flags, kill_sgid, name, value } => {
                 xattrs()?.set(flags, &name, value).await?;
-                if kill_sgid { set_id::clear_group(call, inode?).await } else { Ok(Response::empty()) }
+                if kill_sgid && name != mortar_types::keys::XATTR_ACL_DEFAULT {
+                    set_id::clear_group(call, inode?).await
+                } else {
+                    Ok(Response::empty())
+                }
             }
             Operation::Getxattr { size, name } => xattrs()?.get(&name, size).await,
             Operation::Listxattr { size } => xattrs()?.list(size).await,

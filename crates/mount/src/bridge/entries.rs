@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Rmdir, Symlink, Unlink};
-use mortar_types::{Dict, Errno, Gfid, Iatt, keys};
+use mortar_types::{Dict, Errno, Gfid, Iatt, Value, keys};
 
 use super::inodes::Inode;
 use super::response::{Response, Result};
@@ -152,17 +152,37 @@ impl NameOperations<'_> {
         Ok(())
     }
 
-    /// Implements RENAME_NOREPLACE. A file gets its new name by LINK, which fails if that name exists, and then loses
-    /// the old one; a crash in between leaves both names, and no data is lost. A directory is renamed over an empty one
-    /// that MKDIR has just made.
+    /// Gives a file its new name by LINK, which fails if that name exists, and then takes the old one. A crash in between
+    /// leaves both names, and no data is lost.
+    async fn relink(self, gfid: Gfid, name: Bytes, (new_parent, new_name): (Gfid, Bytes)) -> Result<()> {
+        let (parent, call, only) = (self.parent.gfid, self.call, Dict::new().with(keys::ONLY_INODE, Value::Gfid(gfid)));
+        call.ask(Link { gfid, new_parent, new_name: new_name.clone(), xdata: None }).await?;
+        let refusal = match call.ask(Unlink { parent, name, flags: 0, xdata: Some(only.clone()) }).await {
+            Ok(reply) => {
+                self.learn(parent, &reply.post, reply.xdata.as_ref());
+                return Ok(());
+            }
+            // The name has another file by now. After ESTALE the kernel tries again with that one.
+            Err(Errno::EBUSY) => Errno::ESTALE,
+            Err(errno @ (Errno::ENOENT | Errno::EACCES | Errno::EPERM)) => errno,
+            Err(errno) => return Err(errno),
+        };
+        let xdata = Some(only.with(keys::KEEP_LAST_NAME, Value::Int(1)));
+        match call.ask(Unlink { parent: new_parent, name: new_name, flags: 0, xdata }).await {
+            // No other host has moved the file, so this rename counts as having come first.
+            Err(Errno::EBUSY) => Ok(()),
+            Ok(_) => Err(refusal),
+            Err(errno) => Err(errno),
+        }
+    }
+
+    /// Implements RENAME_NOREPLACE. A directory is renamed over an empty one that MKDIR has just made.
     async fn rename_aside(self, name: Bytes, new: (Gfid, Bytes)) -> Result<()> {
         let (parent, call) = (self.parent.gfid, self.call);
         let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
         let stat = call.ask(lookup).await?.stat;
         if !stat.is_dir() {
-            call.ask(Link { gfid: stat.gfid, new_parent: new.0, new_name: new.1, xdata: None }).await?;
-            self.unlink(name).await?;
-            return Ok(());
+            return self.relink(stat.gfid, name, new).await;
         }
         let xdata = self.parent.known.fresh_gfid();
         call.ask(Mkdir { parent: new.0, mode: 0o700, umask: 0, name: new.1.clone(), xdata }).await?;

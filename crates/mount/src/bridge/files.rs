@@ -72,6 +72,9 @@ pub(super) async fn write(
     // Pages of a mapping belong at their offsets, and so do writes after fcntl(2) has taken O_APPEND away.
     let fd = if file.is_at_end && flags & O_APPEND == 0 { Fd::ANONYMOUS } else { file.fd };
     let request = Write { gfid: file.gfid, fd, offset, flags: sync_flags(direct_io, file, flags), data, xdata: None };
+    if flags & O_DIRECT == 0 && !file.appends {
+        nodes.keeps_written(file.node);
+    }
     let written = call.ask(request).await;
     // Drop cached pages before the new size is recorded, and also after a failure: a part may have been written.
     if flags & O_DIRECT != 0 {

@@ -86,6 +86,14 @@ impl Pages {
         }
     }
 
+    /// Drops the pages that may have missed a change, because the bricks' promise to recall them has ended. The kernel would
+    /// notice that by the file's time, but takes the time in the answer to a SETATTR without comparing it.
+    pub(super) async fn drop_unpromised(&self, Inode { node, known, .. }: Inode<'_>) {
+        if known.nodes.drops_pages_older_than(node, known.trust.now().promised / 2) {
+            self.drop_pages(node, 0..u64::MAX, DIRECT_TIMEOUT).await;
+        }
+    }
+
     /// Drops the cached pages from `offset` on after an append. Its data is at `offset` or, if other writers append as
     /// well, later in the file.
     pub(super) async fn drop_appended(&self, nodes: &NodeTable, node: NodeId, offset: u64) {

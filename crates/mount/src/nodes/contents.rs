@@ -3,7 +3,7 @@
 //! The last page of a file is filled with zeros after the end. So the kernel must drop its pages before it gets another
 //! size.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mortar_types::Iatt;
 
@@ -45,8 +45,21 @@ impl NodeTable {
     /// Records that the kernel is caching pages of the node, or its listing.
     pub(crate) fn cached(&self, id: NodeId) {
         if let Some(node) = self.table.lock().node(id) {
-            (node.cached, node.was_read) = (true, true);
+            node.cached.get_or_insert_with(Instant::now);
+            node.was_read = true;
         }
+    }
+
+    /// Records that the kernel keeps the pages of a write.
+    pub(crate) fn keeps_written(&self, id: NodeId) {
+        if let Some(node) = self.table.lock().node(id) {
+            node.cached.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// As [`Self::drops_pages`], but only if some page may be older than `age`.
+    pub(crate) fn drops_pages_older_than(&self, id: NodeId, age: Duration) -> bool {
+        self.table.lock().node(id).is_some_and(|node| node.cached.take_if(|since| since.elapsed() >= age).is_some())
     }
 
     /// Whether the kernel has ever read pages of the node. It may still have those that it is about to drop.
@@ -57,6 +70,6 @@ impl NodeTable {
     /// Records that the node's pages are about to be dropped, and returns whether the kernel may have any. Dropping
     /// them waits for pages that are being read.
     pub(crate) fn drops_pages(&self, id: NodeId) -> bool {
-        self.table.lock().node(id).is_some_and(|node| std::mem::take(&mut node.cached))
+        self.table.lock().node(id).is_some_and(|node| node.cached.take().is_some())
     }
 }

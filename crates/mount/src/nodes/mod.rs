@@ -83,8 +83,8 @@ struct Node {
     shared: Option<Instant>,
     /// Handles of open files on this node, for operations that come without one after the last name is gone.
     open: Vec<HandleId>,
-    /// Whether the kernel has read pages since they were last invalidated.
-    cached: bool,
+    /// When the kernel first read or wrote pages, since they were last invalidated.
+    cached: Option<Instant>,
     /// Whether the kernel has ever read pages of the node.
     was_read: bool,
 }
@@ -104,7 +104,7 @@ impl Node {
             recalls: 0,
             shared: None,
             open: Vec::new(),
-            cached: false,
+            cached: None,
             was_read: false,
         }
     }

@@ -113,6 +113,7 @@ impl Forecast {
         match request {
             Request::Create(r) => self.create(ctx, r, time, now),
             Request::Mkdir(r) => self.mkdir(ctx, r, time, now),
+            Request::Unlink(r) if r.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::KEEP_LAST_NAME)) => None,
             Request::Unlink(r) => self.unlink(ctx, r, time, now),
             Request::Rmdir(r) => self.rmdir(ctx, r, time, now),
             Request::Rename(r) => self.rename(ctx, r, time, now),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use mortar_sys::{Loc, Result, at, xattr};
 use mortar_types::fop::{ChangeReply, Rmdir, Unlink};
 use mortar_types::keys::{
-    GET_FILE_BLOCK_COUNT, GET_LINK_COUNT, IATT_IN_XATTR, KEEP_LAST_NAME, REQUEST_LINK_COUNT, RESPONSE_LINK_COUNT,
-    XATTR_DHT_LINKTO,
+    GET_FILE_BLOCK_COUNT, GET_LINK_COUNT, IATT_IN_XATTR, KEEP_LAST_NAME, ONLY_INODE, REQUEST_LINK_COUNT,
+    RESPONSE_LINK_COUNT, XATTR_DHT_LINKTO,
 };
 use mortar_types::{Context, Dict, EntryName, Errno, Gfid, Outcome, Value};
 use rustix::fs::Stat;
@@ -91,6 +91,11 @@ impl Removals<'_> {
         if asked(DONT_UNLINK_FOR_OPEN_FD)
             && let Some(gfid) = gfid_of(parent.at(name))?
             && self.tree.inodes.get(gfid).open_fds() > 0
+        {
+            return Err(Errno::EBUSY);
+        }
+        if let Some(meant) = xdata.get_gfid(ONLY_INODE)
+            && gfid_of(parent.at(name))?.is_some_and(|gfid| gfid != meant)
         {
             return Err(Errno::EBUSY);
         }

@@ -2,8 +2,9 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -64,6 +65,21 @@ pub(super) fn a_rotated_log_is_read_on(mounts: &[PathBuf; 2]) -> Result<()> {
         reader.read_to_string(&mut rest).context(name)?;
         ensure!(rest == LINE.repeat(lines - read_before), "{name}: the rest has {} bytes", rest.len());
         ensure!(fs::read_to_string(here.join(name))? == "the next log", "{name} does not name the next log");
+    }
+    Ok(())
+}
+
+/// Checks pages that this host has written, while the bricks promise to recall them and afterwards.
+pub(super) fn fchmod_keeps_no_old_pages([here, there]: &[PathBuf; 2]) -> Result<()> {
+    for pause in [Duration::ZERO, mortar_types::PROMISED_FOR * 2] {
+        let name = format!("pages{}", pause.as_secs());
+        let (file, mut byte) = (File::create_new(here.join(&name))?, [0]);
+        file.write_all_at(&[b'o'; 8192], 0)?;
+        std::thread::sleep(pause);
+        File::options().write(true).open(there.join(&name))?.write_all(b"n")?;
+        file.set_permissions(Permissions::from_mode(0o600))?;
+        file.read_exact_at(&mut byte, 0)?;
+        ensure!(byte == *b"n", "an old page is read after {pause:?}");
     }
     Ok(())
 }
