@@ -5,6 +5,7 @@ mod csi;
 mod daemon;
 mod doctor;
 mod ending;
+mod folders;
 mod glusterd_args;
 mod glusterd_folder;
 mod invitation;

@@ -18,7 +18,7 @@ use mortar_mount::options::Options;
 use mortar_mount::unmount::Unmount;
 use mortar_mount::{glusterfs_args, helper};
 
-use crate::{csi, daemon, doctor, glusterd_args, mounts, prepare, quickstart, runtime, switch};
+use crate::{csi, daemon, doctor, folders, glusterd_args, mounts, prepare, quickstart, runtime, switch};
 
 fn finish(output: &Output) -> ExitCode {
     print(output);
@@ -150,6 +150,7 @@ fn brick(words: &Brick) -> ExitCode {
         log_file: Some(words.log_file.clone()),
         node_uuid: Some(words.node_uuid),
         set: lead(words),
+        folders: folders::source(words),
         ..mortar_brick::run::Options::new(&words.volfile)
     };
     match mortar_brick::run::run(&options) {

@@ -64,6 +64,7 @@ pub struct Options {
     pub node_uuid: Option<Uuid>,
     /// Makes the replica set that the brick belongs to, for [`Brick::lead`]. Called in the brick's runtime.
     pub set: Option<MakeSet>,
+    pub folders: Option<Arc<dyn crate::server::FolderSource>>,
 }
 
 /// See [`Options::set`].
@@ -88,6 +89,7 @@ impl Options {
             log_level: mortar_observe::Level::Info,
             node_uuid: None,
             set: None,
+            folders: None,
         }
     }
 }
@@ -190,6 +192,9 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
     let running = Running::start(&brick_options)?;
     if let Some(make) = &options.set {
         running.brick.lead((make.0)());
+    }
+    if let Some(source) = &options.folders {
+        running.brick.fetch_folders_from(Arc::clone(source));
     }
     let address = SocketAddr::new(options.listen, options.port);
     let listener = Listener::bind_tcp(address).map_err(|source| RunError::Listen { address, source })?;

@@ -264,8 +264,16 @@ fn check_version(params: &Dict) -> Result<(), Refusal> {
 
 async fn find_root(brick: &Brick, client: ClientId, subdir: Option<&str>) -> Result<Root, Refusal> {
     let path = subdir.unwrap_or("/");
-    let _visit = brick.stack.upcall.visit(client);
-    Root::find(&brick.stack.top, client, path).await.map_err(|errno| {
+    let find = async || {
+        let _visit = brick.stack.upcall.visit(client);
+        Root::find(&brick.stack.top, client, path).await
+    };
+    let mut found = find().await;
+    if let (Err(Errno::ENOENT), Some(source)) = (found, brick.folders.get()) {
+        Arc::clone(source).fetch(path).await;
+        found = find().await;
+    }
+    found.map_err(|errno| {
         tracing::warn!(path, %errno, "refused a client: the directory it mounts is not there");
         Refusal(Errno::ENOENT, format!("subdirectory for mount \"{path}\" is not found"))
     })

@@ -61,7 +61,7 @@ use limits::Limits;
 use refusals::Refusals;
 pub use sequence::perform_all;
 use session::ClientSession;
-pub use subdir::Root;
+pub use subdir::{FolderSource, Root};
 
 /// The layers below the server. `top` is what fops are given to; the others also need to know of clients.
 #[derive(Clone)]
@@ -94,6 +94,7 @@ pub struct Brick {
     place: OnceLock<BrickPlace>,
     /// See [`mortar_types::keys::LEAD`].
     leader: OnceLock<Leader>,
+    folders: OnceLock<Arc<dyn FolderSource>>,
     stack: Stack,
     options: RwLock<Arc<ServerOptions>>,
     sessions: Mutex<HashMap<ClientId, Arc<ClientSession>>>,
@@ -121,6 +122,7 @@ impl Brick {
             disk_session,
             place: OnceLock::new(),
             leader: OnceLock::new(),
+            folders: OnceLock::new(),
             stack,
             options: RwLock::new(Arc::new(options)),
             sessions: Mutex::new(HashMap::new()),
@@ -143,6 +145,11 @@ impl Brick {
     /// first client connects.
     pub fn lead(&self, set: Arc<dyn Fops>) {
         self.leader.get_or_init(|| Leader::new(set));
+    }
+
+    /// To be called before the first client connects.
+    pub fn fetch_folders_from(&self, source: Arc<dyn FolderSource>) {
+        self.folders.get_or_init(|| source);
     }
 
     /// Takes changed options. Clients that the new rules refuse, or give other rights, are disconnected. With

@@ -6,6 +6,13 @@ use bytes::Bytes;
 use mortar_types::fop::{Ipc, Lookup};
 use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Iatt, Pid, Recalled, Reply, Request, Upcall, Value, keys};
 
+/// Makes a directory on a brick that lacks it, as a new one does. A mount of that directory cannot do so itself.
+#[async_trait::async_trait]
+pub trait FolderSource: Send + Sync + std::fmt::Debug {
+    /// Returns soon, whether or not the volume has a directory at `path`.
+    async fn fetch(self: Arc<Self>, path: &str);
+}
+
 /// The client's root: [`Gfid::ROOT`], or the gfid of the directory that it mounts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Root(pub(super) Gfid);
