@@ -387,6 +387,8 @@ impl<'a> DataHeal<'a> {
     async fn finish(mut self) -> Result<Healed, Error> {
         let looks = self.check_source().await?;
         if let Some(model) = looks.get(self.plan.source) {
+            let failed = crate::metadata::restore_capabilities(self.session, model, self.sinks).await;
+            self.lose(failed)?;
             let failed = self.session.copy_times(self.gfid, model, self.sinks).await;
             self.lose(failed)?;
         }

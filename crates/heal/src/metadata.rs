@@ -12,8 +12,8 @@ use crate::look::{CopyState, CopyStates};
 use crate::set::Session;
 use crate::{Error, Healed};
 
-/// The xattr that the kernel drops with every change of owner, even to the same one.
-const CAPABILITY: &str = "security.capability";
+/// The xattr that the kernel drops with every write, and with every change of owner, even to the same one.
+pub(crate) const CAPABILITY: &str = "security.capability";
 
 pub async fn heal(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error> {
     let lock = session.metadata_lock(gfid);
@@ -110,6 +110,17 @@ pub(super) async fn copy_to(
         session.must(sink, Setattr { gfid, stat, valid: mode, xdata: None }).await?;
     }
     Ok(())
+}
+
+/// Gives sinks the capabilities back that a heal of their contents has removed. Returns those that failed.
+pub(crate) async fn restore_capabilities(
+    session: &Session<'_>,
+    model: &CopyState,
+    sinks: ChildSet,
+) -> Vec<(SubvolId, Error)> {
+    let Some(value) = model.xattrs.get(CAPABILITY) else { return Vec::new() };
+    let (gfid, dict) = (model.stat.gfid, Some(Dict::new().with(CAPABILITY, value.clone())));
+    session.failures(sinks, |_| Setxattr { gfid, flags: 0, dict: dict.clone(), xdata: None }).await
 }
 
 fn is_capable(attributes: &Attributes) -> bool {

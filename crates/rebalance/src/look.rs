@@ -209,8 +209,10 @@ fn moves_along(key: &str) -> bool {
     !own && NAMESPACES.iter().any(|namespace| key.starts_with(namespace))
 }
 
-pub(super) fn is_acl(key: &str) -> bool {
-    key.starts_with("system.posix_acl_")
+/// Whether an xattr is set only after the target has become the file. An ACL would change the mode of the link file, and
+/// the flip's change of owner would remove capabilities.
+pub(super) fn follows_flip(key: &str) -> bool {
+    key.starts_with("system.posix_acl_") || key == "security.capability"
 }
 
 #[cfg(test)]

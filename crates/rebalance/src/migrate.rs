@@ -39,7 +39,7 @@ use mortar_types::{Dict, Errno, Fd, FopKind, Iatt, Value, key, keys};
 pub use super::Migration;
 use super::copy::Copies;
 use super::lock::size_lock;
-use super::look::{FileState, is_acl};
+use super::look::{FileState, follows_flip};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{Error, File, Moved, Mover, Subvolume, links, quick};
 
@@ -187,7 +187,7 @@ impl<'a> Move<'a> {
         };
         // If an earlier mover began to move the file with all its names, continue that.
         let with_links = self.migration.with_links || look.points_to.is_some();
-        if look.stat.nlink > 1 && with_links && !look.is_special() && !look.is_link() {
+        if look.stat.nlink > 1 && with_links && !look.is_link() {
             match links::other_names(mover, file, self.source(), look.stat.nlink).await? {
                 Some(others) => self.others = others,
                 None => return Ok(Moved::Skipped(SkipReason::HardLinks)),
@@ -198,7 +198,9 @@ impl<'a> Move<'a> {
             return Ok(Moved::Link);
         }
         if look.is_special() {
-            return super::special::migrate(mover, file, self.source(), self.target(), &look).await;
+            let moved =
+                super::special::migrate(mover, (file, &self.others), self.source(), self.target(), &look).await?;
+            return self.point_to_others().await.map(|()| moved);
         }
         if look.phase() == Phase::Copying
             && let Some(moved) = self.take_up(&look).await?
@@ -421,13 +423,13 @@ impl<'a> Move<'a> {
         }
     }
 
-    /// Copies the xattrs to the target, and repeats that if they change meanwhile. ACLs wait for the flip: they would
-    /// change the mode by which clients recognise a link file. `set`: the xattrs that the target has already. Returns
+    /// Copies the xattrs to the target, and repeats that if they change meanwhile. Some wait for the flip.
+    /// `set`: the xattrs that the target has already. Returns
     /// the last lookup of the source, whose xattrs the target now has.
     async fn dress(&self, look: FileState, mut set: BTreeMap<String, Bytes>) -> Result<FileState, Error> {
         let mut wanted = look;
         for _ in 0..PASSES_MAX {
-            for gone in set.keys().filter(|key| !is_acl(key) && !wanted.xattrs.contains_key(*key)) {
+            for gone in set.keys().filter(|key| !follows_flip(key) && !wanted.xattrs.contains_key(*key)) {
                 self.remove_xattr(self.target(), gone).await?;
             }
             self.set_xattrs(self.target(), plain_xattrs(&wanted.xattrs)).await?;

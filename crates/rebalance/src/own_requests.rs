@@ -7,7 +7,7 @@ use mortar_logic::distribute::linkto;
 use mortar_types::{Dict, Value, keys};
 
 use super::Subvolume;
-use super::look::{XATTR_MODE, is_acl};
+use super::look::{XATTR_MODE, follows_flip};
 
 /// Guards the removal of a link file: refused when it has become a file.
 pub(super) const ONLY_IF_LINK: &str = "unlink-only-if-dht-linkto-file";
@@ -22,7 +22,7 @@ pub(super) fn pointer(target: &Subvolume, mode: u32) -> Dict {
 /// The xattrs that do not affect the mode: all but ACLs.
 pub(super) fn plain_xattrs(xattrs: &BTreeMap<String, Bytes>) -> Dict {
     let mut dict = Dict::new();
-    for (key, value) in xattrs.iter().filter(|(key, _)| !is_acl(key)) {
+    for (key, value) in xattrs.iter().filter(|(key, _)| !follows_flip(key)) {
         dict.set(key.clone(), Value::Ptr(value.clone()));
     }
     dict

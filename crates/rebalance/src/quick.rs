@@ -22,7 +22,7 @@ use mortar_types::{Dict, Fd, FileType, Iatt, Request, Value, keys};
 use mortar_wire::fop::Sequence;
 
 use super::lock::{Step, name_unlock, size_lock};
-use super::look::{FileState, is_acl};
+use super::look::{FileState, follows_flip};
 use super::own_requests::{internal, only_if_link, plain_xattrs, pointer};
 use super::{File, Migration, Moved, Mover, Subvolume, WriterLock};
 
@@ -155,12 +155,12 @@ impl Quick<'_> {
     async fn flip(&self, look: &FileState) -> Option<()> {
         let gfid = self.migration.file.gfid;
         let mut after: Vec<Request> = Vec::with_capacity(5);
-        let mut acls = Dict::new();
-        for (key, value) in look.xattrs.iter().filter(|(key, _)| is_acl(key)) {
-            acls.set(key.clone(), Value::Ptr(value.clone()));
+        let mut late = Dict::new();
+        for (key, value) in look.xattrs.iter().filter(|(key, _)| follows_flip(key)) {
+            late.set(key.clone(), Value::Ptr(value.clone()));
         }
-        if acls.keys().next().is_some() {
-            after.push(Setxattr { gfid, flags: 0, dict: Some(acls), xdata: Some(internal()) }.into());
+        if late.keys().next().is_some() {
+            after.push(Setxattr { gfid, flags: 0, dict: Some(late), xdata: Some(internal()) }.into());
         }
         let name = Bytes::from_static(keys::XATTR_DHT_LINKTO.as_bytes());
         after.push(Removexattr { gfid, name, xdata: Some(internal()) }.into());

@@ -7,33 +7,43 @@ use mortar_types::{Dict, Errno, FileType, Iatt, Value, keys};
 
 use super::look::FileState;
 use super::own_requests::{ONLY_IF_LINK, internal};
-use super::{Error, File, Moved, Mover, Subvolume, unlink};
+use super::{Error, File, Moved, Mover, Subvolume, links, unlink};
 
-/// Moves a special file. Can be repeated after a crash at any point.
+/// Moves a special file with its other names. Can be repeated after a crash at any point.
 pub(super) async fn migrate(
     mover: &Mover,
-    file: &File,
+    (file, others): (&File, &[File]),
     source: &Subvolume,
     target: &Subvolume,
     look: &FileState,
 ) -> Result<Moved, Error> {
-    if look.stat.nlink > 1 {
+    if look.stat.nlink as usize > others.len() + 1 {
         return Ok(Moved::Skipped(mortar_api::rebalance::SkipReason::HardLinks));
     }
-    match mover.look_at_name(file, target, false).await? {
-        Some(there) if there.stat.gfid != file.gfid => {
-            return Err(Error::OtherFile { subvolume: target.name().to_owned() });
+    let (names, mut is_made) = (|| others.iter().chain([file]), false);
+    for name in names() {
+        match mover.look_at_name(name, target, false).await? {
+            Some(there) if there.stat.gfid != file.gfid => {
+                return Err(Error::OtherFile { subvolume: target.name().to_owned() });
+            }
+            // Remove the link file. Until the real inode is made, lookups find nothing here and ask all subvolumes.
+            Some(there) if there.is_link() => {
+                unlink(mover, name, target, internal().with(ONLY_IF_LINK, Value::Uint(1))).await?;
+            }
+            there => is_made |= there.is_some(),
         }
-        // Remove the link file. Until the real inode is made, lookups find nothing here and ask all subvolumes.
-        Some(there) if there.is_link() => {
-            unlink(mover, file, target, internal().with(ONLY_IF_LINK, Value::Uint(1))).await?;
-            make(mover, file, source, target, look).await?;
-        }
-        Some(_) => {}
-        None => make(mover, file, source, target, look).await?,
+    }
+    if !is_made {
+        make(mover, file, source, target, look).await?;
+    }
+    for name in names().filter(|_| !others.is_empty()) {
+        links::link(mover, name, target).await?;
     }
     dress(mover, file, target, look).await?;
-    unlink(mover, file, source, internal()).await?;
+    for name in names() {
+        // Only the name of `file` is locked, so another one may have a new file by now.
+        unlink(mover, name, source, internal().with(keys::ONLY_INODE, Value::Gfid(file.gfid))).await?;
+    }
     Ok(Moved::Moved(0))
 }
 

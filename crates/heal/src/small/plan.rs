@@ -9,6 +9,7 @@ use mortar_types::{ChildSet, FileType, SubvolId, keys};
 
 use super::BYTES_MAX;
 use crate::look::{CopyState, CopyStates, Slots, takes_back};
+use crate::metadata::CAPABILITY;
 use crate::set::Session;
 
 /// What a heal has to do for one file.
@@ -29,8 +30,8 @@ pub(super) struct Transfer {
 }
 
 impl Plan {
-    /// `None` if the file needs the general heal: it is large or a piece, or its copies contradict each other or differ
-    /// without a mark.
+    /// `None` if the file needs the general heal: it is large, a piece or has capabilities, or its copies contradict
+    /// each other or differ without a mark.
     pub(super) fn new(session: &Session<'_>, looks: &CopyStates) -> Option<Self> {
         let (set, all) = (session.set, session.there);
         let is_file =
@@ -51,10 +52,12 @@ impl Plan {
             }
             _ => return None,
         };
-        let is_large = |(source, _)| looks.get(source).is_none_or(|look| look.stat.size > BYTES_MAX);
+        let is_unfit = |(source, _)| {
+            looks.get(source).is_none_or(|look| look.stat.size > BYTES_MAX || look.xattrs.contains(CAPABILITY))
+        };
         // The times are copied once, so everything must come from one copy.
         let disagree = content.zip(attributes).is_some_and(|((one, _), (other, _))| one != other);
-        if content.is_some_and(is_large) || disagree {
+        if content.is_some_and(is_unfit) || disagree {
             return None;
         }
         let sinks_of = |part: Option<(SubvolId, ChildSet)>| part.map_or(ChildSet::NONE, |(_, sinks)| sinks);

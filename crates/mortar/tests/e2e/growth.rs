@@ -1,6 +1,7 @@
 //! The HOWTO's second half: two more hosts join, the volume doubles, and mail goes on.
 
 pub(crate) mod job;
+mod keeps;
 mod kills;
 mod no_daemon;
 mod old_client;

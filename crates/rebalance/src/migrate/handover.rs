@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{Failed, Move, lock_error};
 use crate::lock::{Step, handover};
-use crate::look::{FileState, is_acl};
+use crate::look::{FileState, follows_flip};
 use crate::{Error, File, Moved, Mover, Subvolume};
 
 impl Move<'_> {
@@ -61,12 +61,12 @@ impl Move<'_> {
 
     /// Everything after the flip; can be repeated. `there`: the xattrs that the target has.
     pub(super) async fn finish(&mut self, look: &FileState, there: &BTreeMap<String, Bytes>) -> Result<(), Error> {
-        let mut acls = Dict::new();
-        for (key, value) in look.xattrs.iter().filter(|(key, _)| is_acl(key) && !there.contains_key(*key)) {
-            acls.set(key.clone(), Value::Ptr(value.clone()));
+        let mut late = Dict::new();
+        for (key, value) in look.xattrs.iter().filter(|(key, _)| follows_flip(key) && !there.contains_key(*key)) {
+            late.set(key.clone(), Value::Ptr(value.clone()));
         }
         let come = Instant::now();
-        self.set_xattrs(self.target(), acls).await?;
+        self.set_xattrs(self.target(), late).await?;
         // In this order: while the source's name is there, a later run finds what is left to clean.
         tokio::try_join!(self.sync(), self.remove_xattr(self.target(), keys::XATTR_DHT_LINKTO))?;
         tokio::time::sleep_until(come + self.migration.overlap).await;
@@ -99,7 +99,7 @@ impl Move<'_> {
 
     /// The other names belong on other subvolumes, perhaps in settled directories, where lookups find them only by their
     /// link files.
-    async fn point_to_others(&self) -> Result<(), Error> {
+    pub(super) async fn point_to_others(&self) -> Result<(), Error> {
         let Some(layer) = self.migration.layer else { return Ok(()) };
         for name in &self.others {
             cov_mark::hit!(other_name_gets_its_link_file);

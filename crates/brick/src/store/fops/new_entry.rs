@@ -10,7 +10,7 @@ use mortar_types::keys::{
     PARENT_ENTRYLK, POSIXLK_COUNT, PREOP_CHECK_FAILED, PREOP_PARENT_KEY, XATTR_ACL_ACCESS, XATTR_ACL_DEFAULT,
     XATTR_GFID, XATTR_MDATA,
 };
-use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, Mdata, Outcome, Value, key};
+use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, Mdata, Outcome, Pid, Value, key};
 use rustix::fs::Stat;
 
 use crate::intents::{Intents, Stamp};
@@ -118,6 +118,9 @@ impl Creations<'_> {
             let now = loc.stat()?.st_mode;
             at::chmod(loc, (now & 0o7777) | (mode & S_ISUGID))?;
         }
+        if creation.is_internal() || [Pid::SELF_HEAL_DAEMON, Pid::REBALANCE].contains(&creation.ctx.pid) {
+            disinherit(creation, loc, mode, is_dir)?;
+        }
         if !is_dir && self.tree.settings.get().gfid2path {
             gfid2path::add(loc, creation.parent.gfid(), &creation.name)?;
         }
@@ -152,6 +155,22 @@ impl Creations<'_> {
         let postparent = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
         Ok(mortar_types::fop::EntryReply { stat, preparent: creation.preparent, postparent, xdata: None })
     }
+}
+
+/// Takes from the copy of an inode what the kernel has given it from its directory. The original may be older than that
+/// default ACL or set-group-ID bit, or have come from elsewhere.
+fn disinherit(creation: &Creation<'_>, loc: Loc<'_>, mode: u32, is_dir: bool) -> Result<()> {
+    let has_group_bit = is_dir && creation.parent_stat.st_mode & S_ISGID != 0;
+    if !has_group_bit && !has_default_acl(&creation.parent)? || resolve::is_symlink(&loc.stat()?) {
+        return Ok(());
+    }
+    for key in [XATTR_ACL_ACCESS].into_iter().chain(is_dir.then_some(XATTR_ACL_DEFAULT)) {
+        match xattr::remove(loc, key.as_bytes()) {
+            Err(Errno::ENODATA | Errno::EOPNOTSUPP) => {}
+            removed => removed?,
+        }
+    }
+    at::chmod(loc, mode & 0o7777)
 }
 
 fn has_default_acl(parent: &Parent) -> Result<bool> {
