@@ -114,6 +114,8 @@ impl Changelogs {
                 let said = self.reports_of(*directory).await;
                 let accuses = |other, report: &PresenceReport| matches!(report, PresenceReport::Present(counters) if counters.accuses(other, Slot::Entry));
                 knowing = knowing.filter(|other| !said.iter().any(|(_, report)| accuses(other, report)));
+                // The heal of a new brick has not reached this directory yet.
+                knowing = knowing.minus(self.missed_by(*directory, &said).await);
             }
         }
         knowing

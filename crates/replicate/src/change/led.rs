@@ -98,7 +98,10 @@ impl Leads {
         if matches!(led, Request::Write(Write { offset: 0, .. })) {
             self.writes_new_files.store(true, Ordering::Relaxed);
         }
-        self.ask(ctx, request, led).await
+        let outcome = self.ask(ctx, request, led).await?;
+        // Without the fd, a brick asks for rights that the file may have lost since it was opened.
+        let needs_fd = fd.is_some() && outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EACCES);
+        (!needs_fd).then_some(outcome)
     }
 
     /// Sends a change of names to the lead. Check [`Self::may_lead`] first. `None`: this client must make the change

@@ -19,8 +19,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_logic::replicate::informed::is_accused;
-use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, NAMES_MAX, Sessions};
+use mortar_logic::replicate::informed::{PresenceReport, is_accused};
+use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, NAMES_MAX, Sessions};
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -543,14 +543,14 @@ impl Unsynced {
         let slots = [(Slot::Data, &forgotten.contents), (Slot::Metadata, &forgotten.attributes)];
         let mut all = true;
         for (slot, lost) in slots.into_iter().filter(|(_, lost)| !lost.by.is_empty()) {
-            all &= self.accuse(gfid, witnesses.and(lost.kept), lost.by, slot, None).await;
+            all &= self.accuse(gfid, witnesses, *lost, slot, None).await;
         }
         if !forgotten.more_names.by.is_empty() || !forgotten.names.is_empty() && !self.names_are_indexed {
             return all & self.accuse_of_all_names(gfid, forgotten, witnesses).await;
         }
         for (name, lost) in &forgotten.names {
             let index = Dict::new().with(keys::XATTROP_ENTRY_CREATE, Value::Str(name.clone()));
-            all &= self.accuse(gfid, witnesses.and(lost.kept), lost.by, Slot::Entry, Some(index)).await;
+            all &= self.accuse(gfid, witnesses, *lost, Slot::Entry, Some(index)).await;
         }
         all
     }
@@ -561,7 +561,7 @@ impl Unsynced {
             lost.fold((ChildSet::NONE, ChildSet::NONE), |(by, kept), lost| (by.or(lost.by), kept.or(lost.kept)));
         // A non-zero data counter on a directory makes the heal compare all names.
         let pending = self.changelogs.clean().map(|id, clean| if accused[id] { Changelog([1, 0, 1]) } else { *clean });
-        let witnesses = witnesses.and(kept).minus(accused);
+        let witnesses = self.accusers(gfid, witnesses, Lost { by: accused, kept }, Slot::Entry).await;
         if witnesses.is_empty() {
             return false;
         }
@@ -569,19 +569,24 @@ impl Unsynced {
         self.changelogs.must_be_recorded(&marked).is_ok()
     }
 
-    async fn accuse(
-        &self,
-        gfid: Gfid,
-        witnesses: ChildSet,
-        accused: ChildSet,
-        slot: Slot,
-        index: Option<Dict>,
-    ) -> bool {
+    async fn accuse(&self, gfid: Gfid, witnesses: ChildSet, lost: Lost, slot: Slot, index: Option<Dict>) -> bool {
+        let witnesses = self.accusers(gfid, witnesses, lost, slot).await;
         if witnesses.is_empty() {
             return false;
         }
-        let marked = self.changelogs.mark(gfid, witnesses, accused, slot, Changelog::CLEAN, index).await;
+        let marked = self.changelogs.mark(gfid, witnesses, lost.by, slot, Changelog::CLEAN, index).await;
         self.changelogs.must_be_recorded(&marked).is_ok()
+    }
+
+    /// The `witnesses` that have a change. Where those that made it are no quorum, a copy counts that has been healed since.
+    async fn accusers(&self, gfid: Gfid, witnesses: ChildSet, lost: Lost, slot: Slot) -> ChildSet {
+        let (others, keepers) = (witnesses.minus(lost.by), witnesses.and(lost.kept).minus(lost.by));
+        if keepers.is_empty() || keepers == others || self.children.is_quorum(keepers) {
+            return keepers;
+        }
+        let reports = self.changelogs.reports_on(gfid, others).await;
+        let answered = others.filter(|id| matches!(reports[id], PresenceReport::Present(_)));
+        keepers.or(answered.filter(|id| keepers.minus(answered).is_empty() && !is_accused(&reports, id, slot)))
     }
 
     /// Marks dirty the inodes that had changes with unknown outcomes. All children must be there.

@@ -153,3 +153,22 @@ async fn the_sync_of_a_file_fails_once_if_its_rename_is_lost() {
         assert_eq!(errno(client.fsync(file).await), None);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_was_healed_of_a_change_helps_to_sync_it_without_another() {
+    for is_healed in [true, false] {
+        let volume = Volume::new(3);
+        let client = volume.client();
+        volume.bricks[2].set_up(false);
+        client.mkdir(Gfid::ROOT, "made").await.unwrap();
+        volume.bricks[2].set_up(true);
+        idle().await;
+        for brick in volume.bricks[..2].iter().filter(|_| is_healed) {
+            let dict = Some(Dict::new().with(PENDING[2], Value::ptr([0, 0, -1].map(i32::to_be_bytes).concat())));
+            let excuse = Xattrop { gfid: Gfid::ROOT, op: XattropOp::AddArray, dict, xdata: None };
+            (brick.connect() as Arc<dyn Fops>).fop(&Context::default(), excuse).await.unwrap();
+        }
+        volume.bricks[1].set_up(false);
+        assert_eq!(sync_root(&client).await, (!is_healed).then_some(Errno::ENOTCONN));
+    }
+}
