@@ -192,7 +192,14 @@ impl DirectoryChanges {
         if self.has_left_home(ctx, &dir, &name).await? {
             return Err(Errno::EAGAIN.into());
         }
-        let last = set.get(hashed).fop(ctx, request.clone());
+        let last = async {
+            // A subvolume that was away has dropped the lock, and another client may be making the directory again.
+            if set.len() > 1 && dir.generation != self.members.generation() {
+                cov_mark::hit!(rmdir_locks_again);
+                return Err(Errno::EAGAIN.into());
+            }
+            set.get(hashed).fop(ctx, request.clone()).await
+        };
         let outcome = self.remove_ending_with(ctx, &set, hashed, &request, gfid, last).await;
         drop(held);
         self.memories.names.remove(&(parent, name));

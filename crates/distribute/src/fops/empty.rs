@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_types::fop::{DirentPlus, Lookup, Opendir, Readdirp, Releasedir, Rmdir};
+use mortar_types::fop::{DirentPlus, Lookup, LookupReply, Opendir, Readdirp, Releasedir, Rmdir};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Outcome, Value, keys};
 
 use crate::fops::attempts::Attempts;
@@ -65,6 +65,13 @@ impl Empties {
                 // A lookup may have made the directory visible since the last entry, and a user may have made this one.
                 if below.is_none() && home == at || top.is_found(root).await {
                     return Ok(false);
+                }
+                // It was made here, before the parent's layout changed.
+                let is_first =
+                    |found: LookupReply| found.xdata.is_some_and(|xdata| xdata.contains(keys::XATTR_DHT_MDS));
+                if below.is_none() && subvol.fop(root, lookup.clone()).await.is_ok_and(is_first) {
+                    cov_mark::hit!(directory_at_its_former_home_stays);
+                    return Ok(self.lookups.find_everywhere(root, &lookup, &dir, None).await.is_err());
                 }
                 let mut attempts = Attempts::default();
                 while let Err(failure) = self.check(root, &dir.set, gfid).await {
