@@ -427,13 +427,14 @@ impl SetsPlay {
         let client = self.client(ASKING);
         self.wait_for(std::slice::from_ref(&client.links)).await?;
         // Lookups settle the directories on which the sets differ, and may rename them (ADR 31).
-        for _ in 0..if self.may_be_uneven() { SETTLING_WALKS } else { 0 } {
-            if walk(&*client.volume).await.is_ok_and(|seen| check::everything_is_found(&self.sides(), &seen).is_ok()) {
-                break;
+        let mut walks_left = if self.may_be_uneven() { SETTLING_WALKS } else { 0 };
+        let is_whole = |seen: walk::Tree| check::everything_is_found(&self.sides(), &seen).map(|()| seen);
+        let seen = loop {
+            match walk(&*client.volume).await.and_then(is_whole) {
+                Err(_) if walks_left > 0 => walks_left -= 1,
+                seen => break seen?,
             }
-        }
-        let seen: walk::Tree = walk(&*client.volume).await?;
-        check::everything_is_found(&self.sides(), &seen)?;
+        };
         client.links.iter().for_each(Link::end);
         seen.note_final(&self.stage.history);
         self.stage.history.check().map_err(|text| format!("history: {text}"))

@@ -37,8 +37,8 @@ impl Actor {
             let writes = vec![(Register::Block(gfid, block), Value::Number(number))];
             let begun = self.begin(|| format!("write {gfid} {block} {number}"), writes);
             let (offset, data) = (block * BLOCK_BYTES as u64, number.to_le_bytes().to_vec().into());
-            let outcome = self.fops.fop(&self.ctx(), Write { gfid, fd, offset, flags: 0, data, xdata: None }).await;
-            self.end(begun, &outcome, |_| None);
+            let outcome = self.write_all(Write { gfid, fd, offset, flags: 0, data, xdata: None }).await;
+            self.end(begun, &outcome, |()| None);
         }
         for (gfid, fd) in open {
             self.release(gfid, fd).await;

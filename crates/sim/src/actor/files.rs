@@ -3,12 +3,19 @@
 use mortar_fakes::disk::BLOCK_BYTES;
 use mortar_types::fop::{Fsync, Read, Setattr, Setxattr, Truncate, Write, setattr_valid};
 use mortar_types::open_flags::O_DSYNC;
-use mortar_types::{Dict, Errno, Gfid, Iatt, Request, Value as Xvalue};
+use mortar_types::{Dict, Errno, Gfid, Iatt, Outcome, Request, Value as Xvalue};
 
 use super::{Actor, BLOCKS, numbers};
 use crate::history::{Register, Value};
 
 impl Actor {
+    /// Fails after a short write: a sharded file had no room for a later piece.
+    pub(super) async fn write_all(&self, request: Write) -> Outcome<()> {
+        let length = request.data.len();
+        let reply = self.fops.fop(&self.ctx(), request).await?;
+        if (reply.written as usize) < length { Err(Errno::ENOSPC.into()) } else { Ok(()) }
+    }
+
     pub(super) async fn write(&mut self) -> &'static str {
         let Some((gfid, fd)) = self.rng.pick(&self.open).copied() else { return self.lookup().await };
         let first = self.rng.below(BLOCKS);
@@ -23,8 +30,8 @@ impl Actor {
         let begun = self.begin(|| format!("write {gfid} {writes:?}"), writes.clone());
         let offset = first * BLOCK_BYTES as u64;
         let request = Write { gfid, fd, offset, flags, data: data.into(), xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        self.end(begun, &outcome, |_| None);
+        let outcome = self.write_all(request).await;
+        self.end(begun, &outcome, |()| None);
         // As on Linux, a synchronous write may report a loss in place of the next fsync.
         if flags == O_DSYNC && outcome.is_err_and(|failure| failure.errno == Errno::EIO) {
             self.stage.history.failed(&self.name, gfid);

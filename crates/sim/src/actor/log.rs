@@ -82,8 +82,8 @@ impl Actor {
         let length = data.len() as u64;
         let begun = self.begin(|| format!("append {writes:?}"), writes.clone());
         let request = Write { gfid: log.gfid, fd: log.fd, offset: log.end, flags: 0, data: data.into(), xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        if self.end(begun, &outcome, |_| None) {
+        let outcome = self.write_all(request).await;
+        if self.end(begun, &outcome, |()| None) {
             self.log = Some(Log { end: log.end + length, ..log });
         }
         "append"

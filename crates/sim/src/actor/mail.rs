@@ -74,8 +74,8 @@ impl Actor {
         let begun = self.begin(|| format!("write {gfid} {writes:?}"), writes.clone());
         let offset = first * BLOCK_BYTES as u64;
         let request = Write { gfid, fd, offset, flags: 0, data: data.into(), xdata: None };
-        let outcome = self.fops.fop(&self.ctx(), request).await;
-        self.end(begun, &outcome, |_| None);
+        let outcome = self.write_all(request).await;
+        self.end(begun, &outcome, |()| None);
     }
 
     /// Renames a letter. If that fails, the actor forgets the letter, because its name may be unknown.
