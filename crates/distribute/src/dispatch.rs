@@ -64,6 +64,7 @@ impl Dispatch {
     }
 
     pub(crate) async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        self.removals.old_sources.remove_before(&request).await;
         self.paths.around(ctx, request, |request| self.serve(ctx, request)).await
     }
 

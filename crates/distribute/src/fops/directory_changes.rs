@@ -296,13 +296,15 @@ impl DirectoryChanges {
         let moves = (old.0 != new.0).then(|| LockRequest::directory_move(Arc::clone(set.get(SubvolId(0)))));
         let held = self.locker.lock(names.chain(moves)).await?;
         let target = target.map(|(other, _)| other);
-        let (old_left, new_left, at_old, at_new) = tokio::join!(
+        let (old_left, new_left, at_old, at_next, at_new) = tokio::join!(
             self.has_left_home(ctx, &old_dir, &old.1),
             self.has_left_home(ctx, &new_dir, &new.1),
             holder_of(ctx, &set, old_hashed, &old),
+            // A rival there would get the new name, and displace the directory.
+            holder_of(ctx, &set, new_hashed, &old),
             holder_of(ctx, &set, new_hashed, &new)
         );
-        let has_changed = at_old.is_some_and(|stat| stat.gfid != gfid)
+        let has_changed = at_old.into_iter().chain(at_next.filter(Iatt::is_dir)).any(|stat| stat.gfid != gfid)
             || at_new.is_some_and(|stat| stat.is_dir() && Some(stat.gfid) != target);
         if old_left? || new_left? || has_changed {
             return Err(Errno::ESTALE.into());

@@ -1,7 +1,8 @@
 //! Names that this client has taken from a file while a subvolume did not answer, in a directory whose files may be moving.
 //!
 //! That subvolume may have the source of the file's move: the mover has died, or a power cut has undone its last steps. The
-//! source would bring the name back. So it is removed when the subvolume returns, and before a sync of the directory ends.
+//! source would bring the name back. So it is removed when the subvolume returns: at the latest before this client looks for
+//! the name, or syncs the directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto;
-use mortar_types::fop::Lookup;
-use mortar_types::{Context, Errno, Gfid, Iatt, Outcome};
+use mortar_types::fop::{Lookup, Readdir, Readdirp};
+use mortar_types::{Context, Errno, Gfid, Iatt, Outcome, Request};
 use parking_lot::Mutex;
 
 use crate::state::members::Members;
@@ -36,11 +37,18 @@ pub(crate) struct OldSources {
     members: Arc<Members>,
     runtime: tokio::runtime::Handle,
     taken: Mutex<TakenNames>,
+    /// Held while a source is removed: a second removal could hit the next file of that name.
+    removing: tokio::sync::Mutex<()>,
 }
 
 impl OldSources {
     pub(crate) fn new(members: &Arc<Members>, runtime: &tokio::runtime::Handle) -> Arc<Self> {
-        Arc::new(Self { members: Arc::clone(members), runtime: runtime.clone(), taken: Mutex::default() })
+        Arc::new(Self {
+            members: Arc::clone(members),
+            runtime: runtime.clone(),
+            taken: Mutex::default(),
+            removing: tokio::sync::Mutex::default(),
+        })
     }
 
     pub(crate) fn inherit(self: &Arc<Self>, before: &Self) {
@@ -84,10 +92,31 @@ impl OldSources {
 
     /// Removes the sources in one directory, or in all. Fails while a subvolume does not answer.
     pub(crate) async fn remove_in(&self, dir: Option<Gfid>) -> Outcome<()> {
-        let first = ((dir.unwrap_or(Gfid::NULL), Bytes::new()), Gfid::NULL);
+        self.remove_from((dir.unwrap_or(Gfid::NULL), Bytes::new()), |name| dir.is_none_or(|dir| dir == name.0)).await
+    }
+
+    /// Removes the sources that the reply to `request` could show. Failures are left to the background task.
+    pub(crate) async fn remove_before(&self, request: &Request) {
+        let (dir, name) = match request {
+            Request::Lookup(lookup) => (lookup.parent, Some(&lookup.name)),
+            Request::Readdir(Readdir { gfid, .. }) | Request::Readdirp(Readdirp { gfid, .. }) => (*gfid, None),
+            _ => return,
+        };
+        if !self.taken.lock().names.is_empty() && self.members.set().all_up() {
+            let is_asked = |next: &Name| next.0 == dir && name.is_none_or(|name| next.1 == name);
+            drop(Box::pin(self.remove_from((dir, name.cloned().unwrap_or_default()), is_asked)).await);
+        }
+    }
+
+    async fn remove_from(&self, first: Name, goes_on: impl Fn(&Name) -> bool) -> Outcome<()> {
+        let first = (first, Gfid::NULL);
         loop {
             let next = self.taken.lock().names.range(&first..).next().cloned();
-            let Some(next) = next.filter(|(name, _)| dir.is_none_or(|dir| dir == name.0)) else { return Ok(()) };
+            let Some(next) = next.filter(|(name, _)| goes_on(name)) else { return Ok(()) };
+            let _turn = self.removing.lock().await;
+            if !self.taken.lock().names.contains(&next) {
+                continue;
+            }
             match Box::pin(self.remove(&next.0, next.1)).await {
                 Err(failure) if failure.errno == Errno::ENOTCONN => return Err(failure),
                 _ => self.taken.lock().names.remove(&next),

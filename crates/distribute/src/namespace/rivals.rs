@@ -17,13 +17,15 @@ use crate::steps::replaced::Mark;
 /// there. Files with the mark of a move or of an unfinished rename are left to those.
 pub(super) fn hidden_file(replies: &Replies<LookupReply>, home: SubvolId) -> Option<(SubvolId, Iatt)> {
     let found = |id: SubvolId| replies[id].as_ref()?.as_ref().ok();
+    let shown = found(home)?.stat.gfid;
     let is_plain = |reply: &&LookupReply| {
         let (stat, xdata) = (&reply.stat, reply.xdata.as_ref());
-        let is_renamed = Mark::of(xdata).is_some_and(|mark| mark.old.is_some() || mark.replaced == stat.gfid);
+        // The file that is shown stays, unless another one has the proof of having replaced it.
+        let has_part = |mark: &Mark| stat.gfid != shown && [stat.gfid, shown].contains(&mark.replaced);
+        let is_renamed = Mark::of(xdata).is_some_and(|mark| mark.old.is_some() || has_part(&mark));
         !stat.is_dir() && !linkto::may_be_link(stat) && linkto::copied_to(stat, xdata).is_none() && !is_renamed
     };
     let files = || replies.ids().filter_map(|id| Some((id, found(id).filter(is_plain)?.stat)));
-    let shown = found(home)?.stat.gfid;
     files().find(|(_, stat)| stat.gfid != shown).filter(|_| files().any(|(_, stat)| stat.gfid == shown))
 }
 

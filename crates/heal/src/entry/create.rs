@@ -135,7 +135,7 @@ impl Maker<'_> {
 
     /// Whether the one name that a sink has for the file is the former one.
     fn is_renamed(&self, theirs: &Iatt) -> bool {
-        self.is_among_equals && [theirs.nlink, self.model.stat.nlink] == [1, 1] && theirs.ctime < self.model.stat.ctime
+        self.is_among_equals && [theirs.nlink, self.model.stat.nlink] == [1, 1] && theirs.ctime <= self.model.stat.ctime
     }
 
     /// Withdraws the accusation of being empty if the sink's file is not new and is ahead of a witness; otherwise the two

@@ -184,6 +184,8 @@ impl NameHeal<'_> {
         if !self.direction.is_among_equals(all) || !plan.delete.is_empty() || !plan.assign.is_empty() {
             return Ok(plan);
         }
+        // An interrupted rename may leave equal times. Then the heals of both names choose that of the first copy.
+        let loses_tie = all.iter().next().is_some_and(|first| plan.create[first]);
         let mut renamed = plan.create;
         for child in plan.create.iter() {
             // A third copy may have lost the file with both names.
@@ -191,7 +193,7 @@ impl NameHeal<'_> {
                 renamed.remove(child);
                 continue;
             };
-            if there.nlink != 1 || there.ctime <= model.ctime {
+            if there.nlink != 1 || there.ctime < model.ctime || (there.ctime == model.ctime && !loses_tie) {
                 return Ok(plan);
             }
             if !last_name::name_stays(self.session, child, model.gfid, |_| false).await? {
