@@ -59,7 +59,8 @@ fn two_hosts_in_turn_see_what_one_machine_would_show() {
         moves::both_move_a_directory(&mounts)?;
         moves::a_moved_name_is_recalled(&mounts)?;
         moves::one_mv_wins(&mounts)?;
-        open_files::fchmod_keeps_no_old_pages(&mounts)?;
+        moves::both_see_which_file_has_moved(&mounts)?;
+        open_files::keep_no_old_pages(&mounts)?;
         open_files::outlive_their_names(&mounts)?;
         open_files::a_rotated_log_is_read_on(&mounts)?;
         lock_files::wake_their_waiters(&mounts)?;

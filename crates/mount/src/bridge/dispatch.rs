@@ -64,7 +64,9 @@ impl Bridge {
             Operation::Rename { new_parent, flags, name, new_name } => {
                 let place = NameInDirectory { parent: NodeId(new_parent), name: new_name };
                 let new_parent = known.nodes.gfid(place.parent).ok_or(Errno::ESTALE)?;
-                names()?.rename(name, place, new_parent, flags).await
+                let moved = names()?.rename(name, place.clone(), new_parent, flags).await?;
+                self.check_moved(place, moved);
+                Ok(Response::empty())
             }
             Operation::Link { old_node, name } => {
                 let old = known.nodes.gfid(NodeId(old_node)).ok_or(Errno::ESTALE)?;

@@ -122,25 +122,25 @@ impl NameOperations<'_> {
 
     /// Moves `name` to `place`, whose directory has the gfid `new_parent`. The wire's RENAME has no flags.
     /// RENAME_NOREPLACE is built from fops that refuse an existing name atomically. EXCHANGE and WHITEOUT cannot be
-    /// built that way, and get EINVAL as on every file system without them.
+    /// built that way, and get EINVAL as on every file system without them. Returns the inode that has moved.
     pub(super) async fn rename(
         self,
         name: Bytes,
         place: NameInDirectory,
         new_parent: Gfid,
         flags: u32,
-    ) -> Result<Response> {
+    ) -> Result<Gfid> {
         let (name, new) = (checked(name)?, (new_parent, checked(place.name.clone())?));
-        match flags {
+        let moved = match flags {
             0 => self.rename_over(name.clone(), new).await?,
             RENAME_NOREPLACE => self.rename_aside(name.clone(), new).await?,
             _ => return Err(Errno::EINVAL),
-        }
+        };
         self.parent.known.nodes.renamed(self.parent.node, &name, place);
-        Ok(Response::empty())
+        Ok(moved)
     }
 
-    async fn rename_over(self, old_name: Bytes, (new_parent, new_name): (Gfid, Bytes)) -> Result<()> {
+    async fn rename_over(self, old_name: Bytes, (new_parent, new_name): (Gfid, Bytes)) -> Result<Gfid> {
         let old_parent = self.parent.gfid;
         let renamed = self.call.ask(Rename { old_parent, new_parent, old_name, new_name, xdata: None }).await;
         if renamed.as_ref().map_or(true, |reply| reply.stat.is_dir()) {
@@ -149,7 +149,7 @@ impl NameOperations<'_> {
         let reply = renamed?;
         self.learn(old_parent, &reply.postoldparent, reply.xdata.as_ref());
         self.learn(new_parent, &reply.postnewparent, reply.xdata.as_ref());
-        Ok(())
+        Ok(reply.stat.gfid)
     }
 
     /// Gives a file its new name by LINK, which fails if that name exists, and then takes the old one. A crash in between
@@ -177,12 +177,12 @@ impl NameOperations<'_> {
     }
 
     /// Implements RENAME_NOREPLACE. A directory is renamed over an empty one that MKDIR has just made.
-    async fn rename_aside(self, name: Bytes, new: (Gfid, Bytes)) -> Result<()> {
+    async fn rename_aside(self, name: Bytes, new: (Gfid, Bytes)) -> Result<Gfid> {
         let (parent, call) = (self.parent.gfid, self.call);
         let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
         let stat = call.ask(lookup).await?.stat;
         if !stat.is_dir() {
-            return self.relink(stat.gfid, name, new).await;
+            return self.relink(stat.gfid, name, new).await.map(|()| stat.gfid);
         }
         let xdata = self.parent.known.fresh_gfid();
         call.ask(Mkdir { parent: new.0, mode: 0o700, umask: 0, name: new.1.clone(), xdata }).await?;
@@ -195,7 +195,7 @@ impl NameOperations<'_> {
                 let _ = call.ask(rmdir).await;
                 Err(failure)
             }
-            Ok(()) => Ok(()),
+            moved => moved,
         }
     }
 }

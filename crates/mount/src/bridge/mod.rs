@@ -67,7 +67,7 @@ use self::volume::Volume;
 use self::walk::Walker;
 use crate::kernel::device::Device;
 use crate::kernel::request::{HandleId, Header, Operation, Request};
-use crate::nodes::{NodeId, NodeTable};
+use crate::nodes::{NameInDirectory, NodeId, NodeTable};
 pub use config::{Config, DirectIo};
 pub use locking::Interrupted;
 pub use response::{Grant, Response};
@@ -224,6 +224,18 @@ impl Bridge {
         matches!(operation, Operation::Open { .. })
             && (found_again.is_none() || found_again != nodes.gfid(node))
             && self.memory.late_names.is_late(node, thread)
+    }
+
+    /// Drops the new name of a rename if another host has replaced the file since the kernel found the old name. The
+    /// kernel gives the new name to the file that it knows, and the recall of the old name comes too late for that.
+    fn check_moved(&self, place: NameInDirectory, moved: Gfid) {
+        let nodes = &self.inodes.nodes;
+        let wrong = nodes.leads_to(&place).filter(|known| *known != moved && !moved.is_null());
+        if let Some(node) = wrong.and_then(|gfid| nodes.find(gfid)) {
+            let forgetting = Arc::default();
+            self.memory.late_names.note(node, &forgetting);
+            self.pages.drop_name_later(place, forgetting);
+        }
     }
 
     /// The answer to an operation that has failed. If its node is gone, prepares for the kernel's next lookup.

@@ -9,8 +9,9 @@ use tokio::sync::Semaphore;
 
 use super::inodes::Inode;
 use super::volume::Volume;
+use crate::caches::late_names::Forgetting;
 use crate::kernel::device::Device;
-use crate::nodes::{NodeId, NodeTable};
+use crate::nodes::{NameInDirectory, NodeId, NodeTable};
 
 /// The longest wait for dropping pages after a direct write. The kernel makes pages wait for a write that it could not
 /// do entirely as direct I/O, and that may be the very write that is waiting here.
@@ -66,6 +67,11 @@ impl Pages {
             let from = if is_written { before } else { 0 };
             self.drop_pages(node, from..u64::MAX, PAGES_TIMEOUT).await;
         }
+        if nodes.has_stale_pages(node, stat) {
+            nodes.drops_pages(node);
+            self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
+            nodes.dropped_stale_pages(node);
+        }
         let is_newest = nodes.tell(node, stat, asked);
         let begun = Instant::now();
         if before.is_some() && nodes.with_size(node, |size| size.must_lengthen(bytes, thread)) == Some(true) {
@@ -100,6 +106,16 @@ impl Pages {
         if nodes.was_read(node) {
             self.drop_pages(node, offset..u64::MAX, PAGES_TIMEOUT).await;
         }
+    }
+
+    /// Drops a name when the kernel has unlocked its directory, without waiting. `forgetting` lives until then.
+    pub(super) fn drop_name_later(&self, place: NameInDirectory, forgetting: Arc<Forgetting>) {
+        let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
+        tokio::task::spawn_blocking(move || {
+            // ENOENT: the name is not cached.
+            let _ = kernel.invalidate_entry(place.parent.0, &place.name);
+            drop(forgetting);
+        });
     }
 
     /// Invalidates the cached attributes. The kernel then also ignores the answers to GETATTRs in flight. Does not

@@ -17,25 +17,25 @@ use crate::nodes::NodeId;
 pub(crate) struct Forgetting(Mutex<HashSet<(NodeId, Pid)>>);
 
 #[derive(Debug, Default)]
-pub(crate) struct LateNames(Mutex<HashMap<NodeId, Weak<Forgetting>>>);
+pub(crate) struct LateNames(Mutex<HashMap<NodeId, Vec<Weak<Forgetting>>>>);
 
 impl LateNames {
     pub(crate) fn note(&self, node: NodeId, forgetting: &Arc<Forgetting>) {
         let mut nodes = self.0.lock();
         if nodes.len() == nodes.capacity() {
-            nodes.retain(|_, forgetting| forgetting.strong_count() > 0);
+            nodes.retain(|_, noted| noted.iter().any(|forgetting| forgetting.strong_count() > 0));
         }
         let noted = nodes.entry(node).or_default();
-        if noted.strong_count() == 0 {
-            *noted = Arc::downgrade(forgetting);
-        }
+        noted.retain(|forgetting| forgetting.strong_count() > 0);
+        noted.push(Arc::downgrade(forgetting));
     }
 
     /// Returns true if the thread may have found the node by a removed name and has not got ESTALE for it yet. Records
     /// that the thread gets it now.
     pub(crate) fn is_late(&self, node: NodeId, thread: Pid) -> bool {
-        let forgetting = self.0.lock().get(&node).and_then(Weak::upgrade);
-        forgetting.is_some_and(|forgetting| forgetting.0.lock().insert((node, thread)))
+        let nodes = self.0.lock();
+        let waiting = nodes.get(&node).into_iter().flatten().filter_map(Weak::upgrade);
+        waiting.map(|forgetting| forgetting.0.lock().insert((node, thread))).min() == Some(true)
     }
 }
 

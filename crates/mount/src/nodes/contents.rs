@@ -5,12 +5,47 @@
 
 use std::time::{Duration, Instant};
 
-use mortar_types::Iatt;
+use mortar_types::{Iatt, PROMISED_FOR, Timespec};
 
 use super::{NodeId, NodeTable};
 use crate::nodes::size::Size;
 
+/// Detects a change that no brick has recalled, and whose maker has set the modification time back, as `cp -p` may.
+/// The kernel compares only that time and the size.
+#[derive(Debug, Default)]
+pub(super) struct ToldTimes {
+    /// Both in nanoseconds, wrapped.
+    mtime: u32,
+    ctime: u32,
+    has_stale_pages: bool,
+}
+
+impl ToldTimes {
+    /// `cached`: since when the kernel may have pages.
+    fn tell(&mut self, stat: &Iatt, cached: Option<Instant>) {
+        let wrapped = |time: Timespec| (time.sec as u32).wrapping_mul(1_000_000_000).wrapping_add(time.nsec);
+        let (mtime, ctime) = (wrapped(stat.mtime), wrapped(stat.ctime));
+        let is_hidden = mtime == self.mtime && ctime != self.ctime;
+        self.has_stale_pages |= is_hidden && cached.is_some_and(|since| since.elapsed() >= PROMISED_FOR / 2);
+        (self.mtime, self.ctime) = (mtime, ctime);
+    }
+}
+
 impl NodeTable {
+    /// Whether the kernel must drop its pages before it gets these attributes, although the size may be the same.
+    pub(crate) fn has_stale_pages(&self, id: NodeId, stat: &Iatt) -> bool {
+        let mut table = self.table.lock();
+        let Some(node) = table.node(id).filter(|_| stat.is_regular()) else { return false };
+        node.times.tell(stat, node.cached);
+        node.times.has_stale_pages
+    }
+
+    pub(crate) fn dropped_stale_pages(&self, id: NodeId) {
+        if let Some(node) = self.table.lock().node(id) {
+            node.times.has_stale_pages = false;
+        }
+    }
+
     /// Records attributes, requested at `asked`, that are about to be sent to the kernel. Returns whether the kernel
     /// may cache their size; see [`Size::tell`].
     pub(crate) fn tell(&self, id: NodeId, stat: &Iatt, asked: Instant) -> bool {
@@ -21,8 +56,8 @@ impl NodeTable {
     }
 
     /// Like [`Self::tell`], for attributes in another answer than that to GETATTR, before which no pages are dropped.
-    /// If pages would have to be dropped, `stat` gets the size that the kernel already has. Returns true if `stat` is
-    /// unchanged; otherwise the kernel must not cache it.
+    /// If pages would have to be dropped, `stat` gets the size that the kernel already has. Returns whether the kernel
+    /// may cache `stat`.
     pub(crate) fn tell_along(&self, id: NodeId, stat: &mut Iatt, asked: Instant) -> bool {
         let mut table = self.table.lock();
         let Some(node) = table.node(id) else { return true };
@@ -30,11 +65,12 @@ impl NodeTable {
         if !stat.is_regular() {
             return true;
         }
+        node.times.tell(stat, node.cached);
         let size = node.size.get_or_insert_with(|| Size::new(stat.size));
         if node.open.is_empty() && !node.was_read {
             size.tell(stat.size, asked, Instant::now());
         }
-        std::mem::replace(&mut stat.size, size.bytes()) == size.bytes()
+        std::mem::replace(&mut stat.size, size.bytes()) == size.bytes() && !node.times.has_stale_pages
     }
 
     /// Runs `work` on the tracked size of a file. `None` if the node is unknown or has no tracked size.

@@ -26,6 +26,7 @@ pub use self::directories::{Filling, SharedListed};
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
+use self::contents::ToldTimes;
 use self::names::{NameTable, Repeating};
 use self::surplus::AgeQueue;
 pub use self::surplus::Surplus;
@@ -87,6 +88,8 @@ struct Node {
     cached: Option<Instant>,
     /// Whether the kernel has ever read pages of the node.
     was_read: bool,
+    /// For a regular file: the times that the kernel got last.
+    times: ToldTimes,
 }
 
 impl Node {
@@ -106,6 +109,7 @@ impl Node {
             open: Vec::new(),
             cached: None,
             was_read: false,
+            times: ToldTimes::default(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -45,6 +46,24 @@ pub(super) fn one_mv_wins([here, there]: &[PathBuf; 2]) -> Result<()> {
         });
         let found = names.map(|name| here.join(name).exists());
         ensure!(won[0] != won[1] && found == won, "round {round}: {won:?} have won, and {found:?} exist");
+    }
+    Ok(())
+}
+
+/// One host renames a file while the other replaces it.
+pub(super) fn both_see_which_file_has_moved([here, there]: &[PathBuf; 2]) -> Result<()> {
+    for round in 0..100 {
+        fs::create_dir(here.join(format!("race{round}")))?;
+        let [first, second, target] = ["first", "second", "target"].map(|name| format!("race{round}/{name}"));
+        fs::write(there.join(&second), "second")?;
+        fs::write(here.join(&first), "first")?;
+        std::thread::scope(|scope| {
+            let other = scope.spawn(|| fs::rename(there.join(&second), there.join(&first)));
+            std::thread::sleep(Duration::from_micros(round * 50));
+            fs::rename(here.join(&first), here.join(&target)).and_then(|()| other.join().unwrap())
+        })?;
+        let read = [fs::read_to_string(here.join(&target))?, fs::read_to_string(there.join(&target))?];
+        ensure!(read[0] == read[1], "round {round}: the hosts read {read:?}");
     }
     Ok(())
 }

@@ -69,13 +69,24 @@ pub(super) fn a_rotated_log_is_read_on(mounts: &[PathBuf; 2]) -> Result<()> {
     Ok(())
 }
 
-/// Checks pages that this host has written, while the bricks promise to recall them and afterwards.
-pub(super) fn fchmod_keeps_no_old_pages([here, there]: &[PathBuf; 2]) -> Result<()> {
-    for pause in [Duration::ZERO, mortar_types::PROMISED_FOR * 2] {
+/// Checks pages while the bricks promise to recall them and afterwards. The kernel notices no new modification time: one
+/// comes in the answer to fchmod(2), and one is set back.
+pub(super) fn keep_no_old_pages([here, there]: &[PathBuf; 2]) -> Result<()> {
+    for pause in [Duration::ZERO, mortar_types::PROMISED_FOR * 5 / 2] {
         let name = format!("pages{}", pause.as_secs());
         let (file, mut byte) = (File::create_new(here.join(&name))?, [0]);
         file.write_all_at(&[b'o'; 8192], 0)?;
+        let restored = format!("{name}-restored");
+        let rewrite = |text: &[u8]| {
+            let mut file = File::create(there.join(&restored))?;
+            file.write_all(text).and_then(|()| file.set_modified(std::time::UNIX_EPOCH))?;
+            drop(file);
+            ensure!(fs::read(here.join(&restored))? == text, "an old page with the same time is read after {pause:?}");
+            Ok(())
+        };
+        rewrite(b"old")?;
         std::thread::sleep(pause);
+        rewrite(b"new")?;
         File::options().write(true).open(there.join(&name))?.write_all(b"n")?;
         file.set_permissions(Permissions::from_mode(0o600))?;
         file.read_exact_at(&mut byte, 0)?;
