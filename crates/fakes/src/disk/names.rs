@@ -67,6 +67,9 @@ impl DiskState {
         let gfid = xdata.and_then(|xdata| xdata.get_gfid(keys::GFID_REQ)).ok_or(Errno::EINVAL)?;
         let mut node = node(gfid);
         (node.atime, node.mtime, node.ctime) = (time, time, time);
+        if let Some(dir) = self.tree.dir(parent).ok().filter(|dir| dir.mode & 0o2000 != 0) {
+            node.gid = dir.gid;
+        }
         Self::bear(&mut node, xdata);
         self.remember();
         self.make_room(gfid);

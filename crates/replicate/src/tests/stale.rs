@@ -584,3 +584,21 @@ async fn a_mover_removes_a_name_under_its_own_data_lock() {
     let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None }.into();
     tokio::time::timeout(Duration::from_secs(1), client.layer.call(&mover, unlink)).await.unwrap().unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_is_inherited_from_a_stale_directory_is_to_be_healed() {
+    for (mode, inherited, accusation) in [(0o2775, 7, "00000000 00000001 00000000"), (0o775, 0, "-")] {
+        let volume = Volume::new(2);
+        let client = volume.client();
+        let gfid = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(false);
+        let (stat, valid) = (Iatt { mode, gid: 7, ..Iatt::default() }, setattr_valid::MODE | setattr_valid::GID);
+        client.fop(Setattr { gfid, stat, valid, xdata: None }).await.unwrap();
+        client.layer.quiesce().await;
+        volume.bricks[0].set_up(true);
+        assert_eq!(client.create(gfid, "a").await.unwrap().stat.gid, inherited);
+        client.layer.quiesce().await;
+        assert_eq!(volume.counters(1, &["d", "a"], PENDING[0]), accusation);
+    }
+}

@@ -6,11 +6,13 @@
 //! * [`informed`]: which copies know all names, before and after the change;
 //! * [`last_names`]: files that lose their last name on some copies only;
 //! * [`found`]: changes that a lookup has found, and that are acknowledged because of it;
+//! * [`inherited`]: rights that a new inode gets from a stale copy of its directory;
 //! * [`undo`]: names that only stale copies have made;
 //! * [`opened`]: the fds that a CREATE opens.
 
 mod found;
 mod informed;
+mod inherited;
 mod last_names;
 mod led;
 mod marks;
@@ -49,6 +51,7 @@ use crate::read::Reader;
 use crate::read::hints::{Hint, Hints};
 use crate::read::known_names::Names;
 use informed::{Informed, fail_other_gfids};
+use inherited::InheritedRights;
 use last_names::{LastNames, ask_names, told_removed};
 use marks::{DirtyMarks, NameMarks, Raised};
 use opened::OpenedByCreate;
@@ -97,6 +100,7 @@ pub(crate) struct NameChanges {
     pub(crate) is_optimistic: bool,
     marks: NameMarks,
     informed: Informed,
+    rights: InheritedRights,
     last_names: LastNames,
     undo: Undo,
 }
@@ -127,6 +131,7 @@ impl NameChanges {
                 locks: Arc::clone(locks),
             },
             informed: Informed { children: Arc::clone(&children), copies: Arc::clone(&copies) },
+            rights: InheritedRights { children: Arc::clone(&children), copies: Arc::clone(&copies) },
             undo: Undo { children: Arc::clone(&children), copies },
             children,
             fds: Arc::clone(&reader.fds),
@@ -296,6 +301,7 @@ impl NameChanges {
 
     async fn run(&self, ctx: &Context, mut request: Request, plan: &Plan, begun: &LockedNames) -> Outcome<Reply> {
         let targets = self.informed.for_new_name(&request, begun.targets).await;
+        let parent = self.rights.parent(&request, targets).await;
         let spared = self.undo.would_take_back(ctx, &request, targets).await;
         if let (Some((parent, name)), _) = request.made_and_removed() {
             begun.names_of(parent).for_each(|names| names.may_come(name));
@@ -361,7 +367,8 @@ impl NameChanges {
         }
         self.note_names(&request, &verdict, &replies);
         self.note_removed_name(&request, begun, &verdict, &replies);
-        let mut reply = answer(replies, verdict.answer)?;
+        let right = self.rights.accuse_wrong(parent, &verdict, &replies).await;
+        let mut reply = answer(replies, right.unwrap_or(verdict.answer))?;
         if verdict.done != self.children.everybody() {
             tell_copy_behind(&request, &mut reply);
         }
