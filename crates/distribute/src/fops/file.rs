@@ -274,7 +274,13 @@ impl Files {
             return Err(Errno::EXDEV.into());
         }
         for gfid in [request.gfid_in, request.gfid_out] {
-            let stat = look_at(&internal(ctx), &source, gfid).await?.stat;
+            let stat = match look_at(&internal(ctx), &source, gfid).await {
+                // Only its fd finds a removed file. After EXDEV the caller reads and writes.
+                Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => {
+                    return Err(Errno::EXDEV.into());
+                }
+                found => found?.stat,
+            };
             // This fop does not follow a moving file.
             if linkto::phase(&stat) != Phase::Resting {
                 return Err(Errno::EXDEV.into());
