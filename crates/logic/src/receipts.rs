@@ -53,6 +53,8 @@ impl Receipt {
 const HAS_OWN: u8 = 1;
 const HAS_EQUAL: u8 = 2;
 const MAY_HAVE_FORGOTTEN: u8 = 4;
+/// Stands for a copy that has not answered. It may have the only receipt of a change that a heal has spread since.
+pub const NO_ANSWER: u8 = 8 | MAY_HAVE_FORGOTTEN;
 
 /// The receipts of the changes that a brick has made. Times count from its start.
 #[derive(Default)]

@@ -1,6 +1,7 @@
 //! Requests that go to all children, and how their replies are combined into one.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use mortar_logic::receipts::NO_ANSWER;
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_logic::replicate::verdict::{self, Answer};
 use mortar_types::fop::{AckReply, DictReply};
@@ -14,8 +15,14 @@ pub(crate) type Replies<T = Reply> = SubvolMap<Option<Outcome<T>>>;
 impl Children {
     pub(crate) async fn ipc(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
         let replies = self.broadcast(ctx, self.up(), request).await;
-        let acks: Vec<AckReply> =
+        let mut acks: Vec<AckReply> =
             replies.iter().filter_map(|(_, reply)| reply.clone()?.ok()?.try_into().ok()).collect();
+        let is_away = |id| {
+            replies[id].as_ref().is_none_or(|reply| matches!(reply, Err(failure) if failure.errno == Errno::ENOTCONN))
+        };
+        if matches!(request, Request::Ipc(ipc) if ipc.op == keys::IPC_RECEIPT) && self.ids().any(is_away) {
+            acks.push(AckReply::with_answers([NO_ANSWER]));
+        }
         first_success(replies).map(|_| AckReply::join(acks.iter()).into())
     }
 

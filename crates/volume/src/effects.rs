@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mortar_logic::receipts::Cause;
+use mortar_logic::receipts::{Cause, NO_ANSWER};
 use mortar_types::fop::{Ipc, Lookup, Read, Stat, Write};
 use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Iatt, Outcome, Request, Value, keys};
+use tokio::time::{Instant, sleep};
 
 /// The most bytes that are searched for an append. Other clients may have appended since the kernel saw the end of the file.
 const LOOKED_THROUGH_MAX: u32 = 1 << 20;
+/// After an outage the bricks come back one by one, and the last one may be the only one that knows of the change.
+const ALL_BACK_WITHIN: Duration = Duration::from_secs(2);
+const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// The inode that a name leads to; `None` if there is no such name. No heal takes the answer back.
 pub(crate) async fn named(volume: &dyn Fops, parent: Gfid, name: &Bytes) -> Outcome<Option<Iatt>> {
@@ -29,13 +33,27 @@ pub(crate) async fn cause(volume: &dyn Fops, request: &Request, age: Duration) -
     let Some(receipt) = request.xdata().and_then(|xdata| xdata.get(keys::RECEIPT)) else {
         return Ok(Cause::ThisChange);
     };
+    let began = Instant::now();
+    loop {
+        let answers = answers(volume, receipt, age + began.elapsed()).await?;
+        match Cause::of(&answers) {
+            Cause::Unknown if answers.contains(&NO_ANSWER) && began.elapsed() < ALL_BACK_WITHIN => {
+                sleep(ASK_EVERY).await
+            }
+            cause => return Ok(cause),
+        }
+    }
+}
+
+/// What the bricks know of a receipt.
+async fn answers(volume: &dyn Fops, receipt: &Value, age: Duration) -> Outcome<Vec<u8>> {
     let xdata =
         Dict::new().with(keys::RECEIPT, receipt.clone()).with(keys::AGE_MS, Value::Uint(age.as_millis() as u64));
     match volume.fop(&Context::default(), Ipc { op: keys::IPC_RECEIPT, xdata: Some(xdata) }).await {
-        Ok(reply) => Ok(Cause::of(reply.answers())),
+        Ok(reply) => Ok(reply.answers().to_vec()),
         Err(failure) if failure.errno == Errno::ENOTCONN => Err(failure),
         // These bricks keep no receipts.
-        Err(_) => Ok(Cause::ThisChange),
+        Err(_) => Ok(Vec::new()),
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use mortar_logic::receipts::{Cause, Receipt};
 use mortar_types::fop::{ChangeReply, Create, EntryReply, LockType, Rename, RenameReply, Write};
 use mortar_types::open_flags::{O_APPEND, O_EXCL, O_TRUNC};
@@ -101,7 +102,7 @@ impl Patience {
         // Whoever has had the caller's lock meanwhile may have made the same change.
         self.locks.check(ctx, request).await?;
         let trace = match (request, request.made_and_removed()) {
-            (Request::Write(write), _) if self.appends(write) => self.trace_append(write).await?,
+            (Request::Write(write), _) if self.appends(write) => self.trace_append(ctx, write).await?,
             (Request::Rename(rename), _) => self.trace_rename(ctx, rename).await?,
             (_, (Some((parent, name)), _)) => {
                 trace_new_name(request, effects::named(&*self.child, parent, name).await?)
@@ -148,7 +149,10 @@ impl Patience {
         }
     }
 
-    async fn trace_append(&self, write: &Write) -> Outcome<Trace> {
+    async fn trace_append(&self, ctx: &Context, write: &Write) -> Outcome<Trace> {
+        // Some copies may have the append and others not. An empty one waits for a heal that is under way, and accuses
+        // the copies that are short or away. So no heal brings the data after the search has missed it.
+        self.child.fop(ctx, Write { flags: 0, data: Bytes::new(), xdata: None, ..*write }).await?;
         let own_end = self.appending.lock().values().filter(|(gfid, _)| *gfid == write.gfid).map(|(_, end)| *end).max();
         Ok(match effects::appended(&*self.child, write, own_end).await? {
             // The anonymous fd does not append.
@@ -284,9 +288,10 @@ impl Fops for Patience {
 #[cfg(test)]
 mod tests {
     use mortar_fakes::{Brick, Fault};
-    use mortar_types::Dict;
-    use mortar_types::fop::{Link, Mkdir, Stat, Unlink};
+    use mortar_replicate::{Options, Replicate};
+    use mortar_types::fop::{Flock, Inodelk, Link, LockCmd, Mkdir, Stat, Unlink};
     use mortar_types::open_flags::{O_CREAT, O_RDWR};
+    use mortar_types::{Dict, LkOwner, Timespec};
 
     use super::*;
 
@@ -333,6 +338,72 @@ mod tests {
             }
         };
         tokio::join!(mount.call(&ctx, request), back).0
+    }
+
+    fn line(fd: Fd, offset: u64) -> Write {
+        Write { gfid: FILE, fd, offset, flags: 0, data: "line".into(), xdata: None }
+    }
+
+    /// Appends a second line while three copies die, and only the one at `maker` makes it. Returns the file's size.
+    async fn append_to_one_copy(maker: usize, back: impl AsyncFnOnce(&[Arc<Brick>; 3])) -> u64 {
+        let names = ["v-client-0", "v-client-1", "v-client-2"];
+        let ctx = Context { time: Some(Timespec { sec: 1, nsec: 0 }), ..Context::default() };
+        let bricks = names.map(Brick::new);
+        let children = bricks.iter().map(|brick| brick.connect() as Arc<dyn Fops>).collect();
+        let locks = HeldLocks::new(Replicate::new(Options::new("v", names.map(String::from).to_vec()), children));
+        let mount: Arc<dyn Fops> = Patience::new(Arc::clone(&locks) as Arc<dyn Fops>, locks, |_, _| true);
+        let fd = mount.fop(&ctx, create("a", FILE)).await.unwrap().fd;
+        mount.fop(&ctx, line(fd, 0)).await.unwrap();
+        for (at, brick) in bricks.iter().enumerate() {
+            brick.set_plan(move |_| if at == maker { Fault::DieAfter } else { Fault::Die });
+        }
+        let back = async {
+            tokio::time::sleep(Duration::from_millis(1050)).await;
+            for brick in &bricks {
+                brick.clear_plan();
+            }
+            back(&bricks).await;
+        };
+        tokio::join!(mount.fop(&ctx, line(fd, 4)), back).0.unwrap().post.size
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_append_is_made_once_although_the_brick_with_its_receipt_comes_back_last() {
+        let size = append_to_one_copy(0, async |[maker, others @ ..]| {
+            for healed in others {
+                healed.set_up(true);
+                healed.connect().call(&Context::default(), line(Fd::ANONYMOUS, 4).into()).await.unwrap();
+            }
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            maker.set_up(true);
+        });
+        assert_eq!(size.await, 8);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_append_is_made_once_although_a_heal_is_copying_it() {
+        let lock = |kind| {
+            let flock = Flock { kind, whence: 0, start: 0, len: 100, pid: 0, owner: LkOwner::default() };
+            Inodelk { gfid: FILE, cmd: LockCmd::Set, kind, flock, domain: "v".into(), xdata: None }.into()
+        };
+        for maker in 0..3 {
+            let size = append_to_one_copy(maker, async |bricks| {
+                for brick in bricks {
+                    brick.set_up(true);
+                }
+                let ctx = Context::default().with_owner(LkOwner(vec![1].into()));
+                let healer = bricks.each_ref().map(Brick::connect);
+                for copy in &healer {
+                    copy.call(&ctx, lock(LockType::Write)).await.unwrap();
+                }
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                for copy in &healer {
+                    copy.call(&ctx, line(Fd::ANONYMOUS, 4).into()).await.unwrap();
+                    copy.call(&ctx, lock(LockType::Unlock)).await.unwrap();
+                }
+            });
+            assert_eq!(size.await, 8, "made on copy {maker}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

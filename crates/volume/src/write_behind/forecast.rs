@@ -117,6 +117,8 @@ impl Forecast {
             Request::Unlink(r) => self.unlink(ctx, r, time, now),
             Request::Rmdir(r) => self.rmdir(ctx, r, time, now),
             Request::Rename(r) => self.rename(ctx, r, time, now),
+            // An empty write is sent to compare the copies.
+            Request::Write(r) if r.data.is_empty() => None,
             Request::Write(r) => self.write(r, time, now),
             Request::Setattr(r) => self.set_attributes(ctx, r.gfid, &r.stat, r.valid, time, now),
             Request::Fsetattr(r) => self.set_attributes(ctx, r.gfid, &r.stat, r.valid, time, now),
