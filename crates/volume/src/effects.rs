@@ -38,7 +38,7 @@ pub(crate) async fn cause(volume: &dyn Fops, request: &Request, age: Duration) -
         let answers = answers(volume, receipt, age + began.elapsed()).await?;
         match Cause::of(&answers) {
             Cause::Unknown if answers.contains(&NO_ANSWER) && began.elapsed() < ALL_BACK_WITHIN => {
-                sleep(ASK_EVERY).await
+                sleep(ASK_EVERY).await;
             }
             cause => return Ok(cause),
         }

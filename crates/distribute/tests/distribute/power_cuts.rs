@@ -193,3 +193,19 @@ async fn a_renamed_directory_is_synced_on_all_subvolumes() {
     client.rename((ROOT, "a"), (ROOT, "b")).await.unwrap();
     assert!(client.logs().iter().all(|log| log.contains(&"FSYNCDIR")));
 }
+
+#[tokio::test]
+async fn a_file_that_an_earlier_rename_has_left_does_not_block_later_ones() {
+    if !can_run() {
+        return;
+    }
+    cov_mark::check!(rename_replaces_a_hidden_file);
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let [new, old] = homes(&volume, &client, ROOT, "").await;
+    client.put(ROOT, &new).await;
+    let gfid = client.put(ROOT, &old).await;
+    on(&client, 1, file(&new, Gfid::random())).await;
+    client.rename((ROOT, &old), (ROOT, &new)).await.unwrap();
+    assert_eq!(volume.client().lookup(ROOT, &new).await.unwrap().stat.gfid, gfid);
+}

@@ -12,8 +12,9 @@ pub(super) fn both(kinds: &[Vec<&'static str>]) -> Vec<&'static str> {
 async fn the_second_create_in_a_directory_is_one_request_per_brick() {
     let volume = Volume::new(2);
     let client = volume.client();
+    client.look_at(Gfid::ROOT).await;
     client.create(Gfid::ROOT, "a").await.unwrap();
-    assert_eq!(both(&volume.kinds()), ["ENTRYLK", "CREATE"]);
+    assert_eq!(both(&volume.kinds()), ["LOOKUP", "ENTRYLK", "CREATE"]);
     client.create(Gfid::ROOT, "b").await.unwrap();
     assert_eq!(both(&volume.kinds()), ["CREATE"]);
     client.mkdir(Gfid::ROOT, "d").await.unwrap();

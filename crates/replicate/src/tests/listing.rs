@@ -71,7 +71,7 @@ async fn while_nothing_awaits_a_heal_a_listing_costs_no_lookup_of_its_files() {
     assert_eq!(listed_size(&client, "a").await, Some(3));
     assert_eq!(listed_size(&client, "a").await, Some(3));
     let lookups = volume.kinds().concat().into_iter().filter(|kind| *kind == "LOOKUP").count();
-    assert_eq!(lookups, 2, "the directory's, once at each brick");
+    assert_eq!(lookups, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,7 +95,11 @@ async fn step(seed: u64, client: &Client, dir: Gfid, rng: &mut SmallRng) {
         1 => client.unlink(dir, &name).await.map(|_| ()),
         2 => client.rename((dir, &name), (dir, &other)).await.map(|_| ()),
         3 => match client.lookup(dir, &name).await {
-            Ok(reply) => client.chmod(reply.stat.gfid, rng.random_range(0..0o777)).await.map(|_| ()),
+            Ok(reply) => match client.chmod(reply.stat.gfid, rng.random_range(0..0o777)).await {
+                // Only two copies had the new file yet, and one of them has died. A mount repeats the change.
+                Err(failure) if failure.errno == Errno::ENOTCONN => client.chmod(reply.stat.gfid, 0).await.map(drop),
+                outcome => outcome.map(drop),
+            },
             Err(failure) => Err(failure),
         },
         4 => match client.lookup(dir, &name).await {

@@ -73,7 +73,7 @@ fn the_arbiter_is_not_left_as_the_only_good_copy() {
 #[test]
 fn a_heal_does_not_exchange_two_names_of_a_directory() {
     cov_mark::check!(directory_gets_one_of_two_names);
-    check([3599]);
+    check([2341]);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_former_name_goes_although_a_third_copy_lacks_the_file() {
 #[test]
 fn a_heal_keeps_a_tree_that_its_source_has_lost() {
     cov_mark::check!(name_that_the_source_has_lost_stays);
-    check([8358]);
+    check([56, 17_565]);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn an_empty_directory_is_neither_hidden_nor_tidied_away() {
 #[test]
 fn a_client_repeats_what_its_lead_could_not_record() {
     cov_mark::check!(strayed_copy_cannot_be_accused);
-    check([12_954]);
+    check([64, 89]);
 }
 
 #[test]
@@ -112,18 +112,6 @@ fn no_rename_into_a_removed_directory_is_answered_early() {
 #[test]
 fn a_directory_that_gets_a_file_while_it_is_replaced_keeps_its_name() {
     check([17_527]);
-}
-
-#[test]
-fn a_rename_out_of_a_removed_directory_does_not_split_the_other_one() {
-    cov_mark::check!(rename_is_not_left_to_a_stale_copy);
-    check([18_084]);
-}
-
-#[test]
-fn a_file_that_an_earlier_rename_has_left_does_not_block_later_ones() {
-    cov_mark::check!(rename_replaces_a_hidden_file);
-    check([26_256]);
 }
 
 #[test]
@@ -146,4 +134,53 @@ fn a_directory_is_not_renamed_as_the_one_that_had_its_name_before() {
 #[test]
 fn a_listed_directory_is_not_renamed_early_like_a_file() {
     check([30_884]);
+}
+
+/// A heal parks the stale copy of a file, the file is removed on the good copy, and a client links it by its gfid.
+#[test]
+fn a_parked_copy_of_a_removed_file_gets_no_name() {
+    cov_mark::check!(parked_file_counts_as_removed);
+    check([645, 2961]);
+}
+
+#[test]
+fn a_sync_brings_a_name_to_its_hashed_subvolume() {
+    cov_mark::check!(sync_brings_a_name_home);
+    check([492, 567]);
+}
+
+#[test]
+fn two_empty_copies_are_no_quorum_of_good_ones() {
+    cov_mark::check!(empty_copies_accuse_each_other);
+    check([18, 43]);
+}
+
+#[test]
+fn a_file_that_a_rename_has_only_marked_hides_no_other() {
+    cov_mark::check!(hidden_file_gets_its_own_name);
+    check([29_353]);
+}
+
+#[test]
+fn a_sync_fails_if_a_removed_name_is_back_on_another_subvolume() {
+    cov_mark::check!(removed_name_is_on_another_subvolume);
+    check([25_270]);
+}
+
+#[test]
+fn a_replaced_layer_brings_no_directory_back() {
+    cov_mark::check!(replaced_layer_makes_no_directory);
+    check([1150, 2147]);
+}
+
+#[test]
+fn an_rmdir_takes_its_locks_again() {
+    cov_mark::check!(rmdir_locks_again);
+    check([869, 1479]);
+}
+
+#[test]
+fn a_change_takes_a_name_that_only_another_copy_has() {
+    cov_mark::check!(victim_is_on_another_copy_only);
+    check([63, 136]);
 }

@@ -87,14 +87,14 @@ fn a_move_that_a_client_makes_and_one_that_its_lead_makes_do_not_wait_for_each_o
 #[test]
 fn a_link_stays_when_a_copy_has_only_missed_the_file() {
     cov_mark::check!(copy_has_died_or_healed_since_it_refused_a_link);
-    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [972, 1011]);
+    check(Scenario::Replicate2, Rule::Dotlock, "kill,lost-reply", [201, 557]);
 }
 
 /// The lead makes a link on the one good copy, its reply is lost, and the other copy is healed before the repeat.
 #[test]
 fn a_repeat_is_not_refused_for_its_own_name() {
     cov_mark::check!(repeat_meets_its_own_name);
-    for seed in [18, 23, 31] {
+    for seed in [15, 44] {
         check_unlisted(Scenario::Replicate2, Rule::Dotlock, seed);
     }
 }
@@ -103,7 +103,7 @@ fn a_repeat_is_not_refused_for_its_own_name() {
 #[test]
 fn a_missed_rename_is_recorded_in_both_directories() {
     cov_mark::check!(missed_rename_is_recorded_after_a_failure);
-    for seed in [3512, 14] {
+    for seed in [143, 223] {
         check_unlisted(Scenario::Replicate3, Rule::Maildir, seed);
     }
 }
@@ -112,7 +112,7 @@ fn a_missed_rename_is_recorded_in_both_directories() {
 #[test]
 fn a_file_keeps_a_name_when_its_rename_is_left_half_way() {
     cov_mark::check!(heal_keeps_a_last_name);
-    check_unlisted(Scenario::Replicate3, Rule::Maildir, 3405);
+    check_unlisted(Scenario::Replicate3, Rule::Maildir, 370);
 }
 
 /// The lead is lost when its rename may have reached some copies, and the client's repeat cannot begin.
@@ -144,4 +144,12 @@ fn a_lock_has_one_owner_when_an_outage_leaves_two_hosts_different_copies() {
     cov_mark::check!(posix_lock_waits_for_the_network);
     cov_mark::check!(lock_granted_under_delegation);
     check(Scenario::Replicate2, Rule::Locks, "outage", 0..50);
+}
+
+#[test]
+fn synced_files_are_found_by_their_paths_after_a_blackout() {
+    for seed in 0..40 {
+        let setup = Setup { caches: true, operations: 30, ..setup(Scenario::TwoByTwo, Rule::Spool, "blackout", seed) };
+        assert_eq!(run(&setup).failure, None, "seed {seed}");
+    }
 }

@@ -224,7 +224,7 @@ fn an_early_acknowledgement_is_seen_by_a_reader() {
 
 #[test]
 fn a_skipped_lock_leaves_different_replicas() {
-    check_plant(Plant::SkippedLock, 16, 6, "none", "replicas:");
+    check_plant(Plant::SkippedLock, 7, 6, "none", "replicas:");
 }
 
 /// One copy has missed the names in a directory, and another one those of its parent.
@@ -235,27 +235,20 @@ fn a_copy_that_takes_a_directory_for_empty_does_not_remove_it() {
         busy: true,
         ..caches(setup)
     });
-    check_found(Scenario::Arbiter, &[18, 35], "kill");
+    check_found(Scenario::Arbiter, &[189, 363], "kill");
 }
 
 /// A LINK meets the removal of the file's last name and is taken back. Then both bricks lose their power.
 #[test]
 fn a_name_that_was_taken_back_does_not_return_after_a_power_cut() {
     cov_mark::check!(name_that_is_taken_back_is_synced);
-    check_found(Scenario::Replicate2, &[1_004_335], "blackout");
+    check_found(Scenario::Replicate2, &[555, 733], "blackout");
 }
 
 /// The client answers the recall of a file that it has locked, and then stands still while a rename waits for that lock.
 #[test]
 fn a_removal_does_not_wait_for_the_lock_of_a_client_that_stands_still() {
     check_found_with(Scenario::Replicate2, &[1_002_125], "pause", caches);
-}
-
-/// A heal parks the stale copy of a file, the file is removed on the good copy, and a client links it by its gfid.
-#[test]
-fn a_parked_copy_of_a_removed_file_gets_no_name() {
-    cov_mark::check!(parked_file_counts_as_removed);
-    check_found(Scenario::Replicate2, &[2_031_823], "kill,partition,disk,spikes");
 }
 
 /// A power cut takes a name from one of two unaccused copies, and the third copy follows that one.
@@ -291,4 +284,10 @@ fn bricks_do_not_wait_for_a_stalled_client_in_turn() {
 fn changes_of_a_removed_file_do_not_look_like_its_creation() {
     cov_mark::check!(attributes_change_on_a_file_that_a_copy_lacks);
     check_found(Scenario::Replicate2, &[2_101_592, 0, 1], "kill,partition,disk,spikes");
+}
+
+#[test]
+fn a_rename_out_of_a_removed_directory_does_not_split_the_other_one() {
+    cov_mark::check!(rename_is_not_left_to_a_stale_copy);
+    check_found(Scenario::Replicate2, &[25], "kill,partition");
 }
