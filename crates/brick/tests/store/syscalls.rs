@@ -150,6 +150,8 @@ fn count(trace: &str) -> BTreeMap<String, Vec<String>> {
         "mprotect",
         "clock_gettime",
     ];
+    /// On a busy machine, a thread of the brick may start as late as this.
+    const THREAD_START: [&str; 6] = ["gettid", "sigaltstack", "rseq", "set_robust_list", "rt_sigprocmask", "prctl"];
     let mut counts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut current = None;
     for line in trace.lines() {
@@ -159,7 +161,7 @@ fn count(trace: &str) -> BTreeMap<String, Vec<String>> {
             continue;
         }
         if let Some(mark) = &current
-            && !RUNTIME.iter().any(|name| call.starts_with(name))
+            && !RUNTIME.iter().chain(&THREAD_START).any(|name| call.starts_with(name))
             && !call.starts_with("<...")
         {
             counts.entry(mark.clone()).or_default().push(call.to_owned());

@@ -79,8 +79,13 @@ fn split_a_file(lab: &Lab) -> Result<()> {
     cluster::bricks_are_identical(lab)?;
     for (host, other) in [("gfs1", 1), ("gfs2", 0)] {
         lab.host(host).ok(&format!(
+            "setfattr -n trusted.afr.imap0-client-{other} -v 0x000000010000000000000000 /srv/gfs/brick/split/{FILE}"
+        ))?;
+    }
+    // The indexes come last: a sweep that found only one accusation would heal the file.
+    for host in ["gfs1", "gfs2"] {
+        lab.host(host).ok(&format!(
             r"set -e; cd /srv/gfs/brick
-              setfattr -n trusted.afr.imap0-client-{other} -v 0x000000010000000000000000 split/{FILE}
               touch .glusterfs/indices/xattrop/$(find .glusterfs -samefile split/{FILE} -printf %f)"
         ))?;
     }
