@@ -8,7 +8,9 @@ use crate::steps::own_requests::internal_xdata;
 
 pub(crate) async fn sync_directory(root: &Context, at: &Subvol, gfid: Gfid) -> Outcome<()> {
     match at.fop(root, Fsyncdir { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: internal_xdata() }).await {
-        Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO) => Err(failure),
+        Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO | Errno::ENOSPC | Errno::EROFS) => {
+            Err(failure)
+        }
         // The subvolume lacks the directory, or has GlusterFS's bricks, which sync no directory.
         _ => Ok(()),
     }
