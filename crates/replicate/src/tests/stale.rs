@@ -602,3 +602,18 @@ async fn a_group_that_is_inherited_from_a_stale_directory_is_to_be_healed() {
         assert_eq!(volume.counters(1, &["d", "a"], PENDING[0]), accusation);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_create_of_an_existing_file_does_not_accuse_its_good_copy() {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let (gfid, _) = client.file("a").await;
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(false);
+    client.chmod(gfid, 0o600).await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(true);
+    assert_eq!(client.create(Gfid::ROOT, "a").await.unwrap().stat.gfid, gfid);
+    client.layer.quiesce().await;
+    volume.assert_healable(&["a"]);
+}

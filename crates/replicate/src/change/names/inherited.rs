@@ -21,6 +21,8 @@ const ACLS: [&str; 2] = [keys::XATTR_ACL_ACCESS, keys::XATTR_ACL_DEFAULT];
 pub(super) struct Parent {
     gfid: Gfid,
     good: ChildSet,
+    /// The gfid that the request gives to a new inode.
+    child: Gfid,
 }
 
 pub(super) struct InheritedRights {
@@ -36,7 +38,7 @@ impl InheritedRights {
             Some(known) => known.readable.metadata,
             None => self.good_now(gfid).await?,
         };
-        Some(Parent { gfid, good })
+        Some(Parent { gfid, good, child: request.xdata()?.get_gfid(keys::GFID_REQ)? })
     }
 
     /// Accuses the copies of the new inode that have inherited wrong rights. Returns a right copy if there were any.
@@ -47,6 +49,10 @@ impl InheritedRights {
         replies: &Replies,
     ) -> Option<Answer> {
         let (parent, gfid, done) = (parent?, new_gfid(replies, verdict)?, verdict.done);
+        // A CREATE has opened an older file, whose good copies need not be those of its directory.
+        if gfid != parent.child {
+            return None;
+        }
         let made = |id: SubvolId| stat_of(replies[id].as_ref()?.as_ref().ok()?).map(|stat| (stat.gid, stat.mode));
         let mut good = parent.good.and(done);
         if good == done {
