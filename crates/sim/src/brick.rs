@@ -9,7 +9,7 @@ use mortar_brick::locks::Locks;
 use mortar_brick::server::{Leader, Root, perform_all};
 use mortar_brick::upcall::{self, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
-use mortar_logic::locks::Config;
+use mortar_logic::locks::{Config, MountId};
 use mortar_types::{ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -217,7 +217,7 @@ impl Brick {
         };
         let since = process.promises.connect(client, Arc::clone(&sink), &newcomer);
         process.locks.connect(client, OP_VERSION, sink);
-        process.locks.identify(client, process.promises.mount_id(&mount.to_string()));
+        process.locks.identify(client, MountId(mount));
         process
             .sessions
             .insert(client, Session { closed: Arc::new(closed), mount, root, alive: watch::Sender::default() });

@@ -9,6 +9,7 @@
 //! compound     a lock and a mark in one request
 //! counts       numbers of locks in the replies to other requests
 //! delegations  lets a mount grant the locks of its applications
+//! lost         the mounts that have lost locks while they were away, on the disk
 //! posix        the locks of applications
 //! ```
 
@@ -16,6 +17,7 @@ mod barrier;
 mod compound;
 mod counts;
 mod delegations;
+mod lost;
 mod posix;
 
 use std::collections::HashMap;

@@ -1,22 +1,26 @@
 //! LK: the POSIX locks of applications (`docs/adr/0028-a-lock-is-reclaimed-or-lost.md`).
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mortar_logic::distribute::linkto::{self, Phase};
 use mortar_logic::locks::{Grounds, Holder, LockWait, MountId, OnConflict, Posixlk, is_deadlock};
 use mortar_types::fop::{AckReply, Flock, Fstat, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{ClientId, Context, Dict, Errno, LkOwner, Outcome, Pid, Reply, Value, keys};
+use mortar_types::{ClientId, Context, Dict, Errno, Gfid, LkOwner, Outcome, Pid, Reply, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::lost::LostLocks;
 use super::{LockAnswer, Locks, caller};
 
 /// After an outage of the network, mounts connect within this time of each other. The first one leaves the others their locks.
 const OTHERS_RETURN_WITHIN: Duration = Duration::from_millis(1500);
 /// A brick learns that a mount has given it up only when the network is back. The mount then reclaims within this time.
 const RETURNS_WITHIN: Duration = Duration::from_secs(1);
+/// A mount that has been connected for this long has reclaimed its locks, and knows which ones it has lost.
+pub(super) const LEARNS_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// What POSIX locks need to know across the tables.
@@ -25,8 +29,16 @@ pub(super) struct Applications {
     /// The requests that may be waiting while their owners keep other locks, each with its [`keys::LOCK_KEEPS`]. Lock
     /// this before a table.
     waits: Mutex<HashMap<Holder, Vec<(Posixlk, u64)>>>,
-    /// When each mount has connected.
-    pub(super) connected: Mutex<HashMap<ClientId, Instant>>,
+    pub(super) connected: Mutex<HashMap<ClientId, Arrival>>,
+    lost: OnceLock<LostLocks>,
+}
+
+/// How a mount has connected.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    at: Instant,
+    /// The brick has given one of its locks away, perhaps in an earlier process.
+    has_lost_locks: bool,
 }
 
 /// Keeps a request in [`Applications::waits`] until it is dropped.
@@ -46,11 +58,39 @@ impl Drop for PosixWait<'_> {
 }
 
 impl Locks {
+    /// Keeps the list of mounts that have lost locks in the brick at `root`. To be called before the first client connects.
+    pub fn list_losses_in(&self, root: &Path) {
+        self.applications.lost.get_or_init(|| LostLocks::open(root));
+    }
+
     /// Says which mount a client is, so that it can reclaim its POSIX locks on its next connection.
-    pub fn identify(&self, client: ClientId, mount: MountId) {
-        self.applications.connected.lock().insert(client, Instant::now());
+    pub fn identify(self: &Arc<Self>, client: ClientId, mount: MountId) {
+        let has_lost_locks = self.applications.lost.get().is_some_and(|lost| lost.has(mount));
+        self.applications.connected.lock().insert(client, Arrival { at: Instant::now(), has_lost_locks });
         for shard in &self.shards {
             shard.lock().table.client_identified(client, mount);
+        }
+        if has_lost_locks {
+            let locks = Arc::clone(self);
+            tokio::spawn(async move {
+                tokio::time::sleep(LEARNS_WITHIN).await;
+                if let Some(lost) = locks.applications.lost.get().filter(|_| locks.arrival(client).is_some()) {
+                    lost.remove(mount).await;
+                }
+            });
+        }
+    }
+
+    fn arrival(&self, client: ClientId) -> Option<Arrival> {
+        self.applications.connected.lock().get(&client).copied()
+    }
+
+    /// Lists the mounts from which a lock on the file has been taken. To be called before a grant is answered.
+    async fn list_losers(&self, gfid: Gfid) {
+        let Some(lost) = self.applications.lost.get() else { return };
+        let unlisted = || self.shard(gfid).lock().table.absent_losers(gfid).find(|mount| !lost.has(*mount));
+        while let Some(mount) = unlisted() {
+            lost.add(mount).await;
         }
     }
 
@@ -89,7 +129,9 @@ impl Locks {
             }
             LockCmd::Set if has(keys::LOCK_RECLAIM) => {
                 let delegation = number(keys::LOCK_DELEGATED).map(LkOwner::of_delegation);
-                let grounds = Grounds { saw_restart: has(keys::LOCK_SAW_RESTART), delegation };
+                let saw_restart = has(keys::LOCK_SAW_RESTART)
+                    && !self.arrival(ctx.client).is_some_and(|arrival| arrival.has_lost_locks);
+                let grounds = Grounds { saw_restart, delegation };
                 self.ask(gfid, |table, ticket, now| table.handle_reclaim(request.clone(), &grounds, ticket, now))
                     .await?;
             }
@@ -103,6 +145,9 @@ impl Locks {
             LockCmd::ReserveSet | LockCmd::ReserveSetWait | LockCmd::ReserveUnset => {
                 return Err(Errno::EOPNOTSUPP.into());
             }
+        }
+        if kind != LockType::Unlock {
+            self.list_losers(gfid).await;
         }
         let is_at_rest = has(keys::LOCK_AT_REST) && self.is_at_rest(ctx, &request).await;
         let mut xdata = is_at_rest.then(|| Dict::new().with(keys::LOCK_AT_REST, Value::Int(1)));
@@ -136,8 +181,7 @@ impl Locks {
 
     /// Whether the request would take a lock from a mount that may have been cut off together with the caller's.
     fn should_leave_to_owner(&self, request: &Posixlk) -> bool {
-        let connected = self.applications.connected.lock().get(&request.caller.holder.client).copied();
-        connected.is_some_and(|at| at.elapsed() < OTHERS_RETURN_WITHIN)
+        self.arrival(request.caller.holder.client).is_some_and(|arrival| arrival.at.elapsed() < OTHERS_RETURN_WITHIN)
             && self.shard(request.gfid).lock().table.would_take_lapsed(request)
     }
 

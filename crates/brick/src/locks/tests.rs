@@ -268,6 +268,35 @@ async fn a_waiter_gets_a_posix_lock_only_if_its_mount_does_not_come_back_at_once
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restart_does_not_hide_that_a_lock_has_had_another_owner() {
+    let flock = Flock { kind: LockType::Write, whence: 0, start: 0, len: 0, pid: 0, owner: LkOwner::default() };
+    let lk = |kind, xdata| Lk { gfid: FILE, fd: Fd(1), cmd: LockCmd::Set, kind, flock: flock.clone(), xdata }.into();
+    let reclaim = Dict::new().with(keys::LOCK_RECLAIM, Value::Int(1)).with(keys::LOCK_SAW_RESTART, Value::Int(1));
+    for (is_taken, was_back, refusal) in [(false, false, None), (true, false, Some(Errno::ENOLCK)), (true, true, None)]
+    {
+        let root = tempfile::tempdir().unwrap();
+        let start = || {
+            let lab = lab();
+            lab.locks.list_losses_in(root.path());
+            lab.locks.identify(ClientId(1), mortar_logic::locks::MountId(7));
+            lab
+        };
+        let first = start();
+        first.call(1, lk(LockType::Write, None)).await.unwrap();
+        first.locks.disconnect(ClientId(1));
+        if is_taken {
+            first.call(2, lk(LockType::Write, None)).await.unwrap();
+            first.call(2, lk(LockType::Unlock, None)).await.unwrap();
+        }
+        if was_back {
+            first.locks.identify(ClientId(3), mortar_logic::locks::MountId(7));
+            tokio::time::sleep(2 * posix::LEARNS_WITHIN).await;
+        }
+        assert_eq!(start().call(1, lk(LockType::Write, Some(reclaim.clone()))).await.err(), refusal);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_free_name_waits_only_a_second_behind_a_waiter_for_the_whole_directory() {
     let lab = lab();
     let lock = |name: Option<&'static str>| {

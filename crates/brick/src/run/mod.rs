@@ -249,6 +249,7 @@ impl Running {
         let store = Store::open(options.store.clone())?;
         let label = format!("{}:{}", options.store.hostname, options.store.root.display());
         let stack = Stack::over(Arc::clone(&store) as Arc<dyn Fops>, label, options);
+        stack.locks.list_losses_in(&options.store.root);
         let session = mortar_sys::disk_session::of(&options.store.root);
         let (name, volume_id) = (options.name.clone(), options.store.volume_id);
         let brick = Brick::new(name, volume_id, session, stack.clone(), options.server.clone());

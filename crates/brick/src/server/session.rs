@@ -9,6 +9,7 @@ use mortar_api::access::ServedHost;
 use mortar_api::status::Client;
 use mortar_api::volume::BrickClient;
 use mortar_logic::guard::Guard;
+use mortar_logic::locks::MountId;
 use mortar_logic::protection::Protection;
 use mortar_observe::metrics::Operations;
 use mortar_rpc::Procedure;
@@ -247,8 +248,7 @@ impl ClientSession {
                 Arc::new(ClientSink { connection: Arc::clone(&self.connection), root: bound.root });
             self.brick.stack.locks.connect(self.id(), bound.op_version, Arc::clone(&sink));
             self.brick.stack.locks.set_name(self.id(), format!("{} ({})", bound.process_uuid, self.connection.peer()));
-            let mount = self.brick.stack.upcall.mount_id(connection_name::client(&bound.process_uuid));
-            self.brick.stack.locks.identify(self.id(), mount);
+            self.brick.stack.locks.identify(self.id(), MountId::of(connection_name::client(&bound.process_uuid)));
             let newcomer = Newcomer {
                 believes: params.get_u64(keys::PROMISES).map(Duration::from_millis),
                 process: connection_name::context(&bound.process_uuid).map(Arc::from),

@@ -43,7 +43,6 @@ mod sole;
 mod telling;
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -192,7 +191,6 @@ pub struct PromiseLayer {
     orphans: Orphans,
     changes: Arc<Changes>,
     started: Instant,
-    names: RandomState,
     /// This layer, for tasks that are spawned in the background.
     me: Weak<Self>,
 }
@@ -212,7 +210,6 @@ impl PromiseLayer {
             orphans: Orphans::default(),
             changes: Arc::default(),
             started: Instant::now(),
-            names: RandomState::new(),
             me: Weak::clone(me),
         })
     }
@@ -229,7 +226,7 @@ impl PromiseLayer {
         let promised = newcomer.believes.map(|believes| believes.min(BELIEVED_MAX) + TRAVEL);
         let activity = (!newcomer.is_background).then(Arc::default);
         let mount = newcomer.mount.as_ref().filter(|_| promised.is_some() && activity.is_some());
-        let name = mount.map_or_else(|| fences::unnamed(client), |mount| self.mount_id(mount));
+        let name = mount.map_or_else(|| fences::unnamed(client), |mount| MountId::of(mount));
         let (touch, since) = self.fences.connect(name, mount.is_some());
         let (drops_missing, touch) = (newcomer.drops_missing, Arc::new(touch));
         let (process, is_expendable) = (newcomer.process.clone(), newcomer.is_background && newcomer.answers_greetings);
@@ -237,11 +234,6 @@ impl PromiseLayer {
             .write()
             .insert(client, Client { sink, promised, process, drops_missing, activity, touch, is_expendable });
         since
-    }
-
-    /// The id of the client whose connections have this name.
-    pub fn mount_id(&self, name: &str) -> MountId {
-        MountId(self.names.hash_one(name))
     }
 
     /// Admits a client for the lookups of its handshake, until the returned guard is dropped. As for any active client,

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use mortar_types::{Errno, Gfid, LkOwner};
+use xxhash_rust::xxh64::xxh64;
 
 use super::posix::PosixLock;
 use super::{Mode, Range};
@@ -15,9 +16,16 @@ const RECLAIMS_FOR: Duration = Duration::from_secs(90);
 /// Limits each of the two memories. A lock that is forgotten cannot be reclaimed.
 const REMEMBERED_MAX: usize = 16_384;
 
-/// Identifies a mount, with the same number on all of its connections.
+/// Identifies a mount, with the same number on all of its connections and for all processes of a brick.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct MountId(pub u64);
+
+impl MountId {
+    /// The id of the mount whose connections have this name, which is random.
+    pub fn of(name: &str) -> Self {
+        Self(xxh64(name.as_bytes(), 0))
+    }
+}
 
 /// Why a brick may vouch for a reclaimed lock that it has never granted.
 #[derive(Clone, Default, Debug)]
@@ -130,6 +138,11 @@ impl Lapsed {
     /// Whether granting the lock would take a lapsed one from another mount.
     pub(super) fn would_take(&self, gfid: Gfid, mount: Option<MountId>, lock: &PosixLock) -> bool {
         self.of(gfid).any(|lapsed| !lapsed.is_taken && Some(lapsed.mount) != mount && lapsed.conflicts(mount, lock))
+    }
+
+    /// The mounts whose lapsed locks on the file have had another owner.
+    pub(super) fn losers(&self, gfid: Gfid) -> impl Iterator<Item = MountId> {
+        self.of(gfid).filter(|lapsed| lapsed.is_taken).map(|lapsed| lapsed.mount)
     }
 
     fn of(&self, gfid: Gfid) -> impl Iterator<Item = &LapsedLock> {

@@ -274,6 +274,12 @@ impl LockTable {
         self.posix_lock(request.clone()).is_ok_and(|lock| self.lapsed.would_take(request.gfid, mount, &lock))
     }
 
+    /// The mounts that have lost a lock on the file to another owner, and have no connection on which to learn that.
+    pub fn absent_losers(&self, gfid: Gfid) -> impl Iterator<Item = MountId> {
+        let is_connected = |mount: &MountId| self.clients.keys().any(|client| self.mounts.get(client) == Some(mount));
+        self.lapsed.losers(gfid).filter(move |mount| !is_connected(mount))
+    }
+
     /// The holders of the POSIX locks that the request conflicts with.
     pub fn posix_in_way(&self, request: &Posixlk) -> Vec<Holder> {
         let (Some(inode), Ok(asked)) = (self.inodes.get(&request.gfid), self.posix_lock(request.clone())) else {

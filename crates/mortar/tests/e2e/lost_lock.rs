@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use mortar_testkit::lab::Lab;
 use mortar_testkit::needs::{self, Need};
 use mortar_testkit::wait;
 
@@ -45,11 +46,29 @@ os.fsync(file)
 print(os.pread(file, 100, 0).decode())
 ";
 
+fn wanted() -> Vec<Need> {
+    [&needs::LAB[..], &[Need::Program("python3", "python3")]].concat()
+}
+
 #[test]
 fn the_lock_of_a_host_that_is_cut_off_passes_on() {
-    let wanted = [&needs::LAB[..], &[Need::Program("python3", "python3")]].concat();
-    if needs::met("the_lock_of_a_host_that_is_cut_off_passes_on", &wanted) {
-        must(passes_on());
+    if needs::met("the_lock_of_a_host_that_is_cut_off_passes_on", &wanted()) {
+        must(passes_on(|_| Ok(())));
+    }
+}
+
+#[test]
+fn a_host_learns_of_its_lost_lock_although_all_servers_have_lost_power_since() {
+    if needs::met("a_host_learns_of_its_lost_lock_although_all_servers_have_lost_power_since", &wanted()) {
+        must(passes_on(|lab| {
+            let servers = ["gfs1", "gfs2"].map(|name| lab.host(name));
+            servers.iter().try_for_each(|server| server.cut_power())?;
+            for server in servers {
+                server.restore_power()?;
+                cluster::start_daemon(server)?;
+            }
+            cluster::healed(lab, PASSES_WITHIN)
+        }));
     }
 }
 
@@ -58,7 +77,8 @@ fn says(script: &Script, word: &str) -> Result<()> {
     Ok(())
 }
 
-fn passes_on() -> Result<()> {
+/// `meanwhile` runs after the second owner has ended, and before the first one is back.
+fn passes_on(meanwhile: impl FnOnce(&Lab) -> Result<()>) -> Result<()> {
     let lab = cluster::imap0()?;
     cluster::mount_spool(&lab)?;
     cluster::both_bricks_written(&lab)?;
@@ -74,6 +94,7 @@ fn passes_on() -> Result<()> {
     let cut = Instant::now();
     let said = waiter.finish(PASSES_WITHIN);
     eprintln!("the waiter ends {:?} after the cut", cut.elapsed());
+    meanwhile(&lab)?;
     lab.host("kolab").link(true)?;
     let said = said?;
     ensure!(said == "waits\nfirst second\n", "{said}");
