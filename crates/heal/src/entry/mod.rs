@@ -336,19 +336,21 @@ impl<'a> EntryHeal<'a> {
         Ok(true)
     }
 
-    /// Leaves one change for each directory that the copies have under different names: that of its newest copy. Together
-    /// they would only exchange the names. The other names are looked at again afterwards.
+    /// Leaves only the changes that follow the newest copy of an inode which the copies have under different names. Each
+    /// change relies on a copy that the others would alter. The other names are looked at again afterwards.
     fn put_off_rivals<'c>(&mut self, come: &mut Vec<Change<'c>>, go: &mut Vec<Change<'c>>) {
         let brought = |(name, plan, found): &Change<'c>| {
-            let stat = found.inodes[plan.from?]?.stat;
-            stat.is_dir().then_some((stat.gfid, (stat.ctime, *name)))
+            let from = plan.from?;
+            let stat = found.inodes[from]?.stat;
+            Some((stat.gfid, (stat.ctime, *name, from)))
         };
         let mut all: Vec<_> = come.iter().chain(&*go).filter_map(brought).collect();
         all.sort();
         let newest: BTreeMap<_, _> = all.into_iter().collect();
-        let is_rival = |change: &mut Change<'c>| brought(change).is_some_and(|(gfid, own)| newest[&gfid] != own);
+        let is_rival =
+            |change: &mut Change<'c>| brought(change).is_some_and(|(gfid, (.., from))| newest[&gfid].2 != from);
         for (name, ..) in come.extract_if(.., is_rival).chain(go.extract_if(.., is_rival)) {
-            cov_mark::hit!(directory_gets_one_of_two_names);
+            cov_mark::hit!(inode_follows_one_copy_at_a_time);
             self.next.push(name.clone());
         }
     }

@@ -71,9 +71,9 @@ fn the_arbiter_is_not_left_as_the_only_good_copy() {
 }
 
 #[test]
-fn a_heal_does_not_exchange_two_names_of_a_directory() {
-    cov_mark::check!(directory_gets_one_of_two_names);
-    check([2341]);
+fn a_heal_does_not_exchange_two_names_of_an_inode() {
+    cov_mark::check!(inode_follows_one_copy_at_a_time);
+    check([2341, 8980]);
 }
 
 #[test]
