@@ -585,18 +585,34 @@ async fn a_mover_removes_a_name_under_its_own_data_lock() {
     tokio::time::timeout(Duration::from_secs(1), client.layer.call(&mover, unlink)).await.unwrap().unwrap();
 }
 
+/// Two replicas; the first one misses that the directory `d` got `mode` and the group 7, and is back.
+async fn regrouped_while_away(mode: u32) -> (Volume, Client, Gfid) {
+    let volume = Volume::new(2);
+    let client = volume.client();
+    let gfid = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(false);
+    let (stat, valid) = (Iatt { mode, gid: 7, ..Iatt::default() }, setattr_valid::MODE | setattr_valid::GID);
+    client.fop(Setattr { gfid, stat, valid, xdata: None }).await.unwrap();
+    client.layer.quiesce().await;
+    volume.bricks[0].set_up(true);
+    (volume, client, gfid)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_create_fails_if_its_wrong_group_would_not_be_healed() {
+    let (volume, client, dir) = regrouped_while_away(0o2775).await;
+    volume.bricks[1].set_plan(move |call| match &call.request {
+        Request::Xattrop(xattrop) if xattrop.gfid != dir => Fault::Fail(Errno::ENOSPC),
+        _ => Fault::None,
+    });
+    assert_eq!(client.create(dir, "a").await.unwrap_err().errno, Errno::ENOSPC);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_group_that_is_inherited_from_a_stale_directory_is_to_be_healed() {
     for (mode, inherited, accusation) in [(0o2775, 7, "00000000 00000001 00000000"), (0o775, 0, "-")] {
-        let volume = Volume::new(2);
-        let client = volume.client();
-        let gfid = client.mkdir(Gfid::ROOT, "d").await.unwrap();
-        client.layer.quiesce().await;
-        volume.bricks[0].set_up(false);
-        let (stat, valid) = (Iatt { mode, gid: 7, ..Iatt::default() }, setattr_valid::MODE | setattr_valid::GID);
-        client.fop(Setattr { gfid, stat, valid, xdata: None }).await.unwrap();
-        client.layer.quiesce().await;
-        volume.bricks[0].set_up(true);
+        let (volume, client, gfid) = regrouped_while_away(mode).await;
         assert_eq!(client.create(gfid, "a").await.unwrap().stat.gid, inherited);
         client.layer.quiesce().await;
         assert_eq!(volume.counters(1, &["d", "a"], PENDING[0]), accusation);

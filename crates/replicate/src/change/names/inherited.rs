@@ -8,7 +8,7 @@ use std::sync::Arc;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::verdict::{Answer, Verdict};
 use mortar_types::fop::Lookup;
-use mortar_types::{ChildSet, Context, Dict, Gfid, Reply, Request, SubvolId, Value, keys};
+use mortar_types::{ChildSet, Context, Dict, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
 
 use super::{makes_inode, new_gfid, stat_of};
 use crate::all_children::Replies;
@@ -42,12 +42,33 @@ impl InheritedRights {
     }
 
     /// Accuses the copies of the new inode that have inherited wrong rights. Returns a right copy if there were any.
+    ///
+    /// # Errors
+    /// No copy has the accusation, so the wrong rights might stay.
     pub(super) async fn accuse_wrong(
         &self,
         parent: Option<Parent>,
         verdict: &Verdict,
         replies: &Replies,
-    ) -> Option<Answer> {
+    ) -> Outcome<Option<Answer>> {
+        let Some((gfid, wrong)) = self.find_wrong(parent, verdict, replies).await else { return Ok(None) };
+        let right = verdict.done.minus(wrong);
+        let marked =
+            Box::pin(self.copies.changelogs.mark(gfid, right, wrong, Slot::Metadata, Changelog::CLEAN, None)).await;
+        self.copies.inodes.get(gfid).forget();
+        if !marked.is_recorded() {
+            marked.or_errno()?;
+        }
+        Ok(self.children.with_contents(right).iter().next().map(Answer::From))
+    }
+
+    /// The new inode, and its copies that have inherited wrong rights, if there are any.
+    async fn find_wrong(
+        &self,
+        parent: Option<Parent>,
+        verdict: &Verdict,
+        replies: &Replies,
+    ) -> Option<(Gfid, ChildSet)> {
         let (parent, gfid, done) = (parent?, new_gfid(replies, verdict)?, verdict.done);
         // A CREATE has opened an older file, whose good copies need not be those of its directory.
         if gfid != parent.child {
@@ -72,13 +93,7 @@ impl InheritedRights {
             _ => None,
         };
         let wrong = done.filter(|id| made(id) != made(model) || acls(id).zip(acls(model)).is_some_and(|(a, b)| a != b));
-        if wrong.is_empty() {
-            return None;
-        }
-        let right = done.minus(wrong);
-        Box::pin(self.copies.changelogs.mark(gfid, right, wrong, Slot::Metadata, Changelog::CLEAN, None)).await;
-        self.copies.inodes.get(gfid).forget();
-        self.children.with_contents(right).iter().next().map(Answer::From)
+        (!wrong.is_empty()).then_some((gfid, wrong))
     }
 
     async fn good_now(&self, dir: Gfid) -> Option<ChildSet> {

@@ -367,7 +367,7 @@ impl NameChanges {
         }
         self.note_names(&request, &verdict, &replies);
         self.note_removed_name(&request, begun, &verdict, &replies);
-        let right = self.rights.accuse_wrong(parent, &verdict, &replies).await;
+        let right = self.rights.accuse_wrong(parent, &verdict, &replies).await?;
         let mut reply = answer(replies, right.unwrap_or(verdict.answer))?;
         if verdict.done != self.children.everybody() {
             tell_copy_behind(&request, &mut reply);
