@@ -25,6 +25,7 @@ use crate::steps::links;
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, outdated};
 use crate::steps::replaced::Mark;
+use crate::steps::sync::sync_replacement;
 
 /// Both names of a rename, resolved.
 struct RenameNames {
@@ -299,7 +300,7 @@ impl Run<'_> {
             RenameStep::Unlink { name: which, at } => {
                 let (parent, name) = name(which);
                 if self.removes_old_data(step) {
-                    links::sync_replacement(root, set.get(self.places.target_hashed), sides.source.stat.gfid).await?;
+                    sync_replacement(root, set.get(self.places.target_hashed), sides.source.stat.gfid).await?;
                     self.unlinked = Some(links::unlink_part(root, set.get(at), *parent, name).await?);
                 } else if self.replaced_by(step).is_some() {
                     links::unlink_part(root, set.get(at), *parent, name).await?;

@@ -16,6 +16,7 @@ use crate::steps::links;
 use crate::steps::lock::LockRequest;
 use crate::steps::own_requests::{internal, internal_xdata};
 use crate::steps::replaced::Mark;
+use crate::steps::sync::sync_replacement;
 
 /// Takes the name from a replaced file, so that it leads to the renamed one. The caller holds the name's lock.
 pub(super) async fn remove_replaced(
@@ -85,7 +86,7 @@ impl Lookups {
                 return Err(Errno::EAGAIN.into());
             }
             cov_mark::hit!(lookup_removes_the_old_name);
-            links::sync_replacement(root, new_home, gfid).await?;
+            sync_replacement(root, new_home, gfid).await?;
             links::unlink_part(root, at, old.0, &old.1).await?;
         }
         Mark::clear(root, at, gfid).await;

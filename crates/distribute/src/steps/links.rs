@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto::{self, Phase};
-use mortar_types::fop::{ChangeReply, Fsync, Mknod, Setattr, Setxattr, Unlink, setattr_valid};
-use mortar_types::{Context, Dict, Errno, Failure, Fd, Gfid, Iatt, Outcome, Value, keys};
+use mortar_types::fop::{ChangeReply, Mknod, Setattr, Setxattr, Unlink, setattr_valid};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Iatt, Outcome, Value, keys};
 
 use crate::state::subvols::Subvol;
 use crate::steps::own_requests::{internal_xdata, new_directory_xdata};
@@ -126,14 +126,4 @@ pub(crate) async fn unlink_part(root: &Context, at: &Arc<Subvol>, parent: Gfid, 
     let xdata =
         Dict::new().with(keys::INTERNAL_FOP, Value::str("yes")).with("glusters.marker.dont-account", Value::str("yes"));
     at.fop(root, Unlink { parent, name: name.clone(), flags: 0, xdata: Some(xdata) }).await
-}
-
-/// Brings a link file that has replaced another file to the disks, before its own file loses the old name. If a power cut
-/// undid only the replacement, neither name would lead to the renamed file.
-pub(crate) async fn sync_replacement(root: &Context, at: &Arc<Subvol>, gfid: Gfid) -> Outcome<()> {
-    match at.fop(root, Fsync { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: internal_xdata() }).await {
-        Err(failure) if matches!(failure.errno, Errno::ENOTCONN | Errno::EIO) => Err(failure),
-        // Another client may have removed the new name already.
-        _ => Ok(()),
-    }
 }
