@@ -25,11 +25,14 @@ const THREADS_MAX: usize = 64;
 pub(super) struct Pages {
     kernel: OnceLock<Arc<Device>>,
     threads: Arc<Semaphore>,
+    /// As `threads`, for those that wait for a directory. They have no time limit, so pages must not wait for them.
+    name_threads: Arc<Semaphore>,
 }
 
 impl Default for Pages {
     fn default() -> Self {
-        Self { kernel: OnceLock::new(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
+        let [threads, name_threads] = [THREADS_MAX; 2].map(Semaphore::new).map(Arc::new);
+        Self { kernel: OnceLock::new(), threads, name_threads }
     }
 }
 
@@ -111,10 +114,14 @@ impl Pages {
     /// Drops a name when the kernel has unlocked its directory, without waiting. `forgetting` lives until then.
     pub(super) fn drop_name_later(&self, place: NameInDirectory, forgetting: Arc<Forgetting>) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };
-        tokio::task::spawn_blocking(move || {
-            // ENOENT: the name is not cached.
-            let _ = kernel.invalidate_entry(place.parent.0, &place.name);
-            drop(forgetting);
+        let threads = Arc::clone(&self.name_threads);
+        tokio::spawn(async move {
+            let thread = threads.acquire_owned().await;
+            tokio::task::spawn_blocking(move || {
+                // ENOENT: the name is not cached.
+                let _ = kernel.invalidate_entry(place.parent.0, &place.name);
+                drop((forgetting, thread));
+            });
         });
     }
 
