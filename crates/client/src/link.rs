@@ -56,6 +56,8 @@ pub(super) struct Link {
     pub(super) promises: bool,
     /// The brick can act as a lead.
     pub(super) leads: bool,
+    /// The heal had not filled the brick when the connection began.
+    pub(super) was_filling: bool,
     /// The brick takes credentials with any number of groups.
     many_groups: bool,
     /// The brick reports how long it worked on a traced call.
@@ -90,6 +92,7 @@ impl Link {
             compounds,
             promises,
             leads,
+            was_filling: ready.is_filling,
             many_groups,
             traces,
             brick,

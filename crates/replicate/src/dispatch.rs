@@ -19,6 +19,7 @@ use crate::changelogs::strip_counters;
 use crate::children::Children;
 use crate::events::Upwards;
 use crate::fds::Fds;
+use crate::filling::Filling;
 use crate::locks::kept::KeptLocks;
 use crate::locks::passed::pass_lock;
 use crate::locks::posix::PosixLocks;
@@ -34,6 +35,7 @@ use crate::read::split_brain::SplitBrains;
 pub(crate) struct Dispatch {
     pub(crate) children: Arc<Children>,
     pub(crate) fds: Arc<Fds>,
+    pub(crate) filling: Arc<Filling>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) lookups: Lookups,
     pub(crate) listings: Listings,
@@ -76,6 +78,7 @@ impl Dispatch {
         let (copies, inodes) = (|| Arc::clone(&reader.copies), || Arc::clone(&reader.copies.inodes));
         let changelogs = || Arc::clone(&reader.copies.changelogs);
         let hints = Arc::new(Hints::default());
+        let filling = Arc::new(Filling::new(&reader.copies));
         let leads = Arc::new(Leads::new(children(), options.asks_leads));
         let data = Arc::new(DataChanges {
             copies: Arc::clone(&reader.copies),
@@ -90,6 +93,7 @@ impl Dispatch {
         Self {
             children: children(),
             fds: fds(),
+            filling: Arc::clone(&filling),
             reader: Arc::clone(reader),
             lookups: Lookups {
                 children: children(),
@@ -126,6 +130,7 @@ impl Dispatch {
                 fds: fds(),
                 inodes: inodes(),
                 fences: Arc::clone(&changelogs().fences),
+                filling,
             },
             split_brains: SplitBrains::new(
                 children(),

@@ -31,6 +31,7 @@ mod dispatch;
 mod events;
 mod fds;
 pub mod fence;
+mod filling;
 mod healer;
 mod informed;
 mod inode;
@@ -220,6 +221,7 @@ impl Replicate {
         // Children that are still connecting for the first time must not be taken for dead.
         self.upcalls.connections.settled.wait().await;
         self.fences.fence_missing(&request).await?;
+        self.dispatch.filling.prepare(&mut request).await;
         if is_change(ctx, &request) {
             let since = Instant::now();
             for _ in 1..FENCED_MAX {

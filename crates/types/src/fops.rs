@@ -232,6 +232,11 @@ pub trait Fops: Send + Sync + 'static {
         None
     }
 
+    /// Whether the brick behind this layer was still being filled when the connection began ([`crate::keys::FILLING`]).
+    fn was_filling(&self) -> bool {
+        false
+    }
+
     /// The gfid that the volume has for what this client calls [`Gfid::ROOT`]. It is another one in a mount of a
     /// subdirectory. Locks on several inodes are taken in the order of the volume's gfids: with the client's own, mounts
     /// of different directories would use different orders and deadlock. GlusterFS's bricks do not report it.

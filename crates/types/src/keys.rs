@@ -253,8 +253,11 @@ pub fn interrupt_lock(start: u64, len: u64) -> bytes::Bytes {
 /// any.
 pub const APPLICATION_IDLE: &str = "trusted.mortar.application-idle";
 
+/// How the name of the directory in a brick's root begins where a heal parks inodes. Clients do not see it.
+pub const PARKING_PREFIX: &str = ".glusterfs-anonymous-inode-";
+
 /// An xattr of our own bricks' root: "1" from when the brick joins its replica set until it has been healed completely.
-/// The healer then removes it.
+/// The healer then removes it. Until then the reply to SETVOLUME has this key too.
 pub const FILLING: &str = "trusted.mortar.filling";
 
 /// The prefix of a virtual xattr of our own bricks, on any inode. A [`crate::Gfid::number`] follows as 16 hexadecimal

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use mortar_api::access::Rights;
 use mortar_logic::guard::{Guard, NOT_LET_IN, Visitor};
 use mortar_rpc::server::{Connection, Peer};
+use mortar_types::fop::Getxattr;
 use mortar_types::keys::{
-    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, HAS_KEY, LEADS, MANY_GROUPS, PLACE, PROMISES, ROOT_GFID, TRACES,
+    COMPOUNDS, COMPOUNDS_VERSION, DISK_SESSION, FILLING, HAS_KEY, LEADS, MANY_GROUPS, PLACE, PROMISES, ROOT_GFID,
+    TRACES,
 };
-use mortar_types::{ClientId, Dict, Errno, Gfid, Value};
+use mortar_types::{ClientId, Context, Dict, Errno, Fops, Gfid, Pid, Value};
 use mortar_wire::handshake::SetvolumeReply;
 use mortar_wire::programs::FOP;
 
@@ -202,6 +204,11 @@ async fn admit(
     };
     brick.refusals.forget(peer);
     describe_brick(brick, reply);
+    let (store, filling): (&dyn Fops, _) =
+        (&*brick.stack.locks, Getxattr { gfid: Gfid::ROOT, name: Some(FILLING.into()), xdata: None });
+    if store.fop(&Context::internal(Pid(0)), filling).await.is_ok() {
+        reply.set(FILLING, Value::Int(1));
+    }
     let root = find_root(brick, client, subdir.as_deref()).await?;
     if !root.is_whole() {
         reply.set(ROOT_GFID, Value::str(root.gfid().to_string()));

@@ -189,6 +189,10 @@ impl Fops for BrickClient {
         self.shared.link.load().as_ref().is_some_and(|link| link.leads)
     }
 
+    fn was_filling(&self) -> bool {
+        self.shared.link.load().as_ref().is_some_and(|link| link.was_filling)
+    }
+
     fn promises(&self) -> bool {
         self.shared.link.load().as_ref().is_some_and(|link| link.promises)
     }

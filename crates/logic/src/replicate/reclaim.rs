@@ -12,6 +12,8 @@ pub struct ReclaimAnswers {
     /// These have granted a conflicting lock. Its request may still have failed on another brick.
     pub taken: ChildSet,
     pub away: ChildSet,
+    /// These have joined the set empty. They have granted neither this lock nor a conflicting one.
+    pub new: ChildSet,
     /// These were in use without a break since the lock was last known to be held.
     pub unbroken: ChildSet,
 }
@@ -29,7 +31,9 @@ impl ReclaimAnswers {
         // Where the bricks that gave the lock away are enough for another owner, only a brick that this client has used
         // all the time shows that they were not used alone.
         let counted = if quorum.is_met(self.taken, children) { self.unbroken } else { ChildSet::all(children) };
-        if quorum.is_met(self.vouching.and(counted), children) {
+        // New bricks can be a majority. They count once all the others vouch.
+        let is_unanimous = !self.vouching.is_empty() && self.vouching.or(self.new) == ChildSet::all(children);
+        if is_unanimous || quorum.is_met(self.vouching.and(counted), children) {
             Ownership::Kept
         } else if quorum.is_met(self.vouching.or(self.away).and(counted), children) {
             Ownership::Undecided
@@ -45,22 +49,24 @@ mod tests {
 
     use super::*;
 
-    /// A letter for each brick: `U` vouches and is unbroken, `v` vouches, `t` taken, `a` away, `?` cannot know.
+    /// A letter for each brick: `U` vouches and is unbroken, `v` vouches, `t` taken, `a` away, `n` new,
+    /// `?` cannot know.
     fn judged(bricks: &str) -> Ownership {
         let of = |letters: &str| bricks.match_indices(|it| letters.contains(it)).map(|(at, _)| SubvolId(at)).collect();
-        let answers = ReclaimAnswers { vouching: of("Uv"), taken: of("t"), away: of("a"), unbroken: of("U") };
+        let answers =
+            ReclaimAnswers { vouching: of("Uv"), taken: of("t"), away: of("a"), new: of("n"), unbroken: of("U") };
         answers.judge(Quorum::default_for(bricks.len()), bricks.len())
     }
 
     #[test]
     fn a_lock_is_kept_only_if_no_other_owner_can_have_had_it() {
         let cases = [
-            (Ownership::Kept, ["vv", "v?", "va", "tU", "vvt"]),
-            (Ownership::Lost, ["tv", "ta", "??", "Utt", "U??"]),
-            (Ownership::Undecided, ["aa", "?a", "vta", "v?a", "Uaa"]),
+            (Ownership::Kept, ["vv", "v?", "va", "tU", "vvt", "vnn"]),
+            (Ownership::Lost, ["tv", "ta", "??", "Utt", "U??", "Unt"]),
+            (Ownership::Undecided, ["aa", "?a", "vta", "v?a", "Uaa", "Una"]),
         ];
         for (ownership, cases) in cases {
-            assert_eq!(cases.map(judged), [ownership; 5], "{cases:?}");
+            assert_eq!(cases.map(judged), [ownership; 6], "{cases:?}");
         }
     }
 }

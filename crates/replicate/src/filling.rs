@@ -1,0 +1,133 @@
+//! Bricks that have joined the set empty, while the other ones are too few for a quorum.
+//!
+//! Until the heal reaches an inode, no quorum has it. It would count as removed, and could be neither opened nor changed. So a
+//! request first has the heal make the inodes that it names. They may stay empty: the copies with the contents accuse them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mortar_client::path;
+use mortar_types::fop::{Getxattr, LockType, Lookup};
+use mortar_types::{ChildSet, Context, Errno, Gfid, Pid, Request, SubvolId, SubvolMap, keys};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::read::copies::Copies;
+use crate::read::lookup::typed;
+
+/// How often bricks are asked whether they are still being filled.
+const ASKED_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Filling {
+    copies: Arc<Copies>,
+    /// For each child, the connection on which it has said that it is whole.
+    whole_on: Mutex<SubvolMap<Option<u64>>>,
+    asked: Mutex<Option<Instant>>,
+}
+
+impl Filling {
+    pub(crate) fn new(copies: &Arc<Copies>) -> Self {
+        let whole_on = Mutex::new(SubvolMap::filled(copies.children.len(), None));
+        Self { copies: Arc::clone(copies), whole_on, asked: Mutex::default() }
+    }
+
+    /// The children that are not known to have been filled.
+    pub(crate) fn children(&self) -> ChildSet {
+        let children = &self.copies.children;
+        let is_filling =
+            |id| children.get(id).was_filling() && self.whole_on.lock()[id] != Some(children.get(id).connection());
+        children.everybody().filter(is_filling)
+    }
+
+    /// A whole child, if the quorum needs others that are being filled.
+    fn model(&self) -> Option<SubvolId> {
+        let children = &self.copies.children;
+        if !children.quorum.is_configured() {
+            return None;
+        }
+        let (up, filling) = (children.up(), self.children());
+        up.minus(filling).first().filter(|_| children.is_quorum(up) && !children.is_quorum(up.minus(filling)))
+    }
+
+    /// Gives a quorum the inodes that a change, an open or a POSIX lock needs. A failure is left to that request.
+    pub(crate) async fn prepare(&self, request: &mut Request) {
+        if self.model().is_some() && needs_inodes(request) {
+            Box::pin(self.spread_all(request)).await;
+        }
+    }
+
+    async fn spread_all(&self, request: &mut Request) {
+        self.find_filled().await;
+        let Some(model) = self.model() else { return };
+        let (Copies { children, fds, .. }, mut inodes) = (&*self.copies, Vec::new());
+        request.for_each_gfid(|gfid| inodes.push(*gfid));
+        if let Ok(Some(open)) = fds.of(request)
+            && children.is_quorum(open.open_at().and(children.up()))
+        {
+            inodes.retain(|gfid| *gfid != open.inode.gfid);
+        }
+        let (made, removed) = request.made_and_removed();
+        for (parent, name) in made.into_iter().chain(removed) {
+            let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.clone(), xdata: None };
+            inodes.extend(children.get(model).fop(&root(), lookup).await.map(|found| found.stat.gfid));
+        }
+        for gfid in inodes.into_iter().filter(|gfid| !gfid.is_root()) {
+            self.spread(model, gfid).await;
+        }
+    }
+
+    /// Heals all names on the ways to an inode, unless a quorum has it with as many names as `model`.
+    async fn spread(&self, model: SubvolId, gfid: Gfid) {
+        let (Copies { children, healer, .. }, ctx) = (&*self.copies, &root());
+        let lookup = Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata: None };
+        let replies = typed(children.broadcast(ctx, children.up(), &lookup.into()).await);
+        let names = |id: SubvolId| {
+            let stat = &replies[id].as_ref()?.as_ref().ok()?.stat;
+            Some(if stat.is_dir() { 1 } else { stat.nlink })
+        };
+        if names(model).is_none() || children.is_quorum(children.up().filter(|id| names(id) == names(model))) {
+            return;
+        }
+        let whole = &**children.get(model);
+        for path in path::paths(ctx, whole, gfid).await {
+            for (parent, name) in path::steps(ctx, whole, gfid, &path).await.ok().flatten().unwrap_or_default() {
+                if healer.heal_name(parent, &name).await.is_err() {
+                    break;
+                }
+            }
+        }
+        self.copies.inodes.get(gfid).forget();
+    }
+
+    async fn find_filled(&self) {
+        {
+            let mut asked = self.asked.lock();
+            if asked.is_some_and(|at| at.elapsed() < ASKED_EVERY) {
+                return;
+            }
+            *asked = Some(Instant::now());
+        }
+        for id in self.children().iter() {
+            let child = self.copies.children.get(id);
+            let (connection, name) = (child.connection(), Some(keys::FILLING.into()));
+            let said = child.fop(&root(), Getxattr { gfid: Gfid::ROOT, name, xdata: None }).await;
+            if said.is_err_and(|failure| failure.errno == Errno::ENODATA) {
+                self.whole_on.lock()[id] = Some(connection);
+            }
+        }
+    }
+}
+
+fn root() -> Context {
+    Context::internal(Pid(0))
+}
+
+/// The locks of layers above need only one copy, and a heal may wait for what a release or an unlock ends.
+fn needs_inodes(request: &Request) -> bool {
+    match request {
+        Request::Lk(lk) => lk.kind != LockType::Unlock,
+        Request::Open(_) | Request::Opendir(_) | Request::Fsync(_) | Request::Fsyncdir(_) => true,
+        _ => request.kind().is_change(),
+    }
+}
