@@ -37,3 +37,15 @@ fn a_new_link_file_does_not_get_the_contents_that_a_move_has_left() {
     brick.release(gfid, fd);
     assert_eq!(brick.lookup_gfid(gfid).map(|stat| stat.size), Ok(0));
 }
+
+#[test]
+fn a_link_file_that_a_heal_has_only_begun_gets_the_target_of_its_next_name() {
+    let Some(brick) = Brick::new() else { return };
+    let gfid = Gfid::random();
+    let xdata = gfid_req(gfid).map(|xdata| xdata.with(keys::INTERNAL_FOP, Value::str("yes")));
+    let by_heal = Mknod { parent: Gfid::ROOT, dev: 0, mode: linkto::MODE, umask: 0, name: "f".into(), xdata };
+    brick.call(by_heal.clone()).unwrap();
+    let xdata = by_heal.xdata.clone().map(|xdata| xdata.with(keys::XATTR_DHT_LINKTO, linkto::value("v-replicate-1")));
+    brick.call(Mknod { name: "renamed".into(), xdata, ..by_heal }).unwrap();
+    assert_eq!(brick.getxattr(gfid, keys::XATTR_DHT_LINKTO).unwrap(), b"v-replicate-1\0");
+}

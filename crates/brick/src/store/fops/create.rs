@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use mortar_logic::distribute::linkto;
 use mortar_sys::at::OpenFlags;
-use mortar_sys::xattr::SetMode;
+use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result, at, file};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Mkdir, Mknod, Put, Symlink};
-use mortar_types::keys::{FORCE_REPLACE, INTERNAL_FOP};
+use mortar_types::keys::{FORCE_REPLACE, INTERNAL_FOP, XATTR_DHT_LINKTO};
 use mortar_types::{Context, Dict, EntryName, Errno, FileType, Iatt, Outcome, TimeFlags};
 
 use crate::intents::Intents;
@@ -216,6 +216,13 @@ impl NewFiles<'_> {
         let (parent, name) = (&creation.parent, &creation.name);
         let _changing = creation.inode.changing();
         creation.inode.memory().fresh = None;
+        // The inode may be a link file that a heal has only begun. The copies that make it anew have no mark against it.
+        let living = Loc::At(self.tree.root_fd(), handle.as_bytes());
+        if let Some(target) = creation.link_target()
+            && living.stat()?.st_mode == S_IFREG | linkto::MODE
+        {
+            xattr::set(living, XATTR_DHT_LINKTO.as_bytes(), &target, SetMode::Any)?;
+        }
         at::link(self.tree.root_fd(), handle.as_bytes(), parent.fd.as_fd(), name.as_bytes())?;
         self.tree.notes().add(&creation.inode, parent.at(name), parent.gfid(), name);
         self.tree.attributes().iatt(&creation.inode, parent.at(name)).map(Some)

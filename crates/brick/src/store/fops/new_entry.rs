@@ -8,7 +8,7 @@ use mortar_sys::{Loc, Result, at};
 use mortar_types::keys::{
     ENTRYLK_COUNT, FORCE_REPLACE, GFID_REQ, GFIDLESS_LOOKUP, INODELK_COUNT, INODELK_DOM_COUNT, INTERNAL_FOP,
     PARENT_ENTRYLK, POSIXLK_COUNT, PREOP_CHECK_FAILED, PREOP_PARENT_KEY, XATTR_ACL_ACCESS, XATTR_ACL_DEFAULT,
-    XATTR_GFID, XATTR_MDATA,
+    XATTR_DHT_LINKTO, XATTR_GFID, XATTR_MDATA,
 };
 use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, Mdata, Outcome, Pid, Value, key};
 use rustix::fs::Stat;
@@ -52,6 +52,11 @@ impl Creation<'_> {
     pub(crate) fn note_fresh(&self, stamp: Stamp) {
         let (parent, name) = (self.parent.gfid(), self.name.clone());
         self.inode.memory().fresh = Some(Fresh { parent, name, size: 0, stamp });
+    }
+
+    /// Where the new entry is to point, if it is a link file.
+    pub(crate) fn link_target(&self) -> Option<Vec<u8>> {
+        stored_value(self.xdata?.get(XATTR_DHT_LINKTO)?)
     }
 
     pub(crate) fn is_internal(&self) -> bool {
