@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use mortar_types::Failure;
+
+use crate::steps::own_requests::has_other_layout;
+
 /// Each retry means another client succeeded; only heavy contention on the same names gets this far. Then the operation
 /// fails.
 const ATTEMPTS_MAX: u32 = 64;
@@ -9,6 +13,9 @@ const ATTEMPTS_MAX: u32 = 64;
 /// From this attempt on, the operation waits first, longer each time, so that clients do not all retry at once.
 const PATIENT_FROM: u32 = 4;
 const PATIENCE: Duration = Duration::from_millis(1);
+
+/// The most attempts to make a name whose directory seems gone, or whose subvolume is full.
+const NEW_NAME_ATTEMPTS_MAX: u32 = 3;
 
 /// Counts the attempts of an operation that can lose races with other clients.
 #[derive(Default)]
@@ -26,6 +33,15 @@ impl Attempts {
             tokio::time::sleep(PATIENCE * attempt).await;
         }
         Some(attempt)
+    }
+
+    /// As [`Self::next`], for a new name after the failure `last`. Only a changing layout is waited for: its copies
+    /// refuse every name until the slowest one has it.
+    pub(crate) async fn next_for_name(&mut self, last: &Failure) -> Option<usize> {
+        if self.0 >= NEW_NAME_ATTEMPTS_MAX && !has_other_layout(last) {
+            return None;
+        }
+        self.next().await.map(|attempt| attempt as usize)
     }
 }
 

@@ -22,9 +22,6 @@ use crate::steps::{former_names, links};
 const O_CREAT: u32 = 0o100;
 const O_EXCL: u32 = 0o200;
 
-/// The most attempts of a change that fails because the cached layout is stale.
-const ATTEMPTS_MAX: usize = 3;
-
 /// Where a new file goes.
 struct NewFileSite {
     dir: Arc<Dir>,
@@ -69,7 +66,8 @@ impl NewFiles {
         let gfid = require_gfid(&mut request.xdata);
         let (parent, name, flags) = (request.parent, request.name.clone(), request.flags);
         let mut last = Failure::from(Errno::EIO);
-        for attempt in 0..ATTEMPTS_MAX {
+        let mut attempts = Attempts::default();
+        while let Some(attempt) = attempts.next_for_name(&last).await {
             // An attempt that failed may have made the file on some copies.
             let own = (attempt > 0).then_some(gfid);
             let dir = self.directories.get_fresh(ctx, parent, attempt).await?;
@@ -196,7 +194,8 @@ impl NewFiles {
             _ => return Err(Errno::EINVAL.into()),
         };
         let mut last = Failure::from(Errno::EIO);
-        for attempt in 0..ATTEMPTS_MAX {
+        let mut attempts = Attempts::default();
+        while let Some(attempt) = attempts.next_for_name(&last).await {
             let dir = self.directories.get_fresh(ctx, parent, attempt).await?;
             if self.lookups.is_elsewhere(ctx, &dir, &name).await? {
                 return Err(Errno::EEXIST.into());

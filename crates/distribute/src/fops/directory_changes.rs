@@ -25,8 +25,6 @@ use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{guard, in_doubt, internal, internal_xdata, outdated, require_gfid};
 use crate::steps::sync::sync_everywhere;
 
-const ATTEMPTS_MAX: usize = 3;
-
 /// RMDIR's flag to throw away a whole tree.
 const FLAG_TREE: i32 = 1;
 
@@ -59,7 +57,8 @@ impl DirectoryChanges {
         let (parent, name) = (request.parent, request.name.clone());
         let root = internal(ctx);
         let mut last = Failure::from(Errno::EIO);
-        for attempt in 0..ATTEMPTS_MAX {
+        let mut attempts = Attempts::default();
+        while let Some(attempt) = attempts.next_for_name(&last).await {
             // An attempt that failed may have made the directory on some copies.
             let own = (attempt > 0).then_some(gfid);
             let dir = self.directories.get_fresh(ctx, parent, attempt).await?;

@@ -62,8 +62,12 @@ pub(crate) fn guard(xdata: &mut Option<Dict>, dir: &Dir, at: SubvolId) {
 
 /// Whether a change failed because the cached parent directory is stale.
 pub(crate) fn outdated(failure: &Failure) -> bool {
-    let guarded = failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED));
-    matches!(failure.errno, Errno::ESTALE | Errno::ENODATA | Errno::ENOENT) || (failure.errno == Errno::EIO && guarded)
+    matches!(failure.errno, Errno::ESTALE | Errno::ENODATA | Errno::ENOENT) || has_other_layout(failure)
+}
+
+/// Whether a brick has refused a request because of its [`guard`].
+pub(crate) fn has_other_layout(failure: &Failure) -> bool {
+    failure.errno == Errno::EIO && failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::PREOP_CHECK_FAILED))
 }
 
 /// The failure of a change that an earlier attempt may have made on some copies. ENOENT would promise that it is not made.

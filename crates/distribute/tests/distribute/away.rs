@@ -1,7 +1,7 @@
 //! A subvolume is down: its files are unreachable, and must never be reported as missing.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use mortar_distribute::{Distribute, Options};
@@ -233,5 +233,44 @@ async fn a_directory_s_attributes_do_not_change_without_its_mds() {
         let _ = client.lookup(ROOT, "d").await;
         assert_eq!(client.chmod(dir, 0o700).await.unwrap_err().errno, Errno::ENOTCONN);
         assert_eq!(client.setxattr(dir, "user.note", "new").await.unwrap_err().errno, Errno::ENOTCONN);
+    }
+}
+
+/// A replica set whose copies get a new layout one after the other, and refuse new names until then.
+struct Rewritten {
+    inner: Arc<DirectConnection>,
+    asked: AtomicUsize,
+}
+
+#[async_trait]
+impl Fops for Rewritten {
+    async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+        let is_guarded = request.xdata().is_some_and(|xdata| xdata.contains(keys::PREOP_PARENT_KEY));
+        if is_guarded && self.asked.fetch_add(1, Ordering::Relaxed) < 10 {
+            let xdata = Some(Dict::new().with(keys::PREOP_CHECK_FAILED, Value::Int(1)));
+            return Err(mortar_types::Failure { errno: Errno::EIO, xdata });
+        }
+        self.inner.call(ctx, request).await
+    }
+}
+
+#[tokio::test]
+async fn a_new_name_waits_for_a_layout_that_is_being_written() {
+    if !can_run() {
+        return;
+    }
+    let (parent, name) = (ROOT, bytes::Bytes::from("a"));
+    let requests: [Request; 3] = [
+        Create { parent, flags: O_CREAT | O_RDWR, mode: 0o644, umask: 0, name: name.clone(), xdata: None }.into(),
+        mortar_types::fop::Mknod { parent, dev: 0, mode: 0o644, umask: 0, name: name.clone(), xdata: None }.into(),
+        Mkdir { parent, mode: 0o755, umask: 0, name, xdata: None }.into(),
+    ];
+    for request in requests {
+        let bricks = [Brick::new(0), Brick::new(1)];
+        let sets = bricks.iter().map(|brick| {
+            Arc::new(Rewritten { inner: brick.connect("v-client"), asked: AtomicUsize::new(0) }) as Arc<dyn Fops>
+        });
+        let top = Distribute::new("v-dht", sets.collect(), Options::default());
+        top.call(&Context::default(), request).await.unwrap();
     }
 }
