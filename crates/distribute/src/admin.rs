@@ -170,6 +170,7 @@ impl Admin {
         if !view.layout.anomalies().none() {
             return Err(Errno::EBUSY.into());
         }
+        heal::hand_on_times(&root, &set, &view).await;
         let parts: SubvolMap<Option<Part>> =
             view.layout.slots().map(|_, slot| slot.part().map(|part| Part { commit_hash, ..*part }));
         let written = heal::write_parts(&root, &set, gfid, &parts, |_| true).await;

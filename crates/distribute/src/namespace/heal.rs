@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mortar_logic::distribute::assign::{LayoutCandidate, LayoutTerms};
 use mortar_logic::distribute::hash::davies_meyer;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
+use mortar_logic::distribute::merge;
 use mortar_logic::heal::metadata::is_healed_xattr;
 use mortar_types::fop::{Getxattr, Setattr, Setxattr, setattr_valid};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Mdata, Outcome, SubvolId, SubvolMap, Value, keys};
@@ -112,24 +113,39 @@ pub(crate) async fn heal_metadata(root: &Context, set: &Subvols, view: &View) ->
     done
 }
 
-/// Gives the root's xattrs to the subvolumes that have no range of it yet. Other directories get them when they are made.
+/// Gives the root's xattrs and times to the subvolumes that have no range of it yet. Other directories get them when they are made.
 pub(crate) async fn dress_new_roots(root: &Context, set: &Subvols, view: &View) -> Outcome<()> {
-    let Some((keeper, _)) = view.keeper().filter(|_| view.gfid.is_root()) else { return Ok(()) };
+    let Some((keeper, stat)) = view.keeper().filter(|_| view.gfid.is_root()) else { return Ok(()) };
     let is_new = |id: SubvolId| id != keeper && view.layout.part(id).is_none_or(Part::is_empty);
     if set.ids().any(is_new) && !copy_xattrs(root, set, view.gfid, keeper, is_new).await {
         return Err(Errno::ENOTCONN.into());
     }
+    raise_times(root, set, &stat, is_new).await;
     Ok(())
+}
+
+/// Gives the times of subvolumes that are being removed to the others, because callers see the latest of all copies.
+pub(crate) async fn hand_on_times(root: &Context, set: &Subvols, view: &View) {
+    let mut leaving = Iatt::default();
+    for (_, reply) in view.has().filter(|(id, _)| set.is_decommissioned(*id)) {
+        merge::directory(&mut leaving, &reply.stat);
+    }
+    let is_older = |id| view.reply(id).is_some_and(|reply| reply.stat.mtime < leaving.mtime);
+    raise_times(root, set, &leaving, |id| !set.is_decommissioned(id) && is_older(id)).await;
+}
+
+/// Moves the times that bricks store in an xattr (`features.ctime`) forward to those of `stat`, or begins with them.
+async fn raise_times(root: &Context, set: &Subvols, stat: &Iatt, to: impl Fn(SubvolId) -> bool + Copy) {
+    let times = Mdata { atime: stat.atime, mtime: stat.mtime, ctime: stat.ctime };
+    let dict = Some(Dict::new().with(keys::SET_CTIME_MDATA, Value::Mdata(times)));
+    set.broadcast(root, to, &Setxattr { gfid: stat.gfid, flags: 0, dict, xdata: internal_xdata() }).await;
 }
 
 /// Sets owner, mode and times on new copies of a directory. The times matter because callers see the latest of all
 /// copies.
 pub(crate) async fn copy_attributes(root: &Context, set: &Subvols, stat: &Iatt, to: impl Fn(SubvolId) -> bool + Copy) {
     use setattr_valid::{ATIME, GID, MODE, MTIME, UID};
-    // A brick that stores times in an xattr (`features.ctime`) initializes them from this request.
-    let times = Mdata { atime: stat.atime, mtime: stat.mtime, ctime: stat.ctime };
-    let dict = Some(Dict::new().with(keys::SET_CTIME_MDATA, Value::Mdata(times)));
-    set.broadcast(root, to, &Setxattr { gfid: stat.gfid, flags: 0, dict, xdata: internal_xdata() }).await;
+    raise_times(root, set, stat, to).await;
     let valid = UID | GID | MODE | ATIME | MTIME;
     set.broadcast(root, to, &Setattr { gfid: stat.gfid, stat: *stat, valid, xdata: internal_xdata() }).await;
 }

@@ -71,3 +71,38 @@ fn files_keep_their_rights_and_links_through_heals_and_moves() {
         cluster::must(grows_heals_and_shrinks());
     }
 }
+
+fn times_stay() -> Result<()> {
+    let lab = cluster::imap0()?;
+    let (gfs1, kolab) = (lab.host("gfs1"), lab.host("kolab"));
+    let volume = |words: &str| gfs1.ok(&format!("gluster --mode=script volume {words}"));
+    let times = || {
+        kolab.ok(&format!("umount {SPOOL} && mount -t glusterfs gfs1:/imap0 {SPOOL} && stat -c %y {SPOOL} {SPOOL}/*"))
+    };
+    cluster::mount_at(&lab, "kolab", SPOOL)?;
+    kolab.ok(&format!("cd {SPOOL} && mkdir $(seq 12)"))?;
+    let (before, added) = (times()?, "gfs1:/srv/gfs/new gfs2:/srv/gfs/new");
+    volume(&format!("add-brick imap0 {added} force"))?;
+    volume("rebalance imap0 start")?;
+    let has_ended = || volume("rebalance imap0 status").is_ok_and(|said| said.matches("completed").count() == 2);
+    ensure!(wait::until(REBALANCE_LIMIT, has_ended), "{:?}", volume("rebalance imap0 status"));
+    let grown = times()?;
+    ensure!(grown == before, "before:\n{before}grown:\n{grown}");
+
+    // Each change moves the time on one replica set only.
+    kolab.ok(&format!("cd {SPOOL} && for dir in *; do : > $dir/$dir && rm $dir/$dir; done"))?;
+    let before = times()?;
+    let remove = |step| volume(&format!("remove-brick imap0 {added} {step}"));
+    remove("start")?;
+    ensure!(wait::until(REBALANCE_LIMIT, || remove("commit").is_ok()), "{:?}", remove("commit"));
+    let shrunk = times()?;
+    ensure!(shrunk == before, "before:\n{before}shrunk:\n{shrunk}");
+    Ok(())
+}
+
+#[test]
+fn directories_keep_their_times_while_the_volume_grows_and_shrinks() {
+    if needs::met("directories_keep_their_times_while_the_volume_grows_and_shrinks", &needs::LAB) {
+        cluster::must(times_stay());
+    }
+}
