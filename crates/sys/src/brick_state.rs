@@ -19,6 +19,13 @@ use crate::Result;
 pub const JOINS: &[u8] = b".glusterfs/mortar-joins";
 /// Path of the folder for contents that were set aside, relative to the brick's directory.
 pub const ASIDE: &[u8] = b".glusterfs/mortar/aside";
+/// Former contents of the brick that are no longer needed. The landfill's janitor removes them.
+pub const DISCARDED: &[u8] = b".glusterfs/mortar/discarded";
+
+/// Whether an entry of `.glusterfs` is set aside with the tree: the folders of handles, and the index.
+pub fn is_of_the_tree(name: &[u8]) -> bool {
+    name == b"indices" || (name.len() == 2 && name.iter().all(u8::is_ascii_hexdigit))
+}
 
 /// Where a brick's age is kept.
 pub fn age_file(brick: &Path) -> PathBuf {

@@ -11,9 +11,6 @@ pub(crate) use mortar_sys::brick_file::{HandlePath, gfid_text};
 /// The hidden directory in a brick's root.
 pub(crate) const HIDDEN_DIR: &[u8] = b".glusterfs";
 
-/// Former contents of the brick that are no longer needed. The landfill's janitor removes them.
-pub(crate) const DISCARDED: &[u8] = b".glusterfs/mortar/discarded";
-
 /// A gfid from a file's name.
 pub(crate) fn parse_gfid(text: &[u8]) -> Option<Gfid> {
     std::str::from_utf8(text).ok()?.parse().ok()

@@ -87,6 +87,9 @@ pub struct EarlierUse {
     /// Some file is not empty. On an arbiter, all are.
     pub has_contents: bool,
     pub has_pending_heals: bool,
+    /// Mortar has served it last and has ended in order, with no change under way. False from older programs.
+    #[serde(default)]
+    pub is_at_rest: bool,
     pub is_sharded: bool,
 }
 
@@ -103,6 +106,8 @@ pub enum Misfit {
     WouldBeArbiter(usize),
     /// They are plain folders with different files, of which mounts would show only one's.
     Differ(usize, usize),
+    /// They were copies until one of them left the volume, and no mark says which.
+    Parted(usize, usize),
 }
 
 /// Checks the bricks of a new volume with sets of `group` bricks. `has_arbiters`: the last one of each is an arbiter.
@@ -124,6 +129,11 @@ pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option
             return Some(Misfit::Differ(at, other_at));
         }
     }
+    misplaced(bricks, group, has_arbiters).or_else(|| parted(bricks, group, has_arbiters))
+}
+
+/// Finds bricks that do not get the sets and roles that they had.
+fn misplaced(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
     let used = || bricks.iter().enumerate().filter(|(_, brick)| brick.volume.is_some() && !brick.gfids.is_empty());
     let mut pairs = used().flat_map(|one| used().map(move |other| (one, other)));
     pairs.find_map(|((at, one), (other_at, other))| {
@@ -138,6 +148,19 @@ pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option
         } else {
             (is_healed && !is_arbiter && !one.has_contents && other.has_contents).then_some(Misfit::WasArbiter(at))
         }
+    })
+}
+
+/// Finds copies that differ although neither a mark nor a crash explains that.
+fn parted(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
+    bricks.chunks(group).enumerate().find_map(|(number, set)| {
+        let mut copies = (number * group..).zip(set).filter(|(_, brick)| brick.is_at_rest);
+        let (at, first) = copies.next().filter(|_| !set.iter().any(|brick| brick.has_pending_heals))?;
+        let (other_at, _) = copies.find(|(at, other)| {
+            let is_arbiter = has_arbiters && at % group == group - 1;
+            other.gfids != first.gfids || !is_arbiter && other.listing != first.listing
+        })?;
+        Some(Misfit::Parted(at, other_at))
     })
 }
 
@@ -205,6 +228,23 @@ mod tests {
         let folder = |hash| EarlierUse { listing: (hash > 0).then_some([hash; 32]), ..EarlierUse::default() };
         assert_eq!(misfit(&[1, 1, 2, 0].map(folder), 2, false), None);
         assert_eq!(misfit(&[0, 0, 0, 1, 0, 2].map(folder), 3, false), Some(Misfit::Differ(3, 5)));
+    }
+
+    #[test]
+    fn copies_that_differ_need_a_mark_or_a_crash() {
+        let copy = |(files, hash): (u128, u8)| EarlierUse {
+            volume: Some(Uuid::nil()),
+            gfids: (0..files).map(Uuid::from_u128).collect(),
+            listing: Some([hash; 32]),
+            is_at_rest: true,
+            ..EarlierUse::default()
+        };
+        assert_eq!(misfit(&[(2, 1), (2, 1), (2, 7)].map(copy), 3, true), None);
+        assert_eq!(misfit(&[(2, 1), (2, 1), (1, 7)].map(copy), 3, true), Some(Misfit::Parted(0, 2)));
+        let [one, other] = [(2, 1), (2, 7)].map(copy);
+        assert_eq!(misfit(&[one.clone(), other.clone()], 2, false), Some(Misfit::Parted(0, 1)));
+        assert_eq!(misfit(&[one.clone(), EarlierUse { is_at_rest: false, ..other.clone() }], 2, false), None);
+        assert_eq!(misfit(&[one, EarlierUse { has_pending_heals: true, ..other }], 2, false), None);
     }
 
     #[test]

@@ -145,6 +145,64 @@ fn commit_finds_a_file_that_the_job_has_left() {
 }
 
 #[test]
+fn a_brick_that_has_left_brings_no_removed_name_back() {
+    run("a_brick_that_has_left_brings_no_removed_name_back", || {
+        let lab = started("replica 2 @a @b @c @d")?;
+        in_fresh_mount(&lab, "mkdir -p old/inner && touch kept removed")?;
+        volume(&lab, "remove-brick imap0 @c @d start")?;
+        soon(lab.host("gfs1"), "gluster --mode=script volume remove-brick imap0 gfs1:/srv/gfs/{c,d} commit")?;
+        in_fresh_mount(&lab, "rm -r old")?;
+        volume(&lab, "add-brick imap0 @c @d force")?;
+        in_fresh_mount(&lab, "test \"$(echo *)\" = 'kept removed'")?;
+
+        volume(&lab, "remove-brick imap0 replica 1 @a @c force")?;
+        in_fresh_mount(&lab, "rm removed")?;
+        volume(&lab, "stop imap0")?;
+        volume(&lab, "delete imap0")?;
+        refused(volume(&lab, "create imap0 replica 2 @a @b force"), "no mark says which one is outdated")?;
+        volume(&lab, "create imap0 replica 2 @new @b force").map(drop)
+    });
+}
+
+#[test]
+fn an_empty_brick_that_is_added_beside_a_used_one_is_filled() {
+    run("an_empty_brick_that_is_added_beside_a_used_one_is_filled", || {
+        let lab = started("replica 2 @a @b @c @d")?;
+        in_fresh_mount(&lab, "mkdir box && for n in $(seq 20); do echo $n > box/$n; done")?;
+        volume(&lab, "remove-brick imap0 @c @d force")?;
+        volume(&lab, "add-brick imap0 @new @d force")?;
+        soon(lab.host("gfs1"), "diff -r /srv/gfs/new/box /srv/gfs/d/box")?;
+        in_fresh_mount(&lab, "test $(ls box | wc -l) = 20")
+    });
+}
+
+/// Uses files that the heal, which is switched off, has not reached.
+const USES_ALL: &str = "exec 9>> a/b/locked && flock 9 && touch /run/locked && until [ -e /run/grown ]; do sleep 0.1; done \
+    && echo more >&9 && ! flock -n a/b/locked true && echo more >> a/b/mail && sync a/b/mail && chmod 600 a/b/mail \
+    && mv a/linked a/moved && rm a/b/link && mkdir c/new && rmdir empty && test $(cat a/b/mail a/moved | wc -l) = 3";
+
+#[test]
+fn two_empty_bricks_do_not_outvote_the_one_that_has_the_files() {
+    run("two_empty_bricks_do_not_outvote_the_one_that_has_the_files", || {
+        let (lab, make) =
+            (started("@a")?, "mkdir -p a/b c empty && echo 1 | tee a/b/mail a/linked && ln a/linked a/b/link");
+        in_fresh_mount(&lab, make)?;
+        std::thread::scope(|scope| {
+            let user = scope.spawn(|| in_fresh_mount(&lab, USES_ALL));
+            let grown = soon(lab.host("kolab"), "test -e /run/locked")
+                .and_then(|()| volume(&lab, "add-brick imap0 replica 3 @b @c force"))
+                .and_then(|_| volume(&lab, "heal imap0 disable"));
+            lab.host("kolab").ok("sleep 1; touch /run/grown")?;
+            grown?;
+            user.join().expect("it does not panic")
+        })?;
+        volume(&lab, "heal imap0 enable")?;
+        cluster::healed(&lab, PATIENCE)?;
+        soon(lab.host("gfs1"), "cd /srv/gfs && diff -r -x '.glusterfs*' a b && diff -r -x '.glusterfs*' a c")
+    });
+}
+
+#[test]
 fn a_volume_over_used_bricks_serves_their_files_whole() {
     run("a_volume_over_used_bricks_serves_their_files_whole", || {
         let lab = started("replica 3 arbiter 1 @a @b @c")?;

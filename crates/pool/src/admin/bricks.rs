@@ -90,8 +90,11 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     }
     let grows_sets = after.as_ref().is_some_and(|after| after.layout != before.layout);
     let work = BrickSetup::of(&view.state, before.id, request.force, &bricks).joining(grows_sets);
+    work.check(node, &view.state).await?;
+    let empty = if grows_sets { Vec::new() } else { takeover::check_places(node, &bricks, before.layout).await? };
     let made = work.make(node, &view.state).await?;
     let written = async {
+        BrickSetup::of(&view.state, before.id, true, &empty).joining(true).make(node, &view.state).await?;
         if !witnesses.is_empty() {
             accuse(node, before, &witnesses, true, Marking::Anew).await?;
         }

@@ -159,6 +159,9 @@ fn prepare_now(request: &Prepare, data_dir: &Path) -> Result<Vec<UndoRecord>, Er
             Ok(Vec::new())
         }
         Step::Make => {
+            if !request.joining && !request.returning {
+                request.bricks.iter().try_for_each(|place| bricks::clear_if_emptied(place, request.volume_id))?;
+            }
             let mut made: Vec<UndoRecord> = Vec::new();
             for place in &request.bricks {
                 match bricks::make(place, request.volume_id, request.force, request.joining, data_dir) {

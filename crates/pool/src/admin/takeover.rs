@@ -59,16 +59,20 @@ pub(super) async fn accused_on(node: &Node, owner: Uuid, path: &str) -> Result<B
 
 /// Checks that the bricks of an earlier volume get places that fit what they hold. Returns the empty bricks that they
 /// must fill.
-pub(super) async fn check_places(node: &Node, new: &NewVolume) -> Result<Vec<NewBrick>, Error> {
-    let answers = try_join_all(new.bricks.iter().map(|brick| earlier_use(node, brick))).await?;
+pub(super) async fn check_places(
+    node: &Node,
+    bricks: &[NewBrick],
+    layout: VolumeLayout,
+) -> Result<Vec<NewBrick>, Error> {
+    let answers = try_join_all(bricks.iter().map(|brick| earlier_use(node, brick))).await?;
     let uses: Vec<EarlierUse> = answers.iter().map(|answer| answer.clone().unwrap_or_default()).collect();
-    let group = new.layout.group().max(1) as usize;
-    let name = |at: usize| format!("{}:{}", new.bricks[at].host, new.bricks[at].path);
-    let what = match misfit(&uses, group, matches!(new.layout, VolumeLayout::Replicate { arbiter: 1.., .. })) {
+    let group = layout.group().max(1) as usize;
+    let name = |at: usize| format!("{}:{}", bricks[at].host, bricks[at].path);
+    let what = match misfit(&uses, group, matches!(layout, VolumeLayout::Replicate { arbiter: 1.., .. })) {
         None => {
             let is_empty =
                 |at: &usize| answers[*at].is_some() && must_be_filled(&uses[*at], &uses[at - at % group..][..group]);
-            return Ok((0..uses.len()).filter(is_empty).map(|at| new.bricks[at].clone()).collect());
+            return Ok((0..uses.len()).filter(is_empty).map(|at| bricks[at].clone()).collect());
         }
         Some(Misfit::WereNoCopies(one, other)) => {
             format!("{} and {} hold the files of different replica sets, and would be one set", name(one), name(other))
@@ -83,6 +87,11 @@ pub(super) async fn check_places(node: &Node, new: &NewVolume) -> Result<Vec<New
         }
         Some(Misfit::Differ(one, other)) => {
             let what = "hold different files, and would be copies. Merge them into one, and leave the other empty.";
+            return Err(Error::new(ErrorKind::Conflict, format!("{} and {} {what}", name(one), name(other))));
+        }
+        Some(Misfit::Parted(one, other)) => {
+            let what = "differ, and no mark says which one is outdated. Perhaps one of them had left its volume. Put an \
+                        empty directory in the place of that one.";
             return Err(Error::new(ErrorKind::Conflict, format!("{} and {} {what}", name(one), name(other))));
         }
         Some(Misfit::WasArbiter(at)) => {

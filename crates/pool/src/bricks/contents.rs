@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use mortar_logic::distribute::linkto;
 use mortar_logic::pool::contents::{EarlierUse, Testimony};
 use mortar_sys::brick_state;
-use mortar_types::keys;
+use mortar_types::{Gfid, keys};
 use rustix::fs::lgetxattr;
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
@@ -19,8 +19,6 @@ use super::old_marks::{Marked, indexed};
 use super::volume_id_of;
 
 const HIDDEN: &str = ".glusterfs";
-/// How the name of the directory begins in which a heal parks stale inodes.
-const PARKING: &[u8] = b".glusterfs-anonymous-inode-";
 /// How long an index is read.
 pub(crate) const INDEX_TIME_MAX: Duration = Duration::from_secs(5);
 /// How many files show the earlier use of a directory.
@@ -97,10 +95,19 @@ pub(crate) fn earlier_use(brick: &Path) -> io::Result<EarlierUse> {
         has_files: !sample.is_empty(),
         has_contents: sample.iter().any(|(_, stat)| stat.is_file() && stat.len() > 0),
         has_pending_heals: volume.is_some() && indexed(brick)?.next().is_some(),
+        is_at_rest: volume.is_some() && is_at_rest(brick),
         // A thin image may have no piece but its first.
         is_sharded: pieces.any(|piece| piece.file_name() != ".remove_me")
             || sample.iter().any(|(path, _)| has_xattr(&brick.join(path), keys::XATTR_SHARD_BLOCK_SIZE)),
     })
+}
+
+/// Only Mortar lists changed directories, and it empties that list when it ends in order.
+fn is_at_rest(brick: &Path) -> bool {
+    let is_gfid =
+        |entry: std::fs::DirEntry| entry.file_name().to_str().is_some_and(|name| name.parse::<Gfid>().is_ok());
+    let is_empty = |list| brick.join(HIDDEN).join(list).read_dir().is_ok_and(|listed| !listed.flatten().any(is_gfid));
+    is_empty("mortar/changed") && is_empty("indices/dirty")
 }
 
 /// Up to `count` files, with paths from the brick's root. Equal bricks give the same ones.
@@ -136,7 +143,7 @@ fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 /// Whether a path from the brick's root leads to something that clients never see.
 fn is_private(path: &Path) -> bool {
-    path.starts_with(HIDDEN) || path.as_os_str().as_bytes().starts_with(PARKING)
+    path.starts_with(HIDDEN) || path.as_os_str().as_bytes().starts_with(keys::PARKING_PREFIX.as_bytes())
 }
 
 /// An empty file of a link file's mode counts as one: it may not have its xattr yet, or be gone by now.

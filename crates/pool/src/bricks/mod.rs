@@ -14,12 +14,14 @@ pub(crate) mod mark_empty_bricks;
 pub(crate) mod old_marks;
 pub(crate) mod path;
 
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use mortar_api::{Error, ErrorKind};
 use mortar_sys::brick_state::{self, Joining};
-use mortar_types::Gfid;
+use mortar_types::{Gfid, keys};
 use rustix::fs::{XattrFlags, lgetxattr, lremovexattr, lsetxattr};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -92,6 +94,35 @@ pub(crate) fn check_before_joining(place: &BrickDirectory, volume_id: Uuid) -> R
         ))),
         Err(error) => Err(refused(format!("Failed to look at {path}: {}", reason(&error)))),
     }
+}
+
+/// Discards the directories and link files of a brick that has left the volume without its files. They would bring back
+/// what was removed since. A brick that still has files keeps everything.
+///
+/// # Errors
+/// When the brick cannot be read or changed. What was done can be repeated.
+pub(crate) fn clear_if_emptied(place: &BrickDirectory, volume_id: Uuid) -> Result<(), Error> {
+    let path = Path::new(&place.path);
+    let clear = || -> io::Result<()> {
+        if volume_id_of(path) != Some(volume_id) || contents::any_file(path)?.is_some() {
+            return Ok(());
+        }
+        let to = path.join(OsStr::from_bytes(brick_state::DISCARDED)).join(Uuid::new_v4().to_string());
+        std::fs::create_dir_all(store(&to))?;
+        for entry in path.read_dir()?.chain(store(path).read_dir()?) {
+            let entry = entry?.path();
+            let inside = entry.strip_prefix(path).map_err(io::Error::other)?;
+            let is_of_the_tree = |name: &Path| brick_state::is_of_the_tree(name.as_os_str().as_bytes());
+            if entry.strip_prefix(store(path)).ok().is_none_or(is_of_the_tree) {
+                std::fs::rename(&entry, to.join(inside))?;
+            }
+        }
+        match lremovexattr(path, keys::XATTR_DHT) {
+            Err(rustix::io::Errno::NODATA) => Ok(()),
+            removed => Ok(removed?),
+        }
+    };
+    clear().map_err(|error| refused(format!("Failed to clear {}. Reason : {}", place.path, reason(&error))))
 }
 
 /// Makes the directory a brick of the volume.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mortar_sys::at::OpenFlags;
-use mortar_sys::brick_state::{ASIDE, JOINS, Joining};
+use mortar_sys::brick_state::{ASIDE, DISCARDED, JOINS, Joining, is_of_the_tree};
 use mortar_sys::{Loc, Result, at, dirents, file, xattr};
 use mortar_types::keys::XATTR_AFR_PREFIX;
 use mortar_types::{EntryName, Errno, Gfid, Iatt};
@@ -30,7 +30,7 @@ use crate::intents;
 use crate::store::fops::new_entry::{Creation, Creations};
 use crate::tree::Tree;
 use crate::tree::gfid2path;
-use crate::tree::handle_path::{DISCARDED, DirHandle, HIDDEN_DIR, HandlePath, gfid_text, hidden_path};
+use crate::tree::handle_path::{DirHandle, HIDDEN_DIR, HandlePath, gfid_text, hidden_path};
 use crate::tree::resolve::is_regular;
 
 const FOLDER: &[u8] = b".glusterfs/mortar";
@@ -88,11 +88,6 @@ pub(crate) fn set_aside(root: BorrowedFd<'_>) -> Result<()> {
         "the brick comes into its replica set: what it held is set aside, and it is healed as a whole"
     );
     file::fsync(hidden.as_fd())
-}
-
-/// Whether an entry of `.glusterfs` is set aside with the tree: the folders of handles, and the index.
-fn is_of_the_tree(name: &[u8]) -> bool {
-    name == b"indices" || (name.len() == 2 && name.iter().all(u8::is_ascii_hexdigit))
 }
 
 /// The trees that were set aside, the latest first.

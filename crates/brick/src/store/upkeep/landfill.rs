@@ -7,12 +7,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mortar_sys::brick_state::DISCARDED;
 use mortar_sys::{Loc, Result, at, dirents};
 use mortar_types::{Errno, Gfid};
 
 use crate::intents::Intents;
 use crate::tree::Tree;
-use crate::tree::handle_path::{DISCARDED, HandlePath, hidden_path};
+use crate::tree::handle_path::{HandlePath, hidden_path};
 use crate::tree::resolve::{gfid_of, is_dir};
 
 /// Ends the janitor when dropped.
