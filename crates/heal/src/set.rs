@@ -81,7 +81,7 @@ impl ReplicaSet {
     /// The directory in the root where moved or removed inodes wait (`.glusterfs-anonymous-inode-VOLUME-ID`,
     /// `AFR_ANON_DIR_PREFIX`); hidden from clients by GlusterFS from 9 on and by Mortar.
     pub fn parking_name(&self) -> Bytes {
-        format!(".glusterfs-anonymous-inode-{}", Gfid(self.volume_id)).into()
+        format!("{}{}", keys::PARKING_PREFIX, Gfid(self.volume_id)).into()
     }
 
     /// The parking directory's gfid on every brick: the volume's id with the lowest bit of the first byte flipped.

@@ -12,7 +12,7 @@ use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, SubvolId, SubvolMap};
 
 use crate::all_children::Replies;
 use crate::changelogs::Changelogs;
-use crate::read::lookup::{ANONYMOUS_INODE_PREFIX, typed};
+use crate::read::lookup::{is_hidden, typed};
 
 /// How many names of a file are followed upwards at most: each costs a message per directory on its way.
 const PATHS_MAX: usize = 32;
@@ -140,7 +140,7 @@ impl Changelogs {
         let mut found = Vec::new();
         for path in path::paths(&ctx, child, gfid).await.into_iter().take(PATHS_MAX) {
             let steps = path::steps(&ctx, child, gfid, &path).await.ok().flatten().unwrap_or_default();
-            let is_parked = path.strip_prefix(b"/").is_some_and(|path| path.starts_with(ANONYMOUS_INODE_PREFIX));
+            let is_parked = path.strip_prefix(b"/").is_some_and(|path| is_hidden(Gfid::ROOT, path));
             if !steps.is_empty() && !self.children.root_gfid().is_root() {
                 cov_mark::hit!(path_begins_above_the_mounted_folder);
             }

@@ -51,6 +51,9 @@ fn the_hidden_directory_cannot_be_reached_by_name() {
     let dir = brick.mkdir(Gfid::ROOT, "d").expect("it is new");
     brick.mkdir(dir, ".glusterfs").expect("below the root the name is like any other");
     assert_eq!(brick.names(dir), [".glusterfs"]);
+    let listed = brick.names(Gfid::ROOT);
+    brick.mkdir(Gfid::ROOT, ".glusterfs-anonymous-inode-1").expect("a heal parks inodes there");
+    assert_eq!(brick.names(Gfid::ROOT), listed);
 }
 
 /// libgfapi looks up `.` and `..` to see whether a directory is still there: NFS-Ganesha, Samba and fio depend on it.

@@ -146,11 +146,7 @@ fn listings_of_a_real_brick_show_what_the_manifest_has() {
     }
     for (dir, names) in expected {
         let found = brick.list(walk(&brick, &dir).gfid, 1000).expect("it lists");
-        let shown: BTreeSet<_> = found
-            .iter()
-            .map(|(name, _)| name.clone())
-            .filter(|name| !name.starts_with(".glusterfs-anonymous-inode-"))
-            .collect();
+        let shown: BTreeSet<_> = found.iter().map(|(name, _)| name.clone()).collect();
         assert_eq!(shown, names, "{dir}");
         assert!(found.iter().all(|(_, stat)| !stat.gfid.is_null()), "{dir}");
     }

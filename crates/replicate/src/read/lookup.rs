@@ -26,9 +26,6 @@ use crate::inode::{Inode, LastLookup};
 use crate::locks::gate::Name;
 use crate::locks::kept::{KeptLocks, NameLock};
 
-/// The prefix of the names under which a heal parks what it moves away. Clients do not see them.
-pub(crate) const ANONYMOUS_INODE_PREFIX: &[u8] = b".glusterfs-anonymous-inode-";
-
 pub(crate) type LookupReplies = all_children::Replies<LookupReply>;
 
 /// What the children have said to one lookup.
@@ -451,7 +448,7 @@ impl Lookups {
 }
 
 pub(crate) fn is_hidden(parent: Gfid, name: &[u8]) -> bool {
-    parent.is_root() && name.starts_with(ANONYMOUS_INODE_PREFIX)
+    parent.is_root() && name.starts_with(keys::PARKING_PREFIX.as_bytes())
 }
 
 pub(crate) fn typed(replies: all_children::Replies) -> LookupReplies {

@@ -14,7 +14,7 @@ use mortar_sys::{Loc, Result, at, dirents, file};
 use mortar_types::fop::{
     AckReply, Dirent, DirentPlus, Fsyncdir, OpenReply, Opendir, Readdir, ReaddirReply, Readdirp, ReaddirpReply,
 };
-use mortar_types::keys::{GET_GFID_TYPE, SYNC_ALSO, XATTR_DHT_LINKTO};
+use mortar_types::keys::{GET_GFID_TYPE, PARKING_PREFIX, SYNC_ALSO, XATTR_DHT_LINKTO};
 use mortar_types::{Context, Dict, EntryName, Errno, Fd, Gfid, Iatt, Outcome, Value};
 
 use crate::index::Index;
@@ -279,8 +279,10 @@ impl Listing<'_> {
         Ok(Parent { inode, fd })
     }
 
+    /// The parking directory outlasts a replica set, and with it the layer that hides it.
     fn is_hidden(&self, entry: &Listed) -> bool {
-        self.open.inode.gfid.is_root() && entry.name == HIDDEN_DIR
+        self.open.inode.gfid.is_root()
+            && (entry.name == HIDDEN_DIR || entry.name.starts_with(PARKING_PREFIX.as_bytes()))
     }
 
     /// The gfid of an entry, null when it has none (or is gone).
