@@ -491,7 +491,7 @@ impl Link {
         let facts = [10, u64::from(kind.number()), self.brick.id as u64, self.client as u64, call];
         self.trace.step(&facts, || self.line(&format!("<- #{call} {request:?}")));
         let is_led = request.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD));
-        let Some(running) = self.brick.accept(session, ctx, request) else { return };
+        let Some(running) = self.brick.accept(session, ctx, request).map(Box::pin) else { return };
         let link = Arc::clone(self);
         tokio::spawn(async move {
             let mut outcome = link.brick.standstill.run(running).await;
