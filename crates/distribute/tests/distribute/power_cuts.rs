@@ -83,14 +83,23 @@ async fn a_file_behind_another_one_of_its_name_is_listed_under_its_own() {
     if !can_run() {
         return;
     }
-    let volume = Volume::new(2);
-    let (client, hidden) = (volume.client(), Gfid::random());
-    let [name, _] = homes(&volume, &client, ROOT, "").await;
-    let (shown, own) = (client.put(ROOT, &name).await, format!("{name}.{hidden}"));
-    on(&client, 1, file(&name, hidden)).await;
-    assert_eq!(client.list(ROOT).await, [name.as_str(), &own]);
-    for (name, gfid) in [(name, shown), (own, hidden)] {
-        assert_eq!(volume.client().lookup(ROOT, &name).await.unwrap().stat.gfid, gfid);
+    for is_marked in [false, true] {
+        cov_mark::check!(hidden_file_gets_its_own_name);
+        let volume = Volume::new(2);
+        let (client, hidden) = (volume.client(), Gfid::random());
+        let [name, _] = homes(&volume, &client, ROOT, "").await;
+        let (shown, own) = (client.put(ROOT, &name).await, format!("{name}.{hidden}"));
+        // A rename that was to replace the file has got no further than its mark.
+        if is_marked {
+            let mark = Value::ptr([&shown.0[..], &ROOT.0, name.as_bytes()].concat());
+            let dict = Some(Dict::new().with("trusted.glusterfs.dht.replaced", mark));
+            on(&client, 0, Setxattr { gfid: shown, flags: 0, dict, xdata: None }).await;
+        }
+        on(&client, 1, file(&name, hidden)).await;
+        assert_eq!(client.list(ROOT).await, [name.as_str(), &own]);
+        for (name, gfid) in [(name, shown), (own, hidden)] {
+            assert_eq!(volume.client().lookup(ROOT, &name).await.unwrap().stat.gfid, gfid);
+        }
     }
 }
 

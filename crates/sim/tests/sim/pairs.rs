@@ -156,12 +156,6 @@ fn two_empty_copies_are_no_quorum_of_good_ones() {
 }
 
 #[test]
-fn a_file_that_a_rename_has_only_marked_hides_no_other() {
-    cov_mark::check!(hidden_file_gets_its_own_name);
-    check([29_353]);
-}
-
-#[test]
 fn a_sync_fails_if_a_removed_name_is_back_on_another_subvolume() {
     cov_mark::check!(removed_name_is_on_another_subvolume);
     check([25_270]);
@@ -182,5 +176,5 @@ fn an_rmdir_takes_its_locks_again() {
 #[test]
 fn a_change_takes_a_name_that_only_another_copy_has() {
     cov_mark::check!(victim_is_on_another_copy_only);
-    check([63, 136]);
+    check([274, 315]);
 }
