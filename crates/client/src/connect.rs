@@ -92,8 +92,8 @@ pub(super) struct Ready {
     pub(super) reconnects: u64,
     /// The brick can act as a lead.
     pub(super) leads: bool,
-    /// The heal has not filled the brick yet.
-    pub(super) is_filling: bool,
+    /// The heal had not filled the brick when its process began.
+    pub(super) was_filling: bool,
     /// How many changes the brick had done when it was last in touch with this client.
     pub(super) since: Option<u64>,
     /// The brick's name for the current session of its disk.
@@ -207,7 +207,7 @@ async fn set_volume(
         traces,
         reconnects: options.reconnects,
         leads,
-        is_filling: dict.contains(keys::FILLING),
+        was_filling: dict.contains(keys::FILLING),
         since,
         disk_session,
         root_gfid,

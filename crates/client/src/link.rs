@@ -56,7 +56,7 @@ pub(super) struct Link {
     pub(super) promises: bool,
     /// The brick can act as a lead.
     pub(super) leads: bool,
-    /// The heal had not filled the brick when the connection began.
+    /// The heal had not filled the brick when its process began.
     pub(super) was_filling: bool,
     /// The brick takes credentials with any number of groups.
     many_groups: bool,
@@ -92,7 +92,7 @@ impl Link {
             compounds,
             promises,
             leads,
-            was_filling: ready.is_filling,
+            was_filling: ready.was_filling,
             many_groups,
             traces,
             brick,

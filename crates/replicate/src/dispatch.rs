@@ -35,7 +35,7 @@ use crate::read::split_brain::SplitBrains;
 pub(crate) struct Dispatch {
     pub(crate) children: Arc<Children>,
     pub(crate) fds: Arc<Fds>,
-    pub(crate) filling: Arc<Filling>,
+    pub(crate) filling: Filling,
     pub(crate) reader: Arc<Reader>,
     pub(crate) lookups: Lookups,
     pub(crate) listings: Listings,
@@ -78,7 +78,6 @@ impl Dispatch {
         let (copies, inodes) = (|| Arc::clone(&reader.copies), || Arc::clone(&reader.copies.inodes));
         let changelogs = || Arc::clone(&reader.copies.changelogs);
         let hints = Arc::new(Hints::default());
-        let filling = Arc::new(Filling::new(&reader.copies));
         let leads = Arc::new(Leads::new(children(), options.asks_leads));
         let data = Arc::new(DataChanges {
             copies: Arc::clone(&reader.copies),
@@ -93,7 +92,7 @@ impl Dispatch {
         Self {
             children: children(),
             fds: fds(),
-            filling: Arc::clone(&filling),
+            filling: Filling::new(&reader.copies),
             reader: Arc::clone(reader),
             lookups: Lookups {
                 children: children(),
@@ -130,7 +129,6 @@ impl Dispatch {
                 fds: fds(),
                 inodes: inodes(),
                 fences: Arc::clone(&changelogs().fences),
-                filling,
             },
             split_brains: SplitBrains::new(
                 children(),

@@ -33,7 +33,7 @@ impl Filling {
     }
 
     /// The children that are not known to have been filled.
-    pub(crate) fn children(&self) -> ChildSet {
+    fn children(&self) -> ChildSet {
         let children = &self.copies.children;
         let is_filling =
             |id| children.get(id).was_filling() && self.whole_on.lock()[id] != Some(children.get(id).connection());

@@ -232,7 +232,7 @@ pub trait Fops: Send + Sync + 'static {
         None
     }
 
-    /// Whether the brick behind this layer was still being filled when the connection began ([`crate::keys::FILLING`]).
+    /// Whether the brick behind this layer had yet to be filled when its process began ([`crate::keys::FILLING`]).
     fn was_filling(&self) -> bool {
         false
     }

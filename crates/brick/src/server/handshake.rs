@@ -204,9 +204,7 @@ async fn admit(
     };
     brick.refusals.forget(peer);
     describe_brick(brick, reply);
-    let (store, filling): (&dyn Fops, _) =
-        (&*brick.stack.locks, Getxattr { gfid: Gfid::ROOT, name: Some(FILLING.into()), xdata: None });
-    if store.fop(&Context::internal(Pid(0)), filling).await.is_ok() {
+    if *brick.began_unfilled.get_or_init(|| is_filling(&*brick.stack.locks)).await {
         reply.set(FILLING, Value::Int(1));
     }
     let root = find_root(brick, client, subdir.as_deref()).await?;
@@ -227,6 +225,11 @@ async fn admit(
         process_uuid,
         identity,
     })
+}
+
+async fn is_filling(store: &dyn Fops) -> bool {
+    let asked = Getxattr { gfid: Gfid::ROOT, name: Some(FILLING.into()), xdata: None };
+    store.fop(&Context::internal(Pid(0)), asked).await.is_ok()
 }
 
 /// Tells an admitted client which process the brick is and what it can do.

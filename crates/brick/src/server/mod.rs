@@ -105,6 +105,8 @@ pub struct Brick {
     counters: Counters,
     files: FileUsage,
     refusals: Refusals,
+    /// See [`mortar_types::keys::FILLING`]. No heal ends before the first client has connected.
+    began_unfilled: tokio::sync::OnceCell<bool>,
 }
 
 impl Brick {
@@ -132,6 +134,7 @@ impl Brick {
             counters: Counters::default(),
             files: FileUsage::default(),
             refusals: Refusals::default(),
+            began_unfilled: tokio::sync::OnceCell::new(),
         })
     }
 

@@ -16,7 +16,6 @@ use crate::all_children::{Replies, first_success};
 use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
 use crate::fence::Fences;
-use crate::filling::Filling;
 use crate::inode::Inodes;
 
 /// The pauses after which a child is asked again that refuses what the first one has granted. The last owner's unlock
@@ -30,7 +29,6 @@ pub(crate) struct PosixLocks {
     pub(crate) fds: Arc<Fds>,
     pub(crate) inodes: Arc<Inodes>,
     pub(crate) fences: Arc<Fences>,
-    pub(crate) filling: Arc<Filling>,
 }
 
 impl PosixLocks {
@@ -227,7 +225,7 @@ impl PosixCall<'_> {
             vouching: succeeded(&replies),
             taken: saying(Errno::EAGAIN),
             away: away(&replies),
-            new: saying(Errno::ENOLCK).and(self.locks.filling.children()),
+            new: saying(Errno::ENOLCK).or(super::gone(&replies)).filter(|id| children.get(id).was_filling()),
             unbroken: self.ctx.locked_at.map_or(ChildSet::NONE, |moment| children.up_since(moment)),
         };
         match answers.judge(children.quorum, children.len()) {

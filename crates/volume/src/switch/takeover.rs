@@ -11,7 +11,7 @@ use mortar_types::{Context, Fd, Fops, Moment, Outcome, Upcall};
 use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
-use super::{Switch, SwitchCore, absence, renewal};
+use super::{HealOnAccess, Switch, SwitchCore, absence, renewal};
 use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
 use crate::locks::reclaim;
 
@@ -77,9 +77,7 @@ impl Switch {
             return Err(TakeError::Busy(drain));
         }
         let is_renewed = renewal::renew(&before, self.limits).await;
-        let after = core.change(&before, plan, self.limits.migrate).await?;
-        let is_new = |set: &&ReplicaSet| !before.replica_sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
-        (self.heal)(&after.replica_sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
+        let after = core.change(&before, plan, &self.heal, self.limits.migrate).await?;
         if has_grown {
             *core.absences.grown_at.lock() = Some(tokio::time::Instant::now());
         }
@@ -99,10 +97,19 @@ impl Switch {
 impl SwitchCore {
     /// Releases the old graph's kept locks, builds the new graph and moves the open files to it. The gate must be
     /// closed and empty.
-    async fn change(self: &Arc<Self>, before: &Graph, plan: Plan, limit: Duration) -> Result<Graph, GraphError> {
+    async fn change(
+        self: &Arc<Self>,
+        before: &Graph,
+        plan: Plan,
+        heal: &HealOnAccess,
+        limit: Duration,
+    ) -> Result<Graph, GraphError> {
         debug_assert!(self.gate.is_closed(), "the graph changes only behind the closed gate");
         join_all(plan.replaced(before).map(|set| quiesce(set, limit))).await;
         let after = plan.finish(Some(before))?;
+        // The open files may need a heal before new bricks can open them.
+        let is_new = |set: &&ReplicaSet| !before.replica_sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
+        heal(&after.replica_sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
         self.files.all().iter().for_each(|(_, file)| file.listed.lock().outdate());
         if !is_same(&before.top, &after.top) {
             self.listen_to(&after.top);
