@@ -87,9 +87,9 @@ pub struct EarlierUse {
     /// Some file is not empty. On an arbiter, all are.
     pub has_contents: bool,
     pub has_pending_heals: bool,
-    /// Mortar has served it last and has ended in order, with no change under way. False from older programs.
+    /// It was taken out of a replica set that went on without it. False from older programs.
     #[serde(default)]
-    pub is_at_rest: bool,
+    pub has_left: bool,
     pub is_sharded: bool,
 }
 
@@ -106,8 +106,6 @@ pub enum Misfit {
     WouldBeArbiter(usize),
     /// They are plain folders with different files, of which mounts would show only one's.
     Differ(usize, usize),
-    /// They were copies until one of them left the volume, and no mark says which.
-    Parted(usize, usize),
 }
 
 /// Checks the bricks of a new volume with sets of `group` bricks. `has_arbiters`: the last one of each is an arbiter.
@@ -129,11 +127,6 @@ pub fn misfit(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option
             return Some(Misfit::Differ(at, other_at));
         }
     }
-    misplaced(bricks, group, has_arbiters).or_else(|| parted(bricks, group, has_arbiters))
-}
-
-/// Finds bricks that do not get the sets and roles that they had.
-fn misplaced(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
     let used = || bricks.iter().enumerate().filter(|(_, brick)| brick.volume.is_some() && !brick.gfids.is_empty());
     let mut pairs = used().flat_map(|one| used().map(move |other| (one, other)));
     pairs.find_map(|((at, one), (other_at, other))| {
@@ -151,16 +144,12 @@ fn misplaced(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<
     })
 }
 
-/// Finds copies that differ although neither a mark nor a crash explains that.
-fn parted(bricks: &[EarlierUse], group: usize, has_arbiters: bool) -> Option<Misfit> {
-    bricks.chunks(group).enumerate().find_map(|(number, set)| {
-        let mut copies = (number * group..).zip(set).filter(|(_, brick)| brick.is_at_rest);
-        let (at, first) = copies.next().filter(|_| !set.iter().any(|brick| brick.has_pending_heals))?;
-        let (other_at, _) = copies.find(|(at, other)| {
-            let is_arbiter = has_arbiters && at % group == group - 1;
-            other.gfids != first.gfids || !is_arbiter && other.listing != first.listing
-        })?;
-        Some(Misfit::Parted(at, other_at))
+/// Finds a brick that has left its replica set, and would be a copy of a used one or return to `volume`. No mark accuses
+/// it of what it has missed.
+pub fn outdated(bricks: &[EarlierUse], group: usize, volume: Uuid) -> Option<usize> {
+    (0..bricks.len()).filter(|at| bricks[*at].has_left).find(|at| {
+        let used = bricks[at - at % group..].iter().take(group).filter(|brick| brick.volume.is_some());
+        bricks[*at].volume == Some(volume) || used.count() > 1
     })
 }
 
@@ -231,20 +220,16 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_differ_need_a_mark_or_a_crash() {
-        let copy = |(files, hash): (u128, u8)| EarlierUse {
-            volume: Some(Uuid::nil()),
-            gfids: (0..files).map(Uuid::from_u128).collect(),
-            listing: Some([hash; 32]),
-            is_at_rest: true,
+    fn a_brick_that_has_left_is_used_only_as_the_one_copy_of_another_volume() {
+        let (earlier, other) = (Uuid::nil(), Uuid::max());
+        let brick = |letter| EarlierUse {
+            volume: (letter != '.').then_some(earlier),
+            has_left: letter == 'L',
             ..EarlierUse::default()
         };
-        assert_eq!(misfit(&[(2, 1), (2, 1), (2, 7)].map(copy), 3, true), None);
-        assert_eq!(misfit(&[(2, 1), (2, 1), (1, 7)].map(copy), 3, true), Some(Misfit::Parted(0, 2)));
-        let [one, other] = [(2, 1), (2, 7)].map(copy);
-        assert_eq!(misfit(&[one.clone(), other.clone()], 2, false), Some(Misfit::Parted(0, 1)));
-        assert_eq!(misfit(&[one.clone(), EarlierUse { is_at_rest: false, ..other.clone() }], 2, false), None);
-        assert_eq!(misfit(&[one, EarlierUse { has_pending_heals: true, ..other }], 2, false), None);
+        let found = |bricks: &str, volume| outdated(&bricks.chars().map(brick).collect::<Vec<_>>(), 2, volume);
+        assert_eq!(["uuuL", "LL", "uu.L", "uuuu"].map(|bricks| found(bricks, other)), [Some(3), Some(0), None, None]);
+        assert_eq!([".L", "uu"].map(|bricks| found(bricks, earlier)), [Some(1), None]);
     }
 
     #[test]

@@ -157,10 +157,14 @@ fn a_brick_that_has_left_brings_no_removed_name_back() {
 
         volume(&lab, "remove-brick imap0 replica 1 @a @c force")?;
         in_fresh_mount(&lab, "rm removed")?;
+        refused(volume(&lab, "add-brick imap0 @c force"), "c has left its replica set")?;
         volume(&lab, "stop imap0")?;
         volume(&lab, "delete imap0")?;
-        refused(volume(&lab, "create imap0 replica 2 @a @b force"), "no mark says which one is outdated")?;
-        volume(&lab, "create imap0 replica 2 @new @b force").map(drop)
+        refused(volume(&lab, "create imap0 replica 2 @a @b force"), "a has left its replica set")?;
+        volume(&lab, "create imap0 replica 2 @new @b force")?;
+        volume(&lab, "start imap0")?;
+        volume(&lab, "replace-brick imap0 @new @newer commit force")?;
+        refused(volume(&lab, "add-brick imap0 @new @newest force"), "new has left its replica set")
     });
 }
 
@@ -187,11 +191,13 @@ fn two_empty_bricks_do_not_outvote_the_one_that_has_the_files() {
         let (lab, make) =
             (started("@a")?, "mkdir -p a/b c empty && echo 1 | tee a/b/mail a/linked && ln a/linked a/b/link");
         in_fresh_mount(&lab, make)?;
+        volume(&lab, "add-brick imap0 replica 2 @x force")?;
+        volume(&lab, "heal imap0 disable")?;
+        volume(&lab, "remove-brick imap0 replica 1 @x force")?;
         std::thread::scope(|scope| {
             let user = scope.spawn(|| in_fresh_mount(&lab, USES_ALL));
             let grown = soon(lab.host("kolab"), "test -e /run/locked")
-                .and_then(|()| volume(&lab, "add-brick imap0 replica 3 @b @c force"))
-                .and_then(|_| volume(&lab, "heal imap0 disable"));
+                .and_then(|()| volume(&lab, "add-brick imap0 replica 3 @b @c force"));
             lab.host("kolab").ok("sleep 1; touch /run/grown")?;
             grown?;
             user.join().expect("it does not panic")

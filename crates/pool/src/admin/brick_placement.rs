@@ -106,7 +106,7 @@ pub(super) fn clean_path(path: &str) -> Result<String, Error> {
     Ok(format!("/{}", parts.join("/")))
 }
 
-/// The new bricks to prepare, grouped by the member that owns them.
+/// The bricks to prepare, grouped by the member that owns them.
 pub(super) struct BrickSetup {
     volume_id: Uuid,
     force: bool,
@@ -184,6 +184,15 @@ impl BrickSetup {
             }
         }
         Ok(made)
+    }
+
+    /// Marks bricks that have left their replica sets, as far as they can be reached.
+    pub(super) async fn leave(&self, node: &Node) {
+        for (owner, places) in self.places.iter().filter(|(owner, _)| node.peers.is_connected(**owner)) {
+            if let Err(failed) = self.on(node, *owner, places, Step::Leave).await {
+                tracing::warn!(%owner, error = %failed.error, "bricks that have left are not marked as outdated");
+            }
+        }
     }
 
     async fn everywhere(&self, node: &Node, step: &Step) -> Result<(), Failed> {

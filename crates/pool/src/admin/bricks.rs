@@ -91,7 +91,8 @@ async fn add(mortard: &Mortard, request: api::Add) -> Result<Changed, Error> {
     let grows_sets = after.as_ref().is_some_and(|after| after.layout != before.layout);
     let work = BrickSetup::of(&view.state, before.id, request.force, &bricks).joining(grows_sets);
     work.check(node, &view.state).await?;
-    let empty = if grows_sets { Vec::new() } else { takeover::check_places(node, &bricks, before.layout).await? };
+    let empty =
+        if grows_sets { Vec::new() } else { takeover::check_places(node, before.id, &bricks, before.layout).await? };
     let made = work.make(node, &view.state).await?;
     let written = async {
         BrickSetup::of(&view.state, before.id, true, &empty).joining(true).make(node, &view.state).await?;
@@ -270,7 +271,12 @@ async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<
     let task = before.task.as_ref().filter(|task| task.mode == TaskMode::Decommission).map(|task| task.id);
     let departure = Departure { volume: before, bricks: &bricks, accept_loss: request.accept_loss };
     let mut warnings = if force { departure.hand_on(mortard).await? } else { departure.check_emptied(node).await? };
+    let shrinks_sets =
+        volume_after(&view.state, &command, &request.volume).is_some_and(|it| it.layout != before.layout);
     hooks::around(node, Operation::RemoveBrick, &request.volume, &[], node.write(command)).await?;
+    if shrinks_sets {
+        BrickSetup::of(&view.state, before.id, force, &bricks).leave(node).await;
+    }
     if before.state == VolumeState::Started {
         warnings.extend(settle(node, before).await.warnings);
     }
@@ -317,8 +323,11 @@ pub(super) async fn exchange_for(
     departure.hand_on(mortard).await?;
     let work = BrickSetup::of(&view.state, before.id, replace.force, to).joining(before.is_replicate());
     let made = work.make(node, &view.state).await?;
+    let leaving = BrickSetup::of(&view.state, before.id, replace.force, departure.bricks);
     let done = take_out(node, departure, &replace.from, Some(command)).await;
-    joined(node, before, &work, made, done).await
+    let answer = joined(node, before, &work, made, done).await?;
+    leaving.leave(node).await;
+    Ok(answer)
 }
 
 /// Completes a brick's entry into a replica set: starts its heal if `done` is a success, and otherwise undoes its

@@ -176,6 +176,10 @@ fn prepare_now(request: &Prepare, data_dir: &Path) -> Result<Vec<UndoRecord>, Er
             }
             Ok(made)
         }
+        Step::Leave => {
+            request.bricks.iter().try_for_each(|place| bricks::mark_left(place, request.volume_id))?;
+            Ok(Vec::new())
+        }
         Step::Undo { before } => {
             for (place, before) in request.bricks.iter().zip(before) {
                 bricks::undo(place, request.volume_id, before);

@@ -9,7 +9,7 @@ use crate::bricks::{BrickDirectory, UndoRecord};
 use crate::members::peers::messages::internal_operation;
 use crate::supervisor::Missing;
 
-/// Checks, makes or undoes the directories of new bricks on the asked node.
+/// Checks, makes, undoes or marks the directories of bricks on the asked node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Prepare {
     pub volume_id: Uuid,
@@ -34,6 +34,8 @@ pub(crate) enum Step {
     Undo {
         before: Vec<UndoRecord>,
     },
+    /// The bricks' replica sets go on without them. Older members refuse this step.
+    Leave,
 }
 
 /// Can the asked node's bricks of the volume be started?

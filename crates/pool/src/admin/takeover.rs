@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::Router;
 use futures::future::{join_all, try_join_all};
 use mortar_api::{Error, ErrorKind, Operation};
-use mortar_logic::pool::contents::{EarlierUse, Misfit, misfit, must_be_filled};
+use mortar_logic::pool::contents::{EarlierUse, Misfit, misfit, must_be_filled, outdated};
 use mortar_logic::pool::{Command, NewBrick, NewVolume, Volume, VolumeLayout, VolumeState, old_marks};
 use mortar_logic::values::is_on;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,7 @@ pub(super) async fn accused_on(node: &Node, owner: Uuid, path: &str) -> Result<B
 /// must fill.
 pub(super) async fn check_places(
     node: &Node,
+    volume: Uuid,
     bricks: &[NewBrick],
     layout: VolumeLayout,
 ) -> Result<Vec<NewBrick>, Error> {
@@ -68,6 +69,11 @@ pub(super) async fn check_places(
     let uses: Vec<EarlierUse> = answers.iter().map(|answer| answer.clone().unwrap_or_default()).collect();
     let group = layout.group().max(1) as usize;
     let name = |at: usize| format!("{}:{}", bricks[at].host, bricks[at].path);
+    if let Some(at) = outdated(&uses, group, volume) {
+        let what = "has left its replica set and is outdated: removed files would come back. Put an empty directory \
+                    in its place.";
+        return Err(Error::new(ErrorKind::Conflict, format!("{} {what}", name(at))));
+    }
     let what = match misfit(&uses, group, matches!(layout, VolumeLayout::Replicate { arbiter: 1.., .. })) {
         None => {
             let is_empty =
@@ -87,11 +93,6 @@ pub(super) async fn check_places(
         }
         Some(Misfit::Differ(one, other)) => {
             let what = "hold different files, and would be copies. Merge them into one, and leave the other empty.";
-            return Err(Error::new(ErrorKind::Conflict, format!("{} and {} {what}", name(one), name(other))));
-        }
-        Some(Misfit::Parted(one, other)) => {
-            let what = "differ, and no mark says which one is outdated. Perhaps one of them had left its volume. Put an \
-                        empty directory in the place of that one.";
             return Err(Error::new(ErrorKind::Conflict, format!("{} and {} {what}", name(one), name(other))));
         }
         Some(Misfit::WasArbiter(at)) => {

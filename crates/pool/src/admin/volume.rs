@@ -83,7 +83,7 @@ async fn create(node: &Node, request: api::Create) -> Result<api::Changed, Error
     check(&view.state, &command).map_err(|refusal| refusal_error(&refusal))?;
     let work = BrickSetup::of(&view.state, new.id, new.force, &new.bricks);
     work.check(node, &view.state).await?;
-    let empty = takeover::check_places(node, &new.bricks, new.layout).await?;
+    let empty = takeover::check_places(node, new.id, &new.bricks, new.layout).await?;
     let made = work.make(node, &view.state).await?;
     let written = async {
         BrickSetup::of(&view.state, new.id, true, &empty).joining(true).make(node, &view.state).await?;

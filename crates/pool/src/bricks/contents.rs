@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use mortar_logic::distribute::linkto;
 use mortar_logic::pool::contents::{EarlierUse, Testimony};
 use mortar_sys::brick_state;
-use mortar_types::{Gfid, keys};
+use mortar_types::keys;
 use rustix::fs::lgetxattr;
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
@@ -95,19 +95,11 @@ pub(crate) fn earlier_use(brick: &Path) -> io::Result<EarlierUse> {
         has_files: !sample.is_empty(),
         has_contents: sample.iter().any(|(_, stat)| stat.is_file() && stat.len() > 0),
         has_pending_heals: volume.is_some() && indexed(brick)?.next().is_some(),
-        is_at_rest: volume.is_some() && is_at_rest(brick),
+        has_left: volume.is_some() && brick.join(super::LEFT).exists(),
         // A thin image may have no piece but its first.
         is_sharded: pieces.any(|piece| piece.file_name() != ".remove_me")
             || sample.iter().any(|(path, _)| has_xattr(&brick.join(path), keys::XATTR_SHARD_BLOCK_SIZE)),
     })
-}
-
-/// Only Mortar lists changed directories, and it empties that list when it ends in order.
-fn is_at_rest(brick: &Path) -> bool {
-    let is_gfid =
-        |entry: std::fs::DirEntry| entry.file_name().to_str().is_some_and(|name| name.parse::<Gfid>().is_ok());
-    let is_empty = |list| brick.join(HIDDEN).join(list).read_dir().is_ok_and(|listed| !listed.flatten().any(is_gfid));
-    is_empty("mortar/changed") && is_empty("indices/dirty")
 }
 
 /// Up to `count` files, with paths from the brick's root. Equal bricks give the same ones.

@@ -29,6 +29,8 @@ use uuid::Uuid;
 use path::Candidate;
 
 const VOLUME_ID: &str = "trusted.glusterfs.volume-id";
+/// The file that [`mark_left`] makes.
+const LEFT: &str = ".glusterfs/mortar-left";
 
 /// A directory that is, or will become, a brick.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +98,16 @@ pub(crate) fn check_before_joining(place: &BrickDirectory, volume_id: Uuid) -> R
     }
 }
 
+/// Notes on a brick that its replica set goes on without it.
+pub(crate) fn mark_left(place: &BrickDirectory, volume_id: Uuid) -> Result<(), Error> {
+    let path = Path::new(&place.path);
+    if volume_id_of(path) != Some(volume_id) {
+        return Ok(());
+    }
+    crate::paths::replace_file(&path.join(LEFT), b"")
+        .map_err(|error| refused(format!("Failed to write {}. Reason : {}", place.path, reason(&error))))
+}
+
 /// Discards the directories and link files of a brick that has left the volume without its files. They would bring back
 /// what was removed since. A brick that still has files keeps everything.
 ///
@@ -154,11 +166,13 @@ pub(crate) fn make(
     Ok(before)
 }
 
-/// Removes the age record of an earlier use of the directory, and sets or clears the joining mark.
+/// Removes the records of an earlier use of the directory, and sets or clears the joining mark.
 fn begin_state(path: &Path, joining: bool) -> io::Result<()> {
-    match std::fs::remove_file(brick_state::age_file(path)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+    for record in [brick_state::age_file(path), path.join(LEFT)] {
+        match std::fs::remove_file(record) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
     }
     let begun = match joining {
         true => brick_state::mark_joining(path, Joining::Added),
