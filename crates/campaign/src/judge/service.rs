@@ -22,7 +22,7 @@ fn finding(traits: &[Trait], entry: &Entry, terms: &Terms) -> Option<(Breach, St
             }
     };
     let may_fail = !is_audit && terms.errors.iter().any(|excuse| applies(&excuse));
-    let excused = terms.waits.iter().filter(applies).map(overlap).fold(0.0, Seconds::max);
+    let excused = excused_time(entry, terms.waits.iter().filter(applies).collect());
     let took = entry.ended - entry.began;
     match &entry.answer {
         Answer::Pending => Some((Breach::Hang, format!("{entry} has not ended"))),
@@ -32,6 +32,19 @@ fn finding(traits: &[Trait], entry: &Entry, terms: &Terms) -> Option<(Breach, St
         _ if is_audit || traits.contains(&Trait::Lingers) => None,
         _ => (took - excused > terms.max_wait).then(|| (Breach::LongWait, format!("{entry} took {took:.1} s"))),
     }
+}
+
+/// For how long the operation had at least one of these excuses.
+fn excused_time(entry: &Entry, mut excuses: Vec<&Excuse>) -> Seconds {
+    excuses.sort_by(|one, other| one.from.total_cmp(&other.from));
+    let (mut excused, mut counted_until) = (0.0, entry.began);
+    for excuse in excuses {
+        let (from, to) = (excuse.from.max(counted_until), excuse.to.min(entry.ended));
+        if from < to {
+            (excused, counted_until) = (excused + to - from, to);
+        }
+    }
+    excused
 }
 
 #[cfg(test)]
@@ -60,6 +73,18 @@ mod tests {
     fn only_the_wait_beyond_the_excuse_counts() {
         assert_eq!(verdict(Party::All, Entry { ended: 22.0, ..add(11.0, Answer::Done) }), []);
         assert_eq!(verdict(Party::All, Entry { ended: 24.0, ..add(11.0, Answer::Done) }), [Breach::LongWait]);
+    }
+
+    #[test]
+    fn outages_in_a_row_add_up_and_overlapping_ones_count_once() {
+        let judged = |outages: [(Seconds, Seconds); 2]| {
+            let waits = outages.map(|(from, to)| Excuse { party: Party::All, from, to }).to_vec();
+            let terms = Terms { errors: Vec::new(), waits, max_wait: 3.0, read_lag: 0.0 };
+            breaches(judge(&[], &[Entry { ended: 30.0, ..add(10.0, Answer::Done) }], &terms))
+        };
+        assert_eq!(judged([(21.0, 29.0), (5.0, 20.0)]), []);
+        assert_eq!(judged([(10.0, 20.0), (12.0, 24.0)]), [Breach::LongWait]);
+        assert_eq!(judged([(5.0, 18.0), (22.0, 40.0)]), [Breach::LongWait]);
     }
 
     #[test]
