@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use mortar_sys::mount_table::{self, Mount};
 use rustix::fs::{Mode, OFlags};
 
 use crate::LOGICAL_VOLUME;
@@ -47,32 +48,24 @@ pub fn probe(request: &Request) -> Result<Facts, ProbeError> {
     Ok(Facts { disk, lvm, place, mounted_there, brick_exists, fstab, systemd, tools })
 }
 
-/// A line of mountinfo.
-struct Mounted {
-    /// `major:minor`.
-    device: String,
-    at: PathBuf,
-    source: String,
-}
-
 struct Machine {
-    mounts: Vec<Mounted>,
+    mounts: Vec<Mount>,
     swaps: Vec<PathBuf>,
 }
 
 impl Machine {
     fn read() -> Result<Self, ProbeError> {
-        let mounts = read("/proc/self/mountinfo")?.lines().filter_map(mounted).collect();
+        let mounts = mount_table::read().map_err(|error| ProbeError::Read { path: mount_table::PATH.into(), error })?;
         let swaps = read("/proc/swaps").unwrap_or_default();
         let swaps = swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next());
-        let swaps = swaps.filter_map(|path| fs::canonicalize(unescape(path)).ok()).collect();
+        let swaps = swaps.filter_map(|path| fs::canonicalize(mount_table::path_in(path.as_bytes())).ok()).collect();
         Ok(Self { mounts, swaps })
     }
 
     /// The source of the topmost mount at `target`; `None` if nothing is mounted there.
     fn mounted_at(&self, target: &Path) -> Option<PathBuf> {
         let target = fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
-        let found = self.mounts.iter().rev().find(|mount| mount.at == target)?;
+        let found = self.mounts.iter().rev().find(|mount| mount.point == target)?;
         Some(PathBuf::from(&found.source))
     }
 
@@ -103,7 +96,7 @@ impl Machine {
         let id = read(sysfs.join("dev"))?;
         let id = id.trim();
         let mounts: Vec<PathBuf> =
-            self.mounts.iter().filter(|mount| mount.device == id).map(|mount| mount.at.clone()).collect();
+            self.mounts.iter().filter(|mount| mount.device == id).map(|mount| mount.point.clone()).collect();
         let mut holders = Vec::new();
         if depth < HOLDERS_DEPTH_MAX {
             for name in names(&sysfs.join("holders")).unwrap_or_default() {
@@ -131,7 +124,7 @@ impl Machine {
 
 fn read(path: impl AsRef<Path>) -> Result<String, ProbeError> {
     let path = path.as_ref();
-    // Mount points of others may have names that are no UTF-8.
+    // Swap files may have names that are no UTF-8.
     let bytes = fs::read(path).map_err(|error| ProbeError::Read { path: path.to_owned(), error })?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
@@ -166,35 +159,6 @@ fn sysfs(path: &Path) -> Result<PathBuf, ProbeError> {
 fn claimed(path: &Path) -> bool {
     let opened = rustix::fs::open(path, OFlags::RDONLY | OFlags::EXCL | OFlags::CLOEXEC, Mode::empty());
     matches!(opened, Err(rustix::io::Errno::BUSY))
-}
-
-fn mounted(line: &str) -> Option<Mounted> {
-    let (front, back) = line.split_once(" - ")?;
-    let mut fields = front.split(' ');
-    let device = fields.nth(2)?.to_owned();
-    let at = PathBuf::from(unescape(fields.nth(1)?));
-    let source = unescape(back.split(' ').nth(1)?);
-    Some(Mounted { device, at, source })
-}
-
-/// mountinfo writes blanks and backslashes as `\040`.
-fn unescape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('\\') {
-        out.push_str(before);
-        match after.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                out.push(char::from(byte));
-                rest = &after[3..];
-            }
-            None => {
-                out.push('\\');
-                rest = after;
-            }
-        }
-    }
-    out + rest
 }
 
 fn place(path: &Path) -> MountPointState {
@@ -296,14 +260,6 @@ fn lvm(request: &Request, disk: &Disk, tools: &BTreeSet<Tool>, machine: &Machine
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn mountinfo_lines_are_read_with_their_escapes() {
-        let found = mounted(r"27 1 254:1 / /srv/my\040bricks rw,relatime shared:1 - ext4 /dev/vdb1 rw").unwrap();
-        assert_eq!((found.device.as_str(), found.at.as_path()), ("254:1", Path::new("/srv/my bricks")));
-        assert_eq!(found.source, "/dev/vdb1");
-        assert_eq!(unescape(r"a\b"), r"a\b");
-    }
 
     #[test]
     fn a_file_is_no_block_device() {

@@ -26,12 +26,9 @@ pub(crate) fn boot() -> Option<String> {
 fn pool_opened(path: &Path) -> Option<u64> {
     let open = std::fs::File::open(path).ok()?;
     let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", open.as_raw_fd())).ok()?;
-    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
-    let table = std::fs::read("/proc/self/mountinfo").ok()?;
-    let table = String::from_utf8_lossy(&table);
-    let line = table.lines().find(|line| line.split(' ').next() == Some(id))?;
-    let mut fields = line.split_once(" - ")?.1.split(' ');
-    match (fields.next()?, fields.next()?) {
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse::<u64>().ok()?;
+    let mount = crate::mount_table::read().ok()?.into_iter().find(|mount| mount.id == id)?;
+    match (mount.kind.as_str(), mount.source.as_str()) {
         ("btrfs", device) => {
             let disk = disk_name(std::fs::metadata(device).ok()?.st_rdev())?;
             let mut all = std::fs::read_dir("/sys/fs/btrfs").ok()?.flatten();

@@ -1,12 +1,9 @@
-//! The kernel's table of mounts. Reading it never asks a file system, so it works for mounts that hang or are dead.
+//! What is mounted at the paths that the kubelet names, by the kernel's table alone: a mount may hang or be dead.
 
 use std::collections::HashMap;
-use std::ffi::OsString;
-use std::fs;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use mortar_sys::mount_table::unescape;
+use mortar_sys::mount_table::{self, Mount};
 
 use crate::error::{Error, Result, cannot, if_there, required};
 use crate::rules::ids::VolumeId;
@@ -16,36 +13,20 @@ use crate::rules::publishing::Occupant;
 pub(crate) struct MountTable(HashMap<PathBuf, MountEntry>);
 
 struct MountEntry {
-    /// `MAJOR:MINOR`. A bind mount has that of its origin.
-    device: String,
-    kind: String,
-    source: String,
-    id: String,
-    /// The id of the mount that this one lies on.
-    parent: String,
+    mount: Mount,
     is_covered: bool,
 }
 
 impl MountTable {
     pub(crate) fn read() -> Result<Self> {
-        let path = Path::new("/proc/self/mountinfo");
-        Ok(Self::parse(&fs::read(path).map_err(cannot("read", path))?))
+        Ok(Self::of(mount_table::read().map_err(cannot("read", Path::new(mount_table::PATH)))?))
     }
 
-    fn parse(text: &[u8]) -> Self {
-        let entry = |line: &[u8]| {
-            let mut fields = line.split(|byte| *byte == b' ');
-            let text = |field| String::from_utf8_lossy(&unescape(field)).into_owned();
-            let (id, parent) = (text(fields.next()?), text(fields.next()?));
-            let (device, path) = (text(fields.next()?), unescape(fields.nth(1)?));
-            let mut fields = fields.skip_while(|field| *field != b"-");
-            let (kind, source) = (text(fields.nth(1)?), text(fields.next()?));
-            Some((OsString::from_vec(path).into(), MountEntry { device, kind, source, id, parent, is_covered: false }))
-        };
+    fn of(oldest_first: Vec<Mount>) -> Self {
         let mut mounts = HashMap::<PathBuf, MountEntry>::new();
-        for (path, mut newer) in text.split(|byte| *byte == b'\n').filter_map(entry) {
-            newer.is_covered = mounts.get(&path).is_some_and(|older| older.parent == newer.id);
-            mounts.insert(path, newer);
+        for mount in oldest_first {
+            let is_covered = mounts.get(&mount.point).is_some_and(|older| older.mount.parent == mount.id);
+            mounts.insert(mount.point.clone(), MountEntry { mount, is_covered });
         }
         Self(mounts)
     }
@@ -57,7 +38,7 @@ impl MountTable {
 
     /// The source of the mount of Mortar's at `path`.
     pub(crate) fn source(&self, path: &Path) -> Option<&str> {
-        self.0.get(path).filter(|entry| entry.kind == "fuse.mortar").map(|entry| entry.source.as_str())
+        self.0.get(path).filter(|entry| entry.mount.kind == "fuse.mortar").map(|entry| entry.mount.source.as_str())
     }
 
     pub(crate) fn occupant(&self, path: &Path, id: &VolumeId) -> Occupant {
@@ -70,7 +51,7 @@ impl MountTable {
 
     /// Whether one process serves the mounts at both paths.
     pub(crate) fn is_same_mount(&self, one: &Path, other: &Path) -> bool {
-        self.0.get(one).zip(self.0.get(other)).is_some_and(|(one, other)| one.device == other.device)
+        self.0.get(one).zip(self.0.get(other)).is_some_and(|(one, other)| one.mount.device == other.mount.device)
     }
 }
 
@@ -92,23 +73,23 @@ mod tests {
 
     #[test]
     fn only_a_mount_beneath_an_older_one_is_covered() {
-        let table = MountTable::parse(
+        let table = MountTable::of(mount_table::parse(
             b"7 9 0:1 / /beneath rw - fuse.mortar v rw\n9 1 0:2 / /beneath rw - fuse.mortar v rw\n\
           3 1 0:1 / /above rw - fuse.mortar v rw\n4 3 0:2 / /above rw - fuse.mortar v rw\n",
-        );
+        ));
         assert_eq!(["/beneath", "/above", "/none"].map(|path| table.is_covered(Path::new(path))), [true, false, false]);
     }
 
     #[test]
     fn the_topmost_mount_at_a_path_counts() {
-        let table = MountTable::parse(
+        let table = MountTable::of(mount_table::parse(
             br"35 20 0:40 / /my\040stage rw shared:3 master:1 - fuse.mortar a,b:/v/csi/volumes/f rw
 36 20 0:40 / /pod ro - fuse.mortar a,b:/v/csi/volumes/f rw
 37 20 0:39 / /old rw - fuse.mortar a:/v/csi/volumes/f rw
 38 20 0:40 / /covered rw - fuse.mortar a:/v/csi/volumes/f rw
 39 38 0:41 / /covered rw - nfs a:/v/csi/volumes/f rw
 ",
-        );
+        ));
         let occupant = |path: &str, id| table.occupant(path.as_ref(), &VolumeId::parse(id).unwrap());
         assert_eq!(occupant("/my stage", "v/f"), Occupant::Volume);
         assert_eq!([occupant("/pod", "v/g"), occupant("/covered", "v/f")], [Occupant::Other; 2]);

@@ -30,21 +30,5 @@ pub(super) fn port_free(address: IpAddr, port: u16) -> Result<()> {
 
 /// Whether something is mounted on exactly this folder.
 pub(super) fn is_mounted(folder: &Path) -> Result<bool> {
-    Ok(has_mount_on(&std::fs::read("/proc/self/mounts")?, folder))
-}
-
-fn has_mount_on(table: &[u8], folder: &Path) -> bool {
-    let mut points = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(1));
-    points.any(|point| mortar_sys::mount_table::unescape(point) == folder.as_os_str().as_encoded_bytes())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mount_point_with_a_blank_is_found() {
-        let table = b"proc /proc proc rw 0 0\na:/v /my\\040dir/mnt fuse.mortar rw 0 0\n";
-        assert!(has_mount_on(table, Path::new("/my dir/mnt")) && !has_mount_on(table, Path::new("/my dir")));
-    }
+    Ok(mortar_sys::mount_table::read()?.iter().any(|mount| mount.point == folder))
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortar_sys::mount_table::unescape;
+use mortar_sys::mount_table::{self, Mount};
 
 /// Whether a volume is mounted on the directory.
 pub fn is_own_mount(directory: &Path) -> bool {
@@ -11,8 +11,7 @@ pub fn is_own_mount(directory: &Path) -> bool {
 
 /// The source of the volume that is mounted on the directory.
 pub fn mounted_source(directory: &Path) -> Option<String> {
-    let table = std::fs::read_to_string("/proc/self/mounts").ok()?;
-    mount_in(&table, directory)
+    mount_in(mount_table::read().ok()?, directory)
 }
 
 /// Whether a file system of this type, as mount tables name it, is a volume.
@@ -20,19 +19,8 @@ pub(crate) fn is_own_kind(kind: &str) -> bool {
     matches!(kind, "fuse.glusterfs" | "fuse.mortar")
 }
 
-fn mount_in(table: &str, directory: &Path) -> Option<String> {
-    table
-        .lines()
-        .filter_map(|line| {
-            let mut fields = line.split(' ');
-            let (source, target, kind) = (fields.next()?, fields.next()?, fields.next()?);
-            (is_own_kind(kind) && Path::new(&unescaped(target)) == directory).then(|| unescaped(source))
-        })
-        .next_back()
-}
-
-fn unescaped(field: &str) -> String {
-    String::from_utf8_lossy(&unescape(field.as_bytes())).into_owned()
+fn mount_in(mounts: Vec<Mount>, directory: &Path) -> Option<String> {
+    mounts.into_iter().rfind(|mount| is_own_kind(&mount.kind) && mount.point == directory).map(|mount| mount.source)
 }
 
 #[cfg(test)]
@@ -40,9 +28,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_is_found_under_its_escaped_name() {
-        let table = "gfs1:/v /mnt/my\\040data fuse.glusterfs rw 0 0\n/dev/sda / ext4 rw 0 0\n";
-        assert_eq!(mount_in(table, Path::new("/mnt/my data")).as_deref(), Some("gfs1:/v"));
-        assert_eq!(mount_in(table, Path::new("/")), None);
+    fn a_volume_is_found_beside_a_mount_whose_name_is_no_utf8() {
+        let table = b"1 0 8:1 / / rw - ext4 /dev/sda rw\n2 1 8:2 / /m\xfcller rw - vfat /dev/sdb rw\n\
+            3 1 0:9 / /mnt/my\\040data rw - fuse.glusterfs gfs1:/v rw\n";
+        let source = |path| mount_in(mount_table::parse(table), Path::new(path));
+        assert_eq!(["/mnt/my data", "/"].map(source), [Some("gfs1:/v".to_owned()), None]);
     }
 }

@@ -7,7 +7,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Instant;
 
-use mortar_sys::mount_table::unescape;
+use mortar_sys::mount_table;
 use parking_lot::Mutex;
 
 use crate::host::mount_table::is_own_kind;
@@ -50,34 +50,15 @@ fn read_all() -> MountPathNames {
     names
 }
 
-/// A line of proc_pid_mountinfo(5).
-struct Line<'a> {
-    id: &'a [u8],
-    parent: &'a [u8],
-    /// The directory of its file system that is mounted.
-    root: &'a [u8],
-    place: &'a [u8],
-    is_volume: bool,
-}
-
-impl<'a> Line<'a> {
-    fn parse(line: &'a [u8]) -> Option<Self> {
-        let mut fields = line.split(|byte| *byte == b' ');
-        let (id, parent, root, place) = (fields.next()?, fields.next()?, fields.nth(1)?, fields.next()?);
-        let kind = fields.skip_while(|field| *field != b"-").nth(1)?;
-        Some(Self { id, parent, root, place, is_volume: str::from_utf8(kind).is_ok_and(is_own_kind) })
-    }
-}
-
 fn names_in(table: &[u8]) -> MountPathNames {
-    let lines: Vec<Line<'_>> = table.split(|byte| *byte == b'\n').filter_map(Line::parse).collect();
-    let volumes: HashMap<_, _> = lines.iter().filter(|line| line.is_volume).map(|line| (line.id, line)).collect();
-    let paths = lines.iter().filter_map(|line| {
-        let volume = volumes.get(line.parent)?;
-        Some([volume.root, line.place.strip_prefix(volume.place)?])
+    let mounts = mount_table::parse(table);
+    let volumes: HashMap<_, _> =
+        mounts.iter().filter(|mount| is_own_kind(&mount.kind)).map(|mount| (mount.id, mount)).collect();
+    let paths = mounts.iter().filter_map(|mount| {
+        let volume = volumes.get(&mount.parent)?;
+        Some([volume.root.as_path(), mount.point.strip_prefix(&volume.point).ok()?])
     });
-    let names = paths.flatten().flat_map(|path| path.split(|byte| *byte == b'/'));
-    names.filter(|name| !name.is_empty()).map(unescape).collect()
+    paths.flatten().flatten().filter(|name| *name != "/").map(|name| name.as_encoded_bytes().to_vec()).collect()
 }
 
 #[cfg(test)]

@@ -2,13 +2,13 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_api::status::Disk;
 use mortar_logic::values;
-use mortar_sys::mount_table::unescape;
+use mortar_sys::mount_table::{self, Mount};
 use parking_lot::Mutex;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
@@ -87,17 +87,17 @@ impl Disks {
 fn look_at(path: &Path, reserve: Option<&str>) -> Option<(Disk, (u64, u64))> {
     let figures = statvfs(path).ok()?;
     let device = std::fs::metadata(path).ok()?.dev();
-    let MountLine { source, mounted_at, has_given_up } = mount_of(path).unwrap_or_default();
+    let mount = mount_table::holding(path).unwrap_or_default();
     let total = figures.f_blocks.saturating_mul(figures.f_frsize);
     let free = figures.f_bfree.saturating_mul(figures.f_frsize);
     let disk = Disk {
-        device: source,
-        mounted_at,
+        device: mount.source.clone(),
+        mounted_at: mount.point.display().to_string(),
         bytes_total: total,
         bytes_free: free.saturating_sub(reserved(reserve, total)),
         inodes_total: figures.f_files,
         inodes_free: figures.f_ffree,
-        read_only: has_given_up || figures.f_flag.contains(StatVfsMountFlags::RDONLY),
+        read_only: has_given_up(&mount) || figures.f_flag.contains(StatVfsMountFlags::RDONLY),
         ..Disk::default()
     };
     Some((disk, (u64::from(rustix::fs::major(device)), u64::from(rustix::fs::minor(device)))))
@@ -109,37 +109,9 @@ fn reserved(option: Option<&str>, total: u64) -> u64 {
     if number <= 100.0 { (total as f64 * number / 100.0) as u64 } else { number as u64 }
 }
 
-/// What the kernel's table says of one mount.
-#[derive(Default, PartialEq, Eq, Debug)]
-struct MountLine {
-    source: String,
-    mounted_at: String,
-    /// ext4 refuses all changes after an error. Newer kernels keep such a mount `rw`, and only add `emergency_ro` to its
-    /// options.
-    has_given_up: bool,
-}
-
-/// The deepest mount that holds the path.
-fn mount_of(path: &Path) -> Option<MountLine> {
-    let table = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let real = std::fs::canonicalize(path).ok()?;
-    mount_in(&table, &real)
-}
-
-fn mount_in(table: &str, path: &Path) -> Option<MountLine> {
-    // proc_pid_mountinfo(5): the fifth field is the place; after the dash come type, source and options.
-    let plain = |field: &str| String::from_utf8_lossy(&unescape(field.as_bytes())).into_owned();
-    let mounts = table.lines().filter_map(|line| {
-        let (place, source) = line.split_once(" - ")?;
-        let point = PathBuf::from(plain(place.split(' ').nth(4)?));
-        Some((point, source))
-    });
-    let holding = mounts.filter(|(point, _)| path.starts_with(point));
-    let (point, source) = holding.max_by_key(|(point, _)| point.components().count())?;
-    let mut fields = source.split(' ').skip(1);
-    let source = plain(fields.next()?);
-    let has_given_up = fields.next().is_some_and(|options| options.split(',').any(|option| option == "emergency_ro"));
-    Some(MountLine { source, mounted_at: point.display().to_string(), has_given_up })
+/// ext4 refuses all changes after an error. Newer kernels keep such a mount `rw`, and only add an option.
+fn has_given_up(mount: &Mount) -> bool {
+    mount.options.iter().any(|option| option == "emergency_ro")
 }
 
 fn parse(table: &str) -> HashMap<(u64, u64), Requests> {
@@ -173,18 +145,9 @@ mod tests {
     }
 
     #[test]
-    fn the_deepest_mount_counts() {
-        let table = "1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 8:2 / /srv/my\\040disk rw shared:1 - xfs /dev/b rw\n";
-        let found = mount_in(table, Path::new("/srv/my disk/brick")).map(|line| (line.source, line.mounted_at));
-        assert_eq!(found, Some(("/dev/b".to_owned(), "/srv/my disk".to_owned())));
-        assert_eq!(mount_in(table, Path::new("/srv/other")).map(|line| line.source).as_deref(), Some("/dev/a"));
-    }
-
-    #[test]
     fn an_ext4_that_has_given_up_is_read_only_although_it_says_rw() {
         let table = "1 0 8:1 / / rw - ext4 /dev/a rw,errors=remount-ro\n2 1 8:2 / /srv rw - ext4 /dev/b rw,abort,emergency_ro\n";
-        let has_given_up = |path| mount_in(table, Path::new(path)).map(|line| line.has_given_up);
-        assert_eq!(["/etc", "/srv/brick"].map(has_given_up), [Some(false), Some(true)]);
+        assert_eq!(mount_table::parse(table.as_bytes()).iter().map(has_given_up).collect::<Vec<_>>(), [false, true]);
     }
 
     #[test]
