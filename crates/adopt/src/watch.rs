@@ -44,7 +44,7 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) async fn begin<'a>(node: Uuid, volumes: impl Iterator<Item = &'a Volume>) -> Result<Self, Error> {
         let connecting = volumes.map(|volume| async move {
-            if !volume.is_replicate() || volume.state != VolumeState::Started {
+            if !volume.layout.heals() || volume.state != VolumeState::Started {
                 return Ok::<_, Error>((volume.clone(), None));
             }
             let replicas = Replicas::connect(volume).await.map_err(|error| cannot_ask(volume, error))?;

@@ -124,7 +124,7 @@ pub fn pending(volume: &Volume, node: Uuid, listed: &[BrickPending]) -> Vec<Find
 
 /// Says so if clients cannot work on all of the volume without this host's bricks.
 pub fn interruption(volume: &Volume, node: Uuid) -> Option<Finding> {
-    let mut sets = volume.bricks.chunks(volume.layout.group().max(1) as usize);
+    let mut sets = volume.sets();
     let is_cut = |set: &[Brick]| set.iter().any(|brick| brick.node == node) && !works_without(volume, set, node);
     (volume.state == VolumeState::Started && sets.any(is_cut)).then(|| {
         let text = "It has no copy or no quorum without this host. Applications get errors for some seconds.";
@@ -147,6 +147,5 @@ fn works_without(volume: &Volume, set: &[Brick], node: Uuid) -> bool {
 
 /// The bricks of the replica set that brick `index` is in, with their places in the volume.
 fn set_of(volume: &Volume, index: usize) -> impl Iterator<Item = (usize, &Brick)> {
-    let first = index - volume.place_in_group(index);
-    volume.bricks.iter().enumerate().skip(first).take(volume.layout.group() as usize)
+    volume.set_of(index).filter_map(|at| Some((at, volume.bricks.get(at)?)))
 }

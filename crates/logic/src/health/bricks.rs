@@ -7,20 +7,16 @@ use mortar_types::ChildSet;
 use uuid::Uuid;
 
 use super::{Snapshot, Standing, at, disks, faults, finding, listed, remedy, remedy_on};
-use crate::pool::{Brick, Volume, fence};
+use crate::pool::{Brick, Volume, VolumeLayout, fence};
 use crate::replicate::quorum::Quorum;
 
 pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     snapshot.started().flat_map(|volume| of_volume(snapshot, volume)).collect()
 }
 
-fn sets(volume: &Volume) -> impl Iterator<Item = &[Brick]> {
-    volume.bricks.chunks(volume.layout.group().max(1) as usize)
-}
-
 fn of_volume(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for set in sets(volume) {
+    for set in volume.sets() {
         // A brick of unknown state counts as serving here: the finding about its node covers it.
         let may_serve = |brick| matches!(snapshot.standing(volume, brick), Standing::Serves | Standing::Unknown);
         let there: Vec<bool> = set.iter().map(may_serve).collect();
@@ -44,7 +40,7 @@ pub(super) fn volumes_on<'a>(snapshot: &'a Snapshot<'_>, node: Uuid) -> (Vec<&'a
                 set.iter().map(|brick| snapshot.standing(volume, brick) == Standing::Serves).collect();
             is_usable(snapshot, volume, set, &there)
         };
-        let list = if sets(volume).filter(|set| is_on_node(set)).all(works) { &mut working } else { &mut stopped };
+        let list = if volume.sets().filter(|set| is_on_node(set)).all(works) { &mut working } else { &mut stopped };
         list.push(&*volume.name);
     }
     (working, stopped)
@@ -98,14 +94,14 @@ fn taken_out(volume: &Volume, brick: &Brick, effect: &str) -> Finding {
     }
 }
 
-/// How many copies of a file are among the bricks that are `there`.
+/// How many copies or fragments of a file are among the bricks that are `there`.
 fn copies_there(set: &[Brick], there: &[bool]) -> usize {
     set.iter().zip(there).filter(|(brick, there)| !brick.arbiter && **there).count()
 }
 
 /// Whether clients work with the bricks of a set that are `there`.
 fn is_usable(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> bool {
-    if copies_there(set, there) == 0 {
+    if copies_there(set, there) < volume.layout.bricks_to_read() {
         return false;
     }
     if fence::is_used(volume)
@@ -115,7 +111,12 @@ fn is_usable(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[b
         // The pool must be able to agree on a fence, and gives none while the brick that is left has one.
         return is_fenced(&set[away]) || (snapshot.has_quorum && !set.iter().any(is_fenced));
     }
-    !volume.is_replicate() || quorum(volume).is_met(there.iter().copied().collect::<ChildSet>(), there.len())
+    match volume.layout {
+        VolumeLayout::Distribute | VolumeLayout::Disperse { .. } => true,
+        VolumeLayout::Replicate { .. } => {
+            quorum(volume).is_met(there.iter().copied().collect::<ChildSet>(), there.len())
+        }
+    }
 }
 
 /// What the loss of these bricks means to applications.
@@ -137,7 +138,7 @@ fn lost(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool])
     }
     let bricks = listed(&away.iter().map(|brick| at(brick).to_string()).collect::<Vec<_>>());
     let verb = if away.len() == 1 { "is" } else { "are" };
-    let (fault, what) = if copies_there(set, there) == 0 {
+    let (fault, what) = if copies_there(set, there) < volume.layout.bricks_to_read() {
         // In a volume without copies, the brick's own finding reports the loss of its files, if its node answers.
         if matches!(set, [only] if snapshot.report(only.node).is_some()) {
             return None;
@@ -162,7 +163,7 @@ fn lost(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool])
 
 /// The quorum that clients of the volume use.
 fn quorum(volume: &Volume) -> Quorum {
-    let bricks = volume.layout.group() as usize;
+    let bricks = volume.layout.set_len();
     let count = volume.option("cluster.quorum-count").and_then(|count| count.parse().ok());
     match volume.option("cluster.quorum-type") {
         Some("auto") => Quorum::Auto,
@@ -228,6 +229,14 @@ mod tests {
             report.bricks[0].disk.as_mut().expect("has a disk").read_only = true;
         });
         assert_eq!(pool.found(), ["disk-read-only gfs2:/srv/gfs"]);
+    }
+
+    #[test]
+    fn a_dispersed_set_needs_as_many_bricks_as_hold_data() {
+        let pool = Pool::replica_3().guarded().dispersed().told(3, process(BrickProcess::Starting));
+        assert_eq!(pool.found(), ["brick-down gfs3:/srv/gfs/brick"]);
+        let found = pool.told(2, process(BrickProcess::Starting)).found();
+        assert!(found.contains(&"data-unreachable gfs1:/srv/gfs/brick".to_owned()), "{found:?}");
     }
 
     #[test]

@@ -174,6 +174,12 @@ impl Pool {
         self
     }
 
+    /// Makes three bricks a set of 2 + 1.
+    pub(super) fn dispersed(mut self) -> Self {
+        self.volume().layout = VolumeLayout::Disperse { data: 2, redundancy: 1 };
+        self
+    }
+
     /// Clients work without the node's brick.
     pub(super) fn fenced(mut self, node: u128) -> Self {
         let fence = Command::Fence { volume: "imap0".to_owned(), brick: brick(node).brick_id };

@@ -16,7 +16,7 @@ const STALLED_MS: u64 = 8000;
 const FILES_SHOWN: usize = 3;
 
 pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
-    let volumes = snapshot.started().filter(|volume| volume.is_replicate());
+    let volumes = snapshot.started().filter(|volume| volume.layout.heals());
     volumes.flat_map(|volume| [split_brain(snapshot, volume), stalled(snapshot, volume)]).flatten().collect()
 }
 

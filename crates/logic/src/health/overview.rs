@@ -34,7 +34,7 @@ pub(super) fn volumes(snapshot: &Snapshot<'_>) -> Vec<VolumeSummary> {
 }
 
 fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> VolumeSummary {
-    let group = volume.layout.group().max(1) as usize;
+    let group = volume.layout.set_len();
     let of_brick = |(index, brick): (usize, &pool::Brick)| {
         let report = snapshot.brick_report(volume, brick);
         let standing = (volume.state == VolumeState::Started).then(|| snapshot.standing(volume, brick));

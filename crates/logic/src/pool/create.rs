@@ -81,7 +81,7 @@ fn count_fits(layout: VolumeLayout, bricks: usize) -> Result<(), Refusal> {
         VolumeLayout::Replicate { replica, arbiter } => replica >= 2 && arbiter <= 1 && (arbiter == 0 || replica >= 3),
         VolumeLayout::Disperse { data, redundancy } => redundancy >= 1 && redundancy < data,
     };
-    let group = layout.group() as usize;
+    let group = layout.set_len();
     if !possible || bricks == 0 || !bricks.is_multiple_of(group) {
         return Err(Refusal::BrickCount);
     }
@@ -128,7 +128,7 @@ pub(super) fn groups_are_spread(layout: VolumeLayout, bricks: &[Brick]) -> Resul
         VolumeLayout::Replicate { .. } => "replicate",
         VolumeLayout::Disperse { .. } => "disperse",
     };
-    for group in bricks.chunks(layout.group().max(1) as usize) {
+    for group in bricks.chunks(layout.set_len()) {
         let nodes: BTreeSet<_> = group.iter().map(|brick| brick.node).collect();
         if nodes.len() < group.len() {
             return Err(Refusal::BricksOfGroupOnOneHost { kind: kind.to_owned() });

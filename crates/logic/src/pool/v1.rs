@@ -125,6 +125,28 @@ impl VolumeLayout {
             Self::Disperse { data, redundancy } => data.saturating_add(redundancy),
         }
     }
+
+    /// [`Self::group`] as a length. It is never 0, even for a layout that has not been checked.
+    pub fn set_len(self) -> usize {
+        self.group().max(1) as usize
+    }
+
+    /// How many bricks of a set, arbiters aside, hold enough to read a file.
+    pub const fn bricks_to_read(self) -> usize {
+        match self {
+            Self::Distribute | Self::Replicate { .. } => 1,
+            Self::Disperse { data, .. } => data as usize,
+        }
+    }
+
+    /// Whether Mortar repairs a brick from the other bricks of its set.
+    pub const fn heals(self) -> bool {
+        match self {
+            Self::Replicate { .. } => true,
+            // Only GlusterFS's clients heal dispersed sets.
+            Self::Distribute | Self::Disperse { .. } => false,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,14 +183,20 @@ impl Volume {
         put(&mut self.options, key, value);
     }
 
-    /// The position of brick `index` within its group.
-    pub fn place_in_group(&self, index: usize) -> usize {
-        index % (self.layout.group().max(1) as usize)
+    /// The bricks of each subvolume.
+    pub fn sets(&self) -> std::slice::Chunks<'_, Brick> {
+        self.bricks.chunks(self.layout.set_len())
+    }
+
+    /// The indexes of all bricks in the set of brick `index`.
+    pub fn set_of(&self, index: usize) -> std::ops::Range<usize> {
+        let first = index - index % self.layout.set_len();
+        first..first + self.layout.set_len()
     }
 
     /// How many subvolumes files are distributed over.
     pub fn subvolumes(&self) -> usize {
-        self.bricks.len() / (self.layout.group().max(1) as usize)
+        self.bricks.len() / self.layout.set_len()
     }
 
     /// The rebalance or removal that is in progress, if any.
@@ -181,6 +209,7 @@ impl Volume {
         self.bricks.iter().any(|brick| brick.decommissioned)
     }
 
+    /// For the rules of replication itself. Any other volume need not consist of plain bricks: ask the [`VolumeLayout`].
     pub const fn is_replicate(&self) -> bool {
         matches!(self.layout, VolumeLayout::Replicate { .. })
     }

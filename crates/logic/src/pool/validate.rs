@@ -201,7 +201,7 @@ fn quorum_count(volume: &Volume, known: &OptionDefinition, value: &str) -> Resul
 }
 
 fn subvols_per_directory(volume: &Volume, value: &str) -> Result<(), Refusal> {
-    let subvolumes = volume.bricks.len() / volume.layout.group().max(1) as usize;
+    let subvolumes = volume.subvolumes();
     match value.parse::<usize>() {
         Ok(wanted) if wanted > subvolumes => Err(Refusal::BadValue(format!(
             "subvols-per-directory({wanted}) is greater than the number of subvolumes({subvolumes})."

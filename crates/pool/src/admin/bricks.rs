@@ -128,7 +128,7 @@ fn volume_after(state: &PoolConfig, command: &Command, name: &str) -> Option<Vol
 
 /// Each set's old bricks, and the new ones that join it.
 fn newcomers(before: &Volume, after: &Volume) -> Vec<Accuser> {
-    let (old, new) = (before.layout.group().max(1) as usize, after.layout.group().max(1) as usize);
+    let (old, new) = (before.layout.set_len(), after.layout.set_len());
     let sets = after.bricks.chunks(new).enumerate();
     sets.flat_map(|(set, bricks)| {
         let empty: Vec<String> = bricks.iter().skip(old).map(|brick| brick.brick_id.clone()).collect();
@@ -285,10 +285,8 @@ async fn remove_commit(mortard: &Mortard, request: api::RemoveCommit) -> Result<
 
 /// The bricks of the same set, as witnesses that the brick at `index` is empty.
 fn others_of_set(volume: &Volume, index: usize) -> Vec<Accuser> {
-    let group = volume.layout.group().max(1) as usize;
-    let first = index - index % group;
     let empty = vec![volume.bricks[index].brick_id.clone()];
-    let others = (first..first + group).filter(|other| *other != index && !volume.bricks[*other].reset);
+    let others = volume.set_of(index).filter(|other| *other != index && !volume.bricks[*other].reset);
     others.map(|brick| Accuser { brick, empty: empty.clone() }).collect()
 }
 
@@ -321,7 +319,7 @@ pub(super) async fn exchange_for(
     let before = Node::find_volume(&view.state, &replace.volume)?;
     let departure = Departure { volume: before, bricks: std::slice::from_ref(&replace.from), accept_loss };
     departure.hand_on(mortard).await?;
-    let work = BrickSetup::of(&view.state, before.id, replace.force, to).joining(before.is_replicate());
+    let work = BrickSetup::of(&view.state, before.id, replace.force, to).joining(before.layout.heals());
     let made = work.make(node, &view.state).await?;
     let leaving = BrickSetup::of(&view.state, before.id, replace.force, departure.bricks);
     let done = take_out(node, departure, &replace.from, Some(command)).await;
@@ -454,7 +452,7 @@ async fn reset_commit(node: &Arc<Node>, request: api::ResetCommit) -> Result<Cha
         Departure { volume: before, bricks: std::slice::from_ref(&reset.brick), accept_loss: request.accept_loss };
     let notes = departure.check_copies(node).await?;
     let work = BrickSetup::of(&view.state, before.id, request.force, std::slice::from_ref(&to));
-    let work = work.returning().joining(before.is_replicate());
+    let work = work.returning().joining(before.layout.heals());
     let made = work.make(node, &view.state).await?;
     let done = put_in(node, departure, &reset.brick, command).await;
     let mut answer = joined(node, before, &work, made, done).await?;

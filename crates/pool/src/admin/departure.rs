@@ -34,7 +34,7 @@ impl Departure<'_> {
 
     /// The replica sets that lose some of their bricks and keep others, with their numbers.
     fn sets(&self) -> Vec<(usize, &[Brick])> {
-        let sets = self.volume.bricks.chunks(self.volume.layout.group().max(1) as usize).enumerate();
+        let sets = self.volume.sets().enumerate();
         sets.filter(|(_, set)| (1..set.len()).contains(&set.iter().filter(|brick| self.leaves(brick)).count()))
             .collect()
     }

@@ -36,7 +36,7 @@ pub(super) fn routes(router: Router<Arc<Mortard>>) -> Router<Arc<Mortard>> {
 }
 
 fn healable(volume: &Volume) -> Result<&Volume, Error> {
-    if volume.is_replicate() {
+    if volume.layout.heals() {
         return Ok(volume);
     }
     if matches!(volume.layout, VolumeLayout::Disperse { .. }) {

@@ -77,7 +77,7 @@ async fn all_can_move(node: &Node, moves: &[ReplaceBrick]) -> Result<(), Error> 
     for step in moves {
         let volume = Node::find_volume(&view.state, &step.volume)?;
         let setup = BrickSetup::of(&view.state, volume.id, step.force, std::slice::from_ref(&step.to));
-        setup.joining(volume.is_replicate()).check(node, &view.state).await?;
+        setup.joining(volume.layout.heals()).check(node, &view.state).await?;
     }
     Ok(())
 }
@@ -110,7 +110,7 @@ fn of_node(state: &PoolConfig, node: Uuid) -> impl Iterator<Item = (&Volume, Str
 fn all_have_copies(state: &PoolConfig, lost: Uuid) -> Result<(), Error> {
     for (volume, path) in of_node(state, lost) {
         let name = &volume.name;
-        let why = match (volume.is_replicate(), volume.state) {
+        let why = match (volume.layout.heals(), volume.state) {
             (true, VolumeState::Started) => continue,
             (true, _) => format!("Volume {name} is not started. Start it first, so that its bricks can be filled."),
             (false, _) => format!(

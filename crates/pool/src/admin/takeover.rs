@@ -67,7 +67,7 @@ pub(super) async fn check_places(
 ) -> Result<Vec<NewBrick>, Error> {
     let answers = try_join_all(bricks.iter().map(|brick| earlier_use(node, brick))).await?;
     let uses: Vec<EarlierUse> = answers.iter().map(|answer| answer.clone().unwrap_or_default()).collect();
-    let group = layout.group().max(1) as usize;
+    let group = layout.set_len();
     let name = |at: usize| format!("{}:{}", bricks[at].host, bricks[at].path);
     if let Some(at) = outdated(&uses, group, volume) {
         let what = "has left its replica set and is outdated: removed files would come back. Put an empty directory \
@@ -139,7 +139,7 @@ impl Takeover {
     pub(super) async fn find(node: &Node, new: &NewVolume) -> Result<Self, Error> {
         let mut renames = Vec::new();
         let VolumeLayout::Replicate { arbiter, .. } = new.layout else { return Ok(Self(renames)) };
-        for (set, bricks) in new.bricks.chunks(new.layout.group().max(1) as usize).enumerate() {
+        for (set, bricks) in new.bricks.chunks(new.layout.set_len()).enumerate() {
             let ids: Vec<String> =
                 (0..bricks.len()).map(|at| format!("{}-client-{}", new.name, set * bricks.len() + at)).collect();
             let mut accused = Vec::new();

@@ -124,9 +124,8 @@ impl LocalBrick {
 
     /// The indexes of the other bricks of this brick's replica set.
     fn others(&self) -> impl Iterator<Item = usize> + use<> {
-        let group = if self.volume.is_replicate() { self.volume.layout.group().max(1) as usize } else { 1 };
-        let (first, index) = (self.index - self.index % group, self.index);
-        (first..first + group).filter(move |other| *other != index)
+        let (heals, index) = (self.volume.layout.heals(), self.index);
+        self.volume.set_of(index).filter(move |other| heals && *other != index)
     }
 
     /// Applies `change` to the record, and writes the record if `change` returns true. Blocks the thread.
@@ -420,7 +419,7 @@ pub(crate) async fn keep(ages: Arc<Ages>, supervisor: Arc<Supervisor>) {
             let own = volume.bricks.iter().enumerate().filter(|(_, brick)| brick.node == node.uuid() && !brick.reset);
             for (index, brick) in own {
                 let key = Key::Brick { volume: volume.name.clone(), path: brick.path.clone() };
-                if volume.is_replicate() && supervisor.running(&key).is_some() {
+                if volume.layout.heals() && supervisor.running(&key).is_some() {
                     look_after(
                         &ages,
                         &supervisor,

@@ -90,8 +90,7 @@ pub(crate) async fn mark_dirty(node: &Node, volume: &Volume, empty: &[String]) {
     let is_empty = |index: &usize| empty.contains(&volume.bricks[*index].brick_id);
     let marks = (0..volume.bricks.len()).filter(is_empty).map(async |index| {
         let id = std::slice::from_ref(&volume.bricks[index].brick_id);
-        let first = index - volume.place_in_group(index);
-        for other in (first..first + volume.layout.group() as usize).filter(|other| !is_empty(other)) {
+        for other in volume.set_of(index).filter(|other| !is_empty(other)) {
             let other = bricks.get(other)?;
             connect::comes_up(other, DIRTY_TIMEOUT).await.then_some(())?;
             let marks = read(&**other, volume, id).await.ok()?;

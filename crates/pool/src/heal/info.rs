@@ -215,7 +215,7 @@ fn brick_ref(brick: &Brick) -> BrickRef {
 
 /// The replica sets as heal knows them, each with its bricks.
 pub(crate) fn sets<'a>(graph: &Graph, volume: &'a Volume) -> Result<Vec<(heal::ReplicaSet, &'a [Brick])>, Error> {
-    let groups = volume.bricks.chunks(volume.layout.group().max(1) as usize);
+    let groups = volume.sets();
     let of_set = |(set, bricks): (&ReplicaSet, &'a [Brick])| {
         let children: Vec<Arc<dyn Fops>> = set.bricks.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();
         heal::volfile::replica_set(&set.section, children.into())

@@ -90,7 +90,7 @@ pub(crate) async fn gathered_history(node: &Node, observer: &Observer) -> Histor
     let set_of = |member: Uuid, brick: &BrickHistory| {
         let volume = view.state.volumes.get(&brick.volume)?;
         let at = volume.bricks.iter().position(|known| known.node == member && known.path == brick.path)?;
-        Some(at / volume.layout.group().max(1) as usize)
+        Some(at / volume.layout.set_len())
     };
     let mut by_volume: BTreeMap<String, Vec<(usize, BrickHistory)>> = BTreeMap::new();
     for (member, bricks) in told {

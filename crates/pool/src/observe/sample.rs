@@ -104,7 +104,7 @@ impl Sampler {
                     let is_idle = before.running.is_none() && !disk.silent;
                     disk.errors = before.recent_errors() + u64::from(is_idle && cannot_write(&brick.path).await);
                     // Do not read the index from a disk that hangs.
-                    if !disk.silent && volume.is_replicate() && !heal_runs {
+                    if !disk.silent && volume.layout.heals() && !heal_runs {
                         report.waiting = before.waiting.look(Path::new(&brick.path));
                     }
                 }

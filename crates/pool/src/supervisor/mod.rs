@@ -527,5 +527,5 @@ fn program_at(path: &(impl AsRef<std::path::Path> + ?Sized)) -> Option<(u64, u64
 
 /// Whether heald works on a volume.
 pub(crate) fn heals(volume: &Volume) -> bool {
-    volume.is_replicate() && volume.option("cluster.self-heal-daemon").is_none_or(is_on)
+    volume.layout.heals() && volume.option("cluster.self-heal-daemon").is_none_or(is_on)
 }

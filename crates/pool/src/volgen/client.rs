@@ -123,7 +123,7 @@ pub fn self_heal_daemon(volume: &Volume) -> Option<String> {
 
 /// The volfile of a rebalance; `None` for volumes with one subvolume.
 pub fn rebalance(volume: &Volume) -> Option<String> {
-    if volume.bricks.len() <= volume.layout.group() as usize {
+    if volume.bricks.len() <= volume.layout.set_len() {
         return None;
     }
     let mut graph = Graph::default();
@@ -170,7 +170,7 @@ fn clients_and_clusters(graph: &mut Graph, volume: &Volume, trust: Trust) -> Vec
     for client in clients {
         graph.push(client);
     }
-    let group = volume.layout.group().max(1) as usize;
+    let group = volume.layout.set_len();
     let clusters: Vec<Translator> = match volume.layout {
         VolumeLayout::Distribute => return names,
         VolumeLayout::Replicate { arbiter, .. } => names
@@ -233,8 +233,7 @@ fn connection(volume: &Volume, name: String, host: &str, path: &str, trust: Trus
 }
 
 fn distribute(graph: &mut Graph, volume: &Volume, subvolumes: Vec<String>) {
-    let group = volume.layout.group().max(1) as usize;
-    let sets = volume.bricks.chunks(group).zip(&subvolumes);
+    let sets = volume.sets().zip(&subvolumes);
     let leaving: Vec<&str> = sets
         .filter(|(bricks, _)| bricks.iter().any(|brick| brick.decommissioned))
         .map(|(_, name)| name.as_str())

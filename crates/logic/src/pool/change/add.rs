@@ -111,7 +111,7 @@ fn placed(state: &PoolConfig, volume: &Volume, request: &AddBricks) -> Result<Ve
 
 /// The new list of bricks: each set's old bricks, followed by its share of `added`.
 fn merged(volume: &Volume, layout: VolumeLayout, added: &[Brick]) -> Vec<Brick> {
-    let (old, new) = (volume.layout.group().max(1) as usize, layout.group() as usize);
+    let (old, new) = (volume.layout.set_len(), layout.set_len());
     let sets = volume.bricks.chunks(old).zip(added.chunks((new - old).max(1)));
     sets.flat_map(|(present, more)| present.iter().chain(more).cloned()).collect()
 }

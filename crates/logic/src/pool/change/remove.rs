@@ -51,7 +51,7 @@ fn selected(volume: &Volume, bricks: &[NewBrick], replica: Option<u32>) -> Resul
         if volume.is_replicate() && volume.subvolumes() == 1 {
             return Err(ChangeRefusal::OnlySet.into());
         }
-        if !bricks.len().is_multiple_of(group.max(1) as usize) {
+        if !bricks.len().is_multiple_of(volume.layout.set_len()) {
             let kind = kind_of(volume.layout).to_owned();
             return Err(ChangeRefusal::RemovedCount { bricks: bricks.len(), kind, group }.into());
         }
@@ -96,7 +96,7 @@ fn replica_after(volume: &Volume, bricks: usize, replica: Option<u32>) -> Result
 
 /// Checks that whole sets leave, or the same number of bricks from each set (`subvol_matcher_verify`).
 fn even_over_sets(volume: &Volume, places: &[usize], reduced: Option<u32>) -> Result<(), Refusal> {
-    let group = volume.layout.group().max(1) as usize;
+    let group = volume.layout.set_len();
     for set in 0..volume.subvolumes() {
         let leaving = places.iter().filter(|place| **place / group == set).count();
         match reduced {

@@ -60,7 +60,7 @@ fn command_of(volume: &Volume, step: Step) -> Command {
         Step::Plain(Command::AddBricks(add)) => Command::AddBricks(AddBricks { first_id: volume.next_brick, ..add }),
         Step::Plain(command) => command,
         Step::Remove { at, count, start, force, replica } => {
-            let group = volume.layout.group().max(1) as usize;
+            let group = volume.layout.set_len();
             let first = (at % volume.subvolumes()) * group;
             let bricks = volume.bricks.iter().skip(first).take(count * group).map(named).collect();
             if start {
@@ -85,7 +85,7 @@ fn command_of(volume: &Volume, step: Step) -> Command {
 
 /// What must hold of the volume after `before` became `after` by `command`.
 fn is_sound(before: &Volume, after: &Volume, command: &Command) {
-    let group = after.layout.group() as usize;
+    let group = after.layout.set_len();
     assert!(!after.bricks.is_empty() && after.bricks.len().is_multiple_of(group), "sets are whole");
     let ids: BTreeSet<&str> = after.bricks.iter().map(|brick| brick.brick_id.as_str()).collect();
     assert_eq!(ids.len(), after.bricks.len(), "numbers are unique");
@@ -122,7 +122,7 @@ fn is_sound(before: &Volume, after: &Volume, command: &Command) {
     }
     // Replica sets come and go as a whole, or all change in the same way. Bricks that were in one set stay together.
     if !matches!(command, Command::RemoveBricks(_)) {
-        for set in before.bricks.chunks(before.layout.group() as usize) {
+        for set in before.sets() {
             let at = |id: &str| after.bricks.iter().position(|brick| brick.brick_id == id).map(|index| index / group);
             let now: BTreeSet<_> = set.iter().map(|brick| at(&brick.brick_id)).collect();
             assert!(now.len() == 1 && !now.contains(&None));
