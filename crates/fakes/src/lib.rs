@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::FutureExt;
 use mortar_brick::locks::Locks;
-use mortar_brick::server::Leader;
+use mortar_brick::server::LeadRole;
 use mortar_logic::locks::Config;
 use mortar_types::fop::Fsyncdir;
 use mortar_types::{ClientId, Context, Dict, Errno, Fd, FopKind, Fops, Gfid, Request, Upcall, Value, keys};
@@ -71,7 +71,7 @@ struct BrickState {
     /// When its clients found it silent.
     silent: Option<tokio::time::Instant>,
     /// The lead, which makes changes on all copies for clients.
-    set: Option<Arc<Leader>>,
+    set: Option<Arc<LeadRole>>,
     connections: Vec<Arc<Connection>>,
     log: Vec<Call>,
     /// Every inode that a request has named, since locks may outlive it.
@@ -132,7 +132,7 @@ impl Brick {
 
     /// Makes `set` the lead of this brick: it gets the changes that clients send to the lead.
     pub fn lead(&self, set: Arc<dyn Fops>) {
-        self.state.lock().set = Some(Arc::new(Leader::new(set)));
+        self.state.lock().set = Some(Arc::new(LeadRole::new(set)));
     }
 
     /// Stops or starts the brick. Stopping drops all locks; running and later calls fail with ENOTCONN. The clients'

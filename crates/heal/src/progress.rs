@@ -33,7 +33,7 @@ pub struct Copying {
 
 /// [`Progress`] at one moment.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Snapshot {
+pub struct Tally {
     pub running: bool,
     pub healed_entries: u64,
     pub failed_entries: u64,
@@ -50,7 +50,7 @@ pub struct Snapshot {
 
 #[derive(Default, Debug)]
 struct ProgressState {
-    numbers: Snapshot,
+    numbers: Tally,
     began: Option<Instant>,
     /// The children whose indexes name each inode that is not healed yet.
     named_by: HashMap<Gfid, ChildSet>,
@@ -61,14 +61,14 @@ struct ProgressState {
 }
 
 impl Progress {
-    pub fn snapshot(&self) -> Snapshot {
+    pub fn tally(&self) -> Tally {
         let mut inner = self.0.lock();
         inner.read_meters();
         let mut by_child = BTreeMap::<SubvolId, u64>::new();
         for child in inner.named_by.values().flat_map(|children| children.iter()) {
             *by_child.entry(child).or_default() += 1;
         }
-        Snapshot {
+        Tally {
             elapsed_ms: inner.elapsed_ms(),
             entries_per_s: inner.entries.per_s() as u64,
             bytes_per_s: inner.bytes.per_s() as u64,
@@ -84,7 +84,7 @@ impl Progress {
     }
 
     pub(super) fn begin(&self) {
-        let numbers = Snapshot { running: true, ..Snapshot::default() };
+        let numbers = Tally { running: true, ..Tally::default() };
         *self.0.lock() = ProgressState { numbers, began: Some(Instant::now()), ..ProgressState::default() };
     }
 
@@ -174,12 +174,12 @@ mod tests {
         progress.begin();
         progress.expect(&BTreeMap::from([(Gfid([1; 16]), ChildSet::only(one)), (Gfid([2; 16]), ChildSet::all(2))]));
         progress.copied(Gfid([2; 16]), 10, 30);
-        let now = progress.snapshot();
+        let now = progress.tally();
         assert_eq!(now.pending_by_child, [(one, 2), (two, 1)]);
         assert_eq!(now.copying, [Copying { gfid: Gfid([2; 16]), done: 10, size: 30 }]);
         progress.done(Gfid([2; 16]), &Ok(HealOutcome::Healed(Healed { bytes: 30, ..Healed::default() })));
         progress.done(Gfid([1; 16]), &Err(Error::Busy));
-        let now = progress.snapshot();
+        let now = progress.tally();
         assert_eq!((now.healed_entries, now.failed_entries, now.bytes_copied), (1, 1, 30));
         assert_eq!((now.pending_by_child, now.copying), (vec![(one, 1)], vec![]));
     }

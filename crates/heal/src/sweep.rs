@@ -12,7 +12,7 @@ use crate::entry::{self, Scope};
 use crate::index::Index;
 use crate::inode::{self, HealOutcome};
 use crate::progress::Job;
-pub use crate::progress::{Progress, Snapshot};
+pub use crate::progress::{Progress, Tally};
 use crate::set::{ReplicaSet, Session};
 use crate::small::messages;
 use crate::survey::Survey;

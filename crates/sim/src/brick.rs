@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mortar_brick::locks::Locks;
-use mortar_brick::server::{Leader, Root, perform_all};
+use mortar_brick::server::{LeadRole, Root, perform_all};
 use mortar_brick::upcall::{self, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
 use mortar_logic::locks::{Config, MountId};
@@ -45,8 +45,8 @@ pub struct Brick {
     pub(crate) lost_replies: Mutex<Option<LostReplies>>,
 }
 
-fn with_leader(lead: Arc<Lead>) -> (Arc<Lead>, Arc<Leader>) {
-    (Arc::clone(&lead), Arc::new(Leader::new(lead)))
+fn with_role(lead: Arc<Lead>) -> (Arc<Lead>, Arc<LeadRole>) {
+    (Arc::clone(&lead), Arc::new(LeadRole::new(lead)))
 }
 
 /// Creates the lead for a new brick process.
@@ -58,7 +58,7 @@ struct Process {
     /// The connected clients, which are notified when the process dies.
     sessions: BTreeMap<ClientId, Session>,
     /// The replica set in this process, and the part that passes clients' changes to it.
-    lead: Option<(Arc<Lead>, Arc<Leader>)>,
+    lead: Option<(Arc<Lead>, Arc<LeadRole>)>,
 }
 
 #[derive(Clone)]
@@ -132,7 +132,7 @@ impl Brick {
                 ..upcall::UpcallOptions::default()
             };
             let promises = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
-            let lead = self.make_lead.lock().as_mut().map(|make| with_leader(make()));
+            let lead = self.make_lead.lock().as_mut().map(|make| with_role(make()));
             *process = Some(Process { locks, promises, sessions: BTreeMap::new(), lead });
         }
     }
@@ -141,7 +141,7 @@ impl Brick {
     pub fn leads(&self, mut make: impl FnMut() -> Arc<Lead> + Send + 'static) {
         let mut process = self.process.lock();
         if let Some(process) = process.as_mut() {
-            process.lead = Some(with_leader(make()));
+            process.lead = Some(with_role(make()));
         }
         *self.make_lead.lock() = Some(Box::new(make));
     }
@@ -271,7 +271,7 @@ impl Brick {
         let session = process.sessions.get(&client)?;
         let (root, alive) = (session.root, session.alive.subscribe());
         ctx.client = client;
-        let (promises, set) = (Arc::clone(&process.promises), process.lead.clone().map(|(_, leader)| leader));
+        let (promises, set) = (Arc::clone(&process.promises), process.lead.clone().map(|(_, role)| role));
         Some(async move {
             let (promises, set, ctx, alive) = (&promises, &set, &ctx, &alive);
             let one = |mut request: Request| async move {
@@ -290,10 +290,10 @@ impl Brick {
 }
 
 /// Has the lead make a change. As in `mortar_rpc`, the call is dropped when its connection ends.
-async fn lead(leader: &Leader, ctx: &Context, request: Request, mut alive: watch::Receiver<()>) -> Outcome<Reply> {
+async fn lead(role: &LeadRole, ctx: &Context, request: Request, mut alive: watch::Receiver<()>) -> Outcome<Reply> {
     tokio::select! {
         biased;
-        outcome = leader.lead(ctx, request) => outcome,
+        outcome = role.lead(ctx, request) => outcome,
         _ = alive.changed() => Err(Errno::ENOTCONN.into()),
     }
 }

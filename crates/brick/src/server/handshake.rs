@@ -243,7 +243,7 @@ fn describe_brick(brick: &Brick, reply: &mut Dict) {
     reply.set(PROMISES, Value::Int(1));
     reply.set(MANY_GROUPS, Value::Int(1));
     reply.set(TRACES, Value::Int(1));
-    if brick.leader.get().is_some() {
+    if brick.lead_role.get().is_some() {
         reply.set(LEADS, Value::Int(1));
     }
     if let Some(session) = &brick.disk_session {

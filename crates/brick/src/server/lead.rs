@@ -16,13 +16,13 @@ use super::authors::Authors;
 const ARRIVES_WITHIN: Duration = Duration::from_millis(400);
 
 /// Makes clients' changes on all copies, through the brick's replica set.
-pub struct Leader {
+pub struct LeadRole {
     set: Arc<dyn Fops>,
     authors: Authors,
     started: Instant,
 }
 
-impl Leader {
+impl LeadRole {
     pub fn new(set: Arc<dyn Fops>) -> Self {
         Self { set, authors: Authors::default(), started: Instant::now() }
     }
@@ -113,7 +113,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_is_made_only_just_after_it_was_sent() {
-        let (lead, user) = (Leader::new(Arc::new(Set)), Context { uid: 7, pid: Pid(9), ..Context::default() });
+        let (lead, user) = (LeadRole::new(Arc::new(Set)), Context { uid: 7, pid: Pid(9), ..Context::default() });
         let sent_at = async |ms| {
             let xdata = Some(Dict::new().with(keys::LEAD_CLOCK, Value::Uint(ms)));
             let outcome =
@@ -129,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_s_change_is_made_in_its_user_s_name_and_with_no_more_rights() {
-        let (set, gfid) = (Leader::new(Arc::new(Set)), Gfid([1; 16]));
+        let (set, gfid) = (LeadRole::new(Arc::new(Set)), Gfid([1; 16]));
         let unlink = || Request::from(Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: None });
         let write = |fd| Request::from(Write { gfid, fd, offset: 0, flags: 0, data: "x".into(), xdata: None });
         let user = Context { client: ClientId(3), uid: 7, pid: Pid(9), ..Context::default() };

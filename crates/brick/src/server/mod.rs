@@ -56,7 +56,7 @@ use crate::upcall::PromiseLayer;
 use counters::Counters;
 use file_usage::FileUsage;
 use gids::Gids;
-pub use lead::Leader;
+pub use lead::LeadRole;
 use limits::Limits;
 use refusals::Refusals;
 pub use sequence::perform_all;
@@ -93,7 +93,7 @@ pub struct Brick {
     /// See [`mortar_types::keys::PLACE`].
     place: OnceLock<BrickPlace>,
     /// See [`mortar_types::keys::LEAD`].
-    leader: OnceLock<Leader>,
+    lead_role: OnceLock<LeadRole>,
     folders: OnceLock<Arc<dyn FolderSource>>,
     stack: Stack,
     options: RwLock<Arc<ServerOptions>>,
@@ -123,7 +123,7 @@ impl Brick {
             process_uuid: Gfid::random().to_string(),
             disk_session,
             place: OnceLock::new(),
-            leader: OnceLock::new(),
+            lead_role: OnceLock::new(),
             folders: OnceLock::new(),
             stack,
             options: RwLock::new(Arc::new(options)),
@@ -147,7 +147,7 @@ impl Brick {
     /// Lets clients have changes made on all copies, by the `set` that the brick belongs to. To be called before the
     /// first client connects.
     pub fn lead(&self, set: Arc<dyn Fops>) {
-        self.leader.get_or_init(|| Leader::new(set));
+        self.lead_role.get_or_init(|| LeadRole::new(set));
     }
 
     /// To be called before the first client connects.

@@ -446,7 +446,7 @@ impl ClientSession {
             keys::AUTHOR,
             Value::str(connection_name::context(&bound.process_uuid).unwrap_or_default().to_owned()),
         );
-        let mut reply = self.brick.leader.get().ok_or(Errno::EOPNOTSUPP)?.lead(ctx, request).await?;
+        let mut reply = self.brick.lead_role.get().ok_or(Errno::EOPNOTSUPP)?.lead(ctx, request).await?;
         if let Some(limits) = &bound.limits {
             limits.learn(None, &reply);
         }

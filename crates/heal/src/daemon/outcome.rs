@@ -48,7 +48,7 @@ impl Outcome {
             .collect();
         let mut left = self.0.lock();
         left.healed += summary.healed as u64;
-        left.bytes += progress.snapshot().bytes_copied;
+        left.bytes += progress.tally().bytes_copied;
         left.pending = summary.left.len() as u64;
         left.split_brain = split.count() as u64;
         left.split = named;
@@ -62,7 +62,7 @@ impl Outcome {
     }
 
     pub(super) fn report(&self, progress: &Progress) -> HealReport {
-        let (left, now) = (self.0.lock().clone(), progress.snapshot());
+        let (left, now) = (self.0.lock().clone(), progress.tally());
         let pending = if now.running { now.pending_entries } else { left.pending };
         let eta_s = (now.running && now.entries_per_s > 0).then(|| pending / now.entries_per_s.max(1));
         let stuck_for = left.stuck_since.map_or(Duration::ZERO, |since| since.elapsed());

@@ -12,7 +12,7 @@ use crate::set::{ReplicaSet, Session};
 const SAMPLE: usize = 64;
 
 pub(super) async fn report(set: &ReplicaSet, progress: &Progress) -> NodeProgress {
-    let now = progress.snapshot();
+    let now = progress.tally();
     let session = Session::new(set);
     let under_way: u64 = now.copying.iter().map(|file| file.size.saturating_sub(file.done)).sum();
     let waiting = now.pending_entries.saturating_sub(now.copying.len() as u64);

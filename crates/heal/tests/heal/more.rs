@@ -68,7 +68,7 @@ async fn a_full_heal_finds_what_no_index_names() {
     assert!(summary.left.is_empty(), "{:?}", summary.left);
     heal(&cluster).await;
     assert_same(&cluster.bricks[0].root, &cluster.bricks[1].root);
-    assert!(progress.snapshot().healed_entries > 0 && !progress.snapshot().running);
+    assert!(progress.tally().healed_entries > 0 && !progress.tally().running);
 }
 
 #[tokio::test]

@@ -457,7 +457,7 @@ async fn the_heal_of_a_thin_image_sends_what_has_changed_and_fills_no_hole() {
     let progress = Progress::default();
     assert_eq!(index_sweep(&cluster.set(), ChildSet::all(2), &progress).await.unwrap().left, []);
     assert_healed(&cluster);
-    assert_eq!(progress.snapshot().bytes_copied, (64 << 10) + 15 * 4096);
+    assert_eq!(progress.tally().bytes_copied, (64 << 10) + 15 * 4096);
     let [source, sink] = [0, 1].map(|at| std::fs::metadata(cluster.bricks[at].root.join("image")).unwrap().blocks());
     // The file system may need a few more blocks for its own records.
     assert!(sink <= source + 32, "the sink takes {sink} blocks, the source {source}");

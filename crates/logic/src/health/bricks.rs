@@ -6,24 +6,24 @@ use mortar_api::status::{BrickProcess, Finding, Severity};
 use mortar_types::ChildSet;
 use uuid::Uuid;
 
-use super::{Snapshot, Standing, at, disks, faults, finding, listed, remedy, remedy_on};
+use super::{Observation, Standing, at, disks, faults, finding, listed, remedy, remedy_on};
 use crate::pool::{Brick, Volume, VolumeLayout, fence};
 use crate::replicate::quorum::Quorum;
 
-pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
-    snapshot.started().flat_map(|volume| of_volume(snapshot, volume)).collect()
+pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
+    observed.started().flat_map(|volume| of_volume(observed, volume)).collect()
 }
 
-fn of_volume(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
+fn of_volume(observed: &Observation<'_>, volume: &Volume) -> Vec<Finding> {
     let mut findings = Vec::new();
     for set in volume.sets() {
         // A brick of unknown state counts as serving here: the finding about its node covers it.
-        let may_serve = |brick| matches!(snapshot.standing(volume, brick), Standing::Serves | Standing::Unknown);
+        let may_serve = |brick| matches!(observed.standing(volume, brick), Standing::Serves | Standing::Unknown);
         let there: Vec<bool> = set.iter().map(may_serve).collect();
-        let effect = effect(snapshot, volume, set, &there);
-        let down = set.iter().filter_map(|brick| down(snapshot, volume, brick, &effect));
+        let effect = effect(observed, volume, set, &there);
+        let down = set.iter().filter_map(|brick| down(observed, volume, brick, &effect));
         findings.extend(down);
-        findings.extend(lost(snapshot, volume, set, &there));
+        findings.extend(lost(observed, volume, set, &there));
         findings.extend(together(volume, set));
     }
     findings
@@ -31,14 +31,14 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
 
 /// The started volumes with bricks on `node`, in two lists: the volumes that work with the bricks known to serve, and
 /// the volumes of which a part does not work.
-pub(super) fn volumes_on<'a>(snapshot: &'a Snapshot<'_>, node: Uuid) -> (Vec<&'a str>, Vec<&'a str>) {
+pub(super) fn volumes_on<'a>(observed: &'a Observation<'_>, node: Uuid) -> (Vec<&'a str>, Vec<&'a str>) {
     let is_on_node = |bricks: &[Brick]| bricks.iter().any(|brick| brick.node == node);
     let (mut working, mut stopped) = (Vec::new(), Vec::new());
-    for volume in snapshot.started().filter(|volume| is_on_node(&volume.bricks)) {
+    for volume in observed.started().filter(|volume| is_on_node(&volume.bricks)) {
         let works = |set: &[Brick]| {
             let there: Vec<bool> =
-                set.iter().map(|brick| snapshot.standing(volume, brick) == Standing::Serves).collect();
-            is_usable(snapshot, volume, set, &there)
+                set.iter().map(|brick| observed.standing(volume, brick) == Standing::Serves).collect();
+            is_usable(observed, volume, set, &there)
         };
         let list = if volume.sets().filter(|set| is_on_node(set)).all(works) { &mut working } else { &mut stopped };
         list.push(&*volume.name);
@@ -47,11 +47,11 @@ pub(super) fn volumes_on<'a>(snapshot: &'a Snapshot<'_>, node: Uuid) -> (Vec<&'a
 }
 
 /// The finding for a brick that its node reports as not serving. `None` if it runs, or if its disk is the reason.
-fn down(snapshot: &Snapshot<'_>, volume: &Volume, brick: &Brick, effect: &str) -> Option<Finding> {
+fn down(observed: &Observation<'_>, volume: &Volume, brick: &Brick, effect: &str) -> Option<Finding> {
     if brick.reset {
         return Some(taken_out(volume, brick, effect));
     }
-    let report = snapshot.brick_report(volume, brick)?;
+    let report = observed.brick_report(volume, brick)?;
     if report.disk.as_ref().is_some_and(disks::explains) {
         return None;
     }
@@ -100,16 +100,16 @@ fn copies_there(set: &[Brick], there: &[bool]) -> usize {
 }
 
 /// Whether clients work with the bricks of a set that are `there`.
-fn is_usable(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> bool {
+fn is_usable(observed: &Observation<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> bool {
     if copies_there(set, there) < volume.layout.bricks_to_read() {
         return false;
     }
     if fence::is_used(volume)
         && let Some(away) = there.iter().position(|there| !there)
     {
-        let is_fenced = |brick: &Brick| fence::fenced(snapshot.state, volume).any(|fenced| fenced == brick.brick_id);
+        let is_fenced = |brick: &Brick| fence::fenced(observed.state, volume).any(|fenced| fenced == brick.brick_id);
         // The pool must be able to agree on a fence, and gives none while the brick that is left has one.
-        return is_fenced(&set[away]) || (snapshot.has_quorum && !set.iter().any(is_fenced));
+        return is_fenced(&set[away]) || (observed.has_quorum && !set.iter().any(is_fenced));
     }
     match volume.layout {
         VolumeLayout::Distribute | VolumeLayout::Disperse { .. } => true,
@@ -120,8 +120,8 @@ fn is_usable(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[b
 }
 
 /// What the loss of these bricks means to applications.
-fn effect(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> String {
-    if !is_usable(snapshot, volume, set, there) {
+fn effect(observed: &Observation<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> String {
+    if !is_usable(observed, volume, set, there) {
         let others =
             if volume.subvolumes() > 1 { format!(", others of volume {} can", volume.name) } else { String::new() };
         return format!("The files on it cannot be used{others}");
@@ -131,16 +131,16 @@ fn effect(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool
 }
 
 /// The finding for a replica set that has lost its quorum or all its copies. `None` if the set is usable.
-fn lost(snapshot: &Snapshot<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> Option<Finding> {
+fn lost(observed: &Observation<'_>, volume: &Volume, set: &[Brick], there: &[bool]) -> Option<Finding> {
     let away: Vec<&Brick> = set.iter().zip(there).filter(|(_, there)| !**there).map(|(brick, _)| brick).collect();
-    if away.is_empty() || is_usable(snapshot, volume, set, there) {
+    if away.is_empty() || is_usable(observed, volume, set, there) {
         return None;
     }
     let bricks = listed(&away.iter().map(|brick| at(brick).to_string()).collect::<Vec<_>>());
     let verb = if away.len() == 1 { "is" } else { "are" };
     let (fault, what) = if copies_there(set, there) < volume.layout.bricks_to_read() {
         // In a volume without copies, the brick's own finding reports the loss of its files, if its node answers.
-        if matches!(set, [only] if snapshot.report(only.node).is_some()) {
+        if matches!(set, [only] if observed.report(only.node).is_some()) {
             return None;
         }
         (

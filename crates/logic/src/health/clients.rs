@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortar_api::access::{Credential, PublicKey};
 use mortar_api::status::{BrickProcess, Client, Finding, Severity};
 
-use super::{Snapshot, at, faults, finding, listed, remedy, remedy_on};
+use super::{Observation, at, faults, finding, listed, remedy, remedy_on};
 use crate::pool::{Brick, Volume};
 
 /// Only refusals within this time are reported: a client that still wants to connect retries within seconds.
@@ -13,23 +13,23 @@ const ASKS_MS: u64 = 20_000;
 /// How long a client and a brick must be up before a missing connection is reported. Clients retry at least every 3 s.
 const SETTLED_MS: u64 = 8000;
 
-pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
+pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
     let of_volume = |volume| {
-        let mut findings = refused(snapshot, volume);
-        findings.extend(cut_off(snapshot, volume));
-        findings.extend(open(snapshot, volume));
+        let mut findings = refused(observed, volume);
+        findings.extend(cut_off(observed, volume));
+        findings.extend(open(observed, volume));
         findings
     };
-    snapshot.started().flat_map(of_volume).chain(cloned(snapshot)).collect()
+    observed.started().flat_map(of_volume).chain(cloned(observed)).collect()
 }
 
 /// Findings for keys that one server sees at several addresses. Different servers may see one host at different ones.
-fn cloned(snapshot: &Snapshot<'_>) -> Vec<Finding> {
+fn cloned(observed: &Observation<'_>) -> Vec<Finding> {
     let mut clones: BTreeMap<PublicKey, BTreeSet<&str>> = BTreeMap::new();
     let mut first_seen = BTreeMap::new();
-    for volume in snapshot.started() {
+    for volume in observed.started() {
         for brick in &volume.bricks {
-            for client in snapshot.brick_report(volume, brick).into_iter().flat_map(|report| &report.clients) {
+            for client in observed.brick_report(volume, brick).into_iter().flat_map(|report| &report.clients) {
                 let Some(key) = client.key else { continue };
                 let first = *first_seen.entry((&brick.host, key)).or_insert(&*client.address);
                 if first != client.address {
@@ -39,7 +39,7 @@ fn cloned(snapshot: &Snapshot<'_>) -> Vec<Finding> {
         }
     }
     let told = clones.into_iter().filter_map(|(key, addresses)| {
-        let name = snapshot.state.access.name_of(Credential::Key(key))?;
+        let name = observed.state.access.name_of(Credential::Key(key))?;
         let hosts = listed(&addresses.into_iter().map(str::to_owned).collect::<Vec<_>>());
         Some(Finding {
             effect: Some("When keys are next replaced, all but one of these hosts are shut out".to_owned()),
@@ -50,15 +50,15 @@ fn cloned(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     told.collect()
 }
 
-fn refused(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
-    let reports = volume.bricks.iter().filter_map(|brick| snapshot.brick_report(volume, brick));
+fn refused(observed: &Observation<'_>, volume: &Volume) -> Vec<Finding> {
+    let reports = volume.bricks.iter().filter_map(|brick| observed.brick_report(volume, brick));
     let mut attempts: BTreeMap<&str, u64> = BTreeMap::new();
     for refused in reports.flat_map(|report| &report.refused).filter(|refused| refused.ago_ms < ASKS_MS) {
         *attempts.entry(&refused.address).or_default() += refused.attempts;
     }
     let allowed = volume.option("auth.allow").filter(|allowed| *allowed != "*");
     let is_rejected = volume.option("auth.reject").is_some();
-    let is_secured = snapshot.state.access.is_secured(volume);
+    let is_secured = observed.state.access.is_secured(volume);
     let told = attempts.into_iter().map(|(address, attempts)| {
         let (name, times) =
             (&*volume.name, if attempts == 1 { "once".to_owned() } else { format!("{attempts} times") });
@@ -92,11 +92,11 @@ fn refused(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
 }
 
 /// Findings for clients that are connected to some bricks and not to others, although both have been up long enough.
-fn cut_off(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
+fn cut_off(observed: &Observation<'_>, volume: &Volume) -> Vec<Finding> {
     let mut by_client: BTreeMap<&str, (&Client, Vec<&Brick>)> = BTreeMap::new();
     let mut settled = Vec::new();
     for brick in volume.bricks.iter().filter(|brick| !brick.reset) {
-        let Some(report) = snapshot.brick_report(volume, brick) else { continue };
+        let Some(report) = observed.brick_report(volume, brick) else { continue };
         if !matches!(report.process, BrickProcess::Running { for_ms } if for_ms >= SETTLED_MS) {
             continue;
         }
@@ -132,22 +132,22 @@ fn cut_off(snapshot: &Snapshot<'_>, volume: &Volume) -> Vec<Finding> {
     told.collect()
 }
 
-fn open(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
+fn open(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
     if volume.option("auth.allow").is_some_and(|allowed| allowed != "*")
-        || snapshot.state.access.is_secured(volume)
+        || observed.state.access.is_secured(volume)
         || volume.wants_certificates()
     {
         return None;
     }
     let name = &*volume.name;
     let is_public =
-        volume.bricks.iter().any(|brick| snapshot.nodes.get(&brick.node).is_some_and(|seen| seen.is_public));
+        volume.bricks.iter().any(|brick| observed.nodes.get(&brick.node).is_some_and(|seen| seen.is_public));
     let (severity, reach) = if is_public {
         (Severity::Warning, "the internet reaches its servers, unless a firewall is in the way")
     } else {
         (Severity::Note, "every host that reaches its servers may use it as root")
     };
-    let clients = volume.bricks.iter().filter_map(|brick| snapshot.brick_report(volume, brick));
+    let clients = volume.bricks.iter().filter_map(|brick| observed.brick_report(volume, brick));
     let mut addresses: Vec<&str> = clients.flat_map(|report| &report.clients).map(|client| &*client.address).collect();
     addresses.sort_unstable();
     addresses.dedup();

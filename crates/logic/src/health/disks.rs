@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use mortar_api::status::{Disk, Finding, Remedy, Severity};
 
 use super::faults::{self, Fault};
-use super::{Snapshot, at, finding, remedy, remedy_on};
+use super::{Observation, at, finding, remedy, remedy_on};
 use crate::pool::{Brick, Volume};
 
 /// A disk with a smaller share of free space gets a warning. This is GlusterFS's default of `cluster.min-free-disk`.
@@ -24,11 +24,11 @@ struct Below<'a> {
     disk: &'a Disk,
 }
 
-pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
+pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
     let (mut findings, mut looked_at) = (Vec::new(), BTreeSet::new());
-    for volume in snapshot.started() {
+    for volume in observed.started() {
         for brick in volume.bricks.iter().filter(|brick| !brick.reset) {
-            let Some(disk) = snapshot.brick_report(volume, brick).and_then(|report| report.disk.as_ref()) else {
+            let Some(disk) = observed.brick_report(volume, brick).and_then(|report| report.disk.as_ref()) else {
                 continue;
             };
             // Several bricks may share a disk. Report the disk once.

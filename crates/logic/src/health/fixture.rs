@@ -7,7 +7,7 @@ use mortar_api::status::{
 };
 use uuid::Uuid;
 
-use super::{SeenMember, Snapshot, look};
+use super::{Observation, SeenMember, look};
 use crate::pool::{
     Brick, Command, Member, NodePart, PoolConfig, Task, TaskMode, TaskState, Volume, VolumeLayout, VolumeState, apply,
 };
@@ -238,7 +238,7 @@ impl Pool {
 
     pub(super) fn look(&self) -> PoolStatus {
         let nodes = self.nodes.clone();
-        look(&Snapshot { state: &self.state, local: self.local, now_ms: 0, has_quorum: self.has_quorum, nodes })
+        look(&Observation { state: &self.state, local: self.local, now_ms: 0, has_quorum: self.has_quorum, nodes })
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use mortar_api::status::{Finding, HealReport, Remedy};
 
-use super::{Snapshot, Standing, faults, finding, remedy};
+use super::{Observation, Standing, faults, finding, remedy};
 use crate::pool::{Member, Volume};
 use crate::shard;
 use crate::values::is_on;
@@ -15,22 +15,25 @@ const STALLED_MS: u64 = 8000;
 /// How many files in split-brain get a remedy command of their own.
 const FILES_SHOWN: usize = 3;
 
-pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
-    let volumes = snapshot.started().filter(|volume| volume.layout.heals());
-    volumes.flat_map(|volume| [split_brain(snapshot, volume), stalled(snapshot, volume)]).flatten().collect()
+pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
+    let volumes = observed.started().filter(|volume| volume.layout.heals());
+    volumes.flat_map(|volume| [split_brain(observed, volume), stalled(observed, volume)]).flatten().collect()
 }
 
-fn reports<'a>(snapshot: &'a Snapshot<'_>, volume: &'a Volume) -> impl Iterator<Item = (&'a Member, &'a HealReport)> {
-    snapshot.reports().flat_map(|(member, report)| {
+fn reports<'a>(
+    observed: &'a Observation<'_>,
+    volume: &'a Volume,
+) -> impl Iterator<Item = (&'a Member, &'a HealReport)> {
+    observed.reports().flat_map(|(member, report)| {
         report.heals.iter().filter(|heal| heal.volume == volume.name).map(move |heal| (member, heal))
     })
 }
 
-fn split_brain(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
+fn split_brain(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
     // Every brick of a set reports the same files, so take the maximum and not the sum.
     let count =
-        reports(snapshot, volume).map(|(_, report)| report.heal.split_brain).max().filter(|count| *count > 0)?;
-    let split = reports(snapshot, volume).flat_map(|(_, report)| &report.split);
+        reports(observed, volume).map(|(_, report)| report.heal.split_brain).max().filter(|count| *count > 0)?;
+    let split = reports(observed, volume).flat_map(|(_, report)| &report.split);
     let files: BTreeSet<String> = split.filter(|path| *path != "/.shard").map(|path| whole_file(path)).collect();
     let name = &*volume.name;
     let settle = |file: &String| {
@@ -63,9 +66,9 @@ fn whole_file(path: &str) -> String {
     shard::base_of_path(path.as_bytes()).map_or_else(|| path.to_owned(), |base| format!("gfid:{base}"))
 }
 
-fn stalled(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
+fn stalled(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
     // Heals wait for an absent brick to return. The finding about the brick covers that.
-    if volume.bricks.iter().any(|brick| snapshot.standing(volume, brick) != Standing::Serves) {
+    if volume.bricks.iter().any(|brick| observed.standing(volume, brick) != Standing::Serves) {
         return None;
     }
     let name = &*volume.name;
@@ -75,7 +78,7 @@ fn stalled(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
         remedies,
         ..finding(&faults::HEAL_STALLED, name, what)
     };
-    let waiting: u64 = snapshot
+    let waiting: u64 = observed
         .reports()
         .flat_map(|(_, report)| &report.bricks)
         .filter(|brick| brick.volume == name)
@@ -90,7 +93,7 @@ fn stalled(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
         ));
     }
     if waiting > 0
-        && let Some((member, _)) = reports(snapshot, volume).find(|(_, report)| !report.runs)
+        && let Some((member, _)) = reports(observed, volume).find(|(_, report)| !report.runs)
     {
         let again = Remedy {
             command: "kill -KILL $(cat /run/mortar/heald.pid)".to_owned(),
@@ -103,7 +106,7 @@ fn stalled(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
         );
         return Some(told(what, vec![again]));
     }
-    let (_, stuck) = reports(snapshot, volume).find(|(_, report)| report.stuck > 0 && report.stuck_ms >= STALLED_MS)?;
+    let (_, stuck) = reports(observed, volume).find(|(_, report)| report.stuck > 0 && report.stuck_ms >= STALLED_MS)?;
     let why = stuck.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
     let info = remedy(&["mortar", "volume", "heal", name, "info"], "has a reason for each");
     Some(told(format!("{} entries of volume {name} do not heal{why}", stuck.stuck), vec![info]))

@@ -2,14 +2,14 @@
 
 use mortar_api::status::Finding;
 
-use super::{Snapshot, faults, finding, listed, remedy};
+use super::{Observation, faults, finding, listed, remedy};
 use crate::pool::{Task, TaskMode, TaskState, Volume};
 
-pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
-    snapshot.started().filter_map(|volume| waits(snapshot, volume, volume.task.as_ref()?)).collect()
+pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
+    observed.started().filter_map(|volume| waits(observed, volume, volume.task.as_ref()?)).collect()
 }
 
-fn waits(snapshot: &Snapshot<'_>, volume: &Volume, task: &Task) -> Option<Finding> {
+fn waits(observed: &Observation<'_>, volume: &Volume, task: &Task) -> Option<Finding> {
     let name = &*volume.name;
     let removes = task.mode == TaskMode::Decommission;
     let job = if removes { "removal of bricks" } else { "rebalance" };
@@ -17,11 +17,11 @@ fn waits(snapshot: &Snapshot<'_>, volume: &Volume, task: &Task) -> Option<Findin
     let away: Vec<String> = task
         .nodes
         .iter()
-        .filter(|(node, part)| !part.state.is_final() && snapshot.report(**node).is_none())
-        .map(|(node, _)| snapshot.name_of(*node))
+        .filter(|(node, part)| !part.state.is_final() && observed.report(**node).is_none())
+        .map(|(node, _)| observed.name_of(*node))
         .collect();
     let (why, doing, remedy) = if failed {
-        let why = snapshot.reports().find_map(|(member, report)| {
+        let why = observed.reports().find_map(|(member, report)| {
             let message = report.jobs.get(name)?.message.as_ref()?;
             Some(format!("has failed on {}: {message}", member.hostname))
         });

@@ -5,47 +5,47 @@ use std::collections::BTreeSet;
 use mortar_api::status::{Finding, Severity, Trouble};
 use uuid::Uuid;
 
-use super::{Snapshot, bricks, faults, finding, listed, remedy, remedy_on};
+use super::{Observation, bricks, faults, finding, listed, remedy, remedy_on};
 use crate::pool::{Member, fence};
 
 /// The largest tolerated clock difference. Synchronised clocks are much closer, and file times are compared in seconds.
 const CLOCKS_APART_MS: i64 = 1000;
 
-pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
-    let away = away(snapshot);
-    let mut findings = if is_cut_off(snapshot, &away) {
-        vec![cut_off(snapshot, &away)]
+pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
+    let away = away(observed);
+    let mut findings = if is_cut_off(observed, &away) {
+        vec![cut_off(observed, &away)]
     } else {
-        away.iter().map(|member| unreached(snapshot, member, away.len() == 1)).collect()
+        away.iter().map(|member| unreached(observed, member, away.len() == 1)).collect()
     };
-    findings.extend(between_others(snapshot));
-    if !snapshot.has_quorum && (away.len() != 1 || snapshot.state.members.len() == 1) {
-        findings.push(no_quorum(snapshot, &away));
+    findings.extend(between_others(observed));
+    if !observed.has_quorum && (away.len() != 1 || observed.state.members.len() == 1) {
+        findings.push(no_quorum(observed, &away));
     }
-    findings.extend(logs(snapshot));
-    findings.extend(clocks(snapshot));
-    findings.extend(versions(snapshot));
+    findings.extend(logs(observed));
+    findings.extend(clocks(observed));
+    findings.extend(versions(observed));
     findings
 }
 
 /// The members that the local node does not reach.
-fn away<'a>(snapshot: &Snapshot<'a>) -> Vec<&'a Member> {
-    let state = snapshot.state;
+fn away<'a>(observed: &Observation<'a>) -> Vec<&'a Member> {
+    let state = observed.state;
     let is_away = |member: &&Member| {
-        let seen = snapshot.nodes.get(&member.uuid);
-        member.uuid != snapshot.local && !seen.is_some_and(|seen| seen.connected || seen.report.is_some())
+        let seen = observed.nodes.get(&member.uuid);
+        member.uuid != observed.local && !seen.is_some_and(|seen| seen.connected || seen.report.is_some())
     };
     state.members.values().filter(is_away).collect()
 }
 
 /// Whether all other members, at least two, are silent. Then the fault is more likely on the local node.
-fn is_cut_off(snapshot: &Snapshot<'_>, away: &[&Member]) -> bool {
-    let silent = |member: &&Member| matches!(snapshot.trouble_with(member.uuid), Some(Trouble::Silent));
-    away.len() > 1 && away.len() + 1 == snapshot.state.members.len() && away.iter().all(silent)
+fn is_cut_off(observed: &Observation<'_>, away: &[&Member]) -> bool {
+    let silent = |member: &&Member| matches!(observed.trouble_with(member.uuid), Some(Trouble::Silent));
+    away.len() > 1 && away.len() + 1 == observed.state.members.len() && away.iter().all(silent)
 }
 
-fn cut_off(snapshot: &Snapshot<'_>, away: &[&Member]) -> Finding {
-    let own = snapshot.name_of(snapshot.local);
+fn cut_off(observed: &Observation<'_>, away: &[&Member]) -> Finding {
+    let own = observed.name_of(observed.local);
     let others: Vec<&str> = away.iter().map(|member| &*member.hostname).collect();
     let what = format!("{own} reaches no other member: {} do not answer", listed(&others));
     Finding {
@@ -57,30 +57,30 @@ fn cut_off(snapshot: &Snapshot<'_>, away: &[&Member]) -> Finding {
 }
 
 /// The finding for a member that the local node does not reach; others may. `only`: no other member is away.
-fn unreached(snapshot: &Snapshot<'_>, member: &Member, only: bool) -> Finding {
-    let (name, own) = (&*member.hostname, snapshot.name_of(snapshot.local));
+fn unreached(observed: &Observation<'_>, member: &Member, only: bool) -> Finding {
+    let (name, own) = (&*member.hostname, observed.name_of(observed.local));
     let reaches =
         |(_, report): &(&Member, &mortar_api::status::NodeReport)| !report.unreached.contains_key(&member.uuid);
-    let elsewhere: Vec<&str> = snapshot
+    let elsewhere: Vec<&str> = observed
         .reports()
-        .filter(|(other, _)| other.uuid != snapshot.local)
+        .filter(|(other, _)| other.uuid != observed.local)
         .filter(reaches)
         .map(|(other, _)| &*other.hostname)
         .collect();
-    let trouble = snapshot.trouble_with(member.uuid).cloned().unwrap_or(Trouble::Silent);
+    let trouble = observed.trouble_with(member.uuid).cloned().unwrap_or(Trouble::Silent);
     let found = match &trouble {
         // A refusal comes from the host itself, so the way there is not cut. Other members may not have noticed yet.
-        Trouble::Refused => without_daemon(snapshot, member),
+        Trouble::Refused => without_daemon(observed, member),
         Trouble::Silent | Trouble::Other { .. } if !elsewhere.is_empty() => {
             return cut_between(&own, name, &elsewhere);
         }
         Trouble::Silent => {
-            silent(snapshot, member, format!("{name} does not answer: it is switched off, hangs, or is cut off"))
+            silent(observed, member, format!("{name} does not answer: it is switched off, hangs, or is cut off"))
         }
-        Trouble::Other { why } => silent(snapshot, member, format!("{name} does not answer as a member should: {why}")),
+        Trouble::Other { why } => silent(observed, member, format!("{name} does not answer as a member should: {why}")),
         Trouble::UnknownName | Trouble::OtherNode | Trouble::Stranger => misled(&own, name, &trouble),
     };
-    if only && !snapshot.has_quorum {
+    if only && !observed.has_quorum {
         let lost = "the pool's configuration cannot be changed until it is back (a third member, which needs no brick, would help)";
         let effect = found.effect.map_or_else(|| capital(lost), |effect| format!("{effect}; {lost}"));
         return Finding { effect: Some(effect), ..found };
@@ -108,20 +108,20 @@ fn volumes_without(working: &[&str], stopped: &[&str]) -> Option<String> {
 }
 
 /// The end of that sentence where a single copy may go on although it is behind. Only the absent node knows whether it is.
-fn unhealed(snapshot: &Snapshot<'_>, node: Uuid) -> &'static str {
-    let mut pairs = snapshot.started().filter(|volume| fence::may_split(volume));
+fn unhealed(observed: &Observation<'_>, node: Uuid) -> &'static str {
+    let mut pairs = observed.started().filter(|volume| fence::may_split(volume));
     let is_concerned = pairs.any(|volume| volume.bricks.iter().any(|brick| brick.node == node));
     if is_concerned { ". Changes that were not yet healed from this host are missing until it returns" } else { "" }
 }
 
 /// The finding for a member whose daemon is down. Its bricks may still run, but the local node cannot tell.
-fn without_daemon(snapshot: &Snapshot<'_>, member: &Member) -> Finding {
+fn without_daemon(observed: &Observation<'_>, member: &Member) -> Finding {
     let name = &*member.hostname;
-    let (working, stopped) = bricks::volumes_on(snapshot, member.uuid);
+    let (working, stopped) = bricks::volumes_on(observed, member.uuid);
     let effect = volumes_without(&working, &stopped).map(|volumes| {
         format!(
             "Nobody sees whether its bricks still run, and new mounts do not find them. Without them {volumes}{}",
-            unhealed(snapshot, member.uuid)
+            unhealed(observed, member.uuid)
         )
     });
     let found = finding(&faults::NODE_DOWN, name, format!("The daemon of {name} does not run; its host answers"));
@@ -133,11 +133,11 @@ fn without_daemon(snapshot: &Snapshot<'_>, member: &Member) -> Finding {
     }
 }
 
-fn silent(snapshot: &Snapshot<'_>, member: &Member, what: String) -> Finding {
+fn silent(observed: &Observation<'_>, member: &Member, what: String) -> Finding {
     let name = &*member.hostname;
-    let (working, stopped) = bricks::volumes_on(snapshot, member.uuid);
+    let (working, stopped) = bricks::volumes_on(observed, member.uuid);
     Finding {
-        effect: volumes_without(&working, &stopped).map(|volumes| capital(&volumes) + unhealed(snapshot, member.uuid)),
+        effect: volumes_without(&working, &stopped).map(|volumes| capital(&volumes) + unhealed(observed, member.uuid)),
         doing: Some("It is asked again every second, and healed when it returns".to_owned()),
         remedies: vec![
             remedy(&["ping", "-c", "3", name], "does the host answer at all? If not, switch it on"),
@@ -187,19 +187,19 @@ fn cut_between(one: &str, other: &str, see_both: &[&str]) -> Finding {
 }
 
 /// Members that are both reached from here, and of which one does not reach the other.
-fn between_others(snapshot: &Snapshot<'_>) -> Vec<Finding> {
+fn between_others(observed: &Observation<'_>) -> Vec<Finding> {
     let (mut findings, mut told) = (Vec::new(), BTreeSet::new());
-    for (observer, report) in snapshot.reports().filter(|(observer, _)| observer.uuid != snapshot.local) {
+    for (observer, report) in observed.reports().filter(|(observer, _)| observer.uuid != observed.local) {
         for (target, trouble) in &report.unreached {
-            let Some(member) = snapshot.state.members.get(target) else { continue };
-            let is_reached = *target == snapshot.local || snapshot.report(*target).is_some();
+            let Some(member) = observed.state.members.get(target) else { continue };
+            let is_reached = *target == observed.local || observed.report(*target).is_some();
             let pair: (Uuid, Uuid) = (observer.uuid.min(*target), observer.uuid.max(*target));
             if !is_reached || !told.insert(pair) {
                 continue;
             }
             findings.push(match trouble {
                 Trouble::Refused | Trouble::Silent | Trouble::Other { .. } => {
-                    cut_between(&observer.hostname, &member.hostname, &[&snapshot.name_of(snapshot.local)])
+                    cut_between(&observer.hostname, &member.hostname, &[&observed.name_of(observed.local)])
                 }
                 Trouble::UnknownName | Trouble::OtherNode | Trouble::Stranger => {
                     misled(&observer.hostname, &member.hostname, trouble)
@@ -210,7 +210,7 @@ fn between_others(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     findings
 }
 
-fn no_quorum(snapshot: &Snapshot<'_>, away: &[&Member]) -> Finding {
+fn no_quorum(observed: &Observation<'_>, away: &[&Member]) -> Finding {
     let names: Vec<&str> = away.iter().map(|member| &*member.hostname).collect();
     let missing = if names.is_empty() { String::new() } else { format!(": {} do not answer", listed(&names)) };
     Finding {
@@ -218,13 +218,13 @@ fn no_quorum(snapshot: &Snapshot<'_>, away: &[&Member]) -> Finding {
         remedies: vec![remedy(&["mortar", "pool", "recover"], "only if the missing members are lost for good")],
         ..finding(
             &faults::POOL_QUORUM,
-            snapshot.name_of(snapshot.local),
+            observed.name_of(observed.local),
             format!("The pool has no majority of its members{missing}"),
         )
     }
 }
 
-fn logs(snapshot: &Snapshot<'_>) -> Vec<Finding> {
+fn logs(observed: &Observation<'_>) -> Vec<Finding> {
     let of = |(member, report): (&Member, &mortar_api::status::NodeReport)| {
         let (name, why) = (&*member.hostname, report.log_trouble.as_ref()?);
         Some(Finding {
@@ -234,16 +234,16 @@ fn logs(snapshot: &Snapshot<'_>) -> Vec<Finding> {
             ..finding(&faults::LOG_UNWRITABLE, name, format!("{name} cannot write the pool's log: {why}"))
         })
     };
-    snapshot.reports().filter_map(of).collect()
+    observed.reports().filter_map(of).collect()
 }
 
-fn clocks(snapshot: &Snapshot<'_>) -> Vec<Finding> {
-    let ahead = |member: &Member| match member.uuid == snapshot.local {
+fn clocks(observed: &Observation<'_>) -> Vec<Finding> {
+    let ahead = |member: &Member| match member.uuid == observed.local {
         true => Some(0),
-        false => snapshot.nodes.get(&member.uuid)?.clock_ahead_ms,
+        false => observed.nodes.get(&member.uuid)?.clock_ahead_ms,
     };
     let clocks: Vec<(&Member, i64)> =
-        snapshot.state.members.values().filter_map(|member| Some((member, ahead(member)?))).collect();
+        observed.state.members.values().filter_map(|member| Some((member, ahead(member)?))).collect();
     // The median clock counts as right. With only two clocks, the local one does.
     let mut sorted: Vec<i64> = clocks.iter().map(|(_, ahead)| *ahead).collect();
     sorted.sort_unstable();
@@ -252,7 +252,7 @@ fn clocks(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     off.map(|(member, ahead)| {
         let (name, by) = (&*member.hostname, ahead - right);
         let way = if by > 0 { "ahead" } else { "behind" };
-        let compared = if sorted.len() < 3 { snapshot.name_of(snapshot.local) } else { "the other members".to_owned() };
+        let compared = if sorted.len() < 3 { observed.name_of(observed.local) } else { "the other members".to_owned() };
         let seconds = by.unsigned_abs() as f64 / 1000.0;
         Finding {
             effect: Some("Times of files written on different hosts do not fit together".to_owned()),
@@ -263,12 +263,12 @@ fn clocks(snapshot: &Snapshot<'_>) -> Vec<Finding> {
     .collect()
 }
 
-fn versions(snapshot: &Snapshot<'_>) -> Vec<Finding> {
+fn versions(observed: &Observation<'_>) -> Vec<Finding> {
     let programs: Vec<(&str, &str)> =
-        snapshot.reports().map(|(member, report)| (&*member.hostname, &*report.program)).collect();
+        observed.reports().map(|(member, report)| (&*member.hostname, &*report.program)).collect();
     let silent =
-        snapshot.state.members.values().filter(|member| {
-            snapshot.nodes.get(&member.uuid).is_some_and(|seen| seen.connected && seen.report.is_none())
+        observed.state.members.values().filter(|member| {
+            observed.nodes.get(&member.uuid).is_some_and(|seen| seen.connected && seen.report.is_none())
         });
     let older: Vec<&str> = silent.map(|member| &*member.hostname).collect();
     let newest = programs.iter().map(|(_, program)| *program).max_by_key(|program| number(program)).unwrap_or_default();
@@ -294,7 +294,7 @@ fn versions(snapshot: &Snapshot<'_>) -> Vec<Finding> {
             )
         }];
     }
-    outdated(snapshot).into_iter().collect()
+    outdated(observed).into_iter().collect()
 }
 
 /// Versions compare by their numbers.
@@ -303,8 +303,8 @@ fn number(version: &str) -> Vec<u64> {
 }
 
 /// Processes that still run the program that was installed before.
-fn outdated(snapshot: &Snapshot<'_>) -> Option<Finding> {
-    let processes: Vec<String> = snapshot
+fn outdated(observed: &Observation<'_>) -> Option<Finding> {
+    let processes: Vec<String> = observed
         .reports()
         .flat_map(|(member, report)| {
             report.outdated.iter().map(move |one| format!("{} on {}", one.process, member.hostname))
@@ -312,7 +312,7 @@ fn outdated(snapshot: &Snapshot<'_>) -> Option<Finding> {
         .collect();
     let first = processes.first()?;
     let more = if processes.len() > 1 { format!(" and {} more", processes.len() - 1) } else { String::new() };
-    let hosts: BTreeSet<&str> = snapshot
+    let hosts: BTreeSet<&str> = observed
         .reports()
         .filter(|(_, report)| !report.outdated.is_empty())
         .map(|(member, _)| &*member.hostname)

@@ -1,4 +1,4 @@
-//! What is wrong with a pool, derived from its members' reports: a [`Snapshot`] goes in, findings come out.
+//! What is wrong with a pool, derived from its members' reports: a [`Observation`] goes in, findings come out.
 //!
 //! [`faults`] is the table of all faults; each of the other files checks one subject. One cause makes one finding: a
 //! brick on an unreachable host is mentioned in the effect of the host's finding, and gets none of its own.
@@ -28,9 +28,9 @@ use faults::Fault;
 
 /// Everything that one member knows of the pool at one moment.
 #[derive(Debug, Clone)]
-pub struct Snapshot<'a> {
+pub struct Observation<'a> {
     pub state: &'a PoolConfig,
-    /// The local member, which took the snapshot.
+    /// The local member, which observes.
     pub local: Uuid,
     /// The local clock, in milliseconds since 1970.
     pub now_ms: u64,
@@ -53,21 +53,21 @@ pub struct SeenMember {
 }
 
 /// The pool's state with all findings, the gravest first.
-pub fn look(snapshot: &Snapshot<'_>) -> PoolStatus {
-    let mut findings = members::find(snapshot);
-    findings.extend(disks::find(snapshot));
-    findings.extend(bricks::find(snapshot));
-    findings.extend(heal::find(snapshot));
-    findings.extend(clients::find(snapshot));
-    findings.extend(jobs::find(snapshot));
-    findings.extend(pairs::find(snapshot));
+pub fn look(observed: &Observation<'_>) -> PoolStatus {
+    let mut findings = members::find(observed);
+    findings.extend(disks::find(observed));
+    findings.extend(bricks::find(observed));
+    findings.extend(heal::find(observed));
+    findings.extend(clients::find(observed));
+    findings.extend(jobs::find(observed));
+    findings.extend(pairs::find(observed));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     PoolStatus {
-        by: snapshot.name_of(snapshot.local),
-        taken_ms: snapshot.now_ms,
+        by: observed.name_of(observed.local),
+        taken_ms: observed.now_ms,
         findings,
-        nodes: overview::nodes(snapshot),
-        volumes: overview::volumes(snapshot),
+        nodes: overview::nodes(observed),
+        volumes: overview::volumes(observed),
     }
 }
 
@@ -84,7 +84,7 @@ enum Standing {
     Reset,
 }
 
-impl Snapshot<'_> {
+impl Observation<'_> {
     fn name_of(&self, node: Uuid) -> String {
         self.state.members.get(&node).map_or_else(|| node.to_string(), |member| member.hostname.clone())
     }

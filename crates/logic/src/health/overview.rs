@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use mortar_api::status::{BrickSummary, Client, HealSummary, Job, Node, Rates, Room, VolumeSummary};
 use mortar_api::volume::VolumePhase;
 
-use super::{Snapshot, Standing, at};
+use super::{Observation, Standing, at};
 use crate::pool::{self, TaskMode, VolumeState};
 
-pub(super) fn nodes(snapshot: &Snapshot<'_>) -> Vec<Node> {
+pub(super) fn nodes(observed: &Observation<'_>) -> Vec<Node> {
     let of = |member: &pool::Member| {
-        let seen = snapshot.nodes.get(&member.uuid);
+        let seen = observed.nodes.get(&member.uuid);
         Node {
             name: member.hostname.clone(),
             uuid: member.uuid,
             connected: seen.is_some_and(|seen| seen.connected || seen.report.is_some()),
-            program: snapshot.report(member.uuid).map(|report| report.program.clone()),
+            program: observed.report(member.uuid).map(|report| report.program.clone()),
             clock_ahead_ms: seen.and_then(|seen| seen.clock_ahead_ms),
         }
     };
-    let mut nodes: Vec<Node> = snapshot.state.members.values().map(of).collect();
+    let mut nodes: Vec<Node> = observed.state.members.values().map(of).collect();
     nodes.sort_by(|one, other| by_number(&one.name).cmp(&by_number(&other.name)));
     nodes
 }
@@ -29,15 +29,15 @@ fn by_number(name: &str) -> (&str, usize, &str) {
     (name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default(), name.len(), name)
 }
 
-pub(super) fn volumes(snapshot: &Snapshot<'_>) -> Vec<VolumeSummary> {
-    snapshot.state.volumes.values().map(|volume| of_volume(snapshot, volume)).collect()
+pub(super) fn volumes(observed: &Observation<'_>) -> Vec<VolumeSummary> {
+    observed.state.volumes.values().map(|volume| of_volume(observed, volume)).collect()
 }
 
-fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> VolumeSummary {
+fn of_volume(observed: &Observation<'_>, volume: &pool::Volume) -> VolumeSummary {
     let group = volume.layout.set_len();
     let of_brick = |(index, brick): (usize, &pool::Brick)| {
-        let report = snapshot.brick_report(volume, brick);
-        let standing = (volume.state == VolumeState::Started).then(|| snapshot.standing(volume, brick));
+        let report = observed.brick_report(volume, brick);
+        let standing = (volume.state == VolumeState::Started).then(|| observed.standing(volume, brick));
         BrickSummary {
             at: at(brick),
             node: brick.node,
@@ -51,7 +51,7 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> VolumeSummary {
     };
     let bricks: Vec<BrickSummary> = volume.bricks.iter().enumerate().map(of_brick).collect();
     let copies = volume.bricks.iter().take(group).filter(|brick| !brick.arbiter).count();
-    let clients = volume.bricks.iter().filter_map(|brick| snapshot.brick_report(volume, brick));
+    let clients = volume.bricks.iter().filter_map(|brick| observed.brick_report(volume, brick));
     let mut clients: Vec<Client> = clients.flat_map(|report| report.clients.iter().cloned()).collect();
     // A client of several bricks is listed once, with the age of its oldest connection.
     clients.sort_by(|one, other| (&one.process, other.connected_ms).cmp(&(&other.process, one.connected_ms)));
@@ -75,8 +75,8 @@ fn of_volume(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> VolumeSummary {
         room: room(&bricks),
         rates: rates(&bricks),
         clients,
-        heal: heal(snapshot, volume),
-        job: job(snapshot, volume),
+        heal: heal(observed, volume),
+        job: job(observed, volume),
         bricks,
     }
 }
@@ -122,8 +122,8 @@ fn rates(bricks: &[BrickSummary]) -> Rates {
     }
 }
 
-fn heal(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Option<HealSummary> {
-    let reports = snapshot.reports().flat_map(|(_, report)| &report.heals).filter(|heal| heal.volume == volume.name);
+fn heal(observed: &Observation<'_>, volume: &pool::Volume) -> Option<HealSummary> {
+    let reports = observed.reports().flat_map(|(_, report)| &report.heals).filter(|heal| heal.volume == volume.name);
     reports.map(|report| report.heal.clone()).reduce(|one, other| HealSummary {
         pending: one.pending.max(other.pending),
         split_brain: one.split_brain.max(other.split_brain),
@@ -133,7 +133,7 @@ fn heal(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Option<HealSummary> {
     })
 }
 
-fn job(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Option<Job> {
+fn job(observed: &Observation<'_>, volume: &pool::Volume) -> Option<Job> {
     let task = volume.task_in_progress()?;
     let kind = match task.mode {
         TaskMode::FixLayout => "fix-layout",
@@ -150,7 +150,7 @@ fn job(snapshot: &Snapshot<'_>, volume: &pool::Volume) -> Option<Job> {
         bytes_per_s: 0.0,
         eta_s: None,
     };
-    for progress in snapshot.reports().filter_map(|(_, report)| report.jobs.get(&volume.name)) {
+    for progress in observed.reports().filter_map(|(_, report)| report.jobs.get(&volume.name)) {
         job.files += progress.files;
         job.bytes += progress.bytes;
         job.failures += progress.failures;

@@ -2,21 +2,21 @@
 
 use mortar_api::status::Finding;
 
-use super::{Snapshot, faults, finding, remedy};
+use super::{Observation, faults, finding, remedy};
 use crate::pool::{Volume, fence};
 
-pub(super) fn find(snapshot: &Snapshot<'_>) -> Vec<Finding> {
-    snapshot.started().filter_map(|volume| of_volume(snapshot, volume)).collect()
+pub(super) fn find(observed: &Observation<'_>) -> Vec<Finding> {
+    observed.started().filter_map(|volume| of_volume(observed, volume)).collect()
 }
 
-fn of_volume(snapshot: &Snapshot<'_>, volume: &Volume) -> Option<Finding> {
+fn of_volume(observed: &Observation<'_>, volume: &Volume) -> Option<Finding> {
     if !fence::may_split(volume) {
         return None;
     }
     let name = &*volume.name;
     let decide = remedy(&["mortar", "volume", "set", name, fence::OPTION, fence::WITNESS], "has the pool decide");
     let mut remedies = vec![decide];
-    if snapshot.state.members.len() < fence::MEMBERS_MIN {
+    if observed.state.members.len() < fence::MEMBERS_MIN {
         let third = "first: a third member, which needs no brick; the host that mounts the volume can be it";
         remedies.insert(0, remedy(&["mortar", "peer", "probe", "HOST"], third));
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use mortar_api::history::{BrickHistory, History};
 use mortar_api::status::PoolStatus;
-use mortar_logic::health::{self, SeenMember, Snapshot};
+use mortar_logic::health::{self, Observation, SeenMember};
 use mortar_logic::pool::Member;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -30,14 +30,14 @@ pub(crate) async fn look(node: &Node, observer: &Observer) -> PoolStatus {
     let view = node.view();
     let members = view.state.members.values();
     let seen = join_all(members.map(|member| async move { (member.uuid, see(node, observer, member).await) })).await;
-    let snapshot = Snapshot {
+    let observed = Observation {
         state: &view.state,
         local: node.uuid(),
         now_ms: now_ms(),
         has_quorum: node.freshness().quorum || node.started.elapsed() < LEADER_GRACE,
         nodes: seen.into_iter().collect(),
     };
-    let mut status = health::look(&snapshot);
+    let mut status = health::look(&observed);
     observer.known.lock().date(&mut status.findings, status.taken_ms);
     status
 }
