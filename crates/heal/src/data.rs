@@ -173,7 +173,7 @@ impl<'a> DataHeal<'a> {
             cov_mark::hit!(heal_accuses_a_short_copy);
         }
         self.mark(accuse_short(&self.read, self.session.there, short)).await?;
-        debug_assert!(unfit.and(self.plan.sources).is_empty(), "a heal never changes the size of a good copy");
+        assert!(unfit.and(self.plan.sources).is_empty(), "a heal never changes the size of a good copy");
         let request = |_| Truncate { gfid: self.gfid, offset: size, xdata: None };
         let failed = self.session.failures(unfit, request).await;
         self.lose(failed)
@@ -393,7 +393,7 @@ impl<'a> DataHeal<'a> {
             self.lose(failed)?;
         }
         let failed: ChildSet = self.failed.iter().map(|(child, _)| *child).collect();
-        debug_assert!(
+        assert!(
             self.sinks.and(failed).is_empty() && self.plan.sinks.minus(failed) == self.sinks,
             "every sink is either healed or stays accused"
         );

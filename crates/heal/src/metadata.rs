@@ -54,7 +54,7 @@ async fn heal_locked(session: &Session<'_>, gfid: Gfid) -> Result<Healed, Error>
         marked.complete()?;
         read = marked.matrix(Slot::Metadata);
     }
-    debug_assert!(
+    assert!(
         plan.sinks.minus(session.there).is_empty() && plan.sinks.and(plan.sources).is_empty(),
         "a heal overwrites only copies that take part and are no sources"
     );

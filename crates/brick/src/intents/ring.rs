@@ -50,8 +50,8 @@ impl Ring {
             Some(oldest) => (self.start + bytes <= oldest).then_some(self.start)?,
             None => (self.start + bytes <= self.end).then_some(self.start)?,
         };
-        debug_assert!(self.start <= offset && offset + bytes <= self.end, "a record lies inside the ring");
-        debug_assert!(
+        assert!(self.start <= offset && offset + bytes <= self.end, "a record lies inside the ring");
+        assert!(
             self.live.front().is_none_or(|oldest| !(offset..offset + bytes).contains(&oldest.offset)),
             "a new record does not overwrite the oldest one that is still needed"
         );
@@ -63,7 +63,7 @@ impl Ring {
 
     /// Frees the space of the records before the mark.
     pub(super) fn release(&mut self, mark: Mark) {
-        debug_assert!(mark.number <= self.next.number, "a checkpoint releases only records that exist");
+        assert!(mark.number <= self.next.number, "a checkpoint releases only records that exist");
         while self.live.front().is_some_and(|oldest| oldest.number < mark.number) {
             self.live.pop_front();
         }

@@ -76,16 +76,16 @@ pub fn decide(
         sources = newest.first().map_or(ChildSet::NONE, ChildSet::only);
     }
     let source = sources.filter(|child| !copy(child).is_arbiter).first().unwrap_or(first);
-    debug_assert!(
+    assert!(
         !accused.contains(source) || direction.sources.and(locked).iter().all(|child| copy(child).is_arbiter),
         "an accused copy is the source only when no unaccused copy has contents"
     );
-    debug_assert!(!copy(source).is_arbiter, "contents are never taken from an arbiter");
+    assert!(!copy(source).is_arbiter, "contents are never taken from an arbiter");
     plan(source, sources, locked, false)
 }
 
 fn plan(source: SubvolId, sources: ChildSet, locked: ChildSet, resolved_split_brain: bool) -> DataDecision {
-    debug_assert!(sources.contains(source) && locked.contains(source), "the source is a good copy that is locked");
+    assert!(sources.contains(source) && locked.contains(source), "the source is a good copy that is locked");
     let sinks = locked.minus(sources);
     if sinks.is_empty() {
         return DataDecision::Clean;

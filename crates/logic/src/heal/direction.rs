@@ -43,7 +43,7 @@ pub fn find_direction(slot: Slot, matrix: &Matrix, locked: ChildSet, quorum: Opt
     if sources.is_empty() && slot != Slot::Entry {
         sources = acknowledged;
     }
-    debug_assert!(sources.and(sinks).is_empty(), "no copy is both source and sink");
+    assert!(sources.and(sinks).is_empty(), "no copy is both source and sink");
     Direction { sources, sinks, witness: witnesses(matrix, self_accused), pending: matrix.is_pending(), acknowledged }
 }
 

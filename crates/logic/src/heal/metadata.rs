@@ -127,7 +127,7 @@ pub fn decide(
         _ => false,
     };
     let good = sources.filter(|child| is_like_source(child) && (witnesses.is_empty() || has_times_of_source(child)));
-    debug_assert!(
+    assert!(
         good.contains(source) && good.and(accused).is_empty(),
         "attributes are taken from an unaccused copy, which is no sink"
     );

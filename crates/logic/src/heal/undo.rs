@@ -83,7 +83,7 @@ pub fn drop_outdated(read: &Matrix, direction: &Direction, whole: ChildSet) -> S
 /// The corrections that drop what `losers` hold against others, before a settled split-brain is healed: the winner's
 /// accusations stand, so that an interrupted heal goes on in the same direction.
 pub fn drop_accusations(read: &Matrix, winner: SubvolId, losers: ChildSet) -> SubvolMap<Option<Correction>> {
-    debug_assert!(!losers.contains(winner), "the winner of a split-brain is not among its losers");
+    assert!(!losers.contains(winner), "the winner of a split-brain is not among its losers");
     SubvolMap::from_fn(read.len(), |child| {
         if child == winner {
             let accuse = |against| if losers.contains(against) && read.count(child, against) == 0 { 1 } else { 0 };

@@ -171,10 +171,7 @@ pub struct Release {
 impl Release {
     /// Only the copies in `flushed` have the changes on their disks.
     pub fn set_flushed(&mut self, flushed: ChildSet) {
-        debug_assert!(
-            flushed.minus(self.clear).is_empty(),
-            "the mark is never cleared on a copy that has failed or is lost"
-        );
+        assert!(flushed.minus(self.clear).is_empty(), "the mark is never cleared on a copy that has failed or is lost");
         self.lost = self.lost.or(self.clear.minus(flushed));
         self.clear = flushed;
     }

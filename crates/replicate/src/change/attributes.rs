@@ -64,10 +64,7 @@ impl AttributeChanges {
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
-        debug_assert!(
-            marked || targets == self.children.everybody(),
-            "a change that leaves a copy out has a dirty mark"
-        );
+        assert!(marked || targets == self.children.everybody(), "a change that leaves a copy out has a dirty mark");
         let sessions = self.children.disk_sessions();
         let replies = self.fds.send(&Context { granted_at, ..ctx.clone() }, &request, targets, fd.as_ref(), None).await;
         // The permissions may have changed, so the bricks must check the next open.
@@ -78,7 +75,7 @@ impl AttributeChanges {
         let terms = Terms { slot: Slot::Metadata, quorum: self.children.quorum, good: Some(good), refused };
         let gone = self.still_lacking(inode.gfid, gone_before.or(gone(&replies)), fd.is_some()).await;
         let verdict = self.changelogs.fences.confirm(verdict::judge(&outcomes(&replies), &terms), &replies, gone).await;
-        debug_assert!(
+        assert!(
             verdict.accounts_for_all(replies.len()),
             "every copy without the change is accused, or the dirty mark stays"
         );

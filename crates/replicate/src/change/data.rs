@@ -279,11 +279,11 @@ impl DataChanges {
         verdict: &Verdict,
         replies: &Replies,
     ) -> Outcome<()> {
-        debug_assert!(
+        assert!(
             verdict.accounts_for_all(replies.len()),
             "every copy without the change is accused, or the dirty mark stays"
         );
-        debug_assert!(
+        assert!(
             verdict.done.minus(targets.all).is_empty(),
             "contents change only on copies that have the lock and the dirty mark"
         );

@@ -252,7 +252,7 @@ impl NameChanges {
             (targets, refused) = (ChildSet::NONE, Some(refusal.errno));
         }
         if self.children.is_quorum(targets) {
-            debug_assert!(
+            assert!(
                 marked.len() == plan.places.len() || targets == self.children.everybody(),
                 "a change that leaves a copy out has a dirty mark for each of its names"
             );
@@ -344,7 +344,7 @@ impl NameChanges {
         }
         let terms = Terms { slot: Slot::Entry, quorum: self.children.quorum, good, refused: begun.refused };
         let mut verdict = verdict::judge(&outcomes(&replies), &terms);
-        debug_assert!(
+        assert!(
             verdict.accounts_for_all(replies.len()),
             "every copy without the change is accused, or the dirty mark stays"
         );
