@@ -1,10 +1,9 @@
 //! `server.root-squash` and `server.all-squash`: replace the user and groups of callers.
 
 use mortar_logic::shard::{self, MARKERS, MARKERS_NAME, PIECES, PIECES_NAME};
-use mortar_types::fop::Ipc;
-use mortar_types::{Context, Dict, FileType, Fops, Gfid, Pid, Request, Value, keys};
+use mortar_types::{Context, FileType, Gfid, Pid, Request, keys};
 
-use crate::store::Whereabouts;
+use crate::store::{Store, Whereabouts};
 
 /// The callers whose ids are replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,13 +57,9 @@ impl Squash {
 
 /// Whether a request is one by which clients keep the pieces of sharded files. They send these as root, for a user whose
 /// rights were checked at the file's base, so the volume's options must not squash them.
-pub(crate) async fn is_upkeep_of_pieces(store: &(dyn Fops + 'static), ctx: &Context, request: &Request) -> bool {
+pub(crate) fn is_upkeep_of_pieces(store: &Store, request: &Request) -> bool {
     let Request::Truncate(truncate) = request else { return is_upkeep_of_names(request) };
-    let xdata = Some(Dict::new().with(keys::BELOW, Value::ptr([PIECES.0, truncate.gfid.0].concat())));
-    let answer = store.fop(ctx, Ipc { op: keys::IPC_BELOW, xdata }).await.ok().and_then(|reply| reply.xdata);
-    answer.is_some_and(|answer| {
-        answer.get_bytes(keys::BELOW).is_some_and(|found| found[..] == [Whereabouts::Inside as u8])
-    })
+    store.locate(PIECES, truncate.gfid) == Whereabouts::Inside
 }
 
 /// What such a request makes belongs to root, so it must be unable to give privileges.
@@ -118,6 +113,7 @@ mod tests {
     #[test]
     fn only_a_plain_piece_is_made_as_root() {
         use mortar_types::fop::Mknod;
+        use mortar_types::{Dict, Value};
         let name = shard::piece_name(Gfid([7; 16]), 1);
         let piece = Mknod { parent: PIECES, dev: 0, mode: 0o100_644, umask: 0, name, xdata: None };
         let others = [

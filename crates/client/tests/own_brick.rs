@@ -28,7 +28,7 @@ const APART_AFTER: Duration = Duration::from_millis(900);
 
 /// Counts what the brick reads.
 struct Counting {
-    store: Arc<dyn Fops>,
+    layers: Arc<dyn Fops>,
     reads: Arc<AtomicUsize>,
 }
 
@@ -36,7 +36,7 @@ struct Counting {
 impl Fops for Counting {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         self.reads.fetch_add(usize::from(matches!(request, Request::Read(_))), Ordering::SeqCst);
-        self.store.call(ctx, request).await
+        self.layers.call(ctx, request).await
     }
 }
 
@@ -66,8 +66,8 @@ impl Lab {
         let options =
             BrickOptions { upcall: upcall::UpcallOptions { apart_after: APART_AFTER, ..options.upcall }, ..options };
         let (reads, store) = (Arc::default(), Store::open(options.store.clone()).unwrap());
-        let store = Arc::new(Counting { store, reads: Arc::clone(&reads) });
-        let stack = Stack::over(store, "host:/brick".to_owned(), &options);
+        let mut stack = Stack::over(store, "host:/brick".to_owned(), &options);
+        stack.top = Arc::new(Counting { layers: stack.top, reads: Arc::clone(&reads) });
         let brick = Brick::new(options.name, VOLUME_ID, None, stack, options.server);
         brick.set_place(BrickPlace::prove(directory.path()).unwrap());
         let listener = Listener::bind_tcp("127.0.0.1:0".parse().unwrap()).unwrap();

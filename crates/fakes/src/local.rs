@@ -52,12 +52,20 @@ pub type PretendedSpace = Arc<Mutex<Option<Statvfs>>>;
 
 /// The layers of a brick process over the directory `root`, of the node numbered `at`.
 pub fn locks_over(root: &Path, at: usize, volume_id: Gfid) -> Arc<Locks> {
+    Locks::new(
+        store_in(root, at, volume_id),
+        format!("host:{}", root.display()),
+        &mortar_logic::locks::Config::default(),
+    )
+}
+
+/// The store below [`locks_over`].
+pub fn store_in(root: &Path, at: usize, volume_id: Gfid) -> Arc<Store> {
     let mut options = StoreOptions::new(root, volume_id);
     options.node_uuid = Some(Gfid([at as u8 + 1; 16]));
     options.health_check_interval = std::time::Duration::ZERO;
     options.landfill_purge_interval = None;
-    let store = Store::open(options).unwrap();
-    Locks::new(store, format!("host:{}", root.display()), &mortar_logic::locks::Config::default())
+    Store::open(options).unwrap()
 }
 
 /// A directory that is to be an empty brick of `volume_id`.

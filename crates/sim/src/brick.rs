@@ -131,7 +131,7 @@ impl Brick {
                 apart_after: APART_AFTER,
                 ..upcall::UpcallOptions::default()
             };
-            let promises = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
+            let promises = PromiseLayer::new(&locks, Arc::clone(&self.disk) as _, options);
             let lead = self.make_lead.lock().as_mut().map(|make| with_role(make()));
             *process = Some(Process { locks, promises, sessions: BTreeMap::new(), lead });
         }

@@ -84,18 +84,6 @@ pub const CLAIM: &str = "mortar.claim";
 pub const FENCES: &str = "mortar.fences";
 /// On any request of a client that a brick has lost touch with: [`crate::Belief`].
 pub const BELIEF: &str = "mortar.belief";
-/// IPC's `op` within a brick: drops the caller's inodelks and entrylks.
-pub const IPC_REVOKE: i32 = 0x6d6f_0004;
-/// IPC's `op` by which the layers of a brick make its store keep files for [`HELD_MS`] milliseconds, even if they have
-/// no name and are not open. [`HELD`] holds their gfids, 16 bytes each.
-pub const IPC_HOLD: i32 = 0x6d6f_0005;
-pub const HELD: &str = "mortar.held";
-pub const HELD_MS: &str = "mortar.held-ms";
-/// IPC's `op` within a brick: asks which clients other than the caller hold or await inodelks or entrylks. In the
-/// request, [`LOCKERS`] holds gfids of 16 bytes, or nothing for all inodes. In the reply it holds 24 bytes per result:
-/// a gfid and a client's number.
-pub const IPC_LOCKERS: i32 = 0x6d6f_0006;
-pub const LOCKERS: &str = "mortar.lockers";
 /// In the reply to an IPC that asks all bricks: their answers, one behind the other.
 pub const ANSWERS: &str = "mortar.answers";
 /// IPC's `op` that asks which owners of POSIX locks wait for which. [`ANSWERS`] holds `mortar_logic`'s `LockWait`s.
@@ -110,10 +98,6 @@ pub const IPC_NEWEST_BRICK: i32 = 0x6d6f_000b;
 /// IPC's `op` by which a client passes [`crate::Upcall::Silent`] on to all bricks, and the key of the process's id.
 pub const IPC_SILENT: i32 = 0x6d6f_0007;
 pub const SILENT: &str = "mortar.silent";
-/// IPC's `op` within a brick: asks the store where inodes are. In the request, [`BELOW`] holds the gfid of a directory
-/// and then those of the inodes, 16 bytes each. The reply has a byte for each inode under the same key.
-pub const IPC_BELOW: i32 = 0x6d6f_0008;
-pub const BELOW: &str = "mortar.below";
 /// In GETSPEC and SETVOLUME by our own clients: 1, they have a key and can speak TLS.
 pub const HAS_KEY: &str = "mortar.has-key";
 /// In SETVOLUME by our own clients: 1, the client's earlier connection is still open, and this one takes its POSIX locks

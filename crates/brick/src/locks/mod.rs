@@ -153,28 +153,25 @@ impl Locks {
 
     /// Releases the locks that a fenced client has taken for its own use. The client does not know that yet, and asks
     /// for them again when it learns of the fence.
-    fn revoke(&self, client: ClientId) {
+    pub(crate) fn revoke(&self, client: ClientId) {
         for shard in &self.shards {
             self.run(shard, None, |table, now| table.revoke(client, Belief::FENCED, now));
         }
         self.gate.leave(client);
     }
 
-    /// Answers [`keys::IPC_LOCKERS`]: the clients other than `but` that hold or await locks, with the inodes.
-    fn lockers(&self, but: ClientId, xdata: Option<&Dict>) -> Reply {
+    /// The clients that hold or await inodelks or entrylks, each with the inode. `inodes`: only those on these inodes.
+    pub(crate) fn lockers(&self, inodes: Option<&[Gfid]>) -> Vec<(Gfid, ClientId)> {
         let mut lockers = Vec::new();
-        match xdata.and_then(|xdata| xdata.get(keys::LOCKERS)?.as_bytes()) {
-            Some(gfids) => {
-                for gfid in gfids.as_chunks().0.iter().copied().map(Gfid) {
+        match inodes {
+            Some(inodes) => {
+                for &gfid in inodes {
                     lockers.extend(self.shard(gfid).lock().table.lockers(gfid).map(|client| (gfid, client)));
                 }
             }
             None => self.shards.iter().for_each(|shard| lockers.extend(shard.lock().table.all_lockers())),
         }
-        let others = lockers.into_iter().filter(|(_, client)| *client != but);
-        let others: Vec<u8> =
-            others.flat_map(|(gfid, client)| gfid.0.into_iter().chain(client.0.to_be_bytes())).collect();
-        AckReply { xdata: Some(Dict::new().with(keys::LOCKERS, Value::Ptr(others.into()))) }.into()
+        lockers
     }
 
     /// Drops the POSIX locks that came by an fd which is closed without a RELEASE of the client.
@@ -383,11 +380,6 @@ impl Fops for Locks {
             Request::Fentrylk(r) => self.entrylk(ctx, r.gfid, r.cmd, r.kind, r.name, r.domain).await,
             Request::Lk(r) => self.lk(ctx, r).await,
             Request::Flush(r) => self.flush(ctx, r).await,
-            Request::Ipc(r) if r.op == keys::IPC_REVOKE => {
-                self.revoke(ctx.client);
-                Ok(acknowledge())
-            }
-            Request::Ipc(r) if r.op == keys::IPC_LOCKERS => Ok(self.lockers(ctx.client, r.xdata.as_ref())),
             Request::Ipc(r) if r.op == keys::IPC_LOCK_WAITS => Ok(self.lock_waits()),
             Request::Release(r) => self.release_fop(ctx, r).await,
             Request::Getxattr(ref r) => match clear_command(ctx, r.name.as_ref()) {

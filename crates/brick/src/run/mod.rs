@@ -248,7 +248,7 @@ impl Running {
     fn start(options: &BrickOptions) -> Result<Self, RunError> {
         let store = Store::open(options.store.clone())?;
         let label = format!("{}:{}", options.store.hostname, options.store.root.display());
-        let stack = Stack::over(Arc::clone(&store) as Arc<dyn Fops>, label, options);
+        let stack = Stack::over(Arc::clone(&store), label, options);
         stack.locks.list_losses_in(&options.store.root);
         let session = mortar_sys::disk_session::of(&options.store.root);
         let (name, volume_id) = (options.name.clone(), options.store.volume_id);

@@ -10,11 +10,11 @@ use mortar_logic::locks::ClearCommand;
 use mortar_logic::protection::Protection;
 use mortar_types::fop::{Access, EntrylkCmd, Getxattr, Ipc, LockType, Stat};
 use mortar_types::open_flags::{O_ACCMODE, O_RDWR, O_WRONLY};
-use mortar_types::{Context, Dict, Errno, Fops, Gfid, Reply, Request, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fops, Gfid, Reply, Request, keys};
 use parking_lot::Mutex;
 
 use crate::squash::{Squash, SquashWho};
-use crate::store::Whereabouts;
+use crate::store::{Store, Whereabouts};
 
 /// How many inodes a connection remembers at least, for each of two purposes.
 const REMEMBERED: usize = 1 << 16;
@@ -60,18 +60,13 @@ impl Limits {
     }
 
     /// Refuses a request that exceeds the rights. Its root and its fds must be the store's already.
-    pub(super) async fn check(
-        &self,
-        store: &(dyn Fops + 'static),
-        ctx: &Context,
-        request: &mut Request,
-    ) -> Result<(), Errno> {
+    pub(super) async fn check(&self, store: &Store, ctx: &Context, request: &mut Request) -> Result<(), Errno> {
         if self.rights.read_only {
             check_reading(request)?;
         }
         check_xattrs(ctx, request)?;
         if self.rights.folder.is_some() {
-            self.check_inodes(store, ctx, request).await?;
+            self.check_inodes(store, request)?;
         }
         if self.rights.squash != SquashedUsers::None {
             self.check_contents(store, ctx, request).await?;
@@ -107,12 +102,7 @@ impl Limits {
     }
 
     /// Refuses a request that names an inode outside the folder, as if the brick did not have it.
-    async fn check_inodes(
-        &self,
-        store: &(dyn Fops + 'static),
-        ctx: &Context,
-        request: &mut Request,
-    ) -> Result<(), Errno> {
+    fn check_inodes(&self, store: &Store, request: &mut Request) -> Result<(), Errno> {
         if is_unlock(request) {
             // The inode may have left the folder since it was locked.
             return Ok(());
@@ -125,15 +115,11 @@ impl Limits {
         if asked.iter().all(|gfid| *gfid == self.root) {
             return Ok(());
         }
-        let gfids: Vec<u8> = std::iter::once(&self.root).chain(&asked).flat_map(|gfid| gfid.0).collect();
-        let question = Ipc { op: keys::IPC_BELOW, xdata: Some(Dict::new().with(keys::BELOW, Value::ptr(gfids))) };
-        let answer = store.fop(ctx, question).await.map_err(|failure| failure.errno)?.xdata.unwrap_or_default();
-        let found = answer.get_bytes(keys::BELOW).filter(|found| found.len() == asked.len()).ok_or(Errno::EIO)?;
         // Locks and claims do not need their inode: a replica that lacks it takes part all the same.
         let may_be_absent = matches!(request, Request::Inodelk(_) | Request::Entrylk(_) | Request::Ipc(_));
-        for (at, (gfid, found)) in asked.iter().zip(found.iter()).enumerate() {
+        for (at, gfid) in asked.iter().enumerate() {
             let is_new = at == named.len();
-            match Whereabouts::of_byte(*found) {
+            match store.locate(self.root, *gfid) {
                 Whereabouts::Inside => {}
                 Whereabouts::Absent if is_new || may_be_absent => {}
                 Whereabouts::Unclear if self.reached.lock().touch(*gfid) => {}

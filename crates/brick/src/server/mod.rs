@@ -51,6 +51,7 @@ use crate::arbiter::Arbiter;
 use crate::locks::Locks;
 use crate::options::{BrickOptions, ServerOptions};
 pub use crate::squash::{Squash, SquashWho};
+use crate::store::Store;
 use crate::upcall::PromiseLayer;
 
 use counters::Counters;
@@ -69,15 +70,17 @@ pub struct Stack {
     pub top: Arc<dyn Fops>,
     pub locks: Arc<Locks>,
     pub upcall: Arc<PromiseLayer>,
+    store: Arc<Store>,
 }
 
 impl Stack {
     /// Puts the layers over a brick's store. `label`: `HOST:PATH`.
-    pub fn over(store: Arc<dyn Fops>, label: String, options: &BrickOptions) -> Self {
-        let base = if options.is_arbiter { Arbiter::new(store) as Arc<dyn Fops> } else { store };
+    pub fn over(store: Arc<Store>, label: String, options: &BrickOptions) -> Self {
+        let base = Arc::clone(&store) as Arc<dyn Fops>;
+        let base = if options.is_arbiter { Arbiter::new(base) as Arc<dyn Fops> } else { base };
         let locks = Locks::new(base, label, &options.locks);
-        let upcall = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options.upcall);
-        Self { top: Arc::clone(&upcall) as Arc<dyn Fops>, locks, upcall }
+        let upcall = PromiseLayer::new(&locks, Arc::clone(&store) as _, options.upcall);
+        Self { top: Arc::clone(&upcall) as Arc<dyn Fops>, locks, upcall, store }
     }
 }
 

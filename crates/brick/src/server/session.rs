@@ -358,9 +358,6 @@ impl ClientSession {
             return Err(Errno::EROFS.into());
         }
         let must_be_new = protection.must_be_new(&mut request);
-        if is_between_layers(&request) {
-            return Err(Errno::EOPNOTSUPP.into());
-        }
         if !bound.root.is_whole() {
             if bound.root.is_left_by(&request) {
                 return Err(Errno::ENODATA.into());
@@ -387,11 +384,11 @@ impl ClientSession {
             xdata.remove(keys::CONTENT);
         }
         let ctx = match root {
-            Some(root) if crate::squash::is_upkeep_of_pieces(&*self.brick.stack.locks, ctx, &request).await => root,
+            Some(root) if crate::squash::is_upkeep_of_pieces(&self.brick.stack.store, &request) => root,
             _ => ctx,
         };
         if let Some(limits) = &bound.limits {
-            limits.check(&*self.brick.stack.locks, ctx, &mut request).await?;
+            limits.check(&self.brick.stack.store, ctx, &mut request).await?;
         }
         if request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::LEAD).is_some()) {
             return self.lead_change(bound, ctx, request).await;
@@ -501,11 +498,6 @@ impl ClientSession {
         }
         Ok(())
     }
-}
-
-/// Whether it is a request that the layers of a brick send to each other. Clients may not send these.
-fn is_between_layers(request: &Request) -> bool {
-    matches!(request, Request::Ipc(ipc) if matches!(ipc.op, keys::IPC_REVOKE | keys::IPC_HOLD | keys::IPC_LOCKERS | keys::IPC_BELOW))
 }
 
 /// An fd number that the client was not given.

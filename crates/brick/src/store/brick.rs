@@ -8,7 +8,7 @@ use mortar_sys::{Loc, at};
 use mortar_types::fop::Open;
 use mortar_types::keys::ANSWERED;
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{Context, Errno, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Errno, Outcome, Reply, Request, Value};
 use rustix::fs::Stat;
 
 use crate::done::{Done, once};
@@ -16,7 +16,6 @@ use crate::index::Index;
 use crate::index::changed_dirs::ChangedDirs;
 use crate::intents::Intents;
 use crate::store::fops::attrs::Stats;
-use crate::store::fops::below::locate_all;
 use crate::store::fops::create::NewFiles;
 use crate::store::fops::data::Data;
 use crate::store::fops::extents::Extents;
@@ -31,7 +30,6 @@ use crate::store::fops::xattrop::Changelogs;
 use crate::store::fops::xattrs::Xattrs;
 use crate::store::fops::xdata_answers::XdataAnswers;
 use crate::store::upkeep::fsync::Syncing;
-use crate::store::upkeep::hold::hold_all;
 use crate::store::upkeep::landfill::Landfill;
 use crate::store::upkeep::shared_sync::SharedSync;
 use crate::store::upkeep::space::Room;
@@ -220,8 +218,6 @@ impl StoreParts {
             Request::Xattrop(r) => self.changelogs().xattrop(&r)?.into(),
             Request::Fxattrop(r) => self.changelogs().fxattrop(&r)?.into(),
 
-            Request::Ipc(r) if r.op == keys::IPC_HOLD => hold_all(&self.tree, &r)?.into(),
-            Request::Ipc(r) if r.op == keys::IPC_BELOW => locate_all(&self.tree, &self.index, &r)?.into(),
             // Questions to translators that a Mortar brick does not have (change log, EC): `posix_ipc`.
             Request::Ipc(_) => return Err(Errno::EOPNOTSUPP.into()),
             // Locks and leases are layers above; no client sends the last four (`ICREATE` and `NAMELINK` have no

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use brick::StoreParts;
-use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request};
+use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request};
 use parking_lot::Mutex;
 use upkeep::health::{self, HealthCheck};
 use upkeep::landfill::{self, Janitor};
@@ -115,6 +115,25 @@ impl Store {
     pub fn pending_count(&self) -> u64 {
         self.brick.index.pending_count()
     }
+
+    /// Whether an inode lies below the directory `folder`.
+    pub(crate) fn locate(&self, folder: Gfid, gfid: Gfid) -> Whereabouts {
+        fops::below::whereabouts(&self.brick.tree, &self.brick.index, folder, gfid)
+    }
+}
+
+/// A store that can keep removed files for clients that may still open them.
+#[async_trait]
+pub trait HoldsFiles: Send + Sync {
+    /// Keeps the files for this long, even if they lose their last name and are not open.
+    async fn hold(&self, files: &[Gfid], time: Duration);
+}
+
+#[async_trait]
+impl HoldsFiles for Store {
+    async fn hold(&self, files: &[Gfid], time: Duration) {
+        upkeep::hold::hold_all(&self.brick.tree, files, time);
+    }
 }
 
 #[async_trait]
@@ -180,7 +199,7 @@ impl Store {
 mod tests {
     use mortar_types::fop::{Create, Fsync, Rmdir, Unlink, Write};
     use mortar_types::keys::{GFID_REQ, XATTROP_ENTRY_CREATE};
-    use mortar_types::{Dict, Fd, Gfid, Value};
+    use mortar_types::{Dict, Fd, Value};
 
     use super::*;
     use crate::tree::fds::VirtualDir;

@@ -4,8 +4,8 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use mortar_types::fop::{Ipc, Stat};
-use mortar_types::{ClientId, Context, Dict, Gfid, Pid, Recalled, Request, Value, keys};
+use mortar_types::fop::Stat;
+use mortar_types::{ClientId, Context, Gfid, Pid, Recalled, Request};
 use parking_lot::Mutex;
 
 use super::memory::Interest;
@@ -164,7 +164,7 @@ impl PromiseLayer {
         self.take_back(&self.claims.too_many(asked.len())).await;
         let mut given: Vec<bool> = asked.iter().map(|gfid| self.claims.give(*gfid, client)).collect();
         given.resize(inodes.len(), false);
-        let (locked, mut forgotten) = (self.locked_by_others(client, Some(asked)).await, Vec::new());
+        let (locked, mut forgotten) = (self.locked_by_others(client, Some(asked)), Vec::new());
         for (gfid, given) in inodes.iter().zip(&mut given).filter(|(_, given)| **given) {
             match self.viewers_apart(*gfid, client).filter(|_| !locked.contains(gfid)) {
                 // A client that has seen a directory also caches names in it, and one recall cannot invalidate all of
@@ -185,18 +185,11 @@ impl PromiseLayer {
     /// The inodes (among `inodes`, if given) on which another client, background processes aside, holds or awaits a
     /// lock. They cannot be claimed, because of a deadlock: a change that is answered early would wait for that lock,
     /// and the other client's next request, even its unlock, would wait for the change.
-    pub(super) async fn locked_by_others(&self, client: ClientId, inodes: Option<&[Gfid]>) -> HashSet<Gfid> {
-        let gfids = inodes.map(|inodes| inodes.iter().flat_map(|gfid| gfid.0).collect::<Vec<u8>>());
-        let xdata = gfids.map(|gfids| Dict::new().with(keys::LOCKERS, Value::Ptr(gfids.into())));
-        let ctx = Context { client, ..Context::internal(Pid(0)) };
-        let reply = self.inner.fop(&ctx, Ipc { op: keys::IPC_LOCKERS, xdata }).await.ok();
-        let lockers = reply.as_ref().and_then(|reply| reply.xdata.as_ref()?.get(keys::LOCKERS)?.as_bytes());
+    pub(super) fn locked_by_others(&self, client: ClientId, inodes: Option<&[Gfid]>) -> HashSet<Gfid> {
+        let lockers = self.locks.lockers(inodes);
         let clients = self.clients.read();
-        let of_client_at_work = |locker: &[u8; 24]| {
-            let other = ClientId(u64::from_be_bytes(*locker.last_chunk()?));
-            clients.get(&other)?.activity.as_ref().and_then(|_| locker.first_chunk().copied().map(Gfid))
-        };
-        lockers.iter().flat_map(|lockers| lockers.as_chunks().0).filter_map(of_client_at_work).collect()
+        let is_at_work = |other: &ClientId| clients.get(other).is_some_and(|other| other.activity.is_some());
+        lockers.into_iter().filter(|(_, other)| *other != client && is_at_work(other)).map(|(gfid, _)| gfid).collect()
     }
 
     /// Whether this client and all other active mounts are promised recalls. Of other clients, the brick does not know

@@ -12,11 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use mortar_logic::locks::MountId;
 use mortar_logic::overtaken::{ChangedPart, Overtaken};
-use mortar_types::fop::Ipc;
 use mortar_types::open_flags::O_TRUNC;
-use mortar_types::{
-    Belief, ClientId, Context, Errno, FopKind, Outcome, Pid, RecallGuard, Recalled, Request, Upcall, keys,
-};
+use mortar_types::{Belief, ClientId, Context, Errno, FopKind, Outcome, RecallGuard, Recalled, Request, Upcall, keys};
 use parking_lot::Mutex;
 
 use super::PromiseLayer;
@@ -201,7 +198,7 @@ impl PromiseLayer {
 
     /// Fences a silent client: ends its promises, claims and own locks so that they delay no other client, and tells it
     /// so.
-    pub(super) async fn fence(&self, client: ClientId) {
+    pub(super) fn fence(&self, client: ClientId) {
         let Some(known) = self.clients.read().get(&client).cloned() else { return };
         tracing::warn!(
             client = client.0,
@@ -218,10 +215,7 @@ impl PromiseLayer {
         self.claims.forget_client(client);
         self.sole.end(client);
         if fence.is_some() {
-            let revoke = Ipc { op: keys::IPC_REVOKE, xdata: None };
-            if let Err(failure) = self.inner.fop(&Context { client, ..Context::internal(Pid(0)) }, revoke).await {
-                tracing::warn!(client = client.0, errno = %failure.errno, "the locks of a silent client stay");
-            }
+            self.locks.revoke(client);
         }
         // Other requests need not wait for their own recalls to run out.
         self.recalls.give_up(client);

@@ -60,6 +60,8 @@ use mortar_types::{
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
+use crate::locks::Locks;
+use crate::store::HoldsFiles;
 use claims::Claims;
 use effects::{Effect, Effects};
 use fences::{ClientFence, Fences};
@@ -176,7 +178,10 @@ pub struct Newcomer {
 
 /// The layer that keeps promises and claims, fences silent clients, and sends cache invalidations.
 pub struct PromiseLayer {
+    /// `locks`, as the next layer.
     inner: Arc<dyn Fops>,
+    locks: Arc<Locks>,
+    store: Arc<dyn HoldsFiles>,
     /// `features.cache-invalidation`. Copied out of `options`: asked on every fop.
     enabled: AtomicBool,
     options: RwLock<UpcallOptions>,
@@ -196,9 +201,12 @@ pub struct PromiseLayer {
 }
 
 impl PromiseLayer {
-    pub fn new(inner: Arc<dyn Fops>, options: UpcallOptions) -> Arc<Self> {
+    /// The layer over `locks`, which lie over `store`.
+    pub fn new(locks: &Arc<Locks>, store: Arc<dyn HoldsFiles>, options: UpcallOptions) -> Arc<Self> {
         Arc::new_cyclic(|me| Self {
-            inner,
+            inner: Arc::clone(locks) as Arc<dyn Fops>,
+            locks: Arc::clone(locks),
+            store,
             enabled: AtomicBool::new(options.enabled),
             options: RwLock::new(options),
             memory: Mutex::new(ViewerTable::new(options.inodes_max)),

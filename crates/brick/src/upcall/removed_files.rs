@@ -11,8 +11,7 @@
 
 use std::time::Duration;
 
-use mortar_types::fop::Ipc;
-use mortar_types::{ClientId, Context, Dict, Gfid, Pid, Request, Value, keys};
+use mortar_types::{ClientId, Gfid, Request};
 
 use super::PromiseLayer;
 use super::memory::Interest;
@@ -29,7 +28,9 @@ impl PromiseLayer {
     /// Keeps the files of a client that may be back: those that have lost their last name, and those that lose it
     /// within [`BACK_WITHIN`].
     pub async fn hold_for_return(&self, files: &[Gfid]) {
-        self.hold(files, BACK_WITHIN).await;
+        if !files.is_empty() {
+            self.store.hold(files, BACK_WITHIN).await;
+        }
     }
 
     /// The client was cut off. To be called before [`Self::disconnect`].
@@ -57,18 +58,6 @@ impl PromiseLayer {
                 return;
             }
         };
-        self.hold(&[victim], time).await;
-    }
-
-    async fn hold(&self, files: &[Gfid], time: Duration) {
-        if files.is_empty() {
-            return;
-        }
-        let gfids: Vec<u8> = files.iter().flat_map(|gfid| gfid.0).collect();
-        let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let xdata = Dict::new().with(keys::HELD, Value::Ptr(gfids.into())).with(keys::HELD_MS, Value::Uint(time));
-        let request = Ipc { op: keys::IPC_HOLD, xdata: Some(xdata) };
-        // A store that cannot hold files answers with an error, which is harmless.
-        let _ = self.inner.fop(&Context::internal(Pid(0)), request).await;
+        self.store.hold(&[victim], time).await;
     }
 }

@@ -25,7 +25,7 @@ const PATIENCE_WITH_REPORTED: Duration = Duration::from_millis(250);
 
 impl PromiseLayer {
     /// Fences a client that has not answered in time, and reports it to the other mounts.
-    pub(super) async fn fence_and_report(&self, silent: ClientId) {
+    pub(super) fn fence_and_report(&self, silent: ClientId) {
         let known = self.clients.read().get(&silent).cloned();
         if let Some(process) = known.filter(is_in_touch).and_then(|client| client.process) {
             let process = Bytes::copy_from_slice(process.as_bytes());
@@ -33,7 +33,7 @@ impl PromiseLayer {
                 other.sink.upcall(Upcall::Silent { process: process.clone() });
             }
         }
-        self.fence(silent).await;
+        self.fence(silent);
     }
 
     /// Checks a report of a silent process in a task that outlives the request, for the same reason as [`Self::probe`].
@@ -56,7 +56,7 @@ impl PromiseLayer {
             let by = greeting.told + PATIENCE_WITH_REPORTED;
             if !self.recalls.is_answered(&mut greeting, by).await {
                 cov_mark::hit!(reported_client_is_fenced);
-                self.fence(greeting.client).await;
+                self.fence(greeting.client);
             }
             self.recalls.forget(&greeting);
         }

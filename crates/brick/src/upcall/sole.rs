@@ -121,7 +121,7 @@ impl PromiseLayer {
         let mut confirmed = self.sole.confirmed.lock().await;
         if self.sole.begin(client) {
             *confirmed = None;
-            let is_unlocked = self.locked_by_others(client, None).await.is_empty();
+            let is_unlocked = self.locked_by_others(client, None).is_empty();
             let Some(believing) = self.believing_at_rest(client).filter(|_| is_unlocked) else {
                 self.sole.end(client);
                 return false;

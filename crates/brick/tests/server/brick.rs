@@ -12,7 +12,7 @@ use mortar_brick::run::{Options, run};
 use mortar_brick::server::{Brick, BrickService, Stack};
 use mortar_brick::store::{Store, initialise};
 use mortar_rpc::server::{Listener, Options as RpcOptions, Server};
-use mortar_types::{Fops, Gfid};
+use mortar_types::Gfid;
 use mortar_wire::record::RECORD_BYTES_MAX;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
@@ -92,7 +92,7 @@ pub(crate) struct Local {
 impl Local {
     pub(crate) fn start(volfile: &Volfile) -> Self {
         let options = BrickOptions::from_volfile(volfile, Some(Gfid([3; 16]))).unwrap();
-        let store: Arc<dyn Fops> = Store::open(options.store.clone()).unwrap();
+        let store = Store::open(options.store.clone()).unwrap();
         let stack = Stack::over(store, "host:/brick".to_owned(), &options);
         let brick = Brick::new(options.name, options.store.volume_id, None, stack, options.server);
         let listener = Listener::bind_tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0)).unwrap();

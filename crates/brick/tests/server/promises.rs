@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use mortar_brick::locks::Locks;
+use mortar_brick::store::HoldsFiles;
 use mortar_brick::upcall::{Newcomer, PromiseLayer, UpcallOptions};
 use mortar_logic::locks::Config;
 use mortar_types::fop::{
@@ -18,6 +19,14 @@ use mortar_types::{
     Upcall, UpcallSink, Value, keys,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+fn locks_over(disk: Arc<dyn Fops>) -> Arc<Locks> {
+    Locks::new(disk, "host:/brick".to_owned(), &Config::default())
+}
+
+fn layer_over(disk: Arc<dyn Fops>, options: UpcallOptions) -> Arc<PromiseLayer> {
+    PromiseLayer::new(&locks_over(disk), Arc::new(Holding::default()), options)
+}
 
 struct Roomy;
 
@@ -179,21 +188,23 @@ impl Fops for Holding {
                 let stat = Iatt { gfid: FILE, mode: 0o100_644, ..Iatt::default() };
                 Ok(LookupReply { stat, postparent: Iatt::default(), xdata: None }.into())
             }
-            Request::Ipc(ipc) if ipc.op == keys::IPC_HOLD => {
-                let held = ipc.xdata.as_ref().and_then(|xdata| xdata.get(keys::HELD)?.as_bytes());
-                assert_eq!(held.map(|held| &held[..]), Some(&FILE.0[..]));
-                self.0.fetch_add(1, Ordering::SeqCst);
-                Ok(AckReply { xdata: None }.into())
-            }
             request => Roomy.call(ctx, request).await,
         }
+    }
+}
+
+#[async_trait]
+impl HoldsFiles for Holding {
+    async fn hold(&self, files: &[Gfid], _: Duration) {
+        assert_eq!(files, [FILE]);
+        self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 #[tokio::test]
 async fn a_file_stays_that_is_removed_while_a_client_that_knows_it_does_not_answer() {
     let store = Arc::new(Holding::default());
-    let layer = PromiseLayer::new(Arc::clone(&store) as Arc<dyn Fops>, UpcallOptions::default());
+    let layer = PromiseLayer::new(&locks_over(store.clone()), store.clone(), UpcallOptions::default());
     let (one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     let remove = async || {
         let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
@@ -216,7 +227,7 @@ async fn a_file_stays_that_is_removed_while_a_client_that_knows_it_does_not_answ
 #[tokio::test]
 async fn a_file_stays_for_a_moment_where_others_know_its_directory() {
     let store = Arc::new(Holding::default());
-    let layer = PromiseLayer::new(Arc::clone(&store) as Arc<dyn Fops>, UpcallOptions::default());
+    let layer = PromiseLayer::new(&locks_over(store.clone()), store.clone(), UpcallOptions::default());
     let (one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.look(Gfid::ROOT).await;
     let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
@@ -228,7 +239,7 @@ async fn a_file_stays_for_a_moment_where_others_know_its_directory() {
 #[tokio::test]
 async fn a_replaced_file_stays_for_a_moment_for_the_processes_of_the_same_host() {
     let store = Arc::new(Holding::default());
-    let layer = PromiseLayer::new(Arc::clone(&store) as Arc<dyn Fops>, UpcallOptions::default());
+    let layer = PromiseLayer::new(&locks_over(store.clone()), store.clone(), UpcallOptions::default());
     let (one, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.look(MADE).await;
     let (old_parent, new_parent) = (Gfid::ROOT, Gfid::ROOT);
@@ -239,8 +250,7 @@ async fn a_replaced_file_stays_for_a_moment_for_the_processes_of_the_same_host()
 
 #[tokio::test]
 async fn others_drop_their_caches_once_for_a_sole_client_and_it_makes_way_for_them() {
-    let layer =
-        PromiseLayer::new(Arc::new(Roomy), UpcallOptions { alone_after: Duration::ZERO, ..UpcallOptions::default() });
+    let layer = layer_over(Arc::new(Roomy), UpcallOptions { alone_after: Duration::ZERO, ..UpcallOptions::default() });
     let (mut one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.work().await;
     let (is_alone, dropped) = tokio::join!(one.is_alone(), other.answer());
@@ -254,8 +264,7 @@ async fn others_drop_their_caches_once_for_a_sole_client_and_it_makes_way_for_th
 
 #[tokio::test]
 async fn nobody_is_alone_while_the_rules_change() {
-    let layer =
-        PromiseLayer::new(Arc::new(Roomy), UpcallOptions { alone_after: Duration::ZERO, ..UpcallOptions::default() });
+    let layer = layer_over(Arc::new(Roomy), UpcallOptions { alone_after: Duration::ZERO, ..UpcallOptions::default() });
     let mut mount = Mount::new(&layer, 1);
     assert!(mount.is_alone().await);
     let (changing, recalled) = tokio::join!(layer.change_rules(), mount.answer());
@@ -267,7 +276,7 @@ async fn nobody_is_alone_while_the_rules_change() {
 
 #[tokio::test]
 async fn who_saw_a_directory_before_it_had_its_owner_hears_of_it() {
-    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
+    let layer = layer_over(Arc::new(Roomy), UpcallOptions::default());
     let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     viewer.layer.fop(&viewer.ctx, Stat { gfid: MADE, xdata: None }).await.unwrap();
     let mkdir = Mkdir { parent: Gfid::ROOT, name: "a".into(), mode: 0o700, umask: 0, xdata: None };
@@ -279,7 +288,7 @@ async fn who_saw_a_directory_before_it_had_its_owner_hears_of_it() {
 #[tokio::test]
 async fn an_inode_is_given_to_who_is_alone_with_it_and_taken_back_before_others_are_served() {
     let options = |apart_after| UpcallOptions { apart_after, ..UpcallOptions::default() };
-    let layer = PromiseLayer::new(Arc::new(Roomy), options(Duration::from_secs(3600)));
+    let layer = layer_over(Arc::new(Roomy), options(Duration::from_secs(3600)));
     let (mut one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     other.look(FILE).await;
     assert!(!one.claims(FILE).await, "another client has just looked at it");
@@ -303,7 +312,7 @@ async fn an_inode_is_given_to_who_is_alone_with_it_and_taken_back_before_others_
 #[tokio::test]
 async fn what_a_silent_client_sends_late_does_not_replace_what_is_newer() {
     let options = UpcallOptions { apart_after: Duration::ZERO, ..UpcallOptions::default() };
-    let layer = PromiseLayer::new(Arc::new(Roomy), options);
+    let layer = layer_over(Arc::new(Roomy), options);
     let (mut silent, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     assert!(silent.claims(FILE).await && silent.claims(MADE).await);
     let begun = tokio::time::Instant::now();
@@ -326,8 +335,8 @@ async fn what_a_silent_client_sends_late_does_not_replace_what_is_newer() {
 
 #[tokio::test]
 async fn a_silent_client_loses_the_locks_that_it_has_for_itself() {
-    let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
-    let layer = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, UpcallOptions::default());
+    let locks = locks_over(Arc::new(Roomy));
+    let layer = PromiseLayer::new(&locks, Arc::new(Holding::default()), UpcallOptions::default());
     let (mut silent, other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     let (sender, _notices) = unbounded_channel();
     for client in [1, 2] {
@@ -343,10 +352,10 @@ async fn a_silent_client_loses_the_locks_that_it_has_for_itself() {
 /// Each would wait for the other: the early change for the lock, and the unlock for the change.
 #[tokio::test]
 async fn nobody_is_alone_with_what_another_client_has_locked() {
-    let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
+    let locks = locks_over(Arc::new(Roomy));
     let options =
         UpcallOptions { alone_after: Duration::ZERO, apart_after: Duration::ZERO, ..UpcallOptions::default() };
-    let layer = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options);
+    let layer = PromiseLayer::new(&locks, Arc::new(Holding::default()), options);
     let (one, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     locks.connect(ClientId(2), 100_000, Arc::new(Sink(unbounded_channel().0)));
     other.lock(LockType::Write).await.unwrap();
@@ -359,7 +368,7 @@ async fn nobody_is_alone_with_what_another_client_has_locked() {
 
 #[tokio::test]
 async fn a_mount_hears_of_new_names_once_until_it_asks_again() {
-    let layer = PromiseLayer::new(Arc::new(Holding::default()), UpcallOptions::default());
+    let layer = layer_over(Arc::new(Holding::default()), UpcallOptions::default());
     let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     let make = async || {
         let mkdir = Mkdir { parent: Gfid::ROOT, name: "a".into(), mode: 0o700, umask: 0, xdata: None };
@@ -382,7 +391,7 @@ async fn a_mount_hears_of_new_names_once_until_it_asks_again() {
 
 #[tokio::test]
 async fn a_mount_that_keeps_missing_names_hears_of_every_new_one() {
-    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
+    let layer = layer_over(Arc::new(Roomy), UpcallOptions::default());
     let (maker, mut viewer) = (Mount::new(&layer, 1), Mount::with(&layer, 2, false));
     viewer.work().await;
     for name in ["a", "b"] {
@@ -394,7 +403,7 @@ async fn a_mount_that_keeps_missing_names_hears_of_every_new_one() {
 
 #[tokio::test]
 async fn a_mount_is_not_told_of_what_a_lead_changes_for_it() {
-    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
+    let layer = layer_over(Arc::new(Roomy), UpcallOptions::default());
     let (lead, mut author, mut other) = (Mount::new(&layer, 1), Mount::new(&layer, 2), Mount::new(&layer, 3));
     author.look(FILE).await;
     other.look(FILE).await;
@@ -411,8 +420,8 @@ async fn a_mount_is_not_told_of_what_a_lead_changes_for_it() {
 
 #[tokio::test]
 async fn a_silent_client_is_fenced_although_the_request_that_began_the_probe_has_ended() {
-    let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
-    let layer = || PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, UpcallOptions::default());
+    let locks = locks_over(Arc::new(Roomy));
+    let layer = || PromiseLayer::new(&locks, Arc::new(Holding::default()), UpcallOptions::default());
     // The holder has a layer of its own, so that it is not probed and need not answer in time.
     let (holder, layer) = (Mount::new(&layer(), 1), layer());
     let (waiter, mut silent) = (Mount::new(&layer, 2), Mount::new(&layer, 3));
@@ -431,7 +440,7 @@ async fn a_silent_client_is_fenced_although_the_request_that_began_the_probe_has
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_one_brick_has_found_silent_delays_nobody_at_the_next() {
-    let [first, next] = [(); 2].map(|()| PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default()));
+    let [first, next] = [(); 2].map(|()| layer_over(Arc::new(Roomy), UpcallOptions::default()));
     let (mut writer, silent) = (Mount::new(&first, 1), Mount::new(&first, 2));
     let (mut writer_at_next, mut silent_at_next) = (Mount::new(&next, 1), Mount::new(&next, 2));
     silent.look(FILE).await;
@@ -448,7 +457,7 @@ async fn a_client_that_one_brick_has_found_silent_delays_nobody_at_the_next() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reported_client_that_answers_is_not_fenced() {
-    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
+    let layer = layer_over(Arc::new(Roomy), UpcallOptions::default());
     let (reporter, mut reported) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     tokio::join!(reporter.report("2".into()), reported.answer());
     assert_eq!(reported.write(FILE, Belief::default()).await, Ok(()));
@@ -459,7 +468,7 @@ async fn a_reported_client_that_answers_is_not_fenced() {
 #[test]
 fn a_removal_that_does_not_wait_makes_no_timer() {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-        let mount = Mount::new(&PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default()), 1);
+        let mount = Mount::new(&layer_over(Arc::new(Roomy), UpcallOptions::default()), 1);
         let unlink = Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None };
         mount.layer.call(&mount.ctx, unlink.into()).await.unwrap();
     });
@@ -478,8 +487,8 @@ impl UpcallSink for PausedHealer {
 
 #[tokio::test]
 async fn a_silent_healer_is_disconnected_when_a_mount_waits_for_its_lock() {
-    let locks = Locks::new(Arc::new(Roomy), "host:/brick".to_owned(), &Config::default());
-    let layer = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, UpcallOptions::default());
+    let locks = locks_over(Arc::new(Roomy));
+    let layer = PromiseLayer::new(&locks, Arc::new(Holding::default()), UpcallOptions::default());
     let (healer, mount) = (Mount::new(&layer, 1), Mount::new(&layer, 2));
     let sink: Arc<dyn UpcallSink> = Arc::new(PausedHealer(Arc::clone(&locks)));
     for client in [1, 2] {
@@ -513,7 +522,7 @@ impl Fops for Stalling {
 #[tokio::test(start_paused = true)]
 async fn a_write_of_a_lost_client_lands_before_the_next_one_of_the_same_file() {
     let disk = Arc::new(Stalling::default());
-    let layer = PromiseLayer::new(Arc::clone(&disk) as Arc<dyn Fops>, UpcallOptions::default());
+    let layer = layer_over(Arc::clone(&disk) as Arc<dyn Fops>, UpcallOptions::default());
     let [lost, next, elsewhere] = [1, 2, 3].map(|client| Mount::new(&layer, client));
     tokio::time::timeout(Duration::from_secs(1), lost.write(FILE, Belief::default())).await.unwrap_err();
     layer.disconnect(ClientId(1));
@@ -523,7 +532,7 @@ async fn a_write_of_a_lost_client_lands_before_the_next_one_of_the_same_file() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_is_refused_if_its_client_is_fenced_while_it_waits_for_another_client() {
-    let layer = PromiseLayer::new(Arc::new(Roomy), UpcallOptions::default());
+    let layer = layer_over(Arc::new(Roomy), UpcallOptions::default());
     let [mut sole, silent] = [1, 2].map(|client| Mount::new(&layer, client));
     assert!(sole.is_alone().await);
     let (written, _) = tokio::join!(silent.write(FILE, Belief::default()), async {

@@ -109,11 +109,11 @@ async fn a_cache_that_does_not_answer_delays_one_change_and_is_told_to_believe_n
 }
 
 #[tokio::test]
-async fn what_layers_of_a_brick_tell_each_other_no_client_may_say() {
+async fn the_reserved_operations_of_ipc_are_refused() {
     let Some(directory) = Directory::new("within-a-brick") else { return };
     let local = Local::start(&directory.volfile(&[]));
     let client = Client::mount(local.address, &directory).await;
-    for op in [keys::IPC_HOLD, keys::IPC_REVOKE, keys::IPC_LOCKERS] {
+    for op in [0x6d6f_0004, 0x6d6f_0005, 0x6d6f_0006, 0x6d6f_0008] {
         assert_eq!(client.fop(Ipc { op, xdata: None }).await.unwrap_err(), Errno::EOPNOTSUPP);
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use mortar_types::fop::{Ipc, Lookup};
+use mortar_brick::store::HoldsFiles as _;
+use mortar_types::fop::Lookup;
 use mortar_types::{Dict, Errno, Gfid, Value, keys};
 
 use crate::support::Brick;
@@ -10,9 +11,7 @@ use crate::support::Brick;
 const ROOT: Gfid = Gfid::ROOT;
 
 fn hold(brick: &Brick, files: &[Gfid], ms: u64) {
-    let gfids: Vec<u8> = files.iter().flat_map(|gfid| gfid.0).collect();
-    let xdata = Dict::new().with(keys::HELD, Value::Ptr(gfids.into())).with(keys::HELD_MS, Value::Uint(ms));
-    brick.call(Ipc { op: keys::IPC_HOLD, xdata: Some(xdata) }).unwrap();
+    brick.runtime.block_on(brick.store.hold(files, Duration::from_millis(ms)));
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Drop for Scratch {
 pub(crate) struct Brick {
     pub(crate) scratch: Scratch,
     pub(crate) store: Arc<Store>,
-    runtime: tokio::runtime::Runtime,
+    pub(crate) runtime: tokio::runtime::Runtime,
     clock: AtomicU64,
 }
 

@@ -237,7 +237,7 @@ impl Fops for Disk {
         if state.process != process {
             return Err(Errno::ENOTCONN.into());
         }
-        state.hold(&request);
+        state.let_go();
         state.check_health(&request)?;
         let time = ctx.time.unwrap_or_else(|| state.now());
         state.client = ctx.client;

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use mortar_brick::locks::Locks;
 use mortar_brick::upcall::{Newcomer, PromiseLayer, UpcallOptions};
 use mortar_distribute::Distribute;
-use mortar_fakes::local::{VOLUME_ID, empty_brick, locks_over};
+use mortar_fakes::local::{VOLUME_ID, empty_brick, store_in};
+use mortar_logic::locks::Config;
 use mortar_shard::{Options, Shard, format};
 use mortar_types::fop::*;
 use mortar_types::open_flags::O_RDWR;
@@ -41,8 +42,9 @@ impl Volume {
     pub(crate) fn new() -> Option<Self> {
         let brick = |at| {
             let (dir, root) = empty_brick(VOLUME_ID);
-            let locks = locks_over(&root, at, VOLUME_ID);
-            let top = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, UpcallOptions::default());
+            let store = store_in(&root, at, VOLUME_ID);
+            let locks = Locks::new(store.clone(), format!("host:{}", root.display()), &Config::default());
+            let top = PromiseLayer::new(&locks, store, UpcallOptions::default());
             Brick { root, locks, top, _dir: dir }
         };
         mortar_testkit::needs::trusted_xattrs().then(|| Self([0, 1].map(brick)))

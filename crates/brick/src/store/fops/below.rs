@@ -1,10 +1,9 @@
-//! Whether inodes lie below a directory ([`keys::IPC_BELOW`]), by the handles of directories and the notes of names.
+//! Whether inodes lie below a directory, by the handles of directories and the notes of names.
 //!
 //! Nothing is remembered: another client may move a file or one of its directories at any moment.
 
 use mortar_sys::Result;
-use mortar_types::fop::{AckReply, Ipc};
-use mortar_types::{Dict, Errno, Gfid, Value, keys};
+use mortar_types::{Errno, Gfid};
 
 use crate::index::Index;
 use crate::tree::resolve::InodePath;
@@ -13,39 +12,23 @@ use crate::tree::{Tree, gfid2path};
 /// The most directories that are followed upwards. It also stops loops of damaged handles.
 const DEPTH_MAX: usize = 16_384;
 
-/// Where an inode is, as seen from a directory. The number is the byte in the reply.
+/// Where an inode is, as seen from a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Whereabouts {
-    Outside = 0,
+    Outside,
     /// The directory itself, or an inode with a name below it.
-    Inside = 1,
+    Inside,
     /// The brick has no such inode.
-    Absent = 2,
+    Absent,
     /// The brick cannot tell: not all of the inode's names are noted, or it is being renamed.
-    Unclear = 3,
+    Unclear,
 }
 
-impl Whereabouts {
-    pub(crate) const fn of_byte(byte: u8) -> Self {
-        match byte {
-            1 => Self::Inside,
-            2 => Self::Absent,
-            3 => Self::Unclear,
-            _ => Self::Outside,
-        }
-    }
-}
-
-/// Performs [`keys::IPC_BELOW`].
-pub(crate) fn locate_all(tree: &Tree, index: &Index, request: &Ipc) -> Result<AckReply> {
-    let gfids = request.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::BELOW)).ok_or(Errno::EINVAL)?;
-    let (folder, inodes) = gfids.as_chunks().0.split_first().ok_or(Errno::EINVAL)?;
-    let locate = |gfid: Gfid| match index.virtual_dir(gfid) {
+pub(crate) fn whereabouts(tree: &Tree, index: &Index, folder: Gfid, gfid: Gfid) -> Whereabouts {
+    match index.virtual_dir(gfid) {
         Some(_) => Whereabouts::Outside,
-        None => locate(tree, Gfid(*folder), gfid).unwrap_or(Whereabouts::Unclear),
-    };
-    let found: Vec<u8> = inodes.iter().map(|gfid| locate(Gfid(*gfid)) as u8).collect();
-    Ok(AckReply { xdata: Some(Dict::new().with(keys::BELOW, Value::ptr(found))) })
+        None => locate(tree, folder, gfid).unwrap_or(Whereabouts::Unclear),
+    }
 }
 
 fn locate(tree: &Tree, folder: Gfid, gfid: Gfid) -> Result<Whereabouts> {

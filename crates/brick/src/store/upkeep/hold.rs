@@ -5,9 +5,8 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use mortar_sys::{Loc, Result};
-use mortar_types::fop::{AckReply, Ipc};
-use mortar_types::{Errno, Gfid, keys};
+use mortar_sys::Loc;
+use mortar_types::Gfid;
 
 use crate::tree::Tree;
 use crate::tree::handle_path::unlinked_path;
@@ -17,19 +16,14 @@ const HELD_FOR_AT_MOST: Duration = Duration::from_secs(60);
 /// How often the thread checks for files whose time has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Performs [`keys::IPC_HOLD`]: holds the given files for the given time.
-pub(crate) fn hold_all(tree: &Arc<Tree>, request: &Ipc) -> Result<AckReply> {
-    let xdata = request.xdata.as_ref().ok_or(Errno::EINVAL)?;
-    let gfids = xdata.get(keys::HELD).and_then(|gfids| gfids.as_bytes()).ok_or(Errno::EINVAL)?;
-    let time = Duration::from_millis(xdata.get_u64(keys::HELD_MS).ok_or(Errno::EINVAL)?);
+pub(crate) fn hold_all(tree: &Arc<Tree>, files: &[Gfid], time: Duration) {
     let until = Instant::now() + time.min(HELD_FOR_AT_MOST);
-    for gfid in gfids.as_chunks().0 {
-        if let Some(given_up) = tree.held.hold(Gfid(*gfid), until) {
+    for gfid in files {
+        if let Some(given_up) = tree.held.hold(*gfid, until) {
             let_go(tree, given_up);
         }
     }
     tree.held.ensure_thread(|| start(Arc::downgrade(tree)));
-    Ok(AckReply { xdata: None })
 }
 
 /// Starts the thread that lets go of files. Returns whether it runs.

@@ -5,11 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortar_brick::locks::Locks;
 use mortar_brick::options::BrickOptions;
 use mortar_brick::server::{Brick, BrickService, Stack};
 use mortar_brick::store::{Store, initialise};
-use mortar_brick::upcall::PromiseLayer;
 use mortar_rpc::server::{Listener, Options as RpcOptions, Server};
 use mortar_types::fop::{Create, CreateReply, Fd, Read, Write};
 use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Value, keys};
@@ -51,10 +49,7 @@ impl Local {
             server,
         ];
         let options = BrickOptions::from_volfile(&Volfile { volumes }, Some(Gfid([3; 16]))).unwrap();
-        let store: Arc<dyn Fops> = Store::open(options.store.clone()).unwrap();
-        let locks = Locks::new(store, "host:/brick".to_owned(), &options.locks);
-        let upcall = PromiseLayer::new(Arc::clone(&locks) as Arc<dyn Fops>, options.upcall);
-        let stack = Stack { top: Arc::clone(&upcall) as Arc<dyn Fops>, locks, upcall };
+        let stack = Stack::over(Store::open(options.store.clone()).unwrap(), "host:/brick".to_owned(), &options);
         let brick = Brick::new(options.name, options.store.volume_id, None, stack, options.server);
         let listener = Listener::bind_tcp("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_address().unwrap();
