@@ -309,7 +309,7 @@ async fn an_inode_is_given_to_who_is_alone_with_it_and_taken_back_before_others_
     assert!(one.claims(MADE).await && !one.claims(Gfid::ROOT).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_a_silent_client_sends_late_does_not_replace_what_is_newer() {
     let options = UpcallOptions { apart_after: Duration::ZERO, ..UpcallOptions::default() };
     let layer = layer_over(Arc::new(Roomy), options);
