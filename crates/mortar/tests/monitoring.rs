@@ -128,10 +128,10 @@ fn each_fault_fires_its_alert_and_no_other() {
 fn the_reference_has_every_metric() {
     let mut text = "# Metrics
 
-Every node answers Prometheus's text format on port 24010 under `/metrics` (`docs/observe.md`). `mortar metrics` prints the metrics of a
+Every node answers Prometheus's text format on port 24010 under `/metrics` ([observe.md](observe.md)). `mortar metrics` prints the metrics of a
 client's mounts. Counters begin with their process.
 
-| metric | kind | labels | |
+| metric | kind | labels | meaning |
 |---|---|---|---|
 "
     .to_owned();

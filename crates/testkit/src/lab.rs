@@ -4,6 +4,9 @@
 //! A host lives as long as its holder process; dropping the [`Lab`] kills every process of every host, and the kernel then
 //! takes mounts, links and namespaces down. A [`Cleaner`] does the same for a test that is killed. Nothing outside the lab's temporary
 //! folder is written.
+//!
+//! "The HOWTO" in tests is the setup of Kolab's mail on GlusterFS: the volume `imap0` with two replicas on `gfs1` and `gfs2`,
+//! mounted by the mail host `kolab` (`crates/mortar/tests/e2e/howto.rs`).
 
 use std::fs;
 use std::io::Write as _;

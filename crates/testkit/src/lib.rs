@@ -8,6 +8,8 @@
 mod arrows;
 pub mod lab;
 pub mod loop_disk;
+#[cfg(test)]
+mod manual;
 pub mod needs;
 pub mod program;
 pub mod tree;
