@@ -45,6 +45,10 @@ pub(crate) struct Children {
     pub(crate) layer: String,
 }
 
+/// The generation of the children at some moment, if all were up.
+#[derive(Clone, Copy)]
+pub(crate) struct Attendance(Option<u64>);
+
 struct Child {
     fops: Arc<dyn Fops>,
     /// Whether the child has reported up or down since the last time that all children were down.
@@ -127,10 +131,21 @@ impl Children {
         if self.is_quorum(members) { Ok(()) } else { Err(Quorum::ERRNO.into()) }
     }
 
-    /// Marks an EIO that a child which is away might have avoided ([`crate::lacks_a_copy`]).
-    pub(crate) fn explain(&self, mut failure: Failure) -> Failure {
-        let is_away = |id| !self.is_up(id) || !self.get(id).is_up();
-        if failure.errno == Errno::EIO && self.ids().any(is_away) {
+    /// To be noted before a step whose failure may be due to an absent child: that child may be back at its end.
+    pub(crate) fn attendance(&self) -> Attendance {
+        let generation = self.generation();
+        let are_all_up = self.up() == self.everybody() && self.ids().all(|id| self.get(id).is_up());
+        Attendance(are_all_up.then_some(generation))
+    }
+
+    /// Whether a child was away, or has revoked locks, at any time since `before`.
+    pub(crate) fn was_any_away(&self, before: Attendance) -> bool {
+        before.0.is_none() || before.0 != self.attendance().0
+    }
+
+    /// Marks an EIO that a child which was away might have avoided ([`crate::lacks_a_copy`]).
+    pub(crate) fn explain(&self, mut failure: Failure, before: Attendance) -> Failure {
+        if failure.errno == Errno::EIO && self.was_any_away(before) {
             failure.xdata.get_or_insert_default().set(crate::COPY_AWAY, Value::Int(1));
         }
         failure

@@ -310,9 +310,10 @@ impl Fops for Replicate {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         // The EIO of a sync may report a loss, which no repeat must hide.
         let is_sync = matches!(request, Request::Fsync(_) | Request::Fsyncdir(_));
+        let before = self.children.attendance();
         self.perform(ctx, request)
             .await
-            .map_err(|failure| if is_sync { failure } else { self.children.explain(failure) })
+            .map_err(|failure| if is_sync { failure } else { self.children.explain(failure, before) })
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {

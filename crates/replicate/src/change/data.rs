@@ -235,6 +235,7 @@ impl DataChanges {
 
     /// Locks and marks the file, and finds the copies that the change goes to.
     async fn lock(&self, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<LockedData> {
+        let before = self.children.attendance();
         let hold = self.locks.hold_inode(inode, LockKind::Data, fd).await?;
         let granted_at = Some(Moment::now());
         hold.check()?;
@@ -246,8 +247,8 @@ impl DataChanges {
         if let Err(why_not) = targets.check(self.children.quorum, self.children.len()) {
             hold.give_back();
             // A copy that lacks the file may have missed its creation: the file is not gone while a copy that may have it is away.
-            let is_anybody_away = self.children.up() != self.children.everybody();
-            return Err(refused.filter(|errno| !(is_gone(*errno) && is_anybody_away)).unwrap_or(why_not).into());
+            let was_any_away = self.children.was_any_away(before);
+            return Err(refused.filter(|errno| !(is_gone(*errno) && was_any_away)).unwrap_or(why_not).into());
         }
         Ok(LockedData { hold, granted_at, targets, refused })
     }

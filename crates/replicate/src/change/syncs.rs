@@ -25,7 +25,8 @@ impl Syncs<'_> {
         let (gfid, fd, began) = (request.gfid, request.fd, tokio::time::Instant::now());
         let children = &self.data.children;
         let is_internal = request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::INTERNAL_FOP));
-        let reply = self.data.fsync(ctx, request).await.map_err(|failure| children.explain(failure))?;
+        let before = children.attendance();
+        let reply = self.data.fsync(ctx, request).await.map_err(|failure| children.explain(failure, before))?;
         let mut unsure = children.everybody().filter(|id| !children.is_up(id) || !children.get(id).is_up());
         if let Some((dir, name)) = self.losses.place(gfid) {
             if Box::pin(self.is_right(ctx, dir, &name, Some(gfid))).await? {

@@ -633,3 +633,36 @@ async fn a_create_of_an_existing_file_does_not_accuse_its_good_copy() {
     client.layer.quiesce().await;
     volume.assert_healable(&["a"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_can_be_repeated_if_the_only_good_copy_returns_in_the_middle_of_it() {
+    let ms = std::time::Duration::from_millis;
+    for (call, back_after) in ["write", "read", "fsync"].into_iter().flat_map(|call| [5, 15, 25].map(|at| (call, at))) {
+        let volume = Volume::new(3);
+        let client = volume.client();
+        let file = client.file("f").await;
+        for stale in &volume.bricks[1..] {
+            client.layer.quiesce().await;
+            stale.set_up(false);
+            client.write(file, 0, "new").await.unwrap();
+            client.layer.quiesce().await;
+            stale.set_up(true);
+            idle().await;
+        }
+        volume.bricks[0].set_up(false);
+        volume.bricks.iter().for_each(|brick| brick.set_delay(move || ms(10)));
+        let attempt = async || match call {
+            "write" => client.write(file, 0, "next").await.map(drop),
+            "read" => client.read(file).await.map(|read| assert_eq!(read, "new")),
+            _ => client.fsync(file).await.map(drop),
+        };
+        let returns = async {
+            tokio::time::sleep(ms(back_after)).await;
+            volume.bricks[0].set_up(true);
+        };
+        if let (Err(failure), ()) = tokio::join!(attempt(), returns) {
+            assert!(crate::lacks_a_copy(&failure), "{call}, back after {back_after} ms: {failure}");
+            attempt().await.unwrap();
+        }
+    }
+}
