@@ -16,7 +16,7 @@ use crate::namespace::heal::layout_locks;
 use crate::namespace::view::View;
 use crate::state::members::Members;
 use crate::state::memory::Memories;
-use crate::state::subvols::{errnos, worst};
+use crate::state::subvols::{failures, worst};
 use crate::steps::ask::{look_everywhere, nameless};
 use crate::steps::lock::Locker;
 use crate::steps::own_requests::{internal, internal_xdata};
@@ -187,7 +187,7 @@ impl Admin {
         let request = Statfs { gfid: Gfid::ROOT, ..request.clone() };
         let replies = set.broadcast(ctx, |_| true, &request).await;
         if !replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_)))) {
-            return Err(worst(&errnos(&replies)).into());
+            return Err(worst(failures(&replies)));
         }
         let parts = replies.iter().filter_map(|(id, reply)| match reply {
             Some(Ok(reply)) => Some(set.get(id).note_space(reply.statfs)),
@@ -203,7 +203,7 @@ impl Admin {
         if replies.iter().any(|(_, reply)| matches!(reply, Some(Ok(_)))) {
             return Ok(AckReply::join(replies.iter().filter_map(|(_, reply)| reply.as_ref()?.as_ref().ok())).into());
         }
-        Err(worst(&errnos(&replies)).into())
+        Err(worst(failures(&replies)))
     }
 }
 

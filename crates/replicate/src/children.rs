@@ -143,10 +143,10 @@ impl Children {
         before.0.is_none() || before.0 != self.attendance().0
     }
 
-    /// Marks an EIO that a child which was away might have avoided ([`crate::lacks_a_copy`]).
+    /// Marks an EIO that a child which was away might have avoided ([`Failure::lacks_a_copy`]).
     pub(crate) fn explain(&self, mut failure: Failure, before: Attendance) -> Failure {
         if failure.errno == Errno::EIO && self.was_any_away(before) {
-            failure.xdata.get_or_insert_default().set(crate::COPY_AWAY, Value::Int(1));
+            failure.xdata.get_or_insert_default().set(mortar_types::keys::COPY_AWAY, Value::Int(1));
         }
         failure
     }

@@ -89,14 +89,6 @@ const OTHERS_TELL: std::time::Duration = std::time::Duration::from_secs(2);
 /// needs another second of silence from this client.
 const FENCED_MAX: u32 = 8;
 
-/// In a failure: see [`lacks_a_copy`].
-const COPY_AWAY: &str = "mortar.copy-away";
-
-/// Whether the request has failed with EIO because no good copy was there, and may succeed when a brick is back.
-pub fn lacks_a_copy(failure: &Failure) -> bool {
-    failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(COPY_AWAY))
-}
-
 /// In a failure: see [`may_have_met_itself`].
 const REPEAT_REFUSED: &str = "mortar.repeat-refused";
 

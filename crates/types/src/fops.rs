@@ -16,6 +16,18 @@ pub struct Failure {
     pub xdata: Option<Dict>,
 }
 
+impl Failure {
+    /// Whether the request has failed with EIO because no good copy was there.
+    pub fn lacks_a_copy(&self) -> bool {
+        self.xdata.as_ref().is_some_and(|xdata| xdata.contains(crate::keys::COPY_AWAY))
+    }
+
+    /// Whether the request may succeed when a brick is back. A mount then repeats it.
+    pub fn lacks_a_brick(&self) -> bool {
+        self.errno == Errno::ENOTCONN || self.lacks_a_copy()
+    }
+}
+
 impl std::fmt::Debug for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Failure({:?})", self.errno)

@@ -256,6 +256,8 @@ pub const OVERRIDES_MODE: &str = "mortar.overrides-mode";
 
 /// In a failure, within a client only: see [`crate::Context::takes_volfiles`].
 pub const OUTDATED: &str = "mortar.outdated";
+/// In a failure, within a client only: see [`crate::Failure::lacks_a_copy`].
+pub const COPY_AWAY: &str = "mortar.copy-away";
 /// In the reply to FSYNCDIR, within a client only: names whose removal a power cut may have undone, and which this replica
 /// set lacks now. Slashes separate them.
 pub const STILL_REMOVED: &str = "mortar.still-removed";

@@ -185,7 +185,7 @@ impl Patience {
     /// needs them for every path.
     async fn stat_root(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         match self.child.call(ctx, request).await {
-            Err(failure) if lacks_a_brick(&failure) => self.root.lock().clone().ok_or(failure),
+            Err(failure) if failure.lacks_a_brick() => self.root.lock().clone().ok_or(failure),
             outcome => outcome.inspect(|reply| *self.root.lock() = Some(reply.clone())),
         }
     }
@@ -224,11 +224,7 @@ fn trace_new_name(request: &Request, there: Option<Iatt>) -> Trace {
 }
 
 fn is_undecided(failure: &Failure) -> bool {
-    lacks_a_brick(failure) || mortar_replicate::may_have_met_itself(failure)
-}
-
-fn lacks_a_brick(failure: &Failure) -> bool {
-    failure.errno == Errno::ENOTCONN || mortar_replicate::lacks_a_copy(failure)
+    failure.lacks_a_brick() || mortar_replicate::may_have_met_itself(failure)
 }
 
 /// Whether a request waits. A process that ends must be able to close its files, and umount(8) sends a STATFS.
@@ -248,7 +244,7 @@ impl Fops for Patience {
         }
         if matches!(&request, Request::Stat(stat) if stat.gfid.is_root()) {
             match self.stat_root(ctx, request.clone()).await {
-                Err(failure) if lacks_a_brick(&failure) => {}
+                Err(failure) if failure.lacks_a_brick() => {}
                 outcome => return outcome,
             }
         }

@@ -21,7 +21,7 @@ use crate::namespace::lookup::Lookups;
 use crate::single;
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Location, Memories, keeper};
-use crate::state::subvols::{Replies, Subvol, errnos, worst};
+use crate::state::subvols::{Replies, Subvol, failures, worst};
 use crate::steps::ask::look_at;
 use crate::steps::links;
 use crate::steps::own_requests::{internal, internal_xdata};
@@ -67,7 +67,7 @@ impl Attributes {
             }
         }
         if stat.is_empty() {
-            return Err(worst(&errnos(&replies)).into());
+            return Err(worst(failures(&replies)));
         }
         if let Some(mds) = dir.mds.filter(|_| !request.gfid.is_root())
             && let Some(Ok(reply)) = &replies[mds]
@@ -219,7 +219,7 @@ impl Attributes {
             all.extend(counts.map(|(key, value)| (key.to_owned().into(), value.clone())));
         }
         if !any {
-            return Err(worst(&errnos(&replies)).into());
+            return Err(worst(failures(&replies)));
         }
         let len = u32::try_from(all.len()).unwrap_or(u32::MAX);
         let mut reply = DictReply { len, dict: Some(all), xdata: None }.into();
@@ -323,9 +323,9 @@ async fn mark_mds(root: &Context, mds: &Arc<Subvol>, gfid: Gfid, by: i32) -> Out
 fn found_anywhere(mut replies: Replies<DictReply>) -> Outcome<Reply> {
     let is_missing = |errno: &Errno| matches!(*errno, Errno::ENODATA | Errno::ENOENT | Errno::ESTALE);
     // The name is missing only if every subvolume says so.
-    let failed = errnos(&replies).into_iter().find(|errno| !is_missing(errno));
+    let failed = failures(&replies).find(|failure| !is_missing(&failure.errno)).cloned();
     let found = replies.iter_mut().find_map(|(_, reply)| reply.take()?.ok());
-    found.map(Reply::from).ok_or_else(|| failed.unwrap_or(Errno::ENODATA).into())
+    found.map(Reply::from).ok_or_else(|| failed.unwrap_or_else(|| Errno::ENODATA.into()))
 }
 
 /// The key of the reply if `name` is a pathinfo xattr, to which each layer adds its own text. Otherwise `None`.

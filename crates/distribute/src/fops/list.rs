@@ -24,7 +24,7 @@ use crate::namespace::lookup::Lookups;
 use crate::state::fds::{Fds, OpenFd, Opened};
 use crate::state::members::{Members, is_own};
 use crate::state::memory::Dir;
-use crate::state::subvols::{Subvol, Subvols, errnos, worst};
+use crate::state::subvols::{Subvol, Subvols, failures, worst};
 use crate::steps::ask::{ask, nameless};
 use crate::steps::own_requests::{internal, strip_own_keys};
 use crate::steps::replaced::Mark;
@@ -59,7 +59,7 @@ impl Listings {
             })
             .collect();
         if opened.is_empty() {
-            return Err(worst(&errnos(&replies)).into());
+            return Err(worst(failures(&replies)));
         }
         let fd = self.fds.register(Opened { ctx, gfid: request.gfid, flags: 0, is_dir: true, at: opened });
         Ok(OpenReply { fd, xdata: None }.into())
@@ -253,9 +253,9 @@ impl Listings {
         });
         // Names on a subvolume that is away may not be on its disks, whether or not the directory was open there.
         let outcomes = futures::future::join_all(synced).await;
-        let failures: Vec<Errno> = outcomes.into_iter().filter_map(|outcome| Some(outcome.err()?.errno)).collect();
-        // A loss is reported only once, so it must not hide behind ENOTCONN, after which the sync is repeated.
-        if failures.is_empty() { Ok(AckReply { xdata: None }.into()) } else { Err(worst(&failures).into()) }
+        let failed: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+        // A loss is reported only once, so it must not hide behind a failure after which the sync is repeated.
+        if failed.is_empty() { Ok(AckReply { xdata: None }.into()) } else { Err(worst(&failed)) }
     }
 
     /// Fails if a power cut may have brought back one of the removed `names`, and a rebalance has moved it since.

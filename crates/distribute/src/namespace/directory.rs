@@ -12,14 +12,14 @@ use mortar_logic::distribute::layout::Part;
 use mortar_logic::distribute::lookup::{Trust, asks_everywhere};
 use mortar_logic::heal::name::own_name;
 use mortar_types::fop::{LookupReply, Rename};
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, SubvolMap, Value, keys};
+use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, SubvolMap, Value, keys};
 use tokio::time::Instant;
 
 use crate::namespace::heal::Layouts;
 use crate::namespace::view::View;
 use crate::state::members::Members;
 use crate::state::memory::{Absence, Dir, Location, Memories, VolumeCommit};
-use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::state::subvols::{Replies, Subvol, Subvols, failures, worst};
 use crate::steps::ask::{look_at, look_everywhere, nameless};
 use crate::steps::lock::Locker;
 use crate::steps::own_requests::{internal, internal_xdata};
@@ -107,7 +107,7 @@ impl Directories {
         }
         if let Some(error) = not_a_directory(&replies) {
             self.memories.inodes.remove(&gfid);
-            return Err(error.into());
+            return Err(error);
         }
         let Some(view) = View::new(replies, None) else { return Err(Errno::ESTALE.into()) };
         let view = match heals {
@@ -240,18 +240,18 @@ fn volume_commit(replies: &Replies<LookupReply>) -> Option<u32> {
     Some(if hashes.all(|hash| hash == first) { first } else { mortar_logic::distribute::layout::COMMIT_INVALID })
 }
 
-/// The errno for a lookup by gfid that found no directory. `None` if some subvolume has the directory.
-fn not_a_directory(replies: &SubvolMap<Option<Outcome<LookupReply>>>) -> Option<Errno> {
+/// The failure of a lookup by gfid that found no directory. `None` if some subvolume has the directory.
+fn not_a_directory(replies: &SubvolMap<Option<Outcome<LookupReply>>>) -> Option<Failure> {
     let mut other = None;
     for (_, reply) in replies.iter() {
         match reply {
             Some(Ok(reply)) if reply.stat.is_dir() => return None,
-            Some(Ok(_)) => other = Some(Errno::ENOTDIR),
+            Some(Ok(_)) => other = Some(Errno::ENOTDIR.into()),
             _ => {}
         }
     }
-    Some(other.unwrap_or_else(|| match worst(&errnos(replies)) {
-        Errno::ENOENT => Errno::ESTALE,
-        errno => errno,
+    Some(other.unwrap_or_else(|| match worst(failures(replies)) {
+        failure if failure.errno == Errno::ENOENT => Errno::ESTALE.into(),
+        failure => failure,
     }))
 }

@@ -16,7 +16,7 @@ use crate::namespace::view::View;
 use crate::namespace::{interrupted, rivals};
 use crate::state::members::Members;
 use crate::state::memory::{Dir, Entry, Hint, Location, Memories, Name};
-use crate::state::subvols::{Replies, Subvol, Subvols, errnos, worst};
+use crate::state::subvols::{Replies, Subvol, Subvols, failures, worst};
 use crate::steps::ask::{ask, look_everywhere, nameless};
 use crate::steps::lock::{LockRequest, Locker};
 use crate::steps::own_requests::{internal, strip_own_keys};
@@ -475,7 +475,7 @@ fn take(mut replies: Replies<LookupReply>, at: SubvolId) -> Outcome<LookupReply>
 
 fn failure_of(mut replies: Replies<LookupReply>, errno: Errno) -> mortar_types::Failure {
     if errno == Errno::ENOENT {
-        let errno = worst(&errnos(&replies));
+        let errno = worst(failures(&replies)).errno;
         return if errno == Errno::ENOTCONN { Errno::ENOENT.into() } else { errno.into() };
     }
     replies

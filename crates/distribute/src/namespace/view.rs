@@ -5,7 +5,7 @@ use mortar_logic::distribute::merge;
 use mortar_types::fop::LookupReply;
 use mortar_types::{Errno, Gfid, Iatt, Outcome, SubvolId, keys};
 
-use crate::state::subvols::{Replies, errnos, worst};
+use crate::state::subvols::{Replies, failures, worst};
 use crate::steps::own_requests::strip_own_keys;
 
 /// What all subvolumes say about one directory.
@@ -87,7 +87,7 @@ impl View {
             }
         }
         if stat.is_empty() {
-            return Err(worst(&errnos(&self.replies)).into());
+            return Err(worst(failures(&self.replies)));
         }
         if let Some((_, keeper)) = self.keeper() {
             merge::owner(&mut stat, &keeper);

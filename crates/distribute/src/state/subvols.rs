@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{OptionFuture, join_all};
 use mortar_logic::distribute::space::Usage;
 use mortar_types::fop::Statfs;
-use mortar_types::{Context, Errno, Fop, Fops, Gfid, Outcome, Reply, Request, Statvfs, SubvolId, SubvolMap};
+use mortar_types::{Context, Errno, Failure, Fop, Fops, Gfid, Outcome, Reply, Request, Statvfs, SubvolId, SubvolMap};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -180,22 +180,37 @@ impl Subvols {
     }
 }
 
-/// The most significant errno: ENOTCONN outranks ENOENT and ESTALE, and any other errno outranks all three. ENOTCONN if
-/// there is no errno.
-pub(crate) fn worst<'a>(errnos: impl IntoIterator<Item = &'a Errno>) -> Errno {
-    let rank = |errno: &Errno| match *errno {
+/// The most significant failure: an absent brick outranks a missing inode, and any other failure outranks both. ENOTCONN
+/// if there is none.
+pub(crate) fn worst<'a>(failures: impl IntoIterator<Item = &'a Failure>) -> Failure {
+    let rank = |failure: &&Failure| match failure.errno {
         Errno::ENOENT | Errno::ESTALE => 1,
         Errno::ENOTCONN => 2,
-        _ => 3,
+        _ if failure.lacks_a_copy() => 3,
+        _ => 4,
     };
-    errnos.into_iter().copied().max_by_key(rank).unwrap_or(Errno::ENOTCONN)
+    match failures.into_iter().max_by_key(rank) {
+        // Its xdata lets the caller wait for that copy.
+        Some(failure) if failure.lacks_a_copy() => failure.clone(),
+        other => other.map_or(Errno::ENOTCONN, |failure| failure.errno).into(),
+    }
 }
 
-/// The errnos among replies.
-pub(crate) fn errnos<T>(replies: &Replies<T>) -> Vec<Errno> {
-    let errno = |reply: &Option<Outcome<T>>| match reply {
-        Some(Err(failure)) => Some(failure.errno),
-        _ => None,
-    };
-    replies.iter().filter_map(|(_, reply)| errno(reply)).collect()
+pub(crate) fn failures<T>(replies: &Replies<T>) -> impl Iterator<Item = &Failure> {
+    replies.iter().filter_map(|(_, reply)| reply.as_ref()?.as_ref().err())
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_types::{Dict, Value, keys};
+
+    use super::*;
+
+    #[test]
+    fn a_caller_waits_for_an_absent_copy_unless_another_subvolume_has_failed_for_good() {
+        let away = Failure { errno: Errno::EIO, xdata: Some(Dict::new().with(keys::COPY_AWAY, Value::Int(1))) };
+        let [missing, cut_off, loss] = [Errno::ENOENT, Errno::ENOTCONN, Errno::EIO].map(Failure::from);
+        assert!(worst([&missing, &away, &cut_off]).lacks_a_brick());
+        assert!(!worst([&loss, &away]).lacks_a_brick() && !worst([&away, &loss]).lacks_a_brick());
+    }
 }

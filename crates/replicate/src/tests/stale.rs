@@ -661,7 +661,7 @@ async fn a_call_can_be_repeated_if_the_only_good_copy_returns_in_the_middle_of_i
             volume.bricks[0].set_up(true);
         };
         if let (Err(failure), ()) = tokio::join!(attempt(), returns) {
-            assert!(crate::lacks_a_copy(&failure), "{call}, back after {back_after} ms: {failure}");
+            assert!(failure.lacks_a_copy(), "{call}, back after {back_after} ms: {failure}");
             attempt().await.unwrap();
         }
     }

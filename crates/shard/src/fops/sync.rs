@@ -44,10 +44,10 @@ pub(super) async fn fsync(target: Target<'_>, mut request: Fsync) -> Outcome<Rep
     Ok(ChangeReply { pre: stat, post: stat, xdata: None }.into())
 }
 
-/// A loss is reported only once, so it must not hide behind ENOTCONN, after which the fsync is repeated.
+/// A loss is reported only once, so it must not hide behind a failure after which the fsync is repeated.
 fn worse(one: Outcome<()>, other: Outcome<()>) -> Outcome<()> {
     match &one {
-        Err(failure) if failure.errno == Errno::ENOTCONN => other.and(one),
+        Err(failure) if failure.lacks_a_brick() => other.and(one),
         _ => one.and(other),
     }
 }
@@ -88,4 +88,21 @@ async fn sync_piece(
 async fn is_lost(target: Target<'_>, root: &Context, index: u64) -> Outcome<bool> {
     let size = target.fresh_base().await?.size();
     Ok(index < target.file.geometry.count(size) && target.find_piece(root, index).await?.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use mortar_types::{Dict, Failure, Value, keys};
+
+    use super::*;
+
+    #[test]
+    fn the_loss_of_one_piece_is_reported_although_another_waits_for_a_brick() {
+        let copy_away = Failure { errno: Errno::EIO, xdata: Some(Dict::new().with(keys::COPY_AWAY, Value::Int(1))) };
+        let loss = || Err(Failure::from(Errno::EIO));
+        for waits in [Errno::ENOTCONN.into(), copy_away].map(Err) {
+            assert_eq!([worse(waits.clone(), loss()), worse(loss(), waits.clone())], [loss(), loss()]);
+            assert_eq!(worse(waits.clone(), Ok(())), waits);
+        }
+    }
 }

@@ -134,9 +134,7 @@ impl Files {
     /// The outcome of a sync through `fd`. Each fd that is open reports a loss once. The layers below cannot see to that: a
     /// file is opened there anew in each graph, and on each subvolume when that is needed.
     pub(super) fn synced(&self, fd: Fd, outcome: Outcome<Reply>) -> Outcome<Reply> {
-        let is_loss = outcome
-            .as_ref()
-            .is_err_and(|failure| failure.errno == Errno::EIO && !mortar_replicate::lacks_a_copy(failure));
+        let is_loss = outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EIO && !failure.lacks_a_copy());
         let Some(file) = self.get(fd).filter(|_| is_loss || outcome.is_ok()) else { return outcome };
         if file.has_loss.swap(false, Ordering::Relaxed) {
             return Err(Errno::EIO.into());

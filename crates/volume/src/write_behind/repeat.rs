@@ -67,9 +67,7 @@ impl Core {
 
     /// Whether the failure is temporary, so that a retry may succeed.
     fn is_for_now(&self, failure: &Failure) -> bool {
-        is_unreachable(failure.errno)
-            || mortar_replicate::lacks_a_copy(failure)
-            || may_pass(failure.errno) && self.is_unsettled()
+        is_unreachable(failure.errno) || failure.lacks_a_copy() || may_pass(failure.errno) && self.is_unsettled()
     }
 
     fn is_unsettled(&self) -> bool {
