@@ -131,11 +131,15 @@ impl Move<'_> {
         there.ok_or_else(|| lock_error(target, Errno::EAGAIN))
     }
 
-    /// Removes the other names of the link file at the target. The file has lost them, and would get them back at the
-    /// flip.
+    /// Removes those names of the link file at the target that the file has lost: it would get them back at the flip. Its
+    /// present names stay, because only they keep clients from making them a second time.
     pub(super) async fn forget_other_names(&self, count: u32) -> Result<(), Error> {
         let others = links::other_names(self.mover, self.file(), self.target(), count).await?;
         for other in others.ok_or_else(|| lock_error(self.target(), Errno::EAGAIN))? {
+            if self.others.contains(&other) {
+                cov_mark::hit!(link_file_keeps_a_present_name);
+                continue;
+            }
             cov_mark::hit!(link_file_loses_an_old_name);
             unlink(self.mover, &other, self.target(), only_if_link()).await?;
         }
