@@ -130,15 +130,19 @@ impl Reader {
         known: &LastLookup,
         told: u64,
     ) -> Outcome<Reply> {
+        // A copy that is good enough to list a directory is also believed when it says that a name is absent.
+        let decides_absence = matches!(request, Request::Lookup(_));
         let mut untried = known.readable.both();
+        if untried.is_empty() && known.kind == FileType::Directory && !known.readable.informed.is_empty() {
+            // The names and the attributes are right on different copies, as when only the arbiter has missed no name.
+            untried = if decides_absence { known.readable.informed } else { known.readable.metadata };
+        }
         if untried.is_empty() {
             untried = self.copies.chosen(gfid);
         }
         if untried.is_empty() {
             return Err(Errno::EIO.into());
         }
-        // A copy that is good enough to list a directory is also believed when it says that a name is absent.
-        let decides_absence = matches!(request, Request::Lookup(_));
         let is_short = |reply: &Reply| end_of_file(request, reply).is_some_and(|end| end < told);
         let mut short = None;
         let mut last = Errno::ENOTCONN.into();

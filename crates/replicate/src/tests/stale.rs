@@ -666,3 +666,26 @@ async fn a_call_can_be_repeated_if_the_only_good_copy_returns_in_the_middle_of_i
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_serves_while_only_the_arbiter_has_all_its_names() {
+    let volume = Volume::new(3);
+    let connect = || volume.client_with(|options| options.arbiter_count = 1);
+    let client = connect();
+    let dir = client.mkdir(Gfid::ROOT, "d").await.unwrap();
+    client.setxattr(dir, "user.a").await.unwrap();
+    let mail = client.create(dir, "mail").await.unwrap().stat.gfid;
+    for (brick, name) in volume.bricks.iter().zip(["one", "two"]) {
+        client.layer.quiesce().await;
+        brick.set_up(false);
+        client.create(dir, name).await.unwrap();
+        client.layer.quiesce().await;
+        brick.set_up(true);
+        idle().await;
+    }
+    let other = connect();
+    other.fop(Getxattr { gfid: dir, name: Some("user.a".into()), xdata: None }).await.unwrap();
+    other.rename((dir, "mail"), (dir, "read")).await.unwrap();
+    assert!(volume.bricks.iter().all(|brick| brick.at(&["d", "mail"]).is_none()));
+    assert_eq!(other.lookup(dir, "read").await.unwrap().stat.gfid, mail);
+}
