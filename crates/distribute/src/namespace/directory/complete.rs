@@ -27,6 +27,7 @@ impl Directories {
     ///
     /// # Errors
     /// [`keys::OUTDATED`]: the missing parts of the layout may be on new subvolumes that this client does not know yet.
+    /// ENOTCONN: a subvolume has gone away during the heal of the layout.
     pub(crate) async fn heal(
         &self,
         ctx: &Context,
@@ -69,6 +70,11 @@ impl Directories {
             match self.heal_layout(&root, set, gfid).await {
                 Ok(Some(healed)) => view = healed,
                 Ok(None) => {}
+                // The view is from before the subvolume went away, so its holes would count as damage.
+                Err(failure) if failure.lacks_a_brick() && !set.all_up() => {
+                    cov_mark::hit!(outage_interrupts_the_heal_of_a_layout);
+                    return Err(failure);
+                }
                 Err(failure) => tracing::debug!(%gfid, errno = %failure.errno, "a layout was not healed"),
             }
         }
