@@ -6,11 +6,12 @@ use bytes::Bytes;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Create, Lookup, Open, Read, Release, Rename, Unlink, Write};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR};
-use mortar_types::{Context, Dict, Errno, Fd, Gfid, LkOwner, Pid, Reply, Request, Timespec, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fd, FopKind, Gfid, LkOwner, Pid, Reply, Request, Timespec, Value, keys};
 
 use super::ledger::{Fate, Moment, Span};
 use super::{Host, Together};
 use crate::actor::is_refusal;
+use crate::scenario::Setup;
 
 /// The size of a read: more than any run writes.
 const READ_BYTES: u32 = 1 << 16;
@@ -104,7 +105,12 @@ impl RuleProcess {
         let what = format!("{name} {} at {ms} ms", kind.label());
         stage.trace.step(&[36, kind.number().into()], || format!("{ms:>7} {name}: {request:?}"));
         stage.under_way.lock().insert(name.clone(), what.clone());
-        let outcome = self.host.volume.call(&ctx, request).await.map_err(|failure| failure.errno);
+        let outcome = self.host.volume.call(&ctx, request).await;
+        let is_final = outcome.as_ref().is_err_and(|failure| failure.errno == Errno::EIO && !failure.lacks_a_copy());
+        if is_final && self.must_wait(kind) {
+            self.breaks(format!("no wait: {what} fails with EIO although no copy is damaged"));
+        }
+        let outcome = outcome.map_err(|failure| failure.errno);
         stage.under_way.lock().remove(&name);
         let errno = outcome.as_ref().err().copied();
         let fact = errno.map_or(0, |errno| u64::from(errno.0.unsigned_abs()));
@@ -115,6 +121,14 @@ impl RuleProcess {
             self.breaks(format!("error: {what} fails with {errno}"));
         }
         outcome
+    }
+
+    /// Whether two events may only make this call wait. Those of disks, power and paused mounts can lose changes. Only
+    /// managed clients heal a name that an interrupted rename has left in doubt.
+    fn must_wait(&self, kind: FopKind) -> bool {
+        let Setup { faults, patient, managed, .. } = self.all.setup;
+        let is_harmless = faults.pair.is_some() && !(faults.disk || faults.cuts_power() || faults.pause);
+        patient && is_harmless && (managed || !matches!(kind, FopKind::Lookup | FopKind::Rename))
     }
 
     pub(super) async fn look_up(&self, parent: Gfid, name: Bytes, but: &[Errno]) -> Result<Gfid, Errno> {
