@@ -37,7 +37,7 @@ fn what_was_broken_once_when_something_died() {
 #[test]
 fn old_names_of_a_link_file_do_not_become_names_of_the_file() {
     cov_mark::check!(link_file_loses_an_old_name);
-    check([65, 265], "none");
+    check([16, 201], "kill,partition");
 }
 
 #[test]
