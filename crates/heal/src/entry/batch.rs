@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use futures::future::join_all;
 use mortar_types::fop::Readdirp;
-use mortar_types::{Dict, Errno, Fd, Gfid, SubvolId, SubvolMap, Value, keys};
+use mortar_types::{Errno, Fd, Gfid, SubvolId, SubvolMap};
 
 use crate::entry::names::{Inode, NameOnCopies, find};
 use crate::set::Session;
@@ -28,7 +28,7 @@ impl SiblingInodes {
     /// Collects the inodes of a batch's names. Call it before any of the names is removed.
     pub(super) fn found(found: &[NameOnCopies]) -> Self {
         let inodes = found.iter().flat_map(|found| found.inodes.iter());
-        let known = inodes.filter_map(|(child, inode)| inode.map(|inode| ((child, inode.stat.gfid), inode)));
+        let known = inodes.filter_map(|(child, inode)| inode.clone().map(|inode| ((child, inode.stat.gfid), inode)));
         Self { inodes: known.collect(), ..Self::default() }
     }
 
@@ -75,7 +75,7 @@ async fn list(session: &Session<'_>, dir: Gfid, names: usize) -> Option<SubvolMa
         return None;
     }
     let size = (names * ENTRIES_PER_NAME * ENTRY_BYTES) as u32;
-    let xdata = Dict::new().with(keys::XATTR_MDATA, Value::Uint(64));
+    let xdata = Inode::questions();
     let request = |_| Readdirp { gfid: dir, fd: Fd::ANONYMOUS, offset: 0, size, xdata: Some(xdata.clone()) };
     let answers = session.each(session.set.all(), request).await;
     let mut listings = SubvolMap::from_fn(answers.len(), |_| Listing::new());
@@ -89,7 +89,7 @@ async fn list(session: &Session<'_>, dir: Gfid, names: usize) -> Option<SubvolMa
 
 /// What a name is on every child, from the listings. `None` if a listing has the name without a gfid.
 fn look_up(listings: &SubvolMap<Listing>, name: &Bytes) -> Option<NameOnCopies> {
-    let inodes = listings.map(|_, listing| listing.get(name).copied().ok_or(Errno::ENOENT));
-    let tells = |inode: &Result<Inode, Errno>| inode.is_err() || inode.is_ok_and(|inode| !inode.stat.gfid.is_null());
+    let inodes = listings.map(|_, listing| listing.get(name).cloned().ok_or(Errno::ENOENT));
+    let tells = |inode: &Result<Inode, Errno>| !inode.as_ref().is_ok_and(|inode| inode.stat.gfid.is_null());
     inodes.iter().all(|(_, inode)| tells(inode)).then(|| NameOnCopies::new(&inodes))
 }

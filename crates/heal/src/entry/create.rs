@@ -43,7 +43,7 @@ pub(super) struct Maker<'a> {
     pub(super) name: &'a Bytes,
     pub(super) beside: &'a SiblingInodes,
     pub(super) from: SubvolId,
-    pub(super) model: Inode,
+    pub(super) model: &'a Inode,
     pub(super) witnesses: ChildSet,
     /// No copy of the directory has missed a change, so no mark leads to the other name of a half-made rename.
     pub(super) is_among_equals: bool,
@@ -189,7 +189,13 @@ impl Maker<'_> {
     /// because that user may have no right to make names in this directory.
     async fn make_new(&self, sink: SubvolId, kind: FileType) -> Result<(), Error> {
         let (parent, name, mode) = (self.dir, self.name.clone(), self.model.stat.mode);
-        let xdata = Some(self.with_gfid());
+        let mut xdata = self.with_gfid();
+        if let Some(target) = &self.model.link_target {
+            // Without its target, a link file passes for an empty file of that name.
+            cov_mark::hit!(link_file_is_healed_with_its_target);
+            xdata.set(keys::XATTR_DHT_LINKTO, Value::Ptr(target.clone()));
+        }
+        let xdata = Some(xdata);
         let ctx = &self.at_its_time();
         match kind {
             FileType::Directory => {

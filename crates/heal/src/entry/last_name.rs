@@ -29,7 +29,7 @@ pub(super) async fn kept(
         return Ok(None);
     }
     let Some(from) = plan.delete.iter().find(|child| !session.set.is_arbiter(*child)) else { return Ok(None) };
-    let Some(stat) = found.inodes[from].map(|inode| inode.stat) else { return Ok(None) };
+    let Some(stat) = found.inodes[from].as_ref().map(|inode| inode.stat) else { return Ok(None) };
     let is_one_file = plan.delete.iter().all(|child| found.seen[child] == found.seen[from]);
     if !is_one_file || stat.gfid.is_null() || (!stat.is_dir() && stat.nlink != 1) {
         return Ok(None);

@@ -341,7 +341,7 @@ impl<'a> EntryHeal<'a> {
     fn put_off_rivals<'c>(&mut self, come: &mut Vec<Change<'c>>, go: &mut Vec<Change<'c>>) {
         let brought = |(name, plan, found): &Change<'c>| {
             let from = plan.from?;
-            let stat = found.inodes[from]?.stat;
+            let stat = found.inodes[from].as_ref()?.stat;
             Some((stat.gfid, (stat.ctime, *name, from)))
         };
         let mut all: Vec<_> = come.iter().chain(&*go).filter_map(brought).collect();

@@ -145,7 +145,7 @@ impl NameHeal<'_> {
                 return Ok(None);
             }
             for holder in removal.delete.iter() {
-                let Some(named) = found.inodes[holder].map(|inode| inode.stat) else { continue };
+                let Some(named) = found.inodes[holder].as_ref().map(|inode| inode.stat) else { continue };
                 // Then the last change may be a rename to this name, which `child` has missed or forgotten. With a
                 // further name, `holder` has the time of the heal that has linked it.
                 let may_lack_rename = |there: Iatt| there.ctime < named.ctime && there.nlink >= named.nlink;
@@ -270,7 +270,7 @@ impl NameHeal<'_> {
         }
         healed.failures.extend(last_name::rescue(self.session, (self.dir, self.name), plan, found).await);
         let Some(from) = plan.from else { return healed };
-        let Some(model) = found.inodes[from] else { return healed };
+        let Some(model) = found.inodes[from].as_ref() else { return healed };
         let sinks = plan.create.filter(|sink| !healed.failures.iter().any(|(child, _)| *child == sink));
         let witnesses = witnesses(self.direction, from, &found.seen);
         let NameHeal { session, dir, name, beside, .. } = self;

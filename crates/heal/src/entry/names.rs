@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use mortar_logic::distribute::linkto;
 use mortar_logic::heal::name::NameOnChild;
 use mortar_types::fop::Lookup;
 use mortar_types::{Dict, Errno, Gfid, Iatt, SubvolMap, Value, keys};
@@ -64,11 +65,13 @@ pub(crate) struct NameOnCopies {
     pub(super) inodes: SubvolMap<Option<Inode>>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Inode {
     pub(super) stat: Iatt,
     /// The brick keeps times beside the inode, and `stat` has them from there.
     pub(super) keeps_times: bool,
+    /// The subvolume to which a link file leads.
+    pub(super) link_target: Option<Bytes>,
 }
 
 impl NameOnCopies {
@@ -81,13 +84,22 @@ impl NameOnCopies {
             Err(Errno::ENOENT) => NameOnChild::Absent,
             Err(errno) => NameOnChild::Unknown(*errno),
         });
-        Self { seen, inodes: answers.map(|_, answer| answer.ok()) }
+        Self { seen, inodes: answers.map(|_, answer| answer.clone().ok()) }
     }
 }
 
 impl Inode {
+    /// What a lookup or a listing must ask for.
+    pub(super) fn questions() -> Dict {
+        Dict::new().with(keys::XATTR_MDATA, Value::Uint(64)).with(keys::XATTR_DHT_LINKTO, Value::Uint(256))
+    }
+
     pub(super) fn new(stat: Iatt, answers: Option<&Dict>) -> Self {
-        Self { stat, keeps_times: answers.is_some_and(|answers| answers.contains(keys::XATTR_MDATA)) }
+        let link_target = answers
+            .filter(|_| linkto::may_be_link(&stat))
+            .and_then(|answers| answers.get_bytes(keys::XATTR_DHT_LINKTO))
+            .cloned();
+        Self { stat, link_target, keeps_times: answers.is_some_and(|answers| answers.contains(keys::XATTR_MDATA)) }
     }
 }
 
@@ -98,7 +110,7 @@ pub(crate) async fn seen(session: &Session<'_>, dir: Gfid, name: &Bytes) -> Subv
 
 pub(super) async fn find(session: &Session<'_>, dir: Gfid, name: &Bytes) -> NameOnCopies {
     // Without this a brick answers ENODATA for an inode that a crash left without gfid.
-    let xdata = Dict::new().with(keys::GFIDLESS_LOOKUP, Value::Int(1)).with(keys::XATTR_MDATA, Value::Uint(64));
+    let xdata = Inode::questions().with(keys::GFIDLESS_LOOKUP, Value::Int(1));
     let request =
         |_| Lookup { gfid: Gfid::NULL, parent: dir, flags: 0, name: name.clone(), xdata: Some(xdata.clone()) };
     let answers = session.each(session.there, request).await;

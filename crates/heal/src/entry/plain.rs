@@ -66,7 +66,7 @@ async fn prepare_new(
 ) -> Option<Prepared> {
     let (name, plan, found) = change;
     let (from, sinks) = (plan.from?, plan.create);
-    let model = found.inodes[from]?;
+    let model = found.inodes[from].as_ref()?;
     let gfid = model.stat.gfid;
     if model.stat.file_type() != Some(FileType::Regular) || !plan.assign.is_empty() || sinks.is_empty() {
         return None;

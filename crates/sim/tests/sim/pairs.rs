@@ -190,3 +190,9 @@ fn a_new_name_waits_if_an_outage_interrupts_the_first_layout() {
     cov_mark::check!(outage_interrupts_the_heal_of_a_layout);
     check([22_259]);
 }
+
+#[test]
+fn a_link_file_that_is_being_healed_does_not_pass_for_the_mail() {
+    cov_mark::check!(link_file_is_healed_with_its_target);
+    check([40_254]);
+}
