@@ -122,16 +122,20 @@ fn faults() -> Result<()> {
     named_and_mended(&lab, "certificate-changed")?;
 
     // A frozen file system reports its free space but blocks every change. It is thawed even if this test fails.
-    let write =
-        format!("for n in 1 2 3 4 5; do echo late > {}/late$n; sleep 1; done >/dev/null 2>&1 &", cluster::SPOOL);
+    let write = format!("cd {}; for n in 1 2 3 4 5; do echo late > late$n; sleep 1; done; sync late*", cluster::SPOOL);
     gfs2.ok("fsfreeze --freeze /srv/gfs")?;
-    let slow = lab.host("kolab").ok(&write).and_then(|_| found(gfs1, &["disk-slow"], NAMED_WITHIN));
+    let (writer, slow) = (lab.host("kolab").spawn(&write), found(gfs1, &["disk-slow"], NAMED_WITHIN));
     gfs2.ok("fsfreeze --unfreeze /srv/gfs")?;
     slow?;
+    // A write that met the full disk below would free some of the brick's spare room.
+    let mut writer = writer?;
+    ensure!(wait::until(MENDED_WITHIN, || !matches!(writer.try_wait(), Ok(None))), "the writes do not end");
     found(gfs1, &[], MENDED_WITHIN)?;
 
     // Also fill the blocks reserved for root, because bricks run as root.
     gfs2.ok("cd /srv/gfs; fallocate -l $(stat -f -c '%f * %S - 33554432' . | xargs expr) filler && ! cat /dev/zero >> filler")?;
+    // A sample from the middle of the filling gives only a warning.
+    wait::until(NAMED_WITHIN, || status(gfs1).is_ok_and(|(_, exit)| exit == Some(2)));
     let full = found(gfs1, &["disk-full"], NAMED_WITHIN)?;
     ensure!(status(gfs1)?.1 == Some(2) && full[0].severity == Severity::Error, "{full:#?}");
 
