@@ -536,13 +536,4 @@ impl<'a> Move<'a> {
         }
         unlink.await
     }
-
-    /// Removes all of the file's names at `at` that are link files. The name by which the file was found is removed
-    /// last, so that a later run finds the leftovers by that name.
-    async fn unlink_all(&self, at: &Subvolume) -> Result<(), Error> {
-        for name in &self.others {
-            self.unlink_name(name, at).await?;
-        }
-        self.unlink_link(at).await
-    }
 }

@@ -79,21 +79,20 @@ impl Move<'_> {
         // GlusterFS's bricks refuse an unlock when the file has no name.
         self.unlock_size().await;
         for name in &self.others {
-            if !self.is_found_by(name).await? {
+            if !self.is_found_at(name, self.source()).await? {
                 self.unlink_name(name, self.source()).await?;
             }
         }
         self.unlink_link(self.source()).await
     }
 
-    /// Whether lookups of another name begin at the source. Then the link file that is left there shows them the way and
-    /// must stay.
-    async fn is_found_by(&self, name: &File) -> Result<bool, Error> {
+    /// Whether lookups of another name begin at `at`. Then a link file there shows them the way and must stay.
+    pub(super) async fn is_found_at(&self, name: &File, at: &Subvolume) -> Result<bool, Error> {
         let Some(layer) = self.migration.layer else { return Ok(false) };
         match layer.locate(&Mover::new().ctx, name.parent, &name.name).await {
-            Ok(located) => Ok(located.hashed.is_some_and(|hashed| hashed.name() == self.source().name())),
+            Ok(located) => Ok(located.hashed.is_some_and(|hashed| hashed.name() == at.name())),
             Err(failure) if crate::is_absent(failure.errno) => Ok(false),
-            Err(failure) => Err(lock_error(self.source(), failure.errno)),
+            Err(failure) => Err(lock_error(at, failure.errno)),
         }
     }
 

@@ -7,7 +7,7 @@ use mortar_types::{Errno, SubvolId, keys};
 use super::{Move, Moved, lock_error};
 use crate::look::{FileState, XATTR_MODE};
 use crate::own_requests::only_if_link;
-use crate::{Error, by_name, is_absent, links, unlink};
+use crate::{Error, Subvolume, by_name, is_absent, links, unlink};
 
 impl Move<'_> {
     /// Resumes the move of a process that died. If the file has arrived at the target, finishes the move and returns
@@ -29,7 +29,7 @@ impl Move<'_> {
             _ => {}
         }
         if there != self.migration.target {
-            self.unlink_all(begun_at).await?;
+            self.discard_copy(begun_at, there == self.migration.hashed).await?;
         }
         Ok(None)
     }
@@ -146,6 +146,29 @@ impl Move<'_> {
         Ok(())
     }
 
+    /// Removes an unfinished copy. Names that belong on its subvolume stay as an empty link file, which shows lookups
+    /// the way and keeps clients from making them a second time. `keeps_name`: so does the name by which the file was
+    /// found. Otherwise that name goes last, so that a later run finds the leftovers by it.
+    async fn discard_copy(&self, at: &Subvolume, keeps_name: bool) -> Result<(), Error> {
+        for name in &self.others {
+            if !self.is_found_at(name, at).await? {
+                self.unlink_name(name, at).await?;
+            }
+        }
+        if !keeps_name {
+            self.unlink_link(at).await?;
+        }
+        self.empty_link_file(at).await
+    }
+
+    async fn empty_link_file(&self, at: &Subvolume) -> Result<(), Error> {
+        let gfid = self.file().gfid;
+        if self.mover.look_at_inode(gfid, at).await?.is_some_and(|left| left.is_link() && left.stat.size > 0) {
+            self.mover.must(at, Truncate { gfid, offset: 0, xdata: None }).await?;
+        }
+        Ok(())
+    }
+
     /// Reverts the move. A failure is left for a later run: until then clients keep both copies equal.
     pub(super) async fn undo(&self) {
         let undone = async {
@@ -169,15 +192,10 @@ impl Move<'_> {
                 self.remove_xattr(source, XATTR_MODE).await?;
             }
             if self.made {
-                self.unlink_all(self.target()).await?;
-            } else if let Some(there) = self.mover.look(self.file(), self.target(), false).await?
-                && there.is_link()
-                && there.stat.size > 0
-            {
-                let request = Truncate { gfid: self.file().gfid, offset: 0, xdata: None };
-                self.mover.must(self.target(), request).await?;
+                self.discard_copy(self.target(), false).await
+            } else {
+                self.empty_link_file(self.target()).await
             }
-            Ok::<(), Error>(())
         };
         if let Err(error) = undone.await {
             tracing::warn!(gfid = %self.file().gfid, %error, "a move could not be undone completely");

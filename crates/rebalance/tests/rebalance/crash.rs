@@ -8,7 +8,7 @@ use mortar_rebalance::{File, Moved};
 use mortar_types::fop::{Link, Rename};
 use mortar_types::{Gfid, SubvolId};
 
-use crate::fixture::{SOURCE, TARGET, Volume, name, user};
+use crate::fixture::{OnBrick, SOURCE, TARGET, Volume, name, user};
 
 /// More fops than a move takes, on one connection.
 const FOPS_MAX: i64 = 40;
@@ -146,6 +146,29 @@ async fn a_flip_on_one_brick_counts_or_is_revoked_before_the_copy_is_emptied() {
         }
     }
     assert!(emptied > 0);
+}
+
+/// Without its link file, another client could make the name a second time.
+#[tokio::test]
+async fn a_move_that_is_given_up_leaves_an_empty_link_file_where_the_name_belongs() {
+    let (volume, mut given_up) = (Volume::without_compounds(), 0);
+    for after in 0..FOPS_MAX {
+        let file_name = format!("f{after}");
+        let file = volume.stack().create(&file_name, b"content", 0o640).await;
+        let mover = volume.stack();
+        mover.connections[1].iter().for_each(|connection| connection.cut_after(after));
+        drop(mover.migrate(&file).await);
+        drop(mover);
+        let is_marked = volume.on_brick(SOURCE, 0, &file_name).is_some_and(|source| source.mode == 0o3640);
+        let copy = || volume.on_brick(TARGET, 0, &file_name).filter(OnBrick::is_link).map(|link| link.content);
+        if is_marked && copy().is_some() {
+            given_up += 1;
+            assert_eq!(volume.stack().migrate_to(SOURCE, &file, false).await, Ok(Moved::Link));
+            assert_eq!(copy(), Some(Vec::new()), "after {after}");
+            assert_eq!(volume.on_brick(SOURCE, 0, &file_name).map(|source| source.mode), Some(0o640));
+        }
+    }
+    assert!(given_up > 0, "no cut meets the copy");
 }
 
 #[tokio::test]

@@ -256,7 +256,12 @@ impl Stack {
 
     /// `with_links`: as when bricks leave.
     pub(crate) async fn migrate_with(&self, file: &File, with_links: bool) -> Result<Moved, Error> {
-        let (source, target, hashed) = (SOURCE, TARGET, TARGET);
+        self.migrate_to(TARGET, file, with_links).await
+    }
+
+    /// Moves a file whose name belongs on [`TARGET`].
+    pub(crate) async fn migrate_to(&self, target: SubvolId, file: &File, with_links: bool) -> Result<Moved, Error> {
+        let (source, hashed) = (SOURCE, TARGET);
         let (subvolumes, overlap) = (&self.subvolumes, Duration::ZERO);
         migrate_file(Migration {
             subvolumes,
