@@ -1,6 +1,7 @@
 //! Heal on access: inodes whose copies a client's replicate layer finds different are healed in the background, a few
-//! at a time. An application waits only for a missing gfid, for a name on which good copies differ, for a split-brain
-//! that the volume's policy settles, and for names while the volume has no healer.
+//! at a time. An application waits only for a missing gfid, for a name on which good copies differ, for a directory
+//! whose copies differ too much for its change, for a split-brain that the volume's policy settles, and for names while
+//! the volume has no healer.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -77,6 +78,29 @@ impl Healer {
         recent.insert(key, now);
         true
     }
+
+    /// Heals an inode for an application that waits, after any other healer that is at work on it. Returns whether the
+    /// copies may have changed.
+    async fn heal_now(&self, gfid: Gfid) -> bool {
+        if !self.set.are_all_up() {
+            return false;
+        }
+        let set = Arc::clone(&self.set);
+        let healed = awaited(async move {
+            let deadline = tokio::time::Instant::now() + WAIT_MAX;
+            loop {
+                match inode::heal(&set, gfid, Scope::Changed).await {
+                    Err(Error::Busy) | Ok(HealOutcome::Healed(Healed { left: Some(Error::Busy), .. }))
+                        if tokio::time::Instant::now() < deadline =>
+                    {
+                        tokio::time::sleep(BUSY_POLL).await;
+                    }
+                    healed => return healed,
+                }
+            }
+        });
+        matches!(healed.await, Some(Ok(_)))
+    }
 }
 
 /// Gives every replica layer of a running graph a healer over the same bricks.
@@ -122,25 +146,12 @@ impl HealHook for Healer {
         }
     }
 
+    async fn heal_directory(&self, gfid: Gfid) -> bool {
+        self.heal_now(gfid).await
+    }
+
     async fn apply_policy(&self, gfid: Gfid) -> bool {
-        if self.set.policy == Resolve::Leave || !self.set.are_all_up() {
-            return false;
-        }
-        let set = Arc::clone(&self.set);
-        let healed = awaited(async move {
-            let deadline = tokio::time::Instant::now() + WAIT_MAX;
-            loop {
-                match inode::heal(&set, gfid, Scope::Changed).await {
-                    Err(Error::Busy) | Ok(HealOutcome::Healed(Healed { left: Some(Error::Busy), .. }))
-                        if tokio::time::Instant::now() < deadline =>
-                    {
-                        tokio::time::sleep(BUSY_POLL).await;
-                    }
-                    healed => return healed,
-                }
-            }
-        });
-        matches!(healed.await, Some(Ok(_)))
+        self.set.policy != Resolve::Leave && self.heal_now(gfid).await
     }
 
     async fn split_brain(&self, gfid: Gfid) -> Result<SplitBrain, Errno> {

@@ -23,6 +23,12 @@ pub trait HealHook: Send + Sync {
         Ok(())
     }
 
+    /// Heals the names in a directory, and returns when that is done or takes too long. Returns whether the copies may
+    /// have changed.
+    async fn heal_directory(&self, _gfid: Gfid) -> bool {
+        false
+    }
+
     /// Heals an inode without a good copy if `cluster.favorite-child-policy` chooses one. Returns whether the copies
     /// may have changed.
     async fn apply_policy(&self, _gfid: Gfid) -> bool {
@@ -61,6 +67,11 @@ impl Healer {
     pub(crate) async fn heal_name(&self, parent: Gfid, name: &Bytes) -> Result<(), Errno> {
         let Ok(hook) = self.get() else { return Ok(()) };
         hook.heal_name(parent, name).await
+    }
+
+    pub(crate) async fn heal_directory(&self, gfid: Gfid) -> bool {
+        let Ok(hook) = self.get() else { return false };
+        hook.heal_directory(gfid).await
     }
 
     pub(crate) async fn apply_policy(&self, gfid: Gfid) -> bool {

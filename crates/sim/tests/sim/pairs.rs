@@ -26,6 +26,12 @@ fn a_sync_fails_if_no_copy_could_be_accused_of_a_loss() {
 }
 
 #[test]
+fn a_rename_waits_for_the_heal_of_two_copies() {
+    cov_mark::check!(refused_change_waits_for_a_heal);
+    check([25_700]);
+}
+
+#[test]
 fn a_fenced_copy_of_a_removed_file_is_not_read() {
     check([896]);
 }

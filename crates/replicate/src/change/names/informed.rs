@@ -57,6 +57,16 @@ impl Informed {
         self.remembered(plan)
     }
 
+    /// Heals the directories of a change for which too few copies agree. Returns whether it may begin now.
+    pub(crate) async fn heal(&self, plan: &Plan) -> bool {
+        let parents = plan.places.iter().map(|(parent, _)| parent);
+        let mut has_healed = false;
+        for directory in parents.chain(&plan.victims).collect::<BTreeSet<_>>() {
+            has_healed |= self.copies.healer.heal_directory(*directory).await;
+        }
+        has_healed
+    }
+
     /// Whether a directory of the change was removed although the copies in `targets` still have it. `refused`: the
     /// errno with which other copies refused the lock. A brick cannot lock a directory that it does not have.
     pub(crate) async fn is_removed(&self, plan: &Plan, targets: ChildSet, refused: Option<Errno>) -> bool {

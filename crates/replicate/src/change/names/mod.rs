@@ -161,10 +161,17 @@ impl NameChanges {
 
     async fn without_lead(&self, ctx: &Context, request: Request, caller: &Caller) -> Outcome<Reply> {
         let NamesInOrder { plan, gates, order, moves } = self.take_turn(ctx, &request).await?;
-        let mut tries = Tries::default();
+        // Healers and movers come back by themselves, so only applications wait for a heal.
+        let (mut tries, mut may_heal) = (Tries::default(), !ctx.pid.is_internal());
         let begun = loop {
             match self.begin(&request, &plan, &gates).await {
                 Ok(begun) => break begun,
+                Err(failure) if failure.errno == Errno::EIO && std::mem::take(&mut may_heal) => {
+                    if !Box::pin(self.informed.heal(&plan)).await {
+                        return Err(failure);
+                    }
+                    cov_mark::hit!(refused_change_waits_for_a_heal);
+                }
                 Err(failure) => tries.again(&self.children, failure)?,
             }
         };
