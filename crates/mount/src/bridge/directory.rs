@@ -11,11 +11,13 @@ use mortar_types::{Context, Errno, Fd};
 use super::handles::DirHandle;
 use super::inodes::Inode;
 use super::listing::{Listing, Portion, Question};
+use super::pages::Pages;
 use super::response::{Grant, Response, Result};
 use super::volume::{Call, Volume};
 use super::walk::{Stretch, Walker};
 use crate::kernel::abi::fopen;
 use crate::kernel::reply::{Answer, Body};
+use crate::kernel::request::HandleId;
 use crate::nodes::{NodeId, NodeTable};
 
 /// The largest answer to one READDIR(PLUS). The kernel may ask for a mebibyte, and the application is idle until the
@@ -26,7 +28,10 @@ pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response
     let Inode { node, gfid, known } = inode;
     let (nodes, caller) = (&known.nodes, (call.ctx.uid, call.ctx.gid));
     let recalls = nodes.recalls(node);
+    // Before the flags are chosen: a listing that ends meanwhile must know of this reader.
+    let reading = nodes.read_listing(node);
     let flags = listing_flags(nodes, node, known.trust.now().promised);
+    let reading = reading.filter(|_| flags & fopen::CACHE_DIR != 0);
     // The kernel has a cached listing, so the OPENDIR is deferred until the kernel asks for entries. OPENDIR also
     // checks ACLs, so it is deferred only if the volume has already allowed it for the same caller.
     let fd = if flags == fopen::CACHE_DIR | fopen::KEEP_CACHE && nodes.would_open_for(node, caller) {
@@ -36,7 +41,7 @@ pub(super) async fn opendir(call: Call<'_>, inode: Inode<'_>) -> Result<Response
         nodes.opened_for(node, caller);
         Some(reply.fd)
     };
-    let handle = known.handles.insert_dir(gfid, fd, recalls, flags & fopen::CACHE_DIR != 0, nodes.cached_listing(node));
+    let handle = known.handles.insert_dir(gfid, fd, recalls, reading, nodes.cached_listing(node));
     Ok(Response { answer: Answer::Body(Body::opened(handle, flags)), grant: Grant::Dir(handle) })
 }
 
@@ -98,6 +103,7 @@ pub(super) fn release(volume: &Volume, dir: &DirHandle) {
 /// What a READDIR(PLUS) asks for.
 #[derive(Clone, Copy)]
 pub(super) struct ReaddirWindow {
+    pub(super) handle: HandleId,
     pub(super) offset: u64,
     /// The most bytes that the answer may have.
     pub(super) size: u32,
@@ -113,12 +119,14 @@ pub(super) async fn readdir(
     dir: &DirHandle,
     changes: &Arc<Changes>,
     walker: &Walker,
+    pages: &Pages,
     wanted: ReaddirWindow,
 ) -> Result<Response> {
-    if dir.is_cached {
-        let from_start = (wanted.offset == 0).then_some(&dir.listed);
-        dir.filling.get_or_init(|| inode.known.nodes.fill_listing(inode.node, from_start));
-        take_over_from_cache(inode, dir, wanted.offset);
+    let nodes = &inode.known.nodes;
+    if dir.reading.is_some() {
+        let filling = nodes.fill_listing(inode.node, wanted.handle, (wanted.offset == 0).then_some(&dir.listed));
+        dir.filling.get_or_init(|| filling);
+        take_over_from_cache(dir, wanted.offset);
     }
     // Taken, not borrowed: a concurrent reader of the same open directory fetches its own entries.
     let mut listing = std::mem::take(&mut *dir.listing.lock());
@@ -128,19 +136,22 @@ pub(super) async fn readdir(
     if !page.plus && page.stretch.entries > 0 {
         walker.note_listed(inode.gfid, page.stretch);
     }
-    inode.known.nodes.listed_since(inode.node, dir.recalls);
+    nodes.listed_since(inode.node, dir.recalls);
+    // The empty answer completes the kernel's listing.
+    if dir.reading.is_some() && page.body.0.is_empty() && !nodes.end_listing(inode.node, wanted.handle) {
+        pages.drop_listing(inode.node).await;
+    }
     let grant = if page.lookups.is_empty() { Grant::Nothing } else { Grant::Lookups(page.lookups) };
     Ok(Response { answer: Answer::Body(page.body), grant })
 }
 
 /// A reader that loses the kernel's cached listing half-way comes with the offset of another open directory. The volume
 /// cannot go on there if files move, because it would not know which names the reader has.
-fn take_over_from_cache(inode: Inode<'_>, dir: &DirHandle, offset: u64) {
+fn take_over_from_cache(dir: &DirHandle, offset: u64) {
     if offset == 0 || dir.listed.lock().has_offset(offset) {
         return;
     }
-    let latest = inode.known.nodes.cached_listing(inode.node);
-    if let Some(cached) = dir.cached.iter().chain(&latest).find(|cached| cached.lock().has_offset(offset)) {
+    if let Some(cached) = dir.cached.as_ref().filter(|cached| cached.lock().has_offset(offset)) {
         let mut listed = cached.lock().clone();
         listed.outdate();
         *dir.listed.lock() = listed;
@@ -155,7 +166,7 @@ async fn give(
     dir: &DirHandle,
     changes: &Arc<Changes>,
     listing: &mut Listing,
-    ReaddirWindow { offset, size, plus }: ReaddirWindow,
+    ReaddirWindow { offset, size, plus, .. }: ReaddirWindow,
 ) -> Result<Page> {
     let fd = dir_fd(call, dir).await?;
     let offset = dir.listed.lock().resume(offset);

@@ -103,10 +103,10 @@ impl Bridge {
             Operation::Fsync { fh, datasync } => files::fsync(call, &*known.file(fh)?, datasync).await,
             Operation::Opendir => directory::opendir(call, inode?).await,
             Operation::Readdir { fh, offset, size, plus } => {
-                let (dir, wanted) = (known.dir(fh)?, directory::ReaddirWindow { offset, size, plus });
+                let (dir, wanted) = (known.dir(fh)?, directory::ReaddirWindow { handle: fh, offset, size, plus });
                 known.nodes.cached(node);
                 let inode = Inode { node, gfid: dir.gfid, known };
-                directory::readdir(call, inode, &dir, &memory.changes, &self.walker, wanted).await
+                directory::readdir(call, inode, &dir, &memory.changes, &self.walker, &self.pages, wanted).await
             }
             Operation::Releasedir { fh } => {
                 self.releasedir(fh);

@@ -10,7 +10,7 @@ use tokio::sync::OnceCell;
 
 use super::listing::Listing;
 use crate::kernel::request::HandleId;
-use crate::nodes::{FileHandle, Filling, SharedListed};
+use crate::nodes::{CacheUse, FileHandle, SharedListed};
 
 /// An open directory.
 #[derive(Debug)]
@@ -20,10 +20,10 @@ pub struct DirHandle {
     pub fd: OnceCell<Fd>,
     /// [`NodeTable::recalls`](crate::nodes::NodeTable::recalls) when it was opened.
     pub recalls: u32,
-    /// Whether the kernel uses its cached listing for this open directory.
-    pub is_cached: bool,
+    /// Set if the kernel uses its cached listing for this open directory.
+    pub reading: Option<Arc<CacheUse>>,
     /// Set when the kernel has begun to add this directory's entries to that listing.
-    pub filling: OnceLock<Arc<Filling>>,
+    pub filling: OnceLock<Arc<CacheUse>>,
     /// Entries that were fetched and that the kernel has not read yet.
     pub listing: Mutex<Listing>,
     pub listed: SharedListed,
@@ -55,14 +55,14 @@ impl HandleTable {
         gfid: Gfid,
         fd: Option<Fd>,
         recalls: u32,
-        is_cached: bool,
+        reading: Option<Arc<CacheUse>>,
         cached: Option<SharedListed>,
     ) -> HandleId {
         self.insert(Handle::Dir(Arc::new(DirHandle {
             gfid,
             fd: OnceCell::new_with(fd),
             recalls,
-            is_cached,
+            reading,
             filling: OnceLock::new(),
             listing: Mutex::default(),
             listed: Arc::default(),
@@ -130,15 +130,15 @@ mod tests {
     #[test]
     fn numbers_are_not_used_again() {
         let handles = HandleTable::default();
-        let first = handles.insert_dir(Gfid::ROOT, None, 0, false, None);
+        let first = handles.insert_dir(Gfid::ROOT, None, 0, None, None);
         assert!(handles.remove_dir(first).is_some());
-        assert_ne!(handles.insert_dir(Gfid::ROOT, None, 0, false, None), first);
+        assert_ne!(handles.insert_dir(Gfid::ROOT, None, 0, None, None), first);
     }
 
     #[test]
     fn a_directory_is_no_file() {
         let handles = HandleTable::default();
-        let number = handles.insert_dir(Gfid::ROOT, None, 0, false, None);
+        let number = handles.insert_dir(Gfid::ROOT, None, 0, None, None);
         assert!(handles.file(number).is_none());
         assert!(handles.dir(number).is_some());
     }

@@ -111,6 +111,11 @@ impl Pages {
         }
     }
 
+    /// Drops a directory's cached listing.
+    pub(super) async fn drop_listing(&self, node: NodeId) {
+        self.drop_pages(node, 0..u64::MAX, PAGES_TIMEOUT).await;
+    }
+
     /// Drops a name when the kernel has unlocked its directory, without waiting. `forgetting` lives until then.
     pub(super) fn drop_name_later(&self, place: NameInDirectory, forgetting: Arc<Forgetting>) {
         let Some(kernel) = self.kernel.get().map(Arc::clone) else { return };

@@ -15,18 +15,18 @@ mod surplus;
 mod tests;
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Weak;
 use std::time::Instant;
 
 use bytes::Bytes;
 use mortar_types::{FileType, Gfid, Pid};
 use parking_lot::Mutex;
 
-pub use self::directories::{Filling, SharedListed};
+pub use self::directories::{CacheUse, SharedListed};
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use self::contents::ToldTimes;
+use self::directories::KernelListing;
 use self::names::{NameTable, Repeating};
 use self::surplus::AgeQueue;
 pub use self::surplus::Surplus;
@@ -70,12 +70,8 @@ struct Node {
     mode: u32,
     /// For a regular file: its size as the kernel knows it.
     size: Option<Size>,
-    /// For a directory: when the listing that the kernel caches began.
-    listed: Option<Instant>,
-    /// For a directory: alive while an open directory adds entries to that listing.
-    filling: Weak<Filling>,
-    /// For a directory: the entries of that listing.
-    filled: Option<SharedListed>,
+    /// For a directory: the listing that the kernel caches.
+    listing: KernelListing,
     /// For a directory: the user and group for which the volume last opened it.
     opened_for: Option<(u32, u32)>,
     /// How often the volume said that the directory had changed.
@@ -100,9 +96,7 @@ impl Node {
             places: SmallVec::new(),
             mode,
             size: None,
-            listed: None,
-            filling: Weak::new(),
-            filled: None,
+            listing: KernelListing::default(),
             opened_for: None,
             recalls: 0,
             shared: None,

@@ -198,6 +198,29 @@ fn a_directory_is_shared_for_a_while() {
 }
 
 #[test]
+fn the_kernel_keeps_only_a_listing_that_one_reader_has_made_alone() {
+    let (nodes, entries) = (NodeTable::new(Gfid::ROOT, 0), SharedListed::default());
+    let (id, [one, other]) = (NodeId::ROOT, [HandleId(1), HandleId(2)]);
+    // Each part is the open directory that gives it, and whether it begins with the first entry.
+    let stays = |parts: &[(HandleId, bool)]| {
+        for (handle, from_start) in parts {
+            nodes.fill_listing(id, *handle, from_start.then_some(&entries));
+        }
+        nodes.end_listing(id, one)
+    };
+    let _own = nodes.read_listing(id);
+    assert!(stays(&[(one, true), (one, false)]));
+    assert!(!stays(&[(one, false)]), "begun in the middle");
+    assert!(!stays(&[(one, true), (one, true), (one, false)]), "rewound");
+    assert!(!stays(&[(other, true), (one, true), (one, false)]), "after an unfinished one");
+    assert!(!stays(&[(one, true), (other, false), (one, false)]), "beside another one");
+    let paused = nodes.read_listing(id);
+    assert!(!stays(&[(one, true), (one, false)]), "another reader could go on in it");
+    drop(paused);
+    assert!(stays(&[(one, true), (one, false)]));
+}
+
+#[test]
 fn a_listing_is_kept_until_the_directory_is_recalled() {
     let (nodes, now, long) = (NodeTable::new(Gfid::ROOT, 0), Instant::now(), Duration::from_secs(5));
     let id = look(&nodes, gfid(1));

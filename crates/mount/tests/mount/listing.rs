@@ -120,27 +120,39 @@ fn a_rewound_listing_shows_what_is_there_now() {
     assert!(counts.contains_key("new") && !counts.contains_key("file-00000"));
 }
 
-/// The kernel has one cached listing for each directory, to which every reader adds what it gets.
-#[test]
-fn a_listing_does_not_end_with_what_an_older_one_has_fetched() {
+/// The kernel has one cached listing for each directory, to which every reader adds what it gets. `was_open`: the newer
+/// listing rewinds a directory that was opened before the older one began.
+fn a_newer_listing_has_what_an_older_one_has_missed(was_open: bool) {
     let Some(mount) = TestMount::new() else { return };
     mount.volume.promise();
-    let directory = mount.path("dir");
-    fill(&directory, 200);
     // A new name takes its place by its hash, and only a late place can be missed.
     for round in 0..10 {
+        let directory = mount.path(format!("dir-{round}"));
+        fill(&directory, 200);
+        let opened = was_open.then(|| open(&directory));
         let mut older = fs::read_dir(&directory).unwrap();
-        File::create(directory.join(format!("early-{round}"))).unwrap();
+        File::create(directory.join("early")).unwrap();
         older.next().unwrap().unwrap();
         // Gives the rest time to arrive in the mount.
         std::thread::sleep(Duration::from_millis(20));
         let name = format!("late-{round}");
         File::create(directory.join(&name)).unwrap();
-        let mut newer = fs::read_dir(&directory).unwrap();
-        let first = newer.next();
+        let mut newer = opened.unwrap_or_else(|| open(&directory));
+        newer.rewind();
+        let first = next(&mut newer);
         older.for_each(drop);
-        assert!(first.into_iter().chain(newer).any(|entry| entry.unwrap().file_name() == *name), "{name} is missing");
+        assert!(first.into_iter().chain(rest(&mut newer)).any(|listed| listed == name), "{name} is missing");
     }
+}
+
+#[test]
+fn a_listing_does_not_end_with_what_an_older_one_has_fetched() {
+    a_newer_listing_has_what_an_older_one_has_missed(false);
+}
+
+#[test]
+fn a_rewound_listing_does_not_end_with_what_an_older_one_has_fetched() {
+    a_newer_listing_has_what_an_older_one_has_missed(true);
 }
 
 #[test]

@@ -1,10 +1,11 @@
-//! Files that a host keeps open without using them, while they move and another host changes and removes them.
+//! Files and directories that a host keeps open without using them, while files move.
 
 use std::fs::{self, File};
 use std::io::Read as _;
 
 use anyhow::{Result, ensure};
 use mortar_testkit::needs;
+use rustix::fs::Dir;
 
 use super::job::Job;
 use super::{REBALANCE_LIMIT, filled};
@@ -37,6 +38,48 @@ fn read_to_the_end() -> Result<()> {
         let mut text = String::new();
         file.read_to_string(&mut text)?;
         ensure!(text == before + "after\n", "{name} ends with {:?}", text.lines().last());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_listing_that_pauses_through_a_shrink_has_each_name_once() {
+    if needs::met("a_listing_that_pauses_through_a_shrink_has_each_name_once", &needs::LAB) {
+        must(pause_in_listings());
+    }
+}
+
+fn pause_in_listings() -> Result<()> {
+    let lab = filled(0)?;
+    lab.host("gfs1").ok("gluster peer probe gfs3 && gluster peer probe gfs4")?;
+    Job::Grow.start(&lab)?;
+    Job::Grow.completed(&lab, REBALANCE_LIMIT)?;
+    let directory = cluster::seen_from_outside(&lab, "kolab", SPOOL).join("listed");
+    fs::create_dir(&directory)?;
+    // Long names, so that a reader's buffer holds few of them.
+    let files = (0..60).map(|number| format!("{number:0200}"));
+    files.clone().try_for_each(|name| fs::write(directory.join(name), ""))?;
+    let wanted: Vec<String> = [".", ".."].map(String::from).into_iter().chain(files).collect();
+    let open = || -> Result<_> {
+        let entries = Dir::new(File::open(&directory)?)?;
+        Ok(entries.map(|entry| Ok(entry?.file_name().to_str()?.to_owned())))
+    };
+    let list = || open()?.collect::<Result<Vec<_>>>();
+    // The paused readers begin in the listing that the kernel has cached.
+    list()?;
+    let mut paused = Vec::new();
+    for count in [5, 15, 45] {
+        let mut reader = open()?;
+        paused.push((reader.by_ref().take(count).collect::<Result<Vec<_>>>()?, reader));
+    }
+    Job::Shrink.start(&lab)?;
+    ensure!(Job::Shrink.completed(&lab, REBALANCE_LIMIT)?.files > 0, "no file has moved");
+    for (mut names, reader) in paused {
+        // Repeated, because the first listing may only find out that the cached one is gone.
+        list().and_then(|_| list())?;
+        names.extend(reader.collect::<Result<Vec<_>>>()?);
+        names.sort();
+        ensure!(names == wanted, "{} names are listed of {}", names.len(), wanted.len());
     }
     Ok(())
 }
