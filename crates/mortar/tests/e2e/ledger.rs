@@ -42,12 +42,15 @@ impl<'a> Ledger<'a> {
         fs::read_to_string(&self.path).unwrap_or_default().lines().count()
     }
 
-    /// Waits until `more` further messages are promised.
+    /// Waits until `more` further messages are promised. `limit` holds for each: their rate is that of the machine's disk.
     pub(crate) fn grows(&self, more: usize, limit: Duration) -> Result<()> {
-        let start = self.lines();
-        let grown = wait::until(limit, || self.lines() >= start + more);
-        let (now, said) = (self.lines(), self.writer.output());
-        ensure!(grown, "in {limit:?} the ledger went from {start} to {now} lines, wanted {more} more\n{said}");
+        let mut now = self.lines();
+        let wanted = now + more;
+        while now < wanted {
+            let grown = wait::until(limit, || self.lines() > now);
+            ensure!(grown, "the ledger has stood at {now} of {wanted} lines for {limit:?}\n{}", self.writer.output());
+            now = self.lines();
+        }
         Ok(())
     }
 
