@@ -3,11 +3,12 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Result;
 use tempfile::TempDir;
 
-use crate::program;
+use crate::{program, wait};
 
 /// A loop device over a file in a folder of its own, with a place to mount it beside it; all gone when dropped.
 /// Needs root and losetup.
@@ -88,7 +89,7 @@ impl LoopDisk {
     pub fn lose_power_by_copy(&self) -> Result<()> {
         let [image, copy] = ["disk", "copy"].map(|name| self.folder.path().join(name));
         run("cp", &[&image, &copy])?;
-        run("umount", &[&self.mount_point()])?;
+        self.unmount()?;
         run("cp", &[&copy, &image])?;
         run("blockdev", &[Path::new("--flushbufs"), &self.device])?;
         self.mount()
@@ -104,12 +105,22 @@ impl LoopDisk {
         run("mount", &[&self.device, &self.mount_point()])
     }
 
+    /// Waits while the disk is busy: a program that another test is starting has copies of all descriptors until its exec.
+    fn unmount(&self) -> Result<()> {
+        let mut outcome = Ok(());
+        wait::until(Duration::from_secs(10), || {
+            outcome = run("umount", &[&self.mount_point()]);
+            outcome.is_ok()
+        });
+        outcome
+    }
+
     /// Unmounts and mounts it again, as a host that is restarted in order.
     ///
     /// # Errors
     /// When something on it is open.
     pub fn remount(&self) -> Result<()> {
-        run("umount", &[&self.mount_point()])?;
+        self.unmount()?;
         self.mount()
     }
 
