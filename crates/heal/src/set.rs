@@ -51,6 +51,10 @@ impl ReplicaSet {
         ChildSet::all(self.children.len())
     }
 
+    pub fn up(&self) -> ChildSet {
+        self.all().filter(|child| self.children[child].is_up())
+    }
+
     pub fn are_all_up(&self) -> bool {
         self.children.iter().all(|(_, child)| child.is_up())
     }
@@ -59,7 +63,7 @@ impl ReplicaSet {
     /// bricks, which accuse the ones that missed it. As long as fewer bricks are away than that, one of those that are up
     /// has it.
     pub fn healable(&self) -> Option<ChildSet> {
-        let up = self.all().filter(|child| self.children[child].is_up());
+        let up = self.up();
         let away = self.children.len() - up.len();
         let know_enough = away == 0 || self.quorum.is_some_and(|quorum| away < quorum);
         (know_enough && up.len() >= PARTICIPANTS_MIN.min(self.children.len())).then_some(up)

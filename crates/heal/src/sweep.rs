@@ -1,6 +1,7 @@
 //! Heals all that is pending: from the indexes, repeated while it makes progress, or by walking the whole tree.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
@@ -278,8 +279,14 @@ async fn pass(set: &ReplicaSet, mut queue: Queue, found: SweepKind, progress: &P
                 break;
             }
             running.push(async move {
-                let slot = set.slots.take().await;
-                together_or_one(set, some, found, Job { progress, slot: &slot }).await
+                let mut slot = set.slots.take().await;
+                let up = set.up();
+                let outcomes = together_or_one(set, some, found, Job { progress, slot: &slot }).await;
+                // The time went into the wait for a silent brick, and the other copies need their heal all the more.
+                if !up.minus(set.up()).is_empty() {
+                    slot.waited(Duration::MAX);
+                }
+                outcomes
             });
         }
         progress.wait(queue.len());

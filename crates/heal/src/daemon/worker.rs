@@ -146,6 +146,8 @@ impl Worker {
                 swept = self.sweep() => swept,
                 never = probe.watch(|_| {}) => match never {},
             };
+            let is_busy = |(_, error): &(Gfid, Error)| *error == Error::Busy;
+            let may_relieve = swept.as_ref().is_ok_and(|summary| summary.left.iter().any(is_busy));
             let wait = match swept {
                 Ok(summary) if summary.left.is_empty() => {
                     retry = RETRY_FIRST;
@@ -155,7 +157,7 @@ impl Worker {
                     probe.listen().await;
                     INDEX_INTERVAL_MAX.min(self.heal_timeout)
                 }
-                Ok(summary) if summary.left.iter().all(|(_, error)| *error == Error::Busy) => RETRY_BUSY,
+                Ok(summary) if summary.left.iter().all(is_busy) => RETRY_BUSY,
                 Ok(_) => {
                     let wait = retry.min(self.heal_timeout);
                     retry = (retry * 2).min(RETRY_MAX);
@@ -169,7 +171,12 @@ impl Worker {
                 }
             };
             // While a brick is down, the indexes list all that it misses, and each sweep checks those inodes in vain.
-            let rest = if self.set.are_all_up() { Duration::ZERO } else { begun.elapsed() * RESTS_PER_SWEEP };
+            let rest = match self.set.are_all_up() {
+                true => Duration::ZERO,
+                // The other healer may be on the host that has gone.
+                false if may_relieve => begun.elapsed(),
+                false => begun.elapsed() * RESTS_PER_SWEEP,
+            };
             let wait = wait.max(rest.min(self.heal_timeout));
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}

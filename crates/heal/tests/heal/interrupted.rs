@@ -1,12 +1,17 @@
 //! A heal may lose its bricks after any fop; the next one finishes what it began.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use mortar_heal::sweep::{Progress, empty_parking, full_sweep, index_sweep};
+use mortar_logic::pace::throttle::Pace;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_types::fop::{Fxattrop, Mkdir, Open, Rename, Unlink, Write, Xattrop, XattropOp};
 use mortar_types::open_flags::O_RDWR;
-use mortar_types::{ChildSet, Context, Dict, Fops, Gfid, Pid, SubvolId, SubvolMap, TimeFlags, Timespec, Value, keys};
+use mortar_types::{
+    ChildSet, Context, Dict, FopKind, Fops, Gfid, Pid, SubvolId, SubvolMap, TimeFlags, Timespec, Value, keys,
+};
 use mortar_volume::utime::Utime;
 use proptest::prelude::*;
 
@@ -149,6 +154,27 @@ async fn an_arbiter_does_not_forgive_before_the_good_copy_does() {
         assert!(!accuses(&cluster, 0, 1) || accuses(&cluster, 2, 1), "cut after {fops} fops");
         heal(&cluster).await;
     }
+}
+
+#[tokio::test]
+async fn a_heal_that_loses_a_brick_earns_no_rest() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = Cluster::new(2);
+    let files = Files(&cluster.client.top);
+    files.create("a", b"a").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.down(1);
+    files.append("a", b"more").await.unwrap();
+    cluster.client.replicate.quiesce().await;
+    cluster.up(1);
+    let set = cluster.set();
+    set.slots.allow(Pace { parallel: 1, rest: u32::MAX }, Duration::ZERO);
+    cluster.healer[1].cut_before_answer_to(FopKind::Write);
+    let _ = index_sweep(&set, ChildSet::all(2), &Progress::default()).await;
+    assert!(set.slots.were_used() && accuses(&cluster, 0, 1), "the heal was interrupted");
+    assert!(set.slots.take().now_or_never().is_some());
 }
 
 fn check(fops: i64, brick: usize, compounds: bool) {
