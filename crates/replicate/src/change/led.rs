@@ -209,7 +209,7 @@ impl Caller {
 }
 
 /// Whether this layer makes the change as a lead.
-fn is_led(request: &Request) -> bool {
+pub(crate) fn is_led(request: &Request) -> bool {
     request.xdata().is_some_and(|xdata| xdata.contains(keys::ONCE)) && !is_repeat(request)
 }
 

@@ -27,6 +27,16 @@ fn names(volume: &Volume, brick: usize, path: &[&str]) -> Vec<(Bytes, Gfid)> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lead_leaves_a_change_that_needs_a_heal_to_its_client() {
+    let (volume, lead, _, dir) = replaced_while_away().await;
+    volume.bricks[2].set_up(false);
+    let xdata = Some(Dict::new().with(keys::ONCE, Value::Ptr(vec![1; 16].into())));
+    let rename = Rename { old_parent: Gfid::ROOT, new_parent: dir, old_name: "a".into(), new_name: "b".into(), xdata };
+    assert_eq!(lead.fop(rename).await.unwrap_err().errno, Errno::ENOTCONN);
+    assert!(names(&volume, 1, &["d"]).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rename_does_not_bring_a_stale_inode_into_a_good_directory() {
     let (volume, client, new, dir) = replaced_while_away().await;
     volume.bricks[2].set_up(false);

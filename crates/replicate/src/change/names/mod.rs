@@ -37,7 +37,7 @@ use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use tokio::time::Instant;
 
 use super::Tries;
-use super::led::{Caller, Leads, RepeatId, is_repeat, tell_copy_behind};
+use super::led::{Caller, Leads, RepeatId, is_led, is_repeat, tell_copy_behind};
 use super::unsynced::Unsynced;
 use crate::Options;
 use crate::all_children::{Replies, answer, outcomes};
@@ -166,6 +166,8 @@ impl NameChanges {
         let begun = loop {
             match self.begin(&request, &plan, &gates).await {
                 Ok(begun) => break begun,
+                // A lead has no healer. Its client makes the change itself after this error.
+                Err(failure) if failure.errno == Errno::EIO && is_led(&request) => return Err(Errno::ENOTCONN.into()),
                 Err(failure) if failure.errno == Errno::EIO && std::mem::take(&mut may_heal) => {
                     if !Box::pin(self.informed.heal(&plan)).await {
                         return Err(failure);
