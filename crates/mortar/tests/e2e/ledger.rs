@@ -11,6 +11,9 @@ use mortar_testkit::wait;
 use crate::cluster;
 use crate::script::Script;
 
+/// The messages that must come within one time limit. A busy disk syncs little more than a hundred in a minute.
+const BATCH: usize = 50;
+
 /// A running writer on `kolab`.
 pub(crate) struct Ledger<'a> {
     lab: &'a Lab,
@@ -42,15 +45,13 @@ impl<'a> Ledger<'a> {
         fs::read_to_string(&self.path).unwrap_or_default().lines().count()
     }
 
-    /// Waits until `more` further messages are promised. `limit` holds for each: their rate is that of the machine's disk.
+    /// Waits until `more` further messages are promised, `limit` for each [`BATCH`] of them.
     pub(crate) fn grows(&self, more: usize, limit: Duration) -> Result<()> {
-        let mut now = self.lines();
-        let wanted = now + more;
-        while now < wanted {
-            let grown = wait::until(limit, || self.lines() > now);
-            ensure!(grown, "the ledger has stood at {now} of {wanted} lines for {limit:?}\n{}", self.writer.output());
-            now = self.lines();
-        }
+        let limit = limit * u32::try_from(more.div_ceil(BATCH))?;
+        let start = self.lines();
+        let grown = wait::until(limit, || self.lines() >= start + more);
+        let (now, said) = (self.lines(), self.writer.output());
+        ensure!(grown, "in {limit:?} the ledger went from {start} to {now} lines, wanted {more} more\n{said}");
         Ok(())
     }
 
