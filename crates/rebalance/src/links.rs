@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{Getxattr, Link, Lookup};
-use mortar_types::{Errno, Gfid};
+use mortar_types::{Dict, Errno, Gfid};
 
 use super::{Error, File, Mover, Subvolume};
 
@@ -60,9 +60,8 @@ async fn find(mover: &Mover, path: &[u8], at: &Subvolume) -> Result<Option<File>
 }
 
 /// Makes `name` as a hard link at `at`. Succeeds if the name already leads to the same file.
-pub(super) async fn link(mover: &Mover, name: &File, at: &Subvolume) -> Result<(), Error> {
-    let xdata = Some(super::own_requests::internal());
-    let request = Link { gfid: name.gfid, new_parent: name.parent, new_name: name.name.clone(), xdata };
+pub(super) async fn link(mover: &Mover, name: &File, at: &Subvolume, xdata: Dict) -> Result<(), Error> {
+    let request = Link { gfid: name.gfid, new_parent: name.parent, new_name: name.name.clone(), xdata: Some(xdata) };
     match mover.must(at, request).await {
         Err(error) if error.errno() == Some(Errno::EEXIST) => match mover.look(name, at, false).await? {
             Some(_) => Ok(()),

@@ -235,7 +235,7 @@ impl<'a> Move<'a> {
         if look.mode() & COPYING_MARKS == COPYING_MARKS || !self.others.is_empty() {
             self.make(look).await?;
             for name in &self.others {
-                links::link(self.mover, name, self.target()).await?;
+                links::link(self.mover, name, self.target(), internal()).await?;
             }
             return self.point(look.mode()).await;
         }

@@ -10,7 +10,7 @@ use super::Subvolume;
 use super::look::{XATTR_MODE, follows_flip};
 
 /// Guards the removal of a link file: refused when it has become a file.
-pub(super) const ONLY_IF_LINK: &str = "unlink-only-if-dht-linkto-file";
+const ONLY_IF_LINK: &str = "unlink-only-if-dht-linkto-file";
 
 /// The xattrs for the source of a move: the link to `target`, and the file's mode without marks.
 pub(super) fn pointer(target: &Subvolume, mode: u32) -> Dict {

@@ -6,7 +6,7 @@ use mortar_types::fop::{Mknod, Readlink, Setattr, Setxattr, Symlink, setattr_val
 use mortar_types::{Dict, Errno, FileType, Iatt, Value, keys};
 
 use super::look::FileState;
-use super::own_requests::{ONLY_IF_LINK, internal};
+use super::own_requests::{internal, only_if_link};
 use super::{Error, File, Moved, Mover, Subvolume, links, unlink};
 
 /// Moves a special file with its other names. Can be repeated after a crash at any point.
@@ -20,24 +20,29 @@ pub(super) async fn migrate(
     if look.stat.nlink as usize > others.len() + 1 {
         return Ok(Moved::Skipped(mortar_api::rebalance::SkipReason::HardLinks));
     }
-    let (names, mut is_made) = (|| others.iter().chain([file]), false);
+    let names = || others.iter().chain([file]);
+    let (mut is_made, mut link_files) = (false, Vec::new());
     for name in names() {
         match mover.look_at_name(name, target, false).await? {
             Some(there) if there.stat.gfid != file.gfid => {
                 return Err(Error::OtherFile { subvolume: target.name().to_owned() });
             }
-            // Remove the link file. Until the real inode is made, lookups find nothing here and ask all subvolumes.
-            Some(there) if there.is_link() => {
-                unlink(mover, name, target, internal().with(ONLY_IF_LINK, Value::Uint(1))).await?;
-            }
+            Some(there) if there.is_link() => link_files.push(name),
             there => is_made |= there.is_some(),
         }
     }
     if !is_made {
-        make(mover, file, source, target, look).await?;
+        // The rebalance is at work in this name's directory, so lookups that find nothing here ask all subvolumes.
+        // Other names may be in settled directories, and keep their link files until they are replaced in one step.
+        if link_files.pop_if(|name| *name == file).is_some() {
+            unlink(mover, file, target, only_if_link()).await?;
+        }
+        // Older bricks take an internal MKNOD for one more name of the link file. They refuse an ordinary one.
+        let xdata = if link_files.is_empty() { internal() } else { Dict::new() };
+        make(mover, file, source, target, look, xdata).await?;
     }
     for name in names().filter(|_| !others.is_empty()) {
-        links::link(mover, name, target).await?;
+        links::link(mover, name, target, internal().with(keys::FORCE_REPLACE, Value::str("yes"))).await?;
     }
     dress(mover, file, target, look).await?;
     for name in names() {
@@ -53,8 +58,9 @@ async fn make(
     source: &Subvolume,
     target: &Subvolume,
     look: &FileState,
+    mut xdata: Dict,
 ) -> Result<(), Error> {
-    let mut xdata = internal().with(keys::GFID_REQ, Value::Gfid(file.gfid));
+    xdata.set(keys::GFID_REQ, Value::Gfid(file.gfid));
     if let Some(mdata) = &look.mdata {
         xdata.set(keys::XATTR_MDATA, mdata.clone());
     }
@@ -66,7 +72,7 @@ async fn make(
     } else {
         let dev = look.stat.encoded_rdev().into();
         let made = mover.must(target, Mknod { parent, dev, mode: look.stat.mode, umask: 0, name, xdata }).await?;
-        // A brick that still has the link file links that instead.
+        // An older brick that still has the link file links that instead.
         if made.stat.file_type() != look.stat.file_type() {
             return Err(Error::OtherFile { subvolume: target.name().to_owned() });
         }

@@ -27,7 +27,7 @@ use rustix::fs::Stat;
 use crate::tree::Tree;
 use crate::tree::handle_path::{DirHandle, HandlePath, gfid_text, hidden_path, unlinked_path};
 use crate::tree::inode::Inode;
-use crate::tree::resolve::{Parent, gfid_of, is_dir};
+use crate::tree::resolve::{Parent, gfid_of, has_link_mode, is_dir};
 
 /// An inode without a gfid that changed within this time may be one that is being made: it is left alone
 /// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
@@ -202,6 +202,24 @@ impl Handles<'_> {
         }
         tracing::info!(gfid = %inode.gfid, %name, "repaired the handle of a file");
         self.make(&path, |path| at::link(parent.fd.as_fd(), name.as_bytes(), self.tree.root.as_fd(), path.as_bytes()))
+    }
+
+    /// Takes the handle from a link file, so that the symlink, fifo or device that it stood for can have it. The link
+    /// file's names go on leading clients to the old place until they are replaced. The caller has the inode's lock.
+    pub(crate) fn displace_link_file(&self, inode: &Inode) -> Result<()> {
+        let (root, path) = (self.tree.root.as_fd(), HandlePath::new(inode.gfid));
+        if at::stat(root, path.as_bytes()).is_ok_and(|stat| has_link_mode(&stat)) {
+            at::unlink(root, path.as_bytes())?;
+            inode.forget();
+        }
+        Ok(())
+    }
+
+    /// Whether the handle of `gfid` must go with the name that has these attributes.
+    pub(crate) fn is_last_name(&self, gfid: Gfid, stat: &Stat) -> bool {
+        let handle = || at::stat(self.tree.root.as_fd(), HandlePath::new(gfid).as_bytes());
+        let is_displaced = || has_link_mode(stat) && handle().is_ok_and(|handle| handle.st_ino != stat.st_ino);
+        stat.st_nlink <= 2 && !is_displaced()
     }
 
     /// Removes the handle of a file whose last name is gone, or parks it while the file is open or held. The caller has the

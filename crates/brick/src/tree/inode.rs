@@ -44,6 +44,8 @@ pub(crate) struct InodeFacts {
     pub(crate) mdata: Cached<Option<Mdata>>,
     /// Whether a directory has a default ACL.
     pub(crate) default_acl: Cached<bool>,
+    /// A name of the directory was replaced in two steps. One that is missing during a change may be back after it.
+    pub(crate) has_replaced_names: bool,
     /// The handle was seen to lead here.
     pub(crate) handle_checked: bool,
     /// The handle waits in `.glusterfs/unlink` until the last fd is closed.
@@ -63,6 +65,7 @@ impl InodeFacts {
         anonymous: None,
         mdata: Cached::Unknown,
         default_acl: Cached::Unknown,
+        has_replaced_names: false,
         handle_checked: false,
         parked: false,
         indexed: [Cached::Unknown; 2],

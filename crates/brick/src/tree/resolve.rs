@@ -267,6 +267,11 @@ pub(crate) fn entry_name(parent: Gfid, name: bytes::Bytes) -> Result<EntryName> 
     Ok(name)
 }
 
+/// Whether the inode has the mode of distribute's link files.
+pub(crate) const fn has_link_mode(stat: &Stat) -> bool {
+    stat.st_mode == S_IFREG | mortar_logic::distribute::linkto::MODE
+}
+
 /// The gfid stored with an inode; a value of a wrong length counts as EIO, not as none.
 pub(crate) fn gfid_of(loc: Loc<'_>) -> Result<Option<Gfid>> {
     match xattr::get_array::<16>(loc, XATTR_GFID.as_bytes()) {

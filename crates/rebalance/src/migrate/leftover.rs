@@ -6,7 +6,7 @@ use mortar_types::{Errno, SubvolId, keys};
 
 use super::{Move, Moved, lock_error};
 use crate::look::{FileState, XATTR_MODE};
-use crate::own_requests::only_if_link;
+use crate::own_requests::{internal, only_if_link};
 use crate::{Error, Subvolume, by_name, is_absent, links, unlink};
 
 impl Move<'_> {
@@ -71,7 +71,7 @@ impl Move<'_> {
             // A client that still took the source for the file has given it names. Keep them all: there is no way to
             // find out which were removed since.
             for name in self.others.iter().chain([self.file()]) {
-                links::link(self.mover, name, self.target()).await?;
+                links::link(self.mover, name, self.target(), internal()).await?;
             }
         }
         self.finish(look, &copy.xattrs).await?;
@@ -122,7 +122,7 @@ impl Move<'_> {
         match mover.look_at_inode(file.gfid, target).await? {
             Some(there) if there.is_link() => {
                 cov_mark::hit!(link_file_of_another_name_is_adopted);
-                links::link(mover, file, target).await?;
+                links::link(mover, file, target, internal()).await?;
             }
             Some(_) => return Err(Error::TwoFiles { subvolume: target.name().to_owned() }),
             None => {}

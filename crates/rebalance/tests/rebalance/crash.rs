@@ -4,9 +4,10 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 
+use mortar_logic::distribute::linkto;
 use mortar_rebalance::{File, Moved};
-use mortar_types::fop::{Link, Rename};
-use mortar_types::{Gfid, SubvolId};
+use mortar_types::fop::{Link, Mknod, Rename, Symlink};
+use mortar_types::{Dict, Gfid, Request, SubvolId, Value, keys};
 
 use crate::fixture::{OnBrick, SOURCE, TARGET, Volume, name, user};
 
@@ -231,4 +232,54 @@ async fn a_file_that_got_names_at_both_ends_of_a_cut_off_move_becomes_one_again(
         assert_eq!(volume.files(SOURCE, &old), []);
     }
     assert!(met > 0, "no move was cut off between the flip and the end");
+}
+
+/// Makes a symlink or a fifo with two names at the source, and a link file under each name at the target.
+async fn special_with_link_files(volume: &Volume, names: &[String; 2], is_symlink: bool) -> File {
+    let (stack, gfid, parent) = (volume.stack(), Gfid::random(), Gfid::ROOT);
+    let (xdata, first) = (Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)), name(&names[0]));
+    let made: Request = if is_symlink {
+        Symlink { parent, name: first.clone(), umask: 0, target: name("far"), xdata: Some(xdata.clone()) }.into()
+    } else {
+        Mknod { parent, dev: 0, mode: 0o010_644, umask: 0, name: first.clone(), xdata: Some(xdata.clone()) }.into()
+    };
+    stack.fops(SOURCE).call(&user(1000), made).await.unwrap();
+    let link = Link { gfid, new_parent: parent, new_name: name(&names[1]), xdata: None };
+    stack.fops(SOURCE).fop(&user(1000), link).await.unwrap();
+    let pointer = linkto::value(stack.subvolumes[SOURCE].name());
+    let xdata = Some(xdata.with(keys::INTERNAL_FOP, Value::str("yes")).with(keys::XATTR_DHT_LINKTO, pointer));
+    for each in names {
+        let link_file = Mknod { parent, dev: 0, mode: 0o101_000, umask: 0, name: name(each), xdata: xdata.clone() };
+        stack.fops(TARGET).fop(&user(1000), link_file).await.unwrap();
+    }
+    File { parent, name: first, gfid }
+}
+
+/// In a settled directory, clients look for a name only where it belongs.
+#[tokio::test]
+async fn the_other_name_of_a_special_file_is_at_the_target_at_every_moment() {
+    for (volume, is_symlink) in [(Volume::replicated(), true), (Volume::replicated(), false), (Volume::plain(), false)]
+    {
+        for after in 0.. {
+            let names = [format!("first{after}"), format!("other{after}")];
+            let file = special_with_link_files(&volume, &names, is_symlink).await;
+            let mover = volume.stack();
+            mover.connections.iter().flatten().for_each(|connection| connection.cut_after(after));
+            let is_complete = mover.migrate_with(&file, true).await == Ok(Moved::Moved(0));
+            drop(mover);
+            assert_eq!(volume.stack().lookup(TARGET, &names[1]).await.map(|stat| stat.gfid), Ok(file.gfid), "{after}");
+
+            let stack = volume.stack();
+            stack.migrate_with(&file, true).await.unwrap();
+            for each in &names {
+                let stat = stack.lookup(TARGET, each).await.unwrap();
+                assert_eq!((stat.is_regular(), stat.nlink), (false, 2), "{each}");
+                assert!(stack.lookup(SOURCE, each).await.is_err(), "{each}");
+            }
+            if is_complete {
+                break;
+            }
+            assert!(after < 2 * FOPS_MAX, "no move ends");
+        }
+    }
 }

@@ -22,7 +22,7 @@ use crate::tree::Tree;
 use crate::tree::handle_path::{HandlePath, unlinked_path};
 use crate::tree::open_flags::O_TRUNC;
 use crate::tree::permission::Want;
-use crate::tree::resolve::{InodePath, Parent, S_IFMT, S_IFREG};
+use crate::tree::resolve::{InodePath, Parent, S_IFMT, S_IFREG, has_link_mode};
 use crate::tree::{open_flags, permission, resolve};
 
 /// Links beyond which no more are noted in gfid2path xattrs: they would not fit (`posix-entry-ops.c: posix_link`).
@@ -152,6 +152,9 @@ impl NewFiles<'_> {
         )?;
         let _entries = creation.parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
+        if kind != S_IFREG {
+            self.displace_link_file(&creation)?;
+        }
         if creation.is_internal() {
             self.drop_parked(&creation, kind | request.mode == S_IFREG | linkto::MODE)?;
         }
@@ -185,12 +188,18 @@ impl NewFiles<'_> {
         Ok(self.creations.finish(&creation, stat)?)
     }
 
+    /// A move or a heal brings a special file to a brick that may have its link file under other names.
+    fn displace_link_file(&self, creation: &Creation<'_>) -> Result<()> {
+        let is_copy = creation.is_internal() || creation.ctx.is_internal();
+        if is_copy { self.tree.handles().displace_link_file(&creation.inode) } else { Ok(()) }
+    }
+
     /// A link file may be kept for a while after its removal, on some copies only, and with the contents that a move has
     /// left in it. It must not stand in for a new link file, or for a fifo or device that moves here. Neither must a
     /// removed file stand in for a link file: clients would read it instead of the real one.
     fn drop_parked(&self, creation: &Creation<'_>, is_link_file: bool) -> Result<()> {
         let (root, path) = (self.tree.root_fd(), unlinked_path(creation.gfid()));
-        if at::stat(root, &path).is_ok_and(|stat| is_link_file || stat.st_mode == S_IFREG | linkto::MODE) {
+        if at::stat(root, &path).is_ok_and(|stat| is_link_file || has_link_mode(&stat)) {
             at::unlink(root, &path)?;
             creation.inode.forget();
             creation.inode.memory().parked = false;
@@ -219,7 +228,7 @@ impl NewFiles<'_> {
         // The inode may be a link file that a heal has only begun. The copies that make it anew have no mark against it.
         let living = Loc::At(self.tree.root_fd(), handle.as_bytes());
         if let Some(target) = creation.link_target()
-            && living.stat()?.st_mode == S_IFREG | linkto::MODE
+            && has_link_mode(&living.stat()?)
         {
             xattr::set(living, XATTR_DHT_LINKTO.as_bytes(), &target, SetMode::Any)?;
         }
@@ -280,6 +289,7 @@ impl NewFiles<'_> {
         let (parent, name) = (&creation.parent, &creation.name);
         let _entries = parent.inode.lock_entries();
         let _serial = creation.inode.serialise();
+        self.displace_link_file(&creation)?;
         // A link has no ACL to inherit, so it can be made as its handle and get its name when it is complete.
         self.tree
             .handles()
@@ -395,6 +405,7 @@ impl NewFiles<'_> {
     fn remove_linkto(&self, parent: &Parent, name: &EntryName) -> Result<()> {
         match parent.at(name).stat() {
             Ok(stat) if is_linkto(&stat, parent.at(name))? => {
+                parent.inode.memory().has_replaced_names = true;
                 self.removals.remove_file_entry(parent, name, &stat, LastName::Goes).map(drop)
             }
             Ok(_) | Err(Errno::ENOENT) => Ok(()),

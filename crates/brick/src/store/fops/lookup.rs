@@ -84,9 +84,12 @@ impl Lookups<'_> {
             return Err(Errno::EPERM.into());
         }
         let parent = self.tree.parent(parent)?;
-        if parent.inode.are_entries_changing() {
-            // One system call tells that a name is missing, and need not wait.
-            parent.at(&name).stat()?;
+        // One system call tells that a name is missing, and need not wait.
+        if parent.inode.are_entries_changing()
+            && let Err(errno) = parent.at(&name).stat()
+            && !parent.inode.memory().has_replaced_names
+        {
+            return Err(errno.into());
         }
         let entries = parent.inode.read_entries();
         let now = identities::now();

@@ -19,7 +19,7 @@ use crate::tree::attributes::backend_iatt;
 use crate::tree::fds::VirtualDir;
 use crate::tree::handle_path::{HandlePath, gfid_text, hidden_path};
 use crate::tree::permission::Want;
-use crate::tree::resolve::{Parent, gfid_of, is_dir, is_regular, link_count};
+use crate::tree::resolve::{Parent, gfid_of, has_link_mode, is_dir, link_count};
 use crate::tree::{permission, resolve};
 
 /// Distribute's guards of an unlink (`dht-common.h`).
@@ -123,7 +123,7 @@ impl Removals<'_> {
         let inode = self.tree.inodes.get(gfid);
         let _serial = inode.serialise();
         // Counted under the inode's lock: names in other directories come and go meanwhile.
-        let is_last = loc.stat()?.st_nlink <= 2;
+        let is_last = self.tree.handles().is_last_name(gfid, &loc.stat()?);
         if is_last && last == LastName::Stays {
             return Err(Errno::EBUSY);
         }
@@ -202,10 +202,7 @@ impl Removals<'_> {
 
 /// Whether the file is a link file of distribute: mode exactly 01000, and the xattr that names the subvolume.
 pub(crate) fn is_linkto(stat: &Stat, loc: Loc<'_>) -> Result<bool> {
-    if !is_regular(stat) || stat.st_mode & 0o7777 != 0o1000 {
-        return Ok(false);
-    }
-    Ok(xattr::get(loc, XATTR_DHT_LINKTO.as_bytes())?.is_some())
+    Ok(has_link_mode(stat) && xattr::get(loc, XATTR_DHT_LINKTO.as_bytes())?.is_some())
 }
 
 fn unlink_answers(gfid: Option<Gfid>, victim: &Stat, request: Option<&Dict>) -> Dict {

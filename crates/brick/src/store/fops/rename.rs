@@ -121,7 +121,7 @@ impl Renames<'_> {
             self.tree.removed.keep(inode.gfid, dir.clone());
             return Ok(());
         }
-        if replaced.stat.st_nlink <= 2 {
+        if self.tree.handles().is_last_name(inode.gfid, &replaced.stat) {
             return self.tree.handles().retire(inode);
         }
         let handle = HandlePath::new(inode.gfid);

@@ -118,7 +118,7 @@ impl Landfill {
                     at::unlink(dir.as_fd(), &name)?;
                     // The freed name need not be noted: no client makes files in the landfill.
                     drop(removing);
-                    if stat.st_nlink <= 2 {
+                    if self.tree.handles().is_last_name(gfid, &stat) {
                         self.tree.handles().retire(&inode)?;
                     }
                 }
