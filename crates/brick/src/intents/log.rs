@@ -5,6 +5,7 @@
 //!
 //! A header is `MORTLOGH`, the oldest record's number and offset (8 bytes each, big-endian), the XXH64 of these, and the
 //! format's number (4 bytes; 0 counts as 1).
+#![expect(clippy::disallowed_methods, reason = "the file is the brick's own")]
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

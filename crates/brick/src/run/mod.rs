@@ -36,7 +36,9 @@ use uuid::Uuid;
 
 use crate::options::{BrickOptions, OptionsError, ServerOptions};
 use crate::server::{Brick, BrickService, Stack};
+use crate::store::AtRest;
 use crate::store::{OpenError, Store};
+use crate::upcall::RulesChange;
 use control::Control;
 
 /// Descriptors that a brick wants: one per cached inode and open file.
@@ -230,7 +232,7 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
         }
     }
     server.shutdown().await;
-    if let Err(errno) = tokio::task::block_in_place(|| running.store.come_to_rest()) {
+    if let Err(errno) = running.barrier().await {
         tracing::warn!(%errno, "the disk was not synced; the next start of the brick repairs what that leaves");
     }
     tracing::info!(brick = brick_options.name, "the brick has ended");
@@ -261,6 +263,13 @@ impl Running {
             }
         }
         Ok(Self { store, stack, brick })
+    }
+
+    /// Brings the brick to rest: mounts send the changes that they have answered early, new changes wait until the
+    /// result is dropped, and everything is on the disk.
+    async fn barrier(&self) -> mortar_sys::Result<(AtRest, RulesChange<'_>)> {
+        let rules = self.stack.upcall.change_rules().await;
+        Ok((self.store.come_to_rest().await?, rules))
     }
 
     /// Takes changed options. Another name, directory or volume id is refused: that needs a new process.

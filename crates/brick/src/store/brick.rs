@@ -8,13 +8,14 @@ use mortar_sys::{Loc, at};
 use mortar_types::fop::Open;
 use mortar_types::keys::ANSWERED;
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{Context, Errno, Outcome, Reply, Request, Value};
+use mortar_types::{Context, Effect, Errno, Outcome, Reply, Request, Value};
 use rustix::fs::Stat;
 
 use crate::done::{Done, once};
 use crate::index::Index;
 use crate::index::changed_dirs::ChangedDirs;
 use crate::intents::Intents;
+use crate::store::changes::Changes;
 use crate::store::fops::attrs::Stats;
 use crate::store::fops::create::NewFiles;
 use crate::store::fops::data::Data;
@@ -97,9 +98,8 @@ impl StoreParts {
     }
 
     fn perform_unless_done(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
-        self.note_changed_dirs(&request);
-        let is_other_change = request.kind().is_change() && !matches!(request, Request::Write(_));
-        let _changing = request.gfid().filter(|_| is_other_change).map(|gfid| self.tree.inodes.get(gfid).changing());
+        let is_of_attributes = matches!(request.effect(), Effect::Attributes | Effect::Xattrs | Effect::Marks);
+        let _changing = request.gfid().filter(|_| is_of_attributes).map(|gfid| self.changes().attributes(gfid));
         let Some(answer) = self.done.of(&mut request) else { return self.perform_with_room(ctx, request) };
         let created = if let Request::Create(create) = &request { Some(create.flags) } else { None };
         let mut is_first = false;
@@ -115,16 +115,6 @@ impl StoreParts {
                 Ok(Reply::CreateReply(reply))
             }
             (reply, _) => Ok(reply),
-        }
-    }
-
-    /// Lists the directories in which the request changes names.
-    fn note_changed_dirs(&self, request: &Request) {
-        let (made, removed) = request.made_and_removed();
-        for (dir, _) in made.into_iter().chain(removed) {
-            if self.tree.settings.get().lists_changed_dirs && self.index.virtual_dir(dir).is_none() {
-                self.changed_dirs.note(dir);
-            }
         }
     }
 
@@ -193,11 +183,11 @@ impl StoreParts {
             Request::Write(r) => self.data().write(ctx, &r)?.into(),
             Request::Flush(r) => self.data().flush(&r)?.into(),
             Request::Fsync(r) => self.data().fsync(ctx, &r)?.into(),
-            Request::Truncate(r) => self.extents().truncate(ctx, &r)?.into(),
-            Request::Ftruncate(r) => self.extents().ftruncate(ctx, &r)?.into(),
-            Request::Fallocate(r) => self.extents().fallocate(ctx, &r)?.into(),
-            Request::Discard(r) => self.extents().discard(ctx, &r)?.into(),
-            Request::Zerofill(r) => self.extents().zerofill(ctx, &r)?.into(),
+            Request::Truncate(r) => self.extents().truncate(ctx, r)?.into(),
+            Request::Ftruncate(r) => self.extents().ftruncate(ctx, r)?.into(),
+            Request::Fallocate(r) => self.extents().fallocate(ctx, r)?.into(),
+            Request::Discard(r) => self.extents().discard(ctx, r)?.into(),
+            Request::Zerofill(r) => self.extents().zerofill(ctx, r)?.into(),
             Request::Seek(r) => self.extents().seek(&r)?.into(),
             Request::CopyFileRange(r) => self.extents().copy_file_range(ctx, &r)?.into(),
             Request::Rchecksum(r) => self.extents().rchecksum(&r)?.into(),
@@ -251,19 +241,18 @@ impl StoreParts {
     }
 
     pub(super) fn data(&self) -> Data<'_> {
-        Data { tree: &self.tree, syncing: self.syncing(), room: &self.room }
+        Data { tree: &self.tree, syncing: self.syncing(), changes: self.changes() }
     }
 
     fn extents(&self) -> Extents<'_> {
-        Extents { tree: &self.tree, syncing: self.syncing(), room: &self.room }
+        Extents { tree: &self.tree, changes: self.changes() }
     }
 
     pub(super) fn new_files(&self) -> NewFiles<'_> {
         NewFiles {
             tree: &self.tree,
-            room: &self.room,
             intents: &self.intents,
-            syncing: self.syncing(),
+            changes: self.changes(),
             creations: self.creations(),
             old_files: self.old_files(),
             removals: self.removals(),
@@ -272,11 +261,11 @@ impl StoreParts {
     }
 
     fn removals(&self) -> Removals<'_> {
-        Removals { tree: &self.tree, index: &self.index, intents: &self.intents }
+        Removals { tree: &self.tree, index: &self.index, intents: &self.intents, changes: self.changes() }
     }
 
     fn renames(&self) -> Renames<'_> {
-        Renames { tree: &self.tree, intents: &self.intents }
+        Renames { tree: &self.tree, intents: &self.intents, changes: self.changes() }
     }
 
     fn xattrs(&self) -> Xattrs<'_> {
@@ -302,12 +291,16 @@ impl StoreParts {
         }
     }
 
+    pub(super) fn changes(&self) -> Changes<'_> {
+        Changes { tree: &self.tree, room: &self.room, syncing: self.syncing() }
+    }
+
     fn answers(&self) -> XdataAnswers<'_> {
         XdataAnswers { tree: &self.tree, index: &self.index }
     }
 
     fn creations(&self) -> Creations<'_> {
-        Creations { tree: &self.tree, room: &self.room, intents: &self.intents }
+        Creations { tree: &self.tree, changes: self.changes(), intents: &self.intents }
     }
 
     fn old_files(&self) -> OldFiles<'_> {

@@ -6,6 +6,7 @@
 //! ```text
 //! opening   checks and prepares the directory at the start
 //! brick     the store's state, and the table from a request to its function
+//! changes   the steps that every change of contents or names takes
 //! fops/     one file for each family of requests
 //! upkeep/   syncs, replay, free space, the landfill, the health check
 //! ```
@@ -13,12 +14,13 @@
 //! Invariants:
 //! * No symbolic link below the brick is ever followed, and no name has a slash: nothing outside the brick is reached.
 //! * `.glusterfs` is never seen nor touched through a name.
-//! * No lock is held across an await: the only awaits are in this file.
+//! * No inode's lock is held across an await: the only awaits are in this file.
 //! * What was acknowledged after an fsync is on disk, or the fd says EIO from then on.
 //!
 //! It can fail with whatever the file system says: ENOSPC, EDQUOT, EIO and EROFS are answered as they are.
 
 mod brick;
+mod changes;
 mod fops;
 mod opening;
 mod upkeep;
@@ -30,6 +32,7 @@ use async_trait::async_trait;
 use brick::StoreParts;
 use mortar_types::{Context, Errno, Fops, Gfid, Outcome, Reply, Request};
 use parking_lot::Mutex;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use upkeep::health::{self, HealthCheck};
 use upkeep::landfill::{self, Janitor};
 
@@ -39,6 +42,7 @@ use crate::tree::open_flags;
 
 pub use crate::tree::modes::ModeRule;
 pub use crate::tree::options::{HealthFailure, OnHealthFailure, OpenError, Reserve, StoreOptions};
+pub use crate::tree::watchers::{Change, Watcher, Watchers};
 pub(crate) use fops::below::Whereabouts;
 pub use opening::{initialise, needs_replay};
 
@@ -54,6 +58,11 @@ pub struct Store {
     _changed_dirs: Option<Expiry>,
     /// Threads that end with the store. They are restarted when their options change.
     background: Mutex<Background>,
+}
+
+/// No change is made until this is dropped.
+pub struct AtRest {
+    _held: OwnedRwLockWriteGuard<()>,
 }
 
 struct Background {
@@ -101,14 +110,28 @@ impl Store {
         self.brick.tree.fds.len()
     }
 
-    /// Brings everything to the disk, so that the brick can be served by GlusterFS from here on: it does not know of the
-    /// intent log. The next start asks for no comparison of directories.
+    /// Waits for the changes under way, holds new ones back until the result is dropped, and brings everything to the
+    /// disk. Reads go on. Until the next change, GlusterFS can serve the brick, although it does not know of the intent
+    /// log, and a start asks for no comparison of directories.
     ///
     /// # Errors
     /// What the file system says.
-    pub fn come_to_rest(&self) -> mortar_sys::Result<()> {
-        self.brick.changed_dirs.forget_older_than(Duration::ZERO);
-        self.brick.intents.rest()
+    pub async fn come_to_rest(&self) -> mortar_sys::Result<AtRest> {
+        let (held, brick) = (Arc::clone(&self.brick.tree.barrier).write_owned().await, Arc::clone(&self.brick));
+        let resting = tokio::task::spawn_blocking(move || {
+            brick.changed_dirs.forget_older_than(Duration::ZERO);
+            brick.intents.rest().map(|()| AtRest { _held: held })
+        });
+        resting.await.unwrap_or(Err(Errno::EIO))
+    }
+
+    /// Waits while the store is at rest. The store stays busy until the result is dropped.
+    async fn pass_barrier(&self) -> OwnedRwLockReadGuard<()> {
+        // To wait may yield even for a free lock, and would let a connection's next request overtake this one.
+        match Arc::clone(&self.brick.tree.barrier).try_read_owned() {
+            Ok(pass) => pass,
+            Err(_) => Arc::clone(&self.brick.tree.barrier).read_owned().await,
+        }
     }
 
     /// Entries of the index: inodes that wait for heal.
@@ -132,6 +155,7 @@ pub trait HoldsFiles: Send + Sync {
 #[async_trait]
 impl HoldsFiles for Store {
     async fn hold(&self, files: &[Gfid], time: Duration) {
+        let _pass = self.pass_barrier().await;
         upkeep::hold::hold_all(&self.brick.tree, files, time);
     }
 }
@@ -146,11 +170,14 @@ impl Fops for Store {
             self.brick.data().touch_read(ctx, read, &reply.stat);
             return Ok(reply.into());
         }
+        // The last close of a removed file frees it, and a sync may go to the intent log.
+        let is_change = request.effect().is_change() || matches!(request, Request::Release(_) | Request::Fsync(_));
+        let pass = if is_change { Some(self.pass_barrier().await) } else { None };
         if !self.may_block(&request) {
             return self.brick.perform(ctx, request);
         }
         let (brick, ctx) = (self.brick.clone(), ctx.clone());
-        match tokio::task::spawn_blocking(move || brick.perform(&ctx, request)).await {
+        match tokio::task::spawn_blocking(move || (brick.perform(&ctx, request), pass).0).await {
             Ok(outcome) => outcome,
             Err(error) => {
                 tracing::error!(%error, "a fop has panicked");

@@ -21,10 +21,11 @@ use crate::store::fops::former_contents;
 use crate::store::fops::former_contents::Aside;
 use crate::store::upkeep::replay::Replayer;
 use crate::tree::Tree;
-use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT};
+use crate::tree::handle_path::{HIDDEN_DIR, HandlePath, ROOT_HANDLE_TEXT, parse_gfid};
 use crate::tree::identities::IdentityTable;
 use crate::tree::inode::InodeTable;
 use crate::tree::options::{OpenError, StoreOptions};
+use crate::tree::watchers::Watchers;
 
 /// The inode cache gets the process's descriptors divided by this number. The rest is for connections and other files.
 const DESCRIPTORS_FOR_CACHE_SHARE: u64 = 2;
@@ -44,7 +45,7 @@ impl StoreParts {
 
     fn replay_intents(&self) -> std::result::Result<(), OpenError> {
         let replayer =
-            Replayer { tree: &self.tree, index: &self.index, intents: &self.intents, changed_dirs: &self.changed_dirs };
+            Replayer { tree: &self.tree, index: &self.index, intents: &self.intents, changes: self.changes() };
         replayer.replay().map_err(|error| {
             let options = self.tree.settings.get();
             match error {
@@ -98,7 +99,7 @@ fn open_root(options: &StoreOptions) -> std::result::Result<OwnedFd, OpenError> 
 fn prepare_hidden(root: BorrowedFd<'_>, options: &StoreOptions) -> std::result::Result<(), OpenError> {
     former_contents::set_aside(root).map_err(failed(options, "mortar/aside"))?;
     make_layout(root).map_err(failed(options, ""))?;
-    empty_unlinked(root).map_err(failed(options, "unlink"))?;
+    empty_unlinked(root, &options.watchers).map_err(failed(options, "unlink"))?;
     adopt_old_landfill(root).map_err(failed(options, "landfill"))
 }
 
@@ -166,11 +167,15 @@ fn make_dir(dir: BorrowedFd<'_>, name: &[u8], mode: u32) -> Result<()> {
 
 /// Removes files that were open when their last name was removed, because no client has them open after a restart, and
 /// handles that were being written (`.glusterfs/mortar`). On a disk that can only be read they stay.
-fn empty_unlinked(root: BorrowedFd<'_>) -> Result<()> {
-    for folder in [&b".glusterfs/unlink"[..], b".glusterfs/mortar"] {
+fn empty_unlinked(root: BorrowedFd<'_>, watchers: &Watchers) -> Result<()> {
+    for (folder, has_files) in [(&b".glusterfs/unlink"[..], true), (b".glusterfs/mortar", false)] {
         let dir = at::open_dir(root, folder)?;
         for name in dirents::names(dir.as_fd())?.into_iter().filter(|name| name != intents::NAME) {
-            match at::unlink(dir.as_fd(), &name) {
+            let removed = match parse_gfid(&name).filter(|_| has_files) {
+                Some(gfid) => watchers.free(gfid, dir.as_fd(), &name),
+                None => at::unlink(dir.as_fd(), &name),
+            };
+            match removed {
                 Ok(()) | Err(Errno::EISDIR | Errno::EROFS) => {}
                 Err(error) => return Err(error),
             }

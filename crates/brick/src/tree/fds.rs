@@ -34,6 +34,10 @@ pub(crate) struct OpenFile {
 }
 
 impl OpenFile {
+    pub(crate) fn new(inode: Arc<Inode>, file: impl Into<Arc<OwnedFd>>, flags: u32) -> Self {
+        Self { failures_at_open: inode.failures(), inode, file: file.into(), flags }
+    }
+
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }

@@ -28,6 +28,7 @@ use crate::tree::Tree;
 use crate::tree::handle_path::{DirHandle, HandlePath, gfid_text, hidden_path, unlinked_path};
 use crate::tree::inode::Inode;
 use crate::tree::resolve::{Parent, gfid_of, has_link_mode, is_dir};
+use crate::tree::watchers::Change;
 
 /// An inode without a gfid that changed within this time may be one that is being made: it is left alone
 /// (`posix-helpers.c: posix_is_file_fresh`, 1 s).
@@ -95,8 +96,13 @@ impl Handles<'_> {
     /// it.
     pub(crate) fn make_new(&self, inode: &Inode, make: impl Fn(&HandlePath) -> Result<()>) -> Result<()> {
         let path = HandlePath::new(inode.gfid);
-        match self.make(&path, &make) {
-            Err(Errno::EEXIST) if self.remove_if_orphan(inode, &path)? => self.make(&path, &make),
+        let attempt = || {
+            let handle = Loc::At(self.tree.root.as_fd(), path.as_bytes());
+            let _watched = self.tree.watchers.begin(Change::Inode { gfid: inode.gfid }, handle)?;
+            self.make(&path, &make)
+        };
+        match attempt() {
+            Err(Errno::EEXIST) if self.remove_if_orphan(inode, &path)? => attempt(),
             result => result,
         }
     }
@@ -121,7 +127,7 @@ impl Handles<'_> {
                 if self.tree.open_dir(inode.gfid).is_ok() {
                     return Ok(false);
                 }
-                at::unlink(self.tree.root.as_fd(), path.as_bytes())?;
+                self.free(inode, path.as_bytes())?;
                 Ok(true)
             }
             Ok(_) | Err(Errno::ENOENT) => Ok(false),
@@ -201,7 +207,9 @@ impl Handles<'_> {
             Err(error) => return Err(error),
         }
         tracing::info!(gfid = %inode.gfid, %name, "repaired the handle of a file");
-        self.make(&path, |path| at::link(parent.fd.as_fd(), name.as_bytes(), self.tree.root.as_fd(), path.as_bytes()))
+        self.make_new(inode, |path| {
+            at::link(parent.fd.as_fd(), name.as_bytes(), self.tree.root.as_fd(), path.as_bytes())
+        })
     }
 
     /// Takes the handle from a link file, so that the symlink, fifo or device that it stood for can have it. The link
@@ -209,7 +217,7 @@ impl Handles<'_> {
     pub(crate) fn displace_link_file(&self, inode: &Inode) -> Result<()> {
         let (root, path) = (self.tree.root.as_fd(), HandlePath::new(inode.gfid));
         if at::stat(root, path.as_bytes()).is_ok_and(|stat| has_link_mode(&stat)) {
-            at::unlink(root, path.as_bytes())?;
+            self.free(inode, path.as_bytes())?;
             inode.forget();
         }
         Ok(())
@@ -233,12 +241,17 @@ impl Handles<'_> {
             inode.memory().parked = true;
             at::rename(root, path.as_bytes(), root, &unlinked_path(inode.gfid))
         } else {
-            at::unlink(root, path.as_bytes())
+            self.free(inode, path.as_bytes())
         };
         match result {
             Err(Errno::ENOENT) => Ok(()),
             result => result,
         }
+    }
+
+    /// Removes the handle of a file, or the file where it is parked.
+    pub(crate) fn free(&self, inode: &Inode, path: &[u8]) -> Result<()> {
+        self.tree.watchers.free(inode.gfid, self.tree.root.as_fd(), path)
     }
 
     /// Removes a directory's handle if it names this place.
@@ -261,7 +274,7 @@ impl Handles<'_> {
         if inode.open_fds() > 0 || self.tree.held.contains(inode.gfid) || !std::mem::take(&mut inode.memory().parked) {
             return;
         }
-        match at::unlink(self.tree.root.as_fd(), &unlinked_path(inode.gfid)) {
+        match self.free(inode, &unlinked_path(inode.gfid)) {
             Ok(()) | Err(Errno::ENOENT) => {}
             // The next start of the brick empties the folder.
             Err(errno) => tracing::warn!(gfid = %inode.gfid, %errno, "cannot remove an unlinked file"),

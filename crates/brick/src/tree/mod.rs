@@ -14,6 +14,7 @@
 //!              permission     mode bits and ACLs (acl_text has their text form, modes the volume's masks)
 //! open files   fds            the table of fd numbers
 //!              open_files     the file that a request's fd stands for (open_flags: how it is opened)
+//! changing     watchers       who is told before and after each change
 //! options      options        what a store is opened with (settings holds the current ones)
 //! ```
 
@@ -37,6 +38,7 @@ pub(crate) mod removed_dirs;
 pub(crate) mod resolve;
 pub(crate) mod settings;
 pub(crate) mod streak;
+pub(crate) mod watchers;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -50,6 +52,8 @@ use inode::InodeTable;
 use options::StoreOptions;
 use removed_dirs::RemovedDirs;
 use settings::Settings;
+use tokio::sync::RwLock;
+use watchers::Watchers;
 
 /// The brick's directory, and all that is remembered of it.
 ///
@@ -68,6 +72,9 @@ pub(crate) struct Tree {
     pub(crate) held: HeldFiles,
     pub(crate) fds: FdTable,
     pub(crate) dir_handles: handles::DirHandleWrites,
+    pub(crate) watchers: Watchers,
+    /// Every change holds this for reading, so that a barrier can hold it for writing. Taken before any inode's lock.
+    pub(crate) barrier: Arc<RwLock<()>>,
 }
 
 impl Tree {
@@ -81,6 +88,8 @@ impl Tree {
         Self {
             root,
             file_system,
+            watchers: options.watchers.clone(),
+            barrier: Arc::default(),
             settings: Settings::new(options),
             inodes,
             known,

@@ -25,8 +25,9 @@ impl Tree {
 }
 
 impl OpenFiles<'_> {
-    pub(crate) fn add(&self, inode: Arc<Inode>, file: OwnedFd, flags: u32) -> Fd {
-        self.insert(inode, Arc::new(file), flags)
+    pub(crate) fn add(&self, open: OpenFile) -> Fd {
+        open.inode.count_open();
+        self.tree.fds.insert(Open::File(Arc::new(open)))
     }
 
     /// Like [`Self::add`], for a file that was just made and opened for reading and writing. Its first contents may
@@ -37,13 +38,7 @@ impl OpenFiles<'_> {
         if flags & open_flags::O_APPEND == 0 {
             inode.memory().anonymous = Some(Arc::clone(&file));
         }
-        self.insert(inode, file, flags)
-    }
-
-    fn insert(&self, inode: Arc<Inode>, file: Arc<OwnedFd>, flags: u32) -> Fd {
-        inode.count_open();
-        let failures_at_open = inode.failures();
-        self.tree.fds.insert(Open::File(Arc::new(OpenFile { inode, file, flags, failures_at_open })))
+        self.add(OpenFile::new(inode, file, flags))
     }
 
     /// The open file of a request. The anonymous fd is the inode's own, opened when it is first needed.
@@ -60,8 +55,7 @@ impl OpenFiles<'_> {
             Some(file) => file,
             None => self.open_anonymous(gfid)?,
         };
-        let failures_at_open = inode.failures();
-        Ok(Arc::new(OpenFile { inode, file, flags: open_flags::O_RDWR, failures_at_open }))
+        Ok(Arc::new(OpenFile::new(inode, file, open_flags::O_RDWR)))
     }
 
     fn open_anonymous(&self, gfid: Gfid) -> Result<Arc<std::os::fd::OwnedFd>> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mortar_types::{Errno, Gfid};
 
 use crate::tree::modes::ModeRule;
+use crate::tree::watchers::Watchers;
 
 /// Space kept free for heal and for the file system itself (`storage.reserve`).
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -84,6 +85,8 @@ pub struct StoreOptions {
     pub dirty_watchlist: Vec<String>,
     /// The brick is a replica: directories that changed just before a crash get a dirty mark at the next start.
     pub lists_changed_dirs: bool,
+    /// Told of every change, from the replay at the start on.
+    pub watchers: Watchers,
 }
 
 impl StoreOptions {
@@ -112,6 +115,7 @@ impl StoreOptions {
             pending_watchlist: vec!["trusted.afr.".to_owned(), "trusted.ec.dirty".to_owned()],
             dirty_watchlist: vec!["trusted.afr.dirty".to_owned()],
             lists_changed_dirs: false,
+            watchers: Watchers::default(),
         }
     }
 }

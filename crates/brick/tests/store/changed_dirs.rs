@@ -47,7 +47,7 @@ fn nothing_is_marked_after_an_orderly_end() {
     let Some(brick) = Brick::new() else { return };
     let brick = reopened_as_replica(brick);
     brick.create(Gfid::ROOT, "f", b"").expect("it is new");
-    brick.store.come_to_rest().expect("the disk is well");
+    brick.come_to_rest();
     assert_eq!(dirty(reopened_as_replica(brick).root(), &["."]), [""; 0]);
 }
 

@@ -62,7 +62,7 @@ pub(crate) fn is_logged(brick: &Brick, gfid: Gfid) -> bool {
     std::fs::read(brick.root().join(LOG)).is_ok_and(|log| log.windows(16).any(|bytes| bytes == gfid.0))
 }
 
-fn synced(brick: &Brick, parent: Gfid, name: &str, contents: &[u8]) -> Gfid {
+pub(crate) fn synced(brick: &Brick, parent: Gfid, name: &str, contents: &[u8]) -> Gfid {
     let (gfid, reply) = brick.create_open(parent, name).expect("it is new");
     brick.write(gfid, reply.fd, 0, contents).expect("it writes");
     brick.fsync(gfid, reply.fd).expect("it syncs");
@@ -233,7 +233,7 @@ fn lose_power_after_a_checkpoint(disk: &LoopDisk, brick: Brick) {
     assert!(files.iter().all(|gfid| is_logged(&brick, *gfid)));
     brick.unlink(Gfid::ROOT, "f0").unwrap();
     brick.rename((Gfid::ROOT, "f1"), (Gfid::ROOT, "renamed")).unwrap();
-    brick.store.come_to_rest().expect("the disk is well");
+    brick.come_to_rest();
     let brick = brick.reopened_with(|root| {
         disk.lose_power().expect("nothing is open");
         // Remove the log, so that no replay can restore anything.
@@ -310,7 +310,7 @@ fn served_by_others(test: &str, stop: impl FnOnce(&Brick), leave: impl FnOnce(&s
 
 #[test]
 fn after_an_orderly_stop_nothing_is_replayed() {
-    let stop = |brick: &Brick| brick.store.come_to_rest().expect("the disk is well");
+    let stop = |brick: &Brick| brick.come_to_rest();
     served_by_others("after_an_orderly_stop_nothing_is_replayed", stop, |_| {});
 }
 

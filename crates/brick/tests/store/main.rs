@@ -19,4 +19,5 @@ mod stress;
 mod support;
 mod syscalls;
 mod times;
+mod watchers;
 mod xattrs;

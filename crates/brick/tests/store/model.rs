@@ -1,12 +1,15 @@
-//! Random fops on the store and on a small POSIX model in memory: the same answers, the same tree.
+//! Random fops on the store and on a small POSIX model in memory: the same answers, the same tree. The
+//! records of the changes add up to what is on the disk.
 
 use std::collections::BTreeMap;
 
-use mortar_types::fop::Truncate;
+use mortar_types::fop::{Discard, Fallocate, Truncate, Zerofill};
+use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Errno, Fd, Gfid};
 use proptest::prelude::*;
 
 use crate::support::Brick;
+use crate::watchers::Ledger;
 
 /// Names are few, so that operations meet.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -14,15 +17,59 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// Indices count modulo what exists.
 #[derive(Clone, Debug)]
 enum Op {
-    Create { dir: usize, name: usize },
-    Mkdir { dir: usize, name: usize },
-    Symlink { dir: usize, name: usize },
-    Link { inode: usize, dir: usize, name: usize },
-    Unlink { dir: usize, name: usize },
-    Rmdir { dir: usize, name: usize },
-    Rename { old: (usize, usize), new: (usize, usize) },
-    Write { inode: usize, offset: u64, data: Vec<u8> },
-    Truncate { inode: usize, size: u64 },
+    Create {
+        dir: usize,
+        name: usize,
+    },
+    Mkdir {
+        dir: usize,
+        name: usize,
+    },
+    Symlink {
+        dir: usize,
+        name: usize,
+    },
+    Link {
+        inode: usize,
+        dir: usize,
+        name: usize,
+    },
+    Unlink {
+        dir: usize,
+        name: usize,
+    },
+    Rmdir {
+        dir: usize,
+        name: usize,
+    },
+    Rename {
+        old: (usize, usize),
+        new: (usize, usize),
+    },
+    Write {
+        inode: usize,
+        offset: u64,
+        data: Vec<u8>,
+    },
+    Truncate {
+        inode: usize,
+        size: u64,
+    },
+    Allocate {
+        inode: usize,
+        size: u64,
+    },
+    Zero {
+        inode: usize,
+        size: u64,
+        is_hole: bool,
+    },
+    /// The file stays open until the next `Close` or `Reopen`.
+    Open {
+        inode: usize,
+        flags: u32,
+    },
+    Close,
     Reopen,
 }
 
@@ -40,6 +87,11 @@ fn op() -> impl Strategy<Value = Op> {
         3 => (0..8_usize, 0..5000_u64, prop::collection::vec(any::<u8>(), 0..3000))
             .prop_map(|(inode, offset, data)| Op::Write { inode, offset, data }),
         1 => (0..8_usize, 0..6000_u64).prop_map(|(inode, size)| Op::Truncate { inode, size }),
+        1 => (0..8_usize, 1..9000_u64).prop_map(|(inode, size)| Op::Allocate { inode, size }),
+        1 => (0..8_usize, 1..9000_u64, any::<bool>()).prop_map(|(inode, size, is_hole)| Op::Zero { inode, size, is_hole }),
+        2 => (0..8_usize, prop::sample::select(vec![0, O_TRUNC, O_TRUNC | 2]))
+            .prop_map(|(inode, flags)| Op::Open { inode, flags }),
+        1 => Just(Op::Close),
         1 => Just(Op::Reopen),
     ]
 }
@@ -54,11 +106,12 @@ enum Kind {
 /// The obvious file system.
 struct Model {
     inodes: BTreeMap<Gfid, Kind>,
+    open: Vec<(Gfid, Fd)>,
 }
 
 impl Model {
     fn new() -> Self {
-        Self { inodes: BTreeMap::from([(Gfid::ROOT, Kind::Dir(BTreeMap::new()))]) }
+        Self { inodes: BTreeMap::from([(Gfid::ROOT, Kind::Dir(BTreeMap::new()))]), open: Vec::new() }
     }
 
     fn dirs(&self) -> Vec<Gfid> {
@@ -72,6 +125,13 @@ impl Model {
 
     fn files(&self) -> Vec<Gfid> {
         self.inodes.iter().filter(|(_, kind)| matches!(kind, Kind::File(_))).map(|(gfid, _)| *gfid).collect()
+    }
+
+    fn file(&mut self, index: usize) -> Option<(Gfid, &mut Vec<u8>)> {
+        let files = self.files();
+        let gfid = *files.get(index.checked_rem(files.len())?)?;
+        let Some(Kind::File(content)) = self.inodes.get_mut(&gfid) else { return None };
+        Some((gfid, content))
     }
 
     fn entries(&self, dir: Gfid) -> &BTreeMap<&'static str, Gfid> {
@@ -168,7 +228,7 @@ impl Model {
 }
 
 /// Performs one operation on both; returns the brick, which a restart replaces.
-fn step(brick: Brick, model: &mut Model, op: &Op) -> Brick {
+fn step(brick: Brick, model: &mut Model, ledger: &Ledger, op: &Op) -> Brick {
     match op {
         Op::Create { dir, name } => {
             let (dir, name) = (model.dir(*dir), NAMES[*name]);
@@ -231,34 +291,47 @@ fn step(brick: Brick, model: &mut Model, op: &Op) -> Brick {
             assert_eq!(brick.rename(old, new), model.rename(old, new), "{old:?} to {new:?}");
         }
         Op::Write { inode, offset, data } => {
-            let files = model.files();
-            if files.is_empty() {
-                return brick;
-            }
-            let gfid = files[inode % files.len()];
+            let Some((gfid, content)) = model.file(*inode) else { return brick };
             brick.write(gfid, Fd::ANONYMOUS, *offset, data).expect("it writes");
-            if let Some(Kind::File(content)) = model.inodes.get_mut(&gfid)
-                && !data.is_empty()
-            {
+            if !data.is_empty() {
                 let end = *offset as usize + data.len();
-                if content.len() < end {
-                    content.resize(end, 0);
-                }
+                content.resize(content.len().max(end), 0);
                 content[*offset as usize..end].copy_from_slice(data);
             }
         }
         Op::Truncate { inode, size } => {
-            let files = model.files();
-            if files.is_empty() {
-                return brick;
-            }
-            let gfid = files[inode % files.len()];
+            let Some((gfid, content)) = model.file(*inode) else { return brick };
             brick.call(Truncate { gfid, offset: *size, xdata: None }).expect("it truncates");
-            if let Some(Kind::File(content)) = model.inodes.get_mut(&gfid) {
-                content.resize(*size as usize, 0);
-            }
+            content.resize(*size as usize, 0);
         }
-        Op::Reopen => return brick.reopened(),
+        &Op::Allocate { inode, size } => {
+            let Some((gfid, content)) = model.file(inode) else { return brick };
+            brick.call(Fallocate { gfid, fd: Fd::ANONYMOUS, flags: 0, offset: 0, size, xdata: None }).expect("it fits");
+            content.resize(content.len().max(size as usize), 0);
+        }
+        &Op::Zero { inode, size, is_hole } => {
+            let Some((gfid, content)) = model.file(inode) else { return brick };
+            let (fd, offset, xdata) = (Fd::ANONYMOUS, 0, None);
+            if is_hole {
+                brick.call(Discard { gfid, fd, offset, size, xdata }).expect("the file system has holes");
+            } else {
+                brick.call(Zerofill { gfid, fd, offset, size, xdata }).expect("it fits");
+                content.resize(content.len().max(size as usize), 0);
+            }
+            content.iter_mut().take(size as usize).for_each(|byte| *byte = 0);
+        }
+        &Op::Open { inode, flags } => {
+            let Some((gfid, content)) = model.file(inode) else { return brick };
+            if flags & O_TRUNC != 0 {
+                content.clear();
+            }
+            model.open.push((gfid, brick.open(gfid, flags).expect("it opens")));
+        }
+        Op::Close => model.open.drain(..).for_each(|(gfid, fd)| brick.release(gfid, fd)),
+        Op::Reopen => {
+            model.open.clear();
+            return brick.reopened_as(|root| ledger.options(root));
+        }
     }
     brick
 }
@@ -306,13 +379,16 @@ proptest! {
 
     #[test]
     fn the_store_behaves_like_the_model(ops in prop::collection::vec(op(), 1..80)) {
-        let Some(mut brick) = Brick::new() else { return Ok(()) };
-        let mut model = Model::new();
+        let Some(brick) = Brick::new() else { return Ok(()) };
+        let (mut model, ledger) = (Model::new(), Ledger::default());
+        let mut brick = brick.reopened_as(|root| ledger.options(root));
         for op in &ops {
-            brick = step(brick, &mut model, op);
+            brick = step(brick, &mut model, &ledger, op);
         }
         compare(&brick, &model);
-        let brick = brick.reopened();
+        ledger.assert_adds_up(brick.root());
+        let brick = step(brick, &mut model, &ledger, &Op::Reopen);
+        ledger.assert_adds_up(brick.root());
         compare(&brick, &model);
     }
 }

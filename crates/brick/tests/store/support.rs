@@ -93,6 +93,11 @@ impl Brick {
         Self::over(scratch, options)
     }
 
+    /// As at an orderly stop.
+    pub(crate) fn come_to_rest(&self) {
+        self.runtime.block_on(self.store.come_to_rest()).expect("the disk is well");
+    }
+
     pub(crate) fn root(&self) -> &Path {
         &self.scratch.0
     }

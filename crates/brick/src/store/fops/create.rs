@@ -6,19 +6,20 @@ use std::sync::Arc;
 use mortar_logic::distribute::linkto;
 use mortar_sys::at::OpenFlags;
 use mortar_sys::xattr::{self, SetMode};
-use mortar_sys::{Loc, Result, at, file};
+use mortar_sys::{Loc, Result, at};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Mkdir, Mknod, Put, Symlink};
 use mortar_types::keys::{FORCE_REPLACE, INTERNAL_FOP, XATTR_DHT_LINKTO};
 use mortar_types::{Context, Dict, EntryName, Errno, FileType, Iatt, Outcome, TimeFlags};
 
 use crate::intents::Intents;
+use crate::store::changes::{Caller, Changes};
 use crate::store::fops::former_contents::OldFiles;
 use crate::store::fops::new_entry::{Creation, Creations, existing_file_error};
 use crate::store::fops::remove::{LastName, Removals, is_linkto};
 use crate::store::fops::xattrs::Xattrs;
-use crate::store::upkeep::fsync::Syncing;
-use crate::store::upkeep::space::Room;
+use crate::store::upkeep::synced_writes::IntendedWrite;
 use crate::tree::Tree;
+use crate::tree::fds::OpenFile;
 use crate::tree::handle_path::{HandlePath, unlinked_path};
 use crate::tree::open_flags::O_TRUNC;
 use crate::tree::permission::Want;
@@ -33,9 +34,8 @@ const O_EXCL: u32 = 0o200;
 /// Makes entries.
 pub(crate) struct NewFiles<'a> {
     pub(crate) tree: &'a Tree,
-    pub(crate) room: &'a Room,
     pub(crate) intents: &'a Intents,
-    pub(crate) syncing: Syncing<'a>,
+    pub(crate) changes: Changes<'a>,
     pub(crate) creations: Creations<'a>,
     pub(crate) old_files: OldFiles<'a>,
     pub(crate) removals: Removals<'a>,
@@ -51,7 +51,7 @@ impl NewFiles<'_> {
             request.umask,
             self.tree.settings.get().file_modes,
         )?;
-        let _entries = creation.parent.inode.lock_entries();
+        let _change = self.creations.begin(&creation)?;
         let serial = creation.inode.serialise();
         let stamp = self.intents.stamp();
         let (inode, file, stat) = match self.create_file(&creation, request.flags, mode) {
@@ -73,7 +73,7 @@ impl NewFiles<'_> {
     /// Makes a regular file without a name, gives it its owner and xattrs, and then links its name. EEXIST when the
     /// name is taken.
     fn create_file(&self, creation: &Creation<'_>, flags: u32, mode: u32) -> Result<(OwnedFd, Iatt)> {
-        let open = (open_flags::of_client(flags) - OpenFlags::TRUNC - OpenFlags::ACCMODE) | OpenFlags::RDWR;
+        let open = (open_flags::of_client(flags) - OpenFlags::ACCMODE) | OpenFlags::RDWR;
         if self.tree.file_system.waits_for_pool {
             return self.create_named(creation, open, mode);
         }
@@ -120,16 +120,16 @@ impl NewFiles<'_> {
         }
         let inode = self.tree.handles().identify(parent, name, &found, Some(creation.gfid()))?;
         permission::permit(creation.ctx, parent.at(name), &found, Want::of_open(flags))?;
-        let _changing = (flags & O_TRUNC != 0).then(|| self.syncing.before_truncation(inode.gfid)).transpose()?;
         let file = at::open(parent.fd.as_fd(), name.as_bytes(), open_flags::of_client(flags), 0)?;
+        let open = OpenFile::new(inode, file, flags);
         if flags & O_TRUNC != 0 {
             // The request's flags are those of a new file, and would move the access time as well.
             let ctx = Context { time_flags: TimeFlags::CTIME.or(TimeFlags::MTIME), ..creation.ctx.clone() };
-            self.tree.attributes().touch_contents(&ctx, &inode, Loc::Fd(file.as_fd()));
+            self.changes.empty(&ctx, &open)?;
         }
-        let stat = self.tree.attributes().iatt(&inode, Loc::Fd(file.as_fd()))?;
+        let stat = self.tree.attributes().iatt(&open.inode, Loc::Fd(open.fd()))?;
         let postparent = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
-        let fd = self.tree.files().add(inode, file, flags);
+        let fd = self.tree.files().add(open);
         Ok(CreateReply { fd, stat, preparent: creation.preparent, postparent, xdata: None })
     }
 
@@ -150,7 +150,7 @@ impl NewFiles<'_> {
             request.umask,
             self.tree.settings.get().file_modes,
         )?;
-        let _entries = creation.parent.inode.lock_entries();
+        let _change = self.creations.begin(&creation)?;
         let _serial = creation.inode.serialise();
         if kind != S_IFREG {
             self.displace_link_file(&creation)?;
@@ -200,7 +200,7 @@ impl NewFiles<'_> {
     fn drop_parked(&self, creation: &Creation<'_>, is_link_file: bool) -> Result<()> {
         let (root, path) = (self.tree.root_fd(), unlinked_path(creation.gfid()));
         if at::stat(root, &path).is_ok_and(|stat| is_link_file || has_link_mode(&stat)) {
-            at::unlink(root, &path)?;
+            self.tree.handles().free(&creation.inode, &path)?;
             creation.inode.forget();
             creation.inode.memory().parked = false;
         }
@@ -223,8 +223,7 @@ impl NewFiles<'_> {
         }
         let handle = HandlePath::new(creation.gfid());
         let (parent, name) = (&creation.parent, &creation.name);
-        let _changing = creation.inode.changing();
-        creation.inode.memory().fresh = None;
+        let _changing = self.changes.other_name(&creation.inode);
         // The inode may be a link file that a heal has only begun. The copies that make it anew have no mark against it.
         let living = Loc::At(self.tree.root_fd(), handle.as_bytes());
         if let Some(target) = creation.link_target()
@@ -259,7 +258,7 @@ impl NewFiles<'_> {
             self.tree.settings.get().directory_modes,
         )?;
         let (parent, name) = (&creation.parent, &creation.name);
-        let _entries = parent.inode.lock_entries();
+        let _change = self.creations.begin(&creation)?;
         let _serial = creation.inode.serialise();
         at::mkdir(parent.fd.as_fd(), name.as_bytes(), mode)?;
         match self.dress_dir(&creation, mode) {
@@ -287,7 +286,7 @@ impl NewFiles<'_> {
     pub(crate) fn symlink(&self, ctx: &Context, request: Symlink) -> Outcome<EntryReply> {
         let creation = self.creations.prepare(ctx, request.parent, request.name, request.xdata.as_ref())?;
         let (parent, name) = (&creation.parent, &creation.name);
-        let _entries = parent.inode.lock_entries();
+        let _change = self.creations.begin(&creation)?;
         let _serial = creation.inode.serialise();
         self.displace_link_file(&creation)?;
         // A link has no ACL to inherit, so it can be made as its handle and get its name when it is complete.
@@ -339,12 +338,12 @@ impl NewFiles<'_> {
             return Err(Errno::EPERM.into());
         }
         let parent = self.tree.parent(request.new_parent)?;
-        self.room.check(ctx, request.xdata.as_ref())?;
         let parent_stat = parent.loc().stat()?;
         permission::permit(ctx, parent.loc(), &parent_stat, Want::CHANGE_ENTRIES)?;
         let preparent = self.tree.attributes().iatt_from(&parent.inode, parent.loc(), &parent_stat);
 
         let _entries = parent.inode.lock_entries();
+        let _watched = self.changes.new_name(Caller { ctx, xdata: request.xdata.as_ref() }, &parent, &name)?;
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(FORCE_REPLACE)) {
             self.remove_linkto(&parent, &name)?;
         }
@@ -356,7 +355,7 @@ impl NewFiles<'_> {
             return Err(Errno::EMLINK.into());
         }
         let Loc::At(root, path) = node.loc() else { return Err(Errno::EPERM.into()) };
-        node.inode.memory().fresh = None;
+        let _changing = self.changes.other_name(&node.inode);
         at::link(root, path, parent.fd.as_fd(), name.as_bytes())?;
         if let InodePath::Unlinked(path) = &node.place {
             let handle = HandlePath::new(request.gfid);
@@ -385,15 +384,16 @@ impl NewFiles<'_> {
             request.umask,
             self.tree.settings.get().file_modes,
         )?;
-        let _entries = creation.parent.inode.lock_entries();
-        let _serial = creation.inode.serialise();
-        let (opened, _) = self.create_file(&creation, request.flags, mode)?;
+        let _change = self.creations.begin(&creation)?;
+        let serial = creation.inode.serialise();
+        let (opened, pre) = self.create_file(&creation, request.flags, mode)?;
+        let open = OpenFile::new(Arc::clone(&creation.inode), opened, request.flags);
         // The data comes after the name: on an error the client removes the entry, as GlusterFS's does.
-        let written = file::write_at(opened.as_fd(), request.offset, &request.data)?;
-        if written < request.data.len() {
+        let write = IntendedWrite { offset: request.offset, data: &request.data, is_append: false, is_synced: false };
+        if self.changes.write(creation.caller(), (&open, &serial), pre, write)?.0.bytes < request.data.len() {
             return Err(Errno::ENOSPC.into());
         }
-        let loc = Loc::Fd(opened.as_fd());
+        let loc = Loc::Fd(open.fd());
         for (key, value) in request.xattr.iter().flat_map(Dict::iter) {
             self.xattrs.set_one(&creation.inode, loc, key, value, SetMode::Any)?;
         }

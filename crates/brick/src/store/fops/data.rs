@@ -12,9 +12,8 @@ use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, TimeFlags, Val
 use mortar_wire::fop::decode_time;
 use mortar_wire::record::RECORD_BYTES_MAX;
 
+use crate::store::changes::{Caller, Changes, Edited};
 use crate::store::upkeep::fsync::Syncing;
-use crate::store::upkeep::space::Room;
-use crate::store::upkeep::spare_room::is_answered;
 use crate::store::upkeep::streams;
 use crate::store::upkeep::synced_writes::{DoneWrite, IntendedWrite};
 use crate::tree::Tree;
@@ -42,7 +41,7 @@ const SYNCED_TOGETHER_MAX: usize = 512;
 pub(crate) struct Data<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) syncing: Syncing<'a>,
-    pub(crate) room: &'a Room,
+    pub(crate) changes: Changes<'a>,
 }
 
 impl Data<'_> {
@@ -50,8 +49,6 @@ impl Data<'_> {
         let (node, stat) = self.tree.node_with_stat(request.gfid)?;
         let loc = node.loc();
         permission::permit(ctx, loc, &stat, Want::of_open(request.flags))?;
-        let truncates = request.flags & O_TRUNC != 0 && is_regular(&stat);
-        let _changing = truncates.then(|| self.syncing.before_truncation(request.gfid)).transpose()?;
         let file = match &node.place {
             // Seen on real bricks: a directory opens as a file, for calls that only need an fd of it.
             InodePath::Dir(dir) => at::open_dir(dir.as_fd(), b".")?,
@@ -59,10 +56,11 @@ impl Data<'_> {
             _ if !is_regular(&stat) => return Err(Errno::EINVAL.into()),
             InodePath::File(_) | InodePath::Unlinked(_) => open_place(&node, open_flags::of_client(request.flags))?,
         };
-        if request.flags & O_TRUNC != 0 {
-            self.tree.attributes().touch_contents(ctx, &node.inode, loc);
+        let open = OpenFile::new(node.inode, file, request.flags);
+        if request.flags & O_TRUNC != 0 && is_regular(&stat) {
+            self.changes.empty(ctx, &open)?;
         }
-        Ok(OpenReply { fd: self.tree.files().add(node.inode, file, request.flags), xdata: None })
+        Ok(OpenReply { fd: self.tree.files().add(open), xdata: None })
     }
 
     pub(crate) fn read(&self, request: &Read) -> Outcome<ReadReply> {
@@ -121,38 +119,20 @@ impl Data<'_> {
         // reply belong to exactly this write (`glusterfs.write-update-atomic`), and so does the answer whether it
         // appended.
         let serial = open.inode.serialise();
-        let before = loc.stat()?;
-        let size = u64::try_from(before.st_size).unwrap_or(0);
+        let pre = self.tree.attributes().iatt_from(&open.inode, loc, &loc.stat()?);
         let flags = if request.fd.is_anonymous() { request.flags } else { open.flags };
-        let append = flags & O_APPEND != 0;
-        let offset = if append { size } else { request.offset };
-        let end = offset.checked_add(request.data.len() as u64).ok_or(Errno::EFBIG)?;
-        if append || end > size {
-            self.room.check(ctx, xdata)?;
-        }
+        let offset = if flags & O_APPEND != 0 { pre.size } else { request.offset };
         if asked(AVOID_OVERWRITE) && mortar_sys::xattr::get(loc, PROTECT_WRITES.as_bytes())?.is_some() {
             return Err(Errno::EBUSY.into());
         }
-        let pre = self.tree.attributes().iatt_from(&open.inode, loc, &before);
-        let is_append = offset == size;
+        let is_append = offset == pre.size;
         // O_SYNC contains O_DSYNC.
         let is_synchronous = (request.flags | open.flags) & O_DSYNC != 0;
         let data_only = if is_synchronous { Some(false) } else { sync_after(request) };
-        let intended = IntendedWrite { offset, bytes: request.data.len(), is_append, is_synced: data_only.is_some() };
-        let begun = self.syncing.before_write(&open, &serial, intended)?;
-        let mut written = file::write_at(open.fd(), offset, &request.data)?;
-        while written < request.data.len() && is_answered(xdata) && self.room.give() {
-            // Retry with the room that was freed. Another error shows as a short write, and the client's next write
-            // reports it.
-            let more = file::write_at(open.fd(), offset + written as u64, &request.data[written..]);
-            written += more.unwrap_or(0);
-        }
-        if let Some(fresh) = open.inode.memory().fresh.as_mut() {
-            fresh.size += written as u64;
-        }
-        // The times are stored before the sync, because O_SYNC promises them too.
-        self.tree.attributes().touch_contents(ctx, &open.inode, loc);
-        let post = self.tree.attributes().iatt(&open.inode, loc)?;
+        let intended = IntendedWrite { offset, data: &request.data, is_append, is_synced: data_only.is_some() };
+        // This stores the times before the sync, because O_SYNC promises them too.
+        let (Edited { bytes: written, post, .. }, begun) =
+            self.changes.write(Caller { ctx, xdata }, (&open, &serial), pre, intended)?;
         let mut xdata = write_answers(xdata, &open, is_append);
         if let Some(data_only) = data_only {
             // An fdatasync also stores a new size and new blocks.

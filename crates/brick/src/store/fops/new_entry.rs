@@ -11,16 +11,18 @@ use mortar_types::keys::{
     XATTR_DHT_LINKTO, XATTR_GFID, XATTR_MDATA,
 };
 use mortar_types::{Context, Dict, EntryName, Errno, Failure, Gfid, Iatt, Mdata, Outcome, Pid, Value, key};
+use parking_lot::RwLockWriteGuard;
 use rustix::fs::Stat;
 
 use crate::intents::{Intents, Stamp};
-use crate::store::upkeep::space::Room;
+use crate::store::changes::{Caller, Changes};
 use crate::tree::Tree;
 use crate::tree::attributes::has_xattr_namespace;
 use crate::tree::inode::{Cached, Fresh, Inode};
 use crate::tree::modes::ModeRule;
 use crate::tree::permission::Want;
 use crate::tree::resolve::{Parent, is_dir};
+use crate::tree::watchers::Watched;
 use crate::tree::{attributes, gfid2path, permission, resolve};
 
 const S_ISGID: u32 = 0o2000;
@@ -48,6 +50,10 @@ impl Creation<'_> {
         self.inode.gfid
     }
 
+    pub(crate) const fn caller(&self) -> Caller<'_> {
+        Caller { ctx: self.ctx, xdata: self.xdata }
+    }
+
     /// The file was made and has no contents yet. `stamp`: from before it was made.
     pub(crate) fn note_fresh(&self, stamp: Stamp) {
         let (parent, name) = (self.parent.gfid(), self.name.clone());
@@ -67,7 +73,7 @@ impl Creation<'_> {
 /// What all fops share that make an entry.
 pub(crate) struct Creations<'a> {
     pub(crate) tree: &'a Tree,
-    pub(crate) room: &'a Room,
+    pub(crate) changes: Changes<'a>,
     pub(crate) intents: &'a Intents,
 }
 
@@ -82,7 +88,6 @@ impl Creations<'_> {
     ) -> Outcome<Creation<'a>> {
         let name = resolve::entry_name(parent, name)?;
         let parent = self.tree.parent(parent)?;
-        self.room.check(ctx, xdata)?;
         let gfid = xdata.and_then(|xdata| xdata.get_gfid(GFID_REQ)).filter(|gfid| !gfid.is_null());
         let gfid = gfid.ok_or(Errno::EINVAL)?;
         let parent_stat = parent.loc().stat()?;
@@ -92,6 +97,12 @@ impl Creations<'_> {
         let gid = if parent_stat.st_mode & S_ISGID != 0 { parent_stat.st_gid } else { ctx.gid };
         let inode = self.tree.inodes.get(gfid);
         Ok(Creation { ctx, parent, name, parent_stat, preparent, inode, xdata, preop_key, uid: ctx.uid, gid })
+    }
+
+    /// Locks the directory, and begins the change of the name. The caller keeps the result until the entry is made.
+    pub(crate) fn begin<'a>(&'a self, creation: &'a Creation<'_>) -> Result<(Watched<'a>, RwLockWriteGuard<'a, ()>)> {
+        let entries = creation.parent.inode.lock_entries();
+        Ok((self.changes.new_name(creation.caller(), &creation.parent, &creation.name)?, entries))
     }
 
     /// The mode to create with. The kernel, whose umask for this process is 0, lets a default ACL of the parent take

@@ -13,6 +13,7 @@ use mortar_types::{Context, Dict, EntryName, Errno, Outcome, Value};
 use rustix::fs::Stat;
 
 use crate::intents::Intents;
+use crate::store::changes::Changes;
 use crate::tree::Tree;
 use crate::tree::handle_path::HandlePath;
 use crate::tree::inode::{Inode, lock_pair};
@@ -38,6 +39,7 @@ struct Replaced {
 pub(crate) struct Renames<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) intents: &'a Intents,
+    pub(crate) changes: Changes<'a>,
 }
 
 impl Renames<'_> {
@@ -58,6 +60,7 @@ impl Renames<'_> {
         let preoldparent = self.tree.attributes().iatt_from(&old.parent.inode, old.parent.loc(), &old_stat);
         let prenewparent = self.tree.attributes().iatt_from(&new.parent.inode, new.parent.loc(), &new_stat);
 
+        let _watched = (self.changes.name(&old.parent, &old.name)?, self.changes.name(&new.parent, &new.name)?);
         let _moving = is_dir(&stat).then(|| self.intents.moving_directory());
         // Lock a replaced file. Between the rename and the removal of its handle it looks like an orphan left by a
         // crash, and its names in other directories may change meanwhile.
@@ -67,8 +70,7 @@ impl Renames<'_> {
             replaced.stat = new.parent.at(&new.name).stat()?;
         }
         let removing = self.intents.removing()?;
-        let _changing = inode.changing();
-        inode.memory().fresh = None;
+        let _changing = self.changes.other_name(&inode);
         at::rename(old.parent.fd.as_fd(), old.name.as_bytes(), new.parent.fd.as_fd(), new.name.as_bytes())
             // XFS says EEXIST of a directory that is not empty. Replicas on different file systems must answer alike.
             .map_err(|errno| if errno == Errno::EEXIST { Errno::ENOTEMPTY } else { errno })?;

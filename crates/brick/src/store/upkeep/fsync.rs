@@ -16,12 +16,13 @@ use crate::store::upkeep::shared_sync::SharedSync;
 use crate::tree::Tree;
 use crate::tree::attributes::timespec;
 use crate::tree::fds::OpenFile;
-use crate::tree::inode::{Changing, Fresh, Inode};
+use crate::tree::inode::{Fresh, Inode};
 
 /// Up to this many files are synced one by one. Only heals and moves sync more, when no application is at work.
 const SYNCED_EACH_MAX: usize = 16;
 
 /// Brings changes to the disk.
+#[derive(Clone, Copy)]
 pub(crate) struct Syncing<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
@@ -72,18 +73,6 @@ impl Syncing<'_> {
         }
         self.sync_file(open, false)?;
         self.intents.retract(open.inode.gfid)
-    }
-
-    /// As [`Self::before_rewrite`], for a file that is about to be opened with O_TRUNC. The caller holds the guard until
-    /// that is done.
-    pub(crate) fn before_truncation(&self, gfid: Gfid) -> Result<Changing> {
-        let inode = self.tree.inodes.get(gfid);
-        let (changing, serial) = (inode.changing(), inode.serialise());
-        inode.memory().fresh = None;
-        if self.intents.holds(gfid) {
-            self.before_rewrite(&*self.tree.files().file(gfid, Fd::ANONYMOUS)?, &serial)?;
-        }
-        Ok(changing)
     }
 
     /// Brings a file's data to the disk. After a failure the kernel may have dropped dirty pages and would report

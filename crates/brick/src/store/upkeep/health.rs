@@ -6,6 +6,7 @@
 //!
 //! A full disk is a healthy one. The file keeps its block from one check to the next, so that most file systems need no
 //! room to write it again.
+#![expect(clippy::disallowed_methods, reason = "the file is the brick's own")]
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;

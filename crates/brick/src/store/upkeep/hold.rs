@@ -43,7 +43,10 @@ fn tend(tree: &Weak<Tree>) {
         let Some(tree) = tree.upgrade() else { return };
         loop {
             match tree.held.next_ended() {
-                ControlFlow::Continue(Some(gfid)) => let_go(&tree, gfid),
+                ControlFlow::Continue(Some(gfid)) => {
+                    let _pass = tree.barrier.blocking_read();
+                    let_go(&tree, gfid);
+                }
                 ControlFlow::Continue(None) => break,
                 ControlFlow::Break(()) => return,
             }

@@ -110,6 +110,7 @@ impl Landfill {
             }
             match if handles == HandlesOf::Removed { gfid_of(loc)? } else { None } {
                 Some(gfid) => {
+                    let _pass = self.tree.barrier.blocking_read();
                     let inode = self.tree.inodes.get(gfid);
                     let _serial = inode.serialise();
                     // Read again under the lock: a client may have linked or removed another name of the file.

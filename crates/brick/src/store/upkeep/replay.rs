@@ -13,8 +13,8 @@ use mortar_types::{Dict, Errno, Gfid, Timespec, Value};
 use rustix::fs::Timestamps;
 
 use crate::index::Index;
-use crate::index::changed_dirs::ChangedDirs;
 use crate::intents::{Intents, Record, RecordNumber, Synced, Unreadable, Written};
+use crate::store::changes::Changes;
 use crate::tree::Tree;
 use crate::tree::attributes::{set_mdata, timespec};
 use crate::tree::handle_path::HandlePath;
@@ -50,7 +50,7 @@ pub(crate) struct Replayer<'a> {
     pub(crate) tree: &'a Tree,
     pub(crate) index: &'a Index,
     pub(crate) intents: &'a Intents,
-    pub(crate) changed_dirs: &'a ChangedDirs,
+    pub(crate) changes: Changes<'a>,
 }
 
 impl Replayer<'_> {
@@ -80,7 +80,7 @@ impl Replayer<'_> {
             Ok(stat) if is_regular(&stat) => {
                 let opened = at::open(self.tree.root_fd(), handle.as_bytes(), OpenFlags::RDWR, 0)?;
                 let capability = xattr::get(Loc::Fd(opened.as_fd()), CAPABILITY)?;
-                let mut is_changed = restore_bytes(&opened, 0, &synced.contents)?;
+                let mut is_changed = self.restore_bytes(synced.gfid, &opened, 0, &synced.contents)?;
                 // Older programs set the witness only before a removal, so a later change time counts too.
                 if !is_witnessed && timespec(stat.st_ctime, stat.st_ctime_nsec) <= synced.ctime {
                     self.restore_attributes(&opened, synced)?;
@@ -116,7 +116,7 @@ impl Replayer<'_> {
         let capability = xattr::get(loc, CAPABILITY)?;
         let mut is_changed = false;
         for written in writes {
-            is_changed |= restore_bytes(&opened, written.offset, &written.data)?;
+            is_changed |= self.restore_bytes(gfid, &opened, written.offset, &written.data)?;
         }
         match self.tree.attributes().mdata(&inode, loc) {
             Some(times) if times.ctime <= last.times.ctime => {
@@ -138,7 +138,7 @@ impl Replayer<'_> {
             Err(error) => return Err(error),
         };
         let opened = at::open_unnamed(parent.as_fd(), OpenFlags::RDWR, 0o600)?;
-        restore_bytes(&opened, 0, &synced.contents)?;
+        self.restore_bytes(synced.gfid, &opened, 0, &synced.contents)?;
         self.restore_attributes(&opened, synced)?;
         let inode = self.tree.inodes.get(synced.gfid);
         self.tree
@@ -149,10 +149,10 @@ impl Replayer<'_> {
     }
 
     fn restore_name(&self, opened: &OwnedFd, synced: &Synced) -> Result<()> {
-        let parent = self.tree.open_dir(synced.parent)?;
-        // The power cut may have taken the directory's entry together with the name.
-        self.changed_dirs.note(synced.parent);
-        match at::link_fd(opened.as_fd(), parent.as_fd(), synced.name.as_bytes()) {
+        let parent = self.tree.parent(synced.parent)?;
+        let _entries = parent.inode.lock_entries();
+        let _watched = self.changes.name(&parent, &synced.name)?;
+        match at::link_fd(opened.as_fd(), parent.fd.as_fd(), synced.name.as_bytes()) {
             Err(Errno::EEXIST) => {
                 // This cannot happen on a file system that writes changes in their order, and only those have a log.
                 tracing::error!(gfid = %synced.gfid, name = %synced.name, "cannot restore a synced file: another file has its name");
@@ -183,17 +183,17 @@ impl Replayer<'_> {
         let mark = Dict::new().with(name.to_owned(), Value::ptr(value.to_vec()));
         self.index.before(&self.tree.inodes.get(synced.gfid), &mark, None)
     }
-}
 
-/// Writes a record's bytes if the file has others there, and returns whether it had.
-fn restore_bytes(opened: &OwnedFd, offset: u64, bytes: &[u8]) -> Result<bool> {
-    if file::read_at(opened.as_fd(), offset, bytes.len())? == bytes {
-        return Ok(false);
+    /// Writes a record's bytes if the file has others there, and returns whether it had.
+    fn restore_bytes(&self, gfid: Gfid, opened: &OwnedFd, offset: u64, bytes: &[u8]) -> Result<bool> {
+        if file::read_at(opened.as_fd(), offset, bytes.len())? == bytes {
+            return Ok(false);
+        }
+        if self.changes.restore(gfid, opened.as_fd(), offset, bytes)? < bytes.len() {
+            return Err(Errno::ENOSPC);
+        }
+        Ok(true)
     }
-    if file::write_at(opened.as_fd(), offset, bytes)? < bytes.len() {
-        return Err(Errno::ENOSPC);
-    }
-    Ok(true)
 }
 
 /// Sets the access time and the modification time, given in this order.

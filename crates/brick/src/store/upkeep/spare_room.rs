@@ -6,6 +6,7 @@
 //! again when a client asks whether it is the sole client.
 //!
 //! [`keys::ANSWERED`]: mortar_types::keys::ANSWERED
+#![expect(clippy::disallowed_methods, reason = "the file is the brick's own")]
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;

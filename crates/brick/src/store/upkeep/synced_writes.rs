@@ -14,9 +14,9 @@ use crate::tree::streak::Interrupted;
 
 /// A write that is about to be made.
 #[derive(Clone, Copy)]
-pub(crate) struct IntendedWrite {
+pub(crate) struct IntendedWrite<'a> {
     pub(crate) offset: u64,
-    pub(crate) bytes: usize,
+    pub(crate) data: &'a [u8],
     pub(crate) is_append: bool,
     pub(crate) is_synced: bool,
 }
@@ -43,10 +43,10 @@ impl Syncing<'_> {
         &self,
         open: &OpenFile,
         serial: &MutexGuard<'_, ()>,
-        write: IntendedWrite,
+        write: IntendedWrite<'_>,
     ) -> Result<BegunWrite> {
         let streak = open.inode.streak().interrupt();
-        let is_for_log = write.is_synced && write.bytes <= WRITE_BYTES_MAX && streak.is_long();
+        let is_for_log = write.is_synced && write.data.len() <= WRITE_BYTES_MAX && streak.is_long();
         if is_for_log {
             open.inode.memory().fresh = None;
         } else {

@@ -1,0 +1,235 @@
+//! The one place where a file's contents change, and where a change of names begins.
+//!
+//! Each change passes the same steps: the reserve of free space, the intent log, the list of changed directories, and
+//! the [watchers](crate::tree::watchers). The crate's `clippy.toml` keeps the system calls that change contents here.
+
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+
+use mortar_sys::file::AllocFlags;
+use mortar_sys::{Loc, Result, file};
+use mortar_types::open_flags::{O_ACCMODE, O_RDWR, O_WRONLY};
+use mortar_types::{Context, Dict, EntryName, Errno, Fd, Gfid, Iatt};
+use parking_lot::MutexGuard;
+
+use crate::store::upkeep::fsync::Syncing;
+use crate::store::upkeep::space::Room;
+use crate::store::upkeep::spare_room::is_answered;
+use crate::store::upkeep::synced_writes::{BegunWrite, IntendedWrite};
+use crate::tree::Tree;
+use crate::tree::fds::OpenFile;
+use crate::tree::inode::{Changing, Inode};
+use crate::tree::resolve::Parent;
+use crate::tree::watchers::{Change, Watched};
+
+/// Zeroes written at a time where the file system cannot zero a range itself.
+static ZEROES: [u8; 128 * 1024] = [0; 128 * 1024];
+
+/// Who asks for a change, and the keys that came with it.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub(crate) ctx: &'a Context,
+    pub(crate) xdata: Option<&'a Dict>,
+}
+
+/// A change of contents other than a write.
+#[derive(Clone, Copy)]
+pub(crate) enum Edit<'a> {
+    Resize { size: u64 },
+    Allocate { offset: u64, size: u64, flags: AllocFlags },
+    Discard { offset: u64, size: u64 },
+    Zero { offset: u64, size: u64 },
+    Copy { from: BorrowedFd<'a>, from_offset: u64, offset: u64, size: u32 },
+}
+
+/// What a change of contents has done.
+pub(crate) struct Edited {
+    /// The bytes that were written or copied.
+    pub(crate) bytes: usize,
+    pub(crate) pre: Iatt,
+    pub(crate) post: Iatt,
+}
+
+/// Makes changes.
+#[derive(Clone, Copy)]
+pub(crate) struct Changes<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) room: &'a Room,
+    pub(crate) syncing: Syncing<'a>,
+}
+
+impl<'a> Changes<'a> {
+    /// The step before a name is removed or moved. The caller holds the directory's entry lock, and keeps the result
+    /// until the change has ended.
+    pub(crate) fn name(&self, parent: &'a Parent, name: &'a EntryName) -> Result<Watched<'a>> {
+        debug_assert!(parent.inode.are_entries_changing(), "a name changes only under the lock of its directory");
+        if self.tree.settings.get().lists_changed_dirs {
+            self.syncing.changed_dirs.note(parent.gfid());
+        }
+        self.tree.watchers.begin(Change::Name { parent: parent.gfid(), name }, parent.at(name))
+    }
+
+    /// As [`Self::name`], for a name that is made, and so takes up space.
+    pub(crate) fn new_name(&self, caller: Caller<'_>, parent: &'a Parent, name: &'a EntryName) -> Result<Watched<'a>> {
+        self.room.check(caller.ctx, caller.xdata)?;
+        self.name(parent, name)
+    }
+
+    /// The step before a file gets another name. The intent log can no longer promise it under its first one.
+    pub(crate) fn other_name(&self, inode: &Arc<Inode>) -> Changing {
+        let changing = inode.changing();
+        inode.memory().fresh = None;
+        changing
+    }
+
+    /// The step before an inode's attributes, xattrs or marks change.
+    pub(crate) fn attributes(&self, gfid: Gfid) -> Changing {
+        self.tree.inodes.get(gfid).changing()
+    }
+
+    /// Writes to a file whose attributes are `pre`. The caller holds the inode's lock, and syncs the write if it
+    /// intends to.
+    pub(crate) fn write(
+        &self,
+        caller: Caller<'_>,
+        (open, serial): (&OpenFile, &MutexGuard<'_, ()>),
+        pre: Iatt,
+        write: IntendedWrite<'_>,
+    ) -> Result<(Edited, BegunWrite)> {
+        let IntendedWrite { offset, data, .. } = write;
+        let end = offset.checked_add(data.len() as u64).ok_or(Errno::EFBIG)?;
+        if end > pre.size {
+            self.room.check(caller.ctx, caller.xdata)?;
+        }
+        let begun = self.syncing.before_write(open, serial, write)?;
+        let edited = self.contents(caller.ctx, open, pre, offset..end, || {
+            let mut written = write_at(open.fd(), offset, data)?;
+            while written < data.len() && is_answered(caller.xdata) && self.room.give() {
+                // Retry with the room that was freed. Another error shows as a short write, and the client's next
+                // write reports it.
+                written += write_at(open.fd(), offset + written as u64, &data[written..]).unwrap_or(0);
+            }
+            if let Some(fresh) = open.inode.memory().fresh.as_mut() {
+                fresh.size += written as u64;
+            }
+            Ok(written)
+        })?;
+        Ok((edited, begun))
+    }
+
+    /// Changes a file's size or a range of it.
+    pub(crate) fn edit(&self, caller: Caller<'_>, open: &OpenFile, edit: Edit<'_>) -> Result<Edited> {
+        open.check()?;
+        if edit.takes_space() {
+            self.room.check(caller.ctx, caller.xdata)?;
+        }
+        let (_changing, serial) = (open.inode.changing(), open.inode.serialise());
+        let pre = self.tree.attributes().iatt(&open.inode, Loc::Fd(open.fd()))?;
+        self.syncing.before_rewrite(open, &serial)?;
+        self.contents(caller.ctx, open, pre, edit.range(), || edit.apply(open.fd()))
+    }
+
+    /// Empties a file that was opened with O_TRUNC, which also works for a reader.
+    pub(crate) fn empty(&self, ctx: &Context, open: &OpenFile) -> Result<()> {
+        let is_writable = matches!(open.flags & O_ACCMODE, O_WRONLY | O_RDWR);
+        let other = (!is_writable).then(|| self.tree.files().file(open.inode.gfid, Fd::ANONYMOUS)).transpose()?;
+        self.edit(Caller { ctx, xdata: None }, other.as_deref().unwrap_or(open), Edit::Resize { size: 0 }).map(drop)
+    }
+
+    /// Writes bytes of the intent log again. The replay sets the file's times itself, and is never short of room.
+    pub(crate) fn restore(&self, gfid: Gfid, file: BorrowedFd<'_>, offset: u64, data: &[u8]) -> Result<usize> {
+        let range = offset..offset.saturating_add(data.len() as u64);
+        let _watched = self.tree.watchers.begin(Change::Contents { gfid, range }, Loc::Fd(file))?;
+        write_at(file, offset, data)
+    }
+
+    fn contents(
+        &self,
+        ctx: &Context,
+        open: &OpenFile,
+        pre: Iatt,
+        range: Range<u64>,
+        change: impl FnOnce() -> Result<usize>,
+    ) -> Result<Edited> {
+        let loc = Loc::Fd(open.fd());
+        let _watched = self.tree.watchers.begin(Change::Contents { gfid: open.inode.gfid, range }, loc)?;
+        let bytes = change()?;
+        self.tree.attributes().touch_contents(ctx, &open.inode, loc);
+        Ok(Edited { bytes, pre, post: self.tree.attributes().iatt(&open.inode, loc)? })
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "contents change here")]
+impl Edit<'_> {
+    const fn takes_space(self) -> bool {
+        match self {
+            Self::Allocate { .. } | Self::Zero { .. } | Self::Copy { .. } => true,
+            Self::Resize { .. } | Self::Discard { .. } => false,
+        }
+    }
+
+    fn range(self) -> Range<u64> {
+        let (offset, size) = match self {
+            Self::Resize { size } => (size, u64::MAX),
+            Self::Allocate { offset, size, .. } | Self::Discard { offset, size } | Self::Zero { offset, size } => {
+                (offset, size)
+            }
+            Self::Copy { offset, size, .. } => (offset, size.into()),
+        };
+        offset..offset.saturating_add(size)
+    }
+
+    /// Returns the bytes that were copied.
+    fn apply(self, to: BorrowedFd<'_>) -> Result<usize> {
+        match self {
+            Self::Resize { size } => file::truncate(to, size)?,
+            Self::Allocate { offset, size, flags } => file::fallocate(to, flags, offset, size)?,
+            Self::Discard { offset, size } => {
+                file::fallocate(to, AllocFlags::KEEP_SIZE | AllocFlags::PUNCH_HOLE, offset, size)?;
+            }
+            Self::Zero { offset, size } => match file::fallocate(to, AllocFlags::ZERO_RANGE, offset, size) {
+                Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => write_zeroes(to, offset, size)?,
+                zeroed => zeroed?,
+            },
+            Self::Copy { from, from_offset, offset, size } => {
+                let step = |done, left| file::copy_range(from, from_offset + done, to, offset + done, left);
+                return copy(size as usize, step);
+            }
+        }
+        Ok(0)
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "contents change here")]
+fn write_at(to: BorrowedFd<'_>, offset: u64, data: &[u8]) -> Result<usize> {
+    file::write_at(to, offset, data)
+}
+
+/// Copies until all is copied or the source ends. An error after a part reports the part.
+fn copy(size: usize, step: impl Fn(u64, usize) -> Result<usize>) -> Result<usize> {
+    let mut done = 0;
+    while done < size {
+        match step(done as u64, size - done) {
+            Ok(0) => break,
+            Ok(count) => done += count,
+            Err(Errno::EINTR) => {}
+            Err(error) if done == 0 => return Err(error),
+            Err(_) => break,
+        }
+    }
+    Ok(done)
+}
+
+fn write_zeroes(to: BorrowedFd<'_>, offset: u64, size: u64) -> Result<()> {
+    let end = offset.checked_add(size).ok_or(Errno::EFBIG)?;
+    let mut at = offset;
+    while at < end {
+        let count = (end - at).min(ZEROES.len() as u64) as usize;
+        match write_at(to, at, &ZEROES[..count])? {
+            0 => return Err(Errno::ENOSPC),
+            written => at += written as u64,
+        }
+    }
+    Ok(())
+}
