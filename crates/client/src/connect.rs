@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use mortar_rpc::client::{CallError, ClientConnection, Events};
 use mortar_rpc::tls::Encryption;
 use mortar_rpc::{AuthKind, Endpoint, Procedure, client as rpc};
-use mortar_types::{Context, Dict, Errno, Gfid, Value, keys};
+use mortar_types::{Abilities, Context, Dict, DiskSession, Errno, Gfid, Value, keys};
 use mortar_wire::handshake::{DUMP_ID, DumpReply, DumpRequest, SetvolumeReply, SetvolumeRequest};
 use mortar_wire::message::Message;
 use mortar_wire::portmap::{PortByBrickReply, PortByBrickRequest};
@@ -80,26 +80,15 @@ pub(super) struct Ready {
     pub(super) process: Option<String>,
     /// Whether the brick serves already. If not, a callback announces when it does.
     pub(super) child_up: bool,
-    /// The brick accepts compounds.
-    pub(super) compounds: bool,
-    /// The brick promises recalls.
-    pub(super) promises: bool,
+    pub(super) abilities: Abilities,
     /// The brick takes credentials with any number of groups.
     pub(super) many_groups: bool,
     /// The brick reports how long it worked on a traced call.
     pub(super) traces: bool,
     /// [`Options::reconnects`] of the options that the connection was made with.
     pub(super) reconnects: u64,
-    /// The brick can act as a lead.
-    pub(super) leads: bool,
-    /// The heal had not filled the brick when its process began.
-    pub(super) was_filling: bool,
     /// How many changes the brick had done when it was last in touch with this client.
     pub(super) since: Option<u64>,
-    /// The brick's name for the current session of its disk.
-    pub(super) disk_session: Option<Arc<str>>,
-    /// The volume's gfid of the directory that the client mounts.
-    pub(super) root_gfid: Gfid,
     /// Where the brick's directory is.
     pub(super) place: Option<Arc<str>>,
 }
@@ -185,14 +174,18 @@ async fn set_volume(
         return Err(ConnectError::OtherVolume { host, brick, expected, found });
     }
     let child_up = dict.get_i64("child_up") != Some(0);
-    let compounds = dict.get_i64(keys::COMPOUNDS) == Some(keys::COMPOUNDS_VERSION);
     let promises = options.believes.is_some() && dict.get_i64(keys::PROMISES) == Some(1);
     let many_groups = dict.get_i64(keys::MANY_GROUPS) == Some(1);
     let traces = dict.get_i64(keys::TRACES) == Some(1);
-    let leads = dict.get_i64(keys::LEADS) == Some(1);
     let since = dict.get_u64(keys::FENCES).filter(|_| promises);
-    let disk_session = dict.get_str(keys::DISK_SESSION).map(Into::into);
-    let root_gfid = dict.get_str(keys::ROOT_GFID).and_then(|text| text.parse().ok()).unwrap_or(Gfid::ROOT);
+    let abilities = Abilities {
+        compounds: dict.get_i64(keys::COMPOUNDS) == Some(keys::COMPOUNDS_VERSION),
+        leads: dict.get_i64(keys::LEADS) == Some(1),
+        promises,
+        was_filling: dict.contains(keys::FILLING),
+        disk_session: dict.get_str(keys::DISK_SESSION).map(DiskSession::named),
+        root_gfid: dict.get_str(keys::ROOT_GFID).and_then(|text| text.parse().ok()).unwrap_or(Gfid::ROOT),
+    };
     let place = dict.get_str(keys::PLACE).map(Into::into);
     let (connection, endpoint) = (step.connection, step.endpoint);
     Ok(Ready {
@@ -201,16 +194,11 @@ async fn set_volume(
         volume_id: found,
         process: dict.get_str("process-uuid").map(str::to_owned),
         child_up,
-        compounds,
-        promises,
+        abilities,
         many_groups,
         traces,
         reconnects: options.reconnects,
-        leads,
-        was_filling: dict.contains(keys::FILLING),
         since,
-        disk_session,
-        root_gfid,
         place,
     })
 }

@@ -9,7 +9,8 @@ use mortar_rpc::client::ClientConnection;
 use mortar_rpc::{AuthKind, Procedure};
 use mortar_types::fop::{Ipc, Read, ReadReply, Stat};
 use mortar_types::{
-    Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, LockTerm, Moment, Outcome, Reply, Request, Value, keys,
+    Abilities, Belief, Context, Dict, Errno, Exclusivity, Fop, FopKind, LockTerm, Moment, Outcome, Reply, Request,
+    Value, keys,
 };
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::programs;
@@ -50,14 +51,7 @@ pub(super) struct Link {
     pub(super) connection: Arc<ClientConnection>,
     pub(super) generation: Generation,
     pub(super) endpoint: String,
-    /// The brick accepts compounds.
-    pub(super) compounds: bool,
-    /// The brick recalls what this client has cached before it answers another client's change.
-    pub(super) promises: bool,
-    /// The brick can act as a lead.
-    pub(super) leads: bool,
-    /// The heal had not filled the brick when its process began.
-    pub(super) was_filling: bool,
+    pub(super) abilities: Abilities,
     /// The brick takes credentials with any number of groups.
     many_groups: bool,
     /// The brick reports how long it worked on a traced call.
@@ -83,16 +77,13 @@ const fn is_for_owner(request: &Request, errno: Errno) -> bool {
 
 impl Link {
     pub(super) fn new(ready: Ready, generation: Generation, brick: String, touch: FenceState) -> Self {
-        let Ready { connection, endpoint, compounds, promises, leads, many_groups, traces, reconnects, .. } = ready;
+        let Ready { connection, endpoint, abilities, many_groups, traces, reconnects, .. } = ready;
         let slots = Semaphore::new(CALLS_MAX);
         Self {
             connection,
             generation,
             endpoint,
-            compounds,
-            promises,
-            leads,
-            was_filling: ready.was_filling,
+            abilities,
             many_groups,
             traces,
             brick,
@@ -170,7 +161,7 @@ impl Link {
             own.answered(asked);
         }
         if let Ok(reply) = &outcome
-            && reply.xdata().is_some_and(|xdata| xdata.contains(keys::ANSWERED))
+            && reply.xdata().is_some_and(|xdata| xdata.contains(keys::USED_SPARE_ROOM))
         {
             // The brick has no space for more early answers. Stop them until it is asked again.
             self.standing.recalled();
@@ -184,7 +175,7 @@ impl Link {
 
     /// Where this client is the sole client, as the brick last reported. Asks again in the background when that is due.
     pub(super) fn sole(self: &Arc<Self>) -> Exclusivity {
-        if !self.promises {
+        if !self.abilities.promises {
             return Exclusivity::Nowhere;
         }
         let asked = tokio::time::Instant::now();

@@ -10,9 +10,7 @@ use bytes::Bytes;
 use mortar_rpc::tls::{ClientTls, Encryption, HostKey};
 use mortar_types::fop::{Create, Fd, LockType, Open, Opendir, Read, Readdirp, Release, Releasedir, Stat, Write};
 use mortar_types::open_flags::{O_APPEND, O_RDWR};
-use mortar_types::{
-    Context, Dict, Errno, FopKind, Fops, Gfid, RecallGuard, Reply, Request, Upcall, UpcallSink, Value, keys,
-};
+use mortar_types::{Along, Context, Dict, Errno, FopKind, Fops, Gfid, RecallGuard, Reply, Request, Upcall, UpcallSink};
 use mortar_wire::callback::Callback;
 use uuid::Uuid;
 
@@ -43,6 +41,7 @@ async fn a_file_is_made_written_read_and_closed() {
         mode: 0o644,
         umask: 0,
         name: Bytes::from_static(b"f"),
+        along: Along::NOTHING,
         xdata: Some(Dict::new()),
     };
     let Ok(Reply::CreateReply(created)) = call(&client, create).await else { panic!("not created") };
@@ -60,8 +59,9 @@ async fn a_file_is_made_written_read_and_closed() {
 async fn a_file_that_the_brick_has_closed_already_is_not_closed_again() {
     let lab = Lab::new();
     let (client, _sink) = lab.connected().await;
-    let xdata = Some(Dict::new().with(keys::CLOSED, Value::Int(1)));
-    let create = Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name: Bytes::from_static(b"f"), xdata };
+    let (along, xdata) = (Along { contents: None, closes: true }, None);
+    let create =
+        Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name: Bytes::from_static(b"f"), along, xdata };
     let Ok(Reply::CreateReply(created)) = call(&client, create).await else { panic!("not created") };
     assert!(!created.fd.is_anonymous(), "the layers above have one to close");
     call(&client, Release { gfid: FILE, fd: created.fd, xdata: None }).await.unwrap();

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use mortar_types::open_flags::O_DSYNC;
-use mortar_types::{Errno, Fd, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{Errno, Fd, Gfid, Outcome, Reply, Request};
 
 /// After this time every file system has written a change by itself.
 const COMMITTED_AFTER: Duration = Duration::from_secs(60);
@@ -46,8 +46,8 @@ impl DiskUse {
 impl Unsynced {
     /// Notes a request that has succeeded. Fails a sync that would vouch for lost changes.
     pub(super) fn answered(&mut self, used: &DiskUse, reply: &mut Reply, now: Instant) -> Outcome<()> {
-        let says = |key| reply.xdata().is_some_and(|xdata| xdata.contains(key));
-        if let Some((gfid, fd)) = used.file.filter(|_| used.is_sync || says(keys::THEN_SYNC)) {
+        let is_synced = matches!(reply, Reply::WriteReply(reply) if reply.is_synced);
+        if let Some((gfid, fd)) = used.file.filter(|_| used.is_sync || is_synced) {
             if self.changed.get(&gfid).is_some_and(|at| *at <= used.began) {
                 self.changed.remove(&gfid);
             }
@@ -57,9 +57,9 @@ impl Unsynced {
             if used.is_sync {
                 return self.report(gfid, fd);
             }
-            if let Some(xdata) = reply.xdata_mut().as_mut().filter(|_| self.lost.contains_key(&gfid)) {
+            if let (Reply::WriteReply(reply), true) = (reply, self.lost.contains_key(&gfid)) {
                 // The caller then sends the sync by itself.
-                xdata.remove(keys::THEN_SYNC);
+                reply.is_synced = false;
             }
             return Ok(());
         }
@@ -71,8 +71,11 @@ impl Unsynced {
             _ => None,
         };
         self.named.extend(named.zip(used.changes[0]).map(|(gfid, dir)| (gfid, (dir, now))));
-        let created = if let Reply::CreateReply(created) = &*reply { Some(created.stat.gfid) } else { None };
-        let changed = used.changes.into_iter().chain([created.filter(|_| !says(keys::FIRST_SYNC))]);
+        let created = match &*reply {
+            Reply::CreateReply(created) if !created.done.is_synced => Some(created.stat.gfid),
+            _ => None,
+        };
+        let changed = used.changes.into_iter().chain([created]);
         self.changed.extend(changed.flatten().map(|gfid| (gfid, now)));
         Ok(())
     }
@@ -147,10 +150,7 @@ mod tests {
     fn each_open_file_is_told_once_of_writes_that_were_neither_synced_nor_old() {
         for (is_synced, age, is_safe) in [(false, 1, false), (true, 1, true), (false, 61, true)] {
             let mut unsynced = Unsynced::default();
-            succeeds(
-                &mut unsynced,
-                Write { gfid: FILE, fd: Fd(1), offset: 0, flags: 0, data: "x".into(), xdata: None },
-            );
+            succeeds(&mut unsynced, Write::new(FILE, Fd(1), 0, "x"));
             assert!(!is_synced || succeeds(&mut unsynced, fsync(1)));
             unsynced.power_cut(Instant::now() + Duration::from_secs(age), [(FILE, Fd(1)), (FILE, Fd(2))].into_iter());
             assert_eq!(

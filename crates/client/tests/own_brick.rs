@@ -17,8 +17,8 @@ use mortar_rpc::server::{Listener, Options as RpcOptions, Server};
 use mortar_sys::brick_place::BrickPlace;
 use mortar_types::fop::{Create, Open, Read, ReadReply, Release, Setattr, Unlink, Write, setattr_valid};
 use mortar_types::{
-    Context, Dict, Fd, Fops, Gfid, Iatt, Outcome, Recalled, Reply, Request, TimeFlags, Timespec, Upcall, UpcallSink,
-    Value, keys,
+    Along, Context, Dict, Fd, Fops, Gfid, Iatt, Outcome, Recalled, Reply, Request, TimeFlags, Timespec, Upcall,
+    UpcallSink, Value, keys,
 };
 use mortar_wire::volfile::Volfile;
 
@@ -120,7 +120,8 @@ impl Client {
         let gfid = Gfid::random();
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
         let name = Bytes::from(name.to_owned());
-        let create = Create { parent: Gfid::ROOT, flags: 0o102, mode: 0o644, umask: 0, name, xdata };
+        let create =
+            Create { parent: Gfid::ROOT, flags: 0o102, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata };
         let file = File { gfid, fd: self.layer.fop(&ctx, create).await.unwrap().fd };
         self.write(file, contents).await;
         file
@@ -133,7 +134,7 @@ impl Client {
 
     async fn write(&self, File { gfid, fd }: File, contents: &[u8]) {
         let data = Bytes::copy_from_slice(contents);
-        let write = Write { gfid, fd, offset: 0, flags: 0, data, xdata: None };
+        let write = Write::new(gfid, fd, 0, data);
         let ctx = Context { time: Some(Timespec::new(1_000_001, 6)), time_flags: TimeFlags(3), ..Context::default() };
         self.layer.fop(&ctx, write).await.unwrap();
     }

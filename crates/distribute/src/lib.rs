@@ -41,7 +41,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
-use mortar_types::{Context, Effect, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{Abilities, Context, Effect, Errno, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 use tokio::time::Instant;
 
 use crate::dispatch::Dispatch;
@@ -186,8 +186,9 @@ impl Fops for Distribute {
         Exclusivity::given_by_all(inodes.len(), &join_all(claims).await)
     }
 
-    fn promises(&self) -> bool {
-        self.members.set().iter().all(|(_, subvol)| subvol.fops.promises())
+    fn abilities(&self) -> Abilities {
+        let promises = self.members.set().iter().all(|(_, subvol)| subvol.fops.abilities().promises);
+        Abilities { promises, ..Abilities::NONE }
     }
 
     fn name(&self) -> &str {

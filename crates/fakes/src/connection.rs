@@ -7,7 +7,9 @@ use async_trait::async_trait;
 use mortar_brick::locks::Locks;
 use mortar_brick::server::perform_all;
 use mortar_types::fop::{EntrylkCmd, LockType};
-use mortar_types::{ClientId, Context, Errno, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys};
+use mortar_types::{
+    Abilities, ClientId, Context, DiskSession, Errno, Fops, Outcome, Reply, Request, Upcall, UpcallSink, keys,
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -77,7 +79,7 @@ impl Connection {
             Request::Fentrylk(r) if r.cmd != EntrylkCmd::Unlock => r.gfid,
             _ => return true,
         };
-        self.compounds() || self.brick.disk.has(gfid)
+        self.abilities().compounds || self.brick.disk.has(gfid)
     }
 
     async fn perform(
@@ -143,24 +145,15 @@ impl Fops for Connection {
         self.brick.state.lock().process.is_some()
     }
 
-    fn compounds(&self) -> bool {
-        self.brick.state.lock().compounds
-    }
-
-    fn leads(&self) -> bool {
-        self.brick.state.lock().set.is_some()
+    fn abilities(&self) -> Abilities {
+        let disk_session = Some(DiskSession(self.brick.disk.session().into()));
+        let state = self.brick.state.lock();
+        let (compounds, leads, root_gfid) = (state.compounds, state.set.is_some(), state.root_gfid);
+        Abilities { compounds, leads, disk_session, root_gfid, ..Abilities::NONE }
     }
 
     fn silent_ago(&self) -> Option<std::time::Duration> {
         self.brick.state.lock().silent.map(|at| at.elapsed())
-    }
-
-    fn root_gfid(&self) -> Gfid {
-        self.brick.state.lock().root_gfid
-    }
-
-    fn disk_session(&self) -> Option<Arc<str>> {
-        Some(self.brick.disk.session().to_string().into())
     }
 
     fn name(&self) -> &str {

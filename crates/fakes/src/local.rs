@@ -12,7 +12,7 @@ use mortar_brick::server::perform_all;
 use mortar_brick::store::{Store, StoreOptions};
 use mortar_types::fop::StatfsReply;
 use mortar_types::{
-    ClientId, Context, Errno, FopKind, Fops, Gfid, Outcome, Reply, Request, Statvfs, Upcall, UpcallSink,
+    Abilities, ClientId, Context, Errno, FopKind, Fops, Gfid, Outcome, Reply, Request, Statvfs, Upcall, UpcallSink,
 };
 use parking_lot::Mutex;
 
@@ -217,8 +217,8 @@ impl Fops for DirectConnection {
         perform_all(request, |request| self.perform(ctx, request)).await
     }
 
-    fn compounds(&self) -> bool {
-        self.compounds.load(Ordering::SeqCst)
+    fn abilities(&self) -> Abilities {
+        Abilities { compounds: self.compounds.load(Ordering::SeqCst), ..Abilities::NONE }
     }
 
     fn subscribe(&self, sink: Arc<dyn UpcallSink>) {

@@ -299,8 +299,7 @@ impl<'a> DataHeal<'a> {
     }
 
     async fn write(&mut self, children: ChildSet, offset: u64, data: Bytes) -> Result<(), Error> {
-        let request =
-            |_| Write { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, flags: 0, data: data.clone(), xdata: None };
+        let request = |_| Write::new(self.gfid, Fd::ANONYMOUS, offset, data.clone());
         let answers = self.session.each(children, request).await;
         let mut failed = Vec::new();
         for (child, answer) in answers.iter() {

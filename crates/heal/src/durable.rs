@@ -32,7 +32,7 @@ impl Session<'_> {
     }
 
     async fn sync_names(&self, gfid: Gfid, child: SubvolId) -> Result<(), Error> {
-        if self.set.children[child].compounds() {
+        if self.set.children[child].abilities().compounds {
             let fd = Fd::ANONYMOUS;
             // A sync of the whole file system also covers other directories that are healed concurrently. It is used
             // only while no application works, because then little else waits to be written.

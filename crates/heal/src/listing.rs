@@ -34,7 +34,7 @@ pub(crate) async fn with_attributes(
 
 /// `None`: the directory does not exist.
 async fn open(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Fd>, Error> {
-    if session.set.children[child].compounds() {
+    if session.set.children[child].abilities().compounds {
         return Ok(Some(Fd::ANONYMOUS));
     }
     none_if_gone(session.must(child, Opendir { gfid: dir, xdata: None }).await.map(|reply| Some(reply.fd)))

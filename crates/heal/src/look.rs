@@ -293,7 +293,7 @@ impl Session<'_> {
         request: F,
     ) -> Result<F::Reply, Error> {
         let Some(raise) = raising(theirs, ctime) else { return self.must(child, request).await };
-        if !self.set.children[child].compounds() {
+        if !self.set.children[child].abilities().compounds {
             self.must(child, raise).await?;
             return self.must(child, request).await;
         }

@@ -76,6 +76,8 @@ fn adds_nothing(op: XattropOp, dict: Option<&Dict>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use mortar_types::Along;
+
     use mortar_types::fop::{Create, Open, Stat, Truncate, Unlink, Write, Xattrop};
     use mortar_types::{Fd, Gfid, Value};
 
@@ -88,11 +90,12 @@ mod tests {
     }
 
     fn create(flags: u32) -> Request {
-        Create { parent: GFID, flags, mode: 0o644, umask: 0, name: "f".into(), xdata: None }.into()
+        Create { parent: GFID, flags, mode: 0o644, umask: 0, name: "f".into(), along: Along::NOTHING, xdata: None }
+            .into()
     }
 
     fn write() -> Request {
-        Write { gfid: GFID, fd: Fd(0), offset: 0, flags: 0, data: "x".into(), xdata: None }.into()
+        Write::new(GFID, Fd(0), 0, "x").into()
     }
 
     fn add(bytes: [u8; 4]) -> Request {

@@ -143,7 +143,7 @@ impl Copies<'_> {
         let len = data.len();
         // Where writers are stopped around each block, what was read is newer than what clients have repeated here.
         let xdata = self.source.writers.is_none().then(|| Dict::new().with(AVOID_OVERWRITE, Value::Uint(1)));
-        let request = Write { gfid: self.gfid, fd: self.fd, offset: at, flags: 0, data, xdata };
+        let request = Write { gfid: self.gfid, fd: self.fd, offset: at, flags: 0, data, then_sync: None, xdata };
         let written = self.mover.must(self.target, request).await?.written;
         // A short write is a full disk whose error comes with the next one.
         if written as usize == len { Ok(()) } else { Err(self.target_failed(Errno::ENOSPC)) }

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use mortar_api::rebalance::SkipReason;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
 use mortar_types::fop::{Create, EntrylkCmd, Fsync, Release, Removexattr, Setattr, Setxattr, Truncate, setattr_valid};
-use mortar_types::{Dict, Errno, Fd, FopKind, Iatt, Value, key, keys};
+use mortar_types::{Along, Dict, Errno, Fd, FopKind, Iatt, Value, key, keys};
 
 pub use super::Migration;
 use super::copy::Copies;
@@ -260,7 +260,8 @@ impl<'a> Move<'a> {
         }
         let flags = (rustix::fs::OFlags::RDWR | rustix::fs::OFlags::EXCL).bits();
         let (parent, name) = (file.parent, file.name.clone());
-        let request = Create { parent, flags, mode: linkto::MODE, umask: 0, name, xdata: Some(xdata) };
+        let request =
+            Create { parent, flags, mode: linkto::MODE, umask: 0, name, along: Along::NOTHING, xdata: Some(xdata) };
         match self.mover.must(self.target(), request).await {
             Ok(reply) => {
                 self.fd = reply.fd;

@@ -17,8 +17,10 @@
 
 use bytes::Bytes;
 use mortar_logic::distribute::linkto::{self, COPYING_MARKS, Phase};
-use mortar_types::fop::{EntrylkCmd, Fsync, Mknod, Removexattr, Setattr, Setxattr, Unlink, Write, setattr_valid};
-use mortar_types::{Dict, Fd, FileType, Iatt, Request, Value, keys};
+use mortar_types::fop::{
+    ChangeReply, EntrylkCmd, Fsync, Mknod, Removexattr, Setattr, Setxattr, Unlink, Write, setattr_valid,
+};
+use mortar_types::{Context, Dict, Fd, FileType, Iatt, Outcome, Request, Value, keys};
 use mortar_wire::fop::Sequence;
 
 use super::lock::{Step, name_unlock, size_lock};
@@ -41,7 +43,7 @@ struct MortarSet<'a> {
 
 impl<'a> MortarSet<'a> {
     fn new(subvolume: &'a Subvolume) -> Option<Self> {
-        let writers = subvolume.writers.as_ref().filter(|_| subvolume.fops.compounds())?;
+        let writers = subvolume.writers.as_ref().filter(|_| subvolume.fops.abilities().compounds)?;
         Some(Self { subvolume, writers })
     }
 }
@@ -69,7 +71,7 @@ impl Quick<'_> {
         let (look, on_name) = tokio::join!(looked, mover.lock_name(file, self.target.subvolume));
         // The bricks were asked directly, bypassing the replicate layer, which knows the good copies. Check again that
         // all are up: a brick that has lost its power meanwhile must not count.
-        look.filter(|_| on_name.is_ok() && self.source.subvolume.fops.compounds())
+        look.filter(|_| on_name.is_ok() && self.source.subvolume.fops.abilities().compounds)
     }
 
     /// Releases all locks. Harmless where a lock is not held.
@@ -109,7 +111,7 @@ impl Quick<'_> {
         let gfid = self.migration.file.gfid;
         let mut after = Vec::with_capacity(4);
         if !content.is_empty() {
-            after.push(Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: content, xdata: None }.into());
+            after.push(Write::new(gfid, Fd::ANONYMOUS, 0, content).into());
         }
         let xattrs = plain_xattrs(&look.xattrs);
         if xattrs.keys().next().is_some() {
@@ -136,13 +138,9 @@ impl Quick<'_> {
         let dict = Some(pointer(self.target.subvolume, mode));
         let point = Setxattr { gfid, flags: 0, dict, xdata: Some(internal()) };
         let stat = Iatt { mode: mode | COPYING_MARKS, ..Iatt::default() };
-        let xdata = Some(locked(Sequence { before: vec![point.into()], after: vec![self.sync()] }));
-        let mark = Setattr { gfid, stat, valid: setattr_valid::MODE, xdata };
-        let marked = self.mover.must(self.source.subvolume, mark).await;
-        if marked
-            .as_ref()
-            .map_or_else(|error| error.errno().is_some_and(crate::is_absent), |reply| reply.post.nlink == 0)
-        {
+        let sequence = Sequence { before: vec![point.into()], after: vec![self.sync()] };
+        let marked = self.set_locked(self.source.subvolume, (stat, setattr_valid::MODE), sequence).await;
+        if marked.as_ref().map_or_else(|failure| crate::is_absent(failure.errno), |reply| reply.post.nlink == 0) {
             cov_mark::hit!(file_is_removed_before_its_mark);
             // A removal waits for the file's locks. If it fails, a lookup removes the link file.
             self.mover.unlock_all(gfid, self.target.writers).await;
@@ -170,8 +168,14 @@ impl Quick<'_> {
         let stat = Iatt { mode: look.mode(), ..look.stat };
         let valid =
             setattr_valid::MODE | setattr_valid::UID | setattr_valid::GID | setattr_valid::ATIME | setattr_valid::MTIME;
-        let flip = Setattr { gfid, stat, valid, xdata: Some(locked(Sequence::after(after))) };
-        self.mover.must(self.target.subvolume, flip).await.ok().map(drop)
+        self.set_locked(self.target.subvolume, (stat, valid), Sequence::after(after)).await.ok().map(drop)
+    }
+
+    /// Changes attributes whose lock the mover already holds.
+    async fn set_locked(&self, at: &Subvolume, (stat, valid): (Iatt, i32), sequence: Sequence) -> Outcome<ChangeReply> {
+        let xdata = Some(internal().with(keys::SEQUENCE, sequence.encode()));
+        let ctx = Context { has_lock: true, ..self.mover.ctx.clone() };
+        at.fops.fop(&ctx, Setattr { gfid: self.migration.file.gfid, stat, valid, xdata }).await
     }
 
     async fn leave(&self) -> Option<()> {
@@ -187,11 +191,6 @@ impl Quick<'_> {
     fn sync(&self) -> Request {
         Fsync { gfid: self.migration.file.gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }.into()
     }
-}
-
-/// The xdata for a change of attributes whose lock the mover already holds.
-fn locked(sequence: Sequence) -> Dict {
-    internal().with(keys::HAS_LOCK, Value::Int(1)).with(keys::SEQUENCE, sequence.encode())
 }
 
 /// The file's whole content. `None` if the file is not a small regular one without holes, locks, marks or hard links.

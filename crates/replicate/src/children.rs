@@ -12,7 +12,8 @@ use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::read_child::Load;
 use mortar_logic::replicate::unsynced::Sessions;
 use mortar_types::{
-    ChildSet, Context, Errno, Failure, Fops, Gfid, Moment, Outcome, Reply, Request, SubvolId, SubvolMap, Value,
+    ChildSet, Context, DiskSession, Errno, Failure, Fops, Gfid, Moment, Outcome, Reply, Request, SubvolId, SubvolMap,
+    Value,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
@@ -62,7 +63,7 @@ struct Child {
     /// How often the child has given this client's locks to others because this client did not answer.
     revocations: AtomicU64,
     /// The name of the child's current disk session; `disk_sessions` counts how often it has changed.
-    disk_session: Mutex<Option<Arc<str>>>,
+    disk_session: Mutex<Option<DiskSession>>,
     disk_sessions: AtomicU64,
     reads_pending: AtomicU32,
     /// How long the child takes to answer a read.
@@ -77,7 +78,7 @@ impl Children {
             came_up: Mutex::default(),
             went_down: Mutex::default(),
             revocations: AtomicU64::new(0),
-            disk_session: Mutex::new(fops.disk_session()),
+            disk_session: Mutex::new(fops.abilities().disk_session),
             disk_sessions: AtomicU64::new(0),
             reads_pending: AtomicU32::new(0),
             latency: Mutex::default(),
@@ -107,7 +108,7 @@ impl Children {
 
     /// See [`Fops::root_gfid`]. A child that has never been connected does not know it.
     pub(crate) fn root_gfid(&self) -> Gfid {
-        self.ids().map(|id| self.get(id).root_gfid()).find(|gfid| !gfid.is_root()).unwrap_or(Gfid::ROOT)
+        self.ids().map(|id| self.get(id).abilities().root_gfid).find(|gfid| !gfid.is_root()).unwrap_or(Gfid::ROOT)
     }
 
     pub(crate) fn everybody(&self) -> ChildSet {
@@ -249,8 +250,8 @@ impl Children {
     /// reports no sessions, as GlusterFS's bricks, counts as having lost nothing.
     pub(crate) fn may_have_forgotten(&self, id: SubvolId) -> bool {
         let child = &self.all[id];
-        let Some(now) = child.fops.disk_session() else { return false };
-        let before = child.disk_session.lock().replace(Arc::clone(&now));
+        let Some(now) = child.fops.abilities().disk_session else { return false };
+        let before = child.disk_session.lock().replace(now);
         let is_other = before.is_some_and(|before| before != now);
         if is_other {
             child.disk_sessions.fetch_add(1, Ordering::AcqRel);
@@ -363,7 +364,7 @@ impl Children {
 
     /// Whether all of `targets` take several fops in one message.
     pub(crate) fn takes_compounds(&self, targets: ChildSet) -> bool {
-        !targets.is_empty() && targets.iter().all(|id| self.get(id).compounds())
+        !targets.is_empty() && targets.iter().all(|id| self.get(id).abilities().compounds)
     }
 }
 

@@ -229,7 +229,9 @@ impl Dispatch {
             _ => None,
         };
         let reply = pass_lock(&self.children, &self.fds, ctx, request).await?;
-        if let Some(gfid) = sized.filter(|_| self.children.up().iter().any(|id| !self.children.get(id).promises())) {
+        if let Some(gfid) =
+            sized.filter(|_| self.children.up().iter().any(|id| !self.children.get(id).abilities().promises))
+        {
             self.reader.copies.inodes.get(gfid).recall();
         }
         Ok(reply)

@@ -35,8 +35,9 @@ impl Filling {
     /// The children that are not known to have been filled.
     fn children(&self) -> ChildSet {
         let children = &self.copies.children;
-        let is_filling =
-            |id| children.get(id).was_filling() && self.whole_on.lock()[id] != Some(children.get(id).connection());
+        let is_filling = |id| {
+            children.get(id).abilities().was_filling && self.whole_on.lock()[id] != Some(children.get(id).connection())
+        };
         children.everybody().filter(is_filling)
     }
 

@@ -52,7 +52,9 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_logic::replicate::outage::Outage;
-use mortar_types::{Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{
+    Abilities, Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, UpcallSink,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -89,7 +91,7 @@ const OTHERS_TELL: std::time::Duration = std::time::Duration::from_secs(2);
 /// needs another second of silence from this client.
 const FENCED_MAX: u32 = 8;
 
-/// In a failure: see [`may_have_met_itself`].
+/// In a failure of a replica set, also from its lead: see [`may_have_met_itself`].
 const REPEAT_REFUSED: &str = "mortar.repeat-refused";
 
 /// Whether a change of a name was refused when it was sent again. Bricks that have restarted or were healed since do not
@@ -316,10 +318,19 @@ impl Fops for Replicate {
         self.children.any_up()
     }
 
-    /// Every brick is up and takes compounds.
-    fn compounds(&self) -> bool {
-        let children = &self.children;
-        children.up() == children.everybody() && children.ids().all(|id| children.get(id).compounds())
+    /// Compounds need every brick. Promises need those that are up: a change that this client must see reaches at least
+    /// one of them.
+    fn abilities(&self) -> Abilities {
+        let up = self.children.up();
+        let mut all =
+            Abilities { compounds: up == self.children.everybody(), promises: !up.is_empty(), ..Abilities::NONE };
+        for id in self.children.ids() {
+            let child = self.children.get(id).abilities();
+            all.compounds &= child.compounds;
+            all.promises &= child.promises || !up.contains(id);
+            all.root_gfid = if all.root_gfid.is_root() { child.root_gfid } else { all.root_gfid };
+        }
+        all
     }
 
     /// This client is never sole while a brick is away: it cannot know what that brick will serve to other clients
@@ -334,17 +345,6 @@ impl Fops for Replicate {
     async fn claim(&self, inodes: Arc<[Gfid]>) -> Vec<bool> {
         let claims = self.children.ids().map(|id| self.children.get(id).claim(Arc::clone(&inodes)));
         Exclusivity::given_by_all(inodes.len(), &join_all(claims).await)
-    }
-
-    /// Whether every brick that is up makes promises. A change that this client must see reaches at least one of them.
-    fn promises(&self) -> bool {
-        let children = &self.children;
-        let up = children.up();
-        !up.is_empty() && up.iter().all(|id| children.get(id).promises())
-    }
-
-    fn root_gfid(&self) -> Gfid {
-        self.children.root_gfid()
     }
 
     fn name(&self) -> &str {

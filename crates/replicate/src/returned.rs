@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mortar_types::{Fops, SubvolMap};
+use mortar_types::{DiskSession, Fops, SubvolMap};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -17,7 +17,7 @@ pub struct Returned(Mutex<SeenSessions>);
 #[derive(Default)]
 struct SeenSessions {
     /// The disks' sessions, as seen last.
-    seen: Vec<Option<Arc<str>>>,
+    seen: Vec<Option<DiskSession>>,
     until: Option<Instant>,
 }
 
@@ -32,7 +32,7 @@ impl Returned {
         let mut state = self.0.lock();
         state.seen.resize(children.len(), None);
         for (id, child) in children.iter() {
-            let now = child.disk_session();
+            let now = child.abilities().disk_session;
             if now.is_some() && now != state.seen[id.0] {
                 state.seen[id.0] = now;
                 state.until = Some(Instant::now() + OTHERS_TELL);

@@ -59,7 +59,7 @@ impl Layer {
 
     /// How long the attributes of a base are valid without asking the bricks.
     pub(crate) fn believed_for(&self) -> Duration {
-        if self.child.promises() { PROMISED_FOR } else { UNPROMISED_FOR }
+        if self.child.abilities().promises { PROMISED_FOR } else { UNPROMISED_FOR }
     }
 
     pub(crate) fn tell(&self, upcall: Upcall) {
@@ -77,6 +77,5 @@ pub(crate) fn as_root(ctx: &Context) -> Context {
 
 /// Whether the failure says that an inode or its directory does not exist.
 pub(crate) fn is_gone(failure: &Failure) -> bool {
-    let is_outdated = failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(mortar_types::keys::OUTDATED));
-    matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) && !is_outdated
+    matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) && !failure.is_outdated()
 }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use mortar_client::unbroken::Unbroken;
-use mortar_types::{Context, Effect, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{Abilities, Context, Effect, Exclusivity, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 
 use layer::Layer;
 pub use mortar_logic::shard as format;
@@ -79,8 +79,8 @@ impl Fops for Shard {
         self.layer.child.claim(inodes).await
     }
 
-    fn promises(&self) -> bool {
-        self.layer.child.promises()
+    fn abilities(&self) -> Abilities {
+        self.layer.child.abilities()
     }
 
     fn name(&self) -> &str {

@@ -18,7 +18,7 @@ use mortar_fakes::disk::BLOCK_BYTES;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Create, Fsyncdir, Open, Opendir, Release, Releasedir};
 use mortar_types::open_flags::O_RDWR;
-use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Pid, Timespec, Value as Xvalue, keys};
+use mortar_types::{Along, Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Pid, Timespec, Value as Xvalue, keys};
 use parking_lot::Mutex;
 
 use crate::history::{History, PendingWrite, Register, Value};
@@ -240,7 +240,8 @@ impl Actor {
         let writes = vec![(Register::Name(parent, name.clone()), Value::Inode(gfid))];
         let begun = self.begin(|| format!("create the shared file {gfid}"), writes);
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Xvalue::Gfid(gfid)));
-        let create = Create { parent, flags: O_CREAT_EXCL_RDWR, mode: 0o644, umask: 0, name, xdata };
+        let create =
+            Create { parent, flags: O_CREAT_EXCL_RDWR, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata };
         let outcome = self.fops.fop(&self.ctx(), create).await;
         if self.end(begun, &outcome, |_| None)
             && let Ok(reply) = outcome

@@ -90,7 +90,7 @@ impl Kernel {
             _ => return what,
         };
         let look = watch.look();
-        if self.volume.promises() && !look.is_stale(key.0, &key.1, &stat) {
+        if self.volume.abilities().promises && !look.is_stale(key.0, &key.1, &stat) {
             self.caches.known.lock().names.insert(key, CacheEntry { what: what.clone(), at });
         }
         what
@@ -122,7 +122,7 @@ impl Kernel {
         let what = self.volume.call(ctx, request.into()).await?;
         let stat = Iatt { gfid, ..Iatt::default() };
         let look = watch.look();
-        if self.volume.promises() && !look.is_stale(Gfid::NULL, &Bytes::new(), &stat) {
+        if self.volume.abilities().promises && !look.is_stale(Gfid::NULL, &Bytes::new(), &stat) {
             let told = CacheEntry { what: what.clone(), at };
             self.caches.known.lock().contents.entry(gfid).or_default().insert(part, told);
         }

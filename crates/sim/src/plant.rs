@@ -71,7 +71,10 @@ impl Plant {
             }
             (Self::EarlyAcknowledgement, Request::Write(r)) => {
                 let (pre, post) = (Iatt::default(), Iatt::default());
-                Some((WriteReply { written: r.data.len() as u32, pre, post, xdata: None }.into(), true))
+                Some((
+                    WriteReply { written: r.data.len() as u32, pre, post, is_synced: false, xdata: None }.into(),
+                    true,
+                ))
             }
             (Self::UnprovenCopy, Request::Read(_)) => {
                 let (stat, data) = (Iatt::default(), Bytes::new());
@@ -79,7 +82,10 @@ impl Plant {
             }
             (Self::UnrepeatedWrite, Request::Write(r)) if has(r.xdata.as_ref(), PROTECT_WRITES) => {
                 let (pre, post) = (Iatt::default(), Iatt::default());
-                Some((WriteReply { written: r.data.len() as u32, pre, post, xdata: None }.into(), false))
+                Some((
+                    WriteReply { written: r.data.len() as u32, pre, post, is_synced: false, xdata: None }.into(),
+                    false,
+                ))
             }
             (Self::LostLinkto, Request::Mknod(r)) if has(r.xdata.as_ref(), keys::XATTR_DHT_LINKTO) => {
                 let [stat, preparent, postparent] = [Iatt::default(); 3];

@@ -130,7 +130,7 @@ pub struct Context {
     /// mode anyway.
     pub overrides_mode: bool,
     /// Within a client: the caller can load a newer volfile and retry. A layer that finds signs of one reports it by
-    /// [`crate::keys::OUTDATED`] in the failure, before it has changed anything.
+    /// [`crate::Failure::is_outdated`], before it has changed anything.
     pub takes_volfiles: bool,
     /// Within a client: the operation that the call belongs to.
     pub trace: TraceId,
@@ -156,6 +156,10 @@ pub struct Context {
     /// Within a client, on a LOOKUP of a name: the caller will acknowledge a change because of the answer. The answer must
     /// then last as a change does, so that no heal takes it back.
     pub confirms: bool,
+    /// Within a client, on a change of attributes: the caller has the lock that `replicate` takes for it, on every brick.
+    pub has_lock: bool,
+    /// Within a brick, on STATFS: report no free space unless some is set aside for changes that are answered early.
+    pub needs_spare_room: bool,
     /// Within a brick: what the client knew of the brick when it sent the request.
     pub belief: Belief,
 }

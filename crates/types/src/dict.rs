@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 
-use crate::{Gfid, Iatt, Mdata};
+use crate::{Gfid, Iatt, Mdata, Remarks};
 
 pub use crate::key::Key;
 
@@ -97,11 +97,12 @@ fn text_of(bytes: &[u8]) -> Option<&str> {
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Dict {
     pairs: Vec<(Key, Value)>,
+    pub(crate) remarks: Option<Box<Remarks>>,
 }
 
 impl Dict {
     pub const fn new() -> Self {
-        Self { pairs: Vec::new() }
+        Self { pairs: Vec::new(), remarks: None }
     }
 
     /// From pairs in order. A key that comes again replaces the value of its first appearance; the cost stays linear
@@ -116,7 +117,7 @@ impl Dict {
             pairs.iter().all(|(key, _)| seen.insert(key))
         };
         if distinct {
-            return Self { pairs };
+            return Self { pairs, remarks: None };
         }
         let mut places: HashMap<Key, usize> = HashMap::with_capacity(pairs.len());
         let mut kept: Vec<(Key, Value)> = Vec::with_capacity(pairs.len());
@@ -129,7 +130,7 @@ impl Dict {
                 }
             }
         }
-        Self { pairs: kept }
+        Self { pairs: kept, remarks: None }
     }
 
     /// Replaces the value of a key that is there, appends otherwise.

@@ -10,7 +10,7 @@ use crate::fops::{Fop, UnexpectedReply};
 
 use crate::iatt::Statvfs;
 use crate::open_flags::O_TRUNC;
-use crate::{Dict, Effect, Gfid, Iatt, LkOwner};
+use crate::{Along, Dict, DoneAlong, Effect, Gfid, Iatt, LkOwner, ThenSync};
 
 /// An open file as the layer that returned it knows it. Meaningful only to that layer: each layer keeps its own table
 /// from its fds to its children's. On the wire it is the brick connection's number.
@@ -217,15 +217,16 @@ replies! {
     StatReply { stat: Iatt, }
     /// Attributes before and after a change of the object; of the **parent** for UNLINK and RMDIR.
     ChangeReply { pre: Iatt, post: Iatt, }
-    /// As [`ChangeReply`], with the number of bytes written (op_ret).
-    WriteReply { written: u32, pre: Iatt, post: Iatt, }
+    /// As [`ChangeReply`], with the number of bytes written (op_ret). `is_synced`: all copies have made the
+    /// request's [`ThenSync`].
+    WriteReply { written: u32, pre: Iatt, post: Iatt, is_synced: bool, }
     /// A new or linked entry; `stat` is the object. For COPY_FILE_RANGE see [`CopyReply`].
     EntryReply { stat: Iatt, preparent: Iatt, postparent: Iatt, }
     /// The object and its parent; a nameless lookup's `postparent` is empty.
     LookupReply { stat: Iatt, postparent: Iatt, }
     ReadlinkReply { stat: Iatt, target: Bytes, }
     OpenReply { fd: Fd, }
-    CreateReply { fd: Fd, stat: Iatt, preparent: Iatt, postparent: Iatt, }
+    CreateReply { fd: Fd, stat: Iatt, preparent: Iatt, postparent: Iatt, done: DoneAlong, }
     /// `eof`: the read ended at the end of the file (op_errno ENOENT).
     ReadReply { stat: Iatt, data: Bytes, eof: bool, }
     StatfsReply { statfs: Statvfs, }
@@ -439,7 +440,8 @@ fops! {
     /// `flags`: Linux open flags.
     Open = 11, "OPEN", Reads { gfid: Gfid, flags: u32, } -> OpenReply;
     Read = 12, "READ", Reads { gfid: Gfid, fd: Fd, offset: u64, size: u32, flags: u32, } -> ReadReply;
-    Write = 13, "WRITE", Contents { gfid: Gfid, fd: Fd, offset: u64, flags: u32, data: Bytes, } -> WriteReply;
+    Write = 13, "WRITE", Contents
+        { gfid: Gfid, fd: Fd, offset: u64, flags: u32, data: Bytes, then_sync: Option<ThenSync>, } -> WriteReply;
     Statfs = 14, "STATFS", Reads { gfid: Gfid, } -> StatfsReply;
     Flush = 15, "FLUSH", Reads { gfid: Gfid, fd: Fd, } -> AckReply;
     /// `datasync` 1: data only.
@@ -454,7 +456,8 @@ fops! {
     Fsyncdir = 21, "FSYNCDIR", Reads { gfid: Gfid, fd: Fd, datasync: i32, } -> AckReply;
     /// `mask`: R 4, W 2, X 1.
     Access = 22, "ACCESS", Reads { gfid: Gfid, mask: u32, } -> AckReply;
-    Create = 23, "CREATE", Creates { parent: Gfid, flags: u32, mode: u32, umask: u32, name: Bytes, } -> CreateReply;
+    Create = 23, "CREATE", Creates
+        { parent: Gfid, flags: u32, mode: u32, umask: u32, name: Bytes, along: Along, } -> CreateReply;
     Ftruncate = 24, "FTRUNCATE", Contents { gfid: Gfid, fd: Fd, offset: u64, } -> ChangeReply;
     Fstat = 25, "FSTAT", Reads { gfid: Gfid, fd: Fd, } -> StatReply;
     Lk = 26, "LK", Reads { gfid: Gfid, fd: Fd, cmd: LockCmd, kind: LockType, flock: Flock, } -> LkReply;
@@ -499,6 +502,24 @@ fops! {
     CopyFileRange = 56, "COPY_FILE_RANGE", Contents {
         gfid_in: Gfid, gfid_out: Gfid, fd_in: Fd, fd_out: Fd, offset_in: u64, offset_out: u64, size: u32, flags: u32,
     } -> CopyReply;
+}
+
+impl Write {
+    /// A write without flags or keys, which brings nothing along.
+    pub fn new(gfid: Gfid, fd: Fd, offset: u64, data: impl Into<Bytes>) -> Self {
+        Self { gfid, fd, offset, flags: 0, data: data.into(), then_sync: None, xdata: None }
+    }
+}
+
+impl Reply {
+    /// Whether the sync that the request brought along was made. `None` for a request that cannot bring one.
+    pub fn is_synced_mut(&mut self) -> Option<&mut bool> {
+        match self {
+            Self::WriteReply(reply) => Some(&mut reply.is_synced),
+            Self::CreateReply(reply) => Some(&mut reply.done.is_synced),
+            _ => None,
+        }
+    }
 }
 
 /// A name, with its directory.
@@ -555,7 +576,8 @@ mod tests {
         Request::from(rename).for_each_gfid(|gfid| found.push(*gfid));
         assert_eq!(found, [Gfid::ROOT, Gfid::TRASH]);
         let (mut count, stat) = (0, Iatt::default());
-        let reply = CreateReply { fd: Fd(1), stat, preparent: stat, postparent: stat, xdata: None };
+        let reply =
+            CreateReply { fd: Fd(1), stat, preparent: stat, postparent: stat, done: DoneAlong::NOTHING, xdata: None };
         Reply::from(reply).for_each_iatt(|_| count += 1);
         assert_eq!(count, 3);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::fop::{EntrylkType, Flock};
-use crate::{Context, Dict, Errno, FopKind, Gfid, Iatt, Reply, Request};
+use crate::{Abilities, Context, Dict, Errno, FopKind, Gfid, Iatt, Remarks, Reply, Request};
 
 /// A fop that failed. Error replies carry xdata too (`link-count` on ENOENT, `glusterfs.preop.check.failed` on EIO).
 #[derive(Clone, PartialEq, thiserror::Error)]
@@ -20,6 +20,11 @@ impl Failure {
     /// Whether the request has failed with EIO because no good copy was there.
     pub fn lacks_a_copy(&self) -> bool {
         self.xdata.as_ref().is_some_and(|xdata| xdata.contains(crate::keys::COPY_AWAY))
+    }
+
+    /// See [`Context::takes_volfiles`].
+    pub fn is_outdated(&self) -> bool {
+        Remarks::of(self.xdata.as_ref()).is_outdated
     }
 
     /// Whether the request may succeed when a brick is back. A mount then repeats it.
@@ -227,9 +232,9 @@ pub trait Fops: Send + Sync + 'static {
         true
     }
 
-    /// Whether the brick behind this layer accepts compounds now ([`crate::keys::COMPOUNDS`]).
-    fn compounds(&self) -> bool {
-        false
+    /// What the bricks behind this layer can do now.
+    fn abilities(&self) -> Abilities {
+        Abilities::NONE
     }
 
     /// A number that changes when the connection to the brick behind this layer is replaced. The brick has then dropped
@@ -238,42 +243,13 @@ pub trait Fops: Send + Sync + 'static {
         0
     }
 
-    /// The session of the brick's disk. It is another one after a power cut, when the brick may have lost changes that it
-    /// had answered and that were not synced. `None`: the brick does not report it ([`crate::keys::DISK_SESSION`]).
-    fn disk_session(&self) -> Option<Arc<str>> {
-        None
-    }
-
-    /// Whether the brick behind this layer had yet to be filled when its process began ([`crate::keys::FILLING`]).
-    fn was_filling(&self) -> bool {
-        false
-    }
-
-    /// The gfid that the volume has for what this client calls [`Gfid::ROOT`]. It is another one in a mount of a
-    /// subdirectory. Locks on several inodes are taken in the order of the volume's gfids: with the client's own, mounts
-    /// of different directories would use different orders and deadlock. GlusterFS's bricks do not report it.
-    fn root_gfid(&self) -> Gfid {
-        Gfid::ROOT
-    }
-
     /// How long ago the brick behind this layer was last silent for half of its timeout. `None`: never.
     fn silent_ago(&self) -> Option<std::time::Duration> {
         None
     }
 
-    /// Whether the brick behind this layer can act as a lead now ([`crate::keys::LEAD`]).
-    fn leads(&self) -> bool {
-        false
-    }
-
     /// Whether this layer has a delegation for the file, and so answers most requests for POSIX locks on it by itself.
     fn has_delegation(&self, _gfid: Gfid) -> bool {
-        false
-    }
-
-    /// Whether every brick behind it promises to recall what a cache may hold before another client's change is answered
-    /// ([`Upcall::Recall`]). Otherwise caches must ask whether they are current when a file is opened or locked.
-    fn promises(&self) -> bool {
         false
     }
 

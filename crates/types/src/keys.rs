@@ -134,8 +134,7 @@ pub const TRACE: &str = "mortar.trace";
 /// Our own brick's SETVOLUME reply: 1 when it takes [`LEAD`].
 pub const LEADS: &str = "mortar.leads";
 /// On changes of names and contents: the brick is to make them on all copies of its replica set, for a client that
-/// would otherwise take turns with others. In the reply, within a client: a lead made the change, and no brick will
-/// recall what the reply holds.
+/// would otherwise take turns with others.
 pub const LEAD: &str = "mortar.lead";
 /// With [`LEAD`]: when the change was sent, in ms by the client's estimate of the lead's clock. The lead refuses a change
 /// that is late or early with ETIMEDOUT, and tells its time under this key.
@@ -176,24 +175,18 @@ pub const SYNC_ALSO: &str = "mortar.sync-also";
 /// The value of [`COMPOUNDS`]: the version of the compound keys.
 pub const COMPOUNDS_VERSION: i64 = 3;
 
-/// On CREATE and MKNOD, within a client only: contents of the new file. The reply has the key if they were written with it.
-pub const FIRST_CONTENTS: &str = "mortar.first-contents";
-/// Together with [`FIRST_CONTENTS`]: also sync the new file to the disk.
-pub const FIRST_SYNC: &str = "mortar.first-sync";
-/// On WRITE with an open fd: sync the file afterwards. The value is FSYNC's `datasync`. The reply has the key if the file
-/// was synced on all copies; without it the caller sends an FSYNC. So a brick need not know the key.
+/// On WRITE: [`crate::ThenSync`], as FSYNC's `datasync`. The reply has the key if the file was synced, so a brick need not
+/// know it.
 pub const THEN_SYNC: &str = "mortar.then-sync";
-/// On CREATE: close the file after everything that comes with the request is done. In the reply: the file is closed and
-/// has no fd.
+/// On CREATE: [`crate::Along::closes`]. The reply has the key if the file is closed.
 pub const CLOSED: &str = "mortar.closed";
 /// On any change: the application already believes it done, so our own brick may use the disk space that it has set
-/// aside. In the reply: the brick had to use that space, and the client must stop answering changes early. On STATFS,
-/// within a brick: report no free space unless some is set aside.
+/// aside.
 pub const ANSWERED: &str = "mortar.answered";
+/// In the reply to a change with [`ANSWERED`]: the brick had to use that space, and the client must stop answering early.
+pub const USED_SPARE_ROOM: &str = ANSWERED;
 /// On WRITE: the time that the file gets, if it differs from the time in the credential.
 pub const WRITTEN_AT: &str = "mortar.written-at";
-/// On changes of attributes, within a client only: the caller has the lock that replicate takes for them, on every brick.
-pub const HAS_LOCK: &str = "mortar.has-lock";
 
 /// On UNLINK: EBUSY instead of removing the last name of an inode, which may hold the only good copy of
 /// its content. A brick that does not know the key removes it.
@@ -212,7 +205,7 @@ pub const DELEGATIONS: &str = "mortar.delegations";
 pub const LOCK_DELEGATED: &str = "mortar.lock-delegated";
 
 /// On LK: the owner was granted this lock earlier. Our own brick grants it only if no conflicting lock was granted since. It
-/// answers EAGAIN if one was, and ENOLCK if it cannot know. In the reply, within a client: some brick still lacks the lock.
+/// answers EAGAIN if one was, and ENOLCK if it cannot know.
 pub const LOCK_RECLAIM: &str = "mortar.lock-reclaim";
 /// Beside [`LOCK_RECLAIM`]: the client was in touch with the brick's previous process until that ended.
 pub const LOCK_SAW_RESTART: &str = "mortar.lock-saw-restart";
@@ -254,13 +247,8 @@ pub const PARENT: &str = "glusterfs.mortar.parent";
 /// In a request: see [`crate::Context::overrides_mode`].
 pub const OVERRIDES_MODE: &str = "mortar.overrides-mode";
 
-/// In a failure, within a client only: see [`crate::Context::takes_volfiles`].
-pub const OUTDATED: &str = "mortar.outdated";
-/// In a failure, within a client only: see [`crate::Failure::lacks_a_copy`].
+/// In a failure of a replica set, also from its lead: see [`crate::Failure::lacks_a_copy`].
 pub const COPY_AWAY: &str = "mortar.copy-away";
-/// In the reply to FSYNCDIR, within a client only: names whose removal a power cut may have undone, and which this replica
-/// set lacks now. Slashes separate them.
-pub const STILL_REMOVED: &str = "mortar.still-removed";
 
 /// Reading this xattr makes a mount load the newest volfile. The reply comes when that volfile is in use.
 pub const REFRESH: &str = "trusted.mortar.refresh";
@@ -348,13 +336,10 @@ const KNOWN: &[&str] = &[
     RECEIPT,
     SEQUENCE,
     SYNC_ALSO,
-    FIRST_CONTENTS,
-    FIRST_SYNC,
     THEN_SYNC,
     CLOSED,
     ANSWERED,
     WRITTEN_AT,
-    HAS_LOCK,
     KEEP_LAST_NAME,
     XATTR_GFID,
     XATTR_VOLUME_ID,

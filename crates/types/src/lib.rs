@@ -3,6 +3,8 @@
 //! Nothing here does I/O or knows an encoding. The wire forms are in `mortar-wire`, the disk forms in `mortar-brick`.
 #![forbid(unsafe_code)]
 
+mod abilities;
+mod along;
 mod answers;
 pub mod belief;
 pub mod calendar;
@@ -19,8 +21,11 @@ pub mod key;
 pub mod keys;
 pub mod name;
 pub mod open_flags;
+mod remarks;
 pub mod subvol;
 
+pub use abilities::{Abilities, DiskSession};
+pub use along::{Along, DoneAlong, FirstContents, ThenSync};
 pub use belief::{Belief, LockTerm, Moment};
 pub use child_set::ChildSet;
 pub use context::{ClientId, Context, LkOwner, Pid, TimeFlags, TraceId};
@@ -32,4 +37,5 @@ pub use fops::{Exclusivity, Failure, Fop, Fops, Outcome, PROMISED_FOR, RecallGua
 pub use gfid::Gfid;
 pub use iatt::{FileType, Iatt, Mdata, Statvfs, Timespec};
 pub use name::{EntryName, InvalidName};
+pub use remarks::Remarks;
 pub use subvol::{SubvolId, SubvolMap};

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use mortar_logic::receipts::{Cause, Receipt};
 use mortar_types::fop::{ChangeReply, Create, EntryReply, LockType, Rename, RenameReply, Write};
 use mortar_types::open_flags::{O_APPEND, O_EXCL, O_TRUNC};
-use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Iatt, Outcome, Reply, Request, UpcallSink, Value, keys};
+use mortar_types::{
+    Abilities, Context, Errno, Failure, Fd, Fops, Gfid, Iatt, Outcome, Reply, Request, UpcallSink, Value, keys,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -152,7 +154,7 @@ impl Patience {
     async fn trace_append(&self, ctx: &Context, write: &Write) -> Outcome<Trace> {
         // Some copies may have the append and others not. An empty one waits for a heal that is under way, and accuses
         // the copies that are short or away. So no heal brings the data after the search has missed it.
-        self.child.fop(ctx, Write { flags: 0, data: Bytes::new(), xdata: None, ..*write }).await?;
+        self.child.fop(ctx, Write { flags: 0, data: Bytes::new(), then_sync: None, xdata: None, ..*write }).await?;
         let own_end = self.appending.lock().values().filter(|(gfid, _)| *gfid == write.gfid).map(|(_, end)| *end).max();
         Ok(match effects::appended(&*self.child, write, own_end).await? {
             // The anonymous fd does not append.
@@ -272,8 +274,8 @@ impl Fops for Patience {
         self.child.is_up()
     }
 
-    fn promises(&self) -> bool {
-        self.child.promises()
+    fn abilities(&self) -> Abilities {
+        self.child.abilities()
     }
 
     fn name(&self) -> &str {
@@ -285,6 +287,8 @@ impl Fops for Patience {
 mod tests {
     use mortar_fakes::{Brick, Fault};
     use mortar_replicate::{Options, Replicate};
+    use mortar_types::Along;
+
     use mortar_types::fop::{Flock, Inodelk, Link, LockCmd, Mkdir, Stat, Unlink};
     use mortar_types::open_flags::{O_CREAT, O_RDWR};
     use mortar_types::{Dict, LkOwner, Timespec};
@@ -307,6 +311,7 @@ mod tests {
             mode: 0o644,
             umask: 0,
             name: name.into(),
+            along: Along::NOTHING,
             xdata,
         }
     }
@@ -337,7 +342,7 @@ mod tests {
     }
 
     fn line(fd: Fd, offset: u64) -> Write {
-        Write { gfid: FILE, fd, offset, flags: 0, data: "line".into(), xdata: None }
+        Write::new(FILE, fd, offset, "line")
     }
 
     /// Appends a second line while three copies die, and only the one at `maker` makes it. Returns the file's size.
@@ -409,7 +414,7 @@ mod tests {
             let mount = mount(&brick);
             let made = async |request: Request| interrupted(&brick, &*mount, fault, request, &[]).await.unwrap();
             let Reply::CreateReply(file) = made(create("a", FILE).into()).await else { panic!("not created") };
-            made(Write { gfid: FILE, fd: file.fd, offset: 0, flags: 0, data: "line".into(), xdata: None }.into()).await;
+            made(Write::new(FILE, file.fd, 0, "line").into()).await;
             made(Link { gfid: FILE, new_parent: ROOT, new_name: "b".into(), xdata: None }.into()).await;
             made(
                 Rename { old_parent: ROOT, new_parent: ROOT, old_name: "b".into(), new_name: "c".into(), xdata: None }
@@ -463,8 +468,7 @@ mod tests {
         };
         let open = Create { flags: O_CREAT | O_RDWR | O_APPEND, ..create("log", FILE) };
         let files = [mounts[0].fop(&ctx, open.clone()).await.unwrap(), mounts[1].fop(&ctx, open).await.unwrap()];
-        let lines = files
-            .map(|file| Write { gfid: FILE, fd: file.fd, offset: 0, flags: 0, data: "x".into(), xdata: None }.into());
+        let lines = files.map(|file| Write::new(FILE, file.fd, 0, "x").into());
         assert_eq!(in_outage(lines).await, Ok(()));
         assert_eq!(brick.at(&["log"]).unwrap().data, b"xx");
         assert_eq!(in_outage([unlink("log"), unlink("log")]).await, Err(Errno::ENOENT.into()));
@@ -476,7 +480,7 @@ mod tests {
         let (brick, ctx) = (Brick::new("b"), Context::default());
         let mount = mount(&brick);
         let fd = mount.fop(&ctx, create("log", FILE)).await.unwrap().fd;
-        let line = Write { gfid: FILE, fd, offset: 0, flags: 0, data: "x".into(), xdata: None };
+        let line = Write::new(FILE, fd, 0, "x");
         mount.fop(&ctx, line.clone()).await.unwrap();
         interrupted(&brick, &*mount, Fault::Die, line.into(), &[]).await.unwrap();
         assert_eq!(brick.at(&["log"]).unwrap().data, b"xx");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use mortar_logic::protection::Protection;
-use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{Abilities, Context, Errno, Fops, Outcome, Reply, Request, UpcallSink};
 
 pub struct ReadOnly {
     name: String,
@@ -35,8 +35,8 @@ impl Fops for ReadOnly {
         self.child.is_up()
     }
 
-    fn promises(&self) -> bool {
-        self.child.promises()
+    fn abilities(&self) -> Abilities {
+        self.child.abilities()
     }
 
     fn name(&self) -> &str {

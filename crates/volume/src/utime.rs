@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use mortar_types::fop::{Fsetattr, Setattr, setattr_valid};
 use mortar_types::{
-    Context, Effect, Exclusivity, Fops, Gfid, Iatt, Outcome, Reply, Request, TimeFlags, Timespec, UpcallSink,
+    Abilities, Context, Effect, Exclusivity, Fops, Gfid, Iatt, Outcome, Reply, Request, TimeFlags, Timespec, UpcallSink,
 };
 
 /// The utime layer. If the caller sets its own time, as heal does, that time is kept.
@@ -58,8 +58,8 @@ impl Fops for Utime {
         self.child.claim(inodes).await
     }
 
-    fn promises(&self) -> bool {
-        self.child.promises()
+    fn abilities(&self) -> Abilities {
+        self.child.abilities()
     }
 
     fn name(&self) -> &str {
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(flags(mkdir), Some(0x1f));
         assert_eq!(flags(Unlink { parent: gfid, name: name.clone(), flags: 0, xdata: None }), Some(0x19));
         let fd = Fd::ANONYMOUS;
-        assert_eq!(flags(Write { gfid, fd, offset: 0, flags: 0, data: name.clone(), xdata: None }), Some(3));
+        assert_eq!(flags(Write::new(gfid, fd, 0, name.clone())), Some(3));
         assert_eq!(flags(Fallocate { gfid, fd, flags: 0, offset: 0, size: 1, xdata: None }), Some(6));
         assert_eq!(flags(Setxattr { gfid, flags: 0, dict: None, xdata: None }), Some(1));
         assert_eq!(flags(Lookup { gfid, parent: gfid, flags: 0, name, xdata }), None);

@@ -29,6 +29,21 @@ pub(crate) const EMPTY_DICT_BYTES: usize = 12;
 /// The size of the smallest pair: the lengths and type of an empty key with an empty value.
 const PAIR_BYTES_MIN: usize = 12;
 
+/// Encodes a dict, and one more pair that stands for a typed field of the message.
+pub(crate) fn put_with(dict: &Option<Dict>, pair: Option<(&'static str, Value)>, out: &mut Writer) {
+    match pair {
+        Some((key, value)) => Some(dict.clone().unwrap_or_default().with(key, value)).put(out),
+        None => dict.put(out),
+    }
+}
+
+/// The inverse of [`put_with`].
+pub(crate) fn take_with(key: &str, from: &mut Reader) -> Result<(Option<Dict>, Option<Value>), DecodeError> {
+    let mut dict: Option<Dict> = Field::take(from)?;
+    let value = dict.as_mut().and_then(|dict| dict.remove(key));
+    Ok((dict, value))
+}
+
 impl Field for Option<Dict> {
     fn put(&self, out: &mut Writer) {
         let Some(dict) = self else {

@@ -188,7 +188,8 @@ async fn a_writer_hears_of_a_second_fd_while_its_lock_in_another_domain_is_await
     let lab = lab();
     let fds = async || {
         let xdata = Some(Dict::new().with(INODELK_DOM_COUNT, Value::str("contents")));
-        let write = Write { gfid: FILE, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: Bytes::new(), xdata };
+        let write =
+            Write { gfid: FILE, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: Bytes::new(), then_sync: None, xdata };
         lab.call(1, write.into()).await.unwrap().xdata().unwrap().get_u64(OPEN_ACTIVE_FD_COUNT)
     };
     lab.lock(1).await;

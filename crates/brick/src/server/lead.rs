@@ -39,7 +39,7 @@ impl LeadRole {
         if let Request::Create(create) = &mut request
             && create.xdata.as_mut().and_then(|xdata| xdata.remove(keys::WILL_WRITE)).is_none()
         {
-            create.xdata.get_or_insert_default().set(keys::CLOSED, Value::Int(1));
+            create.along.closes = true;
         }
         let mut reply = self.set.call(&ctx, request).await?;
         if let Reply::CreateReply(created) = &mut reply {
@@ -131,7 +131,7 @@ mod tests {
     async fn a_client_s_change_is_made_in_its_user_s_name_and_with_no_more_rights() {
         let (set, gfid) = (LeadRole::new(Arc::new(Set)), Gfid([1; 16]));
         let unlink = || Request::from(Unlink { parent: Gfid::ROOT, name: "f".into(), flags: 0, xdata: None });
-        let write = |fd| Request::from(Write { gfid, fd, offset: 0, flags: 0, data: "x".into(), xdata: None });
+        let write = |fd| Request::from(Write::new(gfid, fd, 0, "x"));
         let user = Context { client: ClientId(3), uid: 7, pid: Pid(9), ..Context::default() };
         for request in [unlink(), write(Fd::ANONYMOUS)] {
             assert!(set.lead(&user, request).await.is_ok());

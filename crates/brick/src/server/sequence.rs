@@ -1,20 +1,21 @@
 //! Requests that carry other requests in the same message ([`keys::SEQUENCE`](mortar_types::keys::SEQUENCE)).
 
 use mortar_types::fop::{CreateReply, EntrylkCmd, LockType, Release};
-use mortar_types::{Errno, Fd, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Errno, Fd, Outcome, Reply, Request};
 use mortar_wire::fop::Sequence;
 
-/// Performs a request and all that comes with it. A CREATE that says so leaves the file closed ([`keys::CLOSED`]).
+/// Performs a request and all that comes with it. A CREATE that says so leaves the file closed.
 pub async fn perform_all<F>(mut request: Request, mut perform: impl FnMut(Request) -> F) -> Outcome<Reply>
 where
     F: Future<Output = Outcome<Reply>>,
 {
-    let is_closed = request.xdata_mut().as_mut().is_some_and(|xdata| xdata.remove(keys::CLOSED).is_some());
+    let is_closed =
+        if let Request::Create(create) = &mut request { std::mem::take(&mut create.along.closes) } else { false };
     let mut outcome = perform_sequence(request, &mut perform).await;
     if let (true, Ok(Reply::CreateReply(reply))) = (is_closed, &mut outcome) {
         close(reply, perform).await;
         reply.fd = Fd::ANONYMOUS;
-        reply.xdata.get_or_insert_default().set(keys::CLOSED, Value::Int(1));
+        reply.done.is_closed = true;
     }
     outcome
 }
@@ -69,6 +70,9 @@ fn is_unlock(request: &Request) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use mortar_types::Along;
+    use mortar_types::DoneAlong;
+
     use mortar_types::fop::{AckReply, Create, CreateReply, Flock, Fsync, Inodelk, LockCmd, Unlink, Write, WriteReply};
     use mortar_types::{Dict, Fd, FopKind, Gfid, Iatt, LkOwner, keys};
 
@@ -102,17 +106,27 @@ mod tests {
     #[tokio::test]
     async fn a_new_file_whose_contents_do_not_fit_is_closed_again() {
         for (written, kinds, errno) in [(5, 2, None), (4, 3, Some(Errno::ENOSPC))] {
-            let write =
-                Write { gfid: Gfid::ROOT, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: "hello".into(), xdata: None };
+            let write = Write::new(Gfid::ROOT, Fd::ANONYMOUS, 0, "hello");
             let xdata = Some(Dict::new().with(keys::SEQUENCE, Sequence::after(vec![write.into()]).encode()));
-            let create = Create { parent: Gfid::ROOT, flags: 0, mode: 0, umask: 0, name: "f".into(), xdata };
+            let create = Create {
+                parent: Gfid::ROOT,
+                flags: 0,
+                mode: 0,
+                umask: 0,
+                name: "f".into(),
+                along: Along::NOTHING,
+                xdata,
+            };
             let mut seen = Vec::new();
             let outcome = perform_all(create.into(), |request| {
                 seen.push(request.kind());
                 let (fd, stat, xdata) = (Fd(7), Iatt::default(), None);
                 std::future::ready(Ok(match request {
-                    Request::Create(_) => CreateReply { fd, stat, preparent: stat, postparent: stat, xdata }.into(),
-                    Request::Write(_) => WriteReply { written, pre: stat, post: stat, xdata }.into(),
+                    Request::Create(_) => {
+                        CreateReply { fd, stat, preparent: stat, postparent: stat, done: DoneAlong::NOTHING, xdata }
+                            .into()
+                    }
+                    Request::Write(_) => WriteReply { written, pre: stat, post: stat, is_synced: false, xdata }.into(),
                     Request::Release(release) => {
                         assert_eq!(release.fd, fd);
                         AckReply { xdata }.into()
@@ -127,13 +141,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_file_that_its_writer_has_closed_does_not_stay_open() {
-        let xdata = Some(Dict::new().with(keys::CLOSED, Value::Int(1)));
-        let create = Create { parent: Gfid::ROOT, flags: 0, mode: 0, umask: 0, name: "f".into(), xdata };
+        let (along, xdata) = (Along { contents: None, closes: true }, None);
+        let create = Create { parent: Gfid::ROOT, flags: 0, mode: 0, umask: 0, name: "f".into(), along, xdata };
         let mut released = Vec::new();
         let outcome = perform_all(create.into(), |request| {
             let (fd, stat, xdata) = (Fd(7), Iatt::default(), None);
             std::future::ready(Ok(match request {
-                Request::Create(_) => CreateReply { fd, stat, preparent: stat, postparent: stat, xdata }.into(),
+                Request::Create(_) => {
+                    CreateReply { fd, stat, preparent: stat, postparent: stat, done: DoneAlong::NOTHING, xdata }.into()
+                }
                 Request::Release(release) => {
                     released.push(release.fd);
                     AckReply { xdata }.into()
@@ -143,7 +159,7 @@ mod tests {
         });
         let Ok(Reply::CreateReply(reply)) = outcome.await else { panic!("not made") };
         assert_eq!((reply.fd, released), (Fd::ANONYMOUS, vec![Fd(7)]));
-        assert!(reply.xdata.is_some_and(|xdata| xdata.contains(keys::CLOSED)));
+        assert!(reply.done.is_closed);
     }
 
     #[tokio::test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use mortar_sys::{Loc, at};
 use mortar_types::fop::Open;
-use mortar_types::keys::ANSWERED;
+use mortar_types::keys::USED_SPARE_ROOM;
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_TRUNC};
 use mortar_types::{Context, Effect, Errno, Outcome, Reply, Request, Value};
 use rustix::fs::Stat;
@@ -127,7 +127,7 @@ impl StoreParts {
             match self.perform_once(ctx, request.clone()) {
                 Err(failure) if failure.errno == Errno::ENOSPC && self.room.set_aside.give() => {}
                 Ok(mut reply) if self.room.set_aside.has_given() => {
-                    reply.xdata_mut().get_or_insert_default().set(ANSWERED, Value::Int(1));
+                    reply.xdata_mut().get_or_insert_default().set(USED_SPARE_ROOM, Value::Int(1));
                     return Ok(reply);
                 }
                 outcome => return outcome,
@@ -160,7 +160,7 @@ impl StoreParts {
             Request::Fstat(r) => self.stats().fstat(&r)?.into(),
             Request::Readlink(r) => self.stats().readlink(&r)?.into(),
             Request::Access(r) => self.stats().access(ctx, &r)?.into(),
-            Request::Statfs(r) => self.room.statfs(&r)?.into(),
+            Request::Statfs(r) => self.room.statfs(ctx, &r)?.into(),
             Request::Setattr(r) => self.stats().setattr(ctx, &r)?.into(),
             Request::Fsetattr(r) => self.stats().fsetattr(ctx, &r)?.into(),
 

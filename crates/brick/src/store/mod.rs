@@ -224,6 +224,8 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use mortar_types::Along;
+
     use mortar_types::fop::{Create, Fsync, Rmdir, Unlink, Write};
     use mortar_types::keys::{GFID_REQ, XATTROP_ENTRY_CREATE};
     use mortar_types::{Dict, Fd, Value};
@@ -247,11 +249,12 @@ mod tests {
             mode: 0o644,
             umask: 0,
             name: "f".into(),
+            along: Along::NOTHING,
             xdata: Some(Dict::new().with(GFID_REQ, Value::Gfid(gfid))),
         };
         let fd = brick.new_files().create(&ctx, create).expect("it is new").fd;
         let write = |fd| {
-            let request = Write { gfid, fd, offset: 0, flags: 0, data: "x".into(), xdata: None };
+            let request = Write::new(gfid, fd, 0, "x");
             brick.data().write(&ctx, &request).map(drop).map_err(|failure| failure.errno)
         };
         let fsync = |fd| {

@@ -256,8 +256,8 @@ mod tests {
     #[test]
     fn a_write_changes_size_and_times_and_its_caller_has_seen_them() {
         let data = Bytes::from_static(b"hello");
-        let request = Write { gfid: FILE, fd: Fd(1), offset: 0, flags: 0, data, xdata: None }.into();
-        let reply = WriteReply { written: 5, pre: stat(FILE), post: stat(FILE), xdata: None }.into();
+        let request = Write::new(FILE, Fd(1), 0, data).into();
+        let reply = WriteReply { written: 5, pre: stat(FILE), post: stat(FILE), is_synced: false, xdata: None }.into();
         let effects = Effects::of(&request, None).completed(&reply);
         assert_eq!(summary(&effects), [(FILE, SIZE | TIMES, 5)]);
         assert_eq!(effects.seen, [FILE]);

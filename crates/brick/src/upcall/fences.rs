@@ -242,7 +242,7 @@ mod tests {
     const FILE: Gfid = Gfid([7; 16]);
 
     fn write() -> Request {
-        Write { gfid: FILE, fd: Fd(1), offset: 0, flags: 0, data: Bytes::new(), xdata: None }.into()
+        Write::new(FILE, Fd(1), 0, Bytes::new()).into()
     }
 
     #[test]

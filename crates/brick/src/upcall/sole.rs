@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mortar_types::fop::Statfs;
-use mortar_types::{ClientId, Context, Dict, Exclusivity, FopKind, Gfid, Pid, Recalled, Value, keys};
+use mortar_types::{ClientId, Context, Exclusivity, FopKind, Gfid, Pid, Recalled};
 
 use super::PromiseLayer;
 use super::effects::Effect;
@@ -150,8 +150,9 @@ impl PromiseLayer {
     }
 
     async fn has_room(&self) -> bool {
-        let request = Statfs { gfid: Gfid::ROOT, xdata: Some(Dict::new().with(keys::ANSWERED, Value::Int(1))) };
-        let Ok(reply) = self.inner.fop(&Context::internal(Pid(0)), request).await else { return false };
+        let request = Statfs { gfid: Gfid::ROOT, xdata: None };
+        let ctx = Context { needs_spare_room: true, ..Context::internal(Pid(0)) };
+        let Ok(reply) = self.inner.fop(&ctx, request).await else { return false };
         let free = reply.statfs;
         let bytes = |blocks: u64| blocks.saturating_mul(free.frsize);
         // File systems without a table of inodes report none at all.

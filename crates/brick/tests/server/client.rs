@@ -9,7 +9,7 @@ use mortar_rpc::tls::Encryption;
 use mortar_rpc::{AuthKind, Endpoint, Procedure};
 use mortar_types::fop::{Create, CreateReply, Lookup, LookupReply};
 use mortar_types::keys::{self, GFID_REQ};
-use mortar_types::{Context, Dict, Errno, Fop, Gfid, LkOwner, Pid, Reply, Request, Upcall, Value};
+use mortar_types::{Along, Context, Dict, Errno, Fop, Gfid, LkOwner, Pid, Reply, Request, Upcall, Value};
 use mortar_wire::callback::Callback;
 use mortar_wire::fop::{decode_reply, encode_request};
 use mortar_wire::handshake::{SetvolumeReply, SetvolumeRequest};
@@ -150,7 +150,15 @@ pub(crate) fn with_gfid() -> Option<Dict> {
 
 pub(crate) fn create(parent: Gfid, name: &str) -> Create {
     // O_RDWR | O_CREAT
-    Create { parent, flags: 0o102, mode: 0o100_644, umask: 0, name: name_of(name), xdata: with_gfid() }
+    Create {
+        parent,
+        flags: 0o102,
+        mode: 0o100_644,
+        umask: 0,
+        name: name_of(name),
+        along: Along::NOTHING,
+        xdata: with_gfid(),
+    }
 }
 
 pub(crate) fn lookup(parent: Gfid, name: &str) -> Lookup {

@@ -82,7 +82,7 @@ async fn change(client: &Client, name: &str, number: u64, ledger: &Ledger) -> Op
     let (gfid, fd) = (file.stat.gfid, file.fd);
     let content = format!("content of {name}");
     let data = name_of(&content);
-    client.try_fop(Write { gfid, fd, offset: 0, flags: 0, data, xdata: None }).await.ok()?.unwrap();
+    client.try_fop(Write::new(gfid, fd, 0, data)).await.ok()?.unwrap();
     client.try_fop(Fsync { gfid, fd, datasync: 0, xdata: None }).await.ok()?.unwrap();
     note(name, Known::Stored(content.clone()));
     client.try_fop(Release { gfid, fd, xdata: None }).await.ok()?.unwrap();

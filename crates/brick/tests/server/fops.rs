@@ -20,7 +20,7 @@ async fn data_come_back_and_fd_numbers_are_the_lowest_free() {
     let gfid = file.stat.gfid;
     assert_eq!(file.fd, Fd(0));
     let data = name_of("hello");
-    client.fop(Write { gfid, fd: file.fd, offset: 0, flags: 0, data, xdata: None }).await.unwrap();
+    client.fop(Write::new(gfid, file.fd, 0, data)).await.unwrap();
     assert_eq!(client.fop(Opendir { gfid: ROOT, xdata: None }).await.unwrap().fd, Fd(1));
     client.fop(Release { gfid, fd: Fd(0), xdata: None }).await.unwrap();
     assert_eq!(client.fop(Open { gfid, flags: 0, xdata: None }).await.unwrap().fd, Fd(0));
@@ -40,7 +40,7 @@ async fn a_large_write_is_one_write_and_so_is_its_read() {
     let file = client.create(ROOT, "a").await.unwrap();
     let (gfid, fd) = (file.stat.gfid, file.fd);
     let data: bytes::Bytes = (0..40_u32 << 20).map(|at| (at % 251) as u8).collect();
-    let write = Write { gfid, fd, offset: 0, flags: 0, data: data.clone(), xdata: None };
+    let write = Write::new(gfid, fd, 0, data.clone());
     assert_eq!(client.fop(write).await.unwrap().written as usize, data.len());
     let read = Read { gfid, fd, offset: 0, size: 1 << 30, flags: 0, xdata: None };
     assert!(client.fop(read).await.unwrap().data == data);
@@ -180,7 +180,7 @@ async fn a_worm_volume_takes_new_files_and_keeps_old_ones() {
     let file = client.create(ROOT, "a").await.unwrap();
     let gfid = file.stat.gfid;
     let data = name_of("once");
-    client.fop(Write { gfid, fd: file.fd, offset: 0, flags: 0, data, xdata: None }).await.unwrap();
+    client.fop(Write::new(gfid, file.fd, 0, data)).await.unwrap();
     client.fop(Release { gfid, fd: file.fd, xdata: None }).await.unwrap();
     assert_eq!(client.fop(Open { gfid, flags: 1, xdata: None }).await.map(drop), Err(Errno::EROFS));
     assert_eq!(client.create(ROOT, "a").await.map(drop), Err(Errno::EROFS), "without O_EXCL it would be opened");
@@ -195,7 +195,7 @@ async fn an_arbiter_keeps_names_and_times_and_no_contents() {
     let whole = Local::start(&directory.volfile(&[]));
     let client = Client::mount(whole.address, &directory).await;
     let old = client.create(ROOT, "old").await.unwrap();
-    let write = |gfid, fd, offset| Write { gfid, fd, offset, flags: 0, data: name_of("12345"), xdata: None };
+    let write = |gfid, fd, offset| Write::new(gfid, fd, offset, name_of("12345"));
     client.fop(write(old.stat.gfid, old.fd, 0)).await.unwrap();
     drop((client, whole));
 

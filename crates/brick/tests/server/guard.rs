@@ -99,7 +99,7 @@ async fn connect(address: SocketAddr, key: &HostKey) -> Client {
 }
 
 fn write(gfid: Gfid) -> Write {
-    Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: Bytes::from_static(b"secret"), xdata: None }
+    Write::new(gfid, Fd::ANONYMOUS, 0, Bytes::from_static(b"secret"))
 }
 
 fn read(gfid: Gfid) -> Read {

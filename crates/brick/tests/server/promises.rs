@@ -51,7 +51,7 @@ impl Fops for Roomy {
             }
             Request::Write(_) => {
                 let stat = Iatt::default();
-                WriteReply { written: 1, pre: stat, post: stat, xdata: None }.into()
+                WriteReply { written: 1, pre: stat, post: stat, is_synced: false, xdata: None }.into()
             }
             Request::Setattr(_) => ChangeReply { pre: Iatt::default(), post: Iatt::default(), xdata: None }.into(),
             _ => AckReply { xdata: None }.into(),
@@ -138,7 +138,7 @@ impl Mount {
     }
 
     async fn write(&self, gfid: Gfid, belief: Belief) -> Result<(), Errno> {
-        let write = Write { gfid, fd: Fd(1), offset: 0, flags: 0, data: "a".into(), xdata: None };
+        let write = Write::new(gfid, Fd(1), 0, "a");
         let ctx = Context { belief, ..self.ctx.clone() };
         self.layer.fop(&ctx, write).await.map(drop).map_err(|failure| failure.errno)
     }
@@ -409,7 +409,7 @@ async fn a_mount_is_not_told_of_what_a_lead_changes_for_it() {
     other.look(FILE).await;
     let write = async |is_stranger| {
         let xdata = Some(Dict::new().with(keys::AUTHOR, Value::str("2")));
-        let write = Write { gfid: FILE, fd: Fd(1), offset: 0, flags: 0, data: "a".into(), xdata };
+        let write = Write { gfid: FILE, fd: Fd(1), offset: 0, flags: 0, data: "a".into(), then_sync: None, xdata };
         lead.layer.fop(&Context { is_stranger, ..lead.ctx.clone() }, write).await.unwrap();
     };
     tokio::join!(write(false), other.answer());

@@ -19,7 +19,7 @@ async fn a_viewer_hears_of_another_clients_write_and_the_writer_does_not() {
     let gfid = file.stat.gfid;
     viewer.fop(Stat { gfid, xdata: None }).await.unwrap();
     let data = name_of("hello");
-    writer.fop(Write { gfid, fd: file.fd, offset: 0, flags: 0, data, xdata: None }).await.unwrap();
+    writer.fop(Write::new(gfid, file.fd, 0, data)).await.unwrap();
     let Some(Upcall::CacheInvalidation { gfid: told, flags: bits, stat, .. }) = viewer.upcalls.recv().await else {
         panic!("another upcall");
     };
@@ -35,7 +35,7 @@ async fn recalled(client: &mut Client) -> (Vec<Recalled>, Ipc) {
 }
 
 fn write(gfid: Gfid, fd: Fd) -> Write {
-    Write { gfid, fd, offset: 0, flags: 0, data: name_of("hello"), xdata: None }
+    Write::new(gfid, fd, 0, name_of("hello"))
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 
 use mortar_types::fop::{Create, Fxattrop, Lookup, XattropOp};
-use mortar_types::{Context, Dict, Errno, Gfid, Pid};
+use mortar_types::{Along, Context, Dict, Errno, Gfid, Pid};
 
 use crate::support::{Brick, bytes, gfid_req, xattrs_on_disk};
 
@@ -42,8 +42,15 @@ fn a_creation_is_repeated_over_the_handle_that_a_crash_left() {
     let Some(brick) = Brick::new() else { return };
     let gfid = brick.create(Gfid::ROOT, "f", b"old").expect("it is new");
     let brick = brick.reopened_with(|root| std::fs::remove_file(root.join("f")).expect("it was there"));
-    let request =
-        Create { parent: Gfid::ROOT, flags: 0o302, mode: 0o644, umask: 0, name: bytes("f"), xdata: gfid_req(gfid) };
+    let request = Create {
+        parent: Gfid::ROOT,
+        flags: 0o302,
+        mode: 0o644,
+        umask: 0,
+        name: bytes("f"),
+        along: Along::NOTHING,
+        xdata: gfid_req(gfid),
+    };
     let reply = brick.call(request).expect("the leftover is no file of anybody");
     assert_eq!((reply.stat.gfid, reply.stat.size), (gfid, 0));
 }

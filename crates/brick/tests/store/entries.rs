@@ -11,7 +11,7 @@ use mortar_types::keys::{
     CONTENT, GET_LINK_COUNT, INTERNAL_FOP, KEEP_LAST_NAME, LIST_XATTR, PREOP_CHECK_FAILED, PREOP_PARENT_KEY,
     XATTR_DHT_LINKTO,
 };
-use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Pid, Value};
+use mortar_types::{Along, Context, Dict, Errno, Fd, Gfid, Iatt, Pid, Value};
 
 use crate::support::{Brick, Scratch, VOLUME, bytes, gfid_req, options, xattrs_on_disk};
 
@@ -159,8 +159,15 @@ fn a_name_or_a_gfid_is_taken_once() {
     assert_eq!(brick.create_open(Gfid::ROOT, "f").map(drop), Err(Errno::EEXIST));
     assert_eq!(brick.mkdir(Gfid::ROOT, "f"), Err(Errno::EEXIST));
     assert_eq!(brick.symlink(Gfid::ROOT, "f", "x"), Err(Errno::EEXIST));
-    let same_gfid =
-        Create { parent: Gfid::ROOT, flags: 0o302, mode: 0o644, umask: 0, name: bytes("g"), xdata: gfid_req(gfid) };
+    let same_gfid = Create {
+        parent: Gfid::ROOT,
+        flags: 0o302,
+        mode: 0o644,
+        umask: 0,
+        name: bytes("g"),
+        along: Along::NOTHING,
+        xdata: gfid_req(gfid),
+    };
     assert_eq!(brick.call(same_gfid).map(drop), Err(Errno::EEXIST));
     assert_eq!(brick.names(Gfid::ROOT), ["f"]);
     assert_eq!(brick.read_all(gfid), Ok(b"old".to_vec()));
@@ -176,6 +183,7 @@ fn create_without_excl_opens_what_is_there() {
         mode: 0o600,
         umask: 0,
         name: bytes("f"),
+        along: Along::NOTHING,
         xdata: gfid_req(Gfid::random()),
     };
     let reply = brick.call(request).expect("it opens");
@@ -193,8 +201,15 @@ fn owner_group_and_mode_are_the_callers() {
     assert_eq!(brick.stat(dir).map(|stat| (stat.gid, stat.mode)), Ok((70, 0o042_777)));
     let caller = Context { uid: 50, gid: 60, ..Context::default() };
     let file = Gfid::random();
-    let request =
-        Create { parent: dir, flags: 0o302, mode: 0o4755, umask: 0o022, name: bytes("f"), xdata: gfid_req(file) };
+    let request = Create {
+        parent: dir,
+        flags: 0o302,
+        mode: 0o4755,
+        umask: 0o022,
+        name: bytes("f"),
+        along: Along::NOTHING,
+        xdata: gfid_req(file),
+    };
     let stat = brick.call_as(&caller, request).expect("it is new").stat;
     assert_eq!((stat.uid, stat.gid, stat.mode), (50, 70, 0o104_755), "the group is the setgid parent's");
     let sub = Gfid::random();
@@ -209,8 +224,15 @@ fn a_default_acl_takes_the_umasks_place() {
     let dir = brick.mkdir(Gfid::ROOT, "d").expect("it is new");
     brick.setxattr(dir, "glusterfs.posix.default_acl", b"user::rwx,group::rwx,other::r-x").expect("ext4 has ACLs");
     let file = Gfid::random();
-    let request =
-        Create { parent: dir, flags: 0o302, mode: 0o666, umask: 0o077, name: bytes("f"), xdata: gfid_req(file) };
+    let request = Create {
+        parent: dir,
+        flags: 0o302,
+        mode: 0o666,
+        umask: 0o077,
+        name: bytes("f"),
+        along: Along::NOTHING,
+        xdata: gfid_req(file),
+    };
     assert_eq!(brick.call(request).map(|reply| reply.stat.mode), Ok(0o100_664));
 }
 
@@ -533,7 +555,7 @@ fn an_open_file_without_names_gets_a_name_again_and_is_not_made_anew() {
     assert_eq!(brick.call_as(&healer, make(gfid_req(gfid))).unwrap_err().errno, Errno::EEXIST);
     let internal = gfid_req(gfid).map(|xdata| xdata.with(INTERNAL_FOP, Value::str("yes")));
     brick.call_as(&healer, make(internal)).expect("it gets its name again");
-    brick.call(Write { gfid, fd: open, offset: 0, flags: 0, data: bytes("new"), xdata: None }).expect("it is open");
+    brick.call(Write::new(gfid, open, 0, bytes("new"))).expect("it is open");
     assert_eq!(std::fs::read(brick.root().join("a")).expect("it is there"), b"new");
 }
 

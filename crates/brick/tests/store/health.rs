@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use mortar_brick::store::{HealthFailure, StoreOptions, initialise};
 use mortar_testkit::loop_disk::LoopDisk;
 use mortar_testkit::needs::{Need, met};
-use mortar_types::fop::{Statfs, Xattrop, XattropOp};
-use mortar_types::{Dict, Errno, Gfid, Value, keys};
+use mortar_types::fop::{Xattrop, XattropOp};
+use mortar_types::{Dict, Errno, Gfid, Value};
 
 use crate::support::{Brick, Scratch, VOLUME, options};
 
@@ -34,8 +34,7 @@ fn a_full_disk_is_not_a_broken_one() {
 fn a_full_disk_takes_marks() {
     let Some((_disk, brick)) = small_brick("a_full_disk_takes_marks") else { return };
     let gfid = brick.mkdir(Gfid::ROOT, "mail").expect("there is room");
-    let xdata = Some(Dict::new().with(keys::ANSWERED, Value::Int(1)));
-    brick.call(Statfs { gfid, xdata }).expect("sets room aside");
+    brick.set_room_aside();
     for filler in ["filler", "rest"] {
         fill(&brick.root().join(filler));
     }

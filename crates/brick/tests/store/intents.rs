@@ -7,7 +7,7 @@ use mortar_testkit::loop_disk::LoopDisk;
 use mortar_testkit::{needs, wait};
 use mortar_types::fop::{Fsync, Fsyncdir, Opendir, Releasedir, Statfs, Truncate, Write};
 use mortar_types::open_flags::O_SYNC;
-use mortar_types::{Dict, Errno, Fd, Gfid, Value, keys};
+use mortar_types::{Dict, Errno, Fd, Gfid, ThenSync, Value, keys};
 
 use crate::index::{PENDING, add, counters};
 use crate::support::{Brick, Scratch, VOLUME, options, xattrs_on_disk};
@@ -95,17 +95,17 @@ fn the_room_for_the_log_counts_as_used_from_the_start() {
 #[test]
 fn free_space_stays_the_same_while_the_brick_makes_its_own_files() {
     let Some((_disk, brick)) = unused("free_space_stays_the_same_while_the_brick_makes_its_own_files") else { return };
-    let free_mib = |xdata| {
-        let figures = brick.call(Statfs { gfid: Gfid::ROOT, xdata }).expect("a file system").statfs;
+    let free_mib = || {
+        let figures = brick.call(Statfs { gfid: Gfid::ROOT, xdata: None }).expect("a file system").statfs;
         (figures.bavail * figures.frsize) >> 20
     };
-    let before = free_mib(None);
+    let before = free_mib();
     let log = std::fs::File::create(brick.root().join(LOG)).expect("a new file");
     log.set_len(8 << 20).expect("a hole");
-    assert!(free_mib(None).abs_diff(before) <= 1, "the log has its length and no blocks yet");
-    free_mib(Some(Dict::new().with(keys::ANSWERED, Value::Int(1))));
+    assert!(free_mib().abs_diff(before) <= 1, "the log has its length and no blocks yet");
+    brick.set_room_aside();
     assert!(brick.root().join(".glusterfs/mortar/room").exists());
-    assert!(free_mib(None).abs_diff(before) <= 1, "room is set aside for changes that are answered early");
+    assert!(free_mib().abs_diff(before) <= 1, "room is set aside for changes that are answered early");
 }
 
 #[test]
@@ -128,7 +128,8 @@ fn a_synced_file_is_whole_after_a_power_cut() {
 fn a_synchronous_write_keeps_its_time_in_a_power_cut() {
     let Some((disk, brick)) = logging("a_synchronous_write_keeps_its_time_in_a_power_cut") else { return };
     let (gfid, reply) = brick.create_open(Gfid::ROOT, "f").expect("it is new");
-    let write = Write { gfid, fd: reply.fd, offset: 0, flags: O_SYNC, data: "new".into(), xdata: None };
+    let write =
+        Write { gfid, fd: reply.fd, offset: 0, flags: O_SYNC, data: "new".into(), then_sync: None, xdata: None };
     let written = brick.call(write).expect("it writes").post;
     assert!(is_logged(&brick, gfid));
     let brick = brick.reopened_with(|_| disk.lose_power().expect("nothing is open"));
@@ -142,9 +143,8 @@ fn a_write_that_reports_its_sync_survives_a_power_cut() {
         let Some((disk, brick)) = logging("a_write_that_reports_its_sync_survives_a_power_cut") else { return };
         let (gfid, reply) = brick.create_open(Gfid::ROOT, "f").expect("it is new");
         let write = |fd, offset, data: &'static str| {
-            let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(datasync)));
-            let reply = brick.call(Write { gfid, fd, offset, flags: 0, data: data.into(), xdata }).expect("it writes");
-            reply.xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC))
+            let write = Write { then_sync: Some(ThenSync::of(datasync)), ..Write::new(gfid, fd, offset, data) };
+            brick.call(write).expect("it writes").is_synced
         };
         assert!(!write(Fd::ANONYMOUS, 0, "old"), "the anonymous fd could not report a failure");
         brick.fsync(gfid, reply.fd).expect("it syncs");

@@ -31,7 +31,7 @@ fn a_new_link_file_does_not_get_the_contents_that_a_move_has_left() {
     let mknod = Mknod { parent: Gfid::ROOT, dev: 0, mode: linkto::MODE, umask: 0, name: "f".into(), xdata };
     brick.call(mknod.clone()).unwrap();
     let fd = brick.open(gfid, 2).unwrap();
-    brick.call(Write { gfid, fd, offset: 0, flags: 0, data: "mail".into(), xdata: None }).unwrap();
+    brick.call(Write::new(gfid, fd, 0, "mail")).unwrap();
     brick.unlink(Gfid::ROOT, "f").unwrap();
     brick.call(Mknod { name: "renamed".into(), ..mknod }).unwrap();
     let read = Read { gfid, fd, offset: 0, size: 4, flags: 0, xdata: None };

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use mortar_types::fop::{Create, Truncate, Write};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR, O_SYNC, O_TRUNC};
-use mortar_types::{Dict, Errno, Fd, Gfid, Value, keys};
+use mortar_types::{Along, Errno, Fd, Gfid, ThenSync};
 
 use crate::intents::{LOG, Random, is_logged, logging, unused_on, wait_for_log};
 use crate::support::{Brick, bytes, gfid_req, xattrs_on_disk};
@@ -40,16 +40,14 @@ impl Table {
     }
 
     fn write(&mut self, brick: &Brick, at: usize, data: &[u8], syncs: Syncs) {
-        let then_sync = |datasync| Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(datasync)));
-        let (flags, xdata) = match syncs {
+        let (flags, then_sync) = match syncs {
             Syncs::Not => (0, None),
-            Syncs::Data => (0, then_sync(1)),
-            Syncs::All => (0, then_sync(0)),
+            Syncs::Data => (0, Some(ThenSync::Data)),
+            Syncs::All => (0, Some(ThenSync::All)),
             Syncs::ByFlag => (O_SYNC, None),
         };
-        let asks = xdata.is_some();
-        let write = Write { gfid: self.gfid, fd: self.fd, offset: at as u64, flags, data: data.to_vec().into(), xdata };
-        assert_eq!(brick.call(write).unwrap().xdata.unwrap().contains(keys::THEN_SYNC), asks);
+        let write = Write { flags, then_sync, ..Write::new(self.gfid, self.fd, at as u64, data.to_vec()) };
+        assert_eq!(brick.call(write).unwrap().is_synced, then_sync.is_some());
         self.contents.resize(self.contents.len().max(at + data.len()), 0);
         self.contents[at..at + data.len()].copy_from_slice(data);
     }
@@ -125,7 +123,17 @@ fn no_write_is_replayed_into_a_new_file_with_the_same_gfid() {
     brick.release(table.gfid, table.fd);
     brick.unlink(Gfid::ROOT, "f").unwrap();
     let (flags, xdata) = (O_RDWR | O_CREAT | O_EXCL, gfid_req(table.gfid));
-    brick.call(Create { parent: Gfid::ROOT, flags, mode: 0o644, umask: 0, name: bytes("f"), xdata }).unwrap();
+    brick
+        .call(Create {
+            parent: Gfid::ROOT,
+            flags,
+            mode: 0o644,
+            umask: 0,
+            name: bytes("f"),
+            along: Along::NOTHING,
+            xdata,
+        })
+        .unwrap();
     assert_eq!(brick.reopened().read_all(table.gfid), Ok(Vec::new()));
 }
 
@@ -169,9 +177,8 @@ fn a_write_is_not_called_synced_while_earlier_records_cannot_be_retracted() {
     table.append_streak(&brick);
     assert!(Command::new("chattr").arg("+i").arg(brick.root().join(LOG)).status().unwrap().success());
     let Table { gfid, fd, .. } = table;
-    let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(0)));
-    let write = Write { gfid, fd, offset: table.contents.len() as u64 - 1, flags: 0, data: bytes("x"), xdata };
-    assert!(!brick.call(write).unwrap().xdata.unwrap().contains(keys::THEN_SYNC));
+    let write = Write { then_sync: Some(ThenSync::All), ..Write::new(gfid, fd, table.contents.len() as u64 - 1, "x") };
+    assert!(!brick.call(write).unwrap().is_synced);
     assert_eq!(brick.fsync(gfid, fd), Err(Errno::EIO));
 }
 

@@ -1,7 +1,7 @@
 //! Callers that are not root.
 
 use mortar_types::fop::{Access, Create, Mkdir, Open, Setattr, Unlink, setattr_valid};
-use mortar_types::{Context, Errno, Gfid, Iatt, Pid};
+use mortar_types::{Along, Context, Errno, Gfid, Iatt, Pid};
 
 use crate::support::{Brick, bytes, gfid_req};
 
@@ -61,6 +61,7 @@ fn entries_change_for_whom_the_directory_allows() {
             mode: 0o644,
             umask: 0,
             name: bytes(name),
+            along: Along::NOTHING,
             xdata: gfid_req(Gfid::random()),
         };
         errno(brick.call_as(&user(uid), request))

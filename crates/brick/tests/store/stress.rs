@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mortar_brick::store::{Store, initialise};
 use mortar_types::fop::{Create, Mkdir, Release, Rename, Rmdir, Unlink};
-use mortar_types::{Context, Fops, Gfid};
+use mortar_types::{Along, Context, Fops, Gfid};
 
 use crate::support::{Brick, Scratch, VOLUME, bytes, gfid_req, options};
 
@@ -18,7 +18,15 @@ async fn disturb(store: Arc<dyn Fops>, dirs: [Gfid; 3], caller: usize) {
         let at = |step: usize| dirs[(caller + round + step) % 3];
         let name = |step: usize| bytes(["a", "b", "c"][(caller * 7 + round * 3 + step) % 3]);
         let xdata = || gfid_req(Gfid::random());
-        let create = Create { parent: at(0), flags: 0o102, mode: 0o644, umask: 0, name: name(0), xdata: xdata() };
+        let create = Create {
+            parent: at(0),
+            flags: 0o102,
+            mode: 0o644,
+            umask: 0,
+            name: name(0),
+            along: Along::NOTHING,
+            xdata: xdata(),
+        };
         let created = store.fop(&ctx, create).await;
         let rename = Rename { old_parent: at(0), new_parent: at(1), old_name: name(0), new_name: name(1), xdata: None };
         let _ = store.fop(&ctx, rename).await;

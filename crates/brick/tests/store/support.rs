@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use mortar_brick::store::{Store, StoreOptions, initialise};
 use mortar_types::fop::{
     Create, CreateReply, Fsync, Getxattr, Link, Lookup, LookupReply, Mkdir, Open, Opendir, Read, Readdirp, Release,
-    Rename, Rmdir, Setxattr, Stat, Symlink, Unlink, Write,
+    Rename, Rmdir, Setxattr, Stat, Statfs, Symlink, Unlink, Write,
 };
 use mortar_types::keys::GFID_REQ;
-use mortar_types::{Context, Dict, Errno, Failure, Fd, Fop, Fops, Gfid, Iatt, TimeFlags, Timespec, Value};
+use mortar_types::{Along, Context, Dict, Errno, Failure, Fd, Fop, Fops, Gfid, Iatt, TimeFlags, Timespec, Value};
 
 pub(crate) const VOLUME: Gfid = Gfid(*b"a volume's 16 id");
 
@@ -93,6 +93,12 @@ impl Brick {
         Self::over(scratch, options)
     }
 
+    /// As when a client asks whether it is the sole client.
+    pub(crate) fn set_room_aside(&self) {
+        let ctx = Context { needs_spare_room: true, ..self.ctx() };
+        self.call_as(&ctx, Statfs { gfid: Gfid::ROOT, xdata: None }).expect("a file system");
+    }
+
     /// As at an orderly stop.
     pub(crate) fn come_to_rest(&self) {
         self.runtime.block_on(self.store.come_to_rest()).expect("the disk is well");
@@ -129,8 +135,15 @@ impl Brick {
 
     pub(crate) fn create_open(&self, parent: Gfid, name: &str) -> Result<(Gfid, CreateReply), Errno> {
         let gfid = Gfid::random();
-        let request =
-            Create { parent, flags: 0o302, mode: 0o100_644, umask: 0, name: bytes(name), xdata: gfid_req(gfid) };
+        let request = Create {
+            parent,
+            flags: 0o302,
+            mode: 0o100_644,
+            umask: 0,
+            name: bytes(name),
+            along: Along::NOTHING,
+            xdata: gfid_req(gfid),
+        };
         self.call(request).map(|reply| (gfid, reply))
     }
 
@@ -197,7 +210,7 @@ impl Brick {
 
     pub(crate) fn write(&self, gfid: Gfid, fd: Fd, offset: u64, data: &[u8]) -> Result<Iatt, Errno> {
         let data = bytes::Bytes::copy_from_slice(data);
-        let reply = self.call(Write { gfid, fd, offset, flags: 0, data, xdata: None })?;
+        let reply = self.call(Write::new(gfid, fd, offset, data))?;
         Ok(reply.post)
     }
 

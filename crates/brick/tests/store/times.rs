@@ -2,7 +2,7 @@
 
 use mortar_types::fop::{Create, Open, Read, Setattr, Setxattr, Write, Xattrop, XattropOp, setattr_valid};
 use mortar_types::keys::{SET_CTIME_MDATA, XATTR_MDATA};
-use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Mdata, Pid, TimeFlags, Timespec, Value};
+use mortar_types::{Along, Context, Dict, Fd, Gfid, Iatt, Mdata, Pid, TimeFlags, Timespec, Value};
 
 use crate::support::{Brick, EPOCH, options, xattrs_on_disk};
 
@@ -25,8 +25,7 @@ fn a_write_moves_what_its_flags_name() {
     let gfid = brick.create(Gfid::ROOT, "f", b"").expect("it is new");
     let before = brick.stat(gfid).expect("it is there");
     let ctx = brick.ctx_with(TimeFlags::CTIME.or(TimeFlags::MTIME));
-    let write =
-        || Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: bytes::Bytes::from_static(b"x"), xdata: None };
+    let write = || Write::new(gfid, Fd::ANONYMOUS, 0, bytes::Bytes::from_static(b"x"));
     let after = brick.call_as(&ctx, write()).expect("it writes").post;
     assert_eq!((after.atime, Some(after.mtime), Some(after.ctime)), (before.atime, ctx.time, ctx.time));
     let late = mortar_types::Context { time: Some(Timespec::new(EPOCH - 5, 0)), ..ctx };
@@ -41,7 +40,8 @@ fn a_create_that_truncates_an_existing_file_moves_its_times() {
     let ctx = brick.ctx_with(TimeFlags::CTIME.or(TimeFlags::MTIME).or(TimeFlags::ATIME));
     let xdata = Some(Dict::new().with(mortar_types::keys::GFID_REQ, Value::Gfid(Gfid::random())));
     let flags = mortar_types::open_flags::O_RDWR | mortar_types::open_flags::O_TRUNC;
-    let create = Create { parent: Gfid::ROOT, flags, mode: 0o644, umask: 0, name: "f".into(), xdata };
+    let create =
+        Create { parent: Gfid::ROOT, flags, mode: 0o644, umask: 0, name: "f".into(), along: Along::NOTHING, xdata };
     let after = brick.call_as(&ctx, create).expect("it opens the file").stat;
     assert_eq!((after.gfid, after.size, after.atime, Some(after.mtime)), (gfid, 0, before.atime, ctx.time));
 }
@@ -154,7 +154,7 @@ fn times_move_while_ctime_is_off_and_stay_when_it_is_on_again() {
     let with = |ctime| mortar_brick::store::StoreOptions { ctime, ..options(brick.root()) };
     let write = |ctx: &Context| {
         let data = bytes::Bytes::from_static(b"x");
-        let write = Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, xdata: None };
+        let write = Write::new(gfid, Fd::ANONYMOUS, 0, data);
         brick.call_as(ctx, write).expect("it writes").post.mtime
     };
     brick.store.reconfigure(with(false));
@@ -171,7 +171,7 @@ fn a_client_that_sends_no_time_is_seen_to_have_written() {
     let gfid = brick.create(Gfid::ROOT, "f", b"").expect("it is new");
     let ctx = Context { pid: Pid(1), ..Context::default() };
     let data = bytes::Bytes::from_static(b"x");
-    let write = Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, xdata: None };
+    let write = Write::new(gfid, Fd::ANONYMOUS, 0, data);
     assert!(brick.call_as(&ctx, write).expect("it writes").post.mtime.sec > EPOCH + 1000);
 }
 

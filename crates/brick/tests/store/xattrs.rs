@@ -158,7 +158,9 @@ fn a_write_says_whether_it_appended() {
     let write = |offset| {
         let xdata = Some(Dict::new().with(WRITE_IS_APPEND, Value::Uint(0)));
         let data = bytes("de");
-        let reply = brick.call(Write { gfid, fd: Fd::ANONYMOUS, offset, flags: 0, data, xdata }).expect("it writes");
+        let reply = brick
+            .call(Write { gfid, fd: Fd::ANONYMOUS, offset, flags: 0, data, then_sync: None, xdata })
+            .expect("it writes");
         (reply.written, reply.pre.size, reply.post.size, reply.xdata.and_then(|xdata| xdata.get_u64(WRITE_IS_APPEND)))
     };
     assert_eq!(write(3), (2, 3, 5, Some(1)));
@@ -234,7 +236,7 @@ fn only_heal_uses_the_reserve() {
     });
     let write = |ctx: &Context, offset| {
         let data = bytes("x");
-        let outcome = brick.call_as(ctx, Write { gfid, fd: Fd::ANONYMOUS, offset, flags: 0, data, xdata: None });
+        let outcome = brick.call_as(ctx, Write::new(gfid, Fd::ANONYMOUS, offset, data));
         outcome.map(|reply| reply.written).map_err(|failure| failure.errno)
     };
     assert_eq!(write(&brick.ctx(), 5), Err(Errno::ENOSPC));

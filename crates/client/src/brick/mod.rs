@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use mortar_types::{Context, Exclusivity, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink};
+use mortar_types::{Abilities, Context, Exclusivity, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink};
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -181,20 +181,8 @@ impl Fops for BrickClient {
         *self.shared.state.borrow() == ConnectionState::Up
     }
 
-    fn compounds(&self) -> bool {
-        self.shared.link.load().as_ref().is_some_and(|link| link.compounds)
-    }
-
-    fn leads(&self) -> bool {
-        self.shared.link.load().as_ref().is_some_and(|link| link.leads)
-    }
-
-    fn was_filling(&self) -> bool {
-        self.shared.link.load().as_ref().is_some_and(|link| link.was_filling)
-    }
-
-    fn promises(&self) -> bool {
-        self.shared.link.load().as_ref().is_some_and(|link| link.promises)
+    fn abilities(&self) -> Abilities {
+        self.shared.link.load().as_ref().map_or_else(|| self.shared.last_abilities.lock().away(), |link| link.abilities)
     }
 
     fn sole(&self) -> Exclusivity {
@@ -208,14 +196,6 @@ impl Fops for BrickClient {
 
     fn connection(&self) -> u64 {
         self.shared.link.load().as_ref().map_or(0, |link| link.generation.0)
-    }
-
-    fn disk_session(&self) -> Option<Arc<str>> {
-        self.shared.disk_session.lock().clone()
-    }
-
-    fn root_gfid(&self) -> Gfid {
-        *self.shared.root_gfid.lock()
     }
 
     fn silent_ago(&self) -> Option<Duration> {

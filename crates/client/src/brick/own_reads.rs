@@ -47,7 +47,7 @@ impl Shared {
     pub(super) fn find_own_brick(&self, link: &Arc<Link>, place: Arc<str>) {
         let options = self.options.load_full();
         // Direct reads rely on recalls, which need promises. A subdirectory mount sees some gfids differently.
-        if !options.own_brick || !link.promises || options.subdir.is_some() {
+        if !options.own_brick || !link.abilities.promises || options.subdir.is_some() {
             return;
         }
         let (link, name) = (Arc::downgrade(link), self.name.clone());

@@ -91,7 +91,6 @@ async fn use_connection(
     }
     let (child_up, place) = (ready.child_up, ready.place.clone());
     let touch = FenceState { saw_restart: shared.note_return(&ready), ..touch };
-    *shared.root_gfid.lock() = ready.root_gfid;
     if let Some(since) = ready.since {
         shared.losses.add(since);
     }
@@ -133,11 +132,11 @@ impl Shared {
     /// again without a time in which other clients could reach it and this one could not.
     fn note_return(&self, ready: &Ready) -> bool {
         let process = std::mem::replace(&mut *self.process.lock(), ready.process.clone());
-        let session = std::mem::replace(&mut *self.disk_session.lock(), ready.disk_session.clone());
+        let session = std::mem::replace(&mut *self.last_abilities.lock(), ready.abilities).disk_session;
         let mut absence = self.absence.lock();
         let Some(absence) = &mut *absence else { return false };
         absence.back = Some(Instant::now());
-        let has_booted = session.zip(ready.disk_session.clone()).is_some_and(|(before, now)| before != now);
+        let has_booted = session.zip(ready.abilities.disk_session).is_some_and(|(before, now)| before != now);
         if has_booted {
             self.unsynced.lock().power_cut(absence.since, self.fds.lock().all());
         }

@@ -23,7 +23,7 @@ impl Shared {
         if is_alone && request.kind().is_change() && ctx.locked_at.is_some_and(|at| at < link.began) {
             return Err(Errno::ENOTCONN.into());
         }
-        let used = if is_alone && link.promises { DiskUse::of(&request) } else { None };
+        let used = if is_alone && link.abilities.promises { DiskUse::of(&request) } else { None };
         let mut reply = self.send(link, ctx, request).await?;
         if let Some(used) = used {
             self.unsynced.lock().answered(&used, &mut reply, Instant::now())?;
@@ -49,14 +49,14 @@ impl Shared {
             }
             _ => {
                 self.open_for(&link, &mut request).await?;
-                if !link.compounds {
+                if !link.abilities.compounds {
                     drop_layout_guard(&mut request);
                 }
                 let is_for_reading = self.is_for_reading(&request);
                 self.translate(&mut request, link.generation)?;
                 match request {
                     Request::Read(read) if is_for_reading => self.read(&link, ctx, read).await,
-                    Request::Readdirp(request) if !link.compounds => {
+                    Request::Readdirp(request) if !link.abilities.compounds => {
                         Ok(listing::list(&link, ctx, request).await?.into())
                     }
                     request => link.call(ctx, &request).await,

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use mortar_types::Gfid;
+use mortar_types::Abilities;
 use mortar_types::UpcallSink;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -34,10 +34,8 @@ pub(super) struct Shared {
     pub(super) sink: Mutex<Option<Arc<dyn UpcallSink>>>,
     pub(super) state: watch::Sender<ConnectionState>,
     pub(super) volume_id: Mutex<Option<Uuid>>,
-    /// The disk session that the brick reported on the last connection.
-    pub(super) disk_session: Mutex<Option<Arc<str>>>,
-    /// See [`mortar_types::Fops::root_gfid`].
-    pub(super) root_gfid: Mutex<Gfid>,
+    /// What the brick said at the last connection.
+    pub(super) last_abilities: Mutex<Abilities>,
     /// When the brick was last silent, on any connection.
     pub(super) silent: Mutex<Option<Instant>>,
     pub(super) generations: AtomicU64,
@@ -59,8 +57,7 @@ impl Shared {
             sink: Mutex::new(None),
             state: watch::Sender::new(ConnectionState::Connecting),
             volume_id: Mutex::new(None),
-            disk_session: Mutex::default(),
-            root_gfid: Mutex::new(Gfid::ROOT),
+            last_abilities: Mutex::new(Abilities::NONE),
             silent: Mutex::default(),
             generations: AtomicU64::new(0),
             hurry: Notify::new(),

@@ -151,7 +151,7 @@ impl Shared {
             if let Some(own) = link.own_brick() {
                 own.end_all();
             }
-            if link.promises
+            if link.abilities.promises
                 && let Some(sink) = &*sink
             {
                 // The brick may forget its promises before the connection is back, so recall everything.

@@ -15,7 +15,8 @@ use mortar_types::fop::{
     LookupReply, Open, OpenReply, ReadReply, ReaddirpReply, Release, Releasedir, StatReply, Write, WriteReply,
 };
 use mortar_types::{
-    Context, Dict, Errno, FopKind, Fops, Gfid, Iatt, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys,
+    Context, Dict, DoneAlong, Errno, FopKind, Fops, Gfid, Iatt, Outcome, Reply, Request, Upcall, UpcallSink, Value,
+    keys,
 };
 use mortar_wire::callback::Callback;
 use mortar_wire::fop::{decode_request, encode_reply};
@@ -159,9 +160,8 @@ impl BrickSession {
             Request::Open(open) => Ok(OpenReply { fd: self.open(open.gfid)?, xdata }.into()),
             Request::Opendir(open) => Ok(OpenReply { fd: self.open(open.gfid)?, xdata }.into()),
             Request::Create(create) => {
-                let is_closed = create.xdata.is_some_and(|xdata| xdata.contains(keys::CLOSED));
-                let fd = if is_closed { Fd::ANONYMOUS } else { self.open(FILE)? };
-                Ok(CreateReply { fd, stat, preparent, postparent, xdata }.into())
+                let fd = if create.along.closes { Fd::ANONYMOUS } else { self.open(FILE)? };
+                Ok(CreateReply { fd, stat, preparent, postparent, done: DoneAlong::NOTHING, xdata }.into())
             }
             Request::Write(write) => {
                 known(write.fd)?;
@@ -170,7 +170,7 @@ impl BrickSession {
                     data.resize(end, 0);
                 }
                 data[write.offset as usize..end].copy_from_slice(&write.data);
-                Ok(WriteReply { written: write.data.len() as u32, pre, post, xdata }.into())
+                Ok(WriteReply { written: write.data.len() as u32, pre, post, is_synced: false, xdata }.into())
             }
             Request::Read(read) => {
                 known(read.fd)?;
@@ -349,7 +349,7 @@ pub(super) async fn open(client: &Arc<BrickClient>) -> Fd {
 }
 
 pub(super) fn write(fd: Fd, data: &'static [u8]) -> Write {
-    Write { gfid: FILE, fd, offset: 0, flags: 0, data: Bytes::from_static(data), xdata: None }
+    Write::new(FILE, fd, 0, Bytes::from_static(data))
 }
 
 pub(super) fn flush(fd: Fd) -> Flush {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortar_logic::distribute::{linkto, merge, space};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Lookup, LookupReply, Open};
-use mortar_types::{Context, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
+use mortar_types::{Context, DoneAlong, Errno, Failure, Gfid, Iatt, Outcome, Reply, Request, SubvolId};
 
 use crate::fops::attempts::Attempts;
 use crate::fops::file::Files;
@@ -182,7 +182,15 @@ impl NewFiles {
             stat
         };
         let parent = shown(postparent);
-        Ok(CreateReply { fd: opened.fd, stat, preparent: parent, postparent: parent, xdata: None }.into())
+        Ok(CreateReply {
+            fd: opened.fd,
+            stat,
+            preparent: parent,
+            postparent: parent,
+            done: DoneAlong::NOTHING,
+            xdata: None,
+        }
+        .into())
     }
 
     /// MKNOD and SYMLINK.

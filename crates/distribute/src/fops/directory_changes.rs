@@ -162,9 +162,7 @@ impl DirectoryChanges {
         let lookup = Lookup { parent, name: name.clone(), ..nameless(Gfid::NULL) };
         let entry = self.lookups.find(ctx, &lookup).await.map_err(|failure| match failure.errno {
             // The directory was removed during the lookup.
-            Errno::ESTALE if !failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::OUTDATED)) => {
-                Errno::ENOENT.into()
-            }
+            Errno::ESTALE if !failure.is_outdated() => Errno::ENOENT.into(),
             _ => failure,
         })?;
         if entry.cached.is_some() {

@@ -200,10 +200,8 @@ impl Files {
     ) -> Outcome<Reply> {
         let mut reply = outcome?;
         // The reply is the source's, and says nothing of a sync at the target of a move.
-        if stat_of(&reply).is_some_and(|stat| linkto::phase(stat) != Phase::Resting)
-            && let Some(xdata) = reply.xdata_mut()
-        {
-            xdata.remove(keys::THEN_SYNC);
+        if let Reply::WriteReply(reply) = &mut reply {
+            reply.is_synced &= linkto::phase(&reply.post) == Phase::Resting;
         }
         for stat in stats_of(&mut reply) {
             linkto::strip(stat);

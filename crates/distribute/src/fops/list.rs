@@ -17,7 +17,7 @@ use mortar_logic::distribute::{linkto, offset};
 use mortar_types::fop::{
     AckReply, DirentPlus, Fsyncdir, Lookup, OpenReply, Opendir, Readdir, ReaddirReply, Readdirp, ReaddirpReply,
 };
-use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, Remarks, Reply, Request, SubvolId, Value, keys};
 
 use crate::namespace::directory::Directories;
 use crate::namespace::lookup::Lookups;
@@ -246,9 +246,9 @@ impl Listings {
                 Err(failure) => return Err(failure),
             };
             let reply = subvol.fop(ctx, Fsyncdir { fd, ..request.clone() }).await?;
-            match reply.xdata.as_ref().and_then(|xdata| xdata.get_bytes(keys::STILL_REMOVED)) {
-                Some(names) => Box::pin(self.check_removed(ctx, request.gfid, names)).await,
-                None => Ok(()),
+            match &Remarks::of(reply.xdata.as_ref()).still_removed[..] {
+                [] => Ok(()),
+                names => Box::pin(self.check_removed(ctx, request.gfid, names)).await,
             }
         });
         // Names on a subvolume that is away may not be on its disks, whether or not the directory was open there.
@@ -259,12 +259,12 @@ impl Listings {
     }
 
     /// Fails if a power cut may have brought back one of the removed `names`, and a rebalance has moved it since.
-    async fn check_removed(&self, ctx: &Context, parent: Gfid, names: &Bytes) -> Outcome<()> {
+    async fn check_removed(&self, ctx: &Context, parent: Gfid, names: &[Bytes]) -> Outcome<()> {
         if self.directories.current_commit(&internal(ctx)).await == Ok(0) {
             return Ok(());
         }
-        for name in names.split(|byte| *byte == b'/') {
-            if !matches!(self.lookups.find_anywhere(ctx, &(parent, names.slice_ref(name))).await, Ok(None)) {
+        for name in names {
+            if !matches!(self.lookups.find_anywhere(ctx, &(parent, name.clone())).await, Ok(None)) {
                 cov_mark::hit!(removed_name_is_on_another_subvolume);
                 return Err(Errno::EIO.into());
             }

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use mortar_types::fop::Lookup;
-use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -75,12 +75,9 @@ impl Paths {
         let Some(file) = file else { return Ok(reply) };
         if is_sync {
             Box::pin(self.sync(ctx, file)).await?;
-        } else if let Some(xdata) = reply.xdata_mut()
-            && let Some(key) = [keys::THEN_SYNC, keys::FIRST_SYNC].into_iter().find(|key| xdata.contains(key))
-            && Box::pin(self.sync(ctx, file)).await.is_err()
-        {
-            // The caller then sends the fsync by itself.
-            xdata.remove(key);
+        } else if let Some(is_synced @ true) = reply.is_synced_mut() {
+            // After a failure the caller sends the fsync by itself.
+            *is_synced = Box::pin(self.sync(ctx, file)).await.is_ok();
         }
         Ok(reply)
     }

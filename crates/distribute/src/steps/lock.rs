@@ -92,7 +92,7 @@ impl LockRequest {
     pub(crate) fn place(&self) -> (bool, &str, Gfid, Option<&Bytes>) {
         let subvol = &self.subvol.name[..];
         // The order is that of the volume's gfids, whichever directory the client mounts.
-        let in_volume = |gfid: &Gfid| if gfid.is_root() { self.subvol.fops.root_gfid() } else { *gfid };
+        let in_volume = |gfid: &Gfid| if gfid.is_root() { self.subvol.fops.abilities().root_gfid } else { *gfid };
         match &self.what {
             LockTarget::File { gfid } => (false, subvol, *gfid, None),
             LockTarget::Layout { gfid, .. } => (true, subvol, in_volume(gfid), None),

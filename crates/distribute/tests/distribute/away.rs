@@ -8,7 +8,7 @@ use mortar_distribute::{Distribute, Options};
 use mortar_fakes::local::DirectConnection;
 use mortar_types::fop::{Create, Fsyncdir, Getxattr, Mkdir, Opendir, Readdirp, Statfs};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR};
-use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Along, Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Value, keys};
 
 use crate::bricks::{Brick, Client, Volume, many};
 use crate::can_run;
@@ -198,6 +198,7 @@ async fn a_new_file_that_a_failed_attempt_has_made_is_no_other_one() {
         mode: 0o644,
         umask: 0,
         name: name.into(),
+        along: Along::NOTHING,
         xdata: Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random()))),
     };
     let made = top.fop(&Context::default(), create("a")).await.unwrap();
@@ -261,7 +262,16 @@ async fn a_new_name_waits_for_a_layout_that_is_being_written() {
     }
     let (parent, name) = (ROOT, bytes::Bytes::from("a"));
     let requests: [Request; 3] = [
-        Create { parent, flags: O_CREAT | O_RDWR, mode: 0o644, umask: 0, name: name.clone(), xdata: None }.into(),
+        Create {
+            parent,
+            flags: O_CREAT | O_RDWR,
+            mode: 0o644,
+            umask: 0,
+            name: name.clone(),
+            along: Along::NOTHING,
+            xdata: None,
+        }
+        .into(),
         mortar_types::fop::Mknod { parent, dev: 0, mode: 0o644, umask: 0, name: name.clone(), xdata: None }.into(),
         Mkdir { parent, mode: 0o755, umask: 0, name, xdata: None }.into(),
     ];

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mortar_brick::locks::Locks;
 use mortar_distribute::{Distribute, Options};
 use mortar_types::fop::*;
-use mortar_types::{Context, Dict, Fd, Fop, Fops, Gfid, Iatt, Outcome, Statvfs, Value};
+use mortar_types::{Along, Context, Dict, Fd, Fop, Fops, Gfid, Iatt, Outcome, Statvfs, Value};
 
 use mortar_fakes::local::{DirectConnection, PretendedSpace, empty_brick, locks_over};
 
@@ -140,7 +140,7 @@ impl Client {
 
     pub(crate) async fn create_with(&self, parent: Gfid, name: &str, flags: u32) -> Outcome<CreateReply> {
         let name = Bytes::from(name.to_owned());
-        self.fop(Create { parent, flags, mode: 0o644, umask: 0, name, xdata: fresh() }).await
+        self.fop(Create { parent, flags, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata: fresh() }).await
     }
 
     /// A closed file with its name as content.
@@ -158,7 +158,7 @@ impl Client {
 
     pub(crate) async fn write(&self, file: (Gfid, Fd), offset: u64, data: &str) -> Outcome<WriteReply> {
         let data = Bytes::from(data.to_owned());
-        self.fop(Write { gfid: file.0, fd: file.1, offset, flags: 0, data, xdata: None }).await
+        self.fop(Write::new(file.0, file.1, offset, data)).await
     }
 
     pub(crate) async fn read(&self, file: (Gfid, Fd)) -> Outcome<String> {

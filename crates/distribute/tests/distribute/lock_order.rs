@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use mortar_distribute::{Distribute, Options};
 use mortar_types::fop::{EntrylkCmd, LockCmd, LockType};
-use mortar_types::{Context, Errno, Fops, Gfid, LkOwner, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{Abilities, Context, Errno, Fops, Gfid, LkOwner, Outcome, Reply, Request, UpcallSink};
 use parking_lot::Mutex;
 
 use crate::bricks::{Client, Volume, many};
@@ -54,8 +54,8 @@ impl Fops for Contended {
         self.inner.is_up()
     }
 
-    fn root_gfid(&self) -> Gfid {
-        self.root
+    fn abilities(&self) -> Abilities {
+        Abilities { root_gfid: self.root, ..Abilities::NONE }
     }
 
     fn name(&self) -> &str {

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use mortar_distribute::{Distribute, Options};
 use mortar_types::fop::*;
 use mortar_types::{
-    Context, Dict, Errno, Fd, Fops, Gfid, Iatt, LkOwner, Outcome, Pid, Reply, Request, UpcallSink, Value, keys,
+    Context, Dict, Errno, Fd, Fops, Gfid, Iatt, LkOwner, Outcome, Pid, Reply, Request, ThenSync, UpcallSink, Value,
+    keys,
 };
 
 use crate::bricks::{Client, Volume};
@@ -72,7 +73,7 @@ impl Mover {
     pub(crate) async fn copy(&self) {
         let read = Read { gfid: self.gfid, fd: Fd::ANONYMOUS, offset: 0, size: 1 << 20, flags: 0, xdata: None };
         let data = self.brick(self.source).fop(&self.ctx, read).await.unwrap().data;
-        let write = Write { gfid: self.gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, xdata: None };
+        let write = Write::new(self.gfid, Fd::ANONYMOUS, 0, data);
         self.brick(self.target()).fop(&self.ctx, write).await.unwrap();
     }
 
@@ -209,7 +210,7 @@ async fn a_squashed_client_writes_to_a_file_that_is_being_copied() {
     let fd = squashed.fop(&ctx, Open { gfid, flags: 2, xdata: None }).await.unwrap().fd;
     mover.begin("f").await;
     mover.copy().await;
-    squashed.fop(&ctx, Write { gfid, fd, offset: 2, flags: 0, data: "XY".into(), xdata: None }).await.unwrap();
+    squashed.fop(&ctx, Write::new(gfid, fd, 2, "XY")).await.unwrap();
     squashed.fop(&ctx, Fsync { gfid, fd, datasync: 0, xdata: None }).await.unwrap();
     for brick in &volume.bricks {
         assert_eq!(std::fs::read(brick.root.join("d/f")).unwrap(), b"01XY456789");
@@ -220,9 +221,8 @@ async fn a_squashed_client_writes_to_a_file_that_is_being_copied() {
 async fn a_write_during_a_copy_leaves_the_sync_to_an_fsync() {
     let Some((_volume, client, mover, fd)) = start().await else { return };
     let is_synced = async || {
-        let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(0)));
-        let write = Write { gfid: mover.gfid, fd, offset: 0, flags: 0, data: Bytes::from("x"), xdata };
-        client.fop(write).await.unwrap().xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC))
+        let write = Write { then_sync: Some(ThenSync::All), ..Write::new(mover.gfid, fd, 0, "x") };
+        client.fop(write).await.unwrap().is_synced
     };
     assert!(is_synced().await);
     mover.begin("f").await;

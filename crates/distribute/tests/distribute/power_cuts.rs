@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mortar_logic::distribute::crashed::Crashed;
 use mortar_types::fop::{Fsync, Fsyncdir, Mkdir, Mknod, Opendir, Rename, Setxattr, Unlink};
-use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Dict, Errno, Fd, Fops, Gfid, Outcome, Remarks, Reply, Request, Value, keys};
 
 use crate::bricks::{Client, Volume, many};
 use crate::can_run;
@@ -148,7 +148,7 @@ impl Fops for WithoutRemoved {
         let is_sync = matches!(request, Request::Fsyncdir(_));
         let mut reply = self.0.call(ctx, request).await?;
         if is_sync {
-            reply.xdata_mut().get_or_insert_default().set(keys::STILL_REMOVED, Value::ptr(b"a/b".to_vec()));
+            Remarks::of_mut(reply.xdata_mut()).still_removed = vec!["a".into(), "b".into()];
         }
         Ok(reply)
     }

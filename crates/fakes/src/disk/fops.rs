@@ -118,17 +118,14 @@ impl DiskState {
                 };
                 let offset = if appends { self.tree.get(gfid)?.data.len() as u64 } else { r.offset };
                 let (pre, post) = self.write(gfid, offset, &r.data, time)?;
-                let then_syncs = !r.fd.is_anonymous() && xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC));
+                let then_syncs = !r.fd.is_anonymous() && r.then_sync.is_some();
                 if r.flags & O_DSYNC != 0 || then_syncs {
                     self.sync(gfid)?;
                 }
                 let asked = xdata.is_some_and(|xdata| xdata.contains(keys::WRITE_IS_APPEND));
                 let appends = Value::Uint((offset == pre.size).into());
-                let mut xdata = asked.then(|| Dict::new().with(keys::WRITE_IS_APPEND, appends));
-                if then_syncs {
-                    xdata.get_or_insert_default().set(keys::THEN_SYNC, Value::Uint(1));
-                }
-                Ok(WriteReply { written: r.data.len() as u32, pre, post, xdata }.into())
+                let xdata = asked.then(|| Dict::new().with(keys::WRITE_IS_APPEND, appends));
+                Ok(WriteReply { written: r.data.len() as u32, pre, post, is_synced: then_syncs, xdata }.into())
             }
             Request::Truncate(r) => self.resize(r.gfid, r.offset, time),
             Request::Ftruncate(r) => {

@@ -6,7 +6,7 @@ use mortar_types::fop::{
     ChangeReply, CreateReply, Dirent, DirentPlus, EntryReply, LookupReply, ReaddirReply, ReaddirpReply, RenameReply,
 };
 use mortar_types::open_flags::O_EXCL;
-use mortar_types::{Dict, Errno, FileType, Gfid, Iatt, Reply, Timespec, keys};
+use mortar_types::{Dict, DoneAlong, Errno, FileType, Gfid, Iatt, Reply, Timespec, keys};
 
 use super::DiskState;
 use super::fops::at;
@@ -53,7 +53,7 @@ impl DiskState {
         };
         let fd = self.open(gfid, flags)?;
         let (stat, postparent) = (self.tree.get(gfid)?.iatt(), self.tree.dir(parent)?.iatt());
-        Ok(CreateReply { fd, stat, preparent, postparent, xdata: None }.into())
+        Ok(CreateReply { fd, stat, preparent, postparent, done: DoneAlong::NOTHING, xdata: None }.into())
     }
 
     fn new_node(

@@ -40,7 +40,7 @@ impl Session<'_> {
     }
 
     pub(crate) fn all_compound(&self) -> bool {
-        self.there.iter().all(|child| self.set.children[child].compounds())
+        self.there.iter().all(|child| self.set.children[child].abilities().compounds)
     }
 }
 
@@ -85,7 +85,7 @@ impl File<'_> {
         }
         if size > 0 {
             let data = content.clone();
-            requests.push(Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, xdata: None }.into());
+            requests.push(Write::new(gfid, Fd::ANONYMOUS, 0, data).into());
         }
         requests
     }

@@ -111,7 +111,7 @@ fn make(file: &File<'_>, new: &NewFile<'_>, look: &CopyState, content: Option<&B
     let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
     let mut requests: Vec<Request> = vec![Mknod { parent, dev: 0, mode, umask: 0, name, xdata }.into()];
     if let Some(data) = content.filter(|content| !content.is_empty()).cloned() {
-        requests.push(Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, xdata: None }.into());
+        requests.push(Write::new(gfid, Fd::ANONYMOUS, 0, data).into());
     }
     let owner_and_mode = setattr_valid::UID | setattr_valid::GID | setattr_valid::MODE;
     requests.push(file.times_and(look, owner_and_mode).into());

@@ -67,7 +67,7 @@ async fn copy_content(session: &Session<'_>, gfid: Gfid, copy: &Transfer, looks:
     if content.len() as u64 != size {
         return Err(Error::SourceChanged);
     }
-    let request = |_| Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: content.clone(), xdata: None };
+    let request = |_| Write::new(gfid, Fd::ANONYMOUS, 0, content.clone());
     for (child, answer) in session.each(sinks, request).await.iter() {
         match answer {
             Some(Ok(reply)) if u64::from(reply.written) != size => {

@@ -7,7 +7,7 @@ use mortar_types::fop::{
     Create, Flush, Getxattr, Link, Lookup, Mkdir, Mknod, Open, Read, Release, Removexattr, Rename, Rmdir, Setattr,
     Setxattr, Symlink, Truncate, Unlink, Write, setattr_valid,
 };
-use mortar_types::{Context, Dict, Errno, Fops, Gfid, Iatt, LkOwner, Pid, Timespec, Value, keys};
+use mortar_types::{Along, Context, Dict, Errno, Fops, Gfid, Iatt, LkOwner, Pid, Timespec, Value, keys};
 
 pub(crate) struct Files<'a>(pub(crate) &'a Arc<dyn Fops>);
 
@@ -45,7 +45,8 @@ impl Files<'_> {
 
     pub(crate) async fn create(&self, path: &str, data: &[u8]) -> Result<()> {
         let (parent, name) = self.split(path).await?;
-        let request = Create { parent, flags: 0o102, mode: 0o644, umask: 0o22, name, xdata: gfid_req() };
+        let request =
+            Create { parent, flags: 0o102, mode: 0o644, umask: 0o22, name, along: Along::NOTHING, xdata: gfid_req() };
         let reply = self.call(request).await?;
         let gfid = reply.stat.gfid;
         if !data.is_empty() {
@@ -176,5 +177,5 @@ fn lookup(gfid: Gfid, parent: Gfid, name: &str) -> Lookup {
 }
 
 fn write(gfid: Gfid, fd: mortar_types::Fd, offset: u64, data: &[u8]) -> Write {
-    Write { gfid, fd, offset, flags: 0, data: Bytes::copy_from_slice(data), xdata: None }
+    Write::new(gfid, fd, offset, Bytes::copy_from_slice(data))
 }

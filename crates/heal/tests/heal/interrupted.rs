@@ -260,7 +260,7 @@ async fn an_open_copy_that_gets_its_name_back_keeps_its_newer_contents() {
     let (brick, ctx): (&dyn Fops, _) = (&*cluster.healer[1], Context::default());
     let fd = brick.fop(&ctx, Open { gfid, flags: O_RDWR, xdata: None }).await.unwrap().fd;
     brick.fop(&ctx, Unlink { parent: Gfid::ROOT, name: "a".into(), flags: 0, xdata: None }).await.unwrap();
-    brick.fop(&ctx, Write { gfid, fd, offset: 0, flags: 0, data: "new".into(), xdata: None }).await.unwrap();
+    brick.fop(&ctx, Write::new(gfid, fd, 0, "new")).await.unwrap();
     let mut pending = SubvolMap::filled(2, Changelog::CLEAN);
     pending[SubvolId(0)] = Changelog::in_slot(Slot::Data, 1);
     let dict = Some(cluster.set().keys.xattrop(&pending, Changelog::CLEAN));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mortar_heal::sweep::{Progress, empty_parking, full_sweep, index_sweep};
 use mortar_types::fop::Link;
-use mortar_types::{ChildSet, Context, Errno, Fops, Outcome, Pid, Reply, Request, SubvolId};
+use mortar_types::{Abilities, ChildSet, Context, Errno, Fops, Outcome, Pid, Reply, Request, SubvolId};
 
 use crate::bricks::Cluster;
 use crate::files::Files;
@@ -122,8 +122,8 @@ impl Fops for WithoutReaddirp {
         if matches!(request, Request::Readdirp(_)) { Err(Errno::EIO.into()) } else { self.0.call(ctx, request).await }
     }
 
-    fn compounds(&self) -> bool {
-        true
+    fn abilities(&self) -> Abilities {
+        Abilities { compounds: true, ..Abilities::NONE }
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use mortar_types::fop::{Link, Lookup, Mkdir, Mknod, Readlink, Rename, Rmdir, Symlink, Unlink};
-use mortar_types::{Dict, Errno, Gfid, Iatt, Value, keys};
+use mortar_types::{Dict, Errno, Gfid, Iatt, Remarks, Value, keys};
 
 use super::inodes::Inode;
 use super::response::{Response, Result};
@@ -29,7 +29,7 @@ pub(super) fn checked(name: Bytes) -> Result<Bytes> {
 /// Whether a lead made the change on all copies. No brick will then recall the attributes in its reply. `xdata`: that
 /// of the reply.
 pub(super) fn is_led(xdata: Option<&Dict>) -> bool {
-    xdata.is_some_and(|xdata| xdata.contains(keys::LEAD))
+    Remarks::of(xdata).is_led
 }
 
 /// The entry of a new inode, with timeouts of zero if no brick will recall it. `xdata`: that of the reply.

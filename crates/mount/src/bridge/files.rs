@@ -71,7 +71,15 @@ pub(super) async fn write(
     let end = offset.saturating_add(data.len() as u64);
     // Pages of a mapping belong at their offsets, and so do writes after fcntl(2) has taken O_APPEND away.
     let fd = if file.is_at_end && flags & O_APPEND == 0 { Fd::ANONYMOUS } else { file.fd };
-    let request = Write { gfid: file.gfid, fd, offset, flags: sync_flags(direct_io, file, flags), data, xdata: None };
+    let request = Write {
+        gfid: file.gfid,
+        fd,
+        offset,
+        flags: sync_flags(direct_io, file, flags),
+        data,
+        then_sync: None,
+        xdata: None,
+    };
     if flags & O_DIRECT == 0 && !file.appends {
         nodes.keeps_written(file.node);
     }

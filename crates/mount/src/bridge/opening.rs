@@ -7,7 +7,7 @@ use mortar_types::fop::{Create, Open, Release};
 use mortar_types::open_flags::{
     O_ACCMODE, O_APPEND, O_CREAT, O_DIRECT, O_EXCL, O_EXEC, O_RDWR, O_SYNC, O_TRUNC, O_WRONLY,
 };
-use mortar_types::{Errno, Fd, Gfid, keys};
+use mortar_types::{Along, Errno, Fd, Gfid, keys};
 
 use super::config::{Config, DirectIo};
 use super::entries::{NameOperations, believed, checked, is_led};
@@ -74,6 +74,7 @@ pub(super) async fn create(
         mode: mode & 0o7777,
         umask,
         name: name.clone(),
+        along: Along::NOTHING,
         xdata,
     };
     let mut reply = call.ask(request).await?;

@@ -45,7 +45,7 @@ impl Pages {
     /// Called when a file is opened or locked. Unless the bricks promise recalls, invalidates the cached attributes, so
     /// that the kernel fetches them again. If size or mtime has changed, it drops the contents too.
     pub(super) fn check(&self, volume: &Volume, node: NodeId) {
-        if !volume.fops.promises() {
+        if !volume.fops.abilities().promises {
             self.forget_attributes(node);
         }
     }

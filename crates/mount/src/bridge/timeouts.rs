@@ -77,7 +77,7 @@ impl Trust {
     }
 
     pub(super) fn now(&self) -> Timeouts {
-        let granted = self.chosen.granted(!self.chosen.promised.is_zero() && self.volume.promises());
+        let granted = self.chosen.granted(!self.chosen.promised.is_zero() && self.volume.abilities().promises);
         if self.forgets_missing { granted } else { Timeouts { missing: self.chosen.missing, ..granted } }
     }
 }

@@ -11,7 +11,9 @@ use mortar_rebalance::migrate::{Migration, migrate_file};
 use mortar_rebalance::{Error, File, Moved, Subvolume, WriterLock};
 use mortar_replicate::{Options, Replicate};
 use mortar_types::fop::{Create, Lookup, Write};
-use mortar_types::{Context, Dict, Fd, Fops, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Timespec, Value, keys};
+use mortar_types::{
+    Along, Context, Dict, Fd, Fops, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Timespec, Value, keys,
+};
 
 use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 
@@ -225,7 +227,15 @@ impl Stack {
         gfid.0[..8].copy_from_slice(&rand::random::<[u8; 8]>());
         gfid.0[15] = 2;
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
-        let request = Create { parent: Gfid::ROOT, flags: 0o102, mode, umask: 0, name: name(file_name), xdata };
+        let request = Create {
+            parent: Gfid::ROOT,
+            flags: 0o102,
+            mode,
+            umask: 0,
+            name: name(file_name),
+            along: Along::NOTHING,
+            xdata,
+        };
         let fd = self.fops(SOURCE).fop(&user(1000), request).await.unwrap().fd;
         self.write_fd(SOURCE, gfid, fd, 0, content).await.unwrap();
         let release = mortar_types::fop::Release { gfid, fd, xdata: None };
@@ -241,7 +251,7 @@ impl Stack {
         if data.is_empty() {
             return Ok(());
         }
-        let request = Write { gfid, fd, offset, flags: 0, data: Bytes::copy_from_slice(data), xdata: None };
+        let request = Write::new(gfid, fd, offset, Bytes::copy_from_slice(data));
         self.fops(at).fop(&user(1001), request).await.map(drop)
     }
 

@@ -6,7 +6,7 @@ use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
-use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec, keys};
+use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec};
 
 use super::Tries;
 use super::unsynced::Unsynced;
@@ -51,15 +51,14 @@ pub(crate) struct AttributeChanges {
 
 impl AttributeChanges {
     /// SETATTR, SETXATTR, REMOVEXATTR, XATTROP and their forms for open files.
-    pub(crate) async fn call(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
+    pub(crate) async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let fd = self.fds.of(&request)?;
         let inode = self.copies.inodes.get(request.gfid().ok_or(Errno::EINVAL)?);
         self.children.up_quorum()?;
-        let has_lock = request.xdata_mut().as_mut().and_then(|xdata| xdata.remove(keys::HAS_LOCK)).is_some();
         let _order = inode.attributes.enter(Range::ALL).await;
         let mut tries = Tries::default();
         let LockedAttributes { hold, granted_at, kind, good, targets, refused, marked, gone: gone_before } = loop {
-            match self.begin(ctx, &inode, fd.as_ref(), has_lock).await {
+            match self.begin(ctx, &inode, fd.as_ref()).await {
                 Ok(begun) => break begun,
                 Err(failure) => tries.again(&self.children, failure)?,
             }
@@ -137,19 +136,13 @@ impl AttributeChanges {
     }
 
     /// Locks the inode, marks it where that is needed, and finds the copies that the change goes to.
-    async fn begin(
-        &self,
-        ctx: &Context,
-        inode: &Arc<Inode>,
-        fd: Option<&Arc<OpenFd>>,
-        has_lock: bool,
-    ) -> Outcome<LockedAttributes> {
+    async fn begin(&self, ctx: &Context, inode: &Arc<Inode>, fd: Option<&Arc<OpenFd>>) -> Outcome<LockedAttributes> {
         let known = self.copies.known_lately(ctx, inode, fd).await?;
         let (kind, mut good) = (known.kind, known.readable.metadata);
         if good.is_empty() {
             return Err(Errno::EIO.into());
         }
-        let hold = if has_lock { None } else { Some(self.locks.hold_inode(inode, LockKind::Metadata, fd).await?) };
+        let hold = if ctx.has_lock { None } else { Some(self.locks.hold_inode(inode, LockKind::Metadata, fd).await?) };
         let granted_at = Some(Moment::now());
         hold.as_ref().map_or(Ok(()), Hold::check)?;
         let mut targets = hold.as_ref().map_or_else(|| self.children.up(), Hold::valid);

@@ -210,10 +210,10 @@ impl DataChanges {
             // Some copy is accused, and an fdatasync would leave the accusation in memory.
             Request::Fsync(fsync) if !are_all_good => fsync.datasync = 0,
             // An FSYNC follows unless every copy syncs with the write, so no copy needs to sync twice.
-            Request::Write(Write { xdata: Some(xdata), .. })
+            Request::Write(Write { then_sync: then_sync @ Some(_), .. })
                 if !(are_all_good && sent_to == everybody && self.children.takes_compounds(everybody)) =>
             {
-                xdata.remove(keys::THEN_SYNC);
+                *then_sync = None;
             }
             _ => {}
         }
@@ -405,20 +405,17 @@ fn wants_lock(reply: Option<&Outcome<Reply>>) -> bool {
     matches!(reply, Some(Ok(reply)) if reply.xdata().and_then(|xdata| xdata.get_i64(keys::INODELK_COUNT)) > Some(1))
 }
 
-/// Whether every copy has made a write and synced the file with it ([`keys::THEN_SYNC`]). If not, no reply says so any
+/// Whether every copy has made a write and synced the file with it. If not, no reply says so any
 /// more: the FSYNC that the caller then sends syncs the other copies, and the accusation of those that failed.
 fn keep_sync_of_all(replies: &mut Replies, verdict: &Verdict) -> bool {
-    let says_so = |reply: &Reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::THEN_SYNC));
-    if verdict.mark == Mark::Clean
-        && replies.iter().all(|(_, reply)| matches!(reply, Some(Ok(reply)) if says_so(reply)))
-    {
+    let says_so =
+        |reply: &Option<Outcome<Reply>>| matches!(reply, Some(Ok(Reply::WriteReply(reply))) if reply.is_synced);
+    if verdict.mark == Mark::Clean && replies.iter().all(|(_, reply)| says_so(reply)) {
         return true;
     }
     for (_, reply) in replies.iter_mut() {
-        if let Some(Ok(reply)) = reply
-            && let Some(xdata) = reply.xdata_mut()
-        {
-            xdata.remove(keys::THEN_SYNC);
+        if let Some(Ok(Reply::WriteReply(reply))) = reply {
+            reply.is_synced = false;
         }
     }
     false

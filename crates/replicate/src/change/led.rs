@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use mortar_types::fop::{Fsync, Release, Truncate, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
-use mortar_types::{Belief, Context, Dict, Errno, Failure, Fd, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
+use mortar_types::{
+    Belief, Context, Dict, Errno, Failure, Fd, Gfid, Outcome, Remarks, Reply, Request, SubvolId, Value, keys,
+};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -81,7 +83,7 @@ impl Leads {
         let is_ready =
             self.asks && ctx.answered.is_none() && children.len() > 1 && children.up() == children.everybody();
         let rests = || self.rests_until.lock().is_some_and(|until| Instant::now() < until);
-        is_ready && !rests() && children.ids().all(|id| children.get(id).leads())
+        is_ready && !rests() && children.ids().all(|id| children.get(id).abilities().leads)
     }
 
     /// Sends a change of contents or an fsync to the lead. Check [`Self::may_lead`] first. `None`: this client must
@@ -108,11 +110,10 @@ impl Leads {
     /// itself.
     pub(crate) async fn change_names(&self, ctx: &Context, request: &mut Request) -> Option<Outcome<Reply>> {
         let mut led = request.clone();
-        if matches!(led, Request::Create(_)) {
-            let xdata = led.xdata_mut().get_or_insert_default();
-            xdata.set(keys::CLOSED, Value::Int(1));
+        if let Request::Create(create) = &mut led {
+            create.along.closes = true;
             if self.writes_new_files.swap(false, Ordering::Relaxed) {
-                xdata.set(keys::WILL_WRITE, Value::Int(1));
+                create.xdata.get_or_insert_default().set(keys::WILL_WRITE, Value::Int(1));
             }
         }
         self.ask(ctx, request, led).await
@@ -139,7 +140,7 @@ impl Leads {
                 None
             }
             Ok(mut reply) => {
-                reply.xdata_mut().get_or_insert_default().set(keys::LEAD, Value::Int(1));
+                Remarks::of_mut(reply.xdata_mut()).is_led = true;
                 Some(Ok(reply))
             }
             Err(failure) => Some(Err(failure)),
@@ -250,7 +251,7 @@ fn by_gfid(request: &Request, fd: Option<&OpenFd>) -> Option<Request> {
             let flags = write.flags | fd.map_or(0, |open| open.flags & (O_APPEND | O_DSYNC));
             let receipt = write.xdata.as_ref().and_then(|xdata| xdata.get(keys::RECEIPT));
             let xdata = receipt.map(|receipt| Dict::new().with(keys::RECEIPT, receipt.clone()));
-            Some(Write { fd: Fd::ANONYMOUS, flags, xdata, ..write.clone() }.into())
+            Some(Write { fd: Fd::ANONYMOUS, flags, then_sync: None, xdata, ..write.clone() }.into())
         }
         Request::Truncate(truncate) => Some(truncate.clone().into()),
         Request::Ftruncate(truncate) => {
@@ -273,7 +274,8 @@ mod tests {
     #[test]
     fn an_append_takes_its_receipt_to_the_lead() {
         let xdata = Some(Dict::new().with(keys::RECEIPT, Value::Int(1)));
-        let write = Write { gfid: Gfid::ROOT, fd: Fd(1), offset: 0, flags: O_APPEND, data: "x".into(), xdata };
+        let write =
+            Write { gfid: Gfid::ROOT, fd: Fd(1), offset: 0, flags: O_APPEND, data: "x".into(), then_sync: None, xdata };
         assert_eq!(by_gfid(&write.clone().into(), None).unwrap().xdata(), write.xdata.as_ref());
     }
 }

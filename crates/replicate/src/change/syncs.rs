@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{Fsync, Fsyncdir, Lookup};
-use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Errno, Fd, Gfid, Outcome, Remarks, Reply, Request, keys};
 
 use super::confirm::confirm;
 use super::data::DataChanges;
@@ -66,7 +66,7 @@ impl Syncs<'_> {
         }
         let mut outcome = self.opens.fsyncdir(ctx, request).await;
         if let (Ok(reply), false) = (&mut outcome, removed.is_empty()) {
-            reply.xdata_mut().get_or_insert_default().set(keys::STILL_REMOVED, Value::ptr(removed.join(&b'/')));
+            Remarks::of_mut(reply.xdata_mut()).still_removed = removed;
         }
         match outcome {
             // No sync follows one that is sent because the directory cannot be opened.
@@ -95,13 +95,11 @@ impl Syncs<'_> {
         caller: &Caller,
     ) -> Outcome<Reply> {
         let mut reply = self.data.call(ctx, request, caller).await?;
-        if let Some(xdata) = reply.xdata_mut()
-            && xdata.contains(keys::THEN_SYNC)
+        if let Reply::WriteReply(reply) = &mut reply
+            && reply.is_synced
         {
             self.losses.follow_move(gfid);
-            if self.losses.concerns(gfid, fd) {
-                xdata.remove(keys::THEN_SYNC);
-            }
+            reply.is_synced = !self.losses.concerns(gfid, fd);
         }
         Ok(reply)
     }

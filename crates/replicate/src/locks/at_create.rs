@@ -35,10 +35,10 @@ impl KeptLocks {
         targets: ChildSet,
     ) -> Option<CreateLock> {
         let Request::Create(create) = request else { return None };
-        if create.flags & O_ACCMODE == 0 || !self.children.takes_compounds(targets) {
+        if create.flags & O_ACCMODE == 0 || create.along.closes || !self.children.takes_compounds(targets) {
             return None;
         }
-        let xdata = create.xdata.as_mut().filter(|xdata| !xdata.contains(keys::CLOSED))?;
+        let xdata = create.xdata.as_mut()?;
         let inode = inodes.get(xdata.get_gfid(keys::GFID_REQ)?);
         let call = LockCall { gfid: inode.gfid, target: Target::Data, owner: self.locker.new_owner(), fd: None };
         let additions = self.marks.changelogs.raising();

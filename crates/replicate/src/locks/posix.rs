@@ -10,7 +10,7 @@ use std::time::Duration;
 use mortar_logic::locks::Range;
 use mortar_logic::replicate::reclaim::{Ownership, ReclaimAnswers};
 use mortar_types::fop::{AckReply, Flock, Flush, Getxattr, Lk, LkReply, LockCmd, LockType};
-use mortar_types::{ChildSet, Context, Errno, Outcome, Reply, SubvolId, SubvolMap, Value, keys};
+use mortar_types::{ChildSet, Context, Errno, Outcome, Remarks, Reply, SubvolId, SubvolMap, keys};
 
 use crate::all_children::{Replies, first_success};
 use crate::children::Children;
@@ -225,7 +225,7 @@ impl PosixCall<'_> {
             vouching: succeeded(&replies),
             taken: saying(Errno::EAGAIN),
             away: away(&replies),
-            new: saying(Errno::ENOLCK).or(super::gone(&replies)).filter(|id| children.get(id).was_filling()),
+            new: saying(Errno::ENOLCK).or(super::gone(&replies)).filter(|id| children.get(id).abilities().was_filling),
             unbroken: self.ctx.locked_at.map_or(ChildSet::NONE, |moment| children.up_since(moment)),
         };
         match answers.judge(children.quorum, children.len()) {
@@ -251,7 +251,7 @@ impl PosixCall<'_> {
             }
         }
         if !self.locks.children.up().minus(succeeded(&replies)).is_empty() {
-            answer.xdata.get_or_insert_default().set(keys::LOCK_RECLAIM, Value::Int(1));
+            Remarks::of_mut(&mut answer.xdata).lacks_lock = true;
         }
         Ok(answer.into())
     }

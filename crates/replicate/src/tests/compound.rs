@@ -3,6 +3,7 @@
 use super::healthy::both;
 use super::*;
 use mortar_fakes::Fault;
+use mortar_types::{Along, ThenSync};
 
 const DIRTY: &str = "00000001 00000000 00000000";
 
@@ -79,9 +80,7 @@ async fn a_burst_on_an_old_file_pays_one_message_for_lock_and_mark() {
 
 /// Overwrites the start of a file and asks for a sync with the write. Returns whether the reply reports the sync.
 async fn write_then_sync(client: &Client, (gfid, fd): (Gfid, Fd)) -> bool {
-    let xdata = Some(Dict::new().with(keys::THEN_SYNC, Value::Uint(1)));
-    let reply = client.fop(Write { gfid, fd, offset: 0, flags: 0, data: "new".into(), xdata }).await.unwrap();
-    reply.xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC))
+    client.fop(Write { then_sync: Some(ThenSync::Data), ..Write::new(gfid, fd, 0, "new") }).await.unwrap().is_synced
 }
 
 #[tokio::test(start_paused = true)]
@@ -172,7 +171,8 @@ async fn a_file_only_read_or_already_there_brings_no_lock() {
     let volume = compounds(2);
     let client = warm(&volume).await;
     let name = Bytes::from_static(b"r");
-    let create = Create { parent: Gfid::ROOT, flags: 0, mode: 0o644, umask: 0, name, xdata: None };
+    let create =
+        Create { parent: Gfid::ROOT, flags: 0, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata: None };
     client.fop(create).await.unwrap();
     // Without O_EXCL the bricks open the existing file, which has another gfid than the requested one.
     client.create(Gfid::ROOT, "r").await.unwrap();

@@ -316,7 +316,7 @@ async fn a_growing_file_is_never_shorter_than_it_was_told_to_be() {
     let reader = volume.client_with(|options| options.read_subvolume = Some(SubvolId(0)));
     let file @ (gfid, fd) = reader.file("log").await;
     reader.write(file, 0, "one").await.unwrap();
-    let ahead = Write { gfid, fd: Fd::ANONYMOUS, offset: 3, flags: 0, data: "two".into(), xdata: None };
+    let ahead = Write::new(gfid, Fd::ANONYMOUS, 3, "two");
     volume.bricks[1].connect().call(&reader.ctx, ahead.into()).await.unwrap();
     let size = async || reader.fop(Fstat { gfid, fd, xdata: None }).await.unwrap().stat.size;
     volume.bricks[0].set_plan(|_| mortar_fakes::Fault::Fail(Errno::ETIMEDOUT));

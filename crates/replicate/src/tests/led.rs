@@ -162,7 +162,8 @@ async fn a_lead_does_not_begin_a_write_that_its_client_may_have_made_itself() {
         idle().await;
         volume.bricks.iter().for_each(|brick| brick.set_delay(move || ms(lock_takes)));
         let xdata = Some(Dict::new().with(keys::ONCE, Value::Ptr(vec![1; 16].into())));
-        let write = Write { gfid: file.0, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: "old".into(), xdata };
+        let write =
+            Write { gfid: file.0, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: "old".into(), then_sync: None, xdata };
         let outcome = tokio::time::timeout(ms(client_waits), lead.fop(write)).await;
         assert_eq!(matches!(outcome, Ok(Ok(_))), left == "old");
         tokio::time::sleep(ms(10_000)).await;

@@ -492,7 +492,8 @@ async fn zeros_are_cut_off_after_a_sync_that_has_failed() {
             brick.set_plan(move |call| if call.request.kind() == kind { fault } else { Fault::None });
         }
         let (ctx, flags) = (Context::default(), flags | O_APPEND);
-        let append = mortar_types::fop::Write { gfid, fd, offset: 2, flags, data: "\0\0".into(), xdata: None };
+        let append =
+            mortar_types::fop::Write { gfid, fd, offset: 2, flags, data: "\0\0".into(), then_sync: None, xdata: None };
         let is_written = client.layer.call(&ctx, append.into()).await.is_ok();
         assert!(!is_written || client.fsync((gfid, fd)).await.is_err());
         for brick in &volume.bricks {
@@ -521,7 +522,7 @@ async fn zeros_that_a_heal_has_copied_from_the_brick_that_returned_later_are_cut
     volume.bricks.iter().for_each(|brick| brick.lose_unsynced());
     volume.bricks[0].set_up(true);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let copied = mortar_types::fop::Write { gfid, fd, offset: 2, flags: 0, data: "\0\0".into(), xdata: None };
+    let copied = mortar_types::fop::Write::new(gfid, fd, 2, "\0\0");
     disk(0).fop(&ctx, copied).await.unwrap();
     volume.bricks[1].set_up(true);
     tokio::time::sleep(OTHERS_TELL + Duration::from_millis(1)).await;
@@ -575,7 +576,7 @@ async fn a_copy_that_a_power_cut_left_shorter_misses_the_next_write_until_it_is_
     let (gfid, _) = volume.client().file("a").await;
     for (brick, data) in ["12345", "12"].into_iter().enumerate() {
         let disk = volume.bricks[brick].connect() as Arc<dyn Fops>;
-        let write = Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: data.into(), xdata: None };
+        let write = Write::new(gfid, Fd::ANONYMOUS, 0, data);
         disk.fop(&Context::default(), write).await.unwrap();
     }
     let client = volume.client();
@@ -596,7 +597,7 @@ async fn a_copy_that_a_write_finds_shorter_is_accused_before_the_answer() {
     let file = client.file("a").await;
     client.layer.quiesce().await;
     let disk = volume.bricks[1].connect() as Arc<dyn Fops>;
-    let write = Write { gfid: file.0, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: "12345".into(), xdata: None };
+    let write = Write::new(file.0, Fd::ANONYMOUS, 0, "12345");
     disk.fop(&Context::default(), write).await.unwrap();
     client.write(file, 5, "678").await.unwrap();
     assert_eq!(volume.counters(1, &["a"], PENDING[0]), "00000001 00000000 00000000");

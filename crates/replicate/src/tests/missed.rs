@@ -24,7 +24,7 @@ async fn heal(volume: &Volume, gfid: Gfid) {
     let source = volume.bricks[0].node(gfid).unwrap();
     let (sink, ctx) = (volume.bricks[1].connect() as Arc<dyn Fops>, Context::default());
     let data = Bytes::from(source.data.to_vec());
-    sink.fop(&ctx, Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data, xdata: None }).await.unwrap();
+    sink.fop(&ctx, Write::new(gfid, Fd::ANONYMOUS, 0, data)).await.unwrap();
     let stat = Iatt { mtime: source.mtime, ..Iatt::default() };
     sink.fop(&ctx, Setattr { gfid, stat, valid: setattr_valid::MTIME, xdata: None }).await.unwrap();
     volume.bricks[0].plant_xattr(gfid, PENDING[1], vec![0; 12]);

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortar_fakes::Brick;
+use mortar_types::Along;
 use mortar_types::fop::*;
 use mortar_types::*;
 
@@ -120,7 +121,7 @@ impl Client {
 
     pub(super) async fn create(&self, parent: Gfid, name: &str) -> Outcome<CreateReply> {
         let name = Bytes::from(name.to_owned());
-        self.fop(Create { parent, flags: 2, mode: 0o644, umask: 0, name, xdata: None }).await
+        self.fop(Create { parent, flags: 2, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata: None }).await
     }
 
     pub(super) async fn file(&self, name: &str) -> (Gfid, Fd) {
@@ -135,7 +136,7 @@ impl Client {
 
     pub(super) async fn write(&self, file: (Gfid, Fd), offset: u64, data: &str) -> Outcome<WriteReply> {
         let data = Bytes::from(data.to_owned());
-        self.fop(Write { gfid: file.0, fd: file.1, offset, flags: 0, data, xdata: None }).await
+        self.fop(Write::new(file.0, file.1, offset, data)).await
     }
 
     pub(super) async fn read(&self, file: (Gfid, Fd)) -> Outcome<String> {

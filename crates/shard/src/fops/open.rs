@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use mortar_types::fop::{Create, CreateReply, Ftruncate, Mknod, Open, Release};
 use mortar_types::open_flags::{O_ACCMODE, O_APPEND, O_CREAT, O_EXCL, O_TRUNC};
-use mortar_types::{Context, Dict, Fd, FileType, Gfid, Iatt, Outcome, Reply, Value, keys};
+use mortar_types::{Along, Context, Fd, FileType, Gfid, Iatt, Outcome, Remarks, Reply, Value, keys};
 
 use super::truncate::truncate;
 use crate::format::{self, BLOCK_BYTES, Totals};
@@ -23,7 +23,7 @@ pub(super) async fn create(layer: &Arc<Layer>, ctx: &Context, mut request: Creat
     let xdata = request.xdata.get_or_insert_default();
     let gfid = xdata.get_gfid(keys::GFID_REQ).unwrap_or_else(Gfid::random);
     xdata.set(keys::GFID_REQ, Value::Gfid(gfid));
-    let totals = first_totals(xdata, block_bytes.get());
+    let totals = first_totals(&mut request.along, block_bytes.get());
     format::give(xdata, block_bytes, totals);
     let sent = layer.files.sent();
     let reply = layer.child.fop(ctx, request).await?;
@@ -33,18 +33,17 @@ pub(super) async fn create(layer: &Arc<Layer>, ctx: &Context, mut request: Creat
     }
     let (file, fd) = (layer.files.sharded(gfid, Geometry(block_bytes)), reply.fd);
     file.memory.lock().made = Some(tokio::time::Instant::now());
-    let says = |key| reply.xdata.as_ref().is_some_and(|xdata| xdata.contains(key));
     // No brick recalls what a lead has replied.
-    if !says(keys::LEAD) {
+    if !Remarks::of(reply.xdata.as_ref()).is_led {
         layer.files.learn(&file, Base { stat: reply.stat, totals }, sent);
     }
-    if totals.size > 0 && !says(keys::FIRST_CONTENTS) {
+    if totals.size > 0 && !reply.done.has_contents {
         // The contents stayed behind and come in a write of their own.
         let target = Target { layer, ctx, file: &file, fd };
         let emptied = target.until_turn_holds(|| async { target.size_turn().await?.truncate_to(0).await });
         or_close(layer, ctx, (gfid, fd), emptied.await).await?;
     }
-    if !says(keys::CLOSED) {
+    if !reply.done.is_closed {
         layer.fds.insert(fd, OpenFile { file: Some(file), flags });
     }
     Ok(reply.into())
@@ -52,12 +51,13 @@ pub(super) async fn create(layer: &Arc<Layer>, ctx: &Context, mut request: Creat
 
 /// The size that a new file has with the contents that its CREATE carries. Contents that do not fit into the base are
 /// taken out, and the caller writes them separately.
-fn first_totals(xdata: &mut Dict, block_bytes: u64) -> Totals {
-    let bytes = xdata.get_bytes(keys::FIRST_CONTENTS).map_or(0, |contents| contents.len() as u64);
+fn first_totals(along: &mut Along, block_bytes: u64) -> Totals {
+    let Along { contents, closes } = along;
+    let bytes = contents.as_ref().map_or(0, |contents| contents.data.len() as u64);
     if bytes <= block_bytes {
         return Totals { size: bytes.cast_signed(), blocks: bytes.div_ceil(BLOCK_BYTES).cast_signed() };
     }
-    xdata.retain(|key, _| ![keys::FIRST_CONTENTS, keys::FIRST_SYNC, keys::WRITTEN_AT, keys::CLOSED].contains(&key));
+    (*contents, *closes) = (None, false);
     Totals::default()
 }
 

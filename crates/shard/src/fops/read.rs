@@ -14,7 +14,7 @@ pub(super) async fn read(target: Target<'_>, request: &Read) -> Outcome<Reply> {
     let wanted_end = request.offset.saturating_add(request.size.into());
     let base = match target.remembered_base() {
         // Without promises, only the bricks know whether another client has made the file longer.
-        Some(base) if wanted_end <= base.size() || target.layer.child.promises() => base,
+        Some(base) if wanted_end <= base.size() || target.layer.child.abilities().promises => base,
         _ => target.fresh_base().await?,
     };
     let spans = target.file.geometry.spans(request.offset..wanted_end.min(base.size()));

@@ -14,7 +14,7 @@ const FULL_PIECES_MAX: usize = 64;
 const WINDOW_GROWTH: u64 = 8;
 
 pub(super) async fn seek(target: Target<'_>, request: &Seek) -> Outcome<Reply> {
-    let base = if target.layer.child.promises() { target.base().await? } else { target.fresh_base().await? };
+    let base = if target.layer.child.abilities().promises { target.base().await? } else { target.fresh_base().await? };
     let size = base.size();
     if request.offset >= size {
         return Err(Errno::ENXIO.into());

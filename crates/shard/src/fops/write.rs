@@ -34,10 +34,10 @@ struct Progress {
 pub(super) async fn write(target: Target<'_>, mut request: Write) -> Outcome<Reply> {
     let flags = request.flags | target.layer.fds.get(target.fd).map_or(0, |open| open.flags);
     request.flags = request.flags & !O_APPEND | flags & O_SYNC;
-    let xdata = request.xdata.get_or_insert_default();
-    // The sync of one piece is not the sync of the file. Without the key in the reply, the caller sends an FSYNC.
-    xdata.remove(keys::THEN_SYNC);
-    xdata.set(keys::WRITE_UPDATE_ATOMIC, Value::Uint(4));
+    let Write { gfid: _, fd: _, offset: _, flags: _, data: _, then_sync, xdata } = &mut request;
+    // The sync of one piece is not the sync of the file, so the caller must send an FSYNC.
+    *then_sync = None;
+    xdata.get_or_insert_default().set(keys::WRITE_UPDATE_ATOMIC, Value::Uint(4));
     let pre = target.whole(&target.base().await?);
     let (written, after) = if flags & O_APPEND == 0 {
         let range = geometry::range(request.offset, request.data.len() as u64).ok_or(Errno::EFBIG)?;
@@ -51,7 +51,7 @@ pub(super) async fn write(target: Target<'_>, mut request: Write) -> Outcome<Rep
         sync_size(target).await?;
     }
     let written = u32::try_from(written.end - written.start).map_err(|_| Errno::EINVAL)?;
-    Ok(WriteReply { written, pre, post: target.whole(&after), xdata: None }.into())
+    Ok(WriteReply { written, pre, post: target.whole(&after), is_synced: false, xdata: None }.into())
 }
 
 /// Writes at the request's offset. Returns where the bytes are, and the new base.
@@ -105,7 +105,16 @@ async fn write_at(target: Target<'_>, base: &Base, offset: u64, request: &Write)
     let build = |span: Span, gfid, fd| {
         let from = (span.start - offset) as usize;
         let data = request.data.slice(from..from + span.bytes as usize);
-        Write { gfid, fd, offset: span.offset, flags: request.flags, data, xdata: request.xdata.clone() }.into()
+        Write {
+            gfid,
+            fd,
+            offset: span.offset,
+            flags: request.flags,
+            data,
+            then_sync: None,
+            xdata: request.xdata.clone(),
+        }
+        .into()
     };
     match change_pieces(target, offset, target.file.geometry.spans(range), IfMissing::Make(base.stat.mode), build).await
     {
@@ -138,7 +147,8 @@ pub(super) async fn change_range(target: Target<'_>, request: Request) -> Outcom
         leftovers::clear_gap(target, target.base().await?.size()..range.end).await?;
     }
     let _contents = target.file.contents.read().await;
-    let mut base = if target.layer.child.promises() { target.base().await? } else { target.fresh_base().await? };
+    let mut base =
+        if target.layer.child.abilities().promises { target.base().await? } else { target.fresh_base().await? };
     let (pre, geometry) = (target.whole(&base), target.file.geometry);
     let last_piece_end = geometry.start_of(geometry.count(base.size()));
     let mut missing = IfMissing::Make(base.stat.mode);

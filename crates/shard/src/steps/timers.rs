@@ -92,7 +92,7 @@ impl Target<'_> {
     /// Where the bricks promise nothing, a file is checked when it is opened or locked. Its size is asked for again, and
     /// the caches above drop the contents of its pieces.
     pub(crate) async fn check_unpromised(self) {
-        if self.layer.child.promises() {
+        if self.layer.child.abilities().promises {
             return;
         }
         self.layer.files.forget(self.file.gfid);

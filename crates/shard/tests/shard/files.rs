@@ -3,7 +3,7 @@
 use mortar_shard::format;
 use mortar_types::fop::*;
 use mortar_types::open_flags::{O_APPEND, O_RDWR, O_SYNC, O_TRUNC};
-use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Timespec, Value, keys};
+use mortar_types::{Context, Dict, Errno, FirstContents, Gfid, Iatt, Timespec, Value, keys};
 
 use crate::volume::{Client, PIECE, Volume, bytes, creation};
 
@@ -138,7 +138,7 @@ async fn a_create_that_finds_the_file_truncates_and_appends_to_all_of_it() {
 async fn contents_that_a_create_could_not_carry_do_not_count() {
     let Some(volume) = Volume::new() else { return };
     let (client, mut create) = (volume.client(), creation("f", O_RDWR));
-    create.xdata.get_or_insert_default().set(keys::FIRST_CONTENTS, Value::ptr("hello"));
+    create.along.contents = Some(FirstContents { data: "hello".into(), ..FirstContents::default() });
     let gfid = client.fop(create).await.unwrap().stat.gfid;
     assert_eq!(client.stat(gfid).await.size, 0);
 }

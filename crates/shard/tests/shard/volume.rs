@@ -18,8 +18,8 @@ use mortar_shard::{Options, Shard, format};
 use mortar_types::fop::*;
 use mortar_types::open_flags::O_RDWR;
 use mortar_types::{
-    Belief, ClientId, Context, Dict, Errno, Exclusivity, Fop, Fops, Gfid, Iatt, LockTerm, Outcome, PROMISED_FOR,
-    RecallGuard, Recalled, Upcall, UpcallSink, Value, keys,
+    Abilities, Along, Belief, ClientId, Context, Dict, Errno, Exclusivity, Fop, Fops, Gfid, Iatt, LockTerm, Outcome,
+    PROMISED_FOR, RecallGuard, Recalled, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 
@@ -214,8 +214,8 @@ impl Fops for Link {
         if self.line.may_claim.load(Ordering::SeqCst) { Exclusivity::Claimed } else { Exclusivity::Nowhere }
     }
 
-    fn promises(&self) -> bool {
-        self.is_promised
+    fn abilities(&self) -> Abilities {
+        Abilities { promises: self.is_promised, ..Abilities::NONE }
     }
 
     fn name(&self) -> &str {
@@ -366,7 +366,7 @@ impl Client {
     }
 
     pub(crate) async fn write(&self, (gfid, fd): OpenFile, offset: u64, data: &[u8]) -> Outcome<WriteReply> {
-        self.fop(Write { gfid, fd, offset, flags: 0, data: Bytes::copy_from_slice(data), xdata: None }).await
+        self.fop(Write::new(gfid, fd, offset, Bytes::copy_from_slice(data))).await
     }
 
     pub(crate) async fn read(&self, (gfid, fd): OpenFile, offset: u64, size: u64) -> Outcome<Bytes> {
@@ -403,7 +403,7 @@ impl Client {
 
 pub(crate) fn creation(name: &str, flags: u32) -> Create {
     let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())));
-    Create { parent: Gfid::ROOT, flags, mode: 0o644, umask: 0, name: bytes(name), xdata }
+    Create { parent: Gfid::ROOT, flags, mode: 0o644, umask: 0, name: bytes(name), along: Along::NOTHING, xdata }
 }
 
 pub(crate) fn bytes(text: &str) -> Bytes {

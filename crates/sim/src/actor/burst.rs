@@ -36,8 +36,8 @@ impl Actor {
             let (block, number) = (self.rng.below(BLOCKS), self.number);
             let writes = vec![(Register::Block(gfid, block), Value::Number(number))];
             let begun = self.begin(|| format!("write {gfid} {block} {number}"), writes);
-            let (offset, data) = (block * BLOCK_BYTES as u64, number.to_le_bytes().to_vec().into());
-            let outcome = self.write_all(Write { gfid, fd, offset, flags: 0, data, xdata: None }).await;
+            let (offset, data) = (block * BLOCK_BYTES as u64, number.to_le_bytes().to_vec());
+            let outcome = self.write_all(Write::new(gfid, fd, offset, data)).await;
             self.end(begun, &outcome, |()| None);
         }
         for (gfid, fd) in open {

@@ -29,7 +29,7 @@ impl Actor {
         let flags = if self.rng.chance(10) { O_DSYNC } else { 0 };
         let begun = self.begin(|| format!("write {gfid} {writes:?}"), writes.clone());
         let offset = first * BLOCK_BYTES as u64;
-        let request = Write { gfid, fd, offset, flags, data: data.into(), xdata: None };
+        let request = Write { gfid, fd, offset, flags, data: data.into(), then_sync: None, xdata: None };
         let outcome = self.write_all(request).await;
         self.end(begun, &outcome, |()| None);
         // As on Linux, a synchronous write may report a loss in place of the next fsync.

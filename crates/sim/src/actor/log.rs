@@ -7,7 +7,7 @@ use mortar_fakes::disk::BLOCK_BYTES;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Create, Fsync, Fsyncdir, Lookup, Open, Opendir, Read, Releasedir, Write};
 use mortar_types::open_flags::{O_APPEND, O_CREAT, O_RDWR};
-use mortar_types::{Dict, Errno, Fd, Fops, Gfid, Value as Xvalue, keys};
+use mortar_types::{Along, Dict, Errno, Fd, Fops, Gfid, Value as Xvalue, keys};
 
 use super::{Actor, Stage};
 use crate::history::{Register, Value};
@@ -56,8 +56,15 @@ impl Actor {
         }
         let gfid = self.rng.gfid();
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Xvalue::Gfid(gfid)));
-        let create =
-            Create { parent, flags: O_RDWR | O_APPEND | O_CREAT, mode: 0o644, umask: 0, name: name.clone(), xdata };
+        let create = Create {
+            parent,
+            flags: O_RDWR | O_APPEND | O_CREAT,
+            mode: 0o644,
+            umask: 0,
+            name: name.clone(),
+            along: Along::NOTHING,
+            xdata,
+        };
         let begun =
             self.begin(|| format!("create the log {gfid}"), vec![(self.name_in(parent, name), Value::Inode(gfid))]);
         let outcome = self.fops.fop(&self.ctx(), create).await;
@@ -81,7 +88,7 @@ impl Actor {
         }
         let length = data.len() as u64;
         let begun = self.begin(|| format!("append {writes:?}"), writes.clone());
-        let request = Write { gfid: log.gfid, fd: log.fd, offset: log.end, flags: 0, data: data.into(), xdata: None };
+        let request = Write::new(log.gfid, log.fd, log.end, data);
         let outcome = self.write_all(request).await;
         if self.end(begun, &outcome, |()| None) {
             self.log = Some(Log { end: log.end + length, ..log });

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use mortar_types::fop::{Create, Fsync, Read, Rename, Unlink, Write};
-use mortar_types::{Dict, Fd, Gfid, Value as Xvalue, keys};
+use mortar_types::{Along, Dict, Fd, Gfid, Value as Xvalue, keys};
 
 use super::{Actor, BLOCK_BYTES, BLOCKS, O_CREAT_EXCL_RDWR, numbers};
 use crate::history::{Register, Value};
@@ -46,7 +46,15 @@ impl Actor {
         let writes = vec![(Register::Name(parent, name.clone()), Value::Inode(gfid))];
         let begun = self.begin(|| format!("create {parent}/{name:?} as {gfid}"), writes);
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Xvalue::Gfid(gfid)));
-        let request = Create { parent, flags: O_CREAT_EXCL_RDWR, mode: 0o644, umask: 0, name: name.clone(), xdata };
+        let request = Create {
+            parent,
+            flags: O_CREAT_EXCL_RDWR,
+            mode: 0o644,
+            umask: 0,
+            name: name.clone(),
+            along: Along::NOTHING,
+            xdata,
+        };
         let outcome = self.fops.fop(&self.ctx(), request).await;
         if !self.end(begun, &outcome, |_| None) {
             return "create";
@@ -73,7 +81,7 @@ impl Actor {
         }
         let begun = self.begin(|| format!("write {gfid} {writes:?}"), writes.clone());
         let offset = first * BLOCK_BYTES as u64;
-        let request = Write { gfid, fd, offset, flags: 0, data: data.into(), xdata: None };
+        let request = Write::new(gfid, fd, offset, data);
         let outcome = self.write_all(request).await;
         self.end(begun, &outcome, |()| None);
     }

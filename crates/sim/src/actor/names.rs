@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mortar_types::fop::{Create, Link, Lookup, Mkdir, Open, Rename, Rmdir, Unlink};
 use mortar_types::open_flags::O_RDWR;
-use mortar_types::{Dict, Errno, Gfid, Iatt, Value as Xvalue, keys};
+use mortar_types::{Along, Dict, Errno, Gfid, Iatt, Value as Xvalue, keys};
 
 use super::{Actor, DIR_NAMES, LINK_NAMES, NAMES, O_CREAT_EXCL_RDWR};
 use crate::history::Value;
@@ -29,6 +29,7 @@ impl Actor {
             mode: 0o644,
             umask: 0,
             name,
+            along: Along::NOTHING,
             xdata: Some(Dict::new().with(keys::GFID_REQ, Xvalue::Gfid(gfid))),
         };
         let outcome = self.fops.fop(&self.ctx(), request).await;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use mortar_distribute::Distribute;
 use mortar_types::fop::{Open, Release};
-use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, UpcallSink, keys};
+use mortar_types::{Context, Errno, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
 
@@ -148,9 +148,7 @@ impl Fops for Mount {
     async fn call(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
         let asking = Context { takes_volfiles: true, ..ctx.clone() };
         let outcome = self.pass(&asking, request.clone()).await;
-        let is_outdated =
-            |failure: &Failure| failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::OUTDATED));
-        if !outcome.as_ref().is_err_and(is_outdated) {
+        if !outcome.as_ref().is_err_and(Failure::is_outdated) {
             return outcome;
         }
         let newest = self.volume.borrow().clone();

@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use mortar_client::sole;
 use mortar_types::fop::{Open, Release};
 use mortar_types::open_flags::O_APPEND;
-use mortar_types::{Context, Errno, Exclusivity, Fd, FopKind, Fops, Gfid, Outcome, Reply, Request, UpcallSink};
+use mortar_types::{
+    Abilities, Context, DiskSession, Errno, Exclusivity, Fd, FopKind, Fops, Gfid, Outcome, Reply, Request, UpcallSink,
+};
 use tokio::time::Instant;
 
 use super::{Link, LinkHandle, OpenFile};
@@ -136,20 +138,22 @@ impl Fops for LinkHandle {
         self.0.state.lock().up
     }
 
-    fn compounds(&self) -> bool {
-        self.0.options.compounds
-    }
-
-    fn leads(&self) -> bool {
-        self.0.options.leads
-    }
-
-    fn promises(&self) -> bool {
-        self.0.options.promises && self.is_up()
+    fn abilities(&self) -> Abilities {
+        let (options, root_gfid) = (&self.0.options, *self.0.root_gfid.lock());
+        let (promises, disk_session) =
+            (options.promises && self.is_up(), Some(DiskSession(self.0.brick.disk.session().into())));
+        Abilities {
+            compounds: options.compounds,
+            leads: options.leads,
+            promises,
+            was_filling: false,
+            disk_session,
+            root_gfid,
+        }
     }
 
     fn sole(&self) -> Exclusivity {
-        if !self.promises() {
+        if !self.abilities().promises {
             return Exclusivity::Nowhere;
         }
         let asked = Instant::now();
@@ -173,16 +177,8 @@ impl Fops for LinkHandle {
         Some(std::time::Duration::from_millis(self.0.net.now_ms() - silent))
     }
 
-    fn root_gfid(&self) -> Gfid {
-        *self.0.root_gfid.lock()
-    }
-
     fn connection(&self) -> u64 {
         self.0.state.lock().session.map_or(0, |client| client.0)
-    }
-
-    fn disk_session(&self) -> Option<Arc<str>> {
-        Some(self.0.brick.disk.session().to_string().into())
     }
 
     fn name(&self) -> &str {

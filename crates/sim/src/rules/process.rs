@@ -6,7 +6,9 @@ use bytes::Bytes;
 use mortar_fakes::rng::Rng;
 use mortar_types::fop::{Create, Lookup, Open, Read, Release, Rename, Unlink, Write};
 use mortar_types::open_flags::{O_CREAT, O_EXCL, O_RDWR};
-use mortar_types::{Context, Dict, Errno, Fd, FopKind, Gfid, LkOwner, Pid, Reply, Request, Timespec, Value, keys};
+use mortar_types::{
+    Along, Context, Dict, Errno, Fd, FopKind, Gfid, LkOwner, Pid, Reply, Request, Timespec, Value, keys,
+};
 
 use super::ledger::{Fate, Moment, Span};
 use super::{Host, Together};
@@ -171,14 +173,22 @@ impl RuleProcess {
     pub(super) async fn create_open(&mut self, parent: Gfid, name: Bytes, but: &[Errno]) -> Result<OpenFd, Errno> {
         let gfid = self.rng.gfid();
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
-        let create = Create { parent, flags: O_CREAT | O_EXCL | O_RDWR, mode: 0o644, umask: 0, name, xdata };
+        let create = Create {
+            parent,
+            flags: O_CREAT | O_EXCL | O_RDWR,
+            mode: 0o644,
+            umask: 0,
+            name,
+            along: Along::NOTHING,
+            xdata,
+        };
         let Reply::CreateReply(reply) = self.call(create, but).await? else { return Err(Errno::EPROTO) };
         Ok((gfid, reply.fd))
     }
 
     pub(super) async fn write(&self, (gfid, fd): OpenFd, offset: u64, data: Bytes) -> Result<(), Errno> {
         let length = data.len();
-        match self.call(Write { gfid, fd, offset, flags: 0, data, xdata: None }, self.lost_file()).await? {
+        match self.call(Write::new(gfid, fd, offset, data), self.lost_file()).await? {
             // A sharded file had no room for a later piece.
             Reply::WriteReply(reply) if (reply.written as usize) < length && self.all.setup.faults.is_any() => {
                 Err(Errno::ENOSPC)

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use mortar_logic::locks::{Book, BookedLock};
 use mortar_types::fop::{Flock, Lk, LockType};
-use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Context, Effect, Gfid, LkOwner, Moment, Pid, Request};
 use tokio::sync::RwLock;
 
@@ -65,7 +64,7 @@ pub(super) fn flock_of(ctx: &Context, lk: &Lk) -> Flock {
 }
 
 pub(super) const fn changes(request: &Request) -> bool {
-    request.kind().is_change() || matches!(request, Request::Open(open) if open.flags & O_TRUNC != 0)
+    request.effect().is_change()
 }
 
 #[derive(Default)]

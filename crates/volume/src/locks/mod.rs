@@ -26,7 +26,8 @@ use std::sync::{Arc, Weak};
 use async_trait::async_trait;
 use mortar_types::fop::{AckReply, Flock, Lk, LkReply, LockCmd, LockType};
 use mortar_types::{
-    Context, Errno, Exclusivity, Fops, Gfid, Moment, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys,
+    Abilities, Context, Errno, Exclusivity, Fops, Gfid, Moment, Outcome, Reply, Request, Upcall, UpcallSink, Value,
+    keys,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -228,8 +229,8 @@ impl Fops for HeldLocks {
         self.ledger.lock().in_use(gfid).is_some()
     }
 
-    fn promises(&self) -> bool {
-        self.child.promises()
+    fn abilities(&self) -> Abilities {
+        self.child.abilities()
     }
 
     fn name(&self) -> &str {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use mortar_logic::locks::BookedLock;
 use mortar_types::fop::{Lk, LkReply, LockCmd, Statfs};
-use mortar_types::{Context, Dict, Errno, Gfid, Moment, Outcome, Value, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Moment, Outcome, Remarks, Value, keys};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ pub(super) async fn keep(layer: Weak<HeldLocks>, doubted: Arc<Notify>) {
 
 /// Whether every brick that is up has the lock.
 pub(super) fn is_everywhere(reply: &LkReply) -> bool {
-    reply.xdata.as_ref().is_none_or(|xdata| !xdata.contains(keys::LOCK_RECLAIM))
+    !Remarks::of(reply.xdata.as_ref()).lacks_lock
 }
 
 impl HeldLocks {

@@ -6,7 +6,7 @@ use mortar_distribute::Distribute;
 use mortar_fakes::{Brick, Fault};
 use mortar_replicate::{Options, Replicate};
 use mortar_types::fop::{Create, Flush, Mkdir, Write};
-use mortar_types::{Dict, Fd, FopKind, LkOwner, Pid, Value, keys};
+use mortar_types::{Along, Dict, Fd, FopKind, LkOwner, Pid, Value, keys};
 
 use super::*;
 
@@ -26,7 +26,15 @@ impl Application {
         let mount: Arc<dyn Fops> = HeldLocks::new(set);
         let ctx =
             Context { lk_owner: LkOwner::from_u64(owner), pid: Pid(7), thread: Some(Pid(7)), ..Context::default() };
-        let create = Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name: "f".into(), xdata: None };
+        let create = Create {
+            parent: Gfid::ROOT,
+            flags: 2,
+            mode: 0o644,
+            umask: 0,
+            name: "f".into(),
+            along: Along::NOTHING,
+            xdata: None,
+        };
         let file = mount.fop(&ctx, create).await.unwrap();
         Self { mount, ctx, gfid: file.stat.gfid, fd: file.fd }
     }
@@ -50,7 +58,7 @@ impl Application {
     }
 
     async fn write(&self) -> Result<(), Errno> {
-        self.call(Write { gfid: self.gfid, fd: self.fd, offset: 0, flags: 0, data: "x".into(), xdata: None }).await
+        self.call(Write::new(self.gfid, self.fd, 0, "x")).await
     }
 }
 
@@ -263,7 +271,15 @@ async fn one_of_two_hosts_that_wait_for_each_other_on_different_sets_gets_edeadl
             Context { lk_owner: LkOwner::from_u64(owner), pid: Pid(7), thread: Some(Pid(7)), ..Context::default() };
         let mut on_each = [None, None];
         for name in ["c", "d", "e", "f", "g", "h", "i", "j"] {
-            let create = Create { parent: Gfid::ROOT, flags: 2, mode: 0o644, umask: 0, name: name.into(), xdata: None };
+            let create = Create {
+                parent: Gfid::ROOT,
+                flags: 2,
+                mode: 0o644,
+                umask: 0,
+                name: name.into(),
+                along: Along::NOTHING,
+                xdata: None,
+            };
             let (file, mount, ctx) = (mount.fop(&ctx, create).await.unwrap(), Arc::clone(&mount), ctx.clone());
             on_each[usize::from(bricks[1].at(&[name]).is_some())] =
                 Some(Application { mount, ctx, gfid: file.stat.gfid, fd: file.fd });

@@ -30,8 +30,8 @@ use mortar_types::fop::{
 };
 use mortar_types::open_flags::O_DIRECT;
 use mortar_types::{
-    Context, Dict, Exclusivity, Fd, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Recalled, Reply, Request,
-    Upcall, UpcallSink, Value, keys,
+    Abilities, Context, Dict, Exclusivity, Fd, Fops, Gfid, Iatt, Outcome, PROMISED_FOR, RecallGuard, Recalled, Reply,
+    Request, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -115,8 +115,8 @@ impl Fops for QuickRead {
         self.core.child.claim(inodes).await
     }
 
-    fn promises(&self) -> bool {
-        self.core.child.promises()
+    fn abilities(&self) -> Abilities {
+        self.core.child.abilities()
     }
 
     fn name(&self) -> &str {
@@ -180,7 +180,7 @@ impl QuickReadCore {
 
     /// How long cached contents are valid without asking the bricks.
     fn believed_for(&self) -> Duration {
-        if self.child.promises() { PROMISED_FOR } else { self.options.cache_timeout }
+        if self.child.abilities().promises { PROMISED_FOR } else { self.options.cache_timeout }
     }
 
     /// Whether the lookup should fetch the contents. It does not if they are cached: the attributes in the reply then
@@ -205,14 +205,14 @@ impl QuickReadCore {
             Some(data) if data.len() as u64 <= self.options.file_bytes_max => {
                 self.cache.keep(stat, data, sent);
             }
-            _ => self.cache.confirm(stat, sent, self.child.promises()),
+            _ => self.cache.confirm(stat, sent, self.child.abilities().promises),
         }
     }
 
     async fn stat(&self, ctx: &Context, request: Stat) -> Outcome<Reply> {
         let sent = self.cache.sent(Instant::now());
         let reply = self.child.fop(ctx, request).await?;
-        self.cache.confirm(&reply.stat, sent, self.child.promises());
+        self.cache.confirm(&reply.stat, sent, self.child.abilities().promises);
         Ok(reply.into())
     }
 
@@ -239,7 +239,7 @@ impl QuickReadCore {
     async fn known_to_open(&self, ctx: &Context, gfid: Gfid) -> Option<Iatt> {
         let peek = || self.cache.peek(gfid, Instant::now(), self.believed_for());
         let known = peek();
-        if known.is_some() || !self.child.promises() {
+        if known.is_some() || !self.child.abilities().promises {
             return known;
         }
         // The kernel still knows the name, and may still have the contents: this client wrote them. One lookup serves this open, its
@@ -306,7 +306,7 @@ impl QuickReadCore {
         }
         request.fd = self.fds.resolve(request.fd).await?;
         let reply = self.child.fop(ctx, request).await?;
-        self.cache.confirm(&reply.stat, sent, self.child.promises());
+        self.cache.confirm(&reply.stat, sent, self.child.abilities().promises);
         Ok(reply.into())
     }
 

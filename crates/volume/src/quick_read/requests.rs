@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn a_write_changes_and_a_read_does_not() {
         let (fd, xdata) = (Fd(1), None);
-        let write = Write { gfid: GFID, fd, offset: 0, flags: 0, data: Bytes::new(), xdata: None };
+        let write = Write::new(GFID, fd, 0, Bytes::new());
         assert_eq!(changed_by(&write.into()), Some(GFID));
         assert_eq!(changed_by(&Read { gfid: GFID, fd, offset: 0, size: 1, flags: 0, xdata }.into()), None);
         let open = |flags| Request::from(Open { gfid: GFID, flags, xdata: None });

@@ -10,6 +10,7 @@ use mortar_replicate::{Options as ReplicateOptions, Replicate};
 use mortar_types::fop::*;
 use mortar_types::open_flags::O_DIRECT;
 use mortar_types::*;
+use mortar_types::{Abilities, Along};
 
 use super::{Options, QuickRead};
 
@@ -90,8 +91,15 @@ impl Client {
     }
 
     async fn put(&self, file: &str, data: &'static [u8]) -> Gfid {
-        let create =
-            Create { parent: Gfid::ROOT, flags: 2, mode: 0o600, umask: 0, name: name(file), xdata: fresh_gfid() };
+        let create = Create {
+            parent: Gfid::ROOT,
+            flags: 2,
+            mode: 0o600,
+            umask: 0,
+            name: name(file),
+            along: Along::NOTHING,
+            xdata: fresh_gfid(),
+        };
         let CreateReply { stat, fd, .. } = self.fop(create).await.unwrap();
         self.write(stat.gfid, fd, data).await.unwrap();
         self.release(stat.gfid, fd).await;
@@ -113,7 +121,7 @@ impl Client {
 
     async fn write(&self, gfid: Gfid, fd: Fd, data: &'static [u8]) -> Outcome<WriteReply> {
         let data = Bytes::from_static(data);
-        self.fop(Write { gfid, fd, offset: 0, flags: 0, data, xdata: None }).await
+        self.fop(Write::new(gfid, fd, 0, data)).await
     }
 
     async fn flush(&self, gfid: Gfid, fd: Fd) {
@@ -483,8 +491,8 @@ impl Fops for Promising {
         self.0.subscribe(sink);
     }
 
-    fn promises(&self) -> bool {
-        true
+    fn abilities(&self) -> Abilities {
+        Abilities { promises: true, ..Abilities::NONE }
     }
 
     fn name(&self) -> &str {

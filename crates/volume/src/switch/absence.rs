@@ -179,6 +179,8 @@ fn is_urgent(request: &Request) -> bool {
 mod tests {
     use mortar_fakes::Brick;
     use mortar_replicate::Witness;
+    use mortar_types::Along;
+
     use mortar_types::fop::{Create, Stat, Unlink, Write};
     use mortar_types::{Dict, Fops, Gfid, Value};
 
@@ -216,10 +218,10 @@ mod tests {
             let (brick, ctx, gfid, parent) = (Brick::new("c"), Context::default(), Gfid([7; 16]), Gfid::ROOT);
             let mount: Arc<dyn Fops> = switch_over(&brick);
             let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)));
-            let create = Create { parent, flags: 2, mode, umask: 0, name: "f".into(), xdata };
+            let create = Create { parent, flags: 2, mode, umask: 0, name: "f".into(), along: Along::NOTHING, xdata };
             let fd = mount.fop(&ctx, create).await.unwrap().fd;
             mount.fop(&ctx, Unlink { parent, name: "f".into(), flags: 0, xdata: None }).await.unwrap();
-            let write = Write { gfid, fd, offset: 0, flags: 0, data: "x".into(), xdata: None };
+            let write = Write::new(gfid, fd, 0, "x");
             assert_eq!(mount.fop(&ctx, write).await.err().map(|failure| failure.errno), refusal);
         }
     }

@@ -26,7 +26,7 @@ use async_trait::async_trait;
 use mortar_logic::locks::Book;
 use mortar_types::fop::{AckReply, Fsync, Fsyncdir, Getxattr, LockCmd, LockType};
 use mortar_types::{
-    Context, Effect, Errno, Exclusivity, Failure, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys,
+    Abilities, Context, Effect, Errno, Exclusivity, Fd, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, keys,
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -113,7 +113,7 @@ impl Fops for Switch {
             request if finds_names(&request) && self.core.refreshes.load().is_some() => {
                 let asking = Context { takes_volfiles: true, ..ctx.clone() };
                 match self.core.pass(&asking, request.clone()).await {
-                    Err(failure) if is_outdated(&failure) => {
+                    Err(failure) if failure.is_outdated() => {
                         // Retry even if the refresh fails. The old graph then works as if the volume had not grown.
                         drop(tokio::time::timeout(NEWEST_WITHIN, self.core.refresh()).await);
                         self.core.pass(ctx, request).await
@@ -143,8 +143,8 @@ impl Fops for Switch {
         graph.top.claim(inodes).await
     }
 
-    fn promises(&self) -> bool {
-        self.core.graph.load().top.promises()
+    fn abilities(&self) -> Abilities {
+        self.core.graph.load().top.abilities()
     }
 
     fn name(&self) -> &str {
@@ -155,10 +155,6 @@ impl Fops for Switch {
 /// Whether the request looks up or changes names, and so needs a new volfile if the volume has grown.
 const fn finds_names(request: &Request) -> bool {
     matches!(request, Request::Lookup(_)) || request.effect().changes_names()
-}
-
-fn is_outdated(failure: &Failure) -> bool {
-    failure.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::OUTDATED))
 }
 
 impl SwitchCore {

@@ -24,7 +24,7 @@ use mortar_types::fop::{
 };
 use mortar_types::iatt::S_IFMT;
 use mortar_types::open_flags::O_DSYNC;
-use mortar_types::{Context, Dict, Fd, Gfid, Iatt, Recalled, Reply, Request, Timespec, keys};
+use mortar_types::{Context, Dict, DoneAlong, Fd, Gfid, Iatt, Recalled, Reply, Request, Timespec, keys};
 use tokio::time::Instant;
 
 use super::claims::{Claims, InodeKind};
@@ -214,7 +214,14 @@ impl Forecast {
         let stat = self.make(ctx, (parent, name), asked, request.xdata.as_ref(), time, now)?;
         let postparent = touched(parent, time, 0);
         // The caller fills in the fd.
-        let reply = CreateReply { fd: Fd::ANONYMOUS, stat, preparent: Iatt::default(), postparent, xdata: None };
+        let reply = CreateReply {
+            fd: Fd::ANONYMOUS,
+            stat,
+            preparent: Iatt::default(),
+            postparent,
+            done: DoneAlong::NOTHING,
+            xdata: None,
+        };
         Some(EarlyAnswer::made(reply, parent, name, stat.gfid))
     }
 
@@ -376,7 +383,7 @@ impl Forecast {
         }
         self.made.renew(gfid, now);
         // The caller of a write does not use the attributes.
-        let reply = WriteReply { written, pre: Iatt::default(), post: Iatt::default(), xdata: None };
+        let reply = WriteReply { written, pre: Iatt::default(), post: Iatt::default(), is_synced: false, xdata: None };
         Some(EarlyAnswer::changed(reply, gfid, Use::Writes))
     }
 

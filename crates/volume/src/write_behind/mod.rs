@@ -48,8 +48,8 @@ use mortar_logic::turns::Use;
 use mortar_types::fop::{AckReply, Flush, Ipc, Open, OpenReply, Release};
 use mortar_types::open_flags::{O_ACCMODE, O_EXCL, O_TRUNC};
 use mortar_types::{
-    Context, Dict, Exclusivity, Fops, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall, UpcallSink, Value,
-    keys,
+    Abilities, Context, Dict, Exclusivity, Fops, Moment, Outcome, Recalled, Reply, Request, Timespec, Upcall,
+    UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -160,8 +160,8 @@ impl Fops for WriteBehind {
         self.core.child.is_up()
     }
 
-    fn promises(&self) -> bool {
-        self.core.child.promises()
+    fn abilities(&self) -> Abilities {
+        self.core.child.abilities()
     }
 
     fn name(&self) -> &str {

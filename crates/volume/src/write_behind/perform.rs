@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use mortar_logic::changes::Change;
 use mortar_types::fop::AckReply;
-use mortar_types::{Belief, Errno, Failure, Outcome, RecallGuard, Recalled, Reply, Request, Upcall, keys};
+use mortar_types::{Belief, DoneAlong, Errno, Failure, Outcome, RecallGuard, Recalled, Reply, Request, Upcall};
 use tokio::time::Instant;
 
 use super::failures::FailureKind;
@@ -158,21 +158,19 @@ impl WriteBehindState {
     fn deliver(&mut self, kind: JobKind, change: &Change, outcome: Outcome<Reply>) {
         match kind {
             JobKind::NewFile { fd, first_write, fsyncs } => {
-                let xdata = outcome.as_ref().ok().and_then(Reply::xdata);
-                let has_done = |key| xdata.is_some_and(|xdata| xdata.contains(key));
+                let done = if let Ok(Reply::CreateReply(reply)) = &outcome { reply.done } else { DoneAlong::NOTHING };
                 if let Some(write) = first_write {
-                    self.queue.took_along(write, has_done(keys::FIRST_CONTENTS));
+                    self.queue.took_along(write, done.has_contents);
                 }
                 for fsync in fsyncs {
                     // An error means that the caller of the fsync has gone.
-                    let _ = fsync.send(has_done(keys::FIRST_SYNC));
+                    let _ = fsync.send(done.is_synced);
                 }
                 self.files.made(fd, outcome.and_then(fd_of));
             }
             JobKind::Open { fd } => self.files.made(fd, outcome.and_then(fd_of)),
             JobKind::Contents { fsync: Some(fsync), .. } => {
-                let xdata = outcome.as_ref().ok().and_then(Reply::xdata);
-                let is_synced = xdata.is_some_and(|xdata| xdata.contains(keys::THEN_SYNC));
+                let is_synced = matches!(outcome, Ok(Reply::WriteReply(reply)) if reply.is_synced);
                 if let Some(gfid) = change.inodes[0] {
                     self.queue.synced_files.carried(gfid, is_synced, Instant::now());
                 }

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use mortar_logic::changes::Change;
 use mortar_logic::turns::{Turns, Use};
-use mortar_types::fop::{Fsync, Write, setattr_valid};
-use mortar_types::{Context, Gfid, Iatt, Request, Value, keys};
-use mortar_wire::fop::encode_time;
+use mortar_types::fop::{Create, Fsync, Write, setattr_valid};
+use mortar_types::{Along, Context, FirstContents, Gfid, Iatt, Request, ThenSync};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -330,11 +329,10 @@ impl Queue {
     /// contents.
     fn take_along(&mut self, create: &mut Job, sent: CreatePayload) {
         let CreatePayload { write, is_closed, syncs } = sent;
-        let Some(xdata) = create.request.xdata_mut() else { return };
+        let Request::Create(Create { along, .. }) = &mut create.request else { return };
         let Some(write) = write else {
             if is_closed {
-                xdata.set(keys::FIRST_CONTENTS, Value::Ptr(Bytes::new()));
-                xdata.set(keys::CLOSED, Value::Int(1));
+                *along = Along { contents: Some(FirstContents::default()), closes: true };
             }
             return;
         };
@@ -345,15 +343,9 @@ impl Queue {
             && data.len() <= WRITE_BYTES_MAX
             && let Some(time) = job.ctx.time
         {
-            xdata.set(keys::FIRST_CONTENTS, Value::Ptr(data.clone()));
-            xdata.set(keys::WRITTEN_AT, encode_time(time));
+            let contents = FirstContents { data: data.clone(), written_at: Some(time), syncs: !syncs.is_empty() };
+            *along = Along { contents: Some(contents), closes: is_closed };
             *sent_early = data.len();
-            if !syncs.is_empty() {
-                xdata.set(keys::FIRST_SYNC, Value::Int(1));
-            }
-            if is_closed {
-                xdata.set(keys::CLOSED, Value::Int(1));
-            }
             (*first_write, *fsyncs) = (Some(write), syncs);
         }
     }
@@ -445,7 +437,7 @@ impl Queue {
         if write.fd != request.fd {
             return None;
         }
-        write.xdata.get_or_insert_default().set(keys::THEN_SYNC, Value::Uint(request.datasync.into()));
+        write.then_sync = Some(ThenSync::of(request.datasync.into()));
         let (tell, told) = oneshot::channel();
         *fsync = Some(tell);
         Some(told)
@@ -555,7 +547,7 @@ mod tests {
 
     fn write(offset: u64, length: usize) -> Job {
         let (fd, data) = (Fd(1), Bytes::from(vec![0; length]));
-        let request = Write { gfid: FILE, fd, offset, flags: 0, data, xdata: None };
+        let request = Write::new(FILE, fd, offset, data);
         let change = Change { inodes: [Some(FILE), None, None], ..Change::default() };
         let kind = JobKind::Contents { bytes: length, sent_early: 0, appends: false, fsync: None };
         Job { ctx: Context::default(), request: request.into(), change, kind }

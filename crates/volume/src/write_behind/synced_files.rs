@@ -1,5 +1,5 @@
 //! Open files that their application syncs after each write, as databases and mail indexes are. The WRITE waits briefly
-//! for its fsync, and both travel in one message ([`keys::THEN_SYNC`](mortar_types::keys::THEN_SYNC)).
+//! for its fsync, and both travel in one message ([`mortar_types::ThenSync`]).
 //!
 //! The write stays queued until the disks have it, and requests and recalls that need the file wait as long. So only a
 //! sync that is likely to be quick goes along: that of one small write since the last sync.
@@ -116,7 +116,7 @@ mod tests {
     /// Writes once through each of `fds`. Returns whether an fsync is expected then, and whether it may go along.
     fn round(files: &mut SyncedFiles, fds: &[Fd], now: Instant) -> (bool, bool) {
         for fd in fds {
-            files.written(&Write { gfid: FILE, fd: *fd, offset: 0, flags: 0, data: "x".into(), xdata: None }, now);
+            files.written(&Write::new(FILE, *fd, 0, "x"), now);
         }
         assert!(!files.expects_fsync(FILE, now + HELD_FOR), "a write waits only briefly");
         (files.expects_fsync(FILE, now), files.synced(&Fsync { gfid: FILE, fd: FD, datasync: 0, xdata: None }, now))

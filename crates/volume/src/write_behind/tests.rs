@@ -15,7 +15,7 @@ use mortar_types::fop::{
     Create, Fsync, Fsyncdir, Lookup, Mkdir, Open, Read, Rename, Rmdir, Setattr, Stat, Unlink, Write, setattr_valid,
 };
 use mortar_types::open_flags::{O_CREAT, O_RDWR};
-use mortar_types::{Dict, Errno, Fd, FopKind, Gfid, Iatt, Pid, RecallGuard, Value, keys};
+use mortar_types::{Along, Dict, Errno, Fd, FopKind, Gfid, Iatt, Pid, RecallGuard, Value, keys};
 use mortar_wire::fop::{send_first_contents, tell_first_contents};
 use proptest::prelude::*;
 use tokio::sync::{Semaphore, oneshot};
@@ -119,7 +119,7 @@ impl Setting {
     }
 
     async fn write(&self, (gfid, fd): (Gfid, Fd), data: &'static [u8]) -> Outcome<u32> {
-        let request = Write { gfid, fd, offset: 0, flags: 0, data: Bytes::from_static(data), xdata: None };
+        let request = Write::new(gfid, fd, 0, Bytes::from_static(data));
         self.layer.fop(&ctx(), request).await.map(|reply| reply.written)
     }
 
@@ -156,7 +156,7 @@ fn fresh() -> Option<Dict> {
 
 fn create(parent: Gfid, name: &'static str, mode: u32) -> Create {
     let (name, flags) = (Bytes::from_static(name.as_bytes()), O_RDWR | O_CREAT);
-    Create { parent, flags, mode, umask: 0o22, name, xdata: fresh() }
+    Create { parent, flags, mode, umask: 0o22, name, along: Along::NOTHING, xdata: fresh() }
 }
 
 async fn is_waiting<T>(future: &mut (impl Future<Output = T> + Unpin)) -> bool {
@@ -227,7 +227,7 @@ async fn a_new_file_goes_to_the_bricks_with_its_contents_and_their_fsync() {
         setting.slow.connection.take_kinds();
         let (gfid, fd) = setting.create("a").await.unwrap();
         for (offset, data) in [(0, "one "), (4, "two")] {
-            let request = Write { gfid, fd, offset, flags: 0, data: Bytes::from(data), xdata: None };
+            let request = Write::new(gfid, fd, offset, Bytes::from(data));
             setting.layer.fop(&ctx(), request).await.unwrap();
         }
         let fsync = || Fsync { gfid, fd, datasync: 0, xdata: None };
@@ -265,7 +265,7 @@ async fn the_contents_that_a_new_file_brings_overtake_nothing() {
     let held_up = setting.hold_up().await;
     let (gfid, fd) = setting.create("a").await.unwrap();
     for (offset, data) in [(4, "old"), (0, "all new")] {
-        let request = Write { gfid, fd, offset, flags: 0, data: Bytes::from(data), xdata: None };
+        let request = Write::new(gfid, fd, offset, Bytes::from(data));
         setting.layer.fop(&ctx(), request).await.unwrap();
     }
     drop(held_up);
@@ -281,7 +281,7 @@ async fn changes_of_a_file_that_wait_become_one() {
     let held_up = setting.hold_up().await;
     let (gfid, fd) = setting.create("a").await.unwrap();
     for (offset, data) in [(0, "one "), (4, "two "), (8, "three")] {
-        let request = Write { gfid, fd, offset, flags: 0, data: Bytes::from(data), xdata: None };
+        let request = Write::new(gfid, fd, offset, Bytes::from(data));
         setting.layer.fop(&ctx(), request).await.unwrap();
     }
     for (mode, mtime, valid) in [(0, 5, setattr_valid::MTIME), (0o600, 0, setattr_valid::MODE)] {
@@ -424,7 +424,15 @@ impl Application {
                     return Ok(None);
                 }
                 let (mode, flags) = (if private { 0o600 } else { 0o666 }, O_RDWR | O_CREAT);
-                let request = Create { parent, flags, mode, umask: 0o22, name: name.clone(), xdata: fresh() };
+                let request = Create {
+                    parent,
+                    flags,
+                    mode,
+                    umask: 0o22,
+                    name: name.clone(),
+                    along: Along::NOTHING,
+                    xdata: fresh(),
+                };
                 let reply = self.volume.fop(&ctx, request).await?;
                 self.names.insert((parent, name), (reply.stat.gfid, false));
                 self.files.push((reply.stat.gfid, reply.fd));
@@ -446,7 +454,7 @@ impl Application {
                 let (gfid, fd) = self.files[file % self.files.len()];
                 let data = Bytes::from(vec![bytes; bytes.into()]);
                 self.told.remove(&gfid);
-                let reply = self.volume.fop(&ctx, Write { gfid, fd, offset, flags: 0, data, xdata: None }).await?;
+                let reply = self.volume.fop(&ctx, Write::new(gfid, fd, offset, data)).await?;
                 Ok(Some((reply.written, 0)))
             }
             Step::Append(file, bytes) if !self.files.is_empty() => {
@@ -457,7 +465,7 @@ impl Application {
                 let read = Read { gfid, fd, offset: 0, size: 4096, flags: 0, xdata: None };
                 assert_eq!(self.volume.fop(&ctx, read).await?.data.len() as u64, offset);
                 self.told.remove(&gfid);
-                self.volume.fop(&ctx, Write { gfid, fd, offset, flags: 0, data, xdata: None }).await?;
+                self.volume.fop(&ctx, Write::new(gfid, fd, offset, data)).await?;
                 self.volume.fop(&ctx, Release { gfid, fd, xdata: None }).await?;
                 Ok(seen(&reply.stat))
             }

@@ -16,7 +16,7 @@ use mortar_types::fop::{
     Create, Fd, Flush, Fsync, Getxattr, Lookup, Mkdir, Open, Opendir, Read, Readdirp, Release, Releasedir, Rename,
     Rmdir, Setxattr, Stat, Unlink, Write,
 };
-use mortar_types::{Context, Dict, Errno, Fops, Gfid, Value, keys};
+use mortar_types::{Along, Context, Dict, Errno, Fops, Gfid, Value, keys};
 use mortar_volume::graph::{Graph, GraphOptions};
 use mortar_wire::volfile::Volfile;
 
@@ -111,6 +111,7 @@ async fn session(volume: &str) {
         mode: 0o100_644,
         umask: 0,
         name: Bytes::from_static(b"1."),
+        along: Along::NOTHING,
         xdata: with_gfid(file),
     };
     let created = top.fop(&ctx, create).await.unwrap();
@@ -119,7 +120,7 @@ async fn session(volume: &str) {
     let fd = created.fd;
 
     let data: Bytes = (0..300_000u32).map(|at| (at % 251) as u8).collect();
-    let write = Write { gfid: file, fd, offset: 0, flags: 2, data: data.clone(), xdata: xdata() };
+    let write = Write { gfid: file, fd, offset: 0, flags: 2, data: data.clone(), then_sync: None, xdata: xdata() };
     let written = top.fop(&ctx, write).await.unwrap();
     println!("write: {} bytes, size now {}", written.written, written.post.size);
     assert_eq!(written.written, 300_000);
@@ -193,7 +194,8 @@ async fn break_connections(graph: &Graph, top: &Arc<dyn Fops>, ctx: &Context, gf
         tokio::time::timeout(Duration::from_secs(10), up).await.expect("it comes back").unwrap();
     }
     assert_eq!(read(top, ctx, gfid, other).await, data);
-    let write = Write { gfid, fd, offset: 300_000, flags: 2, data: Bytes::from_static(b"!"), xdata: None };
+    let write =
+        Write { gfid, fd, offset: 300_000, flags: 2, data: Bytes::from_static(b"!"), then_sync: None, xdata: None };
     let written = top.fop(ctx, write).await.unwrap();
     println!("after reconnecting: write {} byte, size now {}", written.written, written.post.size);
     top.fop(ctx, Release { gfid, fd: other, xdata: None }).await.unwrap();

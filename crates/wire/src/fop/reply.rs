@@ -9,9 +9,9 @@ use mortar_types::fop::{
     LookupReply, OpenReply, RchecksumReply, ReadReply, ReaddirReply, ReaddirpReply, ReadlinkReply, RenameReply,
     SeekReply, StatReply, StatfsReply, WriteReply,
 };
-use mortar_types::{Dict, Errno, Failure, FopKind, Iatt, Outcome, Reply};
+use mortar_types::{Dict, DoneAlong, Errno, Failure, FopKind, Iatt, Outcome, Reply, Value, keys};
 
-use crate::dict::EMPTY_DICT_BYTES;
+use crate::dict::{EMPTY_DICT_BYTES, put_with, take_with};
 use crate::field::{Field, fields};
 use crate::iatt::{IATT_BYTES, STATFS_BYTES};
 use crate::lock::{BLANK_FLOCK_BYTES, LEASE_BYTES};
@@ -100,7 +100,6 @@ plain! {
     LookupReply { xdata, stat, postparent }
     ReadlinkReply { xdata, stat, target }
     OpenReply { xdata, fd }
-    CreateReply { xdata, stat, fd, preparent, postparent }
     StatfsReply { xdata, statfs }
     LkReply { xdata, flock }
     RenameReply { xdata, stat, preoldparent, postoldparent, prenewparent, postnewparent }
@@ -110,16 +109,33 @@ plain! {
     ActiveLocksReply { xdata, locks }
 }
 
+/// A client knows what its sequence has done, so only the close is told.
+impl Body for CreateReply {
+    fn put_body(&self, out: &mut Writer) {
+        put_with(&self.xdata, self.done.is_closed.then_some((keys::CLOSED, Value::Int(1))), out);
+        self.stat.put(out);
+        self.fd.put(out);
+        self.preparent.put(out);
+        self.postparent.put(out);
+    }
+
+    fn take_body(_: Head, from: &mut Reader) -> Result<Self, DecodeError> {
+        let ((xdata, closed), stat, fd) = (take_with(keys::CLOSED, from)?, Field::take(from)?, Field::take(from)?);
+        let done = DoneAlong { is_closed: closed.is_some(), ..DoneAlong::NOTHING };
+        Ok(Self { fd, stat, preparent: Field::take(from)?, postparent: Field::take(from)?, done, xdata })
+    }
+}
+
 impl Body for WriteReply {
     fn put_body(&self, out: &mut Writer) {
-        self.xdata.put(out);
+        put_with(&self.xdata, self.is_synced.then_some((keys::THEN_SYNC, Value::Uint(1))), out);
         self.pre.put(out);
         self.post.put(out);
     }
 
     fn take_body(head: Head, from: &mut Reader) -> Result<Self, DecodeError> {
-        let xdata = Field::take(from)?;
-        Ok(Self { written: head.count(), pre: Field::take(from)?, post: Field::take(from)?, xdata })
+        let ((xdata, synced), pre, post) = (take_with(keys::THEN_SYNC, from)?, Field::take(from)?, Field::take(from)?);
+        Ok(Self { written: head.count(), pre, post, is_synced: synced.is_some(), xdata })
     }
 }
 

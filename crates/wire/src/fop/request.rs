@@ -9,8 +9,9 @@ use mortar_types::fop::{
     Release, Releasedir, Removexattr, Rename, Rmdir, Seek, SetActiveLk, Setattr, Setxattr, Stat, Statfs, Symlink,
     Truncate, Unlink, Write, Xattrop, Zerofill,
 };
-use mortar_types::{FopKind, Request};
+use mortar_types::{Along, FopKind, Request, ThenSync, Value, keys};
 
+use crate::dict::{put_with, take_with};
 use crate::field::{Field, fields};
 use crate::xdr::{DecodeError, Reader, Writer};
 
@@ -35,7 +36,6 @@ fields! {
     Opendir { gfid, xdata }
     Fsyncdir { gfid, fd, datasync, xdata }
     Access { gfid, mask, xdata }
-    Create { parent, flags, mode, umask, name, xdata }
     Ftruncate { gfid, fd, offset, xdata }
     Fstat { gfid, fd, xdata }
     Lk { gfid, fd, cmd, kind, flock, xdata }
@@ -159,22 +159,43 @@ fn take_payload(from: &mut Reader, size: u32) -> Result<Bytes, DecodeError> {
     }
 }
 
+impl Field for Create {
+    fn put(&self, out: &mut Writer) {
+        let Along { contents, closes } = &self.along;
+        assert!(contents.is_none(), "first contents become a sequence before they are sent");
+        self.parent.put(out);
+        for value in [self.flags, self.mode, self.umask] {
+            out.u32(value);
+        }
+        self.name.put(out);
+        put_with(&self.xdata, closes.then_some((keys::CLOSED, Value::Int(1))), out);
+    }
+
+    fn take(from: &mut Reader) -> Result<Self, DecodeError> {
+        let (parent, flags, mode, umask, name) = (from.gfid()?, from.u32()?, from.u32()?, from.u32()?, from.opaque()?);
+        let (xdata, closed) = take_with(keys::CLOSED, from)?;
+        Ok(Self { parent, flags, mode, umask, name, along: Along { contents: None, closes: closed.is_some() }, xdata })
+    }
+}
+
 /// The data are not part of `put`; `take` expects them at the record's end.
 impl Field for Write {
     fn put(&self, out: &mut Writer) {
-        self.gfid.put(out);
-        self.fd.put(out);
-        out.u64(self.offset);
-        out.u32(payload_size(&self.data));
-        out.u32(self.flags);
-        self.xdata.put(out);
+        let Self { gfid, fd, offset, flags, data, then_sync, xdata } = self;
+        gfid.put(out);
+        fd.put(out);
+        out.u64(*offset);
+        out.u32(payload_size(data));
+        out.u32(*flags);
+        put_with(xdata, then_sync.map(|sync| (keys::THEN_SYNC, Value::Uint((sync == ThenSync::Data).into()))), out);
     }
 
     fn take(from: &mut Reader) -> Result<Self, DecodeError> {
         let (gfid, fd, offset) = (from.gfid()?, Field::take(from)?, from.u64()?);
         let (size, flags) = (from.u32()?, from.u32()?);
-        let xdata = Field::take(from)?;
-        Ok(Self { gfid, fd, offset, flags, data: take_payload(from, size)?, xdata })
+        let (xdata, datasync) = take_with(keys::THEN_SYNC, from)?;
+        let then_sync = datasync.and_then(|datasync| datasync.as_u64()).map(ThenSync::of);
+        Ok(Self { gfid, fd, offset, flags, data: take_payload(from, size)?, then_sync, xdata })
     }
 }
 

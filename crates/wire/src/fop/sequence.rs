@@ -96,7 +96,7 @@ mod tests {
     fn sequence() -> Sequence {
         let gfid = Gfid([7; 16]);
         let setattr = Setattr { gfid, stat: Iatt::default(), valid: 1, xdata: None };
-        let write = Write { gfid, fd: Fd::ANONYMOUS, offset: 0, flags: 0, data: "hello".into(), xdata: None };
+        let write = Write::new(gfid, Fd::ANONYMOUS, 0, "hello");
         let fsync = Fsync { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None };
         Sequence { before: vec![setattr.into()], after: vec![write.into(), fsync.into()] }
     }

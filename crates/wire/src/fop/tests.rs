@@ -24,7 +24,15 @@ fn reply_bytes(kind: FopKind, outcome: &Outcome<Reply>) -> Bytes {
 }
 
 fn write(data: &'static [u8]) -> Write {
-    Write { gfid: Gfid::ROOT, fd: Fd(3), offset: 7, flags: 2, data: Bytes::from_static(data), xdata: None }
+    Write {
+        gfid: Gfid::ROOT,
+        fd: Fd(3),
+        offset: 7,
+        flags: 2,
+        data: Bytes::from_static(data),
+        then_sync: None,
+        xdata: None,
+    }
 }
 
 #[test]
@@ -111,7 +119,13 @@ fn a_read_reply_with_fewer_bytes_than_said_is_an_error() {
 
 #[test]
 fn the_number_of_bytes_written_is_op_ret() {
-    let reply = Reply::from(WriteReply { written: 4096, pre: Iatt::default(), post: Iatt::default(), xdata: None });
+    let reply = Reply::from(WriteReply {
+        written: 4096,
+        pre: Iatt::default(),
+        post: Iatt::default(),
+        is_synced: false,
+        xdata: None,
+    });
     let bytes = reply_bytes(FopKind::Write, &Ok(reply.clone()));
     assert_eq!(bytes[..8], [0, 0, 0x10, 0, 0, 0, 0, 0]);
     assert_eq!(decode_reply(FopKind::Write, bytes), Ok(Ok(reply)));

@@ -63,6 +63,24 @@ impl Arb for Gfid {
     }
 }
 
+impl Arb for Option<ThenSync> {
+    fn arb() -> BoxedStrategy<Self> {
+        proptest::option::of((0..2_u64).prop_map(ThenSync::of)).boxed()
+    }
+}
+
+impl Arb for Along {
+    fn arb() -> BoxedStrategy<Self> {
+        any::<bool>().prop_map(|closes| Self { contents: None, closes }).boxed()
+    }
+}
+
+impl Arb for DoneAlong {
+    fn arb() -> BoxedStrategy<Self> {
+        any::<bool>().prop_map(|is_closed| Self { is_closed, ..Self::NOTHING }).boxed()
+    }
+}
+
 impl Arb for Fd {
     fn arb() -> BoxedStrategy<Self> {
         any::<i64>().prop_map(Fd).boxed()
@@ -197,7 +215,7 @@ structs! {
     Truncate { gfid, offset, xdata }
     Open { gfid, flags, xdata }
     Read { gfid, fd, offset, size, flags, xdata }
-    Write { gfid, fd, offset, flags, data, xdata }
+    Write { gfid, fd, offset, flags, data, then_sync, xdata }
     Statfs { gfid, xdata }
     Flush { gfid, fd, xdata }
     Fsync { gfid, fd, datasync, xdata }
@@ -207,7 +225,7 @@ structs! {
     Opendir { gfid, xdata }
     Fsyncdir { gfid, fd, datasync, xdata }
     Access { gfid, mask, xdata }
-    Create { parent, flags, mode, umask, name, xdata }
+    Create { parent, flags, mode, umask, name, along, xdata }
     Ftruncate { gfid, fd, offset, xdata }
     Fstat { gfid, fd, xdata }
     Lk { gfid, fd, cmd, kind, flock, xdata }
@@ -250,7 +268,7 @@ structs! {
     LookupReply { xdata, stat, postparent }
     ReadlinkReply { xdata, stat, target }
     OpenReply { xdata, fd }
-    CreateReply { xdata, stat, fd, preparent, postparent }
+    CreateReply { xdata, stat, fd, preparent, postparent, done }
     ReadReply { stat, data, eof, xdata }
     StatfsReply { xdata, statfs }
     LkReply { xdata, flock }
@@ -270,8 +288,8 @@ fn count() -> BoxedStrategy<u32> {
 
 impl Arb for WriteReply {
     fn arb() -> BoxedStrategy<Self> {
-        (count(), arb(), arb(), arb())
-            .prop_map(|(written, pre, post, xdata)| Self { written, pre, post, xdata })
+        (count(), arb(), arb(), arb(), arb())
+            .prop_map(|(written, pre, post, is_synced, xdata)| Self { written, pre, post, is_synced, xdata })
             .boxed()
     }
 }
@@ -290,17 +308,38 @@ impl Arb for DictReply {
     }
 }
 
+/// What travels along is sent in the dict, so such a request has one, if only an empty one.
+fn request_with_dict(mut request: Request) -> Request {
+    if let Request::Create(Create { along: Along { closes: true, .. }, xdata, .. })
+    | Request::Write(Write { then_sync: Some(_), xdata, .. }) = &mut request
+    {
+        xdata.get_or_insert_default();
+    }
+    request
+}
+
+/// As [`request_with_dict`].
+fn reply_with_dict(mut reply: Reply) -> Reply {
+    if matches!(&reply, Reply::CreateReply(create) if create.done.is_closed)
+        || matches!(&reply, Reply::WriteReply(write) if write.is_synced)
+    {
+        reply.xdata_mut().get_or_insert_default();
+    }
+    reply
+}
+
 /// Any request of every kind, and for each kind any reply that belongs to it.
 macro_rules! kinds {
     ($($name:ident)*) => {
         pub(crate) fn any_request() -> BoxedStrategy<Request> {
-            Union::new([$($name::arb().prop_map(Request::from).boxed(),)*]).boxed()
+            Union::new([$($name::arb().prop_map(Request::from).boxed(),)*]).prop_map(request_with_dict).boxed()
         }
 
         pub(crate) fn any_reply() -> BoxedStrategy<(FopKind, Reply)> {
             Union::new([$(
                 <<$name as Fop>::Reply as Arb>::arb().prop_map(|reply| (FopKind::$name, Reply::from(reply))).boxed(),
             )*])
+            .prop_map(|(kind, reply)| (kind, reply_with_dict(reply)))
             .boxed()
         }
 

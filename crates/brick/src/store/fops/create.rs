@@ -9,7 +9,7 @@ use mortar_sys::xattr::{self, SetMode};
 use mortar_sys::{Loc, Result, at};
 use mortar_types::fop::{Create, CreateReply, EntryReply, Link, Mkdir, Mknod, Put, Symlink};
 use mortar_types::keys::{FORCE_REPLACE, INTERNAL_FOP, XATTR_DHT_LINKTO};
-use mortar_types::{Context, Dict, EntryName, Errno, FileType, Iatt, Outcome, TimeFlags};
+use mortar_types::{Context, Dict, DoneAlong, EntryName, Errno, FileType, Iatt, Outcome, TimeFlags};
 
 use crate::intents::Intents;
 use crate::store::changes::{Caller, Changes};
@@ -67,7 +67,14 @@ impl NewFiles<'_> {
         };
         let entry = self.creations.finish(&creation, stat)?;
         let fd = self.tree.files().add_new(inode, file, request.flags);
-        Ok(CreateReply { fd, stat, preparent: entry.preparent, postparent: entry.postparent, xdata: None })
+        Ok(CreateReply {
+            fd,
+            stat,
+            preparent: entry.preparent,
+            postparent: entry.postparent,
+            done: DoneAlong::NOTHING,
+            xdata: None,
+        })
     }
 
     /// Makes a regular file without a name, gives it its owner and xattrs, and then links its name. EEXIST when the
@@ -130,7 +137,7 @@ impl NewFiles<'_> {
         let stat = self.tree.attributes().iatt(&open.inode, Loc::Fd(open.fd()))?;
         let postparent = self.tree.attributes().iatt(&parent.inode, parent.loc())?;
         let fd = self.tree.files().add(open);
-        Ok(CreateReply { fd, stat, preparent: creation.preparent, postparent, xdata: None })
+        Ok(CreateReply { fd, stat, preparent: creation.preparent, postparent, done: DoneAlong::NOTHING, xdata: None })
     }
 
     pub(crate) fn mknod(&self, ctx: &Context, request: Mknod) -> Outcome<EntryReply> {

@@ -7,8 +7,8 @@ use mortar_sys::{Loc, Result, at, file};
 use mortar_types::fop::{
     AckReply, ChangeReply, Flush, Fsync, Open as OpenRequest, OpenReply, Read, ReadReply, Write, WriteReply,
 };
-use mortar_types::keys::{OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, SYNC_ALSO, THEN_SYNC, WRITE_IS_APPEND, WRITTEN_AT};
-use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, TimeFlags, Value};
+use mortar_types::keys::{OPEN_ACTIVE_FD_COUNT, OPEN_FD_COUNT, SYNC_ALSO, WRITE_IS_APPEND, WRITTEN_AT};
+use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Outcome, ThenSync, TimeFlags, Value};
 use mortar_wire::fop::decode_time;
 use mortar_wire::record::RECORD_BYTES_MAX;
 
@@ -133,25 +133,23 @@ impl Data<'_> {
         // This stores the times before the sync, because O_SYNC promises them too.
         let (Edited { bytes: written, post, .. }, begun) =
             self.changes.write(Caller { ctx, xdata }, (&open, &serial), pre, intended)?;
-        let mut xdata = write_answers(xdata, &open, is_append);
+        let (xdata, mut is_synced) = (write_answers(xdata, &open, is_append), false);
         if let Some(data_only) = data_only {
             // An fdatasync also stores a new size and new blocks.
             let data_only = data_only && (pre.size, pre.blocks) == (post.size, post.blocks);
             let done = DoneWrite { begun, offset, data: request.data.slice(..written), data_only };
             match self.syncing.sync_write(ctx, &open, serial, done) {
-                Ok(()) if sync_after(request).is_some() && written == request.data.len() => {
-                    xdata.set(THEN_SYNC, Value::Uint(1));
-                }
+                Ok(()) => is_synced = sync_after(request).is_some() && written == request.data.len(),
                 // A synchronous write that did not reach the disk has failed, whatever the cache holds.
                 Err(errno) if is_synchronous => return Err(errno.into()),
                 // Another write stands even if the sync fails. The client then sends an FSYNC, which reports that.
-                Ok(()) | Err(_) => {}
+                Err(_) => {}
             }
         } else if !ctx.pid.is_internal() {
             streams::note_growth(self.tree, &open.inode, post.blocks.saturating_sub(pre.blocks));
         }
         let written = u32::try_from(written).map_err(|_| Errno::EINVAL)?;
-        Ok(WriteReply { written, pre, post, xdata: Some(xdata) })
+        Ok(WriteReply { written, pre, post, is_synced, xdata: Some(xdata) })
     }
 
     /// Nothing is kept here between a write and its reply; posix locks are the lock layer's.
@@ -191,11 +189,10 @@ impl Data<'_> {
     }
 }
 
-/// The sync that follows a write ([`THEN_SYNC`]): whether it is of the data only. `None` for the anonymous fd too, which
+/// The sync that follows a write: whether it is of the data only. `None` for the anonymous fd too, which
 /// cannot keep the failure of a sync.
 pub(crate) fn sync_after(request: &Write) -> Option<bool> {
-    let datasync = request.xdata.as_ref()?.get_u64(THEN_SYNC)?;
-    (!request.fd.is_anonymous()).then_some(datasync != 0)
+    request.then_sync.filter(|_| !request.fd.is_anonymous()).map(|sync| sync == ThenSync::Data)
 }
 
 /// The value of [`SYNC_ALSO`].

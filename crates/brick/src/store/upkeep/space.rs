@@ -76,9 +76,9 @@ impl Room {
         }
     }
 
-    pub(crate) fn statfs(&self, request: &Statfs) -> Outcome<StatfsReply> {
+    pub(crate) fn statfs(&self, ctx: &Context, request: &Statfs) -> Outcome<StatfsReply> {
         self.tree.node(request.gfid)?;
-        let lacks_room = is_answered(request.xdata.as_ref()) && !self.set_aside.is_whole();
+        let lacks_room = ctx.needs_spare_room && !self.set_aside.is_whole();
         let mut figures = file::statvfs(self.tree.root.as_fd())?;
         let size = figures.blocks.saturating_mul(figures.frsize);
         let own_blocks = (self.intents.room_to_take() + self.set_aside.room_to_take(size)) / figures.frsize.max(1);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mortar_logic::distribute::assign;
 use mortar_logic::distribute::layout::{COMMIT_INVALID, Layout, LayoutSlot, Part};
 use mortar_types::fop::{Lookup, LookupReply, Mkdir, Rename, Rmdir};
-use mortar_types::{Context, Dict, Errno, Failure, Gfid, Outcome, SubvolId, SubvolMap, TimeFlags, Value, keys};
+use mortar_types::{Context, Errno, Failure, Gfid, Outcome, Remarks, SubvolId, SubvolMap, TimeFlags, Value, keys};
 
 use super::{Directories, Heals, name_apart, place_on};
 use crate::namespace::heal;
@@ -26,7 +26,7 @@ impl Directories {
     /// without which missing copies cannot be made.
     ///
     /// # Errors
-    /// [`keys::OUTDATED`]: the missing parts of the layout may be on new subvolumes that this client does not know yet.
+    /// [`Failure::is_outdated`]: the missing parts of the layout may be on new subvolumes that this client does not know yet.
     /// ENOTCONN: a subvolume has gone away during the heal of the layout.
     pub(crate) async fn heal(
         &self,
@@ -41,7 +41,8 @@ impl Directories {
             return Ok(view);
         }
         if ctx.takes_volfiles && found.is_torn() {
-            let xdata = Some(Dict::new().with(keys::OUTDATED, Value::Int(1)));
+            let mut xdata = None;
+            Remarks::of_mut(&mut xdata).is_outdated = true;
             return Err(Failure { errno: Errno::ESTALE, xdata });
         }
         let (gfid, root) = (view.gfid, internal(ctx));

@@ -14,8 +14,8 @@ use mortar_fakes::local::{DirectConnection, locks_over};
 use mortar_types::fop::{Create, Link, Lookup, Open, Release, Rename, Truncate, Write};
 use mortar_types::open_flags::O_DSYNC;
 use mortar_types::{
-    Context, Dict, Errno, Fd, Fop, FopKind, Fops, Gfid, Outcome, RecallGuard, Recalled, Reply, Request, Upcall,
-    UpcallSink, Value, keys,
+    Abilities, Along, Context, Dict, Errno, Fd, Fop, FopKind, Fops, Gfid, Outcome, RecallGuard, Recalled, Reply,
+    Request, Upcall, UpcallSink, Value, keys,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -107,7 +107,8 @@ impl Volume {
     pub(crate) fn make_file(&self, name: &str, data: &[u8]) {
         let (parent, name) = (Gfid::ROOT, Bytes::from(name.to_owned()));
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())));
-        let made = self.fop(Create { parent, flags: O_RDWR, mode: 0o100_644, umask: 0, name, xdata });
+        let made =
+            self.fop(Create { parent, flags: O_RDWR, mode: 0o100_644, umask: 0, name, along: Along::NOTHING, xdata });
         self.write(made.stat.gfid, made.fd, data);
     }
 
@@ -142,7 +143,7 @@ impl Volume {
     }
 
     fn write(&self, gfid: Gfid, fd: Fd, data: &[u8]) {
-        self.fop(Write { gfid, fd, offset: 0, flags: 0, data: Bytes::copy_from_slice(data), xdata: None });
+        self.fop(Write::new(gfid, fd, 0, Bytes::copy_from_slice(data)));
         self.fop(Release { gfid, fd, xdata: None });
     }
 }
@@ -180,7 +181,7 @@ impl Fops for Volume {
         self.connection.subscribe(sink);
     }
 
-    fn promises(&self) -> bool {
-        self.promises.load(Ordering::Relaxed)
+    fn abilities(&self) -> Abilities {
+        Abilities { promises: self.promises.load(Ordering::Relaxed), ..Abilities::NONE }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mortar_logic::replicate::unsynced::ChangedAspect;
-use mortar_types::{Context, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Gfid, Outcome, Reply, Request};
 use tokio::time::Instant;
 
 use super::{NameChanges, makes_inode, stat_of};
@@ -14,7 +14,7 @@ impl NameChanges {
     /// Sends the change to the lead if its directory is contended. `None`: this client must make the change itself.
     pub(super) async fn led(&self, ctx: &Context, request: &mut Request) -> Option<Outcome<Reply>> {
         let (made, removed) = request.made_and_removed();
-        let comes_alone = request.xdata().is_none_or(|xdata| !xdata.contains(keys::FIRST_CONTENTS));
+        let comes_alone = !matches!(&*request, Request::Create(create) if create.along.contents.is_some());
         let parents = [made, removed].map(|place| place.map(|(parent, _)| self.inodes.get(parent)));
         let locks = parents.iter().flatten().map(|parent| &parent.entry);
         if ctx.pid.is_internal() || !comes_alone || !self.leads.may_lead(ctx, locks) {

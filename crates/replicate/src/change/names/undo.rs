@@ -119,7 +119,8 @@ impl Undo {
         let ctx = Context::internal(ctx.pid);
         let mut replies = self.children.broadcast(&ctx, made, removal).await;
         // Only Mortar's bricks sync a directory that is not open.
-        let removed = replies.select(|id, reply| matches!(reply, Some(Ok(_))) && self.children.get(id).compounds());
+        let removed =
+            replies.select(|id, reply| matches!(reply, Some(Ok(_))) && self.children.get(id).abilities().compounds);
         if !removed.is_empty() {
             cov_mark::hit!(name_that_is_taken_back_is_synced);
         }

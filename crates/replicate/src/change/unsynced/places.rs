@@ -15,7 +15,11 @@ impl Unsynced {
     /// Syncs those directories above a file's new name in which one of the copies `by` has made unsynced changes.
     pub(crate) async fn sync_place(&self, ctx: &Context, file: Gfid, by: ChildSet) -> Outcome<()> {
         // GlusterFS's bricks report no power cuts, and sync no directory that is not open.
-        if self.children.ids().any(|id| self.children.is_up(id) && self.children.get(id).disk_session().is_none()) {
+        if self
+            .children
+            .ids()
+            .any(|id| self.children.is_up(id) && self.children.get(id).abilities().disk_session.is_none())
+        {
             return Ok(());
         }
         let mut next = self.losses.directory_of(file);

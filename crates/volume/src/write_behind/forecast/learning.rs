@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mortar_types::fop::setattr_valid;
 use mortar_types::open_flags::O_ACCMODE;
-use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Reply, Request, keys};
+use mortar_types::{Context, Dict, Errno, Gfid, Outcome, Remarks, Reply, Request, keys};
 use tokio::time::Instant;
 
 use super::rights::Caller;
@@ -83,7 +83,7 @@ impl Forecast {
     /// Updates the forecast from the reply to a request that was waited for.
     pub(in crate::write_behind) fn learn(&mut self, lesson: Lesson, outcome: &Outcome<Reply>, now: Instant) {
         // Bricks do not recall what a lead has replied, so it must not be remembered.
-        if outcome.as_ref().is_ok_and(|reply| reply.xdata().is_some_and(|xdata| xdata.contains(keys::LEAD))) {
+        if outcome.as_ref().is_ok_and(|reply| Remarks::of(reply.xdata()).is_led) {
             return;
         }
         match (lesson, outcome) {

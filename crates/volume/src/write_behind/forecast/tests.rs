@@ -9,7 +9,7 @@ use mortar_fakes::local::{DirectConnection, DirectoryBrick};
 use mortar_logic::protection::Protection;
 use mortar_types::fop::{Create, Lookup, Mkdir, Open, Rename, Setattr, Stat, Unlink, Write, setattr_valid};
 use mortar_types::open_flags::{O_CREAT, O_RDWR};
-use mortar_types::{Errno, Exclusivity, Fops, Outcome, Pid, UpcallSink, Value};
+use mortar_types::{Along, Errno, Exclusivity, Fops, Outcome, Pid, UpcallSink, Value};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -90,7 +90,8 @@ impl Setting {
         let lookup = Lookup { gfid: Gfid::NULL, parent, flags: 0, name: name.into(), xdata: None };
         assert_eq!(self.volume.fop(&user(uid), lookup).await.map(drop), Err(Errno::ENOENT.into()));
         let flags = O_RDWR | O_CREAT;
-        let request = Create { parent, flags, mode: 0o644, umask: 0, name: name.into(), xdata: fresh() };
+        let request =
+            Create { parent, flags, mode: 0o644, umask: 0, name: name.into(), along: Along::NOTHING, xdata: fresh() };
         let reply = self.volume.fop(&user(uid), request).await.unwrap();
         (reply.stat.gfid, reply.fd)
     }
@@ -107,7 +108,7 @@ impl Setting {
     }
 
     async fn write(&self, (gfid, fd): (Gfid, Fd), offset: u64, flags: u32) -> Outcome<u32> {
-        let request = Write { gfid, fd, offset, flags, data: "x".into(), xdata: None };
+        let request = Write { gfid, fd, offset, flags, data: "x".into(), then_sync: None, xdata: None };
         self.volume.fop(&user(USER), request).await.map(|reply| reply.written)
     }
 

@@ -81,12 +81,12 @@ async fn an_append_is_there_once_whether_its_answer_or_itself_was_lost() {
         let reply = setting.layer.fop(&ctx(), request).await.unwrap();
         let (gfid, fd) = (reply.stat.gfid, reply.fd);
         for (offset, data) in [(0, "one "), (4, "two ")] {
-            let write = Write { gfid, fd, offset, flags: 0, data: Bytes::from(data), xdata: None };
+            let write = Write::new(gfid, fd, offset, Bytes::from(data));
             setting.layer.fop(&ctx(), write).await.unwrap();
             setting.behind.all_done().await;
         }
         let held_up = setting.hold_up().await;
-        let write = Write { gfid, fd, offset: end, flags: 0, data: Bytes::from("three"), xdata: None };
+        let write = Write::new(gfid, fd, end, Bytes::from("three"));
         setting.layer.fop(&ctx(), write).await.unwrap();
         if arrives {
             setting.slow.connection.cut_before_answer_to(FopKind::Write);

@@ -46,7 +46,7 @@ async fn an_fsync_of_two_writes_follows_both() {
     let setting = Setting::new();
     let (gfid, fd) = setting.synced_file().await;
     for offset in [0, 100] {
-        let request = Write { gfid, fd, offset, flags: 0, data: Bytes::from("new"), xdata: None };
+        let request = Write::new(gfid, fd, offset, Bytes::from("new"));
         setting.layer.fop(&ctx(), request).await.unwrap();
     }
     setting.sync((gfid, fd)).await.unwrap();

@@ -10,7 +10,7 @@ use mortar_brick::server::{Brick, BrickService, Stack};
 use mortar_brick::store::{Store, initialise};
 use mortar_rpc::server::{Listener, Options as RpcOptions, Server};
 use mortar_types::fop::{Create, CreateReply, Fd, Read, Write};
-use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Value, keys};
+use mortar_types::{Along, Context, Dict, Fops, Gfid, Outcome, Value, keys};
 use mortar_volume::graph::{Graph, GraphOptions};
 use mortar_volume::locks::HeldLocks;
 use mortar_volume::switch::{Limits, Switch, Taken};
@@ -148,13 +148,14 @@ impl Client {
     pub(crate) async fn create(&self, name: &str) -> CreateReply {
         let xdata = Some(Dict::new().with(keys::GFID_REQ, Value::Gfid(Gfid::random())));
         let name = Bytes::copy_from_slice(name.as_bytes());
-        let create = Create { parent: Gfid::ROOT, flags: 0o102, mode: 0o644, umask: 0, name, xdata };
+        let create =
+            Create { parent: Gfid::ROOT, flags: 0o102, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata };
         self.top.fop(&Context::default(), create).await.unwrap()
     }
 
     pub(crate) async fn write(&self, gfid: Gfid, fd: Fd, offset: u64, data: &[u8]) -> Outcome<()> {
         let data = Bytes::copy_from_slice(data);
-        let write = Write { gfid, fd, offset, flags: 0, data, xdata: None };
+        let write = Write::new(gfid, fd, offset, data);
         self.top.fop(&Context::default(), write).await.map(drop)
     }
 

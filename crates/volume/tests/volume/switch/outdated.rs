@@ -8,7 +8,7 @@ use mortar_client::getspec::{self, VolfileServer};
 use mortar_rpc::Endpoint;
 use mortar_rpc::server::{Connection, IncomingCall, Listener, Options, Program, Response, Server, Service, Session};
 use mortar_types::fop::{Create, Lookup, Mkdir};
-use mortar_types::{Context, Dict, Gfid, Value, keys};
+use mortar_types::{Along, Context, Dict, Gfid, Value, keys};
 use mortar_wire::handshake::GetspecReply;
 use mortar_wire::message::Message as _;
 use mortar_wire::programs;
@@ -79,7 +79,7 @@ fn new() -> Option<Dict> {
 
 async fn create(client: &Client, parent: Gfid, name: &str) {
     let name = Bytes::copy_from_slice(name.as_bytes());
-    let create = Create { parent, flags: 0o102, mode: 0o644, umask: 0, name, xdata: new() };
+    let create = Create { parent, flags: 0o102, mode: 0o644, umask: 0, name, along: Along::NOTHING, xdata: new() };
     client.top.fop(&Context::default(), create).await.unwrap();
 }
 
