@@ -93,7 +93,7 @@ pub struct Options {
     /// Concurrent calls are sent together ([`mortar_rpc::client::Options::gather`]).
     pub gather: bool,
     /// How long the caches above keep a reply. If set, Mortar's bricks promise to recall what they have replied
-    /// ([`mortar_types::Fops::promises`]).
+    /// ([`mortar_types::Abilities::promises`]).
     pub believes: Option<Duration>,
     /// Connect from a port below 1024 (`client.bind-insecure off`).
     pub low_port: bool,
@@ -108,8 +108,8 @@ pub struct Options {
     pub own_brick: bool,
     /// The volume keeps the times that clients set (`features.ctime`).
     pub keeps_times: bool,
-    /// The brick is one of a replica set, whose changes are locked.
-    pub is_replicated: bool,
+    /// The brick is one of a set, whose changes are locked.
+    pub is_in_set: bool,
     pub identity: Identity,
 }
 
@@ -151,7 +151,7 @@ impl Options {
             subdir: None,
             own_brick: true,
             keeps_times: true,
-            is_replicated: false,
+            is_in_set: false,
             identity: Identity::of_process("localhost"),
         }
     }

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use crate::entry::{self, Scope};
 use crate::resolve::{self, Failure, Target};
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, HealOutcome, Healed, error, info, inode, volfile};
+use crate::{Error, HealOutcome, Healable as _, Healed, error, inode, judge, volfile};
 
 /// Inodes healed at once (`cluster.background-self-heal-count`).
 const PARALLEL_MAX: usize = 8;
@@ -104,11 +104,12 @@ impl Healer {
 }
 
 /// Gives every replica layer of a running graph a healer over the same bricks.
-pub fn attach(sets: &[graph::ReplicaSet]) -> Result<(), volfile::VolfileError> {
+pub fn attach(sets: &[graph::BrickSet]) -> Result<(), volfile::VolfileError> {
     for set in sets {
+        let graph::Redundancy::Replicas { layer, returned } = &set.redundancy;
         let healed = volfile::replica_set(&set.section, set.children.clone().into())?;
         let slots = Slots::beside_an_application();
-        set.layer.set_heal_hook(Healer::spawn(ReplicaSet { slots, returned: Arc::clone(&set.returned), ..healed }));
+        layer.set_heal_hook(Healer::spawn(ReplicaSet { slots, returned: Arc::clone(returned), ..healed }));
     }
     Ok(())
 }
@@ -155,7 +156,7 @@ impl HealHook for Healer {
     }
 
     async fn split_brain(&self, gfid: Gfid) -> Result<SplitBrain, Errno> {
-        info::split_brain(&self.set, gfid).await.map_err(|error| errno_of(&error))
+        judge::split_brain(&self.set, gfid).await.map_err(|error| errno_of(&error))
     }
 
     async fn settle_split_brain(&self, gfid: Gfid, child: SubvolId) -> Result<(), Errno> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use mortar_types::fop::{Getxattr, Lookup, Unlink};
 use mortar_types::{Errno, FopKind, Gfid, SubvolId, keys};
 
-use crate::set::Session;
+use crate::Calls;
 use crate::{Error, listing};
 
 /// One of a brick's indexes.
@@ -32,7 +32,7 @@ impl Index {
 }
 
 /// The gfid of the virtual directory that lists the child's index. `None` for a brick without that index.
-async fn directory(session: &Session<'_>, child: SubvolId, index: Index) -> Result<Option<Gfid>, Error> {
+async fn directory(session: &Calls<'_>, child: SubvolId, index: Index) -> Result<Option<Gfid>, Error> {
     let name = Some(Bytes::from_static(index.key().as_bytes()));
     match session.call(child, Getxattr { gfid: Gfid::ROOT, name, xdata: None }).await {
         Ok(reply) => Ok(reply.dict.as_ref().and_then(|dict| dict.get_gfid(index.key()))),
@@ -42,14 +42,14 @@ async fn directory(session: &Session<'_>, child: SubvolId, index: Index) -> Resu
 }
 
 /// The inodes that the index lists. Its base files (`xattrop-UUID`) are skipped.
-pub async fn entries(session: &Session<'_>, child: SubvolId, index: Index) -> Result<Vec<Gfid>, Error> {
+pub async fn entries(session: &Calls<'_>, child: SubvolId, index: Index) -> Result<Vec<Gfid>, Error> {
     let Some(directory) = directory(session, child, index).await? else { return Ok(Vec::new()) };
     let names = listing::names(session, child, directory).await?;
     Ok(names.iter().filter_map(|name| std::str::from_utf8(name).ok()?.parse().ok()).collect())
 }
 
 /// The inodes that any of the child's indexes names, each once.
-pub async fn all_entries(session: &Session<'_>, child: SubvolId) -> Result<Vec<Gfid>, Error> {
+pub async fn all_entries(session: &Calls<'_>, child: SubvolId) -> Result<Vec<Gfid>, Error> {
     let mut gfids = Vec::new();
     for index in Index::ALL {
         gfids.extend(entries(session, child, index).await?);
@@ -60,7 +60,7 @@ pub async fn all_entries(session: &Session<'_>, child: SubvolId) -> Result<Vec<G
 }
 
 /// Removes an inode that exists nowhere any more from the child's indexes.
-pub async fn forget(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> Result<(), Error> {
+pub async fn forget(session: &Calls<'_>, child: SubvolId, gfid: Gfid) -> Result<(), Error> {
     for index in [Index::Xattrop, Index::Dirty] {
         let Some(parent) = directory(session, child, index).await? else { continue };
         remove(session, child, parent, gfid.to_string().into()).await?;
@@ -84,35 +84,30 @@ pub(crate) struct Changed {
 }
 
 /// The names that changed in a directory while some child was away; `None`: the index has none of it.
-pub(crate) async fn changed_names(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Changed>, Error> {
+pub(crate) async fn changed_names(session: &Calls<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Changed>, Error> {
     let Some(directory) = names_directory(session, child, dir).await? else { return Ok(None) };
     Ok(Some(Changed { child, directory, names: listing::names(session, child, directory).await? }))
 }
 
 /// Whether the child has taken part in a change of this name that is not yet healed.
-pub(crate) async fn has_changed(
-    session: &Session<'_>,
-    child: SubvolId,
-    dir: Gfid,
-    name: &Bytes,
-) -> Result<bool, Error> {
+pub(crate) async fn has_changed(session: &Calls<'_>, child: SubvolId, dir: Gfid, name: &Bytes) -> Result<bool, Error> {
     let Some(directory) = names_directory(session, child, dir).await? else { return Ok(false) };
     Ok(find(session, child, directory, name.clone()).await?.is_some())
 }
 
 impl Changed {
     /// Removes a name that is right everywhere. Best effort: the mark on the directory decides, not the index.
-    pub(crate) async fn forget(&self, session: &Session<'_>, name: &Bytes) {
+    pub(crate) async fn forget(&self, session: &Calls<'_>, name: &Bytes) {
         let _removed = remove(session, self.child, self.directory, name.clone()).await;
     }
 }
 
-async fn names_directory(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Gfid>, Error> {
+async fn names_directory(session: &Calls<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Gfid>, Error> {
     let Some(parent) = directory(session, child, Index::EntryChanges).await? else { return Ok(None) };
     find(session, child, parent, dir.to_string().into()).await
 }
 
-async fn find(session: &Session<'_>, child: SubvolId, parent: Gfid, name: Bytes) -> Result<Option<Gfid>, Error> {
+async fn find(session: &Calls<'_>, child: SubvolId, parent: Gfid, name: Bytes) -> Result<Option<Gfid>, Error> {
     match session.call(child, Lookup { gfid: Gfid::NULL, parent, flags: 0, name, xdata: None }).await {
         Ok(reply) => Ok(Some(reply.stat.gfid)),
         Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),
@@ -120,7 +115,7 @@ async fn find(session: &Session<'_>, child: SubvolId, parent: Gfid, name: Bytes)
     }
 }
 
-async fn remove(session: &Session<'_>, child: SubvolId, parent: Gfid, name: Bytes) -> Result<(), Error> {
+async fn remove(session: &Calls<'_>, child: SubvolId, parent: Gfid, name: Bytes) -> Result<(), Error> {
     match session.call(child, Unlink { parent, name, flags: 0, xdata: None }).await {
         Ok(_) => Ok(()),
         Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(()),

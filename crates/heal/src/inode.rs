@@ -8,14 +8,50 @@ use mortar_types::{ChildSet, Errno, FileType, Gfid};
 pub use crate::HealOutcome;
 use crate::entry::{self, Scope};
 use crate::error::SplitBrain;
+use crate::healable::SweepKind;
 use crate::look::CopyStates;
 use crate::progress::Job;
 use crate::resolve::sharded;
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, Healed, data, metadata, small};
+use crate::{Error, Healable as _, Healed, data, metadata, small};
+
+/// Heals an inode that a sweep has found, and its name if some brick lacks it.
+pub(super) async fn heal_found(
+    set: &ReplicaSet,
+    gfid: Gfid,
+    found: SweepKind,
+    job: Job<'_>,
+) -> Result<HealOutcome, Error> {
+    let heal = async || match found {
+        SweepKind::ByIndex => heal_marked(set, gfid, job).await,
+        SweepKind::ByWalk(scope) => heal_telling(set, gfid, scope, Some(job)).await,
+    };
+    let mut result = heal().await;
+    if let Err(Error::MissingOn(missing)) = &result
+        && bring_name(set, gfid, *missing).await
+    {
+        result = heal().await;
+    }
+    result
+}
+
+/// Heals the name of an inode that is missing somewhere. Returns whether that changed anything. A power cut may take a
+/// new name from one brick and, from the other's directory, the marks that record it. Then no heal of the directory would
+/// bring the name back.
+async fn bring_name(set: &ReplicaSet, gfid: Gfid, missing: ChildSet) -> bool {
+    let session = Session::new(set);
+    for witness in session.there.minus(missing).iter() {
+        // A failure here shows again when the directory is healed, and is reported then.
+        let Ok(Some((parent, name))) = session.place(witness, gfid).await else { return false };
+        if !set.is_private(parent, &name) {
+            return entry::heal_name(&session, parent, &name).await.is_ok_and(|healed| healed.changed);
+        }
+    }
+    false
+}
 
 /// Heals an inode that an index lists. Most are small files, so [`small`] is tried first.
-pub(super) async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> Result<HealOutcome, Error> {
+async fn heal_marked(set: &ReplicaSet, gfid: Gfid, job: Job<'_>) -> Result<HealOutcome, Error> {
     if set.policy != Resolve::Leave || !set.is_ready().await {
         return heal_telling(set, gfid, Scope::Changed, Some(job)).await;
     }

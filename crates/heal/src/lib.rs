@@ -1,5 +1,6 @@
 //! Heal: making the copies of a replica set equal again, as the bricks' changelogs and indexes demand.
 //!
+//! * [`healable`]: all that [`daemon`], [`sweep`] and [`info`] know of a set of bricks;
 //! * [`set`]: the replica set and one heal's session on it; [`lock`], [`look`]: the first steps of every heal;
 //! * [`data`], [`metadata`], [`entry`]: one kind of heal each, of one inode; [`inode`]: all three; `small`: small files, with attributes and content
 //!   at once;
@@ -10,26 +11,30 @@
 //!
 //! `mortar_logic::heal` decides which copies are right. While bricks of a replica set are away, the others heal each
 //! other, as long as fewer are away than a change needs: then at least one brick that is up has every acknowledged change
-//! ([`ReplicaSet::healable`]). Their marks against the absent ones stand.
+//! ([`Healable::healable`]). Their marks against the absent ones stand.
 //!
 //! **Invariants**: nothing is changed without the lock that clients take for the same change; marks are taken back only
 //! after the change that they stand for was made and is on disk ([`durable`]), and only as far as they were read; every
 //! step can be repeated, so the next heal finishes one that was interrupted anywhere.
 #![forbid(unsafe_code)]
 
+mod calls;
 pub mod daemon;
 pub mod data;
 mod durable;
 pub mod entry;
 pub mod error;
+pub mod healable;
 pub mod hook;
 pub mod index;
 pub mod info;
 pub mod inode;
+mod judge;
 mod listing;
 pub mod lock;
 pub mod look;
 pub mod metadata;
+mod parking;
 pub mod progress;
 pub mod resolve;
 pub mod set;
@@ -40,7 +45,9 @@ pub mod under_way;
 pub mod verify;
 pub mod volfile;
 
+pub use calls::Calls;
 pub use error::{Error, SplitBrain};
+pub use healable::Healable;
 pub use set::{ReplicaSet, Session};
 
 use mortar_types::Gfid;

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use mortar_types::fop::{DirentPlus, Opendir, Readdir, Readdirp};
 use mortar_types::{Dict, Errno, Fd, Gfid, SubvolId};
 
+use crate::Calls;
 use crate::Error;
-use crate::set::Session;
 
 /// One page, in bytes, as GlusterFS's own crawlers ask for.
 const PAGE_BYTES: u32 = 128 << 10;
 
 /// All names without `.` and `..`; a directory that does not exist has none.
-pub(crate) async fn names(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Vec<Bytes>, Error> {
+pub(crate) async fn names(session: &Calls<'_>, child: SubvolId, dir: Gfid) -> Result<Vec<Bytes>, Error> {
     let Some(fd) = open(session, child, dir).await? else { return Ok(Vec::new()) };
     let names = read_names(session, child, dir, fd).await;
     close(session, child, dir, fd).await;
@@ -20,7 +20,7 @@ pub(crate) async fn names(session: &Session<'_>, child: SubvolId, dir: Gfid) -> 
 
 /// Calls `each` for all entries except `.` and `..`, with their attributes and the answers to `questions`.
 pub(crate) async fn with_attributes(
-    session: &Session<'_>,
+    session: &Calls<'_>,
     child: SubvolId,
     dir: Gfid,
     questions: Option<Dict>,
@@ -33,14 +33,14 @@ pub(crate) async fn with_attributes(
 }
 
 /// `None`: the directory does not exist.
-async fn open(session: &Session<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Fd>, Error> {
-    if session.set.children[child].abilities().compounds {
+async fn open(session: &Calls<'_>, child: SubvolId, dir: Gfid) -> Result<Option<Fd>, Error> {
+    if session.children[child].abilities().compounds {
         return Ok(Some(Fd::ANONYMOUS));
     }
     none_if_gone(session.must(child, Opendir { gfid: dir, xdata: None }).await.map(|reply| Some(reply.fd)))
 }
 
-async fn close(session: &Session<'_>, child: SubvolId, dir: Gfid, fd: Fd) {
+async fn close(session: &Calls<'_>, child: SubvolId, dir: Gfid, fd: Fd) {
     if fd != Fd::ANONYMOUS {
         session.close_directory(child, dir, fd).await;
     }
@@ -54,7 +54,7 @@ fn none_if_gone<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
     }
 }
 
-async fn read_names(session: &Session<'_>, child: SubvolId, dir: Gfid, fd: Fd) -> Result<Vec<Bytes>, Error> {
+async fn read_names(session: &Calls<'_>, child: SubvolId, dir: Gfid, fd: Fd) -> Result<Vec<Bytes>, Error> {
     let (mut names, mut offset) = (Vec::new(), 0);
     loop {
         let page = session.must(child, Readdir { gfid: dir, fd, offset, size: PAGE_BYTES, xdata: None }).await?;
@@ -68,7 +68,7 @@ async fn read_names(session: &Session<'_>, child: SubvolId, dir: Gfid, fd: Fd) -
 }
 
 async fn read_attributes(
-    session: &Session<'_>,
+    session: &Calls<'_>,
     child: SubvolId,
     dir: Gfid,
     fd: Fd,

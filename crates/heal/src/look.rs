@@ -1,17 +1,17 @@
 //! Looking at one inode on every child: attributes, xattrs and changelogs in one call each; and changing the changelogs.
 
-use bytes::Bytes;
 use mortar_logic::heal::metadata::Attributes;
 use mortar_logic::heal::{Correction, Direction, Matrix, Resolve, data, find_direction, undo_among};
 use mortar_logic::replicate::changelog::{Changelog, Counters, Slot};
 use mortar_logic::shard::PIECE_OF;
-use mortar_types::fop::{Lookup, Setattr, Setxattr, Xattrop, XattropOp, setattr_valid};
+use mortar_types::fop::{Setattr, Setxattr, Xattrop, XattropOp, setattr_valid};
 use mortar_types::{
     ChildSet, Dict, Errno, FileType, Fop, FopKind, Gfid, Iatt, Mdata, SubvolId, SubvolMap, Timespec, Value, keys,
 };
 use mortar_wire::fop::Sequence;
 
 use crate::Error;
+use crate::calls::nameless;
 use crate::set::Session;
 
 /// What one child says about an inode.
@@ -156,15 +156,6 @@ impl Session<'_> {
     /// ones stale.
     pub(super) fn undo(&self, read: &Matrix, good: ChildSet, failed: ChildSet) -> SubvolMap<Option<Correction>> {
         undo_among(read, self.there, good, failed)
-    }
-
-    /// Whether the inode exists on a child, with its attributes.
-    pub async fn exists(&self, child: SubvolId, gfid: Gfid) -> Result<Option<Iatt>, Error> {
-        match self.call(child, nameless(gfid, None)).await {
-            Ok(reply) => Ok(Some(reply.stat)),
-            Err(failure) if matches!(failure.errno, Errno::ENOENT | Errno::ESTALE) => Ok(None),
-            Err(failure) => Err(Error::fop(child, FopKind::Lookup, failure.errno)),
-        }
     }
 
     /// Adds the corrections of each slot to the changelogs, one xattrop per child. Does not stop when a child fails: it
@@ -314,8 +305,4 @@ pub(super) fn raising(theirs: &Iatt, ctime: Timespec) -> Option<Setxattr> {
 pub(super) fn takes_back(child: SubvolId, slots: &[Slots]) -> bool {
     let corrections = slots.iter().filter_map(|(_, corrections)| corrections[child].as_ref());
     corrections.flat_map(|correction| correction.pending.iter()).any(|(_, delta)| *delta != 0)
-}
-
-pub fn nameless(gfid: Gfid, xdata: Option<Dict>) -> Lookup {
-    Lookup { gfid, parent: Gfid::NULL, flags: 0, name: Bytes::new(), xdata }
 }

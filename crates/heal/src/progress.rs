@@ -18,7 +18,7 @@ pub struct Progress(Mutex<ProgressState>);
 
 /// What a sweep gives to the heal of an inode: where to report progress, and the slot that paces it.
 #[derive(Clone, Copy)]
-pub(super) struct Job<'a> {
+pub struct Job<'a> {
     pub(super) progress: &'a Progress,
     pub(super) slot: &'a Slot,
 }

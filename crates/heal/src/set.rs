@@ -1,24 +1,22 @@
-//! The replica set that a heal works on: its bricks, the names of its marks and locks, and calls to several at once.
+//! The replica set that a heal works on: its bricks, and the names of its marks and locks.
 
+use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
+use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::join_all;
-use mortar_client::path;
-use mortar_logic::heal::Resolve;
 use mortar_logic::heal::blocks::Algorithm;
-use mortar_logic::replicate::changelog::Keys;
+use mortar_logic::heal::{Resolve, SLOTS};
+use mortar_logic::replicate::changelog::{Changelog, Keys, Slot};
 use mortar_replicate::Returned;
-use mortar_types::fop::Releasedir;
-use mortar_types::{
-    ChildSet, Context, Errno, Fd, Fop, FopKind, Fops, Gfid, LkOwner, Outcome, Pid, Reply, Request, SubvolId, SubvolMap,
-    keys,
-};
+use mortar_types::{ChildSet, Dict, Fops, Gfid, Pid, SubvolId, SubvolMap, Timespec, Value, keys};
 use mortar_volume::pace::Slots;
-use mortar_wire::fop::Sequence;
 
-use crate::Error;
+use crate::healable::{Judgement, Survey, SweepKind};
+use crate::look::CopyState;
+use crate::progress::Job;
+use crate::small::messages;
+use crate::{Calls, Error, HealOutcome, Healable, Healed, inode, judge, parking};
 
 /// A single copy cannot be healed.
 const PARTICIPANTS_MIN: usize = 2;
@@ -47,37 +45,6 @@ pub struct ReplicaSet {
 }
 
 impl ReplicaSet {
-    pub fn all(&self) -> ChildSet {
-        ChildSet::all(self.children.len())
-    }
-
-    pub fn up(&self) -> ChildSet {
-        self.all().filter(|child| self.children[child].is_up())
-    }
-
-    pub fn are_all_up(&self) -> bool {
-        self.children.iter().all(|(_, child)| child.is_up())
-    }
-
-    /// The bricks that can heal each other now. `None`: too many are away. An acknowledged change is on a quorum of
-    /// bricks, which accuse the ones that missed it. As long as fewer bricks are away than that, one of those that are up
-    /// has it.
-    pub fn healable(&self) -> Option<ChildSet> {
-        let up = self.up();
-        let away = self.children.len() - up.len();
-        let know_enough = away == 0 || self.quorum.is_some_and(|quorum| away < quorum);
-        (know_enough && up.len() >= PARTICIPANTS_MIN.min(self.children.len())).then_some(up)
-    }
-
-    /// Whether a heal may begin: enough bricks are up, and clients have recorded what one may have forgotten in a power
-    /// cut.
-    pub async fn is_ready(&self) -> bool {
-        if self.healable().is_some() {
-            self.returned.clients_have_told(&self.children).await;
-        }
-        self.healable().is_some()
-    }
-
     pub fn is_arbiter(&self, child: SubvolId) -> bool {
         self.arbiter == Some(child)
     }
@@ -119,120 +86,112 @@ impl ReplicaSet {
     }
 }
 
-/// One heal at work: the set, and the identity that the bricks see. Every session has a lock owner of its own, so that
-/// two heals of one process exclude each other like those of two processes.
-pub struct Session<'a> {
-    pub set: &'a ReplicaSet,
-    pub ctx: Context,
-    /// The children that take part from its beginning to its end. Nothing is asked of the others, and their accusations stand.
-    pub there: ChildSet,
-    /// The [`Fops::connection`] of each child at its beginning.
-    connections: SubvolMap<u64>,
+#[async_trait]
+impl Healable for ReplicaSet {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn children(&self) -> &SubvolMap<Arc<dyn Fops>> {
+        &self.children
+    }
+
+    fn slots(&self) -> &Arc<Slots> {
+        &self.slots
+    }
+
+    /// An acknowledged change is on a quorum of bricks, which accuse the ones that missed it. As long as fewer bricks are
+    /// away than that, one of those that are up has it.
+    fn healable(&self) -> Option<ChildSet> {
+        let up = self.up();
+        let away = self.children.len() - up.len();
+        let know_enough = away == 0 || self.quorum.is_some_and(|quorum| away < quorum);
+        (know_enough && up.len() >= PARTICIPANTS_MIN.min(self.children.len())).then_some(up)
+    }
+
+    /// Clients must have recorded what a brick may have forgotten in a power cut.
+    async fn is_ready(&self) -> bool {
+        if self.healable().is_some() {
+            self.returned.clients_have_told(&self.children).await;
+        }
+        self.healable().is_some()
+    }
+
+    async fn heal(&self, gfid: Gfid, found: SweepKind, job: Job<'_>) -> Result<HealOutcome, Error> {
+        inode::heal_found(self, gfid, found, job).await
+    }
+
+    fn batch_max(&self) -> usize {
+        if Session::new(self).may_heal_together() { messages::files_max(self) } else { 1 }
+    }
+
+    async fn heal_batch(&self, files: &[Gfid]) -> Vec<Option<Healed>> {
+        messages::heal(&Session::new(self), files).await
+    }
+
+    async fn survey_if_equal(&self, dir: Gfid) -> Option<Survey> {
+        Survey::of_equal_copies(&Session::new(self), dir).await
+    }
+
+    async fn survey(&self, dir: Gfid) -> Result<Survey, Error> {
+        Survey::by_lookups(&Session::new(self), dir).await
+    }
+
+    async fn judge(&self, gfid: Gfid) -> Option<Judgement> {
+        judge::judge(&Session::with_pid(self, Pid::HEAL_INFO), gfid).await
+    }
+
+    /// Every copy must have one mark and one lock.
+    async fn written_at(&self, gfid: Gfid) -> Option<Timespec> {
+        let count_locks = Dict::new().with(keys::INODELK_DOM_COUNT, Value::str(self.name.clone()));
+        let session = Session::new(self);
+        let looks = session.look_asking(gfid, session.there, count_locks).await;
+        let is_in_use = |copy: &CopyState| {
+            copy.counters.dirty == Changelog::in_slot(Slot::Data, 1)
+                && copy.xattrs.get_i64(keys::INODELK_COUNT).is_some_and(|locks| locks > 0)
+        };
+        let is_written = session.there.iter().all(|child| looks.get(child).is_some_and(is_in_use));
+        looks.first().filter(|_| is_written).map(|copy| copy.stat.mtime)
+    }
+
+    async fn misses_nothing(&self, witnesses: ChildSet, filling: ChildSet) -> bool {
+        let session = Session::new(self);
+        let looks = session.look(Gfid::ROOT).await;
+        let accuses = |witness| {
+            filling.iter().any(|child| SLOTS.iter().any(|slot| looks.matrix(*slot).count(witness, child) != 0))
+        };
+        witnesses.or(filling).minus(session.there).is_empty()
+            && looks.complete().is_ok()
+            && !witnesses.iter().any(accuses)
+    }
+
+    async fn tidy(&self) -> Result<(), Error> {
+        parking::empty(self).await
+    }
 }
 
-static OWNERS: AtomicU64 = AtomicU64::new(1);
+/// One heal at work on a replica set.
+pub struct Session<'a> {
+    pub set: &'a ReplicaSet,
+    calls: Calls<'a>,
+}
 
 impl<'a> Session<'a> {
-    /// A session with the bricks that are up. If they are too few, its calls fail.
+    /// See [`Calls::new`].
     pub fn new(set: &'a ReplicaSet) -> Self {
-        Self { there: set.healable().unwrap_or_else(|| set.all()), ..Self::with_pid(set, Pid::SELF_HEAL_DAEMON) }
+        Self { set, calls: Calls::new(set) }
     }
 
-    /// Whether every brick of the set takes part.
-    pub fn is_complete(&self) -> bool {
-        self.there == self.set.all()
-    }
-
-    /// A session with all bricks, whether they are up or not.
+    /// See [`Calls::with_pid`].
     pub fn with_pid(set: &'a ReplicaSet, pid: Pid) -> Self {
-        // A brick distinguishes owners by connection and bytes, so a counter is enough within a process.
-        let owner = OWNERS.fetch_add(1, Ordering::Relaxed);
-        let connections = set.children.map(|_, child| child.connection());
-        Self { set, connections, ctx: Context::internal(pid).with_owner(LkOwner::from_u64(owner)), there: set.all() }
+        Self { set, calls: Calls::with_pid(set, pid) }
     }
+}
 
-    /// The child, unless it has reconnected. The session's locks there are then gone, clients may have changed what it
-    /// has read, and a power cut may have taken what it has written.
-    fn child(&self, child: SubvolId) -> Outcome<&Arc<dyn Fops>> {
-        let brick = &self.set.children[child];
-        if brick.connection() == self.connections[child] { Ok(brick) } else { Err(Errno::ENOTCONN.into()) }
-    }
+impl<'a> Deref for Session<'a> {
+    type Target = Calls<'a>;
 
-    /// One call to one child.
-    pub async fn call<F: Fop>(&self, child: SubvolId, request: F) -> Outcome<F::Reply> {
-        self.child(child)?.fop(&self.ctx, request).await
-    }
-
-    /// Closes a directory, also on a child that was lost: its connection would open it again. A failure does not matter.
-    pub(super) async fn close_directory(&self, child: SubvolId, gfid: Gfid, fd: Fd) {
-        drop(self.set.children[child].fop(&self.ctx, Releasedir { gfid, fd, xdata: None }).await);
-    }
-
-    /// Sends a request with a sequence of others before and after it, in one message. Only for Mortar's bricks.
-    pub(super) async fn send(&self, child: SubvolId, sequence: Sequence, mut request: Request) -> Outcome<Reply> {
-        request.xdata_mut().get_or_insert_default().set(keys::SEQUENCE, sequence.encode());
-        self.child(child)?.call(&self.ctx, request).await
-    }
-
-    /// Sends `requests` to one of Mortar's bricks in one message. The brick performs them in order until one fails.
-    /// Returns true if all succeeded.
-    pub(super) async fn perform_all(&self, child: SubvolId, mut requests: Vec<Request>) -> bool {
-        let Some(last) = requests.pop() else { return true };
-        self.send(child, Sequence::before(requests), last).await.is_ok()
-    }
-
-    /// As [`Self::call`], but returns a failure as an [`Error`].
-    pub async fn must<F: Fop>(&self, child: SubvolId, request: F) -> Result<F::Reply, Error> {
-        self.call(child, request).await.map_err(|failure| Error::fop(child, F::KIND, failure.errno))
-    }
-
-    /// As [`Self::must`], but with the context `ctx`, whose time new inodes get.
-    pub async fn must_as<F: Fop>(&self, ctx: &Context, child: SubvolId, request: F) -> Result<F::Reply, Error> {
-        let answer = async { self.child(child)?.fop(ctx, request).await }.await;
-        answer.map_err(|failure| Error::fop(child, F::KIND, failure.errno))
-    }
-
-    /// As [`path::path`], from one child.
-    pub(super) async fn path(&self, child: SubvolId, gfid: Gfid) -> Option<Bytes> {
-        path::path(&self.ctx, &*self.set.children[child], gfid).await
-    }
-
-    /// The parent and name by which the child has an inode now; `None` if it cannot tell.
-    pub(super) async fn place(&self, child: SubvolId, gfid: Gfid) -> Result<Option<(Gfid, Bytes)>, Error> {
-        let Some(path) = self.path(child, gfid).await else { return Ok(None) };
-        let steps = path::steps(&self.ctx, &*self.set.children[child], gfid, &path).await;
-        let steps = steps.map_err(|failure| Error::fop(child, FopKind::Lookup, failure.errno))?;
-        Ok(steps.and_then(|mut steps| steps.pop()))
-    }
-
-    /// Sends one kind of request to several children concurrently. The result has `None` for the other children.
-    pub async fn each<F: Fop>(
-        &self,
-        children: ChildSet,
-        request: impl Fn(SubvolId) -> F,
-    ) -> SubvolMap<Option<Outcome<F::Reply>>> {
-        let calls = children.iter().map(|child| {
-            let request = request(child);
-            async move { (child, self.call(child, request).await) }
-        });
-        let mut answers = SubvolMap::from_fn(self.set.children.len(), |_| None);
-        for (child, outcome) in join_all(calls).await {
-            answers[child] = Some(outcome);
-        }
-        answers
-    }
-
-    /// As [`Self::each`]; the children that failed, each with the reason of its failure.
-    pub async fn failures<F: Fop>(
-        &self,
-        children: ChildSet,
-        request: impl Fn(SubvolId) -> F,
-    ) -> Vec<(SubvolId, Error)> {
-        let answers = self.each(children, request).await;
-        let failed = answers.iter().filter_map(|(child, answer)| match answer {
-            Some(Err(failure)) => Some((child, Error::fop(child, F::KIND, failure.errno))),
-            _ => None,
-        });
-        failed.collect()
+    fn deref(&self) -> &Calls<'a> {
+        &self.calls
     }
 }

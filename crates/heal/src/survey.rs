@@ -1,4 +1,4 @@
-//! What a walk of the tree finds in one directory: the directories below it, and the other inodes that may need a heal.
+//! Surveys of a directory of a replica set.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, Hash, RandomState};
@@ -12,17 +12,12 @@ use mortar_types::fop::DirentPlus;
 use mortar_types::{Dict, FileType, Gfid, SubvolId};
 
 use crate::entry::seen;
+use crate::healable::Survey;
 use crate::set::Session;
 use crate::{Error, listing};
 
 /// The names that are looked up at the same time.
 const LOOKUPS_AT_ONCE: usize = 16;
-
-#[derive(Default)]
-pub(crate) struct Survey {
-    pub(crate) directories: BTreeSet<Gfid>,
-    pub(crate) files: BTreeSet<Gfid>,
-}
 
 /// One copy of a directory. The sums are of keyed hashes of its entries, so they need no order and no memory.
 #[derive(Default)]

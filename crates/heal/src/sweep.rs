@@ -9,16 +9,15 @@ use futures::stream::FuturesUnordered;
 use mortar_types::fop::Lookup;
 use mortar_types::{ChildSet, Dict, Errno, Gfid, SubvolId, Value, keys};
 
-use crate::entry::{self, Scope};
+use crate::HealOutcome;
+use crate::entry::Scope;
+use crate::healable::SweepKind;
 use crate::index::Index;
-use crate::inode::{self, HealOutcome};
 use crate::progress::Job;
 pub use crate::progress::{Progress, Tally};
-use crate::set::{ReplicaSet, Session};
-use crate::small::messages;
-use crate::survey::Survey;
 use crate::under_way::UnderWay;
-use crate::{Error, index, listing};
+use crate::{Calls, Healable};
+use crate::{Error, index};
 
 /// The most directories that are sorted by change time. For more, the lookups cost more than the order gains.
 const ORDERED_MAX: usize = 1024;
@@ -43,13 +42,13 @@ impl Summary {
 
 /// Heals what the indexes of `children` (the bricks of this node) name; repeats while that makes something else
 /// possible, since an inode can heal only after the directory that names it.
-pub async fn index_sweep(set: &ReplicaSet, children: ChildSet, progress: &Progress) -> Result<Summary, Error> {
+pub async fn index_sweep(set: &dyn Healable, children: ChildSet, progress: &Progress) -> Result<Summary, Error> {
     index_sweep_sparing(set, children, None, progress).await
 }
 
 /// As [`index_sweep`], but skips the files that clients are working on according to `under_way`.
 pub async fn index_sweep_sparing(
-    set: &ReplicaSet,
+    set: &dyn Healable,
     children: ChildSet,
     under_way: Option<&UnderWay>,
     progress: &Progress,
@@ -61,7 +60,7 @@ pub async fn index_sweep_sparing(
 }
 
 async fn sweep_passes(
-    set: &ReplicaSet,
+    set: &dyn Healable,
     children: ChildSet,
     under_way: Option<&UnderWay>,
     progress: &Progress,
@@ -72,7 +71,7 @@ async fn sweep_passes(
             return Err(Error::NotAllUp);
         }
         // The index of a brick that is down is read when the brick is back.
-        let children = children.and(Session::new(set).there);
+        let children = children.and(Calls::new(set).there);
         let Named { directories, inodes } = named(set, children, under_way).await?;
         progress.expect(&inodes);
         let later = inodes.into_keys().filter(|gfid| !directories.contains(gfid)).collect();
@@ -94,8 +93,8 @@ struct Named {
     inodes: BTreeMap<Gfid, ChildSet>,
 }
 
-async fn named(set: &ReplicaSet, children: ChildSet, under_way: Option<&UnderWay>) -> Result<Named, Error> {
-    let session = Session::new(set);
+async fn named(set: &dyn Healable, children: ChildSet, under_way: Option<&UnderWay>) -> Result<Named, Error> {
+    let session = Calls::new(set);
     let mut named = Named { directories: BTreeSet::new(), inodes: BTreeMap::new() };
     let mut dirty = BTreeSet::new();
     // Read the indexes in the order in which a failed change moves through them, so that an inode that is accused
@@ -116,7 +115,7 @@ async fn named(set: &ReplicaSet, children: ChildSet, under_way: Option<&UnderWay
         }
     }
     if let Some(under_way) = under_way {
-        for gfid in under_way.among(&session, dirty).await {
+        for gfid in under_way.among(set, dirty).await {
             named.inodes.remove(&gfid);
         }
     }
@@ -125,11 +124,11 @@ async fn named(set: &ReplicaSet, children: ChildSet, under_way: Option<&UnderWay
 
 /// Recently changed directories go first: clients are probably working there, and wait for directories whose copies
 /// differ.
-async fn in_order(set: &ReplicaSet, children: ChildSet, directories: BTreeSet<Gfid>) -> VecDeque<Gfid> {
-    if set.slots.is_alone() || directories.len() > ORDERED_MAX {
+async fn in_order(set: &dyn Healable, children: ChildSet, directories: BTreeSet<Gfid>) -> VecDeque<Gfid> {
+    if set.slots().is_alone() || directories.len() > ORDERED_MAX {
         return directories.into_iter().collect();
     }
-    let session = Session::new(set);
+    let session = Calls::new(set);
     // A child whose index names them has the changes.
     let Some(child) = children.first() else { return directories.into_iter().collect() };
     let changed = join_all(directories.into_iter().map(async |dir| {
@@ -143,8 +142,8 @@ async fn in_order(set: &ReplicaSet, children: ChildSet, directories: BTreeSet<Gf
 }
 
 /// Whether these indexes of the children name anything that a heal could change.
-pub(super) async fn any_left(set: &ReplicaSet, children: ChildSet, indexes: &[Index]) -> Result<bool, Error> {
-    let session = Session::new(set);
+pub(super) async fn any_left(set: &dyn Healable, children: ChildSet, indexes: &[Index]) -> Result<bool, Error> {
+    let session = Calls::new(set);
     for child in children.iter() {
         for index in indexes {
             for gfid in index::entries(&session, child, *index).await? {
@@ -158,25 +157,16 @@ pub(super) async fn any_left(set: &ReplicaSet, children: ChildSet, indexes: &[In
 }
 
 /// Whether a file is open without a name, and only `child` has it. Each write lists it again, and no heal can copy it.
-async fn is_lone_and_removed(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> bool {
+async fn is_lone_and_removed(session: &Calls<'_>, child: SubvolId, gfid: Gfid) -> bool {
     let xdata = Some(Dict::new().with(keys::UNLINKED_LOOKUP, Value::Uint(1)));
     let lookup = &Lookup { gfid, parent: Gfid::NULL, flags: 0, name: bytes::Bytes::new(), xdata };
-    let agrees = session.set.all().iter().map(|id| async move {
+    let agrees = session.all().iter().map(|id| async move {
         match session.call(id, lookup.clone()).await {
             Ok(found) => id == child && found.stat.nlink == 0,
             Err(failure) => id != child && matches!(failure.errno, Errno::ENOENT | Errno::ESTALE),
         }
     });
     !join_all(agrees).await.contains(&false)
-}
-
-/// How a sweep found the inodes that it heals.
-#[derive(Clone, Copy)]
-enum SweepKind {
-    /// From an index: the inode most likely needs a heal.
-    ByIndex,
-    /// By walking the tree: most inodes need nothing.
-    ByWalk(Scope),
 }
 
 /// What is to be healed, and in which order.
@@ -269,7 +259,7 @@ impl Queue {
 }
 
 /// Heals the queued inodes, and those that their heals make on sinks, several at a time.
-async fn pass(set: &ReplicaSet, mut queue: Queue, found: SweepKind, progress: &Progress) -> Summary {
+async fn pass(set: &dyn Healable, mut queue: Queue, found: SweepKind, progress: &Progress) -> Summary {
     let mut summary = Summary::default();
     let mut running = FuturesUnordered::new();
     loop {
@@ -279,7 +269,7 @@ async fn pass(set: &ReplicaSet, mut queue: Queue, found: SweepKind, progress: &P
                 break;
             }
             running.push(async move {
-                let mut slot = set.slots.take().await;
+                let mut slot = set.slots().take().await;
                 let up = set.up();
                 let outcomes = together_or_one(set, some, found, Job { progress, slot: &slot }).await;
                 // The time went into the wait for a silent brick, and the other copies need their heal all the more.
@@ -302,16 +292,16 @@ async fn pass(set: &ReplicaSet, mut queue: Queue, found: SweepKind, progress: &P
 }
 
 /// How many files are healed together.
-fn files_at_once(set: &ReplicaSet, found: SweepKind) -> usize {
+fn files_at_once(set: &dyn Healable, found: SweepKind) -> usize {
     match found {
-        SweepKind::ByIndex if Session::new(set).may_heal_together() => messages::files_max(set),
-        _ => 1,
+        SweepKind::ByIndex => set.batch_max(),
+        SweepKind::ByWalk(_) => 1,
     }
 }
 
 /// Heals one inode, or several files in a batch. The result is `None` for a file that must be healed alone.
 async fn together_or_one(
-    set: &ReplicaSet,
+    set: &dyn Healable,
     gfids: Vec<Gfid>,
     found: SweepKind,
     job: Job<'_>,
@@ -321,7 +311,7 @@ async fn together_or_one(
     }
     // Check the batch size again: an application may have started to work since the files were chosen.
     let healed = if files_at_once(set, found) >= gfids.len() && set.is_ready().await {
-        messages::heal(&Session::new(set), &gfids).await
+        set.heal_batch(&gfids).await
     } else {
         vec![None; gfids.len()]
     };
@@ -330,55 +320,31 @@ async fn together_or_one(
     gfids.into_iter().zip(healed.map(|healed| healed.map(|healed| Ok(HealOutcome::Healed(healed))))).collect()
 }
 
-async fn one(set: &ReplicaSet, gfid: Gfid, found: SweepKind, job: Job<'_>) -> Result<HealOutcome, Error> {
-    let heal = async || match found {
-        SweepKind::ByIndex => inode::heal_marked(set, gfid, job).await,
-        SweepKind::ByWalk(scope) => inode::heal_telling(set, gfid, scope, Some(job)).await,
-    };
-    let mut result = heal().await;
-    if let Err(Error::MissingOn(missing)) = &result
-        && bring_name(set, gfid, *missing).await
-    {
-        result = heal().await;
-    }
+async fn one(set: &dyn Healable, gfid: Gfid, found: SweepKind, job: Job<'_>) -> Result<HealOutcome, Error> {
+    let result = set.heal(gfid, found, job).await;
     // A brick's index lists marks on its own inode. Without the inode there are none.
     let forgetful = match &result {
-        Ok(HealOutcome::Gone) => Session::new(set).there,
+        Ok(HealOutcome::Gone) => Calls::new(set).there,
         Err(Error::MissingOn(children)) => *children,
         _ => ChildSet::NONE,
     };
-    let session = Session::new(set);
+    let session = Calls::new(set);
     for child in forgetful.iter() {
         index::forget(&session, child, gfid).await?;
     }
     result
 }
 
-/// Heals the name of an inode that is missing somewhere. Returns whether that changed anything. A power cut may take a
-/// new name from one brick and, from the other's directory, the marks that record it. Then no heal of the directory would
-/// bring the name back.
-async fn bring_name(set: &ReplicaSet, gfid: Gfid, missing: ChildSet) -> bool {
-    let session = Session::new(set);
-    for witness in session.there.minus(missing).iter() {
-        // A failure here shows again when the directory is healed, and is reported then.
-        let Ok(Some((parent, name))) = session.place(witness, gfid).await else { return false };
-        if !set.is_private(parent, &name) {
-            return entry::heal_name(&session, parent, &name).await.is_ok_and(|healed| healed.changed);
-        }
-    }
-    false
-}
-
 /// Heals everything by walking the tree from the root: every name of every directory, then every inode. Finds what no
 /// index names (a replaced brick, marks that were lost).
-pub async fn full_sweep(set: &ReplicaSet, progress: &Progress) -> Result<Summary, Error> {
+pub async fn full_sweep(set: &dyn Healable, progress: &Progress) -> Result<Summary, Error> {
     progress.begin();
     let result = walk(set, progress).await;
     progress.end();
     result
 }
 
-async fn walk(set: &ReplicaSet, progress: &Progress) -> Result<Summary, Error> {
+async fn walk(set: &dyn Healable, progress: &Progress) -> Result<Summary, Error> {
     let mut total = Summary::default();
     let mut directories = VecDeque::from([Gfid::ROOT]);
     while let Some(dir) = directories.pop_front() {
@@ -388,12 +354,12 @@ async fn walk(set: &ReplicaSet, progress: &Progress) -> Result<Summary, Error> {
         let heal = async |gfids, scope| {
             pass(set, Queue::new(VecDeque::new(), gfids), SweepKind::ByWalk(scope), progress).await
         };
-        let equal = Survey::of_equal_copies(&Session::new(set), dir).await;
+        let equal = set.survey_if_equal(dir).await;
         // The names first, the inodes they lead to afterwards.
         total.add(heal(VecDeque::from([dir]), if equal.is_some() { Scope::Changed } else { Scope::All }).await);
         let survey = match equal {
             Some(survey) => survey,
-            None => Survey::by_lookups(&Session::new(set), dir).await?,
+            None => set.survey(dir).await?,
         };
         total.add(heal(survey.files.into_iter().collect(), Scope::Changed).await);
         directories.extend(survey.directories);
@@ -404,7 +370,7 @@ async fn walk(set: &ReplicaSet, progress: &Progress) -> Result<Summary, Error> {
 impl Summary {
     fn note(
         &mut self,
-        set: &ReplicaSet,
+        set: &dyn Healable,
         queue: &mut Queue,
         gfid: Gfid,
         outcome: Result<HealOutcome, Error>,
@@ -426,7 +392,7 @@ impl Summary {
             Err(error) => Some(error),
         };
         if let Some(error) = error {
-            tracing::debug!(volume = %set.name, %gfid, %error, "not healed");
+            tracing::debug!(volume = %set.name(), %gfid, %error, "not healed");
             self.left.push((gfid, error));
             queue.left.insert(gfid);
         }
@@ -436,56 +402,6 @@ impl Summary {
         self.healed += other.healed;
         self.left.extend(other.left);
     }
-}
-
-/// Cleans the children's parking directories. Removes inodes that no good copy has any more, and the parked names of
-/// files that have a proper name again.
-pub async fn empty_parking(set: &ReplicaSet) -> Result<(), Error> {
-    if !set.are_all_up() {
-        return Ok(());
-    }
-    let session = Session::new(set);
-    for child in set.all().iter() {
-        for name in listing::names(&session, child, set.parking_gfid()).await? {
-            let Some(gfid) = std::str::from_utf8(&name).ok().and_then(|text| text.parse::<Gfid>().ok()) else {
-                continue;
-            };
-            if !has_use(&session, child, gfid).await? {
-                crate::entry::throw_away_parked(&session, child, gfid).await?;
-            } else {
-                // A healer may have died between linking the inode into its directory and unparking it.
-                crate::entry::unpark_linked(&session, gfid, child).await?;
-            }
-        }
-    }
-    level_parking(&session).await
-}
-
-/// Makes the parking directory on all children if one has it, so that a comparison of the bricks finds them equal. It
-/// is never removed, because another healer may be about to use it.
-async fn level_parking(session: &Session<'_>) -> Result<(), Error> {
-    let mut without = Vec::new();
-    for child in session.there.iter() {
-        if session.exists(child, session.set.parking_gfid()).await?.is_none() {
-            without.push(child);
-        }
-    }
-    if without.len() < session.there.len() {
-        for child in without {
-            crate::entry::ensure_parking(session, child).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Whether a parked inode may still be wanted: it lives outside of the parking directory on another child.
-async fn has_use(session: &Session<'_>, child: SubvolId, gfid: Gfid) -> Result<bool, Error> {
-    for other in session.set.all().minus(ChildSet::only(child)).iter() {
-        if session.exists(other, gfid).await?.is_some() && !crate::entry::is_parked(session, other, gfid).await? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 #[cfg(test)]

@@ -8,13 +8,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use mortar_logic::replicate::changelog::{Changelog, Slot};
-use mortar_types::{Dict, Gfid, Timespec, Value, keys};
+use mortar_types::{Gfid, Timespec};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::look::CopyState;
-use crate::set::Session;
+use crate::Healable;
 
 /// How long a mark may stay before its file is looked at.
 const CHANGE_LASTS: Duration = Duration::from_secs(2);
@@ -33,10 +31,10 @@ struct DirtyFile {
 
 impl UnderWay {
     /// Takes all files that are dirty now and whose copies accuse no other. Returns those that clients are working on.
-    pub async fn among(&self, session: &Session<'_>, dirty: BTreeSet<Gfid>) -> BTreeSet<Gfid> {
+    pub async fn among(&self, set: &dyn Healable, dirty: BTreeSet<Gfid>) -> BTreeSet<Gfid> {
         let mut under_way = self.note(dirty.clone());
         let older: Vec<Gfid> = dirty.difference(&under_way).copied().collect();
-        let look = |gfid| async move { (gfid, self.is_written(session, gfid).await) };
+        let look = |gfid| async move { (gfid, self.is_written(set, gfid).await) };
         let looks: Vec<_> = stream::iter(older).map(look).buffer_unordered(LOOKS_AT_ONCE).collect().await;
         under_way.extend(looks.into_iter().filter_map(|(gfid, is_written)| is_written.then_some(gfid)));
         under_way
@@ -51,19 +49,10 @@ impl UnderWay {
         dirty
     }
 
-    /// Whether every copy has one mark and one lock, and the file has changed since the last look. A client that is
-    /// stopped keeps its lock too.
-    async fn is_written(&self, session: &Session<'_>, gfid: Gfid) -> bool {
-        let count_locks = Dict::new().with(keys::INODELK_DOM_COUNT, Value::str(session.set.name.clone()));
-        let looks = session.look_asking(gfid, session.there, count_locks).await;
-        let is_in_use = |copy: &CopyState| {
-            copy.counters.dirty == Changelog::in_slot(Slot::Data, 1)
-                && copy.xattrs.get_i64(keys::INODELK_COUNT).is_some_and(|locks| locks > 0)
-        };
-        if !session.there.iter().all(|child| looks.get(child).is_some_and(is_in_use)) {
-            return false;
-        }
-        let mtime = looks.first().map(|copy| copy.stat.mtime);
+    /// Whether a client that holds the lock has changed the file since the last look. One that is stopped keeps its lock
+    /// too.
+    async fn is_written(&self, set: &dyn Healable, gfid: Gfid) -> bool {
+        let mtime @ Some(_) = set.written_at(gfid).await else { return false };
         self.0.lock().get_mut(&gfid).is_some_and(|file| std::mem::replace(&mut file.mtime, mtime) != mtime)
     }
 }

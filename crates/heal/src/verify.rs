@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::entry::seen;
 use crate::look::{CopyState, CopyStates};
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, listing};
+use crate::{Error, Healable as _, listing};
 
 /// The most differences that are listed, because a person reads them.
 pub const DIFFERENCES_MAX: usize = 10_000;

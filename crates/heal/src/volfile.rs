@@ -16,7 +16,7 @@ use mortar_volume::pace::Slots;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 use uuid::Uuid;
 
-use crate::set::ReplicaSet;
+use crate::{Healable, ReplicaSet};
 
 /// The default of the option `heal-timeout` (`cluster.heal-timeout`).
 pub const HEAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
@@ -36,7 +36,7 @@ pub enum VolfileError {
 
 /// One replica set, with the options that the heal daemon needs for it.
 pub struct Section {
-    pub set: ReplicaSet,
+    pub set: Box<dyn Healable>,
     /// `self-heal-daemon`.
     pub enabled: bool,
     pub heal_timeout: Duration,
@@ -77,7 +77,7 @@ fn section(
     // Nothing connects before the whole section is known to be good.
     let children: Vec<Arc<dyn Fops>> =
         options.into_iter().map(|options| BrickClient::new(options) as Arc<dyn Fops>).collect();
-    let set = replica_set(section, children.into())?;
+    let set = Box::new(replica_set(section, children.into())?);
     let enabled = section.option("self-heal-daemon").is_none_or(|value| boolean(value) != Some(false));
     let heal_timeout = section.option("heal-timeout").and_then(|text| text.parse().ok()).map(Duration::from_secs);
     let level = section.option("shd-max-threads").and_then(Level::parse).unwrap_or_default();
@@ -131,18 +131,17 @@ mod tests {
     const SHD: &str = include_str!("testdata/replica3.shd.vol");
 
     #[tokio::test]
-    async fn a_volfile_of_the_real_daemon_gives_its_replica_sets() {
+    async fn a_volfile_of_the_real_daemon_gives_its_sets() {
         let volfile = Volfile::parse(SHD).unwrap();
         let sections = sections(&volfile, &Identity::of_process("test"), None).unwrap();
         let [section] = &sections[..] else { panic!("one replica set") };
-        assert_eq!(section.set.name, "rep3-replicate-0");
-        assert_eq!(section.set.children.len(), 3);
-        assert_eq!(section.set.quorum, Some(2));
-        assert!(section.set.granular && section.enabled);
+        assert_eq!((section.set.name(), section.set.children().len(), section.enabled), ("rep3-replicate-0", 3, true));
+        let set = replica_set(volfile.volume("rep3-replicate-0").unwrap(), section.set.children().clone()).unwrap();
+        assert_eq!((set.quorum, set.granular), (Some(2), true));
         assert_eq!((section.heal_timeout, section.level), (HEAL_TIMEOUT_DEFAULT, Level::Normal));
-        assert_eq!(section.set.keys.pending[SubvolId(2)], "trusted.afr.rep3-client-2");
-        assert_eq!(section.set.parking_name(), ".glusterfs-anonymous-inode-87bda2a5-e25d-471d-90b0-91944177f4aa");
-        assert_eq!(section.set.parking_gfid().to_string(), "86bda2a5-e25d-471d-90b0-91944177f4aa");
+        assert_eq!(set.keys.pending[SubvolId(2)], "trusted.afr.rep3-client-2");
+        assert_eq!(set.parking_name(), ".glusterfs-anonymous-inode-87bda2a5-e25d-471d-90b0-91944177f4aa");
+        assert_eq!(set.parking_gfid().to_string(), "86bda2a5-e25d-471d-90b0-91944177f4aa");
     }
 
     #[tokio::test]

@@ -133,7 +133,7 @@ impl Lead {
             }
         }
         self.set.store(None);
-        for set in graph.replica_sets() {
+        for set in graph.sets() {
             set.layer.quiesce().await;
         }
         Ok(())

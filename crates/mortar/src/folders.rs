@@ -48,7 +48,7 @@ impl VolumeFolders {
         let graph = Graph::build(&volfile, options)?;
         graph.wait_up(CONNECTS_WITHIN).await?;
         let found = Root::find(&graph.top, ClientId::default(), path).await;
-        for set in graph.replica_sets() {
+        for set in graph.sets() {
             set.layer.quiesce().await;
         }
         Ok(found != Err(Errno::ENOENT))

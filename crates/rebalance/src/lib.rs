@@ -69,7 +69,7 @@ impl Volume {
     pub fn of(graph: &Graph) -> Option<Self> {
         let layer = Arc::clone(graph.distribute()?);
         let subvolumes = layer.subvolumes().into_iter().map(|fops| {
-            let set = graph.replica_sets().iter().find(|set| set.section.name == fops.name());
+            let set = graph.sets().iter().find(|set| set.section.name == fops.name());
             let writers = set.map(|set| WriterLock {
                 domain: Bytes::copy_from_slice(set.section.name.as_bytes()),
                 bricks: set.children.clone(),

@@ -7,14 +7,14 @@ use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_logic::replicate::readable::most_marked;
 use mortar_logic::replicate::verdict;
+use mortar_set::all_children::Replies;
+use mortar_set::children::Children;
 use mortar_types::fop::{Fxattrop, Xattrop, XattropOp};
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolMap, keys};
 
-use crate::all_children::Replies;
-use crate::children::Children;
-use crate::fds::OpenFd;
 use crate::fence::Fences;
 use crate::informed::Reports;
+use crate::scheme::OpenFd;
 
 /// Reads and updates the counters of inodes.
 pub(crate) struct Changelogs {

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use mortar_set::all_children::pathinfo_key;
+use mortar_set::children::Children;
+use mortar_set::locks::passed::pass_lock;
 use mortar_types::fop::{AckReply, Getxattr, Lk};
 use mortar_types::{Context, Dict, Errno, Fd, Outcome, Reply, Request, keys};
 
-use crate::all_children::pathinfo_key;
 use crate::change::attributes::AttributeChanges;
 use crate::change::confirm::confirm;
 use crate::change::data::DataChanges;
@@ -16,13 +18,8 @@ use crate::change::open::Opens;
 use crate::change::syncs::Syncs;
 use crate::change::unsynced::Unsynced;
 use crate::changelogs::strip_counters;
-use crate::children::Children;
 use crate::events::Upwards;
-use crate::fds::Fds;
 use crate::filling::Filling;
-use crate::locks::kept::KeptLocks;
-use crate::locks::passed::pass_lock;
-use crate::locks::posix::PosixLocks;
 use crate::options::Options;
 use crate::read::Reader;
 use crate::read::hints::Hints;
@@ -30,6 +27,7 @@ use crate::read::known_names::KnownNames;
 use crate::read::list::Listings;
 use crate::read::lookup::Lookups;
 use crate::read::split_brain::SplitBrains;
+use crate::scheme::{Fds, KeptLocks, PosixLocks};
 
 /// The parts that serve requests.
 pub(crate) struct Dispatch {
@@ -124,12 +122,7 @@ impl Dispatch {
                 is_optimistic: options.optimistic_change_log,
             },
             names: NameChanges::new(reader, locks, &hints, unsynced, &leads, options),
-            posix_locks: PosixLocks {
-                children: children(),
-                fds: fds(),
-                inodes: inodes(),
-                fences: Arc::clone(&changelogs().fences),
-            },
+            posix_locks: PosixLocks { children: children(), fds: fds(), kept: Arc::clone(locks) },
             split_brains: SplitBrains::new(
                 children(),
                 inodes(),
@@ -159,7 +152,10 @@ impl Dispatch {
             }
             Request::Readdir(ref r) => self.listings.list(ctx, r.gfid, r.fd, r.offset, request).await,
             Request::Readdirp(ref r) => self.listings.list(ctx, r.gfid, r.fd, r.offset, request).await,
-            Request::Flush(request) => self.posix_locks.flush(ctx, request).await,
+            Request::Flush(request) => {
+                let inode = self.reader.copies.inodes.get(request.gfid);
+                self.posix_locks.flush(ctx, request, &inode.posix_locked).await
+            }
             Request::Statfs(_) => self.children.statfs(ctx, &request).await,
             Request::Ipc(_) => self.children.ipc(ctx, &request).await,
             _ => Err(Errno::ENOSYS.into()),
@@ -239,7 +235,8 @@ impl Dispatch {
 
     /// LK. `abandoned` becomes true when the caller has stopped waiting.
     pub(crate) async fn lk(&self, ctx: &Context, request: Lk, abandoned: &AtomicBool) -> Outcome<Reply> {
-        self.posix_locks.lk(ctx, request, abandoned).await
+        let inode = self.reader.copies.inodes.get(request.gfid);
+        self.posix_locks.lk(ctx, request, &inode.posix_locked, abandoned).await
     }
 
     fn syncs(&self) -> Syncs<'_> {
@@ -262,7 +259,7 @@ impl Dispatch {
                 return Err(Errno::ENODATA.into());
             }
             if let Some(key) = pathinfo_key(name) {
-                return self.children.pathinfo(ctx, key, &request.into()).await;
+                return self.children.pathinfo(ctx, ("REPLICATE", key), &request.into()).await;
             }
             // Any brick may be the one that has the inode or the lock.
             let of_any_brick = ["glusterfs.clrlk.", keys::INTERRUPT_LOCK, keys::INODE_OF_NUMBER];

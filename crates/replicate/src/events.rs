@@ -6,6 +6,10 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use mortar_logic::replicate::outage::{Next, Outage};
+use mortar_set::children::Children;
+use mortar_set::locks::METADATA_START;
+use mortar_set::locks::kept::LockKind;
+use mortar_set::settled::Settled;
 use mortar_types::fop::Getxattr;
 use mortar_types::{ChildSet, Context, Gfid, Recalled, SubvolId, Upcall, UpcallSink, keys};
 use parking_lot::Mutex;
@@ -13,12 +17,9 @@ use tokio::time::Instant;
 
 use crate::OTHERS_TELL;
 use crate::change::unsynced::Unsynced;
-use crate::children::Children;
 use crate::inode::Inodes;
-use crate::locks::METADATA_START;
-use crate::locks::kept::{KeptLocks, LockKind};
 use crate::read::Reader;
-use crate::settled::Settled;
+use crate::scheme::KeptLocks;
 
 /// How long operations wait for the other children when the first one is back after all were down.
 const RESETTLE_MAX: Duration = Duration::from_secs(1);

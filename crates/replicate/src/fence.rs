@@ -11,13 +11,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mortar_logic::replicate::quorum::Quorum;
 use mortar_logic::replicate::verdict::{Answer, Mark, Verdict};
+use mortar_set::all_children::Replies;
+use mortar_set::children::Children;
 use mortar_types::fop::LockType;
 use mortar_types::{ChildSet, Errno, Outcome, Request, SubvolId, SubvolMap, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::all_children::Replies;
-use crate::children::Children;
 
 /// How long a fence is believed without asking again. Lifting a fence waits longer than this between its two steps.
 pub const BELIEVED_FOR: Duration = Duration::from_secs(2);

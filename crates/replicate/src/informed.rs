@@ -7,10 +7,10 @@ use bytes::Bytes;
 use mortar_client::path;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_logic::replicate::informed::{self, PresenceReport};
+use mortar_set::all_children::Replies;
 use mortar_types::fop::{Lookup, LookupReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, SubvolId, SubvolMap};
 
-use crate::all_children::Replies;
 use crate::changelogs::Changelogs;
 use crate::read::lookup::{is_hidden, typed};
 

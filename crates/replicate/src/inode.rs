@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use mortar_logic::replicate::readable::Readable;
+use mortar_set::locks::gate::{Gate, Name, Range};
+use mortar_set::locks::kept::LockKind;
 use mortar_types::{ChildSet, FileType, Gfid, SubvolId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::locks::gate::{Gate, Name, Range};
-use crate::locks::kept::{KeptLock, LockKind};
 use crate::missed::LastMiss;
 use crate::read::told_size::ToldSize;
+use crate::scheme::KeptLock;
 
 /// Inodes remembered at most while idle; about 1 KiB each.
 const INODES_MAX: usize = 32_768;
@@ -72,9 +73,9 @@ impl Inode {
             recalled: Mutex::new(None),
             told_size: ToldSize::default(),
             last_miss: LastMiss::default(),
-            data: KeptLock::new(),
-            metadata: KeptLock::new(),
-            entry: KeptLock::new(),
+            data: KeptLock::default(),
+            metadata: KeptLock::default(),
+            entry: KeptLock::default(),
             ranges: Gate::new(),
             attributes: Gate::new(),
             names: Gate::new(),

@@ -2,7 +2,7 @@
 //!
 //! Every change reads top to bottom: order among own operations, lock, mark, do, judge, record which copies missed it, answer.
 //! [`mortar_logic::replicate`] makes the decisions. Locks are kept over many operations and given back when another client wants
-//! them ([`locks::kept`]), so a change usually takes one parallel round trip.
+//! them ([`mortar_set::locks::kept`]), so a change usually takes one parallel round trip.
 //!
 //! Invariants: an acknowledged change is on a good copy (a quorum, if configured), and the copies that have it accuse all that
 //! missed it; a child accused of missing contents is not read; a dirty mark stands only under a lock or until a heal; no guard of a
@@ -21,26 +21,25 @@
 //!                               ▼
 //!                           children, fds, inodes, fence
 //! ```
+//!
+//! `children`, `fds` and `locks` are those of [`mortar_set`].
 #![forbid(unsafe_code)]
 
-mod all_children;
 mod change;
 mod changelogs;
-mod children;
+mod data_marks;
 mod dispatch;
 mod events;
-mod fds;
 pub mod fence;
 mod filling;
 mod healer;
 mod informed;
 mod inode;
-mod locks;
 mod missed;
 mod options;
 mod read;
 mod returned;
-mod settled;
+mod scheme;
 #[cfg(test)]
 mod tests;
 pub mod witness;
@@ -52,8 +51,13 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use mortar_client::unbroken::Unbroken;
 use mortar_logic::replicate::outage::Outage;
+use mortar_set::SetLayer;
+use mortar_set::children::Children;
+use mortar_set::locks::Locker;
+use mortar_set::locks::kept::{LockKind, Times};
+use mortar_set::settled::Settled;
 use mortar_types::{
-    Abilities, Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, UpcallSink,
+    Abilities, Belief, Context, Errno, Exclusivity, Failure, Fops, Gfid, Outcome, Reply, Request, SubvolId, UpcallSink,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -61,20 +65,16 @@ use tokio::time::Instant;
 use change::led::{Caller, RepeatId};
 use change::unsynced::Unsynced;
 use changelogs::Changelogs;
-use children::Children;
+use data_marks::DataMarks;
 use dispatch::{Dispatch, is_change};
 use events::{Connections, Upcalls, Upwards};
-use fds::Fds;
 use fence::Fences;
 use healer::Healer;
 use inode::Inodes;
-use locks::Locker;
-use locks::data_marks::DataMarks;
-use locks::kept::{KeptLocks, LockKind, Times};
 use read::copies::Copies;
 use read::pending::IndexStatus;
 use read::{Preference, Reader};
-use settled::Settled;
+use scheme::{Fds, KeptLocks};
 
 pub use fence::Witness;
 pub use healer::HealHook;
@@ -132,7 +132,7 @@ impl Replicate {
     pub fn replacing(before: Option<&Self>, options: Options, subvolumes: Vec<Arc<dyn Fops>>) -> Arc<Self> {
         assert_eq!(options.keys.pending.len(), subvolumes.len(), "one pending key per subvolume");
         let runtime = tokio::runtime::Handle::current();
-        let children = Arc::new(Children::new(&options, subvolumes));
+        let children = Arc::new(Children::new(options.name.clone(), options.quorum, options.arbiter_count, subvolumes));
         let before = before.map(|before| (&before.upcalls.connections, children.inherit(&before.children)));
         let upwards = Arc::new(Upwards::new(children.any_up()));
         let fences = Arc::new(Fences::new(Arc::clone(&children)));
@@ -185,25 +185,6 @@ impl Replicate {
     /// Connects the witness that decides which child clients may work without.
     pub fn set_witness(&self, witness: Arc<dyn Witness>) {
         self.fences.set_witness(witness);
-    }
-
-    /// Gives back every kept lock and clears the marks under it: before unmounting, and whenever nothing may be left on the bricks.
-    /// Returns when the bricks have confirmed it or are gone.
-    pub async fn quiesce(&self) {
-        self.dispatch.fds.drop_spares();
-        for inode in self.inodes.all() {
-            for kind in [LockKind::Data, LockKind::Metadata, LockKind::Entry] {
-                if !inode.kept(kind).is_free() {
-                    self.locks.give_back_now(&inode, kind).await;
-                }
-            }
-        }
-        self.dispatch.data.unsynced.accusations_done().await;
-    }
-
-    /// Whether requests go to this subvolume. One that has come up may have to wait for accusations, or for the others.
-    pub fn uses(&self, subvolume: mortar_types::SubvolId) -> bool {
-        self.children.is_up(subvolume)
     }
 
     /// The options that the layer runs with.
@@ -296,7 +277,8 @@ fn kept_locks(options: &Options, changelogs: &Arc<Changelogs>, runtime: &tokio::
     };
     let times =
         Times { idle: options.keep_idle, age_max: options.keep_age_max, contended_max: options.contended_for_max };
-    KeptLocks::new(marks, options.eager_lock, times, runtime.clone())
+    let locker = Arc::clone(&marks.locker);
+    KeptLocks::new(marks, locker, options.eager_lock, times, runtime.clone())
 }
 
 #[async_trait]
@@ -349,6 +331,25 @@ impl Fops for Replicate {
 
     fn name(&self) -> &str {
         &self.options.name
+    }
+}
+
+#[async_trait]
+impl SetLayer for Replicate {
+    async fn quiesce(&self) {
+        self.dispatch.fds.drop_spares();
+        for inode in self.inodes.all() {
+            for kind in [LockKind::Data, LockKind::Metadata, LockKind::Entry] {
+                if !inode.kept(kind).is_free() {
+                    self.locks.give_back_now(&inode, kind).await;
+                }
+            }
+        }
+        self.dispatch.data.unsynced.accusations_done().await;
+    }
+
+    fn uses(&self, brick: SubvolId) -> bool {
+        self.children.is_up(brick)
     }
 }
 

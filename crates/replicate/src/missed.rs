@@ -11,14 +11,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mortar_set::children::Children;
 use mortar_types::fop::{Fstat, Stat};
 use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Iatt, Outcome, Reply, Request, SubvolId, Timespec};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
 use crate::inode::Inode;
+use crate::scheme::{Fds, OpenFd};
 
 /// How long after its loss a copy with the last change is waited for. This covers outages of the network and restarts of
 /// a brick. After this time availability matters more than the change.

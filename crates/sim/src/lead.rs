@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mortar_fakes::rng::Rng;
 use mortar_replicate::{Options, Replicate, Witness};
+use mortar_set::SetLayer as _;
 use mortar_types::{Context, Errno, Fops, Outcome, Reply, Request};
 
 use crate::brick::Brick;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use mortar_fakes::disk::{Node, Tree};
 use mortar_fakes::rng::Rng;
-use mortar_heal::ReplicaSet;
 use mortar_heal::sweep::{self, Progress};
+use mortar_heal::{Healable as _, ReplicaSet};
 use mortar_logic::heal::Resolve;
 use mortar_logic::heal::blocks::Algorithm;
 use mortar_logic::replicate::changelog::Keys;
@@ -126,7 +126,7 @@ pub(crate) async fn heal_now_and_then(set: Arc<ReplicaSet>, mut rng: Rng, over: 
         let wait = rng.between(200, 2_500);
         tokio::time::sleep(Duration::from_millis(wait)).await;
         // What cannot be healed now is tried again.
-        drop(sweep::index_sweep(&set, ChildSet::all(set.children.len()), &progress).await);
+        drop(sweep::index_sweep(&*set, ChildSet::all(set.children.len()), &progress).await);
     }
 }
 
@@ -142,7 +142,7 @@ pub(crate) async fn heal_to_the_end(set: &ReplicaSet, bricks: &[Arc<Brick>], has
             Ok(summary) => left = format!("{:?}", summary.left),
             Err(error) => left = format!("{error:?}"),
         }
-        drop(sweep::empty_parking(set).await);
+        drop(set.tidy().await);
         if bricks.iter().all(|brick| brick.disk.indexed() == 0) {
             return Ok(());
         }

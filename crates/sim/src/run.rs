@@ -10,6 +10,7 @@ use mortar_fakes::disk::{BLOCK_BYTES, Disk, Tree};
 use mortar_fakes::rng::Rng;
 use mortar_heal::ReplicaSet;
 use mortar_replicate::Replicate;
+use mortar_set::SetLayer as _;
 use mortar_types::fop::{Lookup, Read};
 use mortar_types::{Context, Fd, Fops, Gfid, PROMISED_FOR, Pid};
 

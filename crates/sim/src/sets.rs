@@ -23,6 +23,7 @@ use mortar_heal::ReplicaSet;
 use mortar_logic::pool::fence;
 use mortar_logic::shard::{MARKERS, PIECES};
 use mortar_replicate::Replicate;
+use mortar_set::SetLayer;
 use mortar_types::{Fops, Gfid};
 use mortar_volume::locks::HeldLocks;
 use mortar_volume::patience::Patience;
@@ -80,12 +81,10 @@ enum ClientLayers {
 }
 
 impl SetsClient {
-    fn sets(&self) -> Vec<Arc<Replicate>> {
+    fn sets(&self) -> Vec<Arc<dyn SetLayer>> {
         match &self.layers {
-            ClientLayers::Fixed(sets) => sets.clone(),
-            ClientLayers::Managed(switch) => {
-                switch.graph().replica_sets().iter().map(|set| Arc::clone(&set.layer)).collect()
-            }
+            ClientLayers::Fixed(sets) => sets.iter().map(|set| Arc::clone(set) as _).collect(),
+            ClientLayers::Managed(switch) => switch.graph().sets().iter().map(|set| Arc::clone(&set.layer)).collect(),
         }
     }
 

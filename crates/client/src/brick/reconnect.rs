@@ -29,8 +29,7 @@ pub(super) async fn keep_connected(shared: Arc<Shared>) {
         let (ended_sender, mut ended) = watch::channel(None);
         let mut options = shared.options.load_full();
         let (fence, losses) = (Arc::<Fence>::default(), Arc::clone(&shared.losses));
-        let touch =
-            FenceState { fence: Arc::clone(&fence), losses, resends: !options.is_replicated, saw_restart: false };
+        let touch = FenceState { fence: Arc::clone(&fence), losses, resends: !options.is_in_set, saw_restart: false };
         let answers = Arc::<Answers>::default();
         let events = LinkEvents {
             shared: Arc::downgrade(&shared),

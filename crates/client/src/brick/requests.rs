@@ -18,8 +18,8 @@ impl Shared {
             return Ok(self.release(*fd).await);
         }
         let link = self.link.load_full().ok_or(Errno::ENOTCONN)?;
-        // A replica set answers for the locks and the unsynced changes of all its bricks together.
-        let is_alone = !self.options.load().is_replicated;
+        // A set answers for the locks and the unsynced changes of all its bricks together.
+        let is_alone = !self.options.load().is_in_set;
         if is_alone && request.kind().is_change() && ctx.locked_at.is_some_and(|at| at < link.began) {
             return Err(Errno::ENOTCONN.into());
         }

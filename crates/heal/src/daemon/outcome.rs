@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, SplitBrain};
 use crate::progress::Progress;
-use crate::set::{ReplicaSet, Session};
 use crate::sweep::Summary;
+use crate::{Calls, Healable};
 
 /// The most files in split-brain that the status lists by name.
 const NAMED_MAX: usize = 3;
@@ -32,7 +32,7 @@ struct Left {
 
 impl Outcome {
     /// Records the result of a sweep.
-    pub(super) async fn note(&self, set: &ReplicaSet, summary: &Summary, progress: &Progress) {
+    pub(super) async fn note(&self, set: &dyn Healable, summary: &Summary, progress: &Progress) {
         let is_split = |error: &Error| matches!(error, Error::SplitBrain(_));
         let split = summary.left.iter().filter(|(_, error)| is_split(error));
         let mut named = Vec::new();
@@ -88,8 +88,8 @@ impl Outcome {
 
 /// The paths of an inode in split-brain, in the form that commands accept. For a directory with names that lead to
 /// different files, the paths of those names.
-async fn names(set: &ReplicaSet, gfid: Gfid, error: &Error) -> Vec<String> {
-    let session = Session::new(set);
+async fn names(set: &dyn Healable, gfid: Gfid, error: &Error) -> Vec<String> {
+    let session = Calls::new(set);
     let mut found = None;
     for child in session.there.iter() {
         found = session.path(child, gfid).await;

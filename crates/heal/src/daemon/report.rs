@@ -4,22 +4,22 @@ use futures::future::join_all;
 use mortar_api::heal::{BrickProgress, FileProgress, NodeProgress};
 use mortar_types::{ChildSet, FileType, Gfid};
 
-use crate::look::nameless;
+use crate::calls::nameless;
 use crate::progress::{Copying, Progress};
-use crate::set::{ReplicaSet, Session};
+use crate::{Calls, Healable};
 
 /// The number of waiting inodes whose size is looked up.
 const SAMPLE: usize = 64;
 
-pub(super) async fn report(set: &ReplicaSet, progress: &Progress) -> NodeProgress {
+pub(super) async fn report(set: &dyn Healable, progress: &Progress) -> NodeProgress {
     let now = progress.tally();
-    let session = Session::new(set);
+    let session = Calls::new(set);
     let under_way: u64 = now.copying.iter().map(|file| file.size.saturating_sub(file.done)).sum();
     let waiting = now.pending_entries.saturating_sub(now.copying.len() as u64);
     let bytes_left = under_way + average_bytes(&session, &progress.sample(SAMPLE)).await * waiting;
     let files = join_all(now.copying.iter().map(|file| describe(&session, *file))).await;
     let bricks = now.pending_by_child.iter().map(|(child, pending)| BrickProgress {
-        brick: set.children[*child].name().to_owned(),
+        brick: set.children()[*child].name().to_owned(),
         pending_entries: *pending,
     });
     let eta_s = eta_s([(now.pending_entries, now.entries_per_s), (bytes_left, now.bytes_per_s)]);
@@ -60,7 +60,7 @@ pub(super) fn together(reports: Vec<NodeProgress>) -> NodeProgress {
 }
 
 /// The average file size of the sampled inodes, each asked of a child whose index lists it.
-async fn average_bytes(session: &Session<'_>, sample: &[(Gfid, ChildSet)]) -> u64 {
+async fn average_bytes(session: &Calls<'_>, sample: &[(Gfid, ChildSet)]) -> u64 {
     let size = |(gfid, children): &(Gfid, ChildSet)| {
         let (gfid, child) = (*gfid, children.first());
         async move {
@@ -72,9 +72,9 @@ async fn average_bytes(session: &Session<'_>, sample: &[(Gfid, ChildSet)]) -> u6
     sizes.iter().sum::<u64>() / sizes.len().max(1) as u64
 }
 
-async fn describe(session: &Session<'_>, file: Copying) -> FileProgress {
+async fn describe(session: &Calls<'_>, file: Copying) -> FileProgress {
     let mut found = None;
-    for child in session.set.all().iter() {
+    for child in session.all().iter() {
         found = session.path(child, file.gfid).await;
         if found.is_some() {
             break;

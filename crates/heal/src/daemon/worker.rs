@@ -1,4 +1,4 @@
-//! The healer of one replica set: when it sweeps, and what it does after a sweep.
+//! The healer of one set: when it sweeps, and what it does after a sweep.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -8,7 +8,6 @@ use bytes::Bytes;
 use mortar_api::heal::NodeProgress;
 use mortar_api::heal::SubvolumeCrawls;
 use mortar_api::status::HealReport;
-use mortar_logic::heal::SLOTS;
 use mortar_logic::pace::throttle::{Level, PaceLimits, Throttle};
 use mortar_replicate::fence::BELIEVED_FOR;
 use mortar_replicate::witness;
@@ -24,10 +23,10 @@ use crate::daemon::history::History;
 use crate::daemon::outcome::Outcome;
 use crate::daemon::report::report;
 use crate::index::Index;
-use crate::set::{ReplicaSet, Session};
-use crate::sweep::{Progress, Summary, any_left, empty_parking, full_sweep, index_sweep_sparing};
+use crate::sweep::{Progress, Summary, any_left, full_sweep, index_sweep_sparing};
 use crate::under_way::UnderWay;
 use crate::volfile::Section;
+use crate::{Calls, Healable};
 
 /// A sweep that left entries which may heal automatically is repeated after this time, then after twice that, and so on.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
@@ -53,10 +52,10 @@ const FOUND_WITHIN: Duration = Duration::from_secs(4);
 /// Extra wait between the two steps of lifting a fence, for requests that began while a client still trusted the fence.
 const LIFT_MARGIN: Duration = Duration::from_secs(1);
 
-/// One replica set that is kept healed. Dropping the handle's task ends it. The next sweep of any healer finishes what it
+/// One set that is kept healed. Dropping the handle's task ends it. The next sweep of any healer finishes what it
 /// was doing.
 pub(super) struct Worker {
-    set: ReplicaSet,
+    set: Box<dyn Healable>,
     node: Uuid,
     heal_timeout: Duration,
     witness: Option<witness::Pool>,
@@ -85,7 +84,7 @@ impl UpcallSink for Wake {
 impl Worker {
     pub(super) fn new(section: Section, node: Uuid) -> Arc<Self> {
         let wake = Arc::new(Wake(Notify::new()));
-        for (_, child) in section.set.children.iter() {
+        for (_, child) in section.set.children().iter() {
             child.subscribe(Arc::clone(&wake) as Arc<dyn UpcallSink>);
         }
         Arc::new(Self {
@@ -113,7 +112,7 @@ impl Worker {
     }
 
     pub(super) async fn report(&self) -> NodeProgress {
-        report(&self.set, &self.progress).await
+        report(&*self.set, &self.progress).await
     }
 
     /// The recent sweeps of this node's bricks. Bricks of other nodes are left out.
@@ -122,7 +121,7 @@ impl Worker {
             subvolume: brick.name().to_owned(),
             crawls: self.history.of(child),
         };
-        self.set.children.iter().map(of).filter(|of_brick| !of_brick.crawls.is_empty()).collect()
+        self.set.children().iter().map(of).filter(|of_brick| !of_brick.crawls.is_empty()).collect()
     }
 
     pub(super) fn outcome(&self) -> HealReport {
@@ -136,9 +135,9 @@ impl Worker {
     /// Runs for ever.
     pub(super) async fn run(self: Arc<Self>) {
         let mut retry = RETRY_FIRST;
-        let bricks = self.set.children.iter().map(|(_, brick)| Arc::clone(brick)).collect();
+        let bricks = self.set.children().iter().map(|(_, brick)| Arc::clone(brick)).collect();
         let throttle = Throttle::new(self.level, PaceLimits::HEAL);
-        let mut probe = Probe::new(Session::new(&self.set).ctx, bricks, throttle, Arc::clone(&self.set.slots));
+        let mut probe = Probe::new(Calls::new(&*self.set).ctx, bricks, throttle, Arc::clone(self.set.slots()));
         loop {
             let begun = Instant::now();
             let swept = tokio::select! {
@@ -166,7 +165,7 @@ impl Worker {
                 // A brick that comes up wakes us.
                 Err(Error::NotAllUp) => self.heal_timeout,
                 Err(error) => {
-                    tracing::warn!(volume = %self.set.name, %error, "the sweep failed");
+                    tracing::warn!(volume = %self.set.name(), %error, "the sweep failed");
                     RETRY_MAX.min(self.heal_timeout)
                 }
             };
@@ -195,7 +194,7 @@ impl Worker {
         }
         let fenced = match pool.fenced().await {
             Ok(fenced) => fenced,
-            Err(errno) => return tracing::debug!(volume = %self.set.name, %errno, "the witness does not answer"),
+            Err(errno) => return tracing::debug!(volume = %self.set.name(), %errno, "the witness does not answer"),
         };
         let fenced: Vec<&str> = pool.bricks().filter(|brick| fenced.iter().any(|other| other == brick)).collect();
         if !fenced.is_empty() {
@@ -208,14 +207,14 @@ impl Worker {
             }
             tokio::time::sleep(BELIEVED_FOR + LIFT_MARGIN).await;
             if self.is_healed().await && pool.lift(brick, number, true).await.is_ok() {
-                tracing::info!(volume = %self.set.name, brick, "healed, and fenced no longer");
+                tracing::info!(volume = %self.set.name(), brick, "healed, and fenced no longer");
             }
         }
     }
 
     /// Whether no copy accuses another one. Files that clients are working on are dirty for a moment, and accuse none.
     async fn is_healed(&self) -> bool {
-        self.set.are_all_up() && matches!(any_left(&self.set, self.set.all(), &[Index::Xattrop]).await, Ok(false))
+        self.set.are_all_up() && matches!(any_left(&*self.set, self.set.all(), &[Index::Xattrop]).await, Ok(false))
     }
 
     async fn sweep(&self) -> Result<Summary, Error> {
@@ -235,13 +234,13 @@ impl Worker {
         // A walk that fails must not keep the index from being healed.
         let walked = self.walk_if_due(local).await;
         self.history.begin(local, false);
-        let swept = index_sweep_sparing(&self.set, local, Some(&self.under_way), &self.progress).await;
+        let swept = index_sweep_sparing(&*self.set, local, Some(&self.under_way), &self.progress).await;
         self.history.end(local, swept.as_ref().ok());
         let mut summary = swept?;
-        self.outcome.note(&self.set, &summary, &self.progress).await;
+        self.outcome.note(&*self.set, &summary, &self.progress).await;
         self.log("index", Some(&summary));
         if summary.left.is_empty() {
-            empty_parking(&self.set).await?;
+            self.set.tidy().await?;
         }
         if summary.left.iter().all(|(_, error)| needs_a_person(error)) {
             self.end_fillings(local).await;
@@ -256,7 +255,7 @@ impl Worker {
     async fn walk_if_due(&self, local: ChildSet) -> Result<Summary, Error> {
         let Some(left) = self.walks_left.load(Ordering::Relaxed).checked_sub(1) else { return Ok(Summary::default()) };
         self.history.begin(local, true);
-        let walked = full_sweep(&self.set, &self.progress).await;
+        let walked = full_sweep(&*self.set, &self.progress).await;
         self.history.end(local, walked.as_ref().ok());
         self.log("full", walked.as_ref().ok());
         let lost_a_brick = |(_, error): &(Gfid, Error)| matches!(error, Error::Fop { errno: Errno::ENOTCONN, .. });
@@ -264,14 +263,14 @@ impl Worker {
             self.can_heal() && walked.as_ref().is_ok_and(|summary| !summary.left.iter().any(lost_a_brick));
         self.walks_left.store(if is_finished { 0 } else { left }, Ordering::Relaxed);
         if !is_finished && left == 0 {
-            tracing::error!(volume = %self.set.name, "the full heal is given up; start it again when all bricks stay up");
+            tracing::error!(volume = %self.set.name(), "the full heal is given up; start it again when all bricks stay up");
         }
         walked
     }
 
     /// Clears the "filling" mark of new bricks that this node's copies no longer accuse of anything.
     async fn end_fillings(&self, local: ChildSet) {
-        let session = Session::new(&self.set);
+        let session = Calls::new(&*self.set);
         let name = || Bytes::from_static(keys::FILLING.as_bytes());
         let mut filling = ChildSet::NONE;
         for child in session.there.iter() {
@@ -285,47 +284,36 @@ impl Worker {
             // The last whole copy was given up, so the bricks have nothing to get but from each other.
             self.is_healed().await
         } else {
-            !filling.is_empty()
-                && !witnesses.is_empty()
-                && self.knows_of_nothing_missing(&session, witnesses, filling).await
+            // A clean sweep does not prove it: that may have ended before the new brick was accused.
+            !filling.is_empty() && !witnesses.is_empty() && self.set.misses_nothing(witnesses, filling).await
         };
         if !is_filled {
             return;
         }
         for child in filling.iter() {
             match session.call(child, Removexattr { gfid: Gfid::ROOT, name: name(), xdata: None }).await {
-                Ok(_) => tracing::info!(volume = %self.set.name, child = child.0, "the new brick has everything"),
+                Ok(_) => tracing::info!(volume = %self.set.name(), child = child.0, "the new brick has everything"),
                 Err(failure) => {
-                    tracing::warn!(volume = %self.set.name, errno = %failure.errno, "cannot tell a brick that it is whole");
+                    tracing::warn!(volume = %self.set.name(), errno = %failure.errno, "cannot tell a brick that it is whole");
                 }
             }
         }
-    }
-
-    /// Whether no witness accuses a filling brick on the root. A clean sweep does not prove that: it may have ended
-    /// before the new brick was accused.
-    async fn knows_of_nothing_missing(&self, session: &Session<'_>, witnesses: ChildSet, filling: ChildSet) -> bool {
-        let looks = session.look(Gfid::ROOT).await;
-        let accuses = |witness| {
-            filling.iter().any(|child| SLOTS.iter().any(|slot| looks.matrix(*slot).count(witness, child) != 0))
-        };
-        looks.complete().is_ok() && !witnesses.iter().any(accuses)
     }
 
     fn log(&self, kind: &str, summary: Option<&Summary>) {
         let Some(summary) = summary else { return };
         if summary.healed > 0 || summary.left.iter().any(|(_, error)| *error != Error::Busy) {
             let (healed, left) = (summary.healed, summary.left.len());
-            tracing::info!(volume = %self.set.name, kind, healed, left, "sweep");
+            tracing::info!(volume = %self.set.name(), kind, healed, left, "sweep");
         }
         for (gfid, error) in summary.left.iter().filter(|(_, error)| !error.is_passing()) {
-            tracing::warn!(volume = %self.set.name, %gfid, %error, "not healed");
+            tracing::warn!(volume = %self.set.name(), %gfid, %error, "not healed");
         }
     }
 
     /// The node of each brick, as the brick reports it.
     async fn homes(&self) -> Result<Vec<(SubvolId, Uuid)>, Error> {
-        let session = Session::new(&self.set);
+        let session = Calls::new(&*self.set);
         let mut homes = Vec::new();
         for child in session.there.iter() {
             let name = Some(Bytes::from_static(keys::NODE_UUID.as_bytes()));
@@ -354,6 +342,7 @@ mod tests {
     use mortar_volume::pace::Slots;
 
     use super::*;
+    use crate::ReplicaSet;
 
     /// The worker of the second brick's node, which has the greater uuid and so walks the tree.
     fn walker(connections: &[Arc<DirectConnection>]) -> Arc<Worker> {
@@ -371,7 +360,13 @@ mod tests {
             returned: Arc::default(),
             slots: Slots::unthrottled(),
         };
-        let section = Section { set, enabled: true, heal_timeout: RETRY_MAX, witness: None, level: Level::Aggressive };
+        let section = Section {
+            set: Box::new(set),
+            enabled: true,
+            heal_timeout: RETRY_MAX,
+            witness: None,
+            level: Level::Aggressive,
+        };
         Worker::new(section, Uuid::from_bytes([2; 16]))
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use crate::Healable as _;
 use bytes::Bytes;
 use futures::future::join_all;
 use mortar_types::fop::Readdirp;

@@ -9,15 +9,15 @@ use mortar_logic::heal::name::{
 };
 use mortar_types::{ChildSet, Errno, FileType, FopKind, Gfid, Iatt, SubvolId, SubvolMap};
 
-use crate::Error;
+use crate::calls::nameless;
 use crate::entry::batch::SiblingInodes;
 use crate::entry::names::NameOnCopies;
 use crate::entry::{create, delete, last_name};
 use crate::index::has_changed;
-use crate::look::nameless;
 use crate::resolve::sharded;
 use crate::set::Session;
 use crate::small::new_files::LockedNewFile;
+use crate::{Error, Healable as _};
 
 /// One name to heal, with the direction of its directory's heal.
 #[derive(Clone, Copy)]

@@ -20,7 +20,7 @@ use crate::error::SplitBrain;
 use crate::inode::{self, HealOutcome};
 use crate::look::CopyStates;
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, index, info};
+use crate::{Error, Healable as _, index, judge};
 
 const BUSY_RETRIES: usize = 30;
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
@@ -163,7 +163,7 @@ async fn refusal(
 async fn is_split(session: &Session<'_>, gfid: Gfid) -> bool {
     // Judge without the rule: with it, nothing would count as split-brain.
     let unruled = session.set.with_policy(Resolve::Leave);
-    let verdict = info::judge(&Session::new(&unruled), gfid).await.map(|(verdict, _)| verdict);
+    let verdict = judge::judge(&Session::new(&unruled), gfid).await.map(|(verdict, _)| verdict);
     verdict.is_some_and(HealVerdict::is_split_brain)
 }
 

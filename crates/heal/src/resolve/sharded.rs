@@ -24,7 +24,7 @@ use super::{Failure, PathTarget, Settled, Target, find, heal, is_split, settle_n
 use crate::entry::{self, seen};
 use crate::look::{CopyState, CopyStates};
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, HealOutcome, Healed, SplitBrain, listing};
+use crate::{Error, HealOutcome, Healable as _, Healed, SplitBrain, listing};
 
 /// The most pieces that are looked at together.
 const PIECES_AT_ONCE: usize = 16;

@@ -21,10 +21,10 @@ use mortar_wire::fop::Sequence;
 use super::BYTES_MAX;
 use super::messages::{Copied, FILES_MAX, File, sync, take_back};
 use super::plan::{Marks, content_of};
-use crate::Healed;
 use crate::lock::Lock;
 use crate::look::{CopyState, CopyStates};
 use crate::set::Session;
+use crate::{Healable as _, Healed};
 
 /// A name that sinks lack, and the file that it leads to on `from`.
 pub(crate) struct NewFile<'a> {

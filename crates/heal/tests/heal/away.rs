@@ -1,9 +1,10 @@
 //! Heal while a brick of the set is down: the others heal each other, and keep their accusations against it.
 
-use mortar_heal::Error;
 use mortar_heal::info::info;
 use mortar_heal::sweep::{Progress, Summary, full_sweep, index_sweep};
+use mortar_heal::{Error, Healable as _};
 use mortar_logic::replicate::changelog::Changelog;
+use mortar_set::SetLayer as _;
 use mortar_types::{ChildSet, SubvolId};
 
 use crate::bricks::Cluster;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mortar_heal::set::Session;
 use mortar_heal::sweep::{Progress, index_sweep, index_sweep_sparing};
 use mortar_heal::under_way::UnderWay;
+use mortar_set::SetLayer as _;
 use mortar_types::{ChildSet, Gfid, SubvolId};
 use tokio::sync::oneshot;
 
@@ -224,16 +224,15 @@ async fn a_file_that_is_written_without_a_pause_is_left_alone_unless_it_has_a_de
         }
     };
     let look_twice = async {
-        let session = Session::new(&set);
         let gfid =
             |name| Gfid::from_slice(&xattr(&cluster.bricks[0].root.join(name), "trusted.gfid").unwrap()).unwrap();
         let dirty = BTreeSet::from([gfid("busy"), gfid("taken-over")]);
-        assert_eq!(under_way.among(&session, dirty.clone()).await, dirty);
+        assert_eq!(under_way.among(&set, dirty.clone()).await, dirty);
         tokio::time::sleep(Duration::from_millis(2100)).await;
         // A look may fall between two locks of the client.
         let mut spared = BTreeSet::new();
         for _ in 0..3 {
-            spared.extend(under_way.among(&session, dirty.clone()).await);
+            spared.extend(under_way.among(&set, dirty.clone()).await);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert_eq!(spared, BTreeSet::from([gfid("busy")]));

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use mortar_heal::sweep::{Progress, empty_parking, full_sweep, index_sweep};
+use mortar_heal::Healable as _;
+use mortar_heal::sweep::{Progress, full_sweep, index_sweep};
 use mortar_logic::pace::throttle::Pace;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_set::SetLayer as _;
 use mortar_types::fop::{Fxattrop, Mkdir, Open, Rename, Unlink, Write, Xattrop, XattropOp};
 use mortar_types::open_flags::O_RDWR;
 use mortar_types::{
@@ -201,7 +203,7 @@ fn check(fops: i64, brick: usize, compounds: bool) {
         heal(&cluster).await;
         // As the daemon does after a sweep that left nothing. This removes the parked name that a healer leaves if it
         // dies between linking an inode into its directory and unparking it.
-        empty_parking(&set).await.unwrap();
+        set.tidy().await.unwrap();
         assert_healed(&cluster);
         assert_eq!(visible(&cluster.bricks[0].root), truth, "the source changed");
     });
@@ -321,7 +323,7 @@ async fn a_half_made_rename_between_directories_leaves_a_name() {
         }
         let _ = tokio::join!(heal_dir(0), heal_dir(1));
         heal(&cluster).await;
-        empty_parking(&set).await.unwrap();
+        set.tidy().await.unwrap();
         let [first, second] = [0, 1].map(|brick| {
             let read = |dir| std::fs::read(cluster.bricks[brick].root.join(format!("{dir}/x{inside}")));
             ["from", "to"].map(|dir| read(dir).is_ok_and(|bytes| bytes == b"moved"))

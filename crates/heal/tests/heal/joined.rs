@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use mortar_set::SetLayer as _;
 use mortar_sys::brick_state::{Joining, mark_joining};
 use mortar_types::fop::{Getxattr, Lookup};
 use mortar_types::{Context, Errno, Gfid, keys};

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use mortar_heal::sweep::{Progress, empty_parking, full_sweep, index_sweep};
+use mortar_heal::Healable as _;
+use mortar_heal::sweep::{Progress, full_sweep, index_sweep};
+use mortar_set::SetLayer as _;
 use mortar_types::fop::Link;
 use mortar_types::{Abilities, ChildSet, Context, Errno, Fops, Outcome, Pid, Reply, Request, SubvolId};
 
@@ -178,7 +180,7 @@ async fn an_inode_that_was_removed_after_it_was_parked_is_thrown_away() {
     cluster.client.replicate.quiesce().await;
     cluster.up(1);
     heal(&cluster).await;
-    empty_parking(&set).await.unwrap();
+    set.tidy().await.unwrap();
     assert_eq!(std::fs::read_dir(&parking).unwrap().count(), 0);
     assert_healed(&cluster);
 }
@@ -209,7 +211,7 @@ async fn a_file_at_its_place_leaves_no_second_name_parked() {
     let parking = cluster.bricks[1].root.join(String::from_utf8(set.parking_name().to_vec()).unwrap());
     assert_eq!(std::fs::read_dir(&parking).unwrap().count(), 1);
     heal(&cluster).await;
-    empty_parking(&set).await.unwrap();
+    set.tidy().await.unwrap();
     assert_eq!(std::fs::read_dir(&parking).unwrap().count(), 0);
     // The name and the handle.
     let links = std::os::unix::fs::MetadataExt::nlink(&std::fs::metadata(cluster.bricks[1].root.join("b/f")).unwrap());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use mortar_heal::ReplicaSet;
 use mortar_heal::hook::Healer;
 use mortar_logic::heal::Resolve;
+use mortar_set::SetLayer as _;
 use mortar_types::fop::Lookup;
 use mortar_types::{Context, Dict, Errno, Fops, Gfid, Value, keys};
 use mortar_volume::utime::Utime;

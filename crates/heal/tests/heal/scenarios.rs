@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mortar_heal::sweep::{Progress, full_sweep, index_sweep};
+use mortar_set::SetLayer as _;
 use mortar_types::fop::Lookup;
 use mortar_types::{ChildSet, Context, Dict, Gfid, Value, key, keys};
 

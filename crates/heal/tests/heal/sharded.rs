@@ -6,6 +6,7 @@ use std::sync::Arc;
 use mortar_heal::resolve::{Failure, Target, settle, sharded};
 use mortar_heal::sweep::{Progress, index_sweep};
 use mortar_logic::heal::Resolve;
+use mortar_set::SetLayer as _;
 use mortar_shard::{Options, Shard};
 use mortar_types::{ChildSet, Fops, Gfid, SubvolId};
 use mortar_volume::utime::Utime;

@@ -9,6 +9,7 @@ use mortar_heal::sweep::{Progress, full_sweep, index_sweep};
 use mortar_heal::{Error, ReplicaSet, SplitBrain};
 use mortar_logic::heal::Resolve;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
+use mortar_set::SetLayer as _;
 use mortar_types::fop::{Xattrop, XattropOp};
 use mortar_types::{ChildSet, Context, Dict, Errno, Fops, Gfid, SubvolId, SubvolMap, Value, keys};
 use mortar_volume::utime::Utime;

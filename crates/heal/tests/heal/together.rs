@@ -3,6 +3,7 @@
 use crate::bricks::Cluster;
 use crate::files::Files;
 use crate::scenarios::{assert_healed, heal};
+use mortar_set::SetLayer as _;
 
 fn own_bricks() -> Cluster {
     let cluster = Cluster::new(2);

@@ -1,6 +1,7 @@
 //! Comparing copies: differences that no mark records are found, and equal copies are not reported.
 
 use mortar_heal::verify::{Kind, verify};
+use mortar_set::SetLayer as _;
 use mortar_types::SubvolId;
 
 use crate::bricks::Cluster;

@@ -14,7 +14,7 @@ use mortar_rpc::Endpoint;
 use mortar_sys::daemon::{Side, fork};
 use mortar_types::fop::Lookup;
 use mortar_types::{Context, Errno, Fops, Gfid, Pid, keys};
-use mortar_volume::graph::{Graph, GraphError, GraphOptions, ReplicaSet, WaitError};
+use mortar_volume::graph::{BrickSet, Graph, GraphError, GraphOptions, WaitError};
 use mortar_volume::locks::HeldLocks;
 use mortar_volume::patience::Patience;
 use mortar_volume::switch::{Limits, Switch};
@@ -280,7 +280,7 @@ fn goes_on_waiting(switch: &Arc<Switch>, is_hard: bool) -> impl Fn(&Context, Dur
 /// Releases the locks and marks that the replicate layers hold, so that no dirty mark is left for the healer. A brick
 /// that does not answer must not keep the process alive: its marks are healed when it returns.
 async fn quiesce(switch: &Switch) {
-    for set in switch.graph().replica_sets() {
+    for set in switch.graph().sets() {
         if tokio::time::timeout(QUIESCE_LIMIT, set.layer.quiesce()).await.is_err() {
             tracing::warn!("a brick does not answer; its locks end with the connection");
         }
@@ -384,7 +384,7 @@ impl OpenedVolume {
 }
 
 /// Has a client heal the differences that it finds, as far as the volfile lets it.
-fn heal_on_access(sets: &[ReplicaSet]) {
+fn heal_on_access(sets: &[BrickSet]) {
     if let Err(error) = mortar_heal::hook::attach(sets) {
         tracing::warn!(%error, "what this mount finds unequal waits for the healer");
     }

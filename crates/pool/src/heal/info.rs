@@ -14,7 +14,7 @@ use mortar_heal::resolve::{self, Failure, Target};
 use mortar_logic::heal::{HealVerdict, Resolve};
 use mortar_logic::pool::{Brick, Volume, fence};
 use mortar_types::{Fops, Gfid, SubvolId};
-use mortar_volume::graph::{Graph, ReplicaSet};
+use mortar_volume::graph::{BrickSet, Graph, Redundancy};
 
 use crate::heal::advice::HealAdvisor;
 use crate::heal::connections::Connections;
@@ -216,13 +216,14 @@ fn brick_ref(brick: &Brick) -> BrickRef {
 /// The replica sets as heal knows them, each with its bricks.
 pub(crate) fn sets<'a>(graph: &Graph, volume: &'a Volume) -> Result<Vec<(heal::ReplicaSet, &'a [Brick])>, Error> {
     let groups = volume.sets();
-    let of_set = |(set, bricks): (&ReplicaSet, &'a [Brick])| {
+    let of_set = |(set, bricks): (&BrickSet, &'a [Brick])| {
+        let Redundancy::Replicas { returned, .. } = &set.redundancy;
         let children: Vec<Arc<dyn Fops>> = set.bricks.iter().map(|brick| Arc::clone(brick) as Arc<dyn Fops>).collect();
         heal::volfile::replica_set(&set.section, children.into())
-            .map(|healed| (heal::ReplicaSet { returned: Arc::clone(&set.returned), ..healed }, bricks))
+            .map(|healed| (heal::ReplicaSet { returned: Arc::clone(returned), ..healed }, bricks))
             .map_err(Error::internal)
     };
-    graph.replica_sets().iter().zip(groups).map(of_set).collect()
+    graph.sets().iter().zip(groups).map(of_set).collect()
 }
 
 fn told(pending: heal::info::BrickPending, brick: &Brick, replica_set: usize, words: &HealAdvisor<'_>) -> BrickPending {

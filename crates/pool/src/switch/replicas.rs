@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mortar_api::Error;
 use mortar_api::heal::BrickPending;
+use mortar_heal::Healable as _;
 use mortar_heal::sweep::{Progress, index_sweep};
 use mortar_logic::pool::Volume;
 use mortar_volume::graph::Graph;

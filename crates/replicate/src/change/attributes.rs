@@ -6,19 +6,19 @@ use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Mark, Terms};
+use mortar_set::all_children::{Replies, answer, outcomes};
+use mortar_set::children::Children;
+use mortar_set::locks::gate::Range;
+use mortar_set::locks::gone;
+use mortar_set::locks::kept::LockKind;
 use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Moment, Outcome, Reply, Request, Timespec};
 
 use super::Tries;
 use super::unsynced::Unsynced;
-use crate::all_children::{Replies, answer, outcomes};
 use crate::changelogs::Changelogs;
-use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
 use crate::inode::Inode;
-use crate::locks::gate::Range;
-use crate::locks::gone;
-use crate::locks::kept::{Hold, KeptLocks, LockKind};
 use crate::read::copies::Copies;
+use crate::scheme::{Fds, Hold, KeptLocks, OpenFd};
 
 /// A change that is locked, and marked where that is needed.
 struct LockedAttributes {

@@ -9,6 +9,11 @@ use mortar_logic::replicate::burst::{BurstChange, Targets};
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, Terms, Verdict};
+use mortar_set::all_children::{Replies, answer, outcomes};
+use mortar_set::children::Children;
+use mortar_set::locks::gate::Range;
+use mortar_set::locks::kept::LockKind;
+use mortar_set::locks::{gone, is_gone};
 use mortar_types::fop::{Fsync, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Moment, Outcome, Reply, Request, SubvolMap, Value, keys};
@@ -16,16 +21,11 @@ use mortar_types::{ChildSet, Context, Dict, Errno, Iatt, Moment, Outcome, Reply,
 use super::led::{Caller, Leads, RepeatId, hear_copy_behind, stay_if_shared, tell_copy_behind};
 use super::unsynced::Unsynced;
 use super::{Tries, stale_stat};
-use crate::all_children::{Replies, answer, outcomes};
 use crate::changelogs::Changelogs;
-use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
 use crate::inode::{Inode, Inodes};
-use crate::locks::gate::Range;
-use crate::locks::kept::{Hold, KeptLocks, LockKind};
-use crate::locks::{gone, is_gone};
 use crate::missed::{self, GoodCopies};
 use crate::read::copies::{BELIEVED_FOR, Copies};
+use crate::scheme::{Fds, Hold, KeptLocks, OpenFd};
 
 /// One change of contents.
 pub(crate) struct Change<'a> {
@@ -145,7 +145,7 @@ impl DataChanges {
         self.changelogs.fences.fence_all_but(sent_to.or(removed)).await.inspect_err(|_| hold.give_back())?;
         self.children.check_locks(ctx)?;
         caller.map_or(Ok(()), |caller| caller.check(&request))?;
-        let unstable_before = hold.grant.burst.lock().unstable();
+        let unstable_before = hold.grant.work.burst.lock().unstable();
         self.adapt_sync(&mut request, targets.good, sent_to);
         let appends_to = appends_to(&request, fd.as_deref());
         let sessions = self.children.disk_sessions();
@@ -169,7 +169,7 @@ impl DataChanges {
             hold.give_back();
         }
         {
-            let mut burst = hold.grant.burst.lock();
+            let mut burst = hold.grant.work.burst.lock();
             let is_complete = replies.iter().all(|(_, reply)| !matches!(reply, Some(Err(_))));
             burst.count(kind, is_append(&replies), is_complete, unstable_before);
             if is_synced {
@@ -240,7 +240,7 @@ impl DataChanges {
         let granted_at = Some(Moment::now());
         hold.check()?;
         let (targets, refused) = {
-            let burst = hold.grant.burst.lock();
+            let burst = hold.grant.work.burst.lock();
             let targets = burst.targets(hold.valid(), self.children.arbiters);
             (targets, hold.grant.refused().or_else(|| burst.refused()))
         };
@@ -294,7 +294,7 @@ impl DataChanges {
                 if verdict.done.is_empty() {
                     self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
                 }
-                hold.grant.burst.lock().leave_to_heal();
+                hold.grant.work.burst.lock().leave_to_heal();
                 inode.forget();
                 hold.give_back();
             }
@@ -315,9 +315,9 @@ impl DataChanges {
     /// Records which copies missed a change. Must finish before the caller gets its reply.
     async fn accuse(&self, inode: &Arc<Inode>, hold: &Hold, kind: BurstChange, missed: Missed) -> Outcome<()> {
         let Missed { by, targets, done } = missed;
-        let (grant, marks) = (&hold.grant, &self.locks.marks);
+        let (grant, marks) = (&hold.grant, &self.locks.scheme);
         inode.distrust_data(by);
-        let to_accuse = grant.burst.lock().exclude(kind, by, targets);
+        let to_accuse = grant.work.burst.lock().exclude(kind, by, targets);
         if !to_accuse.is_empty() {
             // Others have gone on where the lock is revoked, and the accused copy may be the only one with their contents.
             let revoked = done.and(hold.revoked());
@@ -327,7 +327,7 @@ impl DataChanges {
             let recorded = marks.add(inode, grant, done.minus(revoked), to_accuse, Changelog::CLEAN).await;
             if let Err(failure) = self.changelogs.must_be_recorded(&recorded) {
                 self.unsynced.doubt(inode.gfid, ChangedAspect::Contents);
-                grant.burst.lock().leave_to_heal();
+                grant.work.burst.lock().leave_to_heal();
                 hold.give_back();
                 return Err(failure);
             }
@@ -337,10 +337,10 @@ impl DataChanges {
                 let is_cut_off = done.iter().all(|id| !self.children.get(id).is_up());
                 return Err(if is_cut_off { Errno::ENOTCONN } else { Errno::EIO }.into());
             }
-            grant.burst.lock().set_accused(kind, by);
+            grant.work.burst.lock().set_accused(kind, by);
         }
         debug_assert!(
-            grant.burst.lock().targets(by.and(targets), None).all.is_empty(),
+            grant.work.burst.lock().targets(by.and(targets), None).all.is_empty(),
             "a copy that has failed a change gets no further ones under this lock"
         );
         if !by.and(targets).is_empty() {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mortar_set::children::Children;
 use mortar_types::fop::{Fsync, Release, Truncate, Write};
 use mortar_types::open_flags::{O_APPEND, O_DSYNC};
 use mortar_types::{
@@ -18,10 +19,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::children::Children;
-use crate::fds::OpenFd;
 use crate::inode::Inode;
-use crate::locks::kept::KeptLock;
+use crate::scheme::{KeptLock, OpenFd};
 
 /// Larger writes go directly to the copies, because the path through the lead is longer.
 const LED_BYTES_MAX: usize = 128 << 10;

@@ -24,9 +24,8 @@ pub(crate) mod syncs;
 pub(crate) mod torn;
 pub(crate) mod unsynced;
 
+use mortar_set::children::Children;
 use mortar_types::{Errno, Failure, Outcome};
-
-use crate::children::Children;
 
 /// Limits the attempts to begin a change. Each retry costs a round trip and needs another connection to be lost at that
 /// moment. Without a limit, a child that is dead but not yet reported down would block a change for ever.

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use mortar_logic::replicate::burst::BurstChange;
+use mortar_set::children::Children;
+use mortar_set::locks::gate::Range;
+use mortar_set::locks::kept::LockKind;
 use mortar_types::fop::{Fsyncdir, Open, OpenReply, Truncate};
 use mortar_types::open_flags::{O_ACCMODE, O_TRUNC, O_WRONLY};
 use mortar_types::{Context, Errno, Gfid, Outcome, Reply, Request};
 
 use super::data::{Change, DataChanges};
 use super::unsynced::Unsynced;
-use crate::children::Children;
-use crate::fds::Fds;
 use crate::inode::{Inode, Inodes};
-use crate::locks::gate::Range;
-use crate::locks::kept::{KeptLocks, LockKind};
 use crate::read::copies::Copies;
+use crate::scheme::{Fds, KeptLocks};
 
 pub(crate) struct Opens {
     pub(crate) children: Arc<Children>,

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
+use mortar_set::all_children::Replies;
+use mortar_set::locks::is_gone;
 use mortar_types::{ChildSet, Context, Iatt, Outcome, Reply};
 
-use crate::all_children::Replies;
 use crate::inode::Inode;
-use crate::locks::is_gone;
 use crate::read::copies::Copies;
 
 /// Gives all replies the mode and link count of a copy that has missed neither. Asks the bricks only if the replies

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mortar_logic::replicate::unsynced::Sessions;
+use mortar_set::children::Children;
+use mortar_set::locks::{Locked, Locker, Target};
 use mortar_types::fop::{Read, Truncate};
 use mortar_types::{ChildSet, Context, Fd, Gfid, SubvolId};
 
-use crate::children::Children;
-use crate::locks::{LockCall, Locked, Locker, Target};
+use crate::scheme::LockCall;
 
 /// The largest block size of a file system. Only the block that holds older bytes can be torn: for later blocks, the
 /// contents reach the disk before the size.

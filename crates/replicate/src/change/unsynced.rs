@@ -1,7 +1,7 @@
 //! Changes that bricks have answered and may not have on their disks yet.
 //!
 //! A brick whose host loses power comes back without these changes and does not know it. Its clients do know. When a
-//! brick returns with a new disk session ([`mortar_types::Fops::disk_session`]), they accuse it of every recent
+//! brick returns with a new disk session ([`mortar_types::DiskSession`]), they accuse it of every recent
 //! unsynced change that it had answered, before they use it again. If a directory is synced while a brick that changed
 //! names in it is away, the brick is accused immediately: this client may be gone when the brick returns.
 //!
@@ -21,16 +21,16 @@ use futures::StreamExt as _;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::informed::{PresenceReport, is_accused};
 use mortar_logic::replicate::unsynced::{ChangedAspect, Forgotten, InodeChanges, Lost, NAMES_MAX, Sessions};
+use mortar_set::all_children::{Replies, first_success};
+use mortar_set::children::Children;
 use mortar_types::{ChildSet, Context, Dict, Errno, Gfid, Outcome, Reply, Request, SubvolId, SubvolMap, Value, keys};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::lost::{ANY_INODE, Evidence, Losses, NameResult, Rescue};
 use super::torn::{Grown, Mender};
-use crate::all_children::{Replies, first_success};
 use crate::changelogs::Changelogs;
-use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
+use crate::scheme::{Fds, OpenFd};
 
 /// After this time every file system has committed by itself: ext4 after 5 s (`commit=`), XFS after 30 s (`xfssyncd_centisecs`),
 /// and dirty pages have been written (`vm.dirty_expire_centisecs`).

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mortar_logic::replicate::lookup as rules;
 use mortar_logic::replicate::readable::{self, InodeReport};
+use mortar_set::children::Children;
 use mortar_types::fop::{Fstat, Lookup, LookupReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Reply, SubvolId, Value, keys};
 use tokio::time::Instant;
@@ -13,10 +14,9 @@ use tokio::time::Instant;
 use super::lookup::{LookupReplies, failure_with, identity, report, typed};
 use super::pending::IndexStatus;
 use crate::changelogs::Changelogs;
-use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
 use crate::healer::Healer;
 use crate::inode::{Inode, Inodes, LastLookup};
+use crate::scheme::{Fds, OpenFd};
 
 /// How long a change relies on a cached accusation before the bricks are asked again. Limits the cost of asking while a
 /// heal runs.

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::Reader;
 use crate::inode::Inode;
-use crate::locks::kept::{Grant, KeptLocks};
+use crate::scheme::{Grant, KeptLocks};
 
 /// Limits the names cached for one directory, 8 bytes each.
 const NAMES_MAX: usize = 65_536;
@@ -131,17 +131,17 @@ pub(crate) struct KnownNames {
 impl KnownNames {
     /// Whether the directory has no such name, as far as this client's kept lock tells.
     pub(crate) fn is_absent(&self, parent: &Inode, name: &[u8]) -> bool {
-        self.locks.held(&parent.entry).is_some_and(|grant| grant.names.is_absent(name))
+        self.locks.held(&parent.entry).is_some_and(|grant| grant.work.names.is_absent(name))
     }
 
     /// Counts a lookup of a name that the bricks did not have. After a few, lists the directory in the background.
     pub(crate) fn missed(&self, parent: &Arc<Inode>) {
         let Some(grant) = self.locks.held(&parent.entry) else { return };
-        if grant.names.missed(parent.names_count.load(Ordering::Relaxed)) {
+        if grant.work.names.missed(parent.names_count.load(Ordering::Relaxed)) {
             let (reader, parent) = (Arc::clone(&self.reader), Arc::clone(parent));
             self.locks.runtime.spawn(async move {
                 let complete = list(&reader, &parent, &grant).await.unwrap_or(false);
-                if let Some(count) = grant.names.settle(complete) {
+                if let Some(count) = grant.work.names.settle(complete) {
                     parent.names_count.store(count, Ordering::Relaxed);
                 }
             });
@@ -165,7 +165,7 @@ async fn list(reader: &Reader, parent: &Arc<Inode>, grant: &Grant) -> Outcome<bo
     let complete = loop {
         let page = brick.fop(&ctx, Readdir { gfid, fd, offset, size: PAGE_BYTES, xdata: None }).await;
         let Ok(page) = page else { break false };
-        if !grant.names.listed(page.entries.iter().map(|entry| &entry.name[..])) {
+        if !grant.work.names.listed(page.entries.iter().map(|entry| &entry.name[..])) {
             break false;
         }
         match page.entries.last().filter(|_| !page.eof) {

@@ -8,6 +8,7 @@ use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use mortar_set::children::Children;
 use mortar_types::fop::{Dirent, ReaddirpReply};
 use mortar_types::{ChildSet, Context, Errno, Failure, Fd, FileType, Gfid, Outcome, Reply, Request, SubvolId, keys};
 use tokio::time::Instant;
@@ -16,8 +17,7 @@ use super::Reader;
 use super::copies::Copies;
 use super::lookup::is_hidden;
 use crate::changelogs::strip_counters;
-use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
+use crate::scheme::{Fds, OpenFd};
 
 /// Names remembered per open directory, 8 bytes each. A longer listing fails when its child is lost.
 const SEEN_MAX: usize = 500_000;

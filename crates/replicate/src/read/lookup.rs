@@ -8,6 +8,8 @@ use mortar_logic::distribute::crashed::Crashed;
 use mortar_logic::distribute::linkto;
 use mortar_logic::replicate::changelog::Slot;
 use mortar_logic::replicate::lookup::{self as rules, LookupDecision};
+use mortar_set::children::Children;
+use mortar_set::locks::gate::Name;
 use mortar_types::fop::{Lookup, LookupReply, Stat, StatReply};
 use mortar_types::{
     ChildSet, Context, Dict, Errno, FileType, Gfid, Iatt, Outcome, Pid, Reply, SubvolId, SubvolMap, Value, keys,
@@ -19,12 +21,10 @@ use super::Reader;
 use super::copies::{BELIEVED_FOR, Copies, NameInParent};
 use super::hints::{Hint, Hints};
 use super::known_names::KnownNames;
-use crate::all_children;
 use crate::changelogs::strip_counters;
-use crate::children::Children;
 use crate::inode::{Inode, LastLookup};
-use crate::locks::gate::Name;
-use crate::locks::kept::{KeptLocks, NameLock};
+use crate::scheme::{KeptLocks, NameLock};
+use mortar_set::all_children;
 
 pub(crate) type LookupReplies = all_children::Replies<LookupReply>;
 

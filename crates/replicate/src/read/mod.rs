@@ -20,13 +20,13 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use mortar_logic::replicate::read_child;
 use mortar_logic::replicate::read_child::HashMode;
+use mortar_set::children::Children;
 use mortar_types::{ChildSet, Context, Errno, FileType, Gfid, Outcome, Reply, Request, SubvolId};
 use tokio::time::Instant;
 
-use crate::children::Children;
-use crate::fds::{Fds, OpenFd};
 use crate::inode::{Inode, LastLookup};
 use crate::missed::{self, GoodCopies};
+use crate::scheme::{Fds, OpenFd};
 use copies::Copies;
 use told_size::end_of_file;
 

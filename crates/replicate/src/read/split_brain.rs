@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use mortar_set::children::Children;
 use mortar_types::fop::{AckReply, DictReply, Setxattr};
 use mortar_types::{Context, Dict, Errno, Gfid, Iatt, Outcome, Reply, SubvolId, Upcall, Value};
 use tokio::time::Instant;
 
-use crate::children::Children;
 use crate::events::Upwards;
 use crate::healer::Healer;
 use crate::inode::Inodes;

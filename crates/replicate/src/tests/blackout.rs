@@ -2,6 +2,7 @@
 
 use super::lost::lose_power;
 use super::*;
+use mortar_set::SetLayer as _;
 
 fn errno<T>(outcome: Outcome<T>) -> Option<Errno> {
     outcome.err().map(|failure| failure.errno)

@@ -3,6 +3,7 @@
 use super::healthy::both;
 use super::*;
 use mortar_fakes::Fault;
+use mortar_set::SetLayer as _;
 use mortar_types::{Along, ThenSync};
 
 const DIRTY: &str = "00000001 00000000 00000000";

@@ -2,6 +2,7 @@
 
 use super::*;
 use mortar_fakes::Fault;
+use mortar_set::SetLayer as _;
 
 /// A volume whose second brick is down, after `prepare` ran with both up.
 async fn degraded<T>(prepare: impl AsyncFnOnce(&Client) -> T) -> (Volume, Client, T) {

@@ -1,6 +1,7 @@
 //! With every child up: which requests each brick sees, in which order, for each kind of change.
 
 use super::*;
+use mortar_set::SetLayer as _;
 
 /// Asserts that both bricks got the same requests, and returns them.
 pub(super) fn both(kinds: &[Vec<&'static str>]) -> Vec<&'static str> {

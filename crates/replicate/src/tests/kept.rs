@@ -1,6 +1,7 @@
 //! Kept locks between several clients.
 
 use super::*;
+use mortar_set::SetLayer as _;
 
 #[tokio::test(start_paused = true)]
 async fn a_second_writer_gets_the_lock_at_once() {

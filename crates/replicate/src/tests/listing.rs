@@ -2,6 +2,7 @@
 
 use super::*;
 use mortar_fakes::Fault;
+use mortar_set::SetLayer as _;
 
 /// What a layer above learns of a file from a listing that brick 1 gives: its size, if the entry may be used.
 async fn listed_size(client: &Client, name: &str) -> Option<u64> {

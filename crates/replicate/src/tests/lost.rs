@@ -4,6 +4,7 @@ use super::*;
 use crate::OTHERS_TELL;
 use mortar_fakes::{Call, Fault};
 use mortar_logic::replicate::outage::ABSENT_MAX;
+use mortar_set::SetLayer as _;
 
 const LOCKS: [FopKind; 3] = [FopKind::Inodelk, FopKind::Finodelk, FopKind::Entrylk];
 

@@ -1,6 +1,7 @@
 //! A copy that has missed a write of this very client, when the copy that has the write no longer answers for it.
 
 use mortar_fakes::{Call, Fault};
+use mortar_set::SetLayer as _;
 use tokio::time::{Instant, sleep};
 
 use super::*;

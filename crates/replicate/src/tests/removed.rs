@@ -1,6 +1,7 @@
 //! Names whose creation or removal a brick has missed.
 
 use super::*;
+use mortar_set::SetLayer as _;
 
 #[tokio::test(start_paused = true)]
 async fn a_removed_file_is_not_found_by_its_gfid_where_a_brick_has_missed_that() {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use mortar_fakes::Fault;
+use mortar_set::SetLayer as _;
 
 /// Three replicas; the first one misses that the file `a` was replaced, and is back. Returns the volume, the client,
 /// the gfid of the new `a`, and that of the empty directory `d`.

@@ -1,5 +1,6 @@
 //! Many tasks of several clients on few files, with random delays: nothing hangs, copies agree, nothing is left.
 
+use mortar_set::SetLayer as _;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use mortar_fakes::Fault;
 use mortar_logic::replicate::quorum::Quorum;
+use mortar_set::SetLayer as _;
 use mortar_types::{Errno, FopKind, Gfid, Request, SubvolId};
 use parking_lot::Mutex;
 

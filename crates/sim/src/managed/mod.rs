@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use mortar_fakes::rng::Rng;
 use mortar_pool::volgen::{self, Trust};
-use mortar_volume::graph::{Graph, GraphOptions, ReplicaSet};
+use mortar_volume::graph::{BrickSet, Graph, GraphOptions};
 use mortar_volume::switch::{Limits, Switch};
 use mortar_wire::volfile::Volfile;
 use tokio::sync::watch;
@@ -66,7 +66,7 @@ impl ManagedVolume {
             let listen = async {
                 while announced.changed().await.is_ok() {
                     // A daemon stops the bricks that are removed. Here they run on, so no client may go on using them.
-                    let used = following.graph().replica_sets().len();
+                    let used = following.graph().sets().len();
                     let shrunk = announced.wait_for(|text| text.matches("type cluster/replicate").count() < used);
                     drop(tokio::time::timeout(Duration::from_millis(rng.below(HEARS_MS_MAX)), shrunk).await);
                     fetch().await;
@@ -88,6 +88,6 @@ impl ManagedVolume {
     }
 }
 
-fn heal_on_access(sets: &[ReplicaSet]) {
+fn heal_on_access(sets: &[BrickSet]) {
     mortar_heal::hook::attach(sets).expect("the pool's replica sets can be healed");
 }

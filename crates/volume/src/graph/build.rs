@@ -19,7 +19,7 @@ use mortar_types::Fops;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
 use super::kind::Kind;
-use super::{Graph, GraphError, GraphOptions, ReplicaSet, Wiring, overrides, wait};
+use super::{BrickSet, Graph, GraphError, GraphOptions, Redundancy, Wiring, overrides, wait};
 use crate::quick_read::{self, QuickRead};
 use crate::read_only::ReadOnly;
 use crate::utime::Utime;
@@ -58,8 +58,8 @@ impl Plan {
         for section in volfile.volumes.iter().filter(|section| Kind::of(section) == Kind::Client) {
             let mut options = client_options(section, &plan.options, &plan.identity)?;
             options.keeps_times = volfile.volumes.iter().any(|section| section.kind == "features/utime");
-            let replicas = || volfile.volumes.iter().filter(|section| Kind::of(section) == Kind::Replicate);
-            options.is_replicated = replicas().any(|set| set.subvolumes.contains(&section.name));
+            let mut sets = volfile.volumes.iter().filter(|section| Kind::of(section).is_set());
+            options.is_in_set = sets.any(|set| set.subvolumes.contains(&section.name));
             if volfile.volumes.iter().any(|section| Kind::of(section) == Kind::Shard) {
                 options.discount_ping_timeout_of_virt();
             }
@@ -85,10 +85,10 @@ impl Plan {
         wait::all_up(&self.fresh, timeout).await
     }
 
-    /// The replica sets of `before` that this plan does not reuse. Their kept locks must be released before
+    /// The sets of `before` that this plan does not reuse. Their kept locks must be released before
     /// [`Self::finish`].
-    pub fn replaced<'a>(&'a self, before: &'a Graph) -> impl Iterator<Item = &'a ReplicaSet> {
-        before.replica_sets().iter().filter(|set| {
+    pub fn replaced<'a>(&'a self, before: &'a Graph) -> impl Iterator<Item = &'a BrickSet> {
+        before.sets().iter().filter(|set| {
             let section = self.volfile.volume(&set.section.name);
             let same =
                 section.is_some_and(|section| {
@@ -140,7 +140,7 @@ pub(super) struct Layer {
     pub(super) fops: Arc<dyn Fops>,
     /// Set if the layer is a brick connection.
     brick: Option<Arc<BrickClient>>,
-    set: Option<ReplicaSet>,
+    set: Option<BrickSet>,
     pub(super) distribute: Option<Arc<Distribute>>,
     shard: Option<Arc<Shard>>,
     /// The section that the layer was built from.
@@ -152,7 +152,7 @@ struct Builder<'a> {
     plan: &'a Plan,
     before: Option<&'a Graph>,
     layers: HashMap<String, Layer>,
-    sets: Vec<ReplicaSet>,
+    sets: Vec<BrickSet>,
     bricks: Vec<Arc<BrickClient>>,
 }
 
@@ -166,7 +166,7 @@ impl Builder<'_> {
             None => self.make(section, &below)?,
         };
         self.bricks.extend(layer.brick.clone().filter(|_| Kind::of(section) == Kind::Client));
-        self.sets.extend(layer.set.clone().filter(|_| Kind::of(section) == Kind::Replicate));
+        self.sets.extend(layer.set.clone().filter(|_| Kind::of(section).is_set()));
         layer.section = section.clone();
         layer.below = below.into_iter().map(|child| child.fops).collect();
         self.layers.insert(section.name.clone(), layer);
@@ -225,19 +225,19 @@ impl Builder<'_> {
         };
         let children: Vec<_> = below.iter().map(|child| Arc::clone(&child.fops)).collect();
         let shares_a_brick =
-            |set: &&ReplicaSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));
-        let replaced = self.before.and_then(|before| before.replica_sets().iter().find(shares_a_brick));
-        let layer = Replicate::replacing(replaced.map(|set| &*set.layer), options, children.clone());
+            |set: &&BrickSet| set.children.iter().any(|old| children.iter().any(|new| is_same(old, new)));
+        let replaced = self.before.and_then(|before| before.sets().iter().find(shares_a_brick));
+        let layer = Replicate::replacing(replaced.map(replicate_of), options, children.clone());
         if let Some(witness) = witness {
             layer.set_witness(witness);
         }
         let bricks: Vec<_> = below.iter().filter_map(|child| child.brick.clone()).collect();
-        let set = ReplicaSet {
+        let set = BrickSet {
             section: section.clone(),
-            layer: Arc::clone(&layer),
+            layer: Arc::clone(&layer) as _,
             children,
             bricks,
-            returned: Arc::default(),
+            redundancy: Redundancy::Replicas { layer: Arc::clone(&layer), returned: Arc::default() },
         };
         Ok(Layer { set: Some(set), ..Layer::new(section, layer) })
     }
@@ -278,6 +278,11 @@ impl Builder<'_> {
     }
 }
 
+fn replicate_of(set: &BrickSet) -> &Replicate {
+    let Redundancy::Replicas { layer, .. } = &set.redundancy;
+    layer
+}
+
 impl Layer {
     fn new(section: &VolfileVolume, fops: Arc<dyn Fops>) -> Self {
         Self {
@@ -295,7 +300,7 @@ impl Layer {
 fn distribute(section: &VolfileVolume, below: &[Layer], before: Option<&Layer>) -> Result<Layer, GraphError> {
     let options = distribute::Options::from_volfile(section)?;
     let children = below.iter().map(|child| Arc::clone(&child.fops)).collect();
-    let sets: Vec<&Replicate> = below.iter().filter_map(|child| Some(&*child.set.as_ref()?.layer)).collect();
+    let sets: Vec<&Replicate> = below.iter().filter_map(|child| child.set.as_ref().map(replicate_of)).collect();
     Replicate::introduce(&sets);
     let layer = Distribute::new(section.name.as_str(), children, options);
     if let Some(before) = before.and_then(|before| before.distribute.as_ref()) {

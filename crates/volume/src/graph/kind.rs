@@ -22,6 +22,15 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    /// Whether the layer makes one tree of several bricks, and takes locks for its changes.
+    pub(super) const fn is_set(self) -> bool {
+        match self {
+            Self::Replicate => true,
+            Self::Client | Self::Distribute | Self::Shard | Self::Utime | Self::QuickRead | Self::ReadOnly => false,
+            Self::PassThrough | Self::NotServed(_) | Self::Unknown => false,
+        }
+    }
+
     pub(super) fn of(section: &VolfileVolume) -> Self {
         match section.kind.as_str() {
             "protocol/client" => Self::Client,

@@ -19,6 +19,7 @@ use mortar_client::section::BadValue;
 use mortar_client::{BrickClient, Identity, OptionsError};
 use mortar_distribute::{self as distribute, Distribute};
 use mortar_replicate::{self as replicate, Replicate};
+use mortar_set::SetLayer;
 use mortar_types::Fops;
 use mortar_wire::volfile::{Volfile, VolfileVolume};
 
@@ -43,7 +44,7 @@ pub struct GraphOptions {
     pub glusterd_port: Option<u16>,
     /// Batches calls, for a process that makes hundreds at a time ([`mortar_rpc::client::ConnectOptions::gather`]).
     pub gather: bool,
-    /// This graph belongs to a lead, which makes changes for clients that change the same files ([`Fops::leads`]).
+    /// This graph belongs to a lead, which makes changes for clients that change the same files ([`mortar_types::Abilities::leads`]).
     pub leads: bool,
     /// How long the caches above keep a reply ([`mortar_client::Options::believes`]).
     pub believes: Option<Duration>,
@@ -88,30 +89,36 @@ pub enum GraphError {
     Subvolumes { name: String, kind: String, expected: &'static str, found: usize },
 }
 
-/// One replica set of a graph.
+/// Bricks of a graph that hold one tree together.
 #[derive(Clone)]
-pub struct ReplicaSet {
+pub struct BrickSet {
     pub section: VolfileVolume,
-    pub layer: Arc<Replicate>,
+    pub layer: Arc<dyn SetLayer>,
     /// The layers below, in the order of the section's subvolumes.
     pub children: Vec<Arc<dyn Fops>>,
     /// The same as connections over the network. Empty with a [`Wiring`].
     pub bricks: Vec<Arc<BrickClient>>,
-    /// Which bricks are back after a power cut. Used by heals over these connections.
-    pub returned: Arc<replicate::Returned>,
+    pub redundancy: Redundancy,
+}
+
+/// How the contents lie on the bricks of a set. Only heals need to know, and match on it without a default.
+#[derive(Clone)]
+pub enum Redundancy {
+    /// `returned`: which bricks are back after a power cut.
+    Replicas { layer: Arc<Replicate>, returned: Arc<replicate::Returned> },
 }
 
 /// A running stack. Dropping it (and every handle of its top) ends its connections.
 pub struct Graph {
     /// What a mount sends its fops to. A volfile whose last section only collects subvolumes (heald's) has its first
-    /// subvolume here; use [`Self::replica_sets`].
+    /// subvolume here; use [`Self::sets`].
     pub top: Arc<dyn Fops>,
     volfile: Volfile,
     window_bytes: usize,
     options: GraphOptions,
     wiring: Option<Arc<dyn Wiring>>,
     bricks: Vec<Arc<BrickClient>>,
-    sets: Vec<ReplicaSet>,
+    sets: Vec<BrickSet>,
     /// The layers by section name, so that the next graph can reuse them.
     layers: HashMap<String, build::Layer>,
 }
@@ -144,7 +151,7 @@ impl Graph {
         &self.bricks
     }
 
-    pub fn replica_sets(&self) -> &[ReplicaSet] {
+    pub fn sets(&self) -> &[BrickSet] {
         &self.sets
     }
 
@@ -203,18 +210,18 @@ mod tests {
         ];
         for (text, bricks) in fixtures.into_iter().zip([2, 3, 3]) {
             let graph = build(text).unwrap();
-            assert_eq!((graph.bricks().len(), graph.replica_sets().len()), (bricks, 1));
-            assert_eq!(graph.replica_sets()[0].bricks.len(), bricks);
+            assert_eq!((graph.bricks().len(), graph.sets().len()), (bricks, 1));
+            assert_eq!(graph.sets()[0].bricks.len(), bricks);
             assert!(!graph.top.is_up());
         }
         let both =
             build(include_str!("../../../wire/tests/fixtures/volfiles/distributed-replicate.client.vol")).unwrap();
-        assert_eq!((both.bricks().len(), both.replica_sets().len()), (4, 2));
+        assert_eq!((both.bricks().len(), both.sets().len()), (4, 2));
         assert_eq!(both.distribute().map(|layer| layer.subvolumes().len()), Some(2));
         let shd = build(include_str!("../../../wire/tests/fixtures/volfiles/distributed-replicate.shd.vol")).unwrap();
-        assert_eq!((shd.bricks().len(), shd.replica_sets().len()), (4, 2));
+        assert_eq!((shd.bricks().len(), shd.sets().len()), (4, 2));
         let single = build(include_str!("../../../wire/tests/fixtures/volfiles/single-brick.client.vol")).unwrap();
-        assert_eq!((single.bricks().len(), single.replica_sets().len()), (1, 0));
+        assert_eq!((single.bricks().len(), single.sets().len()), (1, 0));
     }
 
     #[tokio::test]
@@ -251,7 +258,7 @@ mod tests {
         let plan = next(&replica3.replace("cache-timeout 1", "cache-timeout 2"));
         assert_eq!(plan.replaced(&before).count(), 0);
         let same = plan.finish(Some(&before)).unwrap();
-        assert!(Arc::ptr_eq(&same.replica_sets()[0].layer, &before.replica_sets()[0].layer));
+        assert!(Arc::ptr_eq(&same.sets()[0].layer, &before.sets()[0].layer));
         // The afr section differs: the layer is made anew over the same connections.
         let plan = next(
             &replica3
@@ -259,7 +266,7 @@ mod tests {
         );
         assert_eq!(plan.replaced(&before).count(), 1);
         let other = plan.finish(Some(&before)).unwrap();
-        assert!(!Arc::ptr_eq(&other.replica_sets()[0].layer, &before.replica_sets()[0].layer));
+        assert!(!Arc::ptr_eq(&other.sets()[0].layer, &before.sets()[0].layer));
         for (old, new) in before.bricks().iter().zip(other.bricks()) {
             assert!(Arc::ptr_eq(old, new));
         }

@@ -31,7 +31,7 @@ use mortar_types::{
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::graph::{Graph, ReplicaSet};
+use crate::graph::{BrickSet, Graph};
 use files::{Binding, File, Files};
 use gate::Gate;
 
@@ -50,7 +50,7 @@ pub struct Switch {
 }
 
 /// Connects a healer to replica sets that applications begin to use ([`mortar_replicate::Replicate::set_heal_hook`]).
-pub type HealOnAccess = fn(&[ReplicaSet]);
+pub type HealOnAccess = fn(&[BrickSet]);
 
 struct SwitchCore {
     name: String,
@@ -72,7 +72,7 @@ struct SwitchAbove(Arc<dyn UpcallSink>);
 impl Switch {
     /// `heal` is called with the replica sets of `graph` now, and with those that each later graph adds.
     pub fn new(graph: Graph, limits: Limits, heal: HealOnAccess) -> Arc<Self> {
-        heal(graph.replica_sets());
+        heal(graph.sets());
         let core = Arc::new(SwitchCore {
             name: graph.top.name().to_owned(),
             graph: ArcSwap::from_pointee(graph),

@@ -9,7 +9,7 @@ use mortar_types::SubvolId;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::takeover::{Limits, quiesce};
-use crate::graph::{Graph, ReplicaSet};
+use crate::graph::{BrickSet, Graph};
 
 /// The longest wait for a safe moment. Bricks end connections with old keys soon after.
 const SAFE_MOMENT_WITHIN: Duration = Duration::from_secs(14);
@@ -22,7 +22,7 @@ pub(super) fn is_needed(graph: &Graph) -> bool {
 /// Waits while a replica set may have lost a copy just now. If the last copy's connection ended then too, the set would
 /// take that for an outage of both, and wait for the lost one.
 pub(super) async fn wait_until_safe(graph: &Graph) {
-    let sets = graph.replica_sets().iter().filter(|set| set.bricks.iter().any(|brick| brick.awaits_keys()));
+    let sets = graph.sets().iter().filter(|set| set.bricks.iter().any(|brick| brick.awaits_keys()));
     let began = Instant::now();
     // For each copy: when it was last seen in use.
     let mut copies: Vec<_> =
@@ -49,15 +49,15 @@ pub(super) async fn renew(graph: &Graph, limits: Limits) -> bool {
     if !is_needed(graph) {
         return true;
     }
-    join_all(graph.replica_sets().iter().map(|set| quiesce(set, limits.migrate))).await;
+    join_all(graph.sets().iter().map(|set| quiesce(set, limits.migrate))).await;
     for brick in graph.bricks().iter().filter(|brick| brick.awaits_keys()) {
-        let is_unused = |set: &ReplicaSet| {
+        let is_unused = |set: &BrickSet| {
             set.bricks.iter().position(|own| Arc::ptr_eq(own, brick)).is_some_and(|at| !set.layer.uses(SubvolId(at)))
         };
         let renewed = async {
             brick.renew().await;
             // A request that went on now would skip the brick, and with it another client's lock.
-            while graph.replica_sets().iter().any(is_unused) {
+            while graph.sets().iter().any(is_unused) {
                 sleep(Duration::from_millis(1)).await;
             }
         };

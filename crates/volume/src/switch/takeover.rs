@@ -12,7 +12,7 @@ use mortar_wire::volfile::Volfile;
 
 use super::files::{Binding, File};
 use super::{HealOnAccess, Switch, SwitchCore, absence, renewal};
-use crate::graph::{Graph, GraphError, Plan, ReplicaSet, is_same};
+use crate::graph::{BrickSet, Graph, GraphError, Plan, is_same};
 use crate::locks::reclaim;
 
 /// Files opened in the new graph at a time.
@@ -108,8 +108,8 @@ impl SwitchCore {
         join_all(plan.replaced(before).map(|set| quiesce(set, limit))).await;
         let after = plan.finish(Some(before))?;
         // The open files may need a heal before new bricks can open them.
-        let is_new = |set: &&ReplicaSet| !before.replica_sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
-        heal(&after.replica_sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
+        let is_new = |set: &&BrickSet| !before.sets().iter().any(|old| Arc::ptr_eq(&old.layer, &set.layer));
+        heal(&after.sets().iter().filter(is_new).cloned().collect::<Vec<_>>());
         self.files.all().iter().for_each(|(_, file)| file.listed.lock().outdate());
         if !is_same(&before.top, &after.top) {
             self.listen_to(&after.top);
@@ -149,9 +149,9 @@ impl SwitchCore {
     }
 }
 
-/// Releases the kept locks of a replica set. A brick that does not reply holds them until the connection ends, as it
+/// Releases the kept locks of a set. A brick that does not reply holds them until the connection ends, as it
 /// does for a dead client.
-pub(super) async fn quiesce(set: &ReplicaSet, limit: Duration) {
+pub(super) async fn quiesce(set: &BrickSet, limit: Duration) {
     if tokio::time::timeout(limit, set.layer.quiesce()).await.is_err() {
         tracing::warn!(set = %set.section.name, "a brick does not take kept locks back");
     }

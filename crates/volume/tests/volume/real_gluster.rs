@@ -163,7 +163,7 @@ async fn session(volume: &str) {
     top.fop(&ctx, Rmdir { parent: Gfid::ROOT, flags: 0, name: Bytes::from_static(b"mail"), xdata: None })
         .await
         .unwrap();
-    for set in graph.replica_sets() {
+    for set in graph.sets() {
         set.layer.quiesce().await;
     }
 }

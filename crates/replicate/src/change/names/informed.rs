@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mortar_logic::replicate::informed::{self, PresenceReport};
+use mortar_set::all_children::{Replies, outcomes};
+use mortar_set::children::Children;
+use mortar_set::locks::is_gone;
 use mortar_types::fop::{Lookup, Readdir};
 use mortar_types::{ChildSet, Context, Errno, Fd, Gfid, Outcome, Reply, Request};
 
 use super::{Plan, stat_of};
-use crate::all_children::{Replies, outcomes};
 use crate::change::led::is_repeat;
-use crate::children::Children;
-use crate::locks::is_gone;
 use crate::read::copies::{BELIEVED_FOR, Copies};
 
 pub(crate) struct Informed {

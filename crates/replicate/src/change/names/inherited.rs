@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::verdict::{Answer, Verdict};
+use mortar_set::all_children::Replies;
+use mortar_set::children::Children;
 use mortar_types::fop::Lookup;
 use mortar_types::{ChildSet, Context, Dict, Gfid, Outcome, Reply, Request, SubvolId, Value, keys};
 
 use super::{makes_inode, new_gfid, stat_of};
-use crate::all_children::Replies;
-use crate::children::Children;
 use crate::read::copies::Copies;
 
 const ACLS: [&str; 2] = [keys::XATTR_ACL_ACCESS, keys::XATTR_ACL_DEFAULT];

@@ -11,15 +11,16 @@ use mortar_logic::replicate::changelog::Changelog;
 use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::last_contents::{NamedFile, must_keep_name};
 use mortar_logic::replicate::verdict::{self, NewInode};
+use mortar_set::all_children::Replies;
+use mortar_set::locks::kept::LockKind;
 use mortar_types::fop::{Lookup, LookupReply};
 use mortar_types::{ChildSet, Context, Dict, Errno, FileType, Gfid, Outcome, Pid, Reply, Request, Value, keys};
 
 use super::Plan;
-use crate::all_children::Replies;
 use crate::changelogs::Changelogs;
 use crate::inode::Inodes;
-use crate::locks::kept::{KeptLocks, LockKind};
 use crate::read::hints::{Hint, Hints};
+use crate::scheme::KeptLocks;
 
 pub(crate) struct LastNames {
     pub(crate) inodes: Arc<Inodes>,

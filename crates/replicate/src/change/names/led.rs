@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use mortar_logic::replicate::unsynced::ChangedAspect;
+use mortar_set::locks::gate::Name;
 use mortar_types::{Context, Gfid, Outcome, Reply, Request};
 use tokio::time::Instant;
 
 use super::{NameChanges, makes_inode, stat_of};
 use crate::change::led::{hear_copy_behind, stay_if_shared};
-use crate::locks::gate::Name;
 use crate::read::hints::Hint;
 
 impl NameChanges {

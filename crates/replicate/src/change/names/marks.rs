@@ -8,15 +8,15 @@ use mortar_logic::replicate::informed::PresenceReport;
 use mortar_logic::replicate::refusal::InformedRefusal;
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, Verdict};
+use mortar_set::all_children::Replies;
+use mortar_set::children::Children;
 use mortar_types::{ChildSet, Dict, Errno, Gfid, Outcome, Value, keys};
 
 use super::{Plan, new_gfid};
-use crate::all_children::Replies;
 use crate::change::unsynced::Unsynced;
 use crate::changelogs::Changelogs;
-use crate::children::Children;
 use crate::inode::Inodes;
-use crate::locks::kept::NameLock;
+use crate::scheme::NameLock;
 
 /// The dirty marks raised before a change. Each vector has one set of copies for each place of the plan.
 pub(crate) struct Raised {

@@ -30,6 +30,9 @@ use mortar_logic::replicate::readable::Readable;
 use mortar_logic::replicate::refusal::{self, InformedRefusal};
 use mortar_logic::replicate::unsynced::ChangedAspect;
 use mortar_logic::replicate::verdict::{self, Answer, Mark, NewInode, Terms, Verdict};
+use mortar_set::all_children::{Replies, answer, outcomes};
+use mortar_set::children::Children;
+use mortar_set::locks::gate::Name;
 use mortar_types::{
     ChildSet, Context, Dict, Errno, Fd, FileType, Gfid, Iatt, Moment, Outcome, Reply, Request, SubvolMap, Value, keys,
 };
@@ -40,16 +43,12 @@ use super::Tries;
 use super::led::{Caller, Leads, RepeatId, is_led, is_repeat, tell_copy_behind};
 use super::unsynced::Unsynced;
 use crate::Options;
-use crate::all_children::{Replies, answer, outcomes};
-use crate::children::Children;
-use crate::fds::Fds;
+use crate::data_marks::at_create::CreateLock;
 use crate::inode::{Inodes, LastLookup};
-use crate::locks::at_create::CreateLock;
-use crate::locks::gate::Name;
-use crate::locks::kept::{KeptLocks, NameLock};
 use crate::read::Reader;
 use crate::read::hints::{Hint, Hints};
 use crate::read::known_names::Names;
+use crate::scheme::{Fds, KeptLocks, NameLock};
 use informed::{Informed, fail_other_gfids};
 use inherited::InheritedRights;
 use last_names::{LastNames, ask_names, told_removed};
@@ -81,7 +80,7 @@ impl LockedNames {
 
     /// The caches of the names of `dir` that belong to the kept locks of this change.
     fn names_of(&self, dir: Gfid) -> impl Iterator<Item = &Names> {
-        self.locks.iter().filter(move |(gfid, _)| *gfid == dir).filter_map(|(_, lock)| lock.names())
+        self.locks.iter().filter(move |(gfid, _)| *gfid == dir).filter_map(|(_, lock)| Some(&lock.work()?.names))
     }
 }
 
@@ -319,8 +318,11 @@ impl NameChanges {
         ask_names(&mut request, removed);
         let sent_along = send_first_contents(&mut request, self.children.takes_compounds(targets));
         // A file that is created with its contents is usually complete. A later write takes the data lock itself.
-        let mut bundle =
-            if sent_along.is_some() { None } else { self.locks.bundle_create(&self.inodes, &mut request, targets) };
+        let mut bundle = if sent_along.is_some() {
+            None
+        } else {
+            CreateLock::bundle(&self.locks, &self.inodes, &mut request, targets)
+        };
         let sessions = self.children.disk_sessions();
         let mut replies = self.children.broadcast(ctx, targets.minus(spared), &request).await;
         self.undo.overrule_old_layouts(ctx, &request, &mut replies).await;

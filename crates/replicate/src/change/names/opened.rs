@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use mortar_set::all_children::Replies;
 use mortar_types::fop::Release;
 use mortar_types::{Context, Fd, Gfid, Reply, SubvolMap};
 
-use crate::all_children::Replies;
-use crate::fds::Fds;
+use crate::scheme::Fds;
 
 /// The fds that a CREATE opened on the bricks and that the caller may never get. Dropping this closes the fds that were
 /// not taken. Otherwise the bricks would keep unlinked files until the client disconnects.

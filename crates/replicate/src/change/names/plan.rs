@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use mortar_logic::replicate::verdict::NewInode;
+use mortar_set::locks::gate::{Name, Pass};
 use mortar_types::fop::Lookup;
 use mortar_types::{Context, Errno, FileType, Gfid, Outcome, Reply, Request};
 
 use super::NameChanges;
-use crate::locks::gate::{Name, Pass};
-use crate::locks::kept::OwnLock;
 use crate::read::hints::Hint;
 use crate::read::lookup::typed;
+use crate::scheme::OwnLock;
 
 /// How often a move is planned at most while other clients keep replacing the directory under its new name.
 const PLANS_MAX: u32 = 8;

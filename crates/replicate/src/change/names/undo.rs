@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mortar_logic::replicate::informed::PresenceReport;
+use mortar_set::all_children::Replies;
+use mortar_set::children::Children;
+use mortar_set::locks::is_gone;
 use mortar_types::fop::{Fsyncdir, Link, Lookup, Rmdir, Unlink};
 use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Gfid, Reply, Request, Value, keys};
 
 use super::stat_of;
-use crate::all_children::Replies;
-use crate::children::Children;
-use crate::locks::is_gone;
 use crate::read::copies::Copies;
 
 pub(crate) struct Undo {

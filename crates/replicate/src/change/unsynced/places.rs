@@ -52,6 +52,6 @@ impl Unsynced {
         let request = Fsyncdir { gfid, fd: Fd::ANONYMOUS, datasync: 0, xdata: None }.into();
         let replies = self.children.broadcast(&Context::internal(ctx.pid), up, &request).await;
         let mut failures = replies.iter().filter_map(|(_, reply)| reply.as_ref()?.as_ref().err());
-        failures.find(|failure| !crate::locks::is_gone(failure.errno)).cloned().map_or(Ok(()), Err)
+        failures.find(|failure| !mortar_set::locks::is_gone(failure.errno)).cloned().map_or(Ok(()), Err)
     }
 }

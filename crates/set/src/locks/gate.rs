@@ -12,25 +12,25 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The range or name that an operation needs exclusively.
-pub(crate) trait Claim: Send + 'static {
+pub trait Claim: Send + 'static {
     fn overlaps(&self, other: &Self) -> bool;
 }
 
 /// Bytes of a file; the end is exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Range {
-    pub(crate) start: u64,
-    pub(crate) end: u64,
+pub struct Range {
+    pub start: u64,
+    pub end: u64,
 }
 
 impl Range {
-    pub(crate) const ALL: Self = Self { start: 0, end: u64::MAX };
+    pub const ALL: Self = Self { start: 0, end: u64::MAX };
 
-    pub(crate) const fn from(start: u64) -> Self {
+    pub const fn from(start: u64) -> Self {
         Self { start, end: u64::MAX }
     }
 
-    pub(crate) const fn of(start: u64, len: u64) -> Self {
+    pub const fn of(start: u64, len: u64) -> Self {
         Self { start, end: start.saturating_add(len) }
     }
 }
@@ -43,7 +43,7 @@ impl Claim for Range {
 
 /// A name in a directory, or all of them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Name {
+pub enum Name {
     All,
     One(Bytes),
 }
@@ -55,7 +55,7 @@ impl Claim for Name {
 }
 
 #[derive(Debug)]
-pub(crate) struct Gate<C: Claim> {
+pub struct Gate<C: Claim> {
     queue: Mutex<Queue<C>>,
 }
 
@@ -83,19 +83,19 @@ impl<C: Claim> Queue<C> {
 
 /// The permission to run, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Pass<C: Claim> {
+pub struct Pass<C: Claim> {
     gate: Arc<Gate<C>>,
     id: u64,
 }
 
 impl<C: Claim> Gate<C> {
-    pub(crate) fn new() -> Arc<Self> {
+    pub fn new() -> Arc<Self> {
         Arc::new(Self {
             queue: Mutex::new(Queue { next_id: 0, admitted: 0, inside: Vec::new(), waiting: VecDeque::new() }),
         })
     }
 
-    pub(crate) async fn enter(self: &Arc<Self>, claim: C) -> Pass<C> {
+    pub async fn enter(self: &Arc<Self>, claim: C) -> Pass<C> {
         let waiting = {
             let mut queue = self.queue.lock();
             let id = queue.next_id;
@@ -114,7 +114,7 @@ impl<C: Claim> Gate<C> {
     }
 
     #[cfg(test)]
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.queue.lock().inside.is_empty()
     }
 
@@ -149,7 +149,7 @@ impl<C: Claim> Gate<C> {
 
 impl<C: Claim> Pass<C> {
     /// Does `work`, and tells whether no other operation was inside the gate at any moment of it.
-    pub(crate) async fn watch<T>(&self, work: impl Future<Output = T>) -> (T, bool) {
+    pub async fn watch<T>(&self, work: impl Future<Output = T>) -> (T, bool) {
         let alone = || Some(self.gate.queue.lock()).filter(|queue| queue.inside.len() == 1).map(|queue| queue.admitted);
         let before = alone();
         let result = work.await;

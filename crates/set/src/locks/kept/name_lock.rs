@@ -5,48 +5,48 @@ use std::sync::Arc;
 use mortar_types::{ChildSet, Errno, Outcome, SubvolMap};
 
 use super::{Hold, KeptLocks, refuse_revoked, still_locked};
+use crate::Scheme;
 use crate::locks::LockCall;
-use crate::read::known_names::Names;
 
 /// A lock on a name for one operation: a share in the directory's kept lock, or one of its own.
-pub(crate) enum NameLock {
-    Kept(Hold),
-    Own(OwnLock),
+pub enum NameLock<S: Scheme> {
+    Kept(Hold<S>),
+    Own(OwnLock<S>),
 }
 
-pub(crate) struct OwnLock {
-    pub(super) locks: Arc<KeptLocks>,
-    pub(super) call: LockCall,
+pub struct OwnLock<S: Scheme> {
+    pub(super) locks: Arc<KeptLocks<S>>,
+    pub(super) call: LockCall<S>,
     pub(super) asked: SubvolMap<Option<u64>>,
     pub(super) granted: ChildSet,
     pub(super) refused: Option<Errno>,
 }
 
-impl NameLock {
+impl<S: Scheme> NameLock<S> {
     /// Gives a kept lock back after the operation.
-    pub(crate) fn give_back(&self) {
+    pub fn give_back(&self) {
         if let Self::Kept(hold) = self {
             hold.give_back();
         }
     }
 
-    /// The cache of the directory's names. `None` unless this is the kept lock.
-    pub(crate) fn names(&self) -> Option<&Names> {
+    /// What is done under the lock. `None` unless this is the kept lock.
+    pub fn work(&self) -> Option<&S::Work> {
         match self {
-            Self::Kept(hold) => Some(&hold.grant.names),
+            Self::Kept(hold) => Some(&hold.grant.work),
             Self::Own(_) => None,
         }
     }
 
     /// The errno with which some children refused the lock.
-    pub(crate) fn refused(&self) -> Option<Errno> {
+    pub fn refused(&self) -> Option<Errno> {
         match self {
             Self::Kept(hold) => hold.grant.refused(),
             Self::Own(own) => own.refused,
         }
     }
 
-    pub(crate) fn valid(&self) -> ChildSet {
+    pub fn valid(&self) -> ChildSet {
         match self {
             Self::Kept(hold) => hold.valid(),
             Self::Own(own) => still_locked(&own.locks.children, own.granted, &own.asked),
@@ -54,7 +54,7 @@ impl NameLock {
     }
 
     /// See [`super::Grant::revoked`].
-    pub(crate) fn revoked(&self) -> ChildSet {
+    pub fn revoked(&self) -> ChildSet {
         match self {
             Self::Kept(hold) => hold.revoked(),
             Self::Own(own) => own.granted.and(own.locks.children.up()).minus(self.valid()),
@@ -62,12 +62,12 @@ impl NameLock {
     }
 
     /// See [`Hold::check`].
-    pub(crate) fn check(&self) -> Outcome<()> {
+    pub fn check(&self) -> Outcome<()> {
         refuse_revoked(self.revoked()).inspect_err(|_| self.give_back())
     }
 }
 
-impl Drop for OwnLock {
+impl<S: Scheme> Drop for OwnLock<S> {
     fn drop(&mut self) {
         let (locker, call, granted) = (Arc::clone(&self.locks.locker), self.call.clone(), self.granted);
         self.locks.runtime.spawn(async move { locker.unlock(&call, granted).await });

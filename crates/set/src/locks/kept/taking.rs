@@ -2,23 +2,22 @@
 
 use std::sync::Arc;
 
-use mortar_logic::replicate::burst::Burst;
 use mortar_types::{Belief, ChildSet, Errno, Outcome};
 
 use super::name_lock::OwnLock;
 use super::{Grant, KeptLocks, LockKind, Refused};
+use crate::Scheme;
 use crate::fds::OpenFd;
-use crate::inode::Inode;
 use crate::locks::LockCall;
 
-impl KeptLocks {
+impl<S: Scheme> KeptLocks<S> {
     /// Returns `None` when other clients hold single names of the directory.
     pub(super) async fn take(
         self: &Arc<Self>,
-        inode: &Arc<Inode>,
+        inode: &Arc<S::Inode>,
         kind: LockKind,
-        fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<Option<Grant>> {
+        fd: Option<&Arc<OpenFd<S>>>,
+    ) -> Outcome<Option<Grant<S>>> {
         loop {
             let Some(grant) = self.take_once(inode, kind, fd).await? else { return Ok(None) };
             let lacking = grant.to_blame(self.children.everybody().minus(grant.valid(&self.children)));
@@ -49,26 +48,25 @@ impl KeptLocks {
 
     async fn take_once(
         self: &Arc<Self>,
-        inode: &Arc<Inode>,
+        inode: &Arc<S::Inode>,
         kind: LockKind,
-        fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<Option<Grant>> {
+        fd: Option<&Arc<OpenFd<S>>>,
+    ) -> Outcome<Option<Grant<S>>> {
         let call =
-            LockCall { gfid: inode.gfid, target: kind.target(), owner: self.locker.new_owner(), fd: fd.cloned() };
-        let leaves_lead = kind == LockKind::Data && inode.data.leaves_lead().await;
+            LockCall { gfid: S::gfid(inode), target: kind.target(), owner: self.locker.new_owner(), fd: fd.cloned() };
+        let leaves_lead = kind == LockKind::Data && S::kept(inode, LockKind::Data).leaves_lead().await;
         let targets = self.children.up();
         let asked = self.children.epochs(targets);
         if kind == LockKind::Data
-            && let Some((locked, informed)) = self.marks.lock_and_mark(&call, targets).await
+            && let Some((locked, work)) = self.scheme.lock_and_begin(&call, targets).await
         {
             let refused = Refused::of(&locked);
             let granted = locked.or_errno()?;
-            let burst = Burst::raised(granted, informed);
-            return Ok(Some(Grant::new(call, asked, granted, refused, burst)));
+            return Ok(Some(Grant::new(call, asked, granted, refused, work)));
         }
         if kind == LockKind::Data && !leaves_lead && self.children.takes_compounds(targets) {
-            // `lock_and_mark` failed although the bricks take compounds, so another client has the lock.
-            inode.data.contend(self.times.contended_max);
+            // `lock_and_begin` failed although the bricks take compounds, so another client has the lock.
+            S::kept(inode, LockKind::Data).contend(self.times.contended_max);
         }
         let locked = match self.locker.try_lock(&call, targets).await {
             Some(locked) => locked,
@@ -77,9 +75,9 @@ impl KeptLocks {
         };
         let refused = Refused::of(&locked);
         let granted = locked.or_errno()?;
-        let grant = Grant::new(call, asked, granted, refused, Burst::default());
+        let grant = Grant::new(call, asked, granted, refused, S::Work::default());
         if kind == LockKind::Data
-            && let Err(failure) = self.marks.raise(inode, &grant).await
+            && let Err(failure) = self.scheme.begin(inode, &grant).await
         {
             self.locker.unlock(&grant.call, grant.granted).await;
             return Err(failure);
@@ -88,7 +86,7 @@ impl KeptLocks {
     }
 
     /// Locks those of `among` that are up.
-    pub(super) async fn lock_once(self: &Arc<Self>, call: LockCall, among: ChildSet) -> Outcome<OwnLock> {
+    pub(super) async fn lock_once(self: &Arc<Self>, call: LockCall<S>, among: ChildSet) -> Outcome<OwnLock<S>> {
         loop {
             let targets = self.children.up().and(among);
             let asked = self.children.epochs(targets);

@@ -5,18 +5,14 @@
 //! client of the volume follows it (`afr/afr-lk-common.c`).
 //!
 //! * [`kept`]: locks that this client keeps between its operations, as [`contention`] allows;
-//! * [`data_marks`]: the dirty mark that stands while the lock on a file's contents is kept;
-//! * [`at_create`]: a data lock that comes with a CREATE;
 //! * [`gate`]: order among this client's own operations;
 //! * [`posix`]: locks of applications; [`passed`]: locks that layers above ask for.
 
-pub(crate) mod at_create;
 mod contention;
-pub(crate) mod data_marks;
-pub(crate) mod gate;
-pub(crate) mod kept;
-pub(crate) mod passed;
-pub(crate) mod posix;
+pub mod gate;
+pub mod kept;
+pub mod passed;
+pub mod posix;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,16 +23,17 @@ use mortar_logic::replicate::lookup::final_errno;
 use mortar_types::fop::{Entrylk, EntrylkCmd, EntrylkType, Finodelk, Flock, Inodelk, LockCmd, LockType};
 use mortar_types::{ChildSet, Context, Errno, Gfid, LkOwner, Outcome, Request, SubvolId, SubvolMap};
 
+use crate::Scheme;
 use crate::children::Children;
 use crate::fds::OpenFd;
 
 /// GlusterFS's range for attribute changes; its locks translator keeps exactly this one apart from data
 /// (`locks/inodelk.c`).
-pub(crate) const METADATA_START: u64 = i64::MAX as u64 - 1;
+pub const METADATA_START: u64 = i64::MAX as u64 - 1;
 
 /// What to lock.
 #[derive(Clone, Debug)]
-pub(crate) enum Target {
+pub enum Target {
     /// The whole contents of a file.
     Data,
     /// The attributes of an inode.
@@ -48,13 +45,18 @@ pub(crate) enum Target {
 }
 
 /// A lock call to be sent to several children.
-#[derive(Clone)]
-pub(crate) struct LockCall {
-    pub(crate) gfid: Gfid,
-    pub(crate) target: Target,
-    pub(crate) owner: LkOwner,
+pub struct LockCall<S: Scheme> {
+    pub gfid: Gfid,
+    pub target: Target,
+    pub owner: LkOwner,
     /// The open file, if any. A brick finds an unlinked inode only through its fd.
-    pub(crate) fd: Option<Arc<OpenFd>>,
+    pub fd: Option<Arc<OpenFd<S>>>,
+}
+
+impl<S: Scheme> Clone for LockCall<S> {
+    fn clone(&self) -> Self {
+        Self { gfid: self.gfid, target: self.target.clone(), owner: self.owner.clone(), fd: self.fd.clone() }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,7 +66,7 @@ enum Step {
     Unlock,
 }
 
-impl LockCall {
+impl<S: Scheme> LockCall<S> {
     fn request(&self, locker: &Locker, child: SubvolId, step: Step) -> Request {
         let domain = locker.domain.clone();
         let start = match &self.target {
@@ -95,44 +97,44 @@ fn entrylk(gfid: Gfid, name: Option<Bytes>, domain: Bytes, step: Step) -> Reques
 }
 
 /// The result of a round of locking.
-pub(crate) struct Locked {
+pub struct Locked {
     /// The children that granted the lock.
-    pub(crate) granted: ChildSet,
+    pub granted: ChildSet,
     /// The most significant errno of the children that refused.
-    pub(crate) errno: Option<Errno>,
+    pub errno: Option<Errno>,
     /// The children that no longer have the inode.
-    pub(crate) gone: ChildSet,
+    pub gone: ChildSet,
 }
 
 impl Locked {
-    pub(crate) fn or_errno(self) -> Outcome<ChildSet> {
+    pub fn or_errno(self) -> Outcome<ChildSet> {
         if self.granted.is_empty() { Err(self.errno.unwrap_or(Errno::ENOTCONN).into()) } else { Ok(self.granted) }
     }
 }
 
 /// Takes and gives back locks in the layer's domain.
-pub(crate) struct Locker {
+pub struct Locker {
     children: Arc<Children>,
     /// The domain of the layer's locks: its name.
-    pub(crate) domain: Bytes,
+    pub domain: Bytes,
     next_owner: AtomicU64,
 }
 
 impl Locker {
-    pub(crate) fn new(children: Arc<Children>) -> Self {
+    pub fn new(children: Arc<Children>) -> Self {
         let domain = Bytes::from(children.layer.clone());
         // Owners start at random, so that no other mount of this process uses the same ones.
         Self { children, domain, next_owner: AtomicU64::new((rand::random::<u64>() >> 1) | 1) }
     }
 
     /// A lock owner that this client has not used before.
-    pub(crate) fn new_owner(&self) -> LkOwner {
+    pub fn new_owner(&self) -> LkOwner {
         LkOwner::from_u64(self.next_owner.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Asks all of `targets` concurrently, without waiting for the lock. If another client has the lock on any of them,
     /// gives back what was granted and returns `None`.
-    pub(crate) async fn try_lock(&self, call: &LockCall, targets: ChildSet) -> Option<Locked> {
+    pub async fn try_lock<S: Scheme>(&self, call: &LockCall<S>, targets: ChildSet) -> Option<Locked> {
         let ctx = context(&call.owner);
         let replies =
             self.children.each(targets, |id| self.children.get(id).call(&ctx, call.request(self, id, Step::Try))).await;
@@ -147,7 +149,7 @@ impl Locker {
     }
 
     /// Locks one child after the other, waiting at each.
-    pub(crate) async fn wait_lock(&self, call: &LockCall, targets: ChildSet) -> Locked {
+    pub async fn wait_lock<S: Scheme>(&self, call: &LockCall<S>, targets: ChildSet) -> Locked {
         let ctx = context(&call.owner);
         let mut locked = Locked { granted: ChildSet::NONE, errno: None, gone: ChildSet::NONE };
         for id in targets.iter() {
@@ -165,7 +167,7 @@ impl Locker {
     }
 
     /// Locks all of `targets`, waiting where another client has the lock.
-    pub(crate) async fn lock(&self, call: &LockCall, targets: ChildSet) -> Locked {
+    pub async fn lock<S: Scheme>(&self, call: &LockCall<S>, targets: ChildSet) -> Locked {
         match self.try_lock(call, targets).await {
             Some(locked) => locked,
             None => self.wait_lock(call, targets).await,
@@ -173,13 +175,13 @@ impl Locker {
     }
 
     /// Unlocks on `held`. Failures are ignored: a brick drops the locks of a connection that ends.
-    pub(crate) async fn unlock(&self, call: &LockCall, held: ChildSet) {
+    pub async fn unlock<S: Scheme>(&self, call: &LockCall<S>, held: ChildSet) {
         let ctx = context(&call.owner);
         self.children.each(held, |id| self.children.get(id).call(&ctx, call.request(self, id, Step::Unlock))).await;
     }
 
     /// The lock as it travels with other requests in one message.
-    fn data_lock(&self, call: &LockCall) -> DataLock {
+    pub fn data_lock<S: Scheme>(&self, call: &LockCall<S>) -> DataLock {
         DataLock::new(self.domain.clone(), call.owner.clone())
     }
 }
@@ -188,12 +190,12 @@ fn context(owner: &LkOwner) -> Context {
     Context { lk_owner: owner.clone(), ..Context::default() }
 }
 
-pub(crate) const fn is_gone(errno: Errno) -> bool {
+pub const fn is_gone(errno: Errno) -> bool {
     matches!(errno, Errno::ENOENT | Errno::ESTALE)
 }
 
 /// The children that answered that they do not have the inode.
-pub(crate) fn gone<T>(replies: &SubvolMap<Option<Outcome<T>>>) -> ChildSet {
+pub fn gone<T>(replies: &SubvolMap<Option<Outcome<T>>>) -> ChildSet {
     replies.select(|_, reply| matches!(reply, Some(Err(failure)) if is_gone(failure.errno)))
 }
 

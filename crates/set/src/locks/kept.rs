@@ -4,7 +4,7 @@
 //!   Free ──hold──▶ Taking ──granted──▶ Held ──last user gone and (wanted, stale or idle)──▶ Releasing ──▶ Free
 //! ```
 //!
-//! Before a lock is given back, what was done under it is finished in the background (for contents: flush, clear the dirty mark).
+//! Before a lock is given back, what was done under it is finished in the background ([`Scheme::finish`]).
 //! A brick reports contention at most once per lock and 5 s, so no notice may be lost: one that comes while the lock is being
 //! taken is remembered. An operation holds locks only while it runs, and takes several in the order of their gfids, so clients
 //! do not wait for each other in a circle.
@@ -16,20 +16,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mortar_logic::replicate::burst::Burst;
 use mortar_types::{Belief, ChildSet, Errno, Gfid, LkOwner, Outcome, SubvolMap};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::contention::Contention;
-use super::data_marks::DataMarks;
 use super::{LockCall, Locked, Locker, Target};
+use crate::Scheme;
 use crate::children::Children;
 use crate::fds::OpenFd;
-use crate::inode::Inode;
-use crate::read::known_names::Names;
-pub(crate) use name_lock::{NameLock, OwnLock};
+pub use name_lock::{NameLock, OwnLock};
 
 /// Locks kept at most. Beyond that, each is given back after its operation. A brick holds as many for this client.
 const KEPT_MAX: usize = 8_192;
@@ -37,7 +34,7 @@ const KEPT_MAX: usize = 8_192;
 const TOGETHER: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum LockKind {
+pub enum LockKind {
     Data,
     Metadata,
     Entry,
@@ -54,22 +51,19 @@ impl LockKind {
 }
 
 /// A lock as granted.
-pub(crate) struct Grant {
-    pub(crate) call: LockCall,
+pub struct Grant<S: Scheme> {
+    pub call: LockCall<S>,
     /// The epoch in which each child was asked. In a later one the child no longer has the lock.
     asked: SubvolMap<Option<u64>>,
     granted: ChildSet,
     refused: Refused,
-    pub(super) taken_at: Instant,
-    /// The state of the dirty mark and of the changes made under this lock (data locks only).
-    pub(crate) burst: Mutex<Burst>,
-    /// The cache of the directory's names (entry locks only).
-    pub(crate) names: Names,
+    pub taken_at: Instant,
+    pub work: S::Work,
 }
 
 /// Why some children refused a lock.
 #[derive(Clone, Default)]
-pub(crate) struct Refused {
+pub struct Refused {
     errno: Option<Errno>,
     /// The children that no longer have the inode.
     gone: ChildSet,
@@ -81,26 +75,25 @@ impl Refused {
     }
 }
 
-impl Grant {
-    pub(crate) fn new(
-        call: LockCall,
+impl<S: Scheme> Grant<S> {
+    pub fn new(
+        call: LockCall<S>,
         asked: SubvolMap<Option<u64>>,
         granted: ChildSet,
         refused: Refused,
-        burst: Burst,
+        work: S::Work,
     ) -> Self {
-        let (taken_at, names) = (Instant::now(), Names::default());
-        Self { call, asked, granted, refused, taken_at, burst: Mutex::new(burst), names }
+        Self { call, asked, granted, refused, taken_at: Instant::now(), work }
     }
 
     /// The children on which the lock still holds.
-    pub(crate) fn valid(&self, children: &Children) -> ChildSet {
+    pub fn valid(&self, children: &Children) -> ChildSet {
         still_locked(children, self.granted, &self.asked)
     }
 
     /// The children that are up and have taken the lock back. A dirty mark must not be lowered there: a heal may have
     /// cleared it, and another client may have raised its own.
-    pub(crate) fn revoked(&self, children: &Children) -> ChildSet {
+    pub fn revoked(&self, children: &Children) -> ChildSet {
         self.granted.and(children.up()).minus(self.valid(children))
     }
 
@@ -112,41 +105,41 @@ impl Grant {
     }
 
     /// Why some children refused the lock.
-    pub(crate) const fn refused(&self) -> Option<Errno> {
+    pub const fn refused(&self) -> Option<Errno> {
         self.refused.errno
     }
 
     /// Those of `missed` that should have had the change: all but the children that lack the inode. There, either
     /// another client is removing the inode, or the brick missed its creation and is already accused of that.
-    pub(crate) fn to_blame(&self, missed: ChildSet) -> ChildSet {
+    pub fn to_blame(&self, missed: ChildSet) -> ChildSet {
         missed.minus(self.refused.gone)
     }
 
     /// The children that lacked the inode when it was locked or marked.
-    pub(crate) fn gone(&self) -> ChildSet {
-        self.refused.gone.or(self.burst.lock().gone())
+    pub fn gone(&self) -> ChildSet {
+        self.refused.gone.or(S::gone(&self.work))
     }
 
-    pub(crate) fn fd(&self) -> Option<&Arc<OpenFd>> {
+    pub fn fd(&self) -> Option<&Arc<OpenFd<S>>> {
         self.call.fd.as_ref()
     }
 }
 
-enum Phase {
+enum Phase<S: Scheme> {
     Free,
     Taking,
-    Held(Arc<Grant>),
+    Held(Arc<Grant<S>>),
     Releasing,
 }
 
 /// One kind of lock on one inode.
-pub(crate) struct KeptLock {
-    state: Mutex<LockState>,
+pub struct KeptLock<S: Scheme> {
+    state: Mutex<LockState<S>>,
     changed: Notify,
 }
 
-struct LockState {
-    phase: Phase,
+struct LockState<S: Scheme> {
+    phase: Phase<S>,
     /// Operations under way under the lock.
     users: usize,
     /// Set when the lock is to be given back: another client wants it, or it is of no further use.
@@ -161,9 +154,9 @@ struct LockState {
 }
 
 /// A change that is on its way through the lead.
-pub(crate) struct AtLead<'a>(&'a KeptLock);
+pub struct AtLead<'a, S: Scheme>(&'a KeptLock<S>);
 
-impl Drop for AtLead<'_> {
+impl<S: Scheme> Drop for AtLead<'_, S> {
     fn drop(&mut self) {
         self.0.state.lock().at_lead -= 1;
         self.0.changed.notify_waiters();
@@ -171,22 +164,22 @@ impl Drop for AtLead<'_> {
 }
 
 /// One operation's use of a kept lock.
-pub(crate) struct Hold {
-    locks: Arc<KeptLocks>,
-    inode: Arc<Inode>,
+pub struct Hold<S: Scheme> {
+    locks: Arc<KeptLocks<S>>,
+    inode: Arc<S::Inode>,
     kind: LockKind,
-    pub(crate) grant: Arc<Grant>,
+    pub grant: Arc<Grant<S>>,
 }
 
 /// The result of [`KeptLocks::hold`].
-pub(crate) enum HoldOutcome {
-    Hold(Hold),
+pub enum HoldOutcome<S: Scheme> {
+    Hold(Hold<S>),
     /// For names only: another client is at work in the directory, so lock the single name.
     Contended,
 }
 
-impl KeptLock {
-    pub(crate) fn new() -> Self {
+impl<S: Scheme> Default for KeptLock<S> {
+    fn default() -> Self {
         let state = LockState {
             phase: Phase::Free,
             users: 0,
@@ -198,19 +191,21 @@ impl KeptLock {
         };
         Self { state: Mutex::new(state), changed: Notify::new() }
     }
+}
 
+impl<S: Scheme> KeptLock<S> {
     /// Records that another client holds or wants the lock. It then counts as contended for at most `most`.
-    pub(crate) fn contend(&self, most: Duration) {
+    pub fn contend(&self, most: Duration) {
         self.state.lock().contention.begin(most);
     }
 
     /// Records whether the lead still makes other clients' changes of the inode.
-    pub(crate) fn hear_lead(&self, is_shared: bool) {
+    pub fn hear_lead(&self, is_shared: bool) {
         self.state.lock().contention.hear_lead(is_shared);
     }
 
     /// Counts a change as sent to the lead, until the guard is dropped.
-    pub(crate) fn at_lead(&self) -> AtLead<'_> {
+    pub fn at_lead(&self) -> AtLead<'_, S> {
         self.state.lock().at_lead += 1;
         AtLead(self)
     }
@@ -231,17 +226,17 @@ impl KeptLock {
     }
 
     /// Whether other clients have wanted the lock a moment ago.
-    pub(crate) fn is_contended(&self) -> bool {
+    pub fn is_contended(&self) -> bool {
         self.state.lock().contention.is_on()
     }
 
-    pub(crate) fn is_free(&self) -> bool {
+    pub fn is_free(&self) -> bool {
         matches!(self.state.lock().phase, Phase::Free)
     }
 }
 
-enum Join {
-    Hold(Hold),
+enum Join<S: Scheme> {
+    Hold(Hold<S>),
     Take,
     Wait,
     Contended,
@@ -249,35 +244,41 @@ enum Join {
 
 /// How long locks are kept.
 #[derive(Clone, Copy)]
-pub(crate) struct Times {
+pub struct Times {
     /// A lock that was not used for this long is given back.
-    pub(crate) idle: Duration,
+    pub idle: Duration,
     /// A lock is given back after this long even in constant use.
-    pub(crate) age_max: Duration,
+    pub age_max: Duration,
     /// After contention, a directory is locked name by name for at most this long.
-    pub(crate) contended_max: Duration,
+    pub contended_max: Duration,
 }
 
 /// The locks that this client keeps between operations.
-pub(crate) struct KeptLocks {
-    pub(crate) children: Arc<Children>,
-    pub(crate) locker: Arc<Locker>,
-    pub(crate) marks: DataMarks,
+pub struct KeptLocks<S: Scheme> {
+    pub children: Arc<Children>,
+    pub locker: Arc<Locker>,
+    pub scheme: S,
     /// `false`: every lock is given back after its operation (`cluster.eager-lock off`).
     keeps: bool,
     times: Times,
     started: Instant,
     count: AtomicUsize,
-    pub(crate) runtime: tokio::runtime::Handle,
+    pub runtime: tokio::runtime::Handle,
 }
 
-impl KeptLocks {
-    pub(crate) fn new(marks: DataMarks, keeps: bool, times: Times, runtime: tokio::runtime::Handle) -> Arc<Self> {
-        let (children, locker) = (Arc::clone(&marks.children), Arc::clone(&marks.locker));
+impl<S: Scheme> KeptLocks<S> {
+    pub fn new(
+        scheme: S,
+        locker: Arc<Locker>,
+        keeps: bool,
+        times: Times,
+        runtime: tokio::runtime::Handle,
+    ) -> Arc<Self> {
+        let children = Arc::clone(&locker.children);
         Arc::new(Self {
             children,
             locker,
-            marks,
+            scheme,
             keeps,
             times,
             started: Instant::now(),
@@ -287,7 +288,7 @@ impl KeptLocks {
     }
 
     /// The grant, while it holds on every child and no other client wants it.
-    pub(crate) fn held(&self, kept: &KeptLock) -> Option<Arc<Grant>> {
+    pub fn held(&self, kept: &KeptLock<S>) -> Option<Arc<Grant<S>>> {
         let state = kept.state.lock();
         match &state.phase {
             Phase::Held(grant)
@@ -301,19 +302,19 @@ impl KeptLocks {
         }
     }
 
-    fn is_fresh(&self, grant: &Grant) -> bool {
+    fn is_fresh(&self, grant: &Grant<S>) -> bool {
         grant.is_fresh(&self.children, self.times.age_max)
     }
 
     /// Takes the lock, or shares it with the operations that use it now. `fd`: the open file through which the bricks find an
     /// unlinked inode.
-    pub(crate) async fn hold(
+    pub async fn hold(
         self: &Arc<Self>,
-        inode: &Arc<Inode>,
+        inode: &Arc<S::Inode>,
         kind: LockKind,
-        fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<HoldOutcome> {
-        let kept = inode.kept(kind);
+        fd: Option<&Arc<OpenFd<S>>>,
+    ) -> Outcome<HoldOutcome<S>> {
+        let kept = S::kept(inode, kind);
         loop {
             let changed = kept.changed.notified();
             tokio::pin!(changed);
@@ -355,8 +356,8 @@ impl KeptLocks {
         outcome
     }
 
-    fn join(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind) -> Join {
-        let mut state = inode.kept(kind).state.lock();
+    fn join(self: &Arc<Self>, inode: &Arc<S::Inode>, kind: LockKind) -> Join<S> {
+        let mut state = S::kept(inode, kind).state.lock();
         match &state.phase {
             Phase::Free => {
                 if kind == LockKind::Entry && state.contention.is_on() {
@@ -382,11 +383,11 @@ impl KeptLocks {
 
     /// Reserves the place of the data lock that a CREATE brings along, so that a notice of contention that overtakes the reply is
     /// remembered. Must be followed by [`Self::settle_reserved`]. Returns `false` if the lock is in use or no more are kept.
-    pub(crate) fn reserve_data(&self, inode: &Inode) -> bool {
+    pub fn reserve_data(&self, inode: &S::Inode) -> bool {
         if !self.may_keep() {
             return false;
         }
-        let mut state = inode.data.state.lock();
+        let mut state = S::kept(inode, LockKind::Data).state.lock();
         if !matches!(state.phase, Phase::Free) {
             return false;
         }
@@ -396,8 +397,8 @@ impl KeptLocks {
     }
 
     /// Ends a reservation, with a lock that no operation uses yet or without one.
-    pub(crate) fn settle_reserved(self: &Arc<Self>, inode: &Arc<Inode>, grant: Option<Grant>) {
-        let mut state = inode.data.state.lock();
+    pub fn settle_reserved(self: &Arc<Self>, inode: &Arc<S::Inode>, grant: Option<Grant<S>>) {
+        let mut state = S::kept(inode, LockKind::Data).state.lock();
         debug_assert!(
             matches!(state.phase, Phase::Taking) && state.users == 0,
             "a reserved lock stays reserved and unused until it is settled"
@@ -412,15 +413,15 @@ impl KeptLocks {
             None => state.phase = Phase::Free,
         }
         drop(state);
-        inode.data.changed.notify_waiters();
+        S::kept(inode, LockKind::Data).changed.notify_waiters();
     }
 
-    pub(crate) fn may_keep(&self) -> bool {
+    pub fn may_keep(&self) -> bool {
         self.keeps && self.count.load(Ordering::Relaxed) <= KEPT_MAX
     }
 
     /// Called when the last user of a lock is gone. Gives the lock back now, or starts the idle timer.
-    fn rest(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, state: &mut LockState) {
+    fn rest(self: &Arc<Self>, inode: &Arc<S::Inode>, kind: LockKind, state: &mut LockState<S>) {
         if !self.may_keep() {
             state.give_back = true;
         }
@@ -433,14 +434,14 @@ impl KeptLocks {
     }
 
     /// Handles a brick's notice that another client wants the lock.
-    pub(crate) fn contention(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind) {
-        inode.kept(kind).contend(self.times.contended_max);
+    pub fn contention(self: &Arc<Self>, inode: &Arc<S::Inode>, kind: LockKind) {
+        S::kept(inode, kind).contend(self.times.contended_max);
         self.give_back(inode, kind);
     }
 
     /// Gives the lock back as soon as no operation uses it.
-    pub(crate) fn give_back(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind) {
-        let mut state = inode.kept(kind).state.lock();
+    pub fn give_back(self: &Arc<Self>, inode: &Arc<S::Inode>, kind: LockKind) {
+        let mut state = S::kept(inode, kind).state.lock();
         if matches!(state.phase, Phase::Held(_) | Phase::Taking) {
             state.give_back = true;
             self.release_if_unused(inode, kind, &mut state);
@@ -448,8 +449,8 @@ impl KeptLocks {
     }
 
     /// Gives the lock back and waits until the bricks have released it.
-    pub(crate) async fn give_back_now(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind) {
-        let kept = inode.kept(kind);
+    pub async fn give_back_now(self: &Arc<Self>, inode: &Arc<S::Inode>, kind: LockKind) {
+        let kept = S::kept(inode, kind);
         loop {
             let changed = kept.changed.notified();
             tokio::pin!(changed);
@@ -462,7 +463,7 @@ impl KeptLocks {
         }
     }
 
-    fn release_if_unused(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, state: &mut LockState) {
+    fn release_if_unused(self: &Arc<Self>, inode: &Arc<S::Inode>, kind: LockKind, state: &mut LockState<S>) {
         if state.users > 0 || !matches!(state.phase, Phase::Held(_)) {
             return;
         }
@@ -472,9 +473,9 @@ impl KeptLocks {
     }
 
     /// Finishes what was done under a lock, and gives it back.
-    async fn unlock(&self, inode: &Inode, kind: LockKind, grant: &Grant) {
+    async fn unlock(&self, inode: &S::Inode, kind: LockKind, grant: &Grant<S>) {
         let unlocked = match kind {
-            LockKind::Data => self.marks.finish(inode, grant).await,
+            LockKind::Data => self.scheme.finish(inode, grant).await,
             LockKind::Metadata | LockKind::Entry => ChildSet::NONE,
         };
         // Also unlock where the lock may be lost: a needless unlock is refused without harm, but a forgotten lock would
@@ -486,11 +487,11 @@ impl KeptLocks {
         self.locker.unlock(&grant.call, connected.minus(unlocked)).await;
     }
 
-    async fn release(self: &Arc<Self>, inode: &Arc<Inode>, kind: LockKind, grant: &Grant) {
+    async fn release(self: &Arc<Self>, inode: &Arc<S::Inode>, kind: LockKind, grant: &Grant<S>) {
         self.unlock(inode, kind, grant).await;
         let counted = self.count.fetch_sub(1, Ordering::Relaxed);
         debug_assert!(counted > 0, "a lock that is given back was counted as kept");
-        let kept = inode.kept(kind);
+        let kept = S::kept(inode, kind);
         let before = std::mem::replace(&mut kept.state.lock().phase, Phase::Free);
         debug_assert!(
             matches!(before, Phase::Releasing),
@@ -501,8 +502,8 @@ impl KeptLocks {
 
     /// Gives an unused lock back when its time is over. Ends when the lock is in use or gone. It outlives a layer that another
     /// graph replaces, because the connections do, and with them the lock.
-    async fn watch(self: Arc<Self>, inode: Arc<Inode>, kind: LockKind) {
-        let (kept, idle, started) = (inode.kept(kind), self.times.idle, self.started);
+    async fn watch(self: Arc<Self>, inode: Arc<S::Inode>, kind: LockKind) {
+        let (kept, idle, started) = (S::kept(&inode, kind), self.times.idle, self.started);
         loop {
             let due = {
                 let mut state = kept.state.lock();
@@ -527,17 +528,17 @@ impl KeptLocks {
     /// Locks a name (`None`: all names) of a directory for one operation, which uses `owner` for all of its names. `first`: the lock
     /// that the operation already has in the directory. The second name is locked on the same children only: on a child that
     /// was away, another client may hold it and wait for the first name elsewhere.
-    pub(crate) async fn hold_name(
+    pub async fn hold_name(
         self: &Arc<Self>,
-        inode: &Arc<Inode>,
+        inode: &Arc<S::Inode>,
         name: Option<bytes::Bytes>,
         owner: &LkOwner,
-        first: Option<&NameLock>,
-    ) -> Outcome<NameLock> {
+        first: Option<&NameLock<S>>,
+    ) -> Outcome<NameLock<S>> {
         if let HoldOutcome::Hold(hold) = self.hold(inode, LockKind::Entry, None).await? {
             return Ok(NameLock::Kept(hold));
         }
-        let call = LockCall { gfid: inode.gfid, target: Target::Entry(name), owner: owner.clone(), fd: None };
+        let call = LockCall { gfid: S::gfid(inode), target: Target::Entry(name), owner: owner.clone(), fd: None };
         let among = match first {
             Some(first @ NameLock::Own(_)) => first.valid(),
             _ => self.children.everybody(),
@@ -551,19 +552,19 @@ impl KeptLocks {
     /// Takes the lock that keeps other clients from moving directories to other parents. Without it, two clients could
     /// move two directories into each other, each starting on a different brick. GlusterFS's clients do not take this
     /// lock.
-    pub(crate) async fn hold_directory_moves(self: &Arc<Self>) -> Outcome<OwnLock> {
+    pub async fn hold_directory_moves(self: &Arc<Self>) -> Outcome<OwnLock<S>> {
         let owner = self.locker.new_owner();
         let call = LockCall { gfid: Gfid::ROOT, target: Target::DirectoryMove, owner, fd: None };
         self.lock_once(call, self.children.everybody()).await
     }
 
     /// Like [`Self::hold`], for data and metadata locks, which are never refused for contention.
-    pub(crate) async fn hold_inode(
+    pub async fn hold_inode(
         self: &Arc<Self>,
-        inode: &Arc<Inode>,
+        inode: &Arc<S::Inode>,
         kind: LockKind,
-        fd: Option<&Arc<OpenFd>>,
-    ) -> Outcome<Hold> {
+        fd: Option<&Arc<OpenFd<S>>>,
+    ) -> Outcome<Hold<S>> {
         match self.hold(inode, kind, fd).await? {
             HoldOutcome::Hold(hold) => Ok(hold),
             HoldOutcome::Contended => Err(Errno::EAGAIN.into()),
@@ -584,32 +585,32 @@ fn refuse_revoked(revoked: ChildSet) -> Outcome<()> {
     Err(Belief::FENCED.into())
 }
 
-impl Hold {
+impl<S: Scheme> Hold<S> {
     /// The children to which operations under this lock may go.
-    pub(crate) fn valid(&self) -> ChildSet {
+    pub fn valid(&self) -> ChildSet {
         self.grant.valid(&self.locks.children)
     }
 
     /// See [`Grant::revoked`].
-    pub(crate) fn revoked(&self) -> ChildSet {
+    pub fn revoked(&self) -> ChildSet {
         self.grant.revoked(&self.locks.children)
     }
 
     /// Fails if a child has revoked the lock, so that the change starts again. It must not begin without that child, which
     /// is healthy and may be the only good copy.
-    pub(crate) fn check(&self) -> Outcome<()> {
+    pub fn check(&self) -> Outcome<()> {
         refuse_revoked(self.revoked()).inspect_err(|_| self.give_back())
     }
 
     /// Gives the lock back after the operations that use it now.
-    pub(crate) fn give_back(&self) {
+    pub fn give_back(&self) {
         self.locks.give_back(&self.inode, self.kind);
     }
 }
 
-impl Drop for Hold {
+impl<S: Scheme> Drop for Hold<S> {
     fn drop(&mut self) {
-        let mut state = self.inode.kept(self.kind).state.lock();
+        let mut state = S::kept(&self.inode, self.kind).state.lock();
         debug_assert!(
             state.users > 0 && matches!(&state.phase, Phase::Held(grant) if Arc::ptr_eq(grant, &self.grant)),
             "a lock is held until its last user is gone"

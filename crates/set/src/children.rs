@@ -1,4 +1,4 @@
-//! The subvolumes (children) of a replica set: which are up, the quorum, and concurrent requests to several of them.
+//! The subvolumes (children) of a set: which are up, the quorum, and concurrent requests to several of them.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use mortar_types::{
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
-use crate::Options;
 use crate::all_children::Replies;
 
 /// How long after a power cut copies may have different names although none is accused. Within this time clients mark
@@ -29,7 +28,7 @@ const UNEVEN_FOR: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 
 /// The children of the layer.
-pub(crate) struct Children {
+pub struct Children {
     all: SubvolMap<Child>,
     /// The children that are used. One set, so that several can come into use at the same moment.
     up: RwLock<ChildSet>,
@@ -39,16 +38,16 @@ pub(crate) struct Children {
     /// When a child was last found to have lost its power.
     power_cut: Mutex<Option<Instant>>,
     /// Which children must be up for the set to work.
-    pub(crate) quorum: Quorum,
+    pub quorum: Quorum,
     /// Children without contents.
-    pub(crate) arbiters: Option<ChildSet>,
+    pub arbiters: Option<ChildSet>,
     /// The layer's name, which is also the domain of its locks.
-    pub(crate) layer: String,
+    pub layer: String,
 }
 
 /// The generation of the children at some moment, if all were up.
 #[derive(Clone, Copy)]
-pub(crate) struct Attendance(Option<u64>);
+pub struct Attendance(Option<u64>);
 
 struct Child {
     fops: Arc<dyn Fops>,
@@ -71,7 +70,8 @@ struct Child {
 }
 
 impl Children {
-    pub(crate) fn new(options: &Options, subvolumes: Vec<Arc<dyn Fops>>) -> Self {
+    /// `layer`: the name of the layer. The last `arbiter_count` children keep no contents.
+    pub fn new(layer: String, quorum: Quorum, arbiter_count: usize, subvolumes: Vec<Arc<dyn Fops>>) -> Self {
         let child = |fops: Arc<dyn Fops>| Child {
             heard_of: AtomicBool::new(fops.is_up()),
             epoch: AtomicU64::new(0),
@@ -85,67 +85,67 @@ impl Children {
             fops,
         };
         let all: SubvolMap<Child> = subvolumes.into_iter().map(child).collect::<Vec<_>>().into();
-        let arbiters = (options.arbiter_count > 0).then(|| {
-            let first = all.len().saturating_sub(options.arbiter_count);
+        let arbiters = (arbiter_count > 0).then(|| {
+            let first = all.len().saturating_sub(arbiter_count);
             all.select(|id, _| id.0 >= first)
         });
         let up = RwLock::new(all.select(|_, child| child.heard_of.load(Ordering::Acquire)));
-        let (quorum, layer) = (options.quorum, options.name.clone());
         Self { all, up, generation: AtomicU64::new(1), power_cut: Mutex::default(), quorum, arbiters, layer }
     }
 
-    pub(crate) const fn len(&self) -> usize {
+    #[expect(clippy::len_without_is_empty, reason = "a set has at least one child")]
+    pub const fn len(&self) -> usize {
         self.all.len()
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = SubvolId> + use<> {
+    pub fn ids(&self) -> impl Iterator<Item = SubvolId> + use<> {
         (0..self.all.len()).map(SubvolId)
     }
 
-    pub(crate) fn get(&self, id: SubvolId) -> &Arc<dyn Fops> {
+    pub fn get(&self, id: SubvolId) -> &Arc<dyn Fops> {
         &self.all[id].fops
     }
 
-    /// See [`Fops::root_gfid`]. A child that has never been connected does not know it.
-    pub(crate) fn root_gfid(&self) -> Gfid {
+    /// See [`mortar_types::Abilities::root_gfid`]. A child that has never been connected does not know it.
+    pub fn root_gfid(&self) -> Gfid {
         self.ids().map(|id| self.get(id).abilities().root_gfid).find(|gfid| !gfid.is_root()).unwrap_or(Gfid::ROOT)
     }
 
-    pub(crate) fn everybody(&self) -> ChildSet {
+    pub fn everybody(&self) -> ChildSet {
         ChildSet::all(self.len())
     }
 
     /// Those of `some` that store contents, not only names and attributes.
-    pub(crate) fn with_contents(&self, some: ChildSet) -> ChildSet {
+    pub fn with_contents(&self, some: ChildSet) -> ChildSet {
         self.arbiters.map_or(some, |arbiters| some.minus(arbiters))
     }
 
-    pub(crate) fn is_arbiter(&self, id: SubvolId) -> bool {
+    pub fn is_arbiter(&self, id: SubvolId) -> bool {
         self.arbiters.is_some_and(|arbiters| arbiters[id])
     }
 
-    pub(crate) fn is_quorum(&self, members: ChildSet) -> bool {
+    pub fn is_quorum(&self, members: ChildSet) -> bool {
         self.quorum.is_met(members, self.len())
     }
 
-    pub(crate) fn check_quorum(&self, members: ChildSet) -> Outcome<()> {
+    pub fn check_quorum(&self, members: ChildSet) -> Outcome<()> {
         if self.is_quorum(members) { Ok(()) } else { Err(Quorum::ERRNO.into()) }
     }
 
     /// To be noted before a step whose failure may be due to an absent child: that child may be back at its end.
-    pub(crate) fn attendance(&self) -> Attendance {
+    pub fn attendance(&self) -> Attendance {
         let generation = self.generation();
         let are_all_up = self.up() == self.everybody() && self.ids().all(|id| self.get(id).is_up());
         Attendance(are_all_up.then_some(generation))
     }
 
     /// Whether a child was away, or has revoked locks, at any time since `before`.
-    pub(crate) fn was_any_away(&self, before: Attendance) -> bool {
+    pub fn was_any_away(&self, before: Attendance) -> bool {
         before.0.is_none() || before.0 != self.attendance().0
     }
 
     /// Marks an EIO that a child which was away might have avoided ([`Failure::lacks_a_copy`]).
-    pub(crate) fn explain(&self, mut failure: Failure, before: Attendance) -> Failure {
+    pub fn explain(&self, mut failure: Failure, before: Attendance) -> Failure {
         if failure.errno == Errno::EIO && self.was_any_away(before) {
             failure.xdata.get_or_insert_default().set(mortar_types::keys::COPY_AWAY, Value::Int(1));
         }
@@ -153,78 +153,78 @@ impl Children {
     }
 
     /// The children that are up, if they are a quorum.
-    pub(crate) fn up_quorum(&self) -> Outcome<ChildSet> {
+    pub fn up_quorum(&self) -> Outcome<ChildSet> {
         let up = self.up();
         self.check_quorum(up)?;
         Ok(up)
     }
 
-    pub(crate) fn up(&self) -> ChildSet {
+    pub fn up(&self) -> ChildSet {
         *self.up.read()
     }
 
     /// The children that have been in use from `moment` until now.
-    pub(crate) fn up_since(&self, moment: Moment) -> ChildSet {
+    pub fn up_since(&self, moment: Moment) -> ChildSet {
         self.up().filter(|id| *self.all[id].came_up.lock() < Some(moment))
     }
 
     /// Fails if the locks that a change relies on may have ended ([`Context::locked_at`]).
-    pub(crate) fn check_locks(&self, ctx: &Context) -> Outcome<()> {
+    pub fn check_locks(&self, ctx: &Context) -> Outcome<()> {
         ctx.locked_at.map_or(Ok(()), |moment| self.check_quorum(self.up_since(moment)))
     }
 
-    pub(crate) fn any_up(&self) -> bool {
+    pub fn any_up(&self) -> bool {
         !self.up().is_empty()
     }
 
     /// Whether no child is still making its first connection.
-    pub(crate) fn all_heard_of(&self) -> bool {
+    pub fn all_heard_of(&self) -> bool {
         self.all.iter().all(|(_, child)| child.heard_of.load(Ordering::Acquire))
     }
 
-    pub(crate) fn is_up(&self, id: SubvolId) -> bool {
+    pub fn is_up(&self, id: SubvolId) -> bool {
         self.up()[id]
     }
 
-    pub(crate) fn epoch(&self, id: SubvolId) -> u64 {
+    pub fn epoch(&self, id: SubvolId) -> u64 {
         self.all[id].epoch.load(Ordering::Acquire)
     }
 
     /// The epoch that the child's locks belong to. When it changes, the locks that the child had granted are lost.
-    pub(crate) fn lock_epoch(&self, id: SubvolId) -> u64 {
+    pub fn lock_epoch(&self, id: SubvolId) -> u64 {
         // Both counters only grow, so the sum changes whenever either does.
         self.epoch(id) + self.all[id].revocations.load(Ordering::Acquire)
     }
 
     /// When the child's connection has last ended.
-    pub(crate) fn went_down(&self, id: SubvolId) -> Option<Instant> {
+    pub fn went_down(&self, id: SubvolId) -> Option<Instant> {
         *self.all[id].went_down.lock()
     }
 
     /// Whether the child's connection has ended at `moment` or later.
-    pub(crate) fn went_down_since(&self, id: SubvolId, moment: Instant) -> bool {
+    pub fn went_down_since(&self, id: SubvolId, moment: Instant) -> bool {
         self.went_down(id).is_some_and(|at| at >= moment)
     }
 
     /// Records that the child has given this client's locks to others.
-    pub(crate) fn revoked(&self, id: SubvolId) {
+    pub fn revoked(&self, id: SubvolId) {
         self.all[id].revocations.fetch_add(1, Ordering::AcqRel);
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
 
     /// For each child in `targets`, the epoch in which it is asked for a lock.
-    pub(crate) fn epochs(&self, targets: ChildSet) -> SubvolMap<Option<u64>> {
+    pub fn epochs(&self, targets: ChildSet) -> SubvolMap<Option<u64>> {
         self.all.map(|id, _| targets[id].then(|| self.lock_epoch(id)))
     }
 
     /// The number of the child's current disk session. It may have forgotten unsynced changes of earlier ones.
-    pub(crate) fn disk_session(&self, id: SubvolId) -> u64 {
+    pub fn disk_session(&self, id: SubvolId) -> u64 {
         self.all[id].disk_sessions.load(Ordering::Acquire)
     }
 
     /// Continues the numbers of the disk sessions of the layer that this one replaces. Returns which of that layer's children
     /// each child is.
-    pub(crate) fn inherit(&self, before: &Self) -> SubvolMap<Option<SubvolId>> {
+    pub fn inherit(&self, before: &Self) -> SubvolMap<Option<SubvolId>> {
         *self.power_cut.lock() = *before.power_cut.lock();
         self.all.map(|own_id, child| {
             let (id, same) = before.all.iter().find(|(_, old)| Arc::ptr_eq(&old.fops, &child.fops))?;
@@ -238,17 +238,17 @@ impl Children {
         })
     }
 
-    pub(crate) fn disk_sessions(&self) -> SubvolMap<u64> {
+    pub fn disk_sessions(&self) -> SubvolMap<u64> {
         self.all.map(|id, _| self.disk_session(id))
     }
 
-    pub(crate) fn sessions_of(&self, children: ChildSet) -> Sessions {
+    pub fn sessions_of(&self, children: ChildSet) -> Sessions {
         self.all.map(|id, _| children[id].then(|| self.disk_session(id)))
     }
 
     /// Whether a child that comes back has another session of its disk, and so may have lost unsynced changes. A child that
     /// reports no sessions, as GlusterFS's bricks, counts as having lost nothing.
-    pub(crate) fn may_have_forgotten(&self, id: SubvolId) -> bool {
+    pub fn may_have_forgotten(&self, id: SubvolId) -> bool {
         let child = &self.all[id];
         let Some(now) = child.fops.abilities().disk_session else { return false };
         let before = child.disk_session.lock().replace(now);
@@ -262,23 +262,23 @@ impl Children {
 
     /// Whether a recent power cut may have left a name on one copy only, with no mark and no quorum to say which copy
     /// is right. Such a name counts as existing.
-    pub(crate) fn may_be_uneven(&self) -> bool {
+    pub fn may_be_uneven(&self) -> bool {
         !self.quorum.is_configured() && self.lost_power_lately()
     }
 
     /// Whether a child has lately come back from a power cut.
-    pub(crate) fn lost_power_lately(&self) -> bool {
+    pub fn lost_power_lately(&self) -> bool {
         self.power_cut.lock().is_some_and(|at| at.elapsed() < UNEVEN_FOR)
     }
 
     /// Whether to wait for the children in `lacking`, because the network as a whole has just failed briefly. A lock
     /// that they did not grant is then given back and taken again.
-    pub(crate) fn are_awaited(&self, lacking: ChildSet) -> bool {
+    pub fn are_awaited(&self, lacking: ChildSet) -> bool {
         !lacking.is_empty() && is_of_the_network(self.quorum, self.all.iter().map(|(_, child)| child.fops.silent_ago()))
     }
 
     /// Waits until all children are up, or no longer [awaited](Self::are_awaited).
-    pub(crate) async fn wait_for_all(&self) {
+    pub async fn wait_for_all(&self) {
         loop {
             tokio::time::sleep(LOOK).await;
             if !self.are_awaited(self.everybody().minus(self.up())) {
@@ -288,17 +288,17 @@ impl Children {
     }
 
     /// Waits until `generation` is over, but not beyond `until`.
-    pub(crate) async fn wait_for_change(&self, generation: u64, until: Instant) {
+    pub async fn wait_for_change(&self, generation: u64, until: Instant) {
         while self.generation() == generation && Instant::now() < until {
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    pub(crate) fn generation(&self) -> u64 {
+    pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    pub(crate) fn load(&self) -> SubvolMap<Load> {
+    pub fn load(&self) -> SubvolMap<Load> {
         self.all.map(|_, child| Load {
             reads_pending: child.reads_pending.load(Ordering::Relaxed),
             latency_us: child.latency.lock().mean_us(),
@@ -306,7 +306,7 @@ impl Children {
     }
 
     /// Records that children are used from now on.
-    pub(crate) fn set_up(&self, back: ChildSet) {
+    pub fn set_up(&self, back: ChildSet) {
         back.iter().for_each(|id| self.all[id].heard_of.store(true, Ordering::Release));
         back.minus(self.up()).iter().for_each(|id| *self.all[id].came_up.lock() = Some(Moment::now()));
         let mut up = self.up.write();
@@ -316,7 +316,7 @@ impl Children {
     }
 
     /// Records that a child is gone.
-    pub(crate) fn set_down(&self, id: SubvolId) {
+    pub fn set_down(&self, id: SubvolId) {
         self.all[id].heard_of.store(true, Ordering::Release);
         *self.all[id].went_down.lock() = Some(Instant::now());
         self.all[id].epoch.fetch_add(1, Ordering::AcqRel);
@@ -325,7 +325,7 @@ impl Children {
     }
 
     /// Calls `ask` concurrently for every child in `targets` and waits for all results.
-    pub(crate) async fn each<T, F>(&self, targets: ChildSet, mut ask: impl FnMut(SubvolId) -> F) -> SubvolMap<Option<T>>
+    pub async fn each<T, F>(&self, targets: ChildSet, mut ask: impl FnMut(SubvolId) -> F) -> SubvolMap<Option<T>>
     where
         F: Future<Output = T>,
     {
@@ -334,12 +334,12 @@ impl Children {
     }
 
     /// Sends the same request to every child in `targets`.
-    pub(crate) async fn broadcast(&self, ctx: &Context, targets: ChildSet, request: &Request) -> Replies {
+    pub async fn broadcast(&self, ctx: &Context, targets: ChildSet, request: &Request) -> Replies {
         self.each(targets, |id| self.get(id).call(ctx, request.clone())).await
     }
 
     /// To be called when the first child is back after all were down: the others may be on their way back, too.
-    pub(crate) fn expect_all_again(&self) {
+    pub fn expect_all_again(&self) {
         let up = self.up();
         for (id, child) in self.all.iter() {
             child.heard_of.store(up[id], Ordering::Release);
@@ -347,23 +347,23 @@ impl Children {
     }
 
     /// Records how long a child took to answer a read.
-    pub(crate) fn answered(&self, id: SubvolId, took: Duration) {
+    pub fn answered(&self, id: SubvolId, took: Duration) {
         self.all[id].latency.lock().record(took);
     }
 
     /// After how long an answer to a read counts as late.
-    pub(crate) fn late_after(&self, id: SubvolId) -> Duration {
+    pub fn late_after(&self, id: SubvolId) -> Duration {
         self.all[id].latency.lock().late_after()
     }
 
     /// Sends a request to one child, and counts it in the child's load while it runs.
-    pub(crate) async fn read(&self, ctx: &Context, id: SubvolId, request: Request) -> Outcome<Reply> {
+    pub async fn read(&self, ctx: &Context, id: SubvolId, request: Request) -> Outcome<Reply> {
         let _pending = ReadInFlight::new(&self.all[id].reads_pending);
         self.get(id).call(ctx, request).await
     }
 
     /// Whether all of `targets` take several fops in one message.
-    pub(crate) fn takes_compounds(&self, targets: ChildSet) -> bool {
+    pub fn takes_compounds(&self, targets: ChildSet) -> bool {
         !targets.is_empty() && targets.iter().all(|id| self.get(id).abilities().compounds)
     }
 }

@@ -9,7 +9,7 @@ const FIRST: Duration = Duration::from_millis(500);
 
 /// The period in which a lock counts as contended. It doubles whenever contention returns soon after its end.
 #[derive(Default)]
-pub(crate) struct Contention {
+pub(super) struct Contention {
     until: Option<Instant>,
     lasts: Duration,
     /// The lead's last reply has said that it changes the inode for no other client.
@@ -17,12 +17,12 @@ pub(crate) struct Contention {
 }
 
 impl Contention {
-    pub(crate) fn is_on(&self) -> bool {
+    pub(super) fn is_on(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Records that another client wants the lock. The period never exceeds `most`.
-    pub(crate) fn begin(&mut self, most: Duration) {
+    pub(super) fn begin(&mut self, most: Duration) {
         let now = Instant::now();
         self.is_led_alone = false;
         self.lasts = match self.until {
@@ -35,7 +35,7 @@ impl Contention {
 
     /// Records whether the lead works for other clients too. That prolongs the period, but one that has ended does not
     /// begin again.
-    pub(crate) fn hear_lead(&mut self, is_shared: bool) {
+    pub(super) fn hear_lead(&mut self, is_shared: bool) {
         self.is_led_alone = !is_shared;
         if is_shared && self.is_on() {
             self.until = self.until.max(Some(Instant::now() + FIRST));
@@ -43,7 +43,7 @@ impl Contention {
     }
 
     /// Whether the lead holds the lock only for this client's last changes. True once after each reply that says so.
-    pub(crate) fn take_led_alone(&mut self) -> bool {
+    pub(super) fn take_led_alone(&mut self) -> bool {
         std::mem::take(&mut self.is_led_alone)
     }
 }

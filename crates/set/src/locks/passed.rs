@@ -3,13 +3,19 @@
 use mortar_types::fop::{EntrylkCmd, LockCmd, LockType};
 use mortar_types::{Context, Errno, Outcome, Reply, Request};
 
+use crate::Scheme;
 use crate::all_children::first_success;
 use crate::children::Children;
 use crate::fds::Fds;
 
 /// Passes a lock request to the children. An unlock goes to every child, even without a quorum: a lock that stays would
 /// block all clients.
-pub(crate) async fn pass_lock(children: &Children, fds: &Fds, ctx: &Context, request: Request) -> Outcome<Reply> {
+pub async fn pass_lock<S: Scheme>(
+    children: &Children,
+    fds: &Fds<S>,
+    ctx: &Context,
+    request: Request,
+) -> Outcome<Reply> {
     let fd = fds.of(&request)?;
     let (attempt, waits, unlocks) = as_attempt(&request);
     if unlocks {

@@ -12,6 +12,7 @@ use mortar_types::open_flags::O_TRUNC;
 use mortar_types::{Context, Fd, Gfid};
 
 use super::{Fds, OpenFd};
+use crate::Scheme;
 
 /// How long after the bricks have permitted an open they are assumed to permit it again.
 const SPARE_FOR: Duration = Duration::from_millis(500);
@@ -21,16 +22,16 @@ const FILES_MAX: usize = 256;
 const SPARES_MAX: usize = 4;
 
 /// An open file that can be reused.
-pub(super) struct Spare {
-    open: Arc<OpenFd>,
+pub(super) struct Spare<S: Scheme> {
+    open: Arc<OpenFd<S>>,
     is_in_use: bool,
 }
 
-impl Fds {
+impl<S: Scheme> Fds<S> {
     /// Makes a file that the bricks have just opened reusable after it is closed.
-    pub(crate) fn keep_spare(self: &Arc<Self>, fd: Fd) {
+    pub fn keep_spare(self: &Arc<Self>, fd: Fd) {
         let Ok(Some(open)) = self.get(fd) else { return };
-        let (gfid, mut spares) = (open.inode.gfid, self.spares.lock());
+        let (gfid, mut spares) = (S::gfid(&open.inode), self.spares.lock());
         let is_plain = open.flags & O_TRUNC == 0 && open.open_at() == self.children.everybody();
         if !is_plain || spares.len() >= FILES_MAX {
             return;
@@ -53,7 +54,7 @@ impl Fds {
     }
 
     /// Opens the file by reusing a spare, without asking the bricks. `None` if no matching spare is free.
-    pub(crate) fn open_spare(&self, ctx: &Context, gfid: Gfid, flags: u32) -> Option<Fd> {
+    pub fn open_spare(&self, ctx: &Context, gfid: Gfid, flags: u32) -> Option<Fd> {
         let mut spares = self.spares.lock();
         let spare = spares.get_mut(&gfid)?.iter_mut().find(|Spare { open, is_in_use }| {
             let Context { uid, gid, groups, .. } = &open.opener;
@@ -66,22 +67,22 @@ impl Fds {
     }
 
     /// Makes a spare available again after its user has closed it.
-    pub(super) fn return_spare(&self, open: &Arc<OpenFd>) {
+    pub(super) fn return_spare(&self, open: &Arc<OpenFd<S>>) {
         let mut spares = self.spares.lock();
-        let mut spares = spares.get_mut(&open.inode.gfid).into_iter().flatten();
+        let mut spares = spares.get_mut(&S::gfid(&open.inode)).into_iter().flatten();
         if let Some(spare) = spares.find(|spare| Arc::ptr_eq(&spare.open, open)) {
             spare.is_in_use = false;
         }
     }
 
     /// Drops the spares of a file: its next open and close go to the bricks.
-    pub(crate) fn drop_spare(&self, gfid: Gfid) {
+    pub fn drop_spare(&self, gfid: Gfid) {
         let spare = self.spares.lock().remove(&gfid);
         drop(spare);
     }
 
     /// Drops the spares of all files.
-    pub(crate) fn drop_spares(&self) {
+    pub fn drop_spares(&self) {
         let spares = std::mem::take(&mut *self.spares.lock());
         drop(spares);
     }

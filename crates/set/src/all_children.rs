@@ -10,10 +10,10 @@ use mortar_types::{Context, Dict, Errno, Outcome, Reply, Request, SubvolMap, Val
 use crate::children::Children;
 
 /// What each child answered; `None` for one that was not asked.
-pub(crate) type Replies<T = Reply> = SubvolMap<Option<Outcome<T>>>;
+pub type Replies<T = Reply> = SubvolMap<Option<Outcome<T>>>;
 
 impl Children {
-    pub(crate) async fn ipc(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
+    pub async fn ipc(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
         let replies = self.broadcast(ctx, self.up(), request).await;
         let mut acks: Vec<AckReply> =
             replies.iter().filter_map(|(_, reply)| reply.clone()?.ok()?.try_into().ok()).collect();
@@ -27,7 +27,7 @@ impl Children {
     }
 
     /// The child with the least space decides what can still be written (`afr/afr-common.c` afr_statfs_cbk).
-    pub(crate) async fn statfs(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
+    pub async fn statfs(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
         let up = self.up();
         self.check_quorum(up)?;
         // An arbiter stores no contents, so its free space is irrelevant.
@@ -46,12 +46,17 @@ impl Children {
         replies[fullest].take().unwrap_or(Err(Errno::ENOTCONN.into()))
     }
 
-    /// `trusted.glusterfs.pathinfo`: every child's part, wrapped in this layer's name (`afr/afr-inode-read.c`).
-    pub(crate) async fn pathinfo(&self, ctx: &Context, key: &'static str, request: &Request) -> Outcome<Reply> {
+    /// `trusted.glusterfs.pathinfo`: every child's part, wrapped in this layer's `kind` and name (`afr/afr-inode-read.c`).
+    pub async fn pathinfo(
+        &self,
+        ctx: &Context,
+        (kind, key): (&str, &'static str),
+        request: &Request,
+    ) -> Outcome<Reply> {
         let up = self.up();
         let replies = self.broadcast(ctx, up, request).await;
         let mut text = BytesMut::new();
-        text.put_slice(format!("(<REPLICATE:{}>", self.layer).as_bytes());
+        text.put_slice(format!("(<{kind}:{}>", self.layer).as_bytes());
         let mut any = false;
         for (_, reply) in replies.iter() {
             let Some(Ok(Reply::DictReply(reply))) = reply else { continue };
@@ -71,13 +76,13 @@ impl Children {
     }
 
     /// Sends a request to all children that are up. One success is enough.
-    pub(crate) async fn tell_all(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
+    pub async fn tell_all(&self, ctx: &Context, request: &Request) -> Outcome<Reply> {
         first_success(self.broadcast(ctx, self.up(), request).await)
     }
 }
 
 /// The key under which the children answer, if `name` is one of the virtual pathinfo xattrs.
-pub(crate) fn pathinfo_key(name: &Bytes) -> Option<&'static str> {
+pub fn pathinfo_key(name: &Bytes) -> Option<&'static str> {
     match &name[..] {
         b"trusted.glusterfs.pathinfo" => Some(keys::PATHINFO),
         b"glusterfs.pathinfo" => Some("glusterfs.pathinfo"),
@@ -86,7 +91,7 @@ pub(crate) fn pathinfo_key(name: &Bytes) -> Option<&'static str> {
 }
 
 /// Returns the first success, else the most significant errno.
-pub(crate) fn first_success(mut replies: Replies) -> Outcome<Reply> {
+pub fn first_success(mut replies: Replies) -> Outcome<Reply> {
     let errnos: Vec<Errno> = replies
         .iter()
         .filter_map(|(_, reply)| match reply {
@@ -101,7 +106,7 @@ pub(crate) fn first_success(mut replies: Replies) -> Outcome<Reply> {
 }
 
 /// Converts the replies into the outcomes that [`verdict`] judges.
-pub(crate) fn outcomes<T>(replies: &SubvolMap<Option<Outcome<T>>>) -> SubvolMap<verdict::Outcome> {
+pub fn outcomes<T>(replies: &SubvolMap<Option<Outcome<T>>>) -> SubvolMap<verdict::Outcome> {
     replies.map(|_, reply| match reply {
         None => verdict::Outcome::NotTried,
         Some(Ok(_)) => verdict::Outcome::Done,
@@ -110,7 +115,7 @@ pub(crate) fn outcomes<T>(replies: &SubvolMap<Option<Outcome<T>>>) -> SubvolMap<
 }
 
 /// The caller's reply. An error keeps the xdata of a child that failed with it.
-pub(crate) fn answer<T>(mut replies: SubvolMap<Option<Outcome<T>>>, answer: Answer) -> Outcome<T> {
+pub fn answer<T>(mut replies: SubvolMap<Option<Outcome<T>>>, answer: Answer) -> Outcome<T> {
     match answer {
         Answer::From(child) => replies[child].take().unwrap_or(Err(Errno::EIO.into())),
         Answer::Error(errno) => {

@@ -12,11 +12,11 @@ use mortar_logic::replicate::reclaim::{Ownership, ReclaimAnswers};
 use mortar_types::fop::{AckReply, Flock, Flush, Getxattr, Lk, LkReply, LockCmd, LockType};
 use mortar_types::{ChildSet, Context, Errno, Outcome, Remarks, Reply, SubvolId, SubvolMap, keys};
 
+use crate::Scheme;
 use crate::all_children::{Replies, first_success};
 use crate::children::Children;
 use crate::fds::{Fds, OpenFd};
-use crate::fence::Fences;
-use crate::inode::Inodes;
+use crate::locks::kept::KeptLocks;
 
 /// The pauses after which a child is asked again that refuses what the first one has granted. The last owner's unlock
 /// goes to all children at once, and is usually on its way.
@@ -24,16 +24,21 @@ const UNLOCK_ARRIVES_MS: [u64; 4] = [0, 1, 8, 64];
 /// How long a request waits at another child than the first one before it begins again.
 const REQUEUED_AFTER: Duration = Duration::from_secs(1);
 
-pub(crate) struct PosixLocks {
-    pub(crate) children: Arc<Children>,
-    pub(crate) fds: Arc<Fds>,
-    pub(crate) inodes: Arc<Inodes>,
-    pub(crate) fences: Arc<Fences>,
+pub struct PosixLocks<S: Scheme> {
+    pub children: Arc<Children>,
+    pub fds: Arc<Fds<S>>,
+    pub kept: Arc<KeptLocks<S>>,
 }
 
-impl PosixLocks {
-    /// `abandoned`: the caller has stopped waiting, so what was granted is given back.
-    pub(crate) async fn lk(&self, ctx: &Context, request: Lk, abandoned: &AtomicBool) -> Outcome<Reply> {
+impl<S: Scheme> PosixLocks<S> {
+    /// `is_locked`: whether the file has had a lock through this layer. `abandoned`: the caller has stopped waiting, so what was granted is given back.
+    pub async fn lk(
+        &self,
+        ctx: &Context,
+        request: Lk,
+        is_locked: &AtomicBool,
+        abandoned: &AtomicBool,
+    ) -> Outcome<Reply> {
         let call = PosixCall { locks: self, ctx, open: self.fds.get(request.fd)?, request: &request };
         if !matches!(request.cmd, LockCmd::Set | LockCmd::SetWait) {
             return call.test().await;
@@ -41,7 +46,7 @@ impl PosixLocks {
         if request.kind == LockType::Unlock {
             return first_success(call.set_at(self.children.everybody(), request.kind, &request.flock).await);
         }
-        self.inodes.get(request.gfid).posix_locked.store(true, Ordering::Release);
+        is_locked.store(true, Ordering::Release);
         if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(keys::LOCK_RECLAIM)) {
             return call.reclaim().await;
         }
@@ -49,9 +54,9 @@ impl PosixLocks {
     }
 
     /// FLUSH matters to bricks only for POSIX locks; without any, closing a file costs no round trip.
-    pub(crate) async fn flush(&self, ctx: &Context, request: Flush) -> Outcome<Reply> {
+    pub async fn flush(&self, ctx: &Context, request: Flush, is_locked: &AtomicBool) -> Outcome<Reply> {
         let fd = self.fds.get(request.fd)?;
-        if !self.inodes.get(request.gfid).posix_locked.load(Ordering::Acquire) {
+        if !is_locked.load(Ordering::Acquire) {
             return Ok(AckReply { xdata: None }.into());
         }
         first_success(self.fds.send(ctx, &request.into(), self.children.everybody(), fd.as_ref(), None).await)
@@ -59,14 +64,14 @@ impl PosixLocks {
 }
 
 /// One LK.
-struct PosixCall<'a> {
-    locks: &'a PosixLocks,
+struct PosixCall<'a, S: Scheme> {
+    locks: &'a PosixLocks<S>,
     ctx: &'a Context,
-    open: Option<Arc<OpenFd>>,
+    open: Option<Arc<OpenFd<S>>>,
     request: &'a Lk,
 }
 
-impl PosixCall<'_> {
+impl<S: Scheme> PosixCall<'_, S> {
     /// F_GETLK: the reply that shows a conflict, if there is one.
     async fn test(&self) -> Outcome<Reply> {
         let replies = self.send(self.request.clone(), self.locks.children.up_quorum()?).await;
@@ -92,7 +97,7 @@ impl PosixCall<'_> {
                     queue = None;
                     continue;
                 }
-                None if children.is_quorum(taken) => match self.locks.fences.fence_silent(&replies).await {
+                None if children.is_quorum(taken) => match self.locks.kept.scheme.may_believe(&replies).await {
                     Ok(()) => return self.combine(replies),
                     Err(failure) => failure,
                 },
@@ -219,7 +224,7 @@ impl PosixCall<'_> {
             children.wait_for_all().await;
             replies = self.send(self.request.clone(), children.up_quorum()?).await;
         }
-        self.locks.fences.fence_silent(&replies).await?;
+        self.locks.kept.scheme.may_believe(&replies).await?;
         let saying = |errno| replies.select(|_, reply| matches!(reply, Some(Err(failure)) if failure.errno == errno));
         let answers = ReclaimAnswers {
             vouching: succeeded(&replies),

@@ -4,21 +4,23 @@
 //! travels with its lock request: if only some bricks granted the lock, they would make the change without the lock
 //! being held on all.
 
+pub(crate) mod at_create;
+
 use std::sync::Arc;
 
 use mortar_logic::replicate::burst::Burst;
 use mortar_logic::replicate::changelog::{Changelog, Slot};
 use mortar_logic::replicate::lookup::final_errno;
 use mortar_logic::replicate::verdict;
+use mortar_set::all_children::Replies;
+use mortar_set::children::Children;
+use mortar_set::locks::{Locked, Locker, gone};
 use mortar_types::fop::Fsync;
 use mortar_types::{ChildSet, Context, Dict, Errno, Fd, Outcome, Value, keys};
 
-use super::kept::Grant;
-use super::{LockCall, Locked, Locker, gone};
-use crate::all_children::Replies;
 use crate::changelogs::{Changelogs, Marked};
-use crate::children::Children;
 use crate::inode::Inode;
+use crate::scheme::{Grant, LockCall};
 
 pub(crate) struct DataMarks {
     pub(crate) children: Arc<Children>,
@@ -35,7 +37,7 @@ impl DataMarks {
         let raise = Changelog::in_slot(Slot::Data, 1);
         let raised = self.add(inode, grant, targets, ChildSet::NONE, raise).await;
         let burst = Burst::raised(raised.done, raised.informed(Slot::Data));
-        *grant.burst.lock() = burst.with_refusals(raised.errno, raised.gone);
+        *grant.work.burst.lock() = burst.with_refusals(raised.errno, raised.gone);
         raised.or_errno()
     }
 
@@ -54,8 +56,8 @@ impl DataMarks {
 
     /// Ends the burst before its lock is given back: flushes what was written, clears the mark, accuses copies that were lost
     /// meanwhile. Returns the bricks that released the lock while clearing the mark.
-    pub(crate) async fn finish(&self, inode: &Inode, grant: &Grant) -> ChildSet {
-        let mut release = grant.burst.lock().release(grant.valid(&self.children));
+    pub(crate) async fn lower(&self, inode: &Inode, grant: &Grant) -> ChildSet {
+        let mut release = grant.work.burst.lock().release(grant.valid(&self.children));
         // A brick that has only revoked the lock still has every write that it answered, and may have newer ones of other
         // clients. Its dirty mark stays, so a heal compares it; an accusation could make a split-brain of equal copies.
         release.lost = release.lost.filter(|id| self.children.went_down_since(id, grant.taken_at));

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use mortar_logic::compound::DataLock;
 use mortar_logic::replicate::burst::Burst;
+use mortar_set::all_children::Replies;
+use mortar_set::locks::Target;
+use mortar_set::locks::kept::Refused;
 use mortar_types::open_flags::O_ACCMODE;
 use mortar_types::{ChildSet, Gfid, Request, SubvolMap, keys};
 
-use super::data_marks::take_locked;
-use super::kept::{Grant, KeptLocks, Refused};
-use super::{LockCall, Target};
-use crate::all_children::Replies;
-use crate::fds::OpenFd;
+use super::take_locked;
 use crate::inode::{Inode, Inodes};
+use crate::scheme::{Grant, KeptLocks, LockCall, OpenFd};
 
 /// The lock and mark that a CREATE asks for. If they are not installed, dropping this gives back what the bricks granted.
 pub(crate) struct CreateLock {
@@ -25,34 +25,32 @@ pub(crate) struct CreateLock {
     installed: bool,
 }
 
-impl KeptLocks {
+impl CreateLock {
     /// Adds a request for the data lock and the dirty mark to a CREATE for writing. `None` if nothing was added, for
     /// example because the CREATE leaves the file closed.
-    pub(crate) fn bundle_create(
-        self: &Arc<Self>,
+    pub(crate) fn bundle(
+        locks: &Arc<KeptLocks>,
         inodes: &Inodes,
         request: &mut Request,
         targets: ChildSet,
-    ) -> Option<CreateLock> {
+    ) -> Option<Self> {
         let Request::Create(create) = request else { return None };
-        if create.flags & O_ACCMODE == 0 || create.along.closes || !self.children.takes_compounds(targets) {
+        if create.flags & O_ACCMODE == 0 || create.along.closes || !locks.children.takes_compounds(targets) {
             return None;
         }
         let xdata = create.xdata.as_mut()?;
         let inode = inodes.get(xdata.get_gfid(keys::GFID_REQ)?);
-        let call = LockCall { gfid: inode.gfid, target: Target::Data, owner: self.locker.new_owner(), fd: None };
-        let additions = self.marks.changelogs.raising();
-        let value = DataLock { additions, ..self.locker.data_lock(&call) }.encode()?;
-        if !self.reserve_data(&inode) {
+        let call = LockCall { gfid: inode.gfid, target: Target::Data, owner: locks.locker.new_owner(), fd: None };
+        let additions = locks.scheme.changelogs.raising();
+        let value = DataLock { additions, ..locks.locker.data_lock(&call) }.encode()?;
+        if !locks.reserve_data(&inode) {
             return None;
         }
         xdata.set(keys::LOCK_DATA, value);
-        let (asked, locked) = (self.children.epochs(targets), ChildSet::NONE);
-        Some(CreateLock { locks: Arc::clone(self), inode, call, asked, locked, installed: false })
+        let (asked, locked) = (locks.children.epochs(targets), ChildSet::NONE);
+        Some(Self { locks: Arc::clone(locks), inode, call, asked, locked, installed: false })
     }
-}
 
-impl CreateLock {
     /// Notes which replies of the CREATE report the lock as held.
     pub(crate) fn note(&mut self, replies: &mut Replies) {
         self.locked = take_locked(replies);
@@ -66,7 +64,7 @@ impl CreateLock {
         self.installed = true;
         let call = LockCall { fd, ..self.call.clone() };
         let burst = Burst::raised(self.locked, self.locked);
-        let grant = Grant::new(call, self.asked.clone(), self.locked, Refused::default(), burst);
+        let grant = Grant::new(call, self.asked.clone(), self.locked, Refused::default(), burst.into());
         self.locks.settle_reserved(&self.inode, Some(grant));
     }
 }
@@ -83,7 +81,7 @@ impl Drop for CreateLock {
         let (locks, inode, call) = (Arc::clone(&self.locks), Arc::clone(&self.inode), self.call.clone());
         let locked = self.locked;
         self.locks.runtime.spawn(async move {
-            locks.marks.unmark_and_unlock(&call, locked).await;
+            locks.scheme.unmark_and_unlock(&call, locked).await;
             locks.settle_reserved(&inode, None);
         });
     }

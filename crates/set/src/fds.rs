@@ -14,32 +14,31 @@ use mortar_types::{ChildSet, Context, Errno, Fd, Fops, Gfid, Outcome, Reply, Req
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::Scheme;
 use crate::all_children::Replies;
 use crate::children::Children;
-use crate::inode::Inode;
 use crate::locks::gone;
-use crate::read::list::Listing;
 
 /// How long after the lead has created a file this client opens it on the bricks. Bricks keep an unlinked file for two
 /// seconds if a client may have it open without their knowledge.
 const OPENED_AFTER: Duration = Duration::from_secs(1);
 /// How long a child that has refused to open a file is not asked again. A heal may bring it the file.
-pub(crate) const REFUSED_FOR: Duration = Duration::from_millis(500);
+pub const REFUSED_FOR: Duration = Duration::from_millis(500);
 
 /// An open file or directory. The bricks close it when its last user is gone: the table, a request under way, or a kept lock
 /// that was taken through it and is given back through it. So no request meets a closed fd.
-pub(crate) struct OpenFd {
+pub struct OpenFd<S: Scheme> {
     /// It may outlive the table: a kept lock holds the file open while a new volfile replaces the layer.
     bricks: Arc<Children>,
     runtime: tokio::runtime::Handle,
     /// Keeps the inode in memory while it is open.
-    pub(crate) inode: Arc<Inode>,
-    pub(crate) flags: u32,
+    pub inode: Arc<S::Inode>,
+    pub flags: u32,
     is_dir: bool,
     /// The process that opened the file.
     opener: Context,
     children: Mutex<SubvolMap<ChildFd>>,
-    pub(crate) listing: Mutex<Listing>,
+    pub listing: Mutex<S::Listing>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,9 +54,9 @@ enum ChildFd {
     Open(Fd),
 }
 
-impl OpenFd {
+impl<S: Scheme> OpenFd<S> {
     /// The child's fd, if the file is already open there.
-    pub(crate) fn peek(&self, child: SubvolId) -> Option<Fd> {
+    pub fn peek(&self, child: SubvolId) -> Option<Fd> {
         match self.children.lock()[child] {
             ChildFd::Open(fd) => Some(fd),
             _ => None,
@@ -65,7 +64,7 @@ impl OpenFd {
     }
 
     /// The child's fd. A child that was down opens the file now (`afr/afr-open.c` afr_fix_open).
-    pub(crate) async fn at(self: &Arc<Self>, child: SubvolId) -> Outcome<Fd> {
+    pub async fn at(self: &Arc<Self>, child: SubvolId) -> Outcome<Fd> {
         let epoch = self.bricks.epoch(child);
         match self.children.lock()[child] {
             ChildFd::Open(fd) => return Ok(fd),
@@ -81,7 +80,7 @@ impl OpenFd {
     }
 
     async fn open_late(&self, child: SubvolId, epoch: u64) -> Outcome<Fd> {
-        let gfid = self.inode.gfid;
+        let gfid = S::gfid(&self.inode);
         let fops = self.bricks.get(child);
         // The mode may forbid it to the opener by now: git writes to files that it has created read-only.
         let root = Context { uid: 0, gid: 0, is_root_user: false, ..self.opener.clone() };
@@ -113,7 +112,7 @@ impl OpenFd {
     }
 
     fn close(&self, child: SubvolId, fd: Fd) {
-        let gfid = self.inode.gfid;
+        let gfid = S::gfid(&self.inode);
         let request: Request = if self.is_dir {
             Releasedir { gfid, fd, xdata: None }.into()
         } else {
@@ -122,12 +121,12 @@ impl OpenFd {
         send_release(&self.runtime, self.bricks.get(child), self.opener.clone(), request);
     }
 
-    pub(crate) fn open_at(&self) -> ChildSet {
+    pub fn open_at(&self) -> ChildSet {
         self.children.lock().select(|_, fd| matches!(fd, ChildFd::Open(_)))
     }
 }
 
-impl Drop for OpenFd {
+impl<S: Scheme> Drop for OpenFd<S> {
     fn drop(&mut self) {
         for child in self.bricks.ids() {
             if let Some(fd) = self.peek(child) {
@@ -144,30 +143,30 @@ fn send_release(runtime: &tokio::runtime::Handle, brick: &Arc<dyn Fops>, ctx: Co
 }
 
 /// The table of open files and directories.
-pub(crate) struct Fds {
+pub struct Fds<S: Scheme> {
     children: Arc<Children>,
     next: AtomicI64,
-    table: Mutex<HashMap<Fd, Arc<OpenFd>>>,
+    table: Mutex<HashMap<Fd, Arc<OpenFd<S>>>>,
     /// The spare open files of each inode. Lock this before `table`.
-    spares: Mutex<HashMap<Gfid, Vec<spare::Spare>>>,
-    pub(crate) runtime: tokio::runtime::Handle,
+    spares: Mutex<HashMap<Gfid, Vec<spare::Spare<S>>>>,
+    pub runtime: tokio::runtime::Handle,
 }
 
-impl Fds {
-    pub(crate) fn new(children: Arc<Children>, runtime: tokio::runtime::Handle) -> Arc<Self> {
+impl<S: Scheme> Fds<S> {
+    pub fn new(children: Arc<Children>, runtime: tokio::runtime::Handle) -> Arc<Self> {
         Arc::new(Self { children, next: AtomicI64::new(0), table: Mutex::default(), spares: Mutex::default(), runtime })
     }
 
     /// Every fd that has been given out is lower than this one.
-    pub(crate) fn next_fd(&self) -> Fd {
+    pub fn next_fd(&self) -> Fd {
         Fd(self.next.load(Ordering::Relaxed))
     }
 
     /// Registers a file or directory that children have opened. `fds` has `None` for those that have not.
-    pub(crate) fn register(
+    pub fn register(
         self: &Arc<Self>,
         ctx: &Context,
-        inode: Arc<Inode>,
+        inode: Arc<S::Inode>,
         flags: u32,
         is_dir: bool,
         fds: &SubvolMap<Option<Fd>>,
@@ -182,7 +181,7 @@ impl Fds {
             is_dir,
             opener: ctx.clone(),
             children: Mutex::new(children),
-            listing: Mutex::new(Listing::default()),
+            listing: Mutex::default(),
         };
         self.table.lock().insert(fd, Arc::new(open));
         fd
@@ -190,7 +189,7 @@ impl Fds {
 
     /// Registers a new file that no child has open. If it is still open after [`OPENED_AFTER`], it is opened on the
     /// children, early enough that they still have it even if another client has removed it.
-    pub(crate) fn register_closed(self: &Arc<Self>, ctx: &Context, inode: Arc<Inode>, flags: u32) -> Fd {
+    pub fn register_closed(self: &Arc<Self>, ctx: &Context, inode: Arc<S::Inode>, flags: u32) -> Fd {
         let fd = self.register(ctx, inode, flags, false, &SubvolMap::filled(self.children.len(), None));
         let fds = Arc::downgrade(self);
         self.runtime.spawn(async move {
@@ -205,10 +204,10 @@ impl Fds {
     }
 
     /// Registers what an OPEN or OPENDIR has opened, if a quorum has.
-    pub(crate) fn opened(
+    pub fn opened(
         self: &Arc<Self>,
         ctx: &Context,
-        inode: Arc<Inode>,
+        inode: Arc<S::Inode>,
         flags: u32,
         is_dir: bool,
         mut replies: Replies,
@@ -240,7 +239,7 @@ impl Fds {
     }
 
     /// `None` for the anonymous fd, EBADF for one that is not open.
-    pub(crate) fn get(&self, fd: Fd) -> Outcome<Option<Arc<OpenFd>>> {
+    pub fn get(&self, fd: Fd) -> Outcome<Option<Arc<OpenFd<S>>>> {
         if fd.is_anonymous() {
             return Ok(None);
         }
@@ -248,12 +247,12 @@ impl Fds {
     }
 
     /// The open file that a request names.
-    pub(crate) fn of(&self, request: &Request) -> Outcome<Option<Arc<OpenFd>>> {
+    pub fn of(&self, request: &Request) -> Outcome<Option<Arc<OpenFd<S>>>> {
         request.fd().map_or(Ok(None), |fd| self.get(fd))
     }
 
     /// Closes a file or directory, without waiting for the bricks, as GlusterFS does.
-    pub(crate) fn release(&self, fd: Fd) {
+    pub fn release(&self, fd: Fd) {
         let closed = self.table.lock().remove(&fd);
         if let Some(closed) = closed {
             self.return_spare(&closed);
@@ -261,29 +260,29 @@ impl Fds {
     }
 
     /// Sends a RELEASE or RELEASEDIR in the background.
-    pub(crate) fn close_on(&self, child: SubvolId, ctx: Context, request: Request) {
+    pub fn close_on(&self, child: SubvolId, ctx: Context, request: Request) {
         send_release(&self.runtime, self.children.get(child), ctx, request);
     }
 
     /// Sends one request to several children, with each child's own fd in it.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         ctx: &Context,
         request: &Request,
         targets: ChildSet,
-        fd: Option<&Arc<OpenFd>>,
-        source_fd: Option<&Arc<OpenFd>>,
+        fd: Option<&Arc<OpenFd<S>>>,
+        source_fd: Option<&Arc<OpenFd<S>>>,
     ) -> Replies {
         self.children.each(targets, |id| self.send_one(ctx, request.clone(), id, fd, source_fd)).await
     }
 
-    pub(crate) async fn send_one(
+    pub async fn send_one(
         &self,
         ctx: &Context,
         mut request: Request,
         id: SubvolId,
-        fd: Option<&Arc<OpenFd>>,
-        source_fd: Option<&Arc<OpenFd>>,
+        fd: Option<&Arc<OpenFd<S>>>,
+        source_fd: Option<&Arc<OpenFd<S>>>,
     ) -> Outcome<Reply> {
         if let Some(open) = fd {
             let fd = open.at(id).await?;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-pub(crate) struct Settled {
+pub struct Settled {
     is_so: AtomicBool,
     /// How often operations have been held back.
     holds: AtomicU64,
@@ -13,34 +13,34 @@ pub(crate) struct Settled {
 }
 
 impl Settled {
-    pub(crate) fn new(is_so: bool) -> Self {
+    pub fn new(is_so: bool) -> Self {
         Self { is_so: AtomicBool::new(is_so), holds: AtomicU64::new(0), changed: Notify::new() }
     }
 
-    pub(crate) fn is_so(&self) -> bool {
+    pub fn is_so(&self) -> bool {
         self.is_so.load(Ordering::Acquire)
     }
 
     /// Holds operations back until [`Self::end`] is called with the result, or any task calls [`Self::set`].
-    pub(crate) fn hold(&self) -> u64 {
+    pub fn hold(&self) -> u64 {
         let hold = self.holds.fetch_add(1, Ordering::AcqRel) + 1;
         self.is_so.store(false, Ordering::Release);
         hold
     }
 
     /// Ends a hold, unless a later one has begun.
-    pub(crate) fn end(&self, hold: u64) {
+    pub fn end(&self, hold: u64) {
         if self.holds.load(Ordering::Acquire) == hold {
             self.set();
         }
     }
 
-    pub(crate) fn set(&self) {
+    pub fn set(&self) {
         self.is_so.store(true, Ordering::Release);
         self.changed.notify_waiters();
     }
 
-    pub(crate) async fn wait(&self) {
+    pub async fn wait(&self) {
         while !self.is_so() {
             let changed = self.changed.notified();
             tokio::pin!(changed);

@@ -1,0 +1,64 @@
+//! A set of bricks that hold one tree together, however the contents lie on them: which bricks are up, their open files,
+//! and locks on all of them.
+//!
+//! A layer over such a set, as `replicate`, brings its own marks by a [`Scheme`], and is a [`SetLayer`] to the graph.
+#![forbid(unsafe_code)]
+
+pub mod all_children;
+pub mod children;
+pub mod fds;
+pub mod locks;
+pub mod settled;
+
+use async_trait::async_trait;
+use mortar_types::{ChildSet, Fops, Gfid, Outcome, SubvolId};
+
+use all_children::Replies;
+use locks::kept::{Grant, KeptLock, LockKind};
+use locks::{LockCall, Locked};
+
+/// What a layer keeps and does beside the set's open files and locks.
+pub trait Scheme: Sized + Send + Sync + 'static {
+    /// What it remembers of an inode. Open files and kept locks keep that in memory.
+    type Inode: Send + Sync;
+    /// What it remembers of an open directory.
+    type Listing: Default + Send;
+    /// What it has done under one kept lock.
+    type Work: Default + Send + Sync;
+
+    fn gfid(inode: &Self::Inode) -> Gfid;
+
+    fn kept(inode: &Self::Inode, kind: LockKind) -> &KeptLock<Self>;
+
+    /// The children that the work has found to lack the inode.
+    fn gone(work: &Self::Work) -> ChildSet;
+
+    /// Locks a file's contents and begins the work, in one message to each of `targets`. `None`: nothing was done, because
+    /// a brick takes no compounds or another client has the lock.
+    fn lock_and_begin(
+        &self,
+        call: &LockCall<Self>,
+        targets: ChildSet,
+    ) -> impl Future<Output = Option<(Locked, Self::Work)>> + Send;
+
+    /// Begins the work under a lock on contents that was taken by itself.
+    fn begin(&self, inode: &Self::Inode, grant: &Grant<Self>) -> impl Future<Output = Outcome<()>> + Send;
+
+    /// Ends the work before the lock on contents is given back. Returns the children that released the lock on the way.
+    fn finish(&self, inode: &Self::Inode, grant: &Grant<Self>) -> impl Future<Output = ChildSet> + Send;
+
+    /// Fails unless `replies` may be believed without the children that have not answered.
+    fn may_believe(&self, replies: &Replies) -> impl Future<Output = Outcome<()>> + Send;
+}
+
+/// The layer over a set of bricks, as graphs, their changes and movers need it. Its name is the domain in which writers
+/// lock a file on every brick.
+#[async_trait]
+pub trait SetLayer: Fops {
+    /// Gives back every kept lock and ends the work under it: before unmounting, and whenever nothing may be left on the
+    /// bricks. Returns when the bricks have confirmed it or are gone.
+    async fn quiesce(&self);
+
+    /// Whether requests go to this brick. One that has come up may have to wait for accusations, or for the others.
+    fn uses(&self, brick: SubvolId) -> bool;
+}
