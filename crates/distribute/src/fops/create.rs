@@ -77,7 +77,7 @@ impl NewFiles {
             let Some(spot) = self.spot(ctx, dir, &name).await? else { continue };
             let created = self.create_at(ctx, &spot, request.clone(), gfid).await;
             let at = Arc::clone(spot.dir.set.get(spot.at));
-            // Release the layout lock: the steps below may take other locks.
+            // Release the locks: the steps below may take other locks.
             drop(spot);
             match created {
                 // The next attempt may find another subvolume with free space.
@@ -325,21 +325,22 @@ impl NewFiles {
     async fn spot(&self, ctx: &Context, dir: Arc<Dir>, name: &Bytes) -> Outcome<Option<NewFileSite>> {
         let hashed = dir.home_of(name)?;
         let set = Arc::clone(&dir.set);
-        if set.is_decommissioned(hashed) {
-            // A rebalance may be changing the layout right now, so read it under its lock.
-            let [layout, _] = LockRequest::namespace(set.get(hashed), dir.gfid, name);
-            let held = self.locker.lock([layout]).await?;
-            let now = self.directories.read_locked(ctx, dir.gfid).await?;
-            if now.part_of(name) != dir.part_of(name) {
-                return Ok(None);
-            }
-            let at = roomiest(&now, hashed).await;
-            return Ok(Some(NewFileSite { dir: now, hashed, at, _held: Some(held) }));
+        let is_full = async || set.get(hashed).usage().await.is_some_and(|usage| usage.is_full(&set.options.limits));
+        if !set.is_decommissioned(hashed) && (!is_full().await || roomiest(&dir, hashed).await == hashed) {
+            return Ok(Some(NewFileSite { dir, hashed, at: hashed, _held: None }));
         }
-        let usage = set.get(hashed).usage().await;
-        let is_full = usage.is_some_and(|usage| usage.is_full(&set.options.limits));
-        let at = if is_full { roomiest(&dir, hashed).await } else { hashed };
-        Ok(Some(NewFileSite { dir, hashed, at, _held: None }))
+        // Until the file is made, its link file leads nowhere, and a lookup that got the name's lock would remove it.
+        let held = match self.locker.lock(LockRequest::namespace(set.get(hashed), dir.gfid, name)).await {
+            Err(failure) if outdated(&failure) => return Ok(None),
+            held => held?,
+        };
+        // A rebalance may be changing the layout right now, so read it under its lock.
+        let now = self.directories.read_locked(ctx, dir.gfid).await?;
+        if now.part_of(name) != dir.part_of(name) {
+            return Ok(None);
+        }
+        let at = roomiest(&now, hashed).await;
+        Ok(Some(NewFileSite { dir: now, hashed, at, _held: Some(held) }))
     }
 }
 

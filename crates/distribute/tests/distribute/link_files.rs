@@ -1,7 +1,9 @@
 //! Files that are found only through a link file.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use mortar_distribute::Options;
 use mortar_logic::distribute::linkto;
 use mortar_logic::shard::{PIECES, PIECES_NAME};
 use mortar_types::fop::{Mkdir, Mknod, Unlink};
@@ -69,6 +71,31 @@ async fn a_listed_file_is_found_and_gets_its_link_file_back() {
     assert!(client.list(dir).await.contains(&name));
     assert_eq!(client.content(dir, &name).await.unwrap(), "new");
     assert_eq!(volume.where_is(&format!("d/{name}")).1, [link]);
+}
+
+/// A file is made on another subvolume than its name's, after its link file.
+#[tokio::test]
+async fn a_lookup_does_not_take_the_link_file_of_a_file_that_is_being_made() {
+    if !can_run() {
+        return;
+    }
+    let leaving = Options { decommissioned: ["v-client-1".to_owned()].into(), ..Options::default() };
+    for (options, free) in [(Options::default(), 3), (leaving, 50)] {
+        let volume = Volume::new(2);
+        let dir = volume.client().mkdir(Gfid::ROOT, "d").await.unwrap();
+        volume.bricks[1].pretend_free(free);
+        for (number, name) in many(64).into_iter().enumerate() {
+            let (maker, looker, asked) = (volume.client_with(options.clone()), volume.client(), name.clone());
+            maker.connections[0].interpose(number % 8, async move {
+                let lookup = tokio::spawn(async move { looker.lookup(dir, &asked).await });
+                // The lookup may wait for the maker.
+                drop(tokio::time::timeout(Duration::from_millis(50), lookup).await);
+            });
+            maker.put(dir, &name).await;
+            assert_eq!(volume.client().content(dir, &name).await.as_ref(), Ok(&name));
+        }
+        assert!(volume.census("d").values().any(|(_, links)| *links == 1));
+    }
 }
 
 /// Lists files as a replica set does from a doubted copy that has missed the end of their moves.
