@@ -161,6 +161,8 @@ impl Recalled {
 
     /// `UP_SIZE`: the contents of a file have changed.
     pub const SIZE: u32 = 8;
+    /// `UP_TIMES`: for a directory, its names have changed.
+    pub const TIMES: u32 = 0x10;
     /// `UP_FORGET`: the brick no longer remembers which clients have cached the inode.
     pub const FORGET: u32 = 0x100;
 

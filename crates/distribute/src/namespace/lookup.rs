@@ -281,11 +281,13 @@ impl Lookups {
         if let Some((at, stat)) = rivals::hidden_file(&replies, hashed).filter(|_| held.is_some()) {
             cov_mark::hit!(hidden_file_gets_its_own_name);
             Box::pin(rivals::name_file_apart(&root, dir, name, at, &stat)).await;
+            self.members.recall(parent, name);
             replies = look_everywhere(ctx, set, request, None).await;
         }
         let mut findings = everywhere(&answers(set, &replies), Some(hashed));
         if held.is_some() && findings.found == NameKind::FileAndDirectory {
             let moved = rivals::part(&root, dir, name, &replies).await;
+            self.members.recall(parent, name);
             held = None;
             for (gfid, name) in moved {
                 self.directories.complete(&root, set, (parent, &name), gfid).await;

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use mortar_types::{Fd, Request, Upcall, UpcallSink};
+use bytes::Bytes;
+use mortar_types::{Fd, Gfid, RecallGuard, Recalled, Request, Upcall, UpcallSink};
 use parking_lot::Mutex;
 
 use crate::state::subvols::{Subvol, Subvols};
@@ -28,6 +29,7 @@ pub(crate) struct Members {
     pub(crate) is_retired: AtomicBool,
     /// The only subvolume, if there was only one at first: its fds were handed through.
     pub(crate) only: OnceLock<Arc<Subvol>>,
+    above: ArcSwapOption<Sink>,
 }
 
 impl Members {
@@ -43,6 +45,7 @@ impl Members {
             generation: AtomicU64::new(1),
             is_retired: AtomicBool::new(false),
             only,
+            above: ArcSwapOption::empty(),
         }
     }
 
@@ -75,6 +78,19 @@ impl Members {
         let own = request.fd().is_some_and(is_own);
         (same && !own).then_some(first)
     }
+
+    /// Tells the caches above that a repair has changed what a name leads to. Bricks recall nothing from the client
+    /// that makes a change.
+    pub(crate) fn recall(&self, parent: Gfid, name: &Bytes) {
+        let what = [Recalled { gfid: parent, flags: Recalled::TIMES, name: Some(name.clone()) }].into();
+        self.upcall(Upcall::Recall { id: 0, what, release: RecallGuard::default() });
+    }
+
+    fn upcall(&self, upcall: Upcall) {
+        if let Some(sink) = self.above.load_full() {
+            sink.0.upcall(upcall);
+        }
+    }
 }
 
 /// Listens to the subvolumes.
@@ -99,7 +115,7 @@ impl Events {
             self.members.outdate();
         }
         self.upwards.tell();
-        self.upwards.upcall(Upcall::BricksChanged);
+        self.upwards.members.upcall(Upcall::BricksChanged);
     }
 }
 
@@ -114,7 +130,7 @@ impl UpcallSink for ChildSink {
         match upcall {
             Upcall::Up => events.child_event(&subvol, true),
             Upcall::Down => events.child_event(&subvol, false),
-            other => events.upwards.upcall(other),
+            other => events.upwards.members.upcall(other),
         }
     }
 }
@@ -124,7 +140,6 @@ struct Sink(Arc<dyn UpcallSink>);
 /// Reports to the layer above.
 pub(crate) struct Upwards {
     members: Arc<Members>,
-    sink: ArcSwapOption<Sink>,
     /// Whether the layer was reported as up. Held while reporting, so that Up and Down arrive in order.
     told_up: Mutex<bool>,
 }
@@ -132,11 +147,11 @@ pub(crate) struct Upwards {
 impl Upwards {
     pub(crate) fn new(members: Arc<Members>) -> Self {
         let told_up = Mutex::new(members.set().any_up());
-        Self { members, sink: ArcSwapOption::empty(), told_up }
+        Self { members, told_up }
     }
 
     pub(crate) fn connect(&self, sink: Arc<dyn UpcallSink>) {
-        self.sink.store(Some(Arc::new(Sink(sink))));
+        self.members.above.store(Some(Arc::new(Sink(sink))));
     }
 
     /// Sends Up when the first subvolume is up, and Down when the last one is down.
@@ -147,12 +162,6 @@ impl Upwards {
             return;
         }
         *told = up;
-        self.upcall(if up { Upcall::Up } else { Upcall::Down });
-    }
-
-    fn upcall(&self, upcall: Upcall) {
-        if let Some(sink) = self.sink.load_full() {
-            sink.0.upcall(upcall);
-        }
+        self.members.upcall(if up { Upcall::Up } else { Upcall::Down });
     }
 }

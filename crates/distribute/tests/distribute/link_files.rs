@@ -1,13 +1,14 @@
 //! Files that are found only through a link file.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use mortar_distribute::Options;
 use mortar_logic::distribute::linkto;
 use mortar_logic::shard::{PIECES, PIECES_NAME};
 use mortar_types::fop::{Mkdir, Mknod, Unlink};
-use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Reply, Request, Value, keys};
+use mortar_types::{Context, Dict, Fops, Gfid, Outcome, Reply, Request, Upcall, UpcallSink, Value, keys};
 
 use crate::bricks::{Volume, many};
 use crate::can_run;
@@ -56,6 +57,17 @@ async fn a_piece_of_a_sharded_file_is_found_without_its_link_file() {
     assert_eq!(volume.client().content(PIECES, &name).await.unwrap(), "new");
 }
 
+#[derive(Default)]
+struct RecalledNames(Mutex<Vec<(Gfid, Bytes)>>);
+
+impl UpcallSink for RecalledNames {
+    fn upcall(&self, upcall: Upcall) {
+        if let Upcall::Recall { what, .. } = upcall {
+            self.0.lock().unwrap().extend(what.iter().filter_map(|it| Some((it.gfid, it.name.clone()?))));
+        }
+    }
+}
+
 /// A power cut can keep the removal of a link file, and undo that of the file.
 #[tokio::test]
 async fn a_listed_file_is_found_and_gets_its_link_file_back() {
@@ -68,7 +80,10 @@ async fn a_listed_file_is_found_and_gets_its_link_file_back() {
     let (name, link) = misplaced(&volume, dir, "d").await;
     let unlink = Unlink { parent: dir, name: name.clone().into(), flags: 0, xdata: None };
     client.connections[link].call(&client.ctx, unlink.into()).await.unwrap();
+    let heard = Arc::new(RecalledNames::default());
+    client.fops.subscribe(Arc::clone(&heard) as _);
     assert!(client.list(dir).await.contains(&name));
+    assert_eq!(*heard.0.lock().unwrap(), [(dir, name.clone().into())], "a cache may say that the name is missing");
     assert_eq!(client.content(dir, &name).await.unwrap(), "new");
     assert_eq!(volume.where_is(&format!("d/{name}")).1, [link]);
 }

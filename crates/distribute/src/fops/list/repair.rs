@@ -55,6 +55,7 @@ impl Listings {
     async fn bring_home(&self, root: &Context, dir: &Arc<Dir>, name: Bytes) -> Outcome<bool> {
         let lookup = Lookup { parent: dir.gfid, name, ..nameless(Gfid::NULL) };
         let found = self.lookups.find_everywhere(root, &lookup, dir, None).await?.reply.stat.gfid;
+        self.members.recall(dir.gfid, &lookup.name);
         let home = dir.set.get(dir.home_of(&lookup.name)?);
         Ok(gfid_of(root, home, &(dir.gfid, lookup.name)).await == Ok(Some(found)))
     }

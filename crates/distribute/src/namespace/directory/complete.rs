@@ -115,6 +115,7 @@ impl Directories {
         for (id, rival) in rivals.iter() {
             if let (Some(gfid), Some(Err(_))) = (rival, &removed[id]) {
                 self.find_room(root, set, home, (id, *gfid), (parent, name)).await;
+                self.members.recall(parent, name);
             }
         }
         look_everywhere(root, set, &lookup, None).await
@@ -247,6 +248,10 @@ impl Directories {
             Some(set.get(id).fop(timeless, rename))
         });
         futures::future::join_all(moves).await;
+        for (old_parent, old_name) in elsewhere.iter().filter_map(|(_, place)| place.as_ref()) {
+            self.members.recall(*old_parent, old_name);
+            self.members.recall(parent, name);
+        }
         drop(held);
         heal::copy_attributes(timeless, set, &stat, missing).await;
         heal::copy_xattrs(timeless, set, gfid, keeper, missing).await;
