@@ -24,7 +24,7 @@ use mortar_rpc::control::serve as serve_control;
 use mortar_rpc::server::{Listener, Options as RpcOptions};
 use mortar_rpc::tls::CertificateFiles;
 use mortar_sys::brick_place::BrickPlace;
-use mortar_types::{Fops, Gfid};
+use mortar_types::{Errno, Fops, Gfid};
 use mortar_wire::record::RECORD_BYTES_MAX;
 use mortar_wire::volfile::{ParseError, Volfile};
 use parking_lot::Mutex;
@@ -36,8 +36,7 @@ use uuid::Uuid;
 
 use crate::options::{BrickOptions, OptionsError, ServerOptions};
 use crate::server::{Brick, BrickService, Stack};
-use crate::store::AtRest;
-use crate::store::{OpenError, Store};
+use crate::store::{AtRest, OpenError, Store};
 use crate::upcall::RulesChange;
 use control::Control;
 
@@ -232,7 +231,9 @@ async fn serve(options: &Options, mut brick_options: BrickOptions, control: &Han
         }
     }
     server.shutdown().await;
-    if let Err(errno) = running.barrier().await {
+    // A disk that has failed its check may hang, and the changes under way with it.
+    let limit = if end.is_ok() { Duration::MAX } else { SHUTDOWN_TIMEOUT };
+    if let Err(errno) = tokio::time::timeout(limit, running.barrier()).await.unwrap_or(Err(Errno::ETIMEDOUT)) {
         tracing::warn!(%errno, "the disk was not synced; the next start of the brick repairs what that leaves");
     }
     tracing::info!(brick = brick_options.name, "the brick has ended");
