@@ -421,7 +421,7 @@ pub struct Daemon {
     /// Where the console and the metrics are served: ADDRESS:PORT, or off [default: port 24010, to this machine only]
     #[arg(long, value_name = "WHERE")]
     pub web: Option<String>,
-    /// How long private hosts need no yes to mount a new volume or to probe this node: a time, shut, or none for no door at all
+    /// How long private hosts need no approval to mount a new volume or to probe this node: a time, shut, or none for no door at all
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub door: String,
     /// How often the pool's hosts replace their keys, while this node leads it; or "never"

@@ -35,9 +35,9 @@ pub enum Web {
 /// How a new volume lets its first clients in, and a new node its first pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DoorMode {
-    /// Hosts in private networks need no yes for this long.
+    /// Hosts in private networks need no approval for this long.
     OpenFor(Duration),
-    /// Every host needs a yes.
+    /// Every host needs approval.
     Shut,
     /// No host does: new volumes are not secured, and any host may take this node into its pool.
     None,

@@ -130,8 +130,8 @@ pub(crate) fn secured(volumes: &BTreeMap<String, Vec<ServedHost>>, check: bool) 
         let hosts = if hosts.is_empty() { "No host is connected.\n".to_owned() } else { table(&rows) };
         let (state, verb) = if check { ("would be secured", "would need") } else { ("is secured", "needs") };
         format!(
-            "Volume {volume} {state}.\n{hosts}Any other host {verb} a yes (mortar client admit), unless it was let in \
-             before or auth.allow names it.\n"
+            "Volume {volume} {state}.\n{hosts}Any other host {verb} approval (mortar client admit), unless it was let \
+             in before or auth.allow names it.\n"
         )
     };
     volumes.iter().map(of_volume).collect::<Vec<_>>().join("\n")

@@ -78,7 +78,7 @@ pub(super) async fn open_at_first_start(node: &Node, volume: &Volume) -> Result<
         return Ok(None);
     }
     let Some(opening) = node.options.door.opening() else {
-        return Ok(Some("Each host needs a yes to mount it: its mount shows the command.".to_owned()));
+        return Ok(Some("Each host needs approval to mount it: its mount shows the command.".to_owned()));
     };
     let seconds = opening.until_ms.saturating_sub(now_ms()).div_ceil(1000);
     let time = if seconds < 120 { format!("{seconds} s") } else { format!("{} minutes", seconds.div_ceil(60)) };

@@ -19,7 +19,7 @@ use crate::audit;
 use crate::members::node::Node;
 use crate::members::resolve;
 
-/// The most requests that wait for a yes, and the most from one address. Beyond that the oldest is forgotten.
+/// The most requests that wait for approval, and the most from one address. Beyond that the oldest is forgotten.
 const WAITING_MAX: usize = 256;
 const WAITING_OF_ADDRESS_MAX: usize = 16;
 /// How long a request can be admitted after it was last made.
