@@ -1,5 +1,6 @@
 //! What a test needs of the machine; what is missing is said, and the test is skipped.
 
+use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -36,6 +37,8 @@ pub const QUICK_LAB: [Need; 7] = {
 
 /// Set where every test must run, as in CI: what is missing is a failure then.
 const SKIP_NOTHING: &str = "MORTAR_SKIP_NOTHING";
+/// Names the file from which `tests/runner` learns which tests were skipped. Each thread is called after its test.
+const SKIPPED_LIST: &str = "MORTAR_SKIPPED_LIST";
 
 impl Need {
     /// What to say when it is missing, `None` when it is there.
@@ -85,15 +88,15 @@ pub fn met(test: &str, needs: &[Need]) -> bool {
 /// When they cannot and nothing may be skipped.
 pub fn trusted_xattrs() -> bool {
     static CAN: OnceLock<bool> = OnceLock::new();
-    *CAN.get_or_init(|| {
+    let can = *CAN.get_or_init(|| {
         let flags = rustix::fs::XattrFlags::empty();
-        let can = tempfile::tempdir()
-            .is_ok_and(|dir| rustix::fs::lsetxattr(dir.path(), "trusted.mortar.test", b"1", flags).is_ok());
-        if !can {
-            skip("needs root and trusted xattrs in the temporary directory");
-        }
-        can
-    })
+        tempfile::tempdir()
+            .is_ok_and(|dir| rustix::fs::lsetxattr(dir.path(), "trusted.mortar.test", b"1", flags).is_ok())
+    });
+    if !can {
+        skip("needs root and trusted xattrs in the temporary directory");
+    }
+    can
 }
 
 /// Says why a test is skipped; the caller returns. For needs that only trying shows.
@@ -102,6 +105,11 @@ pub fn trusted_xattrs() -> bool {
 /// When nothing may be skipped (`MORTAR_SKIP_NOTHING=1`).
 pub fn skip(reason: &str) {
     assert!(std::env::var_os(SKIP_NOTHING).is_none(), "would be skipped: {reason}");
-    // Not `eprintln`, whose output the test harness hides when a test succeeds.
-    let _ = writeln!(std::io::stderr(), "skipped: {reason}");
+    let thread = std::thread::current();
+    let list = std::env::var_os(SKIPPED_LIST).and_then(|path| File::options().append(true).open(path).ok());
+    let note = format!("{} {}\n", thread.name().unwrap_or_default(), reason.replace('\n', " "));
+    if list.is_none_or(|mut list| list.write_all(note.as_bytes()).is_err()) {
+        // Not `eprintln`, whose output the test harness hides when a test succeeds.
+        let _ = writeln!(std::io::stderr(), "skipped: {reason}");
+    }
 }

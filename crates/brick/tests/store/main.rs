@@ -1,5 +1,5 @@
 //! The store against a directory of its own under the system's temporary directory. All tests need root and a file system with
-//! trusted.* xattrs (ext4, xfs, btrfs); where that is missing they print so and pass.
+//! trusted.* xattrs (ext4, xfs, btrfs), and skip themselves without.
 
 mod aside;
 mod changed_dirs;

@@ -246,7 +246,11 @@ mod tests {
 
     impl Scratch {
         fn new(name: &str) -> Self {
-            let path = std::env::temp_dir().join(format!("mortar-brick-path-{name}-{}", std::process::id()));
+            Self::below(&std::env::temp_dir(), name)
+        }
+
+        fn below(parent: &Path, name: &str) -> Self {
+            let path = parent.join(format!("mortar-brick-path-{name}-{}", std::process::id()));
             let _ = std::fs::remove_dir_all(&path);
             std::fs::create_dir_all(&path).expect("the temporary directory is writable");
             Self(path)
@@ -293,12 +297,12 @@ mod tests {
 
     #[test]
     fn what_was_made_is_removed_when_a_check_fails() {
-        let scratch = Scratch::new("undo");
-        let same_device = |path: &Path| path.metadata().map(|meta| meta.dev()).ok();
-        if same_device(&scratch.0) != same_device(Path::new("/")) {
-            println!("skipped: the temporary directory is on a file system of its own");
-            return;
-        }
+        let device = |path: &Path| path.metadata().map(|meta| meta.dev()).ok();
+        let places = [std::env::temp_dir(), PathBuf::from("/var/tmp")];
+        let Some(parent) = places.iter().find(|place| device(place) == device(Path::new("/"))) else {
+            return mortar_testkit::needs::skip("no temporary directory is on the root partition");
+        };
+        let scratch = Scratch::below(parent, "undo");
         let path = scratch.0.join("brick");
         let refusal = prepare(&candidate(&path, false)).expect_err("it is on the root partition");
         assert_eq!(
