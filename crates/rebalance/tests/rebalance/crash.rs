@@ -234,14 +234,18 @@ async fn a_file_that_got_names_at_both_ends_of_a_cut_off_move_becomes_one_again(
     assert!(met > 0, "no move was cut off between the flip and the end");
 }
 
-/// Makes a symlink or a fifo with two names at the source, and a link file under each name at the target.
-async fn special_with_link_files(volume: &Volume, names: &[String; 2], is_symlink: bool) -> File {
+const SYMLINK: u32 = 0o120_777;
+const FIFO: u32 = 0o010_644;
+const REGULAR: u32 = 0o100_644;
+
+/// Makes an empty file with two names at the source, and a link file under each name at the target.
+async fn with_link_files(volume: &Volume, names: &[String; 2], mode: u32) -> File {
     let (stack, gfid, parent) = (volume.stack(), Gfid::random(), Gfid::ROOT);
     let (xdata, first) = (Dict::new().with(keys::GFID_REQ, Value::Gfid(gfid)), name(&names[0]));
-    let made: Request = if is_symlink {
+    let made: Request = if mode == SYMLINK {
         Symlink { parent, name: first.clone(), umask: 0, target: name("far"), xdata: Some(xdata.clone()) }.into()
     } else {
-        Mknod { parent, dev: 0, mode: 0o010_644, umask: 0, name: first.clone(), xdata: Some(xdata.clone()) }.into()
+        Mknod { parent, dev: 0, mode, umask: 0, name: first.clone(), xdata: Some(xdata.clone()) }.into()
     };
     stack.fops(SOURCE).call(&user(1000), made).await.unwrap();
     let link = Link { gfid, new_parent: parent, new_name: name(&names[1]), xdata: None };
@@ -255,14 +259,33 @@ async fn special_with_link_files(volume: &Volume, names: &[String; 2], is_symlin
     File { parent, name: first, gfid }
 }
 
-/// In a settled directory, clients look for a name only where it belongs.
+/// In a settled directory, clients look for a name only where it belongs. A lock file that is missing there gets a
+/// second owner.
+#[tokio::test]
+async fn the_other_name_of_a_file_is_at_the_target_at_every_moment() {
+    cov_mark::check!(link_file_keeps_a_present_name);
+    let volume = Volume::replicated();
+    for after in 0..2 * FOPS_MAX {
+        let names = [format!("first{after}"), format!("other{after}")];
+        let file = with_link_files(&volume, &names, REGULAR).await;
+        let mover = volume.stack();
+        mover.connections.iter().flatten().for_each(|connection| connection.cut_after(after));
+        let is_complete = mover.migrate_with(&file, true).await == Ok(Moved::Moved(0));
+        drop(mover);
+        assert_eq!(volume.stack().lookup(TARGET, &names[1]).await.map(|stat| stat.gfid), Ok(file.gfid), "{after}");
+        if is_complete {
+            return;
+        }
+    }
+    panic!("no move ends");
+}
+
 #[tokio::test]
 async fn the_other_name_of_a_special_file_is_at_the_target_at_every_moment() {
-    for (volume, is_symlink) in [(Volume::replicated(), true), (Volume::replicated(), false), (Volume::plain(), false)]
-    {
+    for (volume, mode) in [(Volume::replicated(), SYMLINK), (Volume::replicated(), FIFO), (Volume::plain(), FIFO)] {
         for after in 0.. {
             let names = [format!("first{after}"), format!("other{after}")];
-            let file = special_with_link_files(&volume, &names, is_symlink).await;
+            let file = with_link_files(&volume, &names, mode).await;
             let mover = volume.stack();
             mover.connections.iter().flatten().for_each(|connection| connection.cut_after(after));
             let is_complete = mover.migrate_with(&file, true).await == Ok(Moved::Moved(0));

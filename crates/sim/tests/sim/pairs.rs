@@ -186,12 +186,6 @@ fn a_change_takes_a_name_that_only_another_copy_has() {
 }
 
 #[test]
-fn a_lock_file_has_one_owner_while_it_moves_with_its_other_name() {
-    cov_mark::check!(link_file_keeps_a_present_name);
-    check([20_963]);
-}
-
-#[test]
 fn a_new_name_waits_if_an_outage_interrupts_the_first_layout() {
     cov_mark::check!(outage_interrupts_the_heal_of_a_layout);
     check([22_259]);
