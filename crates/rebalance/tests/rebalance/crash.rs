@@ -259,6 +259,16 @@ async fn with_link_files(volume: &Volume, names: &[String; 2], mode: u32) -> Fil
     File { parent, name: first, gfid }
 }
 
+/// Cuts a move off after some fops, and checks that the target has the `other` name. Returns whether the move has ended.
+async fn move_keeps_name(volume: &Volume, file: &File, other: &str, after: i64) -> bool {
+    let mover = volume.stack();
+    mover.connections.iter().flatten().for_each(|connection| connection.cut_after(after));
+    let is_complete = mover.migrate_with(file, true).await == Ok(Moved::Moved(0));
+    drop(mover);
+    assert_eq!(volume.stack().lookup(TARGET, other).await.map(|stat| stat.gfid), Ok(file.gfid), "{after}");
+    is_complete
+}
+
 /// In a settled directory, clients look for a name only where it belongs. A lock file that is missing there gets a
 /// second owner.
 #[tokio::test]
@@ -268,11 +278,7 @@ async fn the_other_name_of_a_file_is_at_the_target_at_every_moment() {
     for after in 0..2 * FOPS_MAX {
         let names = [format!("first{after}"), format!("other{after}")];
         let file = with_link_files(&volume, &names, REGULAR).await;
-        let mover = volume.stack();
-        mover.connections.iter().flatten().for_each(|connection| connection.cut_after(after));
-        let is_complete = mover.migrate_with(&file, true).await == Ok(Moved::Moved(0));
-        drop(mover);
-        assert_eq!(volume.stack().lookup(TARGET, &names[1]).await.map(|stat| stat.gfid), Ok(file.gfid), "{after}");
+        let is_complete = move_keeps_name(&volume, &file, &names[1], after).await;
         if is_complete {
             return;
         }
@@ -286,11 +292,7 @@ async fn the_other_name_of_a_special_file_is_at_the_target_at_every_moment() {
         for after in 0.. {
             let names = [format!("first{after}"), format!("other{after}")];
             let file = with_link_files(&volume, &names, mode).await;
-            let mover = volume.stack();
-            mover.connections.iter().flatten().for_each(|connection| connection.cut_after(after));
-            let is_complete = mover.migrate_with(&file, true).await == Ok(Moved::Moved(0));
-            drop(mover);
-            assert_eq!(volume.stack().lookup(TARGET, &names[1]).await.map(|stat| stat.gfid), Ok(file.gfid), "{after}");
+            let is_complete = move_keeps_name(&volume, &file, &names[1], after).await;
 
             let stack = volume.stack();
             stack.migrate_with(&file, true).await.unwrap();
