@@ -102,7 +102,9 @@ fn the_records_of_a_replay_add_up() {
         ledger.options(root)
     });
     ledger.assert_adds_up(brick.root());
-    assert!(ledger.0.lock().bytes >= 190_000, "the replay has brought all mails back");
+    for number in 0..20 {
+        assert_eq!(std::fs::read(brick.root().join(format!("mail{number}"))).unwrap(), vec![b'm'; 1000 * number]);
+    }
 }
 
 #[test]
