@@ -145,7 +145,7 @@ impl DirectConnection {
         }
     }
 
-    /// Makes the connection take compounds from now on, as Mortar's bricks do.
+    /// Makes the connection take compounds and wishes for checksums from now on, as Mortar's bricks do.
     pub fn take_compounds(&self) {
         self.compounds.store(true, Ordering::SeqCst);
     }
@@ -183,7 +183,7 @@ impl DirectConnection {
 
 impl DirectConnection {
     /// Performs one fop, which may be part of a compound: the connection can break between any two.
-    async fn perform(&self, ctx: &Context, request: Request) -> Outcome<Reply> {
+    async fn perform(&self, ctx: &Context, mut request: Request) -> Outcome<Reply> {
         let due = self.interposed.lock().take_if(|(fops, _)| std::mem::replace(fops, fops.saturating_sub(1)) == 0);
         if let Some((_, work)) = due {
             work.await;
@@ -196,6 +196,9 @@ impl DirectConnection {
         }
         if let (Request::Statfs(_), Some(statfs)) = (&request, *self.space.lock()) {
             return Ok(StatfsReply { statfs, xdata: None }.into());
+        }
+        if let (Request::Rchecksum(checksum), false) = (&mut request, self.abilities().compounds) {
+            checksum.xdata = None;
         }
         let ctx = Context { client: self.client, ..ctx.clone() };
         let is_last = self.unanswered.lock().take_if(|kind| *kind == request.kind()).is_some();

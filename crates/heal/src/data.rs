@@ -20,14 +20,14 @@ use mortar_logic::heal::data::{DataDecision, DataPlan, decide};
 use mortar_logic::heal::undo::{accuse_short, drop_accusations, drop_outdated};
 use mortar_logic::heal::{Correction, Matrix};
 use mortar_logic::replicate::changelog::Slot;
-use mortar_types::fop::{Discard, Rchecksum, RchecksumReply, Read, ReadReply, Seek, SeekWhat, Truncate, Write};
+use mortar_types::fop::{Discard, Read, ReadReply, Seek, SeekWhat, Truncate, Write};
 use mortar_types::{ChildSet, Errno, Fd, FileType, FopKind, Gfid, SubvolId, SubvolMap};
 
 use crate::error::SplitBrain;
 use crate::look::CopyStates;
 use crate::progress::Progress;
 use crate::set::Session;
-use crate::{Error, Healed, small};
+use crate::{Error, Healed, checksum, small};
 
 /// So many blocks are compared at a time, and copied under one lock. Each lock costs a writer of the file a sync.
 const WINDOW_BLOCKS: usize = 4;
@@ -359,15 +359,10 @@ impl<'a> DataHeal<'a> {
             return ChildSet::NONE;
         }
         let source = self.plan.source;
-        let len = u32::try_from(len).unwrap_or(u32::MAX);
-        let request = |_| Rchecksum { gfid: self.gfid, fd: Fd::ANONYMOUS, offset, len, flags: 0, xdata: None };
-        let answers = self.session.each(sinks.or(ChildSet::only(source)), request).await;
+        let answers = self.session.checksums(sinks.or(ChildSet::only(source)), self.gfid, offset, len).await;
         // A brick that computes no checksum is no obstacle: the block is copied.
         let Some(Ok(model)) = &answers[source] else { return ChildSet::NONE };
-        let is_equal = |reply: &RchecksumReply| {
-            (reply.flags, reply.weak, &reply.strong) == (model.flags, model.weak, &model.strong)
-        };
-        sinks.filter(|child| matches!(&answers[child], Some(Ok(reply)) if is_equal(reply)))
+        sinks.filter(|child| matches!(&answers[child], Some(Ok(reply)) if checksum::are_equal(reply, model)))
     }
 
     /// Looks at the copies again. Fails if the source has missed a change since it was chosen.

@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod calls;
+mod checksum;
 pub mod daemon;
 pub mod data;
 mod durable;

@@ -13,14 +13,13 @@ use futures::{StreamExt, TryStreamExt};
 use mortar_logic::heal::blocks;
 use mortar_logic::heal::name::NameOnChild;
 use mortar_logic::replicate::changelog::Slot;
-use mortar_types::fop::Rchecksum;
-use mortar_types::{ChildSet, Errno, Fd, FileType, Gfid, SubvolId};
+use mortar_types::{ChildSet, Errno, FileType, Gfid, SubvolId};
 use parking_lot::Mutex;
 
 use crate::entry::seen;
 use crate::look::{CopyState, CopyStates};
 use crate::set::{ReplicaSet, Session};
-use crate::{Error, Healable as _, listing};
+use crate::{Error, Healable as _, checksum, listing};
 
 /// The most differences that are listed, because a person reads them.
 pub const DIFFERENCES_MAX: usize = 10_000;
@@ -235,20 +234,19 @@ impl Walk<'_> {
         children: ChildSet,
     ) -> Result<Option<(Kind, ChildSet)>, Error> {
         for (offset, len) in blocks::blocks(size) {
-            let block = u32::try_from(len).unwrap_or(u32::MAX);
-            let request = |_| Rchecksum { gfid, fd: Fd::ANONYMOUS, offset, len: block, flags: 0, xdata: None };
-            let answers = self.session.each(children, request).await;
+            let answers = self.session.checksums(children, gfid, offset, len).await;
             let mut sums = Vec::new();
             for (child, answer) in answers.iter() {
                 match answer {
-                    Some(Ok(reply)) => sums.push((child, (reply.flags, reply.weak, reply.strong.clone()))),
+                    Some(Ok(reply)) => sums.push((child, reply)),
                     Some(Err(failure)) if failure.errno == Errno::ENOTCONN => return Err(Error::NotAllUp),
                     Some(Err(failure)) => return Ok(Some((Kind::Unreadable(failure.errno), ChildSet::only(child)))),
                     None => {}
                 }
             }
             let Some((_, model)) = sums.first() else { return Ok(None) };
-            let on: ChildSet = sums.iter().filter(|(_, sum)| sum != model).map(|(child, _)| *child).collect();
+            let on: ChildSet =
+                sums.iter().filter(|(_, sum)| !checksum::are_equal(sum, model)).map(|(child, _)| *child).collect();
             if !on.is_empty() {
                 return Ok(Some((Kind::Content(offset), on)));
             }

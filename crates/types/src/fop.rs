@@ -237,7 +237,7 @@ replies! {
     ReaddirReply { entries: Vec<Dirent>, eof: bool, }
     ReaddirpReply { entries: Vec<DirentPlus>, eof: bool, }
     RenameReply { stat: Iatt, preoldparent: Iatt, postoldparent: Iatt, prenewparent: Iatt, postnewparent: Iatt, }
-    /// `flags` 1: `strong` is SHA-256 (32 bytes), 0: MD5 (16).
+    /// `flags` 1: `strong` is SHA-256 (32 bytes), 0: MD5 (16); unless `xdata` has [`crate::keys::BLAKE3`].
     RchecksumReply { flags: u32, weak: u32, strong: Bytes, }
     SeekReply { offset: u64, }
     LeaseReply { lease: LeaseInfo, }

@@ -52,6 +52,8 @@ pub const GET_SIZE: &str = "get-size";
 pub const FORCE_REPLACE: &str = "force-replace";
 pub const FIPS_RCHECKSUM: &str = "fips-mode-rchecksum";
 
+/// On RCHECKSUM: the client would like BLAKE3. In the reply: `strong` is that, and `weak` is 0.
+pub const BLAKE3: &str = "mortar.blake3";
 /// In SETVOLUME by our own clients: 1 when they understand the purpose of the empty callback (`GF_CBK_NULL`).
 pub const PULSE: &str = "mortar.pulse";
 /// In SETVOLUME by our own mounts: for how many milliseconds at most their caches believe a reply. In the reply of our
@@ -313,6 +315,7 @@ const KNOWN: &[&str] = &[
     GET_SIZE,
     FORCE_REPLACE,
     FIPS_RCHECKSUM,
+    BLAKE3,
     COMPOUNDS,
     MANY_GROUPS,
     TRACES,

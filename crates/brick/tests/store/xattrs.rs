@@ -4,7 +4,7 @@ use mortar_types::fop::{
     CopyFileRange, Fallocate, Fsetattr, Getxattr, Ipc, Link, Rchecksum, Removexattr, Seek, SeekWhat, Setattr, Setxattr,
     Truncate, Write, Xattrop, XattropOp, Zerofill, setattr_valid,
 };
-use mortar_types::keys::WRITE_IS_APPEND;
+use mortar_types::keys::{BLAKE3, WRITE_IS_APPEND};
 use mortar_types::{Context, Dict, Errno, Fd, Gfid, Iatt, Pid, Value, key};
 use sha2::{Digest, Sha256};
 
@@ -222,6 +222,11 @@ fn checksums_are_those_that_heal_compares() {
     let reply = reply.expect("it reads");
     assert_eq!(reply.strong, Sha256::digest(b"23456789").to_vec());
     assert_eq!(reply.flags, 1);
+
+    let xdata = Some(Dict::new().with(BLAKE3, Value::Int(1)));
+    let reply = brick.call(Rchecksum { gfid, fd: Fd::ANONYMOUS, offset: 2, len: 100, flags: 0, xdata: xdata.clone() });
+    let reply = reply.expect("it reads");
+    assert_eq!((&reply.strong[..], reply.xdata), (&blake3::hash(b"23456789").as_bytes()[..], xdata));
 }
 
 #[test]

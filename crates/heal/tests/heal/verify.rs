@@ -32,6 +32,16 @@ async fn equal_copies_are_equal() {
 }
 
 #[tokio::test]
+async fn bricks_that_know_different_checksums_are_compared_by_a_common_one() {
+    if !crate::can_run() {
+        return;
+    }
+    let cluster = cluster().await;
+    cluster.healer[0].take_compounds();
+    assert_eq!(verify(&cluster.set()).await.unwrap().differences, []);
+}
+
+#[tokio::test]
 async fn damage_and_leftovers_behind_the_back_of_a_brick_are_found() {
     use std::os::unix::fs::{FileExt, PermissionsExt};
     if !crate::can_run() {

@@ -2,7 +2,7 @@
 
 use mortar_sys::file;
 use mortar_types::fop::{Rchecksum, RchecksumReply};
-use mortar_types::keys::FIPS_RCHECKSUM;
+use mortar_types::keys::{BLAKE3, FIPS_RCHECKSUM};
 use mortar_types::{Dict, Outcome, Value};
 use sha2::{Digest, Sha256};
 
@@ -15,6 +15,10 @@ impl Extents<'_> {
     pub(crate) fn rchecksum(&self, request: &Rchecksum) -> Outcome<RchecksumReply> {
         let open = self.tree.files().file(request.gfid, request.fd)?;
         let data = file::read_at(open.fd(), request.offset, request.len.min(CHECKED_BYTES_MAX) as usize)?;
+        if request.xdata.as_ref().is_some_and(|xdata| xdata.contains(BLAKE3)) {
+            let (strong, xdata) = (blake3::hash(&data).as_bytes().to_vec(), Dict::new().with(BLAKE3, Value::Int(1)));
+            return Ok(RchecksumReply { flags: 1, weak: 0, strong: strong.into(), xdata: Some(xdata) });
+        }
         let strong = Sha256::digest(&data).to_vec();
         let xdata = Dict::new().with(FIPS_RCHECKSUM, Value::Int(1));
         Ok(RchecksumReply { flags: 1, weak: weak(&data), strong: strong.into(), xdata: Some(xdata) })
