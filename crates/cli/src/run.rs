@@ -1,6 +1,7 @@
 //! From the words on the command line to what is printed: the thin shell around the pure parts.
 
 use std::io::{IsTerminal as _, Write};
+use std::pin::Pin;
 
 use mortar_api::pool::Saved;
 use mortar_logic::terminal_text::visible_json;
@@ -33,7 +34,11 @@ pub enum Next {
 }
 
 /// Reads the words after the program's name and, for a command, asks the daemon.
-pub async fn run(face: Face, words: Vec<String>) -> Next {
+pub fn run(face: Face, words: Vec<String>) -> Pin<Box<dyn Future<Output = Next>>> {
+    Box::pin(read_words(face, words))
+}
+
+async fn read_words(face: Face, words: Vec<String>) -> Next {
     // The roles take options of their own, which are not the command line's.
     if face == Face::Mortar && words.first().is_some_and(|word| is_role(word)) {
         return role(&words);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::LocalBoxFuture;
 use mortar_api::process::{Reply, Request, StatusReply};
 use mortar_api::rebalance::{Control, Mode};
 use mortar_client::getspec::{self, VolfileServer};
@@ -46,7 +47,11 @@ pub struct Options {
 
 /// Runs until SIGTERM, SIGINT or the control socket ends it, or until the volume has changed: the next process works with
 /// the changed volume. Errors of the job are reported as its state.
-pub async fn run(options: Options) -> Result<(), role::Error> {
+pub fn run(options: Options) -> LocalBoxFuture<'static, Result<(), role::Error>> {
+    Box::pin(serve(options))
+}
+
+async fn serve(options: Options) -> Result<(), role::Error> {
     let mut process = Process::begin(options.role.clone())?;
     let desk = JobControl::new(options.mode, options.dry_run);
     let told = Arc::new(Notify::new());

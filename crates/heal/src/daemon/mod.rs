@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::LocalBoxFuture;
 use futures::future::join_all;
 use mortar_api::process::{Reply, Request, StatusReply};
 use mortar_api::status::{HealReport, Observed};
@@ -54,7 +55,11 @@ pub struct Options {
 
 /// Runs until SIGTERM, SIGINT or the control socket ends it. What is wrong with one volume is logged and does not keep the
 /// others from healing.
-pub async fn run(options: Options) -> Result<(), role::Error> {
+pub fn run(options: Options) -> LocalBoxFuture<'static, Result<(), role::Error>> {
+    Box::pin(serve(options))
+}
+
+async fn serve(options: Options) -> Result<(), role::Error> {
     let mut process = Process::begin(options.role.clone())?;
     let server = process.server.clone();
     let daemon = Arc::new(Daemon { server, options, volumes: Mutex::default(), stop: Notify::new() });
