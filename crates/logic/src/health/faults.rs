@@ -163,7 +163,7 @@ faults! {
          for that long if only one comes back.\n\
          A third member of the pool decides, and needs no brick, no disk and hardly any memory: the host that mounts the volume can be \
          it. 'mortar peer probe HOST', then 'mortar volume set VOLUME cluster.quorum-type witness'. After that, one copy is enough, \
-         and the copies never split.";
+         and no two failures split the copies.";
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Fenced bricks: how two replicas never split (`cluster.quorum-type witness`).
+//! Fenced bricks: what keeps two replicas from splitting (`cluster.quorum-type witness`).
 //!
 //! A client that works without one brick of a pair first records that in the pool's log. The log lets only one of the two
 //! be fenced. So a client that reaches only the other one, which misses what is being written, is refused. When the brick

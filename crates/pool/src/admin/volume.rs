@@ -128,8 +128,8 @@ async fn never_to_split(node: &Node, new: &NewVolume) -> Option<String> {
     let options = vec![(fence::OPTION.to_owned(), fence::WITNESS.to_owned())];
     match node.write(Command::SetOptions { volume: new.name.clone(), options }).await {
         Ok(_) => Some(
-            "The pool is the volume's witness (cluster.quorum-type witness): one replica at a time may be worked without, so they \
-             never split."
+            "The pool is the volume's witness (cluster.quorum-type witness): one replica at a time may be worked without, so no two \
+             failures split them."
                 .to_owned(),
         ),
         Err(error) => Some(format!("The volume has no quorum: {error}")),
