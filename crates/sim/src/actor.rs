@@ -11,6 +11,7 @@ mod trees;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,6 +53,8 @@ pub struct Stage {
     /// The change that each actor waits for.
     pub under_way: Arc<Mutex<BTreeMap<String, String>>>,
     pub delays: Delays,
+    /// Whether the admin has taken a replica set out of the volume.
+    pub has_shrunk: Arc<AtomicBool>,
 }
 
 impl Stage {
@@ -65,6 +68,7 @@ impl Stage {
             first_error: Arc::default(),
             under_way: Arc::default(),
             delays: Delays::default(),
+            has_shrunk: Arc::default(),
         }
     }
 }

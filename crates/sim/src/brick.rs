@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mortar_brick::locks::Locks;
 use mortar_brick::server::{LeadRole, Root, perform_all};
-use mortar_brick::upcall::{self, Newcomer, PromiseLayer};
+use mortar_brick::upcall::{self, BACK_WITHIN, Newcomer, PromiseLayer};
 use mortar_fakes::disk::Disk;
 use mortar_logic::locks::{Config, MountId};
 use mortar_types::{ClientId, Context, Errno, Fops, Outcome, PROMISED_FOR, Reply, Request, Upcall, UpcallSink, keys};
@@ -255,8 +255,9 @@ impl Brick {
         };
         locks.hold_for_return(client);
         locks.disconnect(client);
+        promises.lose(client);
         promises.disconnect(client);
-        self.disk.close_all_of(client);
+        self.disk.close_all_of(client, BACK_WITHIN);
     }
 
     /// Begins a request of a session; `None` when there is no such session.

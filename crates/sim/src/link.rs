@@ -497,7 +497,7 @@ impl Link {
             let mut outcome = link.brick.standstill.run(running).await;
             if !link.brick.has_session(session) {
                 // Close the files that the request opened after its connection had ended.
-                link.brick.disk.close_all_of(session);
+                link.brick.disk.close_all_of(session, Duration::ZERO);
                 return;
             }
             if is_led && outcome.is_ok() && link.session() == Some(session.0) {

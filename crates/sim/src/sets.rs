@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use mortar_brick::upcall::BACK_WITHIN;
 use mortar_distribute::{Distribute, Options};
 use mortar_fakes::disk::{Disk, Node, Tree};
 use mortar_fakes::rng::Rng;
@@ -296,6 +297,11 @@ impl SetsPlay {
         // A write that ends half-way may leave a piece ("Limits" in docs/virtual-machines.md).
         let may_end_writes = self.setup.faults.may_lose_unsynced() || self.stage.first_error.lock().is_some();
         if !(self.setup.sharded && may_end_writes) {
+            if self.setup.sharded && self.check_nothing_is_left(&healers).is_err() {
+                // Pieces stay while the bricks hold their file for a lost client, and the sweeper's pauses double.
+                tokio::time::sleep(2 * BACK_WITHIN).await;
+                self.settle(&clients, &healers).await?;
+            }
             self.check_nothing_is_left(&healers)?;
         }
         self.check_calm()
@@ -353,7 +359,8 @@ impl SetsPlay {
             let members = if scenario.sets() > 1 { scenario.bricks() } else { 0 };
             let movers: Vec<_> = (0..members).map(|number| self.connect(MOVING + number, options)).collect();
             links.extend(movers.clone());
-            tokio::spawn(VolumeAdmin { volume, bricks: self.bricks.clone(), movers }.run(self.rng.fork()))
+            let (bricks, has_shrunk) = (self.bricks.clone(), Arc::clone(&self.stage.has_shrunk));
+            tokio::spawn(VolumeAdmin { volume, bricks, movers, has_shrunk }.run(self.rng.fork()))
         });
         let faults = Faults {
             scenario,

@@ -68,6 +68,7 @@ use fences::{ClientFence, Fences};
 use memory::{Interest, ViewerTable};
 use orphans::Orphans;
 use recalls::{RecallId, Recalls};
+pub use removed_files::BACK_WITHIN;
 pub use sole::RulesChange;
 use sole::{Activity, SoleClient, counts};
 

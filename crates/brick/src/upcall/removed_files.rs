@@ -19,7 +19,7 @@ use super::recalls::PATIENCE;
 
 /// How long files are held for a client that may come back. A network switch reboots in less. Until then such files
 /// take up disk space.
-const BACK_WITHIN: Duration = Duration::from_secs(60);
+pub const BACK_WITHIN: Duration = Duration::from_secs(60);
 /// How long a file is held while other replicas may still send recalls for it. All replicas begin the removal at the
 /// same moment, and none waits longer than this for its clients.
 const TOLD_WITHIN: Duration = PATIENCE.saturating_mul(2);

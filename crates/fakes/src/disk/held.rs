@@ -10,24 +10,25 @@ use tokio::time::Instant;
 
 use super::{Disk, DiskState, Tree};
 
-/// The store keeps the files of a lost client for a minute. That would only make runs longer.
-const HELD_FOR: Duration = Duration::from_secs(2);
-
 #[async_trait]
 impl HoldsFiles for Disk {
-    async fn hold(&self, files: &[Gfid], _: Duration) {
+    async fn hold(&self, files: &[Gfid], time: Duration) {
         // An empty request waits for a slow disk, and shows whether the process has ended meanwhile.
         let waited = self.call(&Context::default(), Ipc { op: 0, xdata: None }.into()).await;
         if !waited.is_err_and(|failure| failure.errno == Errno::ENOTCONN) {
-            let DiskState { tree, held, .. } = &mut *self.state.lock();
-            held.extend(
-                files.iter().filter(|gfid| tree.is_file(**gfid)).map(|gfid| (*gfid, Instant::now() + HELD_FOR)),
-            );
+            self.state.lock().hold(files, time);
         }
     }
 }
 
 impl DiskState {
+    pub(super) fn hold(&mut self, files: &[Gfid], time: Duration) {
+        let until = Instant::now() + time;
+        for gfid in files.iter().filter(|gfid| self.tree.is_file(**gfid)) {
+            self.held.entry(*gfid).and_modify(|held| *held = until.max(*held)).or_insert(until);
+        }
+    }
+
     /// Lets go of the files whose time is over.
     pub(super) fn let_go(&mut self) {
         let now = Instant::now();

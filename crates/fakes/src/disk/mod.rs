@@ -178,11 +178,13 @@ impl Disk {
         self.state.lock().opens_for_repeats = true;
     }
 
-    /// A client's connection has ended: its files are closed.
-    pub fn close_all_of(&self, client: ClientId) {
+    /// A client's connection has ended: its files are closed, and kept for `held_for` if they are removed.
+    pub fn close_all_of(&self, client: ClientId, held_for: Duration) {
         let mut state = self.state.lock();
-        let open: Vec<i64> = state.fds.iter().filter(|(_, open)| open.by == client).map(|(fd, _)| *fd).collect();
-        for fd in open {
+        let of_client = state.fds.iter().filter(|(_, open)| open.by == client);
+        let (fds, files): (Vec<i64>, Vec<Gfid>) = of_client.map(|(fd, open)| (*fd, open.gfid)).unzip();
+        state.hold(&files, held_for);
+        for fd in fds {
             state.release(Fd(fd));
         }
     }

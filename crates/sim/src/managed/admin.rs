@@ -2,6 +2,7 @@
 //! and empties one of the two.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -34,6 +35,8 @@ pub(crate) struct VolumeAdmin {
     pub(crate) bricks: Vec<Arc<Brick>>,
     /// The connections of each member's mover.
     pub(crate) movers: Vec<Vec<Arc<Link>>>,
+    /// [`crate::actor::Stage::has_shrunk`]
+    pub(crate) has_shrunk: Arc<AtomicBool>,
 }
 
 impl VolumeAdmin {
@@ -76,6 +79,7 @@ impl VolumeAdmin {
         let is_empty = leaving.bricks().all(|at| check::is_empty(at, &self.bricks[at].disk.tree()).is_ok());
         let commit = Removal { volume: volume.clone(), bricks: bricks.clone(), replica: None, force: false };
         if is_empty && leaving.number > 0 && self.order(Command::RemoveBricks(commit)).is_ok() {
+            self.has_shrunk.store(true, Ordering::Relaxed);
             return Ok(());
         }
         self.order(Command::StopRemoval { volume, bricks })

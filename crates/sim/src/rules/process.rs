@@ -1,6 +1,7 @@
 //! A process of a client, and its calls.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mortar_fakes::rng::Rng;
@@ -198,10 +199,16 @@ impl RuleProcess {
     }
 
     pub(super) async fn read(&self, (gfid, fd): OpenFd) -> Result<Bytes, Errno> {
-        // A file that was replaced may be gone with the brick that had it open ("Removed files that are still open").
-        // Unlike the store, the simulated disk keeps it for only 2 s for a host that has stood still.
+        // A replaced file is gone with the bricks that had it open, or a minute after they have lost a host that stands
+        // still ("Removed files that are still open").
         let faults = self.all.setup.faults;
-        let but: &[Errno] = if faults.may_lose_copies() || faults.pause { &[Errno::ENOENT] } else { &[] };
+        let but: &[Errno] = if self.all.stage.has_shrunk.load(Ordering::Relaxed) {
+            &[Errno::ENOENT, Errno::ESTALE]
+        } else if faults.may_lose_copies() || faults.pause {
+            &[Errno::ENOENT]
+        } else {
+            &[]
+        };
         match self.call(Read { gfid, fd, offset: 0, size: READ_BYTES, flags: 0, xdata: None }, but).await? {
             Reply::ReadReply(reply) => Ok(reply.data),
             _ => Err(Errno::EPROTO),
